@@ -2,10 +2,12 @@
 //!
 //! * `mirror`: keeps a copy of a directory up to date, while programs write to it
 //! * `snapshots`: copies that stay beside their volume; `restic`: backups in a repository
+//! * `quota`: size limits
 //! * `plugins`: Docker's volume plugins
 
 pub(crate) mod mirror;
 pub(crate) mod plugins;
+pub(crate) mod quota;
 pub(crate) mod restic;
 pub(crate) mod snapshots;
 

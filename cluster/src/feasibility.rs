@@ -212,10 +212,14 @@ pub fn check_eligibility(candidate: Candidate<'_>, node: &Node) -> Result<(), Re
     if node.status.state != NodeState::Ready {
         return Err(Reason::NotReady);
     }
-    if node.availability != Availability::Active {
+    // A cordoned node keeps its containers, so commands in them still run.
+    let is_command = candidate.template.container.exec_in.is_some();
+    if node.availability != Availability::Active
+        && !(is_command && node.availability == Availability::Cordoned)
+    {
         return Err(Reason::Unavailable);
     }
-    if !node.is_schedulable() {
+    if !node.description.trouble.is_empty() {
         return Err(Reason::Trouble(node.description.trouble.clone()));
     }
     check_placement_rules(candidate, node)

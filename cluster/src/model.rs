@@ -34,6 +34,7 @@ mod task;
 mod template;
 mod token;
 mod volume;
+mod volume_limit;
 
 pub use allocation::Allocation;
 pub use backup::{BackupHistory, BackupPolicy, BackupResult, CopyMode, REPOSITORY_SECRETS, RETENTION_RULES};
@@ -79,6 +80,7 @@ pub use volume::{
     LOCAL_DRIVER, NodeVolumes, PluginScope, Volume, VolumeMove, VolumeSpec, mask_mount_options,
     mask_volume_options,
 };
+pub use volume_limit::{SIZE_OPTION, check_size_option, find_size_limit, is_directory_volume};
 
 /// Returns whether a field has its default value. Such fields are not serialized, so that versions that do
 /// not know them read the same data.

@@ -12,6 +12,7 @@ mod find;
 mod implied_dependencies;
 mod include;
 mod interpolate;
+pub mod job_labels;
 mod load;
 pub mod log_options;
 mod merge;

@@ -3,7 +3,7 @@
 
 mod backup;
 pub(crate) mod build;
-mod command;
+pub(crate) mod command;
 mod completion;
 mod container_names;
 mod dependencies;
@@ -20,6 +20,7 @@ mod logging;
 mod mounts;
 mod names;
 mod networks;
+mod ofelia;
 mod ports;
 mod profiles;
 mod scalars;
@@ -120,6 +121,7 @@ pub(crate) fn parse_project(
     let Declarations { volumes, secrets, configs, networks } = declared;
     let networks = networks::select_used_networks(networks, &services);
     let project = Project { name, services, networks, volumes, secrets, configs };
+    ofelia::report_warnings(&project, &definitions, &mut session.report);
     ParsedProject { project, completing_services }
 }
 

@@ -6,6 +6,7 @@ mod dependencies;
 mod devices;
 mod files;
 mod networks;
+mod ofelia;
 mod placeholders;
 
 pub use files::{add_file_contents, read_content, read_file};
@@ -62,14 +63,16 @@ pub fn to_stack_spec(project: &compose::Project) -> Result<cluster::StackSpec> {
         .collect();
     let secrets = files::file_specs(files::stored_secrets(project));
     let configs = files::file_specs(project.configs.values());
-    Ok(cluster::StackSpec {
+    let mut stack = cluster::StackSpec {
         name: project.name.clone(),
         services,
         volumes,
         networks: networks::network_specs(project),
         secrets,
         configs,
-    })
+    };
+    ofelia::add_jobs(project, &mut stack)?;
+    Ok(stack)
 }
 
 /// Result of a conversion. The error is the reason, without the place in the Compose file.
@@ -130,6 +133,7 @@ fn convert_service(
         // Only set for services that a client of the Docker Engine API has created.
         docker_settings: String::new(),
         schedule: deploy.schedule.clone(),
+        declared_by: None,
     })
 }
 

@@ -5,7 +5,7 @@ packages=(protobuf-compiler libseccomp-dev libc6-dev nftables iproute2 conntrack
 # Needed by a rootless agent: networks in user mode, and subordinate ids for the users of containers.
 rootless_packages=(passt slirp4netns uidmap)
 test_packages=(git openssh-client python3-venv runc skopeo procps strace util-linux iptables containernetworking-plugins ceph-mon ceph-osd radosgw
-    "${rootless_packages[@]}" mmdebstrap systemd-container restic rclone fuse3 e2fsprogs)
+    "${rootless_packages[@]}" mmdebstrap systemd-container restic rclone fuse3 e2fsprogs btrfs-progs)
 
 # Prints the next step. In CI it starts with the time, which shows how long each step takes.
 print_step() { printf '\033[1m==>\033[0m %s%s\n' "${CI:+$(date +%T) }" "$*"; }

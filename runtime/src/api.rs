@@ -22,6 +22,10 @@ pub trait ContainerRuntime: Send + Sync + 'static {
     /// Creates and starts a container, and returns once its process runs. A failed call leaves nothing behind.
     async fn create(&self, request: CreateRequest) -> Result<Started, CreateError>;
 
+    /// Starts a command in a running container, and returns once it runs. All other calls treat the command like a
+    /// container with the id of the request: it has a log and an exit status, and it outlives the agent.
+    async fn create_command(&self, request: CommandRequest) -> Result<Started, CreateError>;
+
     /// Sends a signal to the container's first process. Succeeds if the process has exited already.
     async fn signal(&self, id: &str, signal: i32) -> Result<(), RuntimeError>;
 
@@ -111,6 +115,19 @@ pub struct CreateRequest {
     pub spec: ContainerSpec,
     /// Name of a configured runtime; the default one if absent.
     pub runtime: Option<String>,
+    /// Log driver and its options.
+    pub log: LogOptions,
+}
+
+/// Arguments of [`ContainerRuntime::create_command`].
+#[derive(Debug, Clone)]
+pub struct CommandRequest {
+    /// Id by which other calls refer to the command.
+    pub id: String,
+    /// Id of the container in which it runs.
+    pub container: String,
+    /// Command.
+    pub command: ExecSpec,
     /// Log driver and its options.
     pub log: LogOptions,
 }

@@ -7,6 +7,7 @@ mod cgroup;
 mod child_processes;
 mod container_files;
 mod create;
+mod create_command;
 mod exec;
 mod exec_timeout;
 mod filters;
@@ -39,8 +40,9 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 use crate::api::{
-    AttachOptions, ContainerRuntime, CreateError, CreateRequest, ExecOutput, ExecSpec, Exit, ListedContainer,
-    ProcessInfo, RunningContainer, RuntimeError, Started, Stats, Status, StopRequest, StopSignal,
+    AttachOptions, CommandRequest, ContainerRuntime, CreateError, CreateRequest, ExecOutput, ExecSpec, Exit,
+    ListedContainer, ProcessInfo, RunningContainer, RuntimeError, Started, Stats, Status, StopRequest,
+    StopSignal,
 };
 use crate::host::HostFacts;
 use crate::interactive::{Stdio, Streams, WindowSize};
@@ -243,6 +245,11 @@ impl ContainerRuntime for Shims {
         let result = self.run_blocking(move |inner| inner.create(&request)).await;
         drop(permit);
         result
+    }
+
+    async fn create_command(&self, request: CommandRequest) -> Result<Started, CreateError> {
+        self.check_not_paused(&request.container).map_err(|error| CreateError::Runtime(error.to_string()))?;
+        self.run_blocking(move |inner| inner.create_command(&request)).await
     }
 
     async fn signal(&self, id: &str, signal: i32) -> Result<(), RuntimeError> {

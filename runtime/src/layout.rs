@@ -36,7 +36,7 @@ pub(crate) const RUNTIME_LOG: &str = "runtime.log";
 pub(crate) const RUNTIME_PID: &str = "runtime.pid";
 
 /// Settings of a shim.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct ShimConfig {
     pub(crate) id: String,
     /// Program of an external OCI runtime; the embedded runtime if absent.
@@ -77,6 +77,9 @@ pub(crate) struct ShimConfig {
     pub(crate) propagations: Vec<(PathBuf, String)>,
     /// Files that the embedded runtime writes before it starts the command, with their content.
     pub(crate) limit_files: Vec<(PathBuf, String)>,
+    /// Bundle of another container, if this shim only supervises a command in it. [`CONFIG`] then describes the process.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) command_in: Option<PathBuf>,
 }
 
 /// Cgroup v2 and the devices that its processes may open, in addition to those of every container.
@@ -105,7 +108,7 @@ pub(crate) enum DeviceKind {
 
 /// Destination of a container's log. Earlier versions wrote `shim.json` without these fields. The agent can still read
 /// such files, because only shims need the fields.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct LogConfig {
     #[serde(default)]
     pub(crate) dir: PathBuf,

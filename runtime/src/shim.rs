@@ -4,6 +4,7 @@
 
 mod attach;
 mod capabilities;
+mod command;
 mod console;
 mod devices;
 mod embedded;

@@ -94,7 +94,7 @@ impl Streams {
             }
             Some(What::Volume(request)) => {
                 if let Err(message) =
-                    Box::pin(self.worker.run_volume_job(request.name, &sender, &mut stream)).await
+                    Box::pin(self.worker.run_volume_job(request, &sender, &mut stream)).await
                 {
                     return send_error(message, sender, stream).await;
                 }

@@ -26,6 +26,7 @@ fn task(spec: ContainerSpec) -> TaskAssignment {
         image_name: None,
         resources: Resources::default(),
         volume_options: BTreeMap::new(),
+        volume_limits: BTreeMap::new(),
         plugin_volumes: BTreeMap::new(),
         depends_on: Vec::new(),
     }

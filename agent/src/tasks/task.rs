@@ -45,6 +45,8 @@ pub struct TaskAssignment {
     /// Options (`driver_opts`) of named volumes whose data is on a file server, another disk or in another directory,
     /// by the volumes' names.
     pub volume_options: BTreeMap<String, BTreeMap<String, String>>,
+    /// Size limits of named volumes in bytes, by the volumes' names.
+    pub volume_limits: BTreeMap<String, u64>,
     /// Volumes that belong to plugins, by name.
     pub plugin_volumes: BTreeMap<String, PluginVolume>,
     /// Full names of the services that this service depends on.
@@ -65,6 +67,13 @@ impl TaskAssignment {
     pub fn lifecycle(&self) -> Option<&Lifecycle> {
         self.container.as_ref().ok()?.lifecycle.as_ref()
     }
+
+    /// Returns whether the task's program must never start a second time, as for a run of a job without a restart policy.
+    pub fn starts_once(&self) -> bool {
+        self.restart
+            .as_ref()
+            .is_some_and(|policy| policy.condition == wharf_cluster::model::RestartCondition::None)
+    }
 }
 
 impl TryFrom<v1::AssignedTask> for TaskAssignment {
@@ -82,8 +91,11 @@ impl TryFrom<v1::AssignedTask> for TaskAssignment {
             set_default_hostname(spec, id);
         }
         let (mut volume_options, mut plugin_volumes) = (BTreeMap::new(), BTreeMap::new());
+        let mut volume_limits = BTreeMap::new();
         for (name, v1::VolumeSpec { driver, options, .. }) in message.volumes {
-            if driver.is_empty() {
+            if let Some(bytes) = wharf_cluster::model::find_size_limit(&driver, &options) {
+                volume_limits.insert(name, bytes);
+            } else if driver.is_empty() {
                 volume_options.insert(name, options);
             } else {
                 plugin_volumes.insert(name, PluginVolume { driver, options });
@@ -106,6 +118,7 @@ impl TryFrom<v1::AssignedTask> for TaskAssignment {
             // An agent that does not know the policy leaves the restart to the controllers.
             restart: message.restart.and_then(|policy| policy.try_into().ok()),
             volume_options,
+            volume_limits,
             plugin_volumes,
             resources: message.resources.unwrap_or_default().into(),
         })

@@ -13,5 +13,6 @@ mod plugin_volumes;
 mod tmpfs_modes;
 pub(super) mod volume_inventory;
 mod volume_job;
+pub(super) mod volume_limits;
 pub(super) mod volume_sizes;
 pub(super) mod volume_transfer;

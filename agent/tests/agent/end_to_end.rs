@@ -227,3 +227,53 @@ fn containers_with_and_without_user_namespace_share_volumes() {
         node.assert_clean();
     });
 }
+
+#[test]
+fn a_command_in_another_task_runs_once_outlives_the_agent_and_leaves_that_task_alone() {
+    in_own_network(|| async {
+        let node = Node::new().await;
+        let mut agent = node.start_agent().await;
+        let web = script_task(1, "echo own >/tmp/file; exec sleep 1000");
+        let create_command = |id, script| {
+            let mut task = script_task(id, script);
+            task.hosts.insert("web".to_owned(), web.id.clone());
+            let container = task.container.as_mut().unwrap();
+            (container.image, container.exec_in) = (String::new(), Some("web".to_owned()));
+            container.network_mode = "none".to_owned();
+            container.environment.insert("WORD".to_owned(), "given".to_owned());
+            task
+        };
+        let ends = create_command(
+            2,
+            "until [ -e /tmp/end ]; do sleep 0.05; done; echo $WORD $(cat /tmp/file); exit 3",
+        );
+        let stopped = create_command(3, "sleep 999 & touch /tmp/waits; wait");
+        let mut missing = create_command(4, "");
+        missing.container.as_mut().unwrap().command.as_mut().unwrap().items = vec!["missing".to_owned()];
+        agent.assign(vec![web.clone(), ends.clone(), stopped.clone(), missing]).await;
+        let web_pid = agent.wait_for_state(1, TaskState::Running).await.pid.unwrap();
+        let command_pid = agent.wait_for_state(2, TaskState::Running).await.pid.unwrap();
+        let message = agent.wait_for_state(4, TaskState::Failed).await.message;
+        assert!(
+            message.contains("cannot run the command in web") && message.contains("missing"),
+            "{message}"
+        );
+        let directory = std::path::PathBuf::from(format!("/proc/{web_pid}/root/tmp"));
+        wait_until("both programs to start", || {
+            directory.join("waits").exists() && directory.join("file").exists()
+        })
+        .await;
+        agent.kill().await;
+        std::fs::write(directory.join("end"), "").unwrap();
+        wait_until("the command to end", || !is_alive(command_pid)).await;
+
+        let mut agent = node.start_agent().await;
+        agent.assign(vec![web, ends, with_desired_state(&stopped, "shutdown")]).await;
+        assert_eq!(agent.wait_for_state(2, TaskState::Failed).await.exit.unwrap().code, 3);
+        assert_eq!(agent.output(2), ["given own"]);
+        agent.wait_for_state(3, TaskState::Shutdown).await;
+        agent.exec(1, "while ps | grep -q '[s]leep 999'; do sleep 0.05; done").await;
+        assert!(is_alive(web_pid));
+        agent.remove_all(&node).await;
+    });
+}

@@ -479,6 +479,21 @@ async fn ended_tasks_start_again_only_while_no_controller_answers() {
 }
 
 #[tokio::test]
+async fn a_program_without_a_restart_policy_does_not_start_again_after_a_power_failure() {
+    let node = Node::new().await;
+    let once = RestartPolicy { condition: "none".into(), ..RestartPolicy::default() };
+    let tasks = [AssignedTask { restart: Some(once), ..web_task(1) }, restarted_task(2)];
+    node.runtime.hides_starts.store(true, Ordering::SeqCst);
+    node.assign(&tasks[..1]).await;
+    wait_until("the program to start", || node.runtime.running() == ["1"]).await;
+    let node = node.reboot().await;
+    node.assign(&tasks).await;
+    node.wait_for_state(1, TaskState::Failed).await;
+    node.wait_for_state(2, TaskState::Running).await;
+    assert_eq!(node.runtime.running(), ["2"]);
+}
+
+#[tokio::test]
 async fn after_a_restart_of_the_machine_tasks_start_only_if_they_are_still_assigned() {
     let node = Node::new().await;
     node.assign(&[restarted_task(2)]).await;

@@ -30,7 +30,7 @@ impl VolumeSpec {
     #[must_use]
     pub fn level(&self) -> Level {
         let VolumeSpec { labels: _, external: _, options, driver, backup } = self;
-        if !driver.is_empty() || backup.is_some() {
+        if !driver.is_empty() || backup.is_some() || self.size_limit().is_some() {
             return Level::FIFTH;
         }
         choose_level(is_default(options))
@@ -106,8 +106,9 @@ impl ServiceSpec {
             depends_on,
             docker_settings,
             schedule,
+            declared_by,
         } = self;
-        if schedule.is_some() {
+        if schedule.is_some() || declared_by.is_some() {
             return Level::FIFTH;
         }
         let TaskTemplate { container, resources: _, restart: _, placement: _, restarted: _ } = template;
@@ -174,8 +175,12 @@ impl ContainerSpec {
             files,
             hooks,
             shared_namespaces,
+            exec_in,
             lifecycle,
         } = self;
+        if exec_in.is_some() {
+            return Level::FIFTH;
+        }
         let parts_level =
             find_highest_level(mounts.iter().map(find_mount_level)).max(kernel_settings.level());
         if !shared_namespaces.is_empty() || !devices.requests.is_empty() || lifecycle.is_some() {

@@ -112,6 +112,10 @@ pub struct ContainerSpec {
     // Stored under this name, so that other versions can read the field.
     #[serde(rename = "shares", skip_serializing_if = "is_default")]
     pub shared_namespaces: SharedNamespaces,
+    /// Service of the same stack in one of whose containers `command` runs. The task then has no container of its own and
+    /// no image. It only uses `command`, `user`, `working_dir` and `environment`. (Since feature level 5.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub exec_in: Option<String>,
     /// Settings of a standalone container, which exists until it is removed and can be started several times; `None`
     /// for tasks of services and of `wharf run`. (Since feature level 4.)
     #[serde(skip_serializing_if = "is_default")]

@@ -87,6 +87,9 @@ pub struct ServiceSpec {
     /// Times at which a job is executed; `None` if it is executed when it is created or changed. (Since feature level 5.)
     #[serde(skip_serializing_if = "is_default")]
     pub schedule: Option<Schedule>,
+    /// Service of the same stack whose labels declare this job. The job is removed with it. (Since feature level 5.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub declared_by: Option<String>,
 }
 
 impl ServiceSpec {
@@ -216,6 +219,12 @@ impl Service {
     #[must_use]
     pub fn running_execution(&self) -> Option<&Execution> {
         self.executions.iter().find(|execution| execution.state == ExecutionState::Running)
+    }
+
+    /// Returns whether this is a job that the labels of `other` declare.
+    #[must_use]
+    pub fn is_declared_by(&self, other: &Service) -> bool {
+        self.name.stack == other.name.stack && self.spec.declared_by.as_deref() == Some(&*other.name.service)
     }
 
     /// Returns the settings for replacing tasks now: those for rollbacks during and after a rollback, else

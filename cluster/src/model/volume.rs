@@ -16,7 +16,7 @@ pub struct VolumeSpec {
     /// True if the stack neither creates nor removes the volume.
     pub external: bool,
     /// Options of the plugin. Without a plugin, the mount options `type`, `o` and `device`, as for Docker's `local` driver.
-    /// Empty for a plain directory.
+    /// A plain directory has none, or only its limit `size`. (`size` since feature level 5.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub options: BTreeMap<String, String>,
     /// Name of the volume plugin; empty for the driver `local`. (Since feature level 5.)
@@ -52,7 +52,7 @@ impl VolumeSpec {
     /// Returns whether the data is in a directory of the node's agent, and not on another file system or in a plugin.
     #[must_use]
     pub fn is_directory(&self) -> bool {
-        self.options.is_empty() && self.driver.is_empty()
+        super::is_directory_volume(&self.driver, &self.options)
     }
 
     fn is_network_file_system(&self) -> bool {

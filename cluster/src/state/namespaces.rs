@@ -26,6 +26,22 @@ impl State {
         placed.max_by_key(|task| (task.desired == DesiredState::Running, task.id))
     }
 
+    /// Returns the task of the service `short` on `node` in whose container `job` runs its command. Tasks that run come
+    /// before those that are starting, whatever their nodes.
+    fn find_task_for_command(&self, job: ServiceId, short: &str, node: &Node) -> Result<TaskId, Reason> {
+        let name = ServiceName::new(self.service(job).map_or("", |job| &job.name.stack), short);
+        let tasks = || {
+            let all = self.service_named(&name).into_iter().flat_map(|service| self.tasks_of(service.id));
+            all.filter(|task| task.is_wanted() && task.desired == DesiredState::Running)
+        };
+        let runs = |task: &Task| task.status.state == TaskState::Running;
+        let has_running_task = tasks().any(|task| runs(task));
+        let found = tasks().find(|task| task.node == Some(node.id) && runs(task) == has_running_task);
+        found.map(|task| task.id).ok_or_else(|| {
+            Reason::NamespaceOwner(format!("waits for a task of {name}, in which its command runs"))
+        })
+    }
+
     /// Returns the services that use namespaces of other services, by the id of the service that owns them.
     fn find_namespace_users(&self) -> NamespaceUsers<'_> {
         let mut users = NamespaceUsers::new();
@@ -57,6 +73,9 @@ impl Locations<'_> {
         node: &Node,
     ) -> Result<BTreeMap<String, TaskId>, Reason> {
         let mut owners = BTreeMap::new();
+        if let Some(short) = &candidate.template.container.exec_in {
+            owners.insert(short.clone(), self.state.find_task_for_command(candidate.service, short, node)?);
+        }
         for short in candidate.template.container.shared_namespaces.services() {
             let Some(service) = self.state.service(candidate.service) else { continue };
             let name = ServiceName::new(&service.name.stack, short);

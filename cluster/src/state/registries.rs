@@ -60,7 +60,8 @@ impl State {
     #[must_use]
     pub fn images_in_use(&self) -> BTreeSet<&str> {
         let templates = self.services().flat_map(|service| service.templates.values());
-        templates.map(|template| &*template.spec.container.image).collect()
+        // A command in the container of another task has no image.
+        templates.map(|template| &*template.spec.container.image).filter(|image| !image.is_empty()).collect()
     }
 
     /// Adds the default registry to the image names of a stack that contain none, so that a later change of

@@ -262,3 +262,43 @@ proptest! {
         prop_assert_eq!(handled.values().filter(|states| states[0] == Running).count(), tasks);
     }
 }
+
+/// Starts a stack in which the labels of `web` declare a job that runs a command in it.
+fn start_with_command(replicas: u32) -> World {
+    let command = modify(every_minute("job:1", Overlap::Skip), |spec| {
+        (spec.template.container.exec_in, spec.declared_by) =
+            (Some("web".to_owned()), Some("web".to_owned()));
+    });
+    let mut world = World::at_newest_level(3);
+    world.apply("shop", vec![("job", command), ("web", replicated("web:1", replicas))]).unwrap();
+    world.run_for(0);
+    world
+}
+
+#[test]
+fn a_command_runs_once_in_a_task_of_its_service_even_on_a_cordoned_node() {
+    let mut world = start_with_command(2);
+    let web = world.running("shop/web");
+    for node in web.iter().filter_map(|task| task.node) {
+        let availability = wharf_cluster::model::Availability::Cordoned;
+        world.request(Command::SetAvailability { node, availability }).unwrap();
+    }
+    start_now(&mut world).unwrap();
+    let [task] = &world.tasks(JOB)[..] else { panic!("a run has one task") };
+    assert!(web.iter().any(|web| web.node == task.node));
+    assert_eq!(list_states(&world), [Complete]);
+}
+
+#[test]
+fn a_command_waits_for_its_service_and_is_removed_with_it() {
+    let mut world = start_with_command(0);
+    start_now(&mut world).unwrap();
+    assert!(world.unplaced_reason(JOB).contains("waits for a task of shop/web"));
+    let service = ServiceName::new("shop", "web");
+    world.request(Command::ScaleServices { replicas: vec![(service.clone(), 1)] }).unwrap();
+    world.run_for(0);
+    assert_eq!(list_states(&world), [Complete]);
+    world.request(Command::RemoveService { service, volumes: false }).unwrap();
+    world.run_for(0);
+    assert_eq!(world.state.services().count(), 0);
+}

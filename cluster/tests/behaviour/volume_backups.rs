@@ -212,3 +212,37 @@ fn a_run_prevents_a_hold_until_its_removal_has_begun() {
     assert_eq!(world.state.tasks_using_volume(VOLUME).count(), 1);
     world.propose(hold()).unwrap();
 }
+
+fn limit_to(size: &str) -> VolumeSpec {
+    VolumeSpec { options: [("size".to_owned(), size.to_owned())].into(), ..VolumeSpec::default() }
+}
+
+#[test]
+fn sizes_are_read_as_in_docker() {
+    for (text, bytes) in [("1048576", 1 << 20), ("10G", 10 << 30), ("1.5 gib", 3 << 29), ("2MB", 2 << 20)] {
+        assert_eq!(limit_to(text).size_limit(), Some(bytes), "{text}");
+    }
+    for text in ["", "G", "-1G", "1.2.3G", "1ib", "10X", "9000P", &"9".repeat(50)] {
+        assert_eq!(limit_to(text).size_limit(), None, "{text}");
+    }
+    assert_eq!(VolumeSpec { driver: "plugin".to_owned(), ..limit_to("1G") }.size_limit(), None);
+}
+
+#[test]
+fn the_limit_of_a_volume_with_data_can_change_but_not_disappear() {
+    let mut world = create_world();
+    let mut apply = |volume| {
+        let spec = StackSpec {
+            name: "shop".to_owned(),
+            services: [("db".to_owned(), with_volume(replicated("db:1", 1)))].into(),
+            volumes: [(VOLUME.to_owned(), volume)].into(),
+            ..StackSpec::default()
+        };
+        let outcome = world.request(Command::ApplyStack { spec, expected_version: None });
+        world.run_for(0);
+        outcome.map(|_| world.state.volume(VOLUME).unwrap().spec.size_limit())
+    };
+    assert_eq!(apply(limit_to("1G")), Ok(Some(1 << 30)));
+    assert_eq!(apply(limit_to("2G")), Ok(Some(2 << 30)));
+    assert!(apply(VolumeSpec::default()).unwrap_err().to_string().contains("other driver_opts"));
+}

@@ -23,7 +23,7 @@ pub(super) fn parse_backup(
     report: &mut Report,
 ) -> Option<BackupPolicy> {
     let section = field.parse_object(report)?;
-    if volume.plugin().is_some() || !volume.driver_opts.is_empty() {
+    if !wharf_cluster::model::is_directory_volume(volume.plugin().unwrap_or_default(), &volume.driver_opts) {
         field.error_hint(
             report,
             "is not possible with a driver or driver_opts",

@@ -34,7 +34,7 @@ pub(super) fn parse_command(field: &Field<'_>, report: &mut Report) -> Option<Ve
 }
 
 /// Splits a line into words. Quotes group words, and a backslash makes the next character literal.
-fn split_words(line: &str) -> Result<Vec<String>, &'static str> {
+pub(crate) fn split_words(line: &str) -> Result<Vec<String>, &'static str> {
     let mut words = Vec::new();
     let mut word: Option<String> = None;
     let mut chars = line.chars().peekable();

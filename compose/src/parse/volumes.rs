@@ -2,6 +2,7 @@
 
 use indexmap::IndexMap;
 use wharf_cluster::expand::has_placeholder;
+use wharf_cluster::model::{SIZE_OPTION, check_size_option};
 
 use super::field::Object;
 use super::{backup, parse_named_entries, reject_with_external, stored_files};
@@ -50,8 +51,20 @@ fn parse_driver(object: &Object<'_>, volume: &mut Volume, report: &mut Report) {
     let Some(field) = object.field("driver_opts") else { return };
     volume.driver_opts = field.parse_pairs(report);
     // A plugin checks its options itself.
-    let keys = volume.driver_opts.keys().filter(|_| volume.plugin().is_none());
-    for key in keys.filter(|key| !matches!(key.as_str(), "type" | "o" | "device")) {
-        field.error(report, format_args!("unknown option {key:?}: local volumes support type, o and device"));
+    if volume.plugin().is_some() {
+        return;
+    }
+    for key in
+        volume.driver_opts.keys().filter(|key| !matches!(key.as_str(), "type" | "o" | "device" | SIZE_OPTION))
+    {
+        field.error(
+            report,
+            format_args!("unknown option {key:?}: local volumes support type, o, device and size"),
+        );
+    }
+    if let Err(reason) = check_size_option(&volume.driver_opts) {
+        field.error(report, reason);
+    } else if volume.driver_opts.contains_key(SIZE_OPTION) && has_placeholder(&volume.name) {
+        field.error(report, "size is not possible for a volume with a placeholder in its name");
     }
 }

@@ -23,4 +23,4 @@ configs:
   nowhere: {driver: x, content: ""}
 volumes:
   v: {external: true, labels: {a: b}}
-  w: {driver_opts: {size: 3}}
+  w: {driver_opts: {sice: 3}}

@@ -44,3 +44,16 @@ fn settings_with_which_no_backup_would_be_made_are_errors() {
         assert!(error.contains(expected), "{settings}: {error}");
     }
 }
+
+#[test]
+fn a_volume_with_a_limit_can_have_backups() {
+    let backup = "x-wharf-backup: {repository: /backups, secrets: {password: word}}";
+    assert!(load(&format!("{{driver_opts: {{size: 10G}}, {backup}}}")).unwrap().backup.is_some());
+    for (volume, expected) in [
+        ("{driver_opts: {size: much}}", "size must be at least 1M"),
+        ("{driver_opts: {size: 1G, type: tmpfs, device: tmpfs}}", "cannot be combined"),
+        ("{driver_opts: {size: 1G}, name: 'data-{{.Task.Slot}}'}", "placeholder"),
+    ] {
+        assert!(load(volume).unwrap_err().contains(expected), "{volume}");
+    }
+}

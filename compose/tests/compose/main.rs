@@ -8,6 +8,7 @@ mod container_settings;
 mod fixtures;
 mod merging;
 mod moving_from_docker;
+mod ofelia;
 mod properties;
 mod real_files;
 mod schedules;

@@ -6,7 +6,7 @@ use crate::{
     control_api::agent_errors,
     leader::dispatcher::{AgentStream, Sessions},
 };
-use wharf_cluster::ids::NodeId;
+use wharf_cluster::{ids::NodeId, state::State};
 use wharf_proto::v1::{
     OpenVolume, StreamData, VolumeReply, VolumeStep, open_stream::What, stream_data::Data, volume_step::Step,
 };
@@ -34,11 +34,13 @@ impl From<OpenError> for String {
 impl AgentJob {
     pub(super) async fn open(
         sessions: &Sessions,
+        state: &State,
         id: NodeId,
         node: &str,
         volume: &str,
     ) -> Result<Self, OpenError> {
-        let what = What::Volume(OpenVolume { name: volume.to_owned() });
+        let has_limit = state.volume(volume).is_some_and(|volume| volume.spec.size_limit().is_some());
+        let what = What::Volume(OpenVolume { name: volume.to_owned(), has_limit });
         let mut stream = open_stream(sessions, id, node, what).await.map_err(OpenError::Unreachable)?;
         match stream.inbound.message().await {
             Ok(Some(StreamData { data: Some(Data::VolumeReply(_)) })) => {

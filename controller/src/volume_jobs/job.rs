@@ -128,8 +128,9 @@ impl Job {
     }
 
     pub(super) async fn open(&self, volume: &JobVolume) -> Result<AgentJob, String> {
-        volume.check_is_on_node(&self.core.published.state())?;
-        Ok(AgentJob::open(&self.sessions, volume.node, &volume.node_name, &volume.name).await?)
+        let state = self.core.published.state();
+        volume.check_is_on_node(&state)?;
+        Ok(AgentJob::open(&self.sessions, &state, volume.node, &volume.node_name, &volume.name).await?)
     }
 
     /// Rejects volumes whose tasks cannot be stopped, before any work is done.

@@ -127,8 +127,9 @@ impl VolumeMover {
     /// Copies most of the data. Returns `None` if an agent can only copy a volume as a whole.
     async fn copy_while_running(&self, from: NodeId) -> Result<Option<Transfer>, String> {
         let (from_name, to_name) = (self.find_node_name(from), self.find_node_name(self.to));
-        let source = AgentJob::open(&self.sessions, from, &from_name, &self.name).await;
-        let target = AgentJob::open(&self.sessions, self.to, &to_name, &self.name).await;
+        let state = self.core.published.state();
+        let source = AgentJob::open(&self.sessions, &state, from, &from_name, &self.name).await;
+        let target = AgentJob::open(&self.sessions, &state, self.to, &to_name, &self.name).await;
         let mut transfer = match (source, target) {
             (Ok(source), Ok(target)) => Transfer { from, source, target },
             (Err(OpenError::Unreachable(reason)), _) | (_, Err(OpenError::Unreachable(reason))) => {

@@ -36,7 +36,7 @@ pub enum VolumeCommand {
         /// Volume plugin that has the data [default: local]
         #[arg(short, long, value_name = "PLUGIN")]
         driver: Option<String>,
-        /// Option of the plugin, or mount option (type=, o= or device=), as in driver_opts of a Compose file; can be repeated
+        /// Option of the plugin, mount option (type=, o= or device=) or limit (size=10G), as in driver_opts of a Compose file; can be repeated
         #[arg(short = 'o', long = "opt", value_name = "KEY=VALUE", value_parser = parse_key_value)]
         options: Vec<(String, String)>,
     },

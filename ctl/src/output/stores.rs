@@ -65,7 +65,7 @@ pub(super) fn volume_row(volume: &Volume, wide: bool) -> Vec<String> {
         nodes.join(","),
         state.to_owned(),
         volume.used_by.join(","),
-        volume.size.map(|size| indicatif::BinaryBytes(size).to_string().replace(' ', "")).unwrap_or_default(),
+        describe_size(volume),
         describe_backup(volume),
     ];
     if wide {
@@ -76,6 +76,20 @@ pub(super) fn volume_row(volume: &Volume, wide: bool) -> Vec<String> {
     }
     row.push(format_age(volume.created));
     row
+}
+
+/// Returns the size of a volume's data, followed by its limit if it has one.
+fn describe_size(volume: &Volume) -> String {
+    let format = |bytes| indicatif::BinaryBytes(bytes).to_string().replace(' ', "");
+    let used = volume.size.map(format);
+    match volume
+        .spec
+        .as_ref()
+        .and_then(|spec| wharf_cluster::model::find_size_limit(&spec.driver, &spec.options))
+    {
+        Some(limit) => format!("{}/{}", used.as_deref().unwrap_or("-"), format(limit)),
+        None => used.unwrap_or_default(),
+    }
 }
 
 /// Returns the age of a volume's last good backup, and whether a later one has failed.

@@ -3,6 +3,7 @@
 
 mod container;
 mod mounts;
+mod schedule;
 
 use wharf_cluster::{
     ids::NodeId,
@@ -69,7 +70,7 @@ pub(super) fn complete_spec(
     let mut spec = v1::ServiceSpec::from(&model);
     let shown = convert_spec(full_name, &spec, references);
     // Clients need the number of tasks, which requests may omit.
-    written.mode = shown.mode.clone();
+    written.mode = schedule::find_shown_mode(&written).unwrap_or_else(|| shown.mode.clone());
     spec.posted = posted::encode(&shown, &written)?;
     Ok(spec)
 }
@@ -123,7 +124,9 @@ pub(super) fn apply_changes(
     if requested_networks(before) != requested_networks(after) {
         set_networks(container, requested_networks(after), context.references)?;
     }
-    change_template(template, &before.task_template, task, context)
+    let mut warnings = change_template(template, &before.task_template, task, context)?;
+    warnings.extend(schedule::apply_labels(spec, before, after)?);
+    Ok(warnings)
 }
 
 fn change_template(

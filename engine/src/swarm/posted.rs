@@ -86,7 +86,8 @@ fn find_differences(
 ) {
     match (shown, posted) {
         (shown, posted) if shown == posted => {}
-        (Value::Object(shown), Value::Object(posted)) => {
+        // A service has one mode, so the fields of two modes must never be combined.
+        (Value::Object(shown), Value::Object(posted)) if *path != ["Mode"] => {
             let new = posted.keys().filter(|key| !shown.contains_key(*key));
             for key in shown.keys().chain(new) {
                 let value = |fields: &Map<String, Value>| fields.get(key).cloned().unwrap_or_default();

@@ -1,6 +1,7 @@
 //! Routes of Docker's API below `/services`.
 
 mod describe;
+mod label_jobs;
 mod write;
 
 use std::sync::Arc;
@@ -84,7 +85,9 @@ async fn list(engine: &Arc<Engine>, call: &Call) -> Reply {
     let selected: Vec<&v1::Service> = services
         .iter()
         .filter(|service| {
+            // Clients did not create the jobs in ofelia's labels, and `docker stack deploy --prune` would remove them.
             !service.removing
+                && service.spec.as_ref().is_none_or(|spec| spec.declared_by.is_none())
                 && super::matches_prefix(&filters, "id", &[&service_id(service)])
                 && super::matches_prefix(&filters, "name", &[&service_name(&service.name)])
                 && filters.matches("mode", &service.mode)

@@ -14,9 +14,7 @@ impl TryFrom<v1::ContainerSpec> for ContainerSpec {
     type Error = Invalid;
 
     fn try_from(mut message: v1::ContainerSpec) -> Result<Self, Invalid> {
-        if message.image.is_empty() {
-            return Err(Invalid::new("image", "must not be empty"));
-        }
+        check_image(&message)?;
         check_text_lengths(&message)?;
         // This removes references such as `service:db` from the modes of the message. The code below parses the keywords that
         // remain.
@@ -76,9 +74,33 @@ impl TryFrom<v1::ContainerSpec> for ContainerSpec {
             hooks: message.hooks.map(Hooks::try_from).transpose()?.unwrap_or_default(),
             networks: network::convert_network_uses(message.networks)?,
             shared_namespaces,
+            exec_in: message.exec_in,
             lifecycle: message.lifecycle.map(Lifecycle::try_from).transpose()?,
         })
     }
+}
+
+/// Checks that a container has an image, or that it is a command in the container of a service. Such a command has no
+/// image, so that agents which do not know `exec_in` reject it.
+fn check_image(message: &v1::ContainerSpec) -> Result<(), Invalid> {
+    let Some(service) = &message.exec_in else {
+        return match message.image.is_empty() {
+            true => Err(Invalid::new("image", "must not be empty")),
+            false => Ok(()),
+        };
+    };
+    limits::check_name("exec_in", service)?;
+    let has_command = message.command.as_ref().is_some_and(|command| !command.items.is_empty());
+    let has_own_parts = !message.image.is_empty()
+        || !message.mounts.is_empty()
+        || !message.ports.is_empty()
+        || !message.networks.is_empty()
+        || message.lifecycle.is_some();
+    if has_own_parts || !has_command {
+        let reason = "needs a command, and cannot have an image, volumes, ports, networks or a lifecycle";
+        return Err(Invalid::new("exec_in", reason));
+    }
+    Ok(())
 }
 
 /// Checks the length of all texts in a message, and the names in its maps.
@@ -187,6 +209,7 @@ impl From<&ContainerSpec> for v1::ContainerSpec {
             files: spec.files.iter().map(v1::FileUse::from).collect(),
             hooks: convert_if_set(&spec.hooks),
             networks: spec.networks.iter().map(|(name, network)| (name.clone(), network.into())).collect(),
+            exec_in: spec.exec_in.clone(),
             lifecycle: spec.lifecycle.as_ref().map(v1::Lifecycle::from),
         };
         namespaces::add_service_references(&spec.shared_namespaces, &mut message);

@@ -39,6 +39,15 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
             )
         };
         let mode = convert_mode(message.mode)?;
+        if let Some(service) = &message.declared_by {
+            limits::check_name("declared_by", service)?;
+        }
+        if template.container.exec_in.is_some() && message.schedule.is_none() {
+            return Err(Invalid::new(
+                "template.container.exec_in",
+                "is only possible for jobs with a schedule",
+            ));
+        }
         Ok(ServiceSpec {
             mode,
             schedule: message.schedule.map(|schedule| convert_job_schedule(schedule, mode)).transpose()?,
@@ -53,6 +62,7 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
             depends_on: convert_dependencies(message.depends_on)?,
             // Settings that a client of Docker's API wrote, which it reads again unchanged.
             docker_settings: message.posted,
+            declared_by: message.declared_by,
         })
     }
 }
@@ -146,6 +156,7 @@ impl From<&ServiceSpec> for v1::ServiceSpec {
         };
         v1::ServiceSpec {
             mode: Some(mode),
+            declared_by: service.declared_by.clone(),
             labels: service.labels.clone(),
             template: Some((&service.template).into()),
             update: Some((&service.update).into()),

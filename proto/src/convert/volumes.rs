@@ -5,7 +5,7 @@ use crate::{limits, v1};
 use std::{collections::BTreeMap, sync::Arc};
 use wharf_cluster::{
     expand::{Field, Part, has_placeholder, parse_parts},
-    model::{BackupPolicy, LOCAL_DRIVER, VolumeSpec},
+    model::{BackupPolicy, LOCAL_DRIVER, SIZE_OPTION, VolumeSpec, check_size_option},
 };
 
 /// Converts and checks the settings of a volume.
@@ -37,8 +37,11 @@ pub fn convert_volume_spec(message: v1::VolumeSpec) -> Result<VolumeSpec, Invali
 }
 
 fn check_mount_options(options: &BTreeMap<String, String>) -> Result<(), Invalid> {
+    if options.contains_key(SIZE_OPTION) {
+        return check_size_option(options).map_err(|reason| Invalid::new("driver_opts", reason));
+    }
     if let Some(key) = options.keys().find(|key| !matches!(key.as_str(), "type" | "o" | "device")) {
-        let reason = format!("unknown option {key:?}; the options are type, o and device");
+        let reason = format!("unknown option {key:?}; the options are type, o, device and size");
         return Err(Invalid::new("driver_opts", reason));
     }
     if !options.is_empty() && !options.contains_key("device") {

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use libcontainer::oci_spec::runtime::{LinuxSeccomp, Spec};
+use libcontainer::oci_spec::runtime::LinuxSeccomp;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use super::bundle::{self, ShimSettings};
@@ -57,11 +57,21 @@ impl Inner {
         let dir = self.config.run_dir.join(&spec.id);
         let listener = self.write_bundle(&dir, &oci, &config, filter.as_deref())?;
         cgroup::create_parent(&self.config.host, &config.cgroup_path);
-        let result = self.start_shim(&dir, listener);
+        self.start_or_remove(&spec.id, &dir, listener)
+    }
+
+    /// Starts the shim for the bundle `dir`, and removes the bundle if that fails.
+    pub(super) fn start_or_remove(
+        &self,
+        id: &str,
+        dir: &Path,
+        listener: UnixListener,
+    ) -> Result<Started, CreateError> {
+        let result = self.start_shim(dir, listener);
         if result.is_err() {
             // The next call of `list` or `delete` finds and removes the rest.
-            if let Err(error) = self.remove(&spec.id) {
-                tracing::warn!(id = spec.id, %error, "could not clean up after a container that was not created");
+            if let Err(error) = self.remove(id) {
+                tracing::warn!(id, %error, "could not clean up after a container that was not created");
             }
         }
         result
@@ -70,10 +80,10 @@ impl Inner {
     /// Writes a container's directory under a temporary name and renames it, so that it appears with all its files and
     /// a socket that accepts connections. The agent creates the socket instead of the shim: clients can connect from
     /// the start, and only the exit of the shim closes it.
-    fn write_bundle(
+    pub(super) fn write_bundle(
         &self,
         dir: &Path,
-        oci: &Spec,
+        oci: &impl serde::Serialize,
         config: &ShimConfig,
         filter: Option<&Vec<u8>>,
     ) -> Result<UnixListener, CreateError> {
@@ -152,6 +162,7 @@ impl Inner {
             netns: settings.netns,
             propagations: settings.propagations,
             limit_files: settings.limit_files,
+            command_in: None,
         }
     }
 

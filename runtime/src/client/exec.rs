@@ -123,7 +123,7 @@ impl Drop for ExecFiles {
 }
 
 /// Returns the container's process with another command. `terminal` is `None` for a command without a terminal.
-fn build_process(
+pub(super) fn build_process(
     dir: &Path,
     command: &ExecSpec,
     terminal: Option<TerminalSize>,

@@ -20,7 +20,7 @@ use super::external::ExternalRuntime;
 use super::log::Log;
 use super::process::{fork_child, install_stdio, kill_children};
 use super::supervise::{ExitStatus, Stdio, Supervisor};
-use super::{console, embedded, memory, reservation};
+use super::{command, console, embedded, memory, reservation};
 use crate::layout::{
     CONSOLE_SOCKET, ERROR, EXIT, ExitRecord, Reply, SHIM_CONFIG, SOCKET, STARTED, ShimConfig, StartedRecord,
     read_json, to_nanos, write_json_atomically, write_private_file,
@@ -95,6 +95,9 @@ fn supervise_container() -> anyhow::Result<()> {
     update_memory_reservations(&config, reserving_group);
 
     let exit_status = supervisor.run()?;
+    if config.command_in.is_some() {
+        command::kill_rest_if_stopped(record.pid);
+    }
     let exit = build_exit_record(&config, &record, exit_status);
     // The exit is stored before it is reported, so that the next agent process finds it too.
     write_json_atomically(Path::new(EXIT), &exit, Durability::Content)?;
@@ -153,9 +156,10 @@ fn start(config: &ShimConfig) -> Result<(i32, Stdio), String> {
         (null()?, None)
     };
     let stdio = [stdin_reader, stdout_writer, stderr_writer];
-    let pid = match &config.runtime {
-        None => embedded::start(config, &stdio)?,
-        Some(program) => ExternalRuntime::new(program, config).start(stdio)?,
+    let pid = match (&config.command_in, &config.runtime) {
+        (Some(container), _) => command::start(container, &stdio)?,
+        (None, None) => embedded::start(config, &stdio)?,
+        (None, Some(program)) => ExternalRuntime::new(program, config).start(stdio)?,
     };
     let Some(listener) = console else {
         return Ok((pid, Stdio { stdin, stdout, stderr: Some(stderr) }));

@@ -47,5 +47,6 @@ mod stored_data;
 mod stores;
 mod untrusted_layers;
 mod volume_backups;
+mod volume_limits;
 mod volume_moves;
 mod volume_plugins;

@@ -92,3 +92,71 @@ services:
     assert_eq!(count_complete(&list_runs(&cluster, "shop/backup")), 1);
     assert!(cluster.run_ok(&["get", "services"]).contains("idle"));
 }
+
+#[test]
+fn labels_of_other_programs_start_jobs_with_both_clients() {
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
+    let image = import_busybox(&cluster, "1");
+    let stack = |name: &str, job: &str| {
+        format!(
+            r#"{name}
+services:
+  web:
+    image: {image}
+    command: [sh, -c, 'echo from web >/tmp/file; exec sleep 1000']
+    stop_signal: SIGKILL
+    labels:
+      ofelia.enabled: "true"
+      ofelia.job-exec.{job}.schedule: "@every 2s"
+      ofelia.job-exec.{job}.command: cat /tmp/file
+      ofelia.job-run.new.schedule: "@yearly"
+      ofelia.job-run.new.image: {image}
+      ofelia.job-run.new.command: echo from new
+  tick:
+    image: {image}
+    command: [echo, from tick]
+    deploy:
+      replicas: 0
+      labels: [swarm.cronjob.enable=true, swarm.cronjob.schedule=@every 2s, swarm.cronjob.skip-running=true]
+"#
+        )
+    };
+    let wait_for_output = |job: &str, output: &str| {
+        wait_until(job, 120, || list_runs(&cluster, job), |runs| count_complete(runs) > 0);
+        assert!(cluster.run_ok(&["logs", job]).contains(output), "{job}");
+    };
+    let list_jobs = || cluster.run_ok(&["get", "jobs"]);
+    cluster.apply(&stack("name: shop", "read"));
+    wait_for_output("shop/web-read", "from web");
+    cluster.run_ok(&["restart", "shop/web-new"]);
+    wait_for_output("shop/web-new", "from new");
+    // Docker's client does not see the labels of these jobs, and must not remove them.
+    let docker = cluster.docker();
+    docker.run_ok(&["service", "update", "-d", "--label-add", "a=b", "shop_web"]);
+    assert!(list_jobs().contains("shop/web-read"));
+    docker.run_ok(&["stack", "rm", "shop"]);
+
+    let deploy = |job: &str| {
+        let file = cluster.write_file("swarm.yaml", &stack("version: '3.8'", job));
+        docker.run_ok(&["stack", "deploy", "--prune", "--resolve-image", "never", "-c", &file, "blog"]);
+    };
+    deploy("read");
+    wait_for_output("blog/web-read", "from web");
+    wait_for_output("blog/tick", "from tick");
+    let task = cluster.wait_for_running("blog/web", 1, 60)[0].id.clone();
+    cluster.run_ok(&["restart", "blog/web-new"]);
+    deploy("show");
+    wait_for_output("blog/web-show", "from web");
+    wait_until("the renamed job is removed", 60, list_jobs, |jobs| !jobs.contains("web-read"));
+    assert_eq!(count_complete(&list_runs(&cluster, "blog/web-new")), 1, "the other job keeps its runs");
+    assert_eq!(cluster.wait_for_running("blog/web", 1, 60)[0].id, task, "its jobs do not restart a service");
+
+    // This command waits until the service has converged, which must not depend on the first run.
+    let labels = ["--label", "swarm.cronjob.enable=true", "--label", "swarm.cronjob.schedule=@yearly"];
+    docker.run_ok(&[&["service", "create", "-q", "--name", "rare"], &labels[..], &[&image, "true"]].concat());
+    assert!(list_jobs().contains("docker/rare") && list_runs(&cluster, "docker/rare").is_empty());
+    docker.run_ok(&["stack", "rm", "blog"]);
+    wait_until("the jobs are removed", 60, list_jobs, |jobs| {
+        !jobs.contains("blog/") && !jobs.contains("shop/")
+    });
+}

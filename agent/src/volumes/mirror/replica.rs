@@ -43,9 +43,9 @@ struct Location {
 }
 
 impl Replica {
-    /// Creates an empty directory for a copy.
+    /// Starts a copy in an empty directory, which is created if it is missing.
     pub(crate) fn create(path: PathBuf) -> io::Result<Self> {
-        DirBuilder::new().mode(0o700).create(&path)?;
+        DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
         let root = File::open(&path)?;
         Ok(Replica { path, root, blocks: HashMap::new(), directory_times: HashMap::new(), open_file: None })
     }

@@ -27,7 +27,7 @@ use crate::worker::runner::Runner;
 use crate::worker::storage::mounts::Fill;
 use crate::worker::{
     PreparedContainer, Worker,
-    storage::{mounted_volumes, mounts},
+    storage::{mounted_volumes, mounts, volume_limits},
 };
 
 /// Interval at which the progress of a pull is reported. Each report becomes an entry in the controllers' replicated
@@ -108,6 +108,11 @@ impl Runner {
             Ok(spec) => spec,
             Err(invalid) => return self.report(Status::new(TaskState::Rejected, invalid.to_string())),
         };
+        // A command in the container of another task needs nothing of its own.
+        if spec.exec_in.is_some() {
+            self.observed.is_prepared = true;
+            return self.report(Status::new(TaskState::Ready, ""));
+        }
         self.report(Status::new(TaskState::Preparing, format!("getting image {}", spec.image)));
         // From now on, there may be something to clean up when the task ends.
         self.observed.has_leftovers = true;
@@ -414,6 +419,7 @@ impl Worker {
         let volumes = volumes.filter(|name| !task.plugin_volumes.contains_key(*name));
         let (id, volumes): (_, Vec<String>) = (task.id, volumes.map(str::to_owned).collect());
         let (volume_users, is_standalone) = (self.volume_users.clone(), task.lifecycle().is_some());
+        let volume_limits = task.volume_limits.clone();
         let create = move || {
             volume_users.add(id, &volumes);
             if is_standalone {
@@ -421,6 +427,7 @@ impl Worker {
                 volume_users.mark_used(id);
             }
             mounted_volumes::mount_all(&node_config.volumes_dir, &volume_options, &node_config.name)?;
+            volume_limits::apply_all(&node_config.volumes_dir, &volume_limits, &node_config.name)?;
             let created = mounts::create(
                 requests,
                 &rootfs,

@@ -14,6 +14,11 @@ impl Runner {
     /// Starts the prepared container, and waits until it runs. Returns early if the task should stop. If the start fails,
     /// the task ends, and the controllers decide whether another task replaces it.
     pub(in crate::worker) async fn start(&mut self, task: &TaskAssignment) {
+        if let Ok(spec) = &task.container
+            && let Some(service) = &spec.exec_in
+        {
+            return self.start_command(task, spec, service).await;
+        }
         if self.prepared.is_none() {
             // The task has to be prepared again.
             self.observed.is_prepared = false;
@@ -33,6 +38,9 @@ impl Runner {
         // Waiting for the other tasks may have taken long, and the machine may be shutting down by now.
         self.block_during_shutdown(Step::Start).await;
         let Some(request) = self.prepared.as_ref().map(PreparedContainer::create_request) else { return };
+        if !self.record_single_start(task).await {
+            return;
+        }
         let runtime = self.worker.components.runtime.clone();
         let new_volumes = self.worker.volume_users.mark_used(self.id);
         let never_started = std::mem::take(&mut self.never_started);

@@ -15,7 +15,9 @@ use wharf_cluster::model::{CopyMode, Hook};
 use wharf_proto::convert::parse_copy_mode;
 use wharf_proto::v1::stream_data::Data;
 use wharf_proto::v1::volume_step::Step;
-use wharf_proto::v1::{CopyRound, RunCommand, SavedCopy, StreamData, UploadBackup, VolumeReply, VolumeStep};
+use wharf_proto::v1::{
+    CopyRound, OpenVolume, RunCommand, SavedCopy, StreamData, UploadBackup, VolumeReply, VolumeStep,
+};
 
 use super::named_volumes::is_volume_name;
 use super::paused_writers::PausedWriters;
@@ -23,7 +25,7 @@ use super::volume_transfer::stream_data;
 use crate::tasks::hooks;
 use crate::volumes::restic::Restic;
 use crate::worker::Worker;
-use files::JobFiles;
+use files::{JobFiles, Purpose};
 
 /// Number of steps that are received in advance.
 const QUEUED_STEPS: usize = 8;
@@ -49,7 +51,7 @@ impl Worker {
     /// Takes the steps that arrive in `stream` for the volume `name`, until the stream ends or a step fails.
     pub(crate) async fn run_volume_job(
         self: &Arc<Self>,
-        name: String,
+        OpenVolume { name, has_limit }: OpenVolume,
         sender: &mpsc::Sender<StreamData>,
         stream: &mut Streaming<StreamData>,
     ) -> Result<(), String> {
@@ -57,7 +59,12 @@ impl Worker {
             return Err(format!("{name:?} is not a valid volume name"));
         }
         let cancelled = CancellationToken::new();
-        let files = Some(Arc::new(Mutex::new(JobFiles::new(self.clone(), name.clone(), cancelled.clone()))));
+        let files = Some(Arc::new(Mutex::new(JobFiles::new(
+            self.clone(),
+            name.clone(),
+            has_limit,
+            cancelled.clone(),
+        ))));
         let mut job = Job {
             worker: self.clone(),
             name,
@@ -115,7 +122,9 @@ impl Job {
                 let send = move |files: &mut JobFiles, is_last| files.send_updates(&sender, is_last);
                 reply = self.run_round(&round, send).await?;
             }
-            Step::StartCopy(bytes) => self.use_files(move |files| files.start_copy(bytes)).await?,
+            Step::StartCopy(bytes) => {
+                self.use_files(move |files| files.start_copy(bytes, Purpose::Data)).await?;
+            }
             Step::Updates(updates) => self.use_files(|files| files.apply_updates(updates)).await?,
             Step::Sync(_) => self.use_files(|files| files.sync()).await?,
             Step::AcceptMove(accept) => {
@@ -147,7 +156,8 @@ impl Job {
             Step::ListBackups(volume) => reply.copies = self.find_repository()?.list(&volume).await?,
             Step::Download(id) => {
                 let bytes = self.find_repository()?.measure(&id).await?;
-                let directory = self.use_files(move |files| files.create_directory(bytes)).await?;
+                let directory =
+                    self.use_files(move |files| files.create_directory(bytes, Purpose::Data)).await?;
                 self.find_repository()?.download(&id, &directory).await?;
             }
             Step::Replace(snapshot) => {

@@ -62,6 +62,8 @@ pub struct FakeRuntime {
     pub paused: Mutex<BTreeSet<String>>,
     /// Containers that ignore the stop signal. They run until the test ends them.
     pub ignoring_stop: Mutex<BTreeSet<String>>,
+    /// Set if the start of a container is never confirmed, although it runs.
+    pub hides_starts: AtomicBool,
     /// Containers whose shim does not answer. They cannot be stopped.
     pub hung: Mutex<BTreeSet<String>>,
     /// Changed limits of running containers.
@@ -115,17 +117,31 @@ impl ContainerRuntime for FakeRuntime {
             let message = "exec: \"missing\": no such file in the container's PATH";
             return Err(CreateError::Command(CommandError::NotFound(message.to_owned())));
         }
-        let mut containers = self.containers.lock();
-        let id = request.spec.id.clone();
-        if containers.contains_key(&id) {
-            return Err(CreateError::Exists(id));
+        let started = {
+            let mut containers = self.containers.lock();
+            let id = request.spec.id.clone();
+            if containers.contains_key(&id) {
+                return Err(CreateError::Exists(id));
+            }
+            let started = Started { pid: 1000 + containers.len() as i32, started_at: SystemTime::now() };
+            let container =
+                FakeContainer { started: started.clone(), exit: watch::Sender::default(), stop_signal: None };
+            containers.insert(id, container);
+            self.created.lock().push(request);
+            started
+        };
+        if self.hides_starts.load(Ordering::SeqCst) {
+            std::future::pending::<()>().await;
         }
-        let started = Started { pid: 1000 + containers.len() as i32, started_at: SystemTime::now() };
-        let container =
-            FakeContainer { started: started.clone(), exit: watch::Sender::default(), stop_signal: None };
-        containers.insert(id, container);
-        self.created.lock().push(request);
         Ok(started)
+    }
+
+    async fn create_command(
+        &self,
+        request: wharf_runtime::api::CommandRequest,
+    ) -> Result<Started, CreateError> {
+        let spec = wharf_runtime::spec::ContainerSpec::new(&request.id, "/", request.command.args);
+        self.create(CreateRequest { spec, runtime: None, log: request.log }).await
     }
 
     async fn signal(&self, id: &str, signal: i32) -> Result<(), RuntimeError> {

@@ -78,6 +78,8 @@ pub(super) fn remove(state: &State, name: &ServiceName, volumes: bool) -> Events
     } else {
         update_stack_versions(state, [name.stack.clone()])
     };
+    let jobs = state.services_of(&name.stack).filter(|job| job.is_declared_by(service) && !job.removing);
+    events.extend(jobs.map(|job| Event::ServiceRemoving { id: job.id, volumes: false }));
     events.push(Event::ServiceRemoving { id: service.id, volumes });
     Ok(events)
 }

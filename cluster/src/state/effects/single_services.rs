@@ -76,7 +76,9 @@ pub(super) fn removes_stack(state: &State, service: &Service) -> bool {
     let name = &*service.name.stack;
     !service.spec.docker_settings.is_empty()
         && state.stack(name).is_some_and(|stack| stack.volumes.is_empty())
-        && !state.services_of(name).any(|other| other.id != service.id && !other.removing)
+        && !state
+            .services_of(name)
+            .any(|other| other.id != service.id && !other.removing && !other.is_declared_by(service))
         && !state.networks().any(|network| network.stack.as_deref() == Some(name))
         && !state.files().any(|file| file.stack.as_deref() == Some(name))
 }

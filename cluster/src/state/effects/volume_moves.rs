@@ -33,7 +33,7 @@ pub(super) fn start(state: &State, name: &str, to: NodeId) -> EventsResult {
             volume.spec.driver, to.name
         ));
     }
-    if !volume.spec.options.is_empty() {
+    if !volume.spec.is_directory() {
         return reject("is a mount (driver_opts); its data is on the device and cannot be moved".to_owned());
     }
     let Some(from) = find_source(state, volume)? else {

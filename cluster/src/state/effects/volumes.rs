@@ -194,7 +194,7 @@ pub(super) fn apply_stack(state: &State, spec: &StackSpec) -> EventsResult {
                 )));
             }
             Some(existing)
-                if existing.spec.options != wanted.options
+                if !existing.spec.can_get_options_of(wanted)
                     && is_created(state, existing)
                     && !existing.found =>
             {

@@ -173,7 +173,9 @@ impl CurrentImages {
 
 /// Returns the image name in the spec of a service.
 pub(in crate::commands) fn image_mut(service: &mut ServiceSpec) -> Option<&mut String> {
-    Some(&mut service.template.as_mut()?.container.as_mut()?.image)
+    let container = service.template.as_mut()?.container.as_mut()?;
+    // A command in the container of another service has no image.
+    container.exec_in.is_none().then_some(&mut container.image)
 }
 
 fn is_never_pulled(service: &ServiceSpec) -> bool {

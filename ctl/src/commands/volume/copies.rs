@@ -151,7 +151,9 @@ fn find_reason_to_omit(volume: &Volume, stack: &str, needs_policy: bool) -> Opti
         _ if volume.stack != stack && !volume.used_by.iter().all(|user| is_of_stack(user, stack)) => {
             Some("another stack uses it, too")
         }
-        _ if !spec.driver.is_empty() || !spec.options.is_empty() => Some("it has a driver or driver_opts"),
+        _ if !wharf_cluster::model::is_directory_volume(&spec.driver, &spec.options) => {
+            Some("it has a driver or driver_opts")
+        }
         _ if needs_policy && spec.backup.is_none() => Some("it has no x-wharf-backup"),
         0 => Some("it is on no node yet"),
         1 => None,

@@ -6,7 +6,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
-use wharf_cluster::model::NodeState;
+use wharf_cluster::model::{NodeState, is_directory_volume};
 use wharf_proto::v1::{
     DescribeNode, Interaction, Object, Volume, interaction::What, object, server_frame::Frame,
 };
@@ -19,7 +19,7 @@ const PARALLEL_REQUESTS: usize = 32;
 /// Sets the sizes of the volumes among `objects` whose data is in directories of nodes that answer.
 pub(in crate::commands) async fn add_sizes(client: &Client, objects: &mut [Object]) {
     let is_directory = |volume: &Volume| {
-        volume.spec.as_ref().is_none_or(|spec| spec.options.is_empty() && spec.driver.is_empty())
+        volume.spec.as_ref().is_none_or(|spec| is_directory_volume(&spec.driver, &spec.options))
     };
     let volumes = objects.iter_mut().filter_map(|object| match &mut object.object {
         Some(object::Object::Volume(volume)) if is_directory(volume) && !volume.homes.is_empty() => {

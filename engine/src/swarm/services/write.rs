@@ -6,7 +6,12 @@ use http::StatusCode;
 use serde_json::json;
 use wharf_proto::v1::{self, ApplyServiceRequest, UndoRolloutRequest};
 
-use super::{describe::has_replaced_tasks, find, service_id};
+use super::{
+    describe::has_replaced_tasks,
+    find,
+    label_jobs::{JobChanges, ServiceChange},
+    service_id,
+};
 use crate::{
     call::Call,
     engine::Engine,
@@ -36,9 +41,10 @@ pub(super) async fn create(engine: &Arc<Engine>, mut call: Call) -> Reply {
         )));
     }
     let name = full_name(&posted.name, &posted.labels);
-    let (spec, warnings) = convert(engine, &call, &name, None, posted).await?;
+    let (spec, jobs, warnings) = convert(engine, &call, &name, None, posted).await?;
     // Version 0: the service must not exist.
     let created = store_service(engine, name, spec, 0).await?;
+    jobs.apply(engine).await?;
     reply::json(StatusCode::CREATED, &json!({ "ID": service_id(&created), "Warnings": warnings }))
 }
 
@@ -56,7 +62,9 @@ pub(super) async fn update(engine: &Arc<Engine>, mut call: Call, name: &str) -> 
         return Err(ApiError::unsupported("renaming services is not supported"));
     }
     let posted = ServiceSpec { name: current_name, ..posted };
-    let (spec, warnings) = convert(engine, &call, &service.name, Some(&service), posted).await?;
+    let (spec, jobs, warnings) = convert(engine, &call, &service.name, Some(&service), posted).await?;
+    // The jobs come first: after a failure, the service still has its previous labels, so the next attempt finds the changes.
+    jobs.apply(engine).await?;
     store_service(engine, service.name, spec, service.version).await?;
     reply::json(StatusCode::OK, &json!({ "Warnings": warnings }))
 }
@@ -69,7 +77,7 @@ async fn convert(
     name: &str,
     service: Option<&v1::Service>,
     mut posted: ServiceSpec,
-) -> Result<(v1::ServiceSpec, Vec<String>), ApiError> {
+) -> Result<(v1::ServiceSpec, JobChanges, Vec<String>), ApiError> {
     let mut names = FileNames::of(service);
     names.add(&posted);
     let references = References::read(engine, names).await?;
@@ -97,14 +105,17 @@ async fn convert(
     if before.mounts != after.mounts {
         warnings.extend(volumes::create_missing(engine, &change::new_volumes(&posted)?).await?);
     }
-    Ok((change::complete_spec(name, spec, posted, &references)?, warnings))
+    let change = ServiceChange { name, before: &shown, after: &posted, references: &references };
+    let mut jobs = JobChanges::plan(engine, call, change, &mut spec).await?;
+    warnings.append(&mut jobs.warnings);
+    Ok((change::complete_spec(name, spec, posted, &references)?, jobs, warnings))
 }
 
 fn container_spec(spec: &ServiceSpec) -> ContainerSpec {
     spec.task_template.container_spec.clone().unwrap_or_default()
 }
 
-async fn store_service(
+pub(super) async fn store_service(
     engine: &Engine,
     service: String,
     spec: v1::ServiceSpec,

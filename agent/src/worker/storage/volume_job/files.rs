@@ -2,12 +2,12 @@
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use prost::Message;
-use rustix::fs::{CWD, RenameFlags, ioctl_ficlone, renameat_with, statvfs};
+use rustix::fs::{AtFlags, CWD, RenameFlags, StatxFlags, ioctl_ficlone, renameat_with, statvfs, statx};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use wharf_image::rootfs::file_copy::{FileHandle, measure_tree};
@@ -18,6 +18,7 @@ use super::super::named_volumes::{IncomingVolume, is_mounted, move_to_removed};
 use super::super::volume_transfer::stream_data;
 use crate::spec::volume_data_dir;
 use crate::volumes::mirror::{Replica, Round, Scanner, UpdateSink};
+use crate::volumes::quota;
 use crate::volumes::snapshots::Snapshots;
 use crate::worker::Worker;
 
@@ -26,9 +27,20 @@ const MESSAGE_SIZE: usize = 256 << 10;
 /// A copy leaves a tenth of the disk free for the containers, but at most this number of bytes.
 const MAX_RESERVE: u64 = 1 << 30;
 
+/// Later use of a copy.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// It becomes the data of the volume.
+    Data,
+    /// It becomes a snapshot or a backup.
+    Saving,
+}
+
 pub(super) struct JobFiles {
     worker: Arc<Worker>,
     name: String,
+    /// True if the volume has a size limit.
+    has_limit: bool,
     cancelled: CancellationToken,
     scanner: Option<Scanner>,
     /// Present until the copy is complete.
@@ -37,8 +49,13 @@ pub(super) struct JobFiles {
 }
 
 impl JobFiles {
-    pub(super) fn new(worker: Arc<Worker>, name: String, cancelled: CancellationToken) -> Self {
-        JobFiles { worker, name, cancelled, scanner: None, replica: None, copy: None }
+    pub(super) fn new(
+        worker: Arc<Worker>,
+        name: String,
+        has_limit: bool,
+        cancelled: CancellationToken,
+    ) -> Self {
+        JobFiles { worker, name, has_limit, cancelled, scanner: None, replica: None, copy: None }
     }
 
     pub(super) fn snapshots(&self) -> Snapshots {
@@ -103,14 +120,18 @@ impl JobFiles {
     }
 
     /// Creates the directory of the copy, if the disk has room for this number of bytes.
-    pub(super) fn create_directory(&mut self, bytes: u64) -> io::Result<PathBuf> {
+    pub(super) fn create_directory(&mut self, bytes: u64, purpose: Purpose) -> io::Result<PathBuf> {
         let copy = self.copy.insert(IncomingVolume::create(self.worker.volumes_dir(), &self.name)?);
         check_free_space(copy.directory(), bytes)?;
+        if self.has_limit && purpose == Purpose::Data {
+            // The next task sets the limit.
+            quota::create_directory(&copy.directory().join("_data")).map_err(io::Error::other)?;
+        }
         Ok(copy.directory().to_owned())
     }
 
-    pub(super) fn start_copy(&mut self, bytes: u64) -> io::Result<()> {
-        self.replica = Some(Replica::create(self.create_directory(bytes)?.join("_data"))?);
+    pub(super) fn start_copy(&mut self, bytes: u64, purpose: Purpose) -> io::Result<()> {
+        self.replica = Some(Replica::create(self.create_directory(bytes, purpose)?.join("_data"))?);
         Ok(())
     }
 
@@ -146,17 +167,17 @@ impl JobFiles {
     /// Copies the changes of the volume since the previous round.
     pub(super) fn copy_changes(&mut self, is_last: bool) -> io::Result<VolumeReply> {
         if self.scanner.is_none() {
-            self.start_local_copy(self.find_data()?)?;
+            self.start_local_copy(self.find_data()?, Purpose::Saving)?;
         }
         let (scanner, replica) =
             self.scanner.as_mut().zip(self.replica.as_mut()).ok_or_else(no_copy_error)?;
         scanner.scan(replica, is_last).map(describe_round)
     }
 
-    fn start_local_copy(&mut self, original: PathBuf) -> io::Result<()> {
+    fn start_local_copy(&mut self, original: PathBuf, purpose: Purpose) -> io::Result<()> {
         let shares_data = can_clone(&original, self.worker.volumes_dir());
         let bytes = self.start_scanner(original)?;
-        self.start_copy(if shares_data { 0 } else { bytes })
+        self.start_copy(if shares_data { 0 } else { bytes }, purpose)
     }
 
     pub(super) fn keep_snapshot(&mut self, name: &str) -> io::Result<()> {
@@ -172,7 +193,7 @@ impl JobFiles {
     }
 
     pub(super) fn load_snapshot(&mut self, name: &str) -> io::Result<()> {
-        self.start_local_copy(self.snapshots().find(name)?.join("_data"))?;
+        self.start_local_copy(self.snapshots().find(name)?.join("_data"), Purpose::Data)?;
         let is_last = true;
         let digest = self.copy_changes(is_last)?.digest;
         // A snapshot that is being deleted has another path. Files may have been missing then.
@@ -261,7 +282,10 @@ fn no_copy_error() -> io::Error {
 fn can_clone(original: &Path, directory: &Path) -> bool {
     let try_clone = || -> io::Result<bool> {
         let (source, target) = (tempfile::tempfile_in(directory)?, tempfile::tempfile_in(directory)?);
-        Ok(original.metadata()?.dev() == source.metadata()?.dev() && ioctl_ficlone(&target, &source).is_ok())
+        // On btrfs, the data of a volume with a limit is a subvolume, which has a device number of its own.
+        let find_mount =
+            |path| statx(CWD, path, AtFlags::empty(), StatxFlags::MNT_ID).map(|found| found.stx_mnt_id);
+        Ok(find_mount(original)? == find_mount(directory)? && ioctl_ficlone(&target, &source).is_ok())
     };
     try_clone().unwrap_or(false)
 }

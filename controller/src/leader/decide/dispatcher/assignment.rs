@@ -137,9 +137,11 @@ impl Assignment {
         let context = TaskContext { task: Some(id), ..TaskContext::new(service, task.slot, node) };
         let container =
             expand::expand_container(apply_connections(state, task, &template.container), &context);
-        // The agent mounts volumes that have options or a plugin. Others are plain directories, for which it needs no settings.
+        // The agent mounts volumes that have options or a plugin. Others are plain directories, which at most have a limit.
         let volumes = container.volume_names().filter_map(|name| {
-            let volume = state.volume(name).filter(|volume| !volume.spec.is_directory())?;
+            let volume = state
+                .volume(name)
+                .filter(|volume| !volume.spec.is_directory() || volume.spec.size_limit().is_some())?;
             Some((name.to_owned(), (&volume.spec).into()))
         });
         // The tasks whose namespaces this one shares are sent under the name `hosts`.

@@ -76,7 +76,9 @@ fn list_image_registries(state: &State, tasks: impl IntoIterator<Item = TaskId>)
     };
     let wanted =
         tasks.filter(|task| !task.is_final() && task.desired <= DesiredState::Running && !is_local(task));
-    wanted.filter_map(|task| Some(image_registry(&state.template_of(task)?.container.image))).collect()
+    let images = wanted.filter_map(|task| Some(&state.template_of(task)?.container.image));
+    // A command in the container of another task has no image, and gives its node no access to a registry.
+    images.filter(|image| !image.is_empty()).map(|image| image_registry(image)).collect()
 }
 
 /// Returns the credentials that an agent needs for a requested stream, with encrypted passwords.

@@ -1,0 +1,84 @@
+//! Starts the task of a job that runs its command in the container of another task (`exec_in`). The runtime treats the
+//! command like a container, so the later steps are those of all tasks.
+
+use std::time::Duration;
+
+use wharf_cluster::ids::TaskId;
+use wharf_cluster::model::{ContainerSpec, TaskState};
+use wharf_runtime::api::{CommandRequest, CreateError, ExecSpec, LogOptions};
+use wharf_runtime::spec::User;
+
+use super::prepare::PreparationFailure;
+use crate::tasks::next_step::ObservedContainer;
+use crate::tasks::task::TaskAssignment;
+use crate::worker::runner::Runner;
+
+/// Interval at which a paused container is checked.
+const PAUSE_INTERVAL: Duration = Duration::from_millis(200);
+
+impl Runner {
+    /// Starts the command in the task of `service` that the controller has chosen. Returns early if the task should stop.
+    pub(super) async fn start_command(&mut self, task: &TaskAssignment, spec: &ContainerSpec, service: &str) {
+        let owner = task.namespace_owners.get(service).copied();
+        let mut assignment = self.assignment.clone();
+        let owner = tokio::select! {
+            owner = self.wait_for_container(owner, service) => owner,
+            () = Self::wait_until_stopping(&mut assignment) => return,
+        };
+        let Some(owner) = owner else {
+            let reason = format!("the task of {service} has ended before the command could start in it");
+            return self.report_failure(PreparationFailure::temporary(reason)).await;
+        };
+        if !self.record_single_start(task).await {
+            return;
+        }
+        let command = ExecSpec {
+            env: spec.environment.iter().map(|(name, value)| format!("{name}={value}")).collect(),
+            cwd: spec.working_dir.as_ref().map(Into::into),
+            user: spec.user.clone().map(User::Name),
+            ..ExecSpec::new(spec.command.clone().unwrap_or_default())
+        };
+        let (id, container) = (self.id.to_string(), owner.to_string());
+        let request = CommandRequest { id, container, command, log: LogOptions::default() };
+        (self.observed.has_leftovers, self.never_started) = (true, false);
+        let failure = match self.worker.runtime().create_command(request).await {
+            Ok(started) => {
+                (self.started, self.observed.container) = (Some(started), ObservedContainer::Running);
+                return;
+            }
+            // The command may have run already, so it is never started again.
+            Err(CreateError::Exists(_)) => {
+                self.update_container_state().await;
+                if self.observed.container != ObservedContainer::None {
+                    return;
+                }
+                "the agent was stopped while it started the command".to_owned()
+            }
+            Err(error) => format!("cannot run the command in {service}: {error}"),
+        };
+        self.report_failure(PreparationFailure::temporary(failure)).await;
+    }
+
+    /// Waits until the container of the task `owner` runs and is not paused, as it is for a moment during a backup. Returns
+    /// `None` if that task has ended.
+    async fn wait_for_container(&mut self, owner: Option<TaskId>, service: &str) -> Option<TaskId> {
+        let (worker, owner) = (self.worker.clone(), owner?);
+        let find_state = || {
+            let state = worker.status(owner).map(|status| status.state);
+            state
+                .filter(|state| *state >= TaskState::Running)
+                .or(worker.assignment(owner).is_none().then_some(TaskState::Shutdown))
+        };
+        if find_state().is_none() {
+            self.set_message(format!("waiting for the task of {service} to run"));
+        }
+        if worker.wait_until(find_state).await.is_final() {
+            return None;
+        }
+        while worker.runtime().inspect(&owner.to_string()).await.is_ok_and(|container| container.paused) {
+            self.set_message(format!("waiting for the task of {service}, which is paused"));
+            tokio::time::sleep(PAUSE_INTERVAL).await;
+        }
+        Some(owner)
+    }
+}

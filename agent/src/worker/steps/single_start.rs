@@ -1,0 +1,30 @@
+//! Keeps a program that is never restarted from starting twice. The status of a task reaches the disk a moment after its start.
+//! After a power failure in this moment, the next agent would take the task for one that has not started yet.
+
+use wharf_cluster::model::TaskState;
+
+use super::prepare::PreparationFailure;
+use crate::tasks::task::{Status, TaskAssignment};
+use crate::worker::runner::Runner;
+
+impl Runner {
+    /// Stores that the program is about to start, if it may start only once. If that fails, ends the task and returns false.
+    pub(super) async fn record_single_start(&mut self, task: &TaskAssignment) -> bool {
+        if !task.starts_once() {
+            return true;
+        }
+        // Only the next agent reads this status. The message makes it differ from that of the running container.
+        let status = Status::new(TaskState::Starting, "starting its program");
+        let store = &self.worker.components.store;
+        let stored = async {
+            store.set_status(self.id, &status).map_err(|error| error.to_string())?;
+            store.flush().await.map_err(|error| error.to_string())
+        };
+        let Err(error) = stored.await else { return true };
+        self.report_failure(PreparationFailure::temporary(format!(
+            "cannot store the start of the task: {error}"
+        )))
+        .await;
+        false
+    }
+}

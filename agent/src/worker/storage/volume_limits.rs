@@ -1,0 +1,34 @@
+//! Gives the volumes of a task their size limits before it starts.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use super::mounts::MountError;
+use crate::spec::volume_data_dir;
+use crate::volumes::quota::{self, QuotaError};
+
+/// Creates the volumes that are missing, and sets their limits. `limits` contains bytes by the volumes' names. `node` is the
+/// node's name, for messages. Blocks.
+pub(in crate::worker) fn apply_all(
+    volumes: &Path,
+    limits: &BTreeMap<String, u64>,
+    node: &str,
+) -> Result<(), MountError> {
+    for (name, bytes) in limits {
+        quota::apply_limit(&volume_data_dir(volumes, name), *bytes).map_err(|error| {
+            let next_step = match error {
+                QuotaError::CreatedWithoutLimit => format!(
+                    "; to copy it to a directory with one: wharf volume snapshot {name} --name limit, then wharf volume \
+                     restore {name} --snapshot limit"
+                ),
+                QuotaError::Unsupported(_) | QuotaError::Io(_) => String::new(),
+            };
+            MountError::Rejected {
+                node: node.to_owned(),
+                reason: format!("volume {name}: {error}{next_step}"),
+                is_permanent: !matches!(error, QuotaError::Io(_)),
+            }
+        })?;
+    }
+    Ok(())
+}

@@ -1,0 +1,67 @@
+//! Size limits of local volumes: the option `size`, as for Docker's driver `local`.
+
+use super::VolumeSpec;
+use std::collections::BTreeMap;
+
+/// Name of the option with the limit.
+pub const SIZE_OPTION: &str = "size";
+/// Smallest limit in bytes. With less, the metadata of an empty volume may already exceed it.
+const MIN_LIMIT: u64 = 1 << 20;
+/// Prefixes of the units, each 1024 times the previous one.
+const UNITS: [&str; 6] = ["", "k", "m", "g", "t", "p"];
+
+impl VolumeSpec {
+    /// Returns the largest size of the volume's data in bytes, or `None` without a limit.
+    #[must_use]
+    pub fn size_limit(&self) -> Option<u64> {
+        find_size_limit(&self.driver, &self.options)
+    }
+
+    /// Returns whether an existing volume can get the options of `wanted`: they are the same, or only change its limit.
+    #[must_use]
+    pub fn can_get_options_of(&self, wanted: &VolumeSpec) -> bool {
+        self.options == wanted.options || self.size_limit().is_some() && wanted.size_limit().is_some()
+    }
+}
+
+/// Returns the limit in bytes of a volume with this plugin and these options. A plugin interprets its options itself.
+#[must_use]
+pub fn find_size_limit(driver: &str, options: &BTreeMap<String, String>) -> Option<u64> {
+    parse_size(options.get(SIZE_OPTION).filter(|_| driver.is_empty())?)
+}
+
+/// Returns whether the data of a volume with this plugin and these options is in a directory of its node's agent.
+#[must_use]
+pub fn is_directory_volume(driver: &str, options: &BTreeMap<String, String>) -> bool {
+    driver.is_empty() && options.keys().all(|name| name == SIZE_OPTION)
+}
+
+/// Checks the option `size` of a local volume, if it has one.
+///
+/// # Errors
+/// With the reason, if the option is invalid or conflicts with another one.
+pub fn check_size_option(options: &BTreeMap<String, String>) -> Result<(), String> {
+    let Some(text) = options.get(SIZE_OPTION) else { return Ok(()) };
+    if options.len() > 1 {
+        return Err("size cannot be combined with other options; limit a tmpfs with o: size=64m".to_owned());
+    }
+    match parse_size(text) {
+        Some(MIN_LIMIT..) => Ok(()),
+        _ => Err("size must be at least 1M; write a number with a unit, such as 10G".to_owned()),
+    }
+}
+
+/// Parses a size as Docker does: `10G`, `1.5 GiB` or a number of bytes. The result fits the kernel's signed numbers.
+fn parse_size(text: &str) -> Option<u64> {
+    let text = text.trim().to_ascii_lowercase();
+    let number_end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
+    let (number, unit) = text.split_at(number_end);
+    let unit = unit.trim_start();
+    let prefix = unit.strip_suffix("ib").filter(|prefix| !prefix.is_empty()).or(unit.strip_suffix('b'));
+    let exponent = UNITS.iter().position(|known| *known == prefix.unwrap_or(unit))?;
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    let digits: u128 = format!("{whole}{fraction}").parse().ok()?;
+    let divisor = 10_u128.checked_pow(u32::try_from(fraction.len()).ok()?)?;
+    let bytes = digits.checked_mul(1 << (10 * exponent))? / divisor;
+    i64::try_from(bytes).ok().map(i64::unsigned_abs)
+}

@@ -1,0 +1,84 @@
+//! Reads the labels with which other programs start jobs by time: [`cronjob`] those of swarm-cronjob, and [`ofelia`] those of
+//! ofelia. They come from Compose files, or from clients of Docker's API.
+
+pub mod cronjob;
+pub mod ofelia;
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use wharf_cluster::model::Schedule;
+use wharf_cluster::timetable::{ScheduleError, Timetable};
+
+/// Labels of a service or of its containers.
+pub type Labels = BTreeMap<String, String>;
+
+/// Prefixes with which an expression can name its time zone.
+const ZONE_PREFIXES: [&str; 2] = ["CRON_TZ=", "TZ="];
+
+/// Label that is invalid, or that has another effect than its user may expect.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LabelProblem {
+    /// Name of the label.
+    pub label: String,
+    /// Cause, as a sentence without its subject.
+    pub message: String,
+    /// Next step.
+    pub hint: String,
+}
+
+impl LabelProblem {
+    fn new(label: &str, message: impl Into<String>, hint: impl Into<String>) -> Self {
+        LabelProblem { label: label.to_owned(), message: message.into(), hint: hint.into() }
+    }
+}
+
+impl fmt::Display for LabelProblem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "label {}: {}; {}", self.label, self.message, self.hint)
+    }
+}
+
+/// Returns the schedule of an expression that may begin with its time zone. The schedule may be invalid.
+pub(crate) fn split_time_zone(text: &str) -> Schedule {
+    let prefixed = ZONE_PREFIXES.iter().find_map(|prefix| text.trim().strip_prefix(prefix)?.split_once(' '));
+    let (zone, expression) = prefixed.unwrap_or(("", text));
+    Schedule { cron: expression.trim().to_owned(), time_zone: zone.to_owned(), ..Schedule::default() }
+}
+
+/// Returns the message and the hint for an invalid schedule.
+pub(crate) fn describe_error(schedule: &Schedule, error: &ScheduleError) -> (String, &'static str) {
+    match error {
+        ScheduleError::TimeZone => {
+            (format!("{:?} {error}", schedule.time_zone), "write a name such as Europe/Berlin or UTC")
+        }
+        ScheduleError::Expression(_) => (
+            format!("{:?} {error}", schedule.cron),
+            "write minute, hour, day, month and weekday, such as \"30 2 * * *\", or @daily, or @every 10m",
+        ),
+    }
+}
+
+fn parse_schedule(label: &str, text: &str) -> Result<Schedule, LabelProblem> {
+    let schedule = split_time_zone(text);
+    let Err(error) = Timetable::parse(&schedule) else { return Ok(schedule) };
+    let (message, hint) = describe_error(&schedule, &error);
+    Err(LabelProblem::new(label, message, hint))
+}
+
+/// Warns about a schedule without a time zone. `program` would have used the zone of its own container.
+fn warn_about_utc(label: &str, schedule: &Schedule, program: &str) -> Option<LabelProblem> {
+    (schedule.time_zone.is_empty() && !schedule.cron.starts_with("@every")).then(|| {
+        let hint = "for another time zone, begin the schedule with one such as CRON_TZ=Europe/Berlin";
+        LabelProblem::new(
+            label,
+            format!("is in UTC, because Wharf starts the job instead of {program}"),
+            hint,
+        )
+    })
+}
+
+/// Returns whether a value is one that programs in Go take for true.
+fn is_true(value: Option<&str>) -> bool {
+    matches!(value, Some("1" | "t" | "T" | "true" | "True" | "TRUE"))
+}

@@ -1,0 +1,159 @@
+//! Labels of ofelia, `ofelia.KIND.JOB.SETTING`. Each job becomes a service of its own with a schedule. A job that Wharf
+//! cannot run causes a warning and keeps its labels, so that ofelia can still run it.
+
+mod container;
+
+use std::collections::BTreeMap;
+
+use wharf_cluster::model::{
+    Mode, Overlap, RestartCondition, RestartPolicy, Schedule, ServiceSpec, TaskTemplate,
+};
+
+use super::{LabelProblem, Labels, is_true, parse_schedule, warn_about_utc};
+
+/// Longest name of a service.
+const MAX_NAME_LENGTH: usize = 63;
+
+/// Service whose labels are read.
+#[derive(Clone, Copy)]
+pub struct LabelledService<'a> {
+    /// Name within its stack.
+    pub name: &'a str,
+    /// Labels of the service, and those of its containers.
+    pub labels: [&'a Labels; 2],
+    /// Returns the service of the same stack to which the name of a container refers.
+    pub find_service: &'a dyn Fn(&str) -> Option<String>,
+}
+
+/// Jobs in the labels of one service.
+#[derive(Debug, Default)]
+pub struct OfeliaJobs {
+    /// Specs of the jobs, by their names within the stack.
+    pub jobs: BTreeMap<String, ServiceSpec>,
+    /// Jobs that Wharf does not run, and differences from ofelia.
+    pub warnings: Vec<LabelProblem>,
+    /// Beginnings of the names of the labels that `jobs` come from.
+    prefixes: Vec<String>,
+}
+
+impl OfeliaJobs {
+    /// Removes the labels of the jobs that Wharf runs, so that ofelia does not start them a second time.
+    pub fn remove_labels(&self, labels: &mut Labels) {
+        labels.retain(|name, _| !self.prefixes.iter().any(|prefix| name.starts_with(prefix)));
+    }
+}
+
+/// Labels of one job.
+struct JobLabels<'a> {
+    kind: &'a str,
+    name: &'a str,
+    /// Names and values of the labels that were not read yet, by their setting in lower case.
+    unread: BTreeMap<String, (&'a str, &'a str)>,
+}
+
+impl<'a> JobLabels<'a> {
+    fn format_prefix(&self) -> String {
+        format!("ofelia.{}.{}.", self.kind, self.name)
+    }
+
+    /// Returns the name and the value of the label with a setting.
+    fn take(&mut self, setting: &str) -> Option<(&'a str, &'a str)> {
+        self.unread.remove(setting)
+    }
+
+    fn take_value(&mut self, setting: &str) -> Option<&'a str> {
+        self.take(setting).map(|(_, value)| value)
+    }
+
+    fn require(&mut self, setting: &str) -> Result<(&'a str, &'a str), LabelProblem> {
+        let found = self.take(setting).filter(|(_, value)| !value.trim().is_empty());
+        found.ok_or_else(|| LabelProblem::new(&(self.format_prefix() + setting), "is missing", "add it"))
+    }
+}
+
+/// Returns the jobs in the labels of a service. As for ofelia, they need the label `ofelia.enabled`.
+#[must_use]
+pub fn parse(service: LabelledService<'_>) -> OfeliaJobs {
+    let find = |label: &str| service.labels.iter().find_map(|labels| labels.get(label)).map(String::as_str);
+    let mut found = OfeliaJobs::default();
+    if !is_true(find("ofelia.enabled")) {
+        return found;
+    }
+    for mut labels in group_by_job(service.labels) {
+        // Only on ofelia's own container, a command can name another container.
+        if labels.kind == "job-exec" && !is_true(find("ofelia.service")) {
+            labels.take("container");
+        }
+        if let Err(problem) = add_job(service, &mut labels, &mut found) {
+            let message = format!("{}, so Wharf does not run this job", problem.message);
+            found.warnings.push(LabelProblem { message, ..problem });
+        }
+    }
+    found
+}
+
+/// Returns the service to which Docker's name of a container or service refers, such as `web` for `shop-web-1`.
+pub fn find_named_service(stack: &str, container: &str, exists: impl Fn(&str) -> bool) -> Option<String> {
+    let in_stack = container.strip_prefix(stack).and_then(|rest| rest.strip_prefix(['-', '_']));
+    let without_number = in_stack.and_then(|rest| rest.strip_suffix('1')?.strip_suffix(['-', '_']));
+    [Some(container), in_stack, without_number]
+        .into_iter()
+        .flatten()
+        .find(|name| exists(name))
+        .map(str::to_owned)
+}
+
+fn group_by_job(labels: [&Labels; 2]) -> impl Iterator<Item = JobLabels<'_>> {
+    let mut jobs = BTreeMap::new();
+    for (label, value) in labels.into_iter().flatten() {
+        if let ["ofelia", kind, name, setting] = label.splitn(4, '.').collect::<Vec<_>>()[..] {
+            let job = jobs.entry((kind, name)).or_insert(JobLabels { kind, name, unread: BTreeMap::new() });
+            job.unread.insert(setting.to_ascii_lowercase(), (label.as_str(), value.as_str()));
+        }
+    }
+    jobs.into_values()
+}
+
+fn add_job(
+    service: LabelledService<'_>,
+    labels: &mut JobLabels<'_>,
+    found: &mut OfeliaJobs,
+) -> Result<(), LabelProblem> {
+    let (label, text) = labels.require("schedule")?;
+    let container = match labels.kind {
+        "job-exec" => container::parse_exec(service, labels)?,
+        "job-run" | "job-service-run" => container::parse_run(labels)?,
+        kind => {
+            let hint = "use job-exec or job-run, or keep ofelia for it";
+            return Err(LabelProblem::new(label, format!("{kind} is not supported"), hint));
+        }
+    };
+    let times = parse_schedule(label, text)?;
+    let replace_invalid = |c: char| if c.is_ascii_alphanumeric() || c == '_' { c } else { '-' };
+    let name = format!("{}-{}", service.name, labels.name.chars().map(replace_invalid).collect::<String>());
+    if name.len() > MAX_NAME_LENGTH
+        || found.jobs.contains_key(&name)
+        || (service.find_service)(&name).is_some()
+    {
+        let message = format!("the name {name} is taken or longer than {MAX_NAME_LENGTH} characters");
+        return Err(LabelProblem::new(label, message, "rename the job"));
+    }
+    // ofelia lets runs overlap by default. Waiting comes closest, because it omits no run of a job that is rarely late.
+    let overlap = if is_true(labels.take_value("no-overlap")) { Overlap::Skip } else { Overlap::Wait };
+    found.warnings.extend(warn_about_utc(label, &times, "ofelia"));
+    let hint = "Wharf runs the job without it; results are in wharf get jobs and wharf events";
+    found
+        .warnings
+        .extend(labels.unread.values().map(|(label, _)| LabelProblem::new(label, "has no effect", hint)));
+    let restart = RestartPolicy { condition: RestartCondition::None, ..RestartPolicy::default() };
+    let spec = ServiceSpec {
+        mode: Mode::ReplicatedJob { completions: 1, concurrent: 1 },
+        template: TaskTemplate { container, restart, ..TaskTemplate::default() },
+        schedule: Some(Schedule { overlap, ..times }),
+        declared_by: Some(service.name.to_owned()),
+        ..ServiceSpec::default()
+    };
+    found.jobs.insert(name, spec);
+    found.prefixes.push(labels.format_prefix());
+    Ok(())
+}

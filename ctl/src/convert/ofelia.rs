@@ -1,0 +1,28 @@
+//! Adds the jobs to a stack that its services declare with ofelia's labels.
+
+use super::{cluster, compose};
+use crate::failure::{Failure, Result};
+
+pub(super) fn add_jobs(project: &compose::Project, stack: &mut cluster::StackSpec) -> Result<()> {
+    for service in project.services.values() {
+        let found = project.find_ofelia_jobs(service);
+        if let Some(spec) = stack.services.get_mut(&service.name) {
+            found.remove_labels(&mut spec.labels);
+            found.remove_labels(&mut spec.template.container.labels);
+        }
+        for (name, job) in found.jobs {
+            // The labels have the full name of a network, which may belong to another stack.
+            for network in job.template.container.networks.keys() {
+                let external = || cluster::NetworkSpec { external: true, ..cluster::NetworkSpec::default() };
+                stack.networks.entry(network.clone()).or_insert_with(external);
+            }
+            if stack.services.insert(name.clone(), job).is_some() {
+                return Err(Failure::usage(format!(
+                    "services.{}: two jobs in ofelia's labels get the name {name}; rename one of them",
+                    service.name
+                )));
+            }
+        }
+    }
+    Ok(())
+}

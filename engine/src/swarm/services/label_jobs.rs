@@ -1,0 +1,129 @@
+//! Creates, changes and removes the jobs that a service declares with ofelia's labels. The cluster itself removes them with
+//! their service.
+
+use wharf_cluster::model::{self, ServiceName};
+use wharf_compose::job_labels::{
+    Labels,
+    ofelia::{self, LabelledService, OfeliaJobs},
+};
+use wharf_proto::v1::{self, RemoveServiceRequest};
+
+use super::write::store_service;
+use crate::{
+    call::Call,
+    engine::Engine,
+    error::ApiError,
+    ids,
+    swarm::{images, references::References, schema::ServiceSpec},
+};
+
+/// Changes to the jobs of one service.
+#[derive(Default)]
+pub(super) struct JobChanges {
+    /// Full names and specs of new and changed jobs, with their current versions.
+    stored: Vec<(String, v1::ServiceSpec, u64)>,
+    /// Full names of the jobs whose labels were removed.
+    removed: Vec<String>,
+    /// Warnings for the user.
+    pub(super) warnings: Vec<String>,
+}
+
+/// Change of a service by a client.
+pub(super) struct ServiceChange<'a> {
+    /// Full name of the service.
+    pub(super) name: &'a str,
+    /// Spec that the client has read.
+    pub(super) before: &'a ServiceSpec,
+    /// Spec that the client wrote.
+    pub(super) after: &'a ServiceSpec,
+    pub(super) references: &'a References,
+}
+
+impl JobChanges {
+    /// Compares the jobs in the labels before and after a change, and removes their labels from `spec`. Jobs of
+    /// `wharf apply` are in neither of them, so they stay.
+    pub(super) async fn plan(
+        engine: &Engine,
+        call: &Call,
+        change: ServiceChange<'_>,
+        spec: &mut v1::ServiceSpec,
+    ) -> Result<Self, ApiError> {
+        let has_labels = |spec| list_labels(spec).iter().any(|labels| labels.contains_key("ofelia.enabled"));
+        if !has_labels(change.before) && !has_labels(change.after) {
+            return Ok(JobChanges::default());
+        }
+        let name: ServiceName = change.name.parse().map_err(ApiError::invalid)?;
+        let mut services = super::read(engine, Vec::new()).await?;
+        services.retain(|service| !service.removing);
+        let to_full_name = |short: &str| format!("{}/{short}", name.stack);
+        let find = |short: &str| services.iter().find(|service| service.name == to_full_name(short));
+        let is_own_job = |service: &v1::Service| {
+            service.spec.as_ref().is_some_and(|spec| spec.declared_by.as_deref() == Some(&*name.service))
+        };
+        let is_service = |short: &str| find(short).is_some_and(|service| !is_own_job(service));
+        let find_service = |container: &str| ofelia::find_named_service(&name.stack, container, is_service);
+        let parse = |spec| {
+            ofelia::parse(LabelledService {
+                name: &name.service,
+                labels: list_labels(spec),
+                find_service: &find_service,
+            })
+        };
+        let (before, after): (OfeliaJobs, OfeliaJobs) = (parse(change.before), parse(change.after));
+        after.remove_labels(&mut spec.labels);
+        after.remove_labels(
+            &mut spec.template.get_or_insert_default().container.get_or_insert_default().labels,
+        );
+        let is_removed =
+            |short: &&String| !after.jobs.contains_key(*short) && find(short).is_some_and(is_own_job);
+        let mut changes = JobChanges {
+            stored: Vec::new(),
+            removed: before.jobs.keys().filter(is_removed).map(|short| to_full_name(short)).collect(),
+            warnings: after.warnings.iter().map(ToString::to_string).collect(),
+        };
+        for (short, job) in &after.jobs {
+            let version = find(short).map_or(0, |service| service.version);
+            // A job that a user has suspended stays so when other settings change.
+            if version == 0 || before.jobs.get(short) != Some(job) {
+                let job = changes.resolve_names(engine, call, job.clone(), change.references).await?;
+                changes.stored.push((to_full_name(short), job, version));
+            }
+        }
+        Ok(changes)
+    }
+
+    /// Checks that the network of a job exists, and gives its image the name under which nodes pull it.
+    async fn resolve_names(
+        &mut self,
+        engine: &Engine,
+        call: &Call,
+        mut job: model::ServiceSpec,
+        references: &References,
+    ) -> Result<v1::ServiceSpec, ApiError> {
+        let container = &mut job.template.container;
+        container.networks.keys().try_for_each(|network| references.find_network(network).map(drop))?;
+        if container.exec_in.is_none() {
+            let found = images::find(engine, call, &container.image).await?;
+            container.image = found.name;
+            self.warnings.extend(found.warning);
+        }
+        Ok((&job).into())
+    }
+
+    pub(super) async fn apply(self, engine: &Engine) -> Result<(), ApiError> {
+        for (name, spec, version) in self.stored {
+            store_service(engine, name, spec, version).await?;
+        }
+        for service in self.removed {
+            let request = RemoveServiceRequest { request_id: ids::request_id(), service, volumes: false };
+            engine.api().remove_service(request).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the labels of a service and those of its containers.
+fn list_labels(spec: &ServiceSpec) -> [&Labels; 2] {
+    static NONE: Labels = Labels::new();
+    [&spec.labels, spec.task_template.container_spec.as_ref().map_or(&NONE, |container| &container.labels)]
+}
