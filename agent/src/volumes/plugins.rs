@@ -255,3 +255,6 @@ fn remove_record(path: &Path) {
     // This fails while the task has other mounts.
     let _ = fs::remove_dir(path.parent().unwrap_or(path));
 }
+
+#[cfg(test)]
+mod tests;

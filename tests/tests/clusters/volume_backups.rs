@@ -135,6 +135,21 @@ fn a_snapshot_of_a_stack_has_one_moment_and_can_be_restored() {
         .expect("write a file");
     cluster.start_agent(0);
     wait_for_writes();
+    check_order_of_commands(&cluster);
+}
+
+/// Checks that a job begins only after the commands of the previous one, also if that has failed.
+fn check_order_of_commands(cluster: &Cluster) {
+    let labels = "wharf.backup.before: 'echo before >>/first/order; false', \
+                  wharf.backup.after: 'sleep 0.5; echo after >>/first/order'";
+    cluster.apply(&create_stack(&import_busybox(cluster, "1"), labels, ""));
+    std::thread::scope(|scope| {
+        for name in ["a", "b"] {
+            scope.spawn(move || cluster.run_err(&["volume", "snapshot", "shop_first", "--name", name]));
+        }
+    });
+    let order = fs::read_to_string(find_volume(cluster, "shop_first").join("_data/order"));
+    assert_eq!(order.expect("the commands have run"), "before\nafter\nbefore\nafter\n");
 }
 
 #[test]
@@ -171,6 +186,18 @@ fn a_backup_by_schedule_is_restored_on_another_cluster_and_by_restic() {
     let read_id =
         |cluster: &Cluster| inspect(cluster, "shop_first")["last_backup"]["id"].as_str().map(str::to_owned);
     let first_id = read_id(&cluster).expect("the backup is recorded");
+
+    // The lock of a restic that was killed must not keep old backups from being deleted.
+    let mut restic = Command::new("restic");
+    restic.args(["--no-cache", "--repo", location, "--password-file", &password, "backup", "--stdin"]);
+    let mut killed = restic.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().expect("run restic");
+    let has_lock = || {
+        let mut locks = fs::read_dir(repository.join("locks")).expect("the repository has locks").flatten();
+        // A lock has another name while it is being written.
+        locks.any(|lock| lock.file_name().len() == 64).then_some(())
+    };
+    wait_for("a lock of restic", 60, has_lock);
+    killed.kill().and_then(|()| killed.wait()).expect("kill restic");
 
     // The schedule has one time in a year. It comes while no controller runs. A slow `apply` is repeated.
     let mut delay = Duration::from_secs(2);
