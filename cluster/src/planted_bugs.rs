@@ -42,11 +42,17 @@ pub enum Bug {
     FailedVersionRestored,
     /// Tasks may run on nodes without the data of their bind mounts.
     DirectoriesIgnored,
+    /// A run of a job starts again after its node was lost, although the job has no restart policy.
+    LostRunRepeated,
+    /// The orchestrator only sees due times that have just come.
+    LateRunsDropped,
+    /// Tasks may use a volume while its last changes are copied to another node.
+    MovingVolumeUsed,
 }
 
 impl Bug {
     /// All bugs.
-    pub const ALL: [Bug; 19] = [
+    pub const ALL: [Bug; 22] = [
         Bug::SentBeforeDurable,
         Bug::VoteForgotten,
         Bug::RequestsForgotten,
@@ -66,6 +72,9 @@ impl Bug {
         Bug::MonitorIgnored,
         Bug::FailedVersionRestored,
         Bug::DirectoriesIgnored,
+        Bug::LostRunRepeated,
+        Bug::LateRunsDropped,
+        Bug::MovingVolumeUsed,
     ];
 }
 

@@ -9,7 +9,7 @@
 //! * [`net`], [`packets`], [`stream`], [`agent_disk`]: connections and disks that can lose data
 //! * [`controller`], [`observed_replica`], [`calls`], [`leader`], [`status_exchange`]: a controller;
 //!   [`node`], [`node_task`], [`session`]: an agent
-//! * [`client`], [`workload`]: requests of clients; [`faults`]: faults
+//! * [`client`], [`workload`]: requests of clients; [`faults`]: faults; [`volumes`]: data of volumes, and their moves
 
 pub mod agent_disk;
 pub mod calls;
@@ -36,5 +36,6 @@ pub mod status_exchange;
 pub mod stream;
 pub mod time;
 pub mod trace;
+pub mod volumes;
 pub mod workload;
 pub mod world;

@@ -5,7 +5,11 @@
 
 use wharf_cluster::planted_bugs::{Bug, activate};
 use wharf_tests::sim::{
-    checks::Check, run::run_seed_with_trace, scenario::run_deposed_leader_scenario, trace::TraceMode,
+    checks::Check,
+    options::Options,
+    run::{choose_options, run_seed_with_options},
+    scenario::run_deposed_leader_scenario,
+    trace::TraceMode,
 };
 
 /// Number of seeds within which a bug must be found.
@@ -36,6 +40,9 @@ fn suitable_checks(bug: Bug) -> &'static [Check] {
         Bug::MonitorIgnored => &[Check::BatchTooEarly],
         Bug::FailedVersionRestored => &[Check::FailedVersionRestored],
         Bug::DirectoriesIgnored => &[Check::EmptyDirectory],
+        Bug::LostRunRepeated => &[Check::RunRepeated],
+        Bug::LateRunsDropped => &[Check::RunLost],
+        Bug::MovingVolumeUsed => &[Check::DataLost, Check::TwoWriters],
     }
 }
 
@@ -49,7 +56,7 @@ fn first_seed(bug: Bug) -> u64 {
         Bug::RequestsForgotten => 3,
         Bug::MonitorIgnored => 4,
         Bug::WritersOverlap => 9,
-        Bug::ReadUnconfirmed => 10,
+        Bug::ReadUnconfirmed | Bug::MovingVolumeUsed => 10,
         Bug::PlacementUnchecked => 11,
         Bug::ReportsGoBack => 13,
         Bug::SentBeforeDurable => 16,
@@ -66,7 +73,14 @@ fn assert_found(bug: Bug) {
     let first = std::env::var("WHARF_SIM_FIRST").ok().and_then(|seed| seed.parse().ok());
     let first = first.unwrap_or_else(|| first_seed(bug));
     let mut seeds = first..first + MAX_SEEDS;
-    let found = seeds.find_map(|seed| run_seed_with_trace(seed, TraceMode::Off).failure);
+    // Each bug is looked for with the workload that finds it sooner.
+    let has_schedules_and_moves =
+        matches!(bug, Bug::LostRunRepeated | Bug::LateRunsDropped | Bug::MovingVolumeUsed);
+    let found = seeds.find_map(|seed| {
+        let options = Some(choose_options(seed))
+            .filter(|options| options.has_schedules_and_moves || !has_schedules_and_moves)?;
+        run_seed_with_options(seed, Options { has_schedules_and_moves, ..options }, TraceMode::Off).failure
+    });
     activate(None);
     let failure = found.unwrap_or_else(|| panic!("{MAX_SEEDS} seeds did not find {bug:?}"));
     println!(
@@ -115,6 +129,9 @@ test_bugs! {
     a_batch_that_starts_too_early_is_found: MonitorIgnored,
     a_failed_version_that_comes_back_is_found: FailedVersionRestored,
     a_task_without_the_data_of_its_bind_mount_is_found: DirectoriesIgnored,
+    a_run_that_starts_twice_is_found: LostRunRepeated,
+    a_lost_run_is_found: LateRunsDropped,
+    a_write_that_a_move_leaves_behind_is_found: MovingVolumeUsed,
 }
 
 /// Random seeds almost never find this bug: a node must join while the previous leader is frozen, and connect to that

@@ -7,7 +7,10 @@ use super::{
     reconciliation::ReconciliationBuilder,
     restart::{self, SlotResult},
 };
-use crate::model::{DesiredState, Execution, RestartCondition, Slot, Task, TaskState};
+use crate::{
+    model::{DesiredState, Execution, RestartCondition, Slot, Task, TaskState},
+    planted_bugs::{self, Bug},
+};
 
 /// Progress of an execution or of one of its slots. That of the execution is the highest of its slots.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -58,7 +61,10 @@ fn reconcile_slot(
         return Progress::Active;
     }
     let has_never_started = slot.tasks.iter().all(|task| task.node.is_none());
-    let may_repeat = has_never_started || service.spec.template.restart.condition != RestartCondition::None;
+    let may_repeat = has_never_started
+        || service.spec.template.restart.condition != RestartCondition::None
+        // Tests activate this bug to prove that the simulation detects it.
+        || planted_bugs::is_active(Bug::LostRunRepeated);
     if may_repeat && can_get_task {
         return match restart::reconcile_slot(context, slot, changes) {
             SlotResult::HasTask | SlotResult::Replacing => Progress::Active,

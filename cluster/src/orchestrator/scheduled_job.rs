@@ -10,6 +10,7 @@ use crate::{
     command::Command,
     ids::Timestamp,
     model::{DesiredState, Execution, ExecutionState, Overlap, Schedule},
+    planted_bugs::{self, Bug},
     timetable::Timetable,
 };
 
@@ -47,6 +48,10 @@ fn find_due_times<'a>(context: &Context<'a>, changes: &mut ReconciliationBuilder
         changes.reconcile_at(service.id, next);
     }
     let last = timetable.find_last(service.handled_until, context.now)?;
+    // Tests activate this bug to prove that the simulation detects it.
+    if planted_bugs::is_active(Bug::LateRunsDropped) {
+        return (context.now.millis_since(last) < 1_000).then_some(Due { schedule, first: last, last });
+    }
     Some(Due { schedule, first: timetable.find_next(service.handled_until)?, last })
 }
 

@@ -10,6 +10,7 @@ use crate::{
     ids::NodeId,
     level::Level,
     model::{Node, PluginScope, Protocol, Slot, Volume, VolumeSpec},
+    planted_bugs::{self, Bug},
 };
 use std::{
     cell::OnceCell,
@@ -94,7 +95,8 @@ impl<'a> Locations<'a> {
         if volume.removing {
             return Err(Reason::Volume(format!("volume {name} is being removed")));
         }
-        if let Some(moving) = &volume.moving {
+        // Tests activate this bug to prove that the simulation detects it.
+        if let Some(moving) = volume.moving.filter(|_| !planted_bugs::is_active(Bug::MovingVolumeUsed)) {
             let to = self.state.node_name(moving.to);
             return Err(Reason::Volume(format!("volume {name} is being moved to {to}")));
         }

@@ -12,7 +12,9 @@ mod replacements;
 mod responses;
 mod returning_tasks;
 mod rollouts;
+mod runs;
 mod tasks;
+mod volumes;
 mod writers;
 
 pub use agents::Agents;
@@ -24,7 +26,9 @@ pub use replacements::check_replacements;
 pub use responses::Responses;
 pub use returning_tasks::check_returning_tasks;
 pub use rollouts::{Rollouts, check_batches};
+pub use runs::Runs;
 pub use tasks::Tasks;
+pub use volumes::Volumes;
 pub use writers::Writers;
 
 use super::options::Options;
@@ -50,6 +54,12 @@ pub enum Check {
     TwoWriters,
     /// A slot started on a node without the data of its bind mount.
     EmptyDirectory,
+    /// A container used outdated data of a volume, or the latest data was deleted.
+    DataLost,
+    /// A due time of a job has neither started a run nor is reported as skipped.
+    RunLost,
+    /// A due time of a job has two runs, or the program of a run started twice without a restart policy.
+    RunRepeated,
     /// A running task was stopped for a successor that no node can run.
     StoppedWithoutReplacement,
     /// A task was assigned to a node that cannot run it.
@@ -95,6 +105,9 @@ impl fmt::Display for Check {
             Check::SlotHeldTwice => "two containers of a slot run",
             Check::TwoWriters => "a slot has two writers",
             Check::EmptyDirectory => "a slot started without the data of its bind mount",
+            Check::DataLost => "data of a volume was lost",
+            Check::RunLost => "a run of a job was lost",
+            Check::RunRepeated => "a run of a job was repeated",
             Check::StoppedWithoutReplacement => "a running task was stopped for one without a node",
             Check::BadPlacement => "a task was placed on a node that cannot run it",
             Check::StaleRead => "a stale read",
@@ -153,6 +166,10 @@ pub struct Checks {
     pub joins: Joins,
     /// Updates that were rolled back.
     pub rollouts: Rollouts,
+    /// Runs of jobs with a schedule.
+    pub runs: Runs,
+    /// Data of volumes that move.
+    pub volumes: Volumes,
 }
 
 impl Checks {

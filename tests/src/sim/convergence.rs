@@ -2,13 +2,15 @@
 //! desired tasks, and each task that does not run has an explanation. A slot is a position of a service, such as its
 //! second replica. The tasks of a slot replace one another.
 
-use super::{client::Client, world::World};
+use super::{client::Client, workload::is_moved_volume, world::World};
 use std::collections::{BTreeMap, BTreeSet};
 use wharf_cluster::{
     current_tasks::CurrentTasks,
     feasibility::{Candidate, check_eligibility, check_placement_rules},
     ids::{NodeId, TaskId},
-    model::{Mode, NodeState, RestartCondition, RolloutState, Service, Slot, Task, TaskState},
+    model::{
+        KEPT_EXECUTIONS, Mode, NodeState, RestartCondition, RolloutState, Service, Slot, Task, TaskState,
+    },
     orchestrator::{Limits, Scope, reconcile},
     scheduler::schedule,
     state::State,
@@ -39,14 +41,21 @@ impl World {
         ensure(changes.commands.is_empty(), || describe(&changes.commands))?;
         // Work that is due in more than an hour does not count, such as giving up the tasks of a lost node after
         // a day.
+        // The next run of a job is always due soon.
+        let is_scheduled = |id| state.service(id).is_some_and(|service| service.spec.schedule.is_some());
+        let mut later = changes.later_reconciliations.iter();
         let has_work_soon =
-            changes.later_reconciliations.iter().any(|(_, wake)| wake.millis_since(now) < HOUR_MILLIS);
+            later.any(|(id, wake)| wake.millis_since(now) < HOUR_MILLIS && !is_scheduled(*id));
         ensure(!has_work_soon, || describe(&changes.later_reconciliations))?;
         let placements = schedule(&state).commands();
         ensure(placements.is_empty(), || describe(&placements))?;
         for service in state.services() {
             check_service(&state, service)?;
+            // A run whose tasks have no node can keep the next one waiting.
+            let is_late = self.checks.runs.is_due(service.id, now) && service.running_execution().is_none();
+            ensure(!is_late, || format!("{} is due and does not run", service.name))?;
         }
+        self.check_volumes(&state)?;
         self.check_containers(&state)
     }
 
@@ -74,6 +83,29 @@ impl World {
         Ok((*view.state).clone())
     }
 
+    /// Checks that all moves have ended, and that only the node of a volume has its data, which is the latest.
+    fn check_volumes(&self, state: &State) -> CheckResult {
+        for volume in state.volumes().filter(|volume| is_moved_volume(&volume.name)) {
+            let name = &*volume.name;
+            ensure(volume.moving.is_none(), || format!("{name} is still moving"))?;
+            for machine in &self.nodes {
+                let has_volume = machine.id.is_some_and(|id| volume.nodes.contains_key(&id));
+                let copy = machine.volumes.get(name);
+                let is_right = match has_volume {
+                    true => self.checks.volumes.is_latest(name, &copy.copied().unwrap_or_default()),
+                    false => copy.is_none(),
+                };
+                ensure(is_right, || {
+                    format!("{name} is on {:?}, and {:?} has {copy:?}", volume.nodes, machine.id)
+                })?;
+            }
+        }
+        let deleting = state
+            .nodes()
+            .find(|node| !node.volumes.to_delete.is_empty() && node.status.state == NodeState::Ready);
+        ensure(deleting.is_none(), || format!("a node does not delete its data: {deleting:?}"))
+    }
+
     /// Checks that the machines run exactly the desired containers.
     fn check_containers(&self, state: &State) -> CheckResult {
         let mut joined_machines = 0;
@@ -92,6 +124,9 @@ impl World {
                 .filter(|id| state.task(*id).is_some_and(|task| task.status.state >= TaskState::Starting))
                 .collect();
             ensure(running == expected, || format!("node {id} runs {running:?}, not {expected:?}"))?;
+            let mut present = machine.containers.keys().chain(&machine.prepared);
+            let left = present.find(|task| !state.load(id).tasks.contains(*task));
+            ensure(left.is_none(), || format!("node {id} has not cleaned up after {left:?}"))?;
         }
         // Nodes whose machines were reset must be removed or down.
         let present_nodes = state.nodes().filter(|node| node.status.state != NodeState::Down).count();
@@ -123,9 +158,11 @@ fn check_service(state: &State, service: &Service) -> CheckResult {
     }
     for (slot, tasks) in &slots {
         let ended = tasks.iter().filter(|task| task.is_final()).count();
-        ensure(ended <= Limits::default().max_ended_tasks, || {
-            format!("{name}.{slot} keeps {ended} ended tasks")
-        })?;
+        let is_scheduled = service.spec.schedule.is_some();
+        ensure(
+            ended <= if is_scheduled { KEPT_EXECUTIONS } else { Limits::default().max_ended_tasks },
+            || format!("{name}.{slot} keeps {ended} ended tasks"),
+        )?;
         for task in tasks.iter().filter(|task| task.is_wanted()) {
             check_task(state, service, task)?;
         }
@@ -163,6 +200,13 @@ fn check_mode(state: &State, service: &Service, slots: &BTreeMap<Slot, Vec<&Task
     let is_filled =
         |tasks: &[&Task]| tasks.iter().any(|task| task.is_wanted()) || may_stay_empty(service, tasks);
     match service.spec.mode {
+        // Runs of all jobs may never pause at the same time, so a run only has to have a task.
+        _ if service.spec.schedule.is_some() => {
+            let has_task = slots.values().flatten().any(|task| task.is_wanted() || task.is_recoverable());
+            ensure(has_task == service.running_execution().is_some(), || {
+                format!("{name} has the run {:?}, and a task: {has_task}", service.running_execution())
+            })
+        }
         Mode::Replicated { replicas } => {
             ensure(slots.len() == replicas as usize, || format!("{name} has {} slots", slots.len()))?;
             let empty = slots.iter().find(|(_, tasks)| !is_filled(tasks));

@@ -14,7 +14,11 @@ use super::{
     time::{MILLI, Micros},
     world::{World, trace},
 };
-use std::{collections::BTreeMap, mem, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    mem,
+    time::Duration,
+};
 use wharf_cluster::{
     command::Command,
     ids::{ControllerId, NodeId, Timestamp},
@@ -57,6 +61,8 @@ pub struct LeaderState {
     pub reachability: Reachability,
     streams_by_session: BTreeMap<SessionKey, u64>,
     sessions_by_stream: BTreeMap<u64, SessionKey>,
+    /// Numbers of the moves of volumes that this leader executes, or that an earlier one has started.
+    known_moves: BTreeSet<u64>,
     is_changing_members: bool,
     /// Earliest time of the next membership change.
     next_member_change: Micros,
@@ -82,6 +88,12 @@ impl LeaderState {
         (self.dispatcher.count_responding(elapsed), agents_elsewhere.collect())
     }
 
+    /// Returns whether the session on a stream belongs to this leader.
+    #[must_use]
+    pub fn has_session(&self, stream: u64) -> bool {
+        self.sessions_by_stream.contains_key(&stream)
+    }
+
     /// Returns the time since the leadership began.
     #[must_use]
     pub fn elapsed(&self, local_time: Micros) -> Duration {
@@ -92,6 +104,25 @@ impl LeaderState {
 impl World {
     fn leader_state(&mut self, controller: usize) -> Option<&mut LeaderState> {
         self.controllers[controller].process.as_mut()?.leader_state.as_mut()
+    }
+
+    /// Returns the number of a controller's leadership, or `None` if it is not the leader.
+    #[must_use]
+    pub fn find_leadership(&self, controller: usize) -> Option<u64> {
+        Some(self.controllers[controller].process.as_ref()?.leader_state.as_ref()?.number)
+    }
+
+    /// Starts to execute the moves of volumes that clients have requested from this leader.
+    fn start_new_moves(&mut self, controller: usize, state: &State) {
+        for volume in state.volumes() {
+            if let Some(moving) = volume.moving
+                && let Some(leader_state) = self.leader_state(controller)
+                && leader_state.known_moves.insert(moving.number)
+            {
+                let leadership = leader_state.number;
+                self.start_move(controller, leadership, volume.name.to_string(), moving);
+            }
+        }
     }
 
     /// Returns the timestamp for a controller's proposals.
@@ -160,6 +191,7 @@ impl World {
             reachability: Reachability::new(Duration::ZERO, timings.node_timeout(state.nodes().count())),
             streams_by_session: BTreeMap::new(),
             sessions_by_stream: BTreeMap::new(),
+            known_moves: state.volumes().filter_map(|volume| Some(volume.moving?.number)).collect(),
             is_changing_members: false,
             next_member_change: start,
             next_wake: 0,

@@ -10,6 +10,7 @@ use super::{
     session::Session,
     stream::StreamEnd,
     time::{Clock, MILLI, Micros},
+    volumes::VolumeCopy,
     world::{Event, World, trace},
 };
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -100,6 +101,8 @@ pub struct Agent {
     pub failed_sessions: u32,
     /// Number of consecutive redirects.
     pub redirects: u32,
+    /// Numbers of the moves whose copies the agent must not store any more.
+    pub cancelled_moves: BTreeSet<u64>,
     /// Flushes in progress by number, each with the number of writes that it covers.
     flushes: BTreeMap<u64, (usize, FlushPurpose)>,
 }
@@ -125,6 +128,8 @@ pub struct NodeMachine {
     pub containers: BTreeMap<TaskId, Container>,
     /// Tasks with a prepared root file system and network.
     pub prepared: BTreeSet<TaskId>,
+    /// Data of the volumes that move, by name.
+    pub volumes: BTreeMap<String, VolumeCopy>,
     /// True after a restart of the machine until the agent gets its assignment. It starts no container until then,
     /// because other nodes may have its tasks by now.
     pub awaits_assignment: bool,
@@ -209,6 +214,7 @@ impl World {
             session: None,
             failed_sessions: 0,
             redirects: 0,
+            cancelled_moves: BTreeSet::new(),
             flushes: BTreeMap::new(),
         };
         machine.agent = Some(agent);
@@ -257,6 +263,7 @@ impl World {
                 self.checks.writers.record_container_end(task);
             }
         }
+        self.checks.volumes.record_reboot(node);
         self.nodes[node].prepared.clear();
         self.nodes[node].awaits_assignment = true;
     }

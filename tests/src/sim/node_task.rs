@@ -55,6 +55,16 @@ impl NodeTask {
         let spec = self.assignment.as_ref().and_then(|task| task.container.as_ref().ok());
         spec.map(|spec| spec.image.clone()).unwrap_or_default()
     }
+
+    /// Returns whether the task has not ended and may use a volume. The volumes of a task that is not assigned are unknown.
+    #[must_use]
+    pub fn may_use_volume(&self, name: &str) -> bool {
+        let has_volume = |task: &TaskAssignment| {
+            task.container.as_ref().is_ok_and(|spec| spec.volume_names().any(|used| used == name))
+        };
+        self.assignment.as_ref().is_none_or(has_volume)
+            && !self.observed.state.is_some_and(TaskState::is_final)
+    }
 }
 
 impl World {
@@ -105,6 +115,14 @@ impl World {
                     return self.start_work(node, task, Work::Prepare, duration);
                 }
                 Step::Start => {
+                    // Only the check of runs depends on this record.
+                    if node_task.assignment.as_ref().is_some_and(TaskAssignment::starts_once)
+                        && self.options.has_schedules_and_moves
+                    {
+                        let disk = &mut self.nodes[node].disk;
+                        disk.write(Write::Status(task, Box::new(Status::new(TaskState::Starting, ""))));
+                        disk.mark_flushed(disk.write_count());
+                    }
                     let duration = self.rng.exponential(100 * MILLI);
                     return self.start_work(node, task, Work::Start, duration);
                 }
@@ -228,6 +246,14 @@ impl World {
         let writers_checked = self.checks.writers.check_container_start(node, task);
         let directories_checked = self.checks.directories.check_container_start(node, task);
         self.record_check(slot_checked.and(writers_checked).and(directories_checked));
+        let (run_checked, volumes) =
+            (self.checks.runs.check_container_start(task), &mut self.nodes[node].volumes);
+        let count = volumes.len();
+        let volume_checked = self.checks.volumes.check_container_start(node, task, volumes);
+        if volumes.len() > count {
+            self.report_volumes(node);
+        }
+        self.record_check(run_checked.and(volume_checked));
         let exit = if image.starts_with("job") {
             Some((self.rng.exponential(3 * SECOND), 0))
         } else if image.starts_with("bad") && self.options.failures_enabled {
@@ -258,6 +284,8 @@ impl World {
             trace!(self, "machine {node}: container of task {task} ends: {exit_code}");
             self.checks.agents.record_container_end(task);
             self.checks.writers.record_container_end(task);
+            let checked = self.checks.volumes.check_container_end(node, task, &mut self.nodes[node].volumes);
+            self.record_check(checked);
         }
     }
 

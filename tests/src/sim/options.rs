@@ -51,6 +51,8 @@ pub struct Options {
     pub level: Level,
     /// True if pulls and containers can fail.
     pub failures_enabled: bool,
+    /// True if jobs have schedules, and clients move volumes and tasks.
+    pub has_schedules_and_moves: bool,
 }
 
 impl Options {
@@ -90,6 +92,7 @@ impl Options {
             mass_loss_hold: Duration::from_secs(choose(rng, &[12, 30, 120])),
             level,
             failures_enabled: true,
+            has_schedules_and_moves: level == Level::NEWEST && rng.chance(0.6),
         }
     }
 }

@@ -67,8 +67,19 @@ pub fn run_seed(seed: u64) -> Outcome {
 /// Runs a seed with a trace.
 #[must_use]
 pub fn run_seed_with_trace(seed: u64, mode: TraceMode) -> Outcome {
+    run_seed_with_options(seed, choose_options(seed), mode)
+}
+
+/// Returns the settings of a seed.
+#[must_use]
+pub fn choose_options(seed: u64) -> Options {
     // The settings have their own generator, so that a change to them does not affect the rest of a run.
-    let options = Options::choose(&mut Rng::new(!seed));
+    Options::choose(&mut Rng::new(!seed))
+}
+
+/// Runs a seed with these settings.
+#[must_use]
+pub fn run_seed_with_options(seed: u64, options: Options, mode: TraceMode) -> Outcome {
     let mut world = World::new(seed, options, mode);
     let result = catch_unwind(AssertUnwindSafe(|| simulate(&mut world)));
     if let Err(panic) = result {
@@ -84,6 +95,8 @@ pub fn run_seed_with_trace(seed: u64, mode: TraceMode) -> Outcome {
     stats.commands = world.checks.history.commands;
     stats.writes = world.checks.responses.writes;
     stats.reads = world.checks.responses.reads;
+    stats.runs = world.checks.runs.count;
+    stats.volume_moves = world.checks.volumes.moves;
     if world.net.lost > 0 {
         stats.faults.insert("message lost", world.net.lost);
     }

@@ -29,6 +29,7 @@ fn start_cluster(node_count: usize) -> World {
         orphan_after: 24 * 60 * 60 * 1000,
         level: Level::NEWEST,
         failures_enabled: false,
+        has_schedules_and_moves: false,
         ..Options::choose(&mut Rng::new(1))
     };
     let mut world = World::new(1, options, TraceMode::Off);

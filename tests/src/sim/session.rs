@@ -77,7 +77,7 @@ impl World {
         let address = agent.addresses.front().cloned().unwrap_or_default();
         let held = (agent.held != Generation::default()).then_some(agent.held);
         let description = Some((&machine.description).into());
-        let hello = Hello { description, held, ..Hello::default() };
+        let hello = Hello { description, held, volumes: self.list_volumes(node), ..Hello::default() };
         let Some(controller) = self.controllers.iter().position(|machine| machine.address == address) else {
             return self.end_session(node, &SessionEnd::Failed);
         };
@@ -101,13 +101,17 @@ impl World {
 
     /// Sends the changed description of a machine in the session of its agent, if there is one.
     pub fn send_description(&mut self, node: usize) {
-        let machine = &self.nodes[node];
-        let session = machine.agent.as_ref().and_then(|agent| agent.session.as_ref());
+        let description = (&self.nodes[node].description).into();
+        self.send_in_session(node, agent_message::Message::Description(description));
+    }
+
+    /// Sends a message in the session of an agent. Without one, the next session begins with the current state.
+    pub fn send_in_session(&mut self, node: usize, message: agent_message::Message) {
+        let session = self.nodes[node].agent.as_ref().and_then(|agent| agent.session.as_ref());
         if let Some(stream) =
             session.filter(|session| session.position.is_some()).map(|session| session.stream)
         {
-            let description = (&machine.description).into();
-            self.send_to_controller(stream, agent_message::Message::Description(description));
+            self.send_to_controller(stream, message);
         }
     }
 
@@ -241,8 +245,12 @@ impl World {
             }
             // Simulated agents stop tasks at once, instead of waiting until no node sends them new connections.
             Message::TasksReleased(_) => Ok(()),
-            // Simulated agents have no files, volumes or images.
-            Message::File(_) | Message::RemoveVolumes(_) | Message::Registries(_) => Ok(()),
+            Message::RemoveVolumes(request) => {
+                self.remove_volumes(node, request);
+                Ok(())
+            }
+            // Simulated agents have no files or images.
+            Message::File(_) | Message::Registries(_) => Ok(()),
             // They open no streams, and keep the heartbeat settings of `Welcome`, which `Pace` would change.
             Message::OpenStream(_) | Message::HeartbeatTaken(_) | Message::Pace(_) => Ok(()),
         }
@@ -264,6 +272,8 @@ impl World {
         self.stats.sessions += 1;
         trace!(self, "agent {node}: session {} in term {}", welcome.session, welcome.term);
         self.schedule_node_event(node, 0, NodeEvent::Heartbeat(stream));
+        // The volumes may have changed since the first message.
+        self.report_volumes(node);
         Ok(())
     }
 

@@ -115,6 +115,7 @@ impl World {
             disk: AgentDisk::default(),
             containers: BTreeMap::new(),
             prepared: BTreeSet::new(),
+            volumes: BTreeMap::new(),
             awaits_assignment: false,
             paused_events: None,
         });
@@ -125,6 +126,7 @@ impl World {
     pub fn reset_node(&mut self, node: usize) {
         trace!(self, "machine {node} leaves the cluster");
         self.reboot(node);
+        self.reset_volumes(node);
         self.nodes[node].disk = AgentDisk::default();
         let machine = &mut self.nodes[node];
         machine.id = None;

@@ -21,6 +21,10 @@ pub struct Stats {
     pub terms: u64,
     /// Started containers.
     pub containers: u64,
+    /// Runs of jobs that have started at a due time.
+    pub runs: u64,
+    /// Completed moves of volumes.
+    pub volume_moves: u64,
     /// Opened sessions.
     pub sessions: u64,
     /// Created snapshots.
@@ -47,6 +51,8 @@ impl Stats {
         self.reads += other.reads;
         self.terms += other.terms;
         self.containers += other.containers;
+        self.runs += other.runs;
+        self.volume_moves += other.volume_moves;
         self.sessions += other.sessions;
         self.snapshots += other.snapshots;
         self.installs += other.installs;
@@ -68,6 +74,8 @@ impl fmt::Display for Stats {
         writeln!(f, "leaders            {}", self.terms)?;
         writeln!(f, "sessions           {}", self.sessions)?;
         writeln!(f, "containers started {}", self.containers)?;
+        writeln!(f, "runs of schedules  {}", self.runs)?;
+        writeln!(f, "volumes moved      {}", self.volume_moves)?;
         writeln!(f, "snapshots          {} created, {} installed", self.snapshots, self.installs)?;
         writeln!(f, "faults             {}", self.faults.values().sum::<u64>())?;
         for (kind, count) in &self.faults {

@@ -1,5 +1,5 @@
 //! Random operations of clients. They apply, change, scale, restart, roll back and remove stacks with all
-//! kinds of services, drain and label nodes, and read.
+//! kinds of services, drain and label nodes, move volumes, and read.
 
 use super::{rng::Rng, world::World};
 use std::collections::BTreeMap;
@@ -8,8 +8,9 @@ use wharf_cluster::{
     ids::{ControllerId, NodeId},
     level::Level,
     model::{
-        Availability, FailureAction, Mode, Mount, MountKind, Order, Port, Preference, RestartCondition,
-        RestartPolicy, ServiceName, ServiceSpec, StackSpec, Strategy, Submounts, UpdateConfig, VolumeSpec,
+        Availability, FailureAction, Mode, Mount, MountKind, Order, Overlap, Port, Preference,
+        RestartCondition, RestartPolicy, Schedule, ServiceName, ServiceSpec, StackSpec, Strategy, Submounts,
+        UpdateConfig, VolumeSpec,
     },
 };
 
@@ -34,6 +35,8 @@ pub enum Operation {
 const STACKS: [&str; 2] = ["blog", "shop"];
 /// Name of the volume on a shared file system in each stack.
 const SHARED_VOLUME: &str = "share";
+/// End of the name of the volume that clients move in each stack. Only the service `api` uses it.
+const MOVED_VOLUME: &str = "_moved";
 /// Names of the services. The index determines a service's mode: two are replicated, one is global, one is a
 /// replicated job and one a global job.
 const SERVICES: [&str; 5] = ["web", "api", "agent", "job", "everywhere"];
@@ -130,6 +133,42 @@ fn choose_service_spec(rng: &mut Rng, stack: &str, service: usize) -> ServiceSpe
     spec
 }
 
+/// Returns whether clients move a volume between nodes.
+#[must_use]
+pub fn is_moved_volume(name: &str) -> bool {
+    name.ends_with(MOVED_VOLUME)
+}
+
+/// Gives `api` the volume that moves, and most jobs a schedule.
+fn add_schedule_or_volume(rng: &mut Rng, stack: &str, name: &str, spec: &mut ServiceSpec) {
+    let template = &mut spec.template;
+    if name == "api" {
+        let kind =
+            MountKind::Volume { name: Some(format!("{stack}{MOVED_VOLUME}")), nocopy: false, subpath: None };
+        // Other data would keep the tasks on the old node, and a move is refused for tasks that are not restarted.
+        template.container.mounts = vec![Mount { kind, target: "/data".to_owned(), read_only: false }];
+        template.restart.condition = RestartCondition::Any;
+    }
+    if !spec.mode.is_job() {
+        return;
+    }
+    // The jobs of one stack never have a restart policy, so their programs must never start twice.
+    if stack == STACKS[0] {
+        template.restart.condition = RestartCondition::None;
+    }
+    if let Mode::ReplicatedJob { completions, .. } = &mut spec.mode {
+        // Each run starts all tasks, and many of them only make the simulation slower.
+        *completions = (*completions).min(2);
+    }
+    // Schedules are rarely removed, because the job then runs at once.
+    spec.schedule = rng.chance(0.9).then(|| Schedule {
+        cron: if rng.chance(0.9) { "@every 10s" } else { "@every 25s" }.to_owned(),
+        overlap: *rng.choose(&[Overlap::Skip, Overlap::Wait, Overlap::Replace]).unwrap_or(&Overlap::Skip),
+        start_deadline: rng.chance(0.2).then_some(3_000),
+        ..Schedule::default()
+    });
+}
+
 impl World {
     /// Selects a random operation.
     pub fn choose_operation(&mut self) -> Operation {
@@ -140,6 +179,10 @@ impl World {
         // Each range is the share of an operation in percent.
         let command = match self.rng.range(0..=99) {
             0..=29 => return Operation::Read(stack.to_owned()),
+            // Moves need time without other changes, so they replace most changes of whole stacks.
+            30..=45 if self.options.has_schedules_and_moves => {
+                Command::MoveVolume { name: format!("{stack}{MOVED_VOLUME}"), to: node }
+            }
             30..=54 => self.choose_stack(stack),
             55..=69 => {
                 let replicas = u32::try_from(self.rng.range(0..=8)).unwrap_or(1);
@@ -174,7 +217,11 @@ impl World {
         let mut services = BTreeMap::new();
         for (service, name) in SERVICES.iter().enumerate() {
             if self.rng.chance(0.6) {
-                services.insert((*name).to_owned(), choose_service_spec(&mut self.rng, stack, service));
+                let mut spec = choose_service_spec(&mut self.rng, stack, service);
+                if self.options.has_schedules_and_moves {
+                    add_schedule_or_volume(&mut self.rng, stack, name, &mut spec);
+                }
+                services.insert((*name).to_owned(), spec);
             }
         }
         let existing = self.checks.history.latest_state().and_then(|state| state.stack(stack));

@@ -15,6 +15,7 @@ use super::{
     stream::{Frame, Lane, Stream},
     time::Micros,
     trace::{Trace, TraceMode},
+    volumes::Mover,
 };
 use std::{collections::BTreeMap, time::Instant};
 use wharf_cluster::ids::TaskId;
@@ -83,6 +84,8 @@ pub enum Event {
         /// Content.
         event: ClientEvent,
     },
+    /// Take the next step of a volume's move.
+    Move(Box<Mover>),
     /// End this fault.
     EndFault(ActiveFault),
     /// Start a random fault.
@@ -261,6 +264,7 @@ impl World {
                 self.exit_container(node, task, container, exit_code);
             }
             Event::Client { client, event } => self.handle_client_event(client, event),
+            Event::Move(mover) => self.continue_move(mover),
             Event::EndFault(fault) => self.end_fault(fault),
             Event::StartFault => self.start_next_fault(),
             Event::Wake => {}

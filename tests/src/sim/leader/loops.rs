@@ -135,6 +135,7 @@ impl World {
                 self.propose_commands(controller, proposer, commands);
             }
         }
+        self.start_new_moves(controller, &state);
         self.change_members(controller);
         self.schedule_next_run(controller, wall_time);
         has_decided
