@@ -22,8 +22,8 @@ use wharf_image::images::ImagesError;
 use wharf_image::registry::RegistryError;
 use wharf_image::rootfs::mounts::UserNamespace;
 use wharf_image::{
-    Digest, ImageName, ImageNameError, ImageRecord, Images, Platform, PruneResult, PullError, PullOptions,
-    PullPolicy, SnapshotKey, StoredImage,
+    Change, ContainerView, Digest, ImageName, ImageNameError, ImageRecord, Images, LayerError, Platform,
+    PruneResult, PullError, PullOptions, PullPolicy, SnapshotKey, StoredImage,
 };
 
 pub(crate) use garbage_collection::collect_garbage;
@@ -118,6 +118,9 @@ pub trait ImageSource: Send + Sync + 'static {
         user_namespace: Option<UserNamespace>,
     ) -> Result<PathBuf, ImageError>;
 
+    /// Lists the files that a task has changed in its root filesystem.
+    async fn list_changes(&self, task: TaskId) -> Result<Vec<Change>, LayerError>;
+
     /// Removes the root filesystem of a task, if it has one.
     async fn remove(&self, task: TaskId) -> Result<(), ImageError>;
 
@@ -193,6 +196,10 @@ impl ImageSource for NodeImages {
             .await
             .map_err(ImageError::Prepare)?;
         Ok(snapshot.rootfs)
+    }
+
+    async fn list_changes(&self, task: TaskId) -> Result<Vec<Change>, LayerError> {
+        self.images.changes(&build_snapshot_key(task), ContainerView::default()).await
     }
 
     async fn remove(&self, task: TaskId) -> Result<(), ImageError> {

@@ -151,6 +151,7 @@ fn interact_with_task<'a>(
         Some(What::Pause(pause)) => signals::set_paused(task, pause.paused).boxed(),
         Some(What::Start(request)) => containers::start(task, request.networks).boxed(),
         Some(What::Stop(request)) => containers::stop(task, request).boxed(),
+        Some(What::Checkpoint(request)) => containers::use_checkpoint(task, request).boxed(),
         Some(What::Wait(request)) => containers::wait(task, request, sender).boxed(),
         Some(What::Update(request)) => containers::update(task, request).boxed(),
         Some(What::Resize(request)) => containers::resize(task, request).boxed(),

@@ -8,6 +8,7 @@ mod conntrack;
 mod filter;
 mod firewalls;
 mod loopback;
+pub mod moving;
 mod mtu;
 mod netlink;
 mod netns;
@@ -53,6 +54,9 @@ pub struct AttachOptions<'a> {
     pub stack: &'a str,
     /// Longest wait for another task to release a port or an address; a few seconds if `None`.
     pub release_timeout: Option<Duration>,
+    /// For a task that is being moved to this node: the addresses that it keeps, by VNI. Its network starts blocked
+    /// ([`moving::MovingNetwork::set_blocked`]).
+    pub arriving: Option<&'a BTreeMap<u32, Ipv4Addr>>,
 }
 
 /// Full name of a network of the cluster to join, and the address requested there, if any.
@@ -94,6 +98,11 @@ pub trait Network: Send + Sync + 'static {
     /// Reports whether the agent is connected to a controller. Some changes, such as new encryption keys, have to wait
     /// until other nodes can be informed.
     fn set_connected(&self, _is_connected: bool) {}
+
+    /// Returns the interface for moves of containers, if this network supports them.
+    fn moving(&self) -> Option<&dyn moving::MovingNetwork> {
+        None
+    }
 
     /// Returns the ports that every node publishes, including this one.
     fn ingress_ports(&self) -> BTreeSet<(Protocol, u16)> {
@@ -183,6 +192,9 @@ pub enum NetworkError {
     /// `nft` failed.
     #[error("nft: {0}")]
     PacketFilter(String),
+    /// `conntrack` failed.
+    #[error("conntrack: {0}")]
+    Conntrack(String),
     /// The agent's rules cannot be removed from `iptables` or `ip6tables`. The text names the program.
     #[error("{0}")]
     Iptables(String),

@@ -6,6 +6,7 @@
 //! * `ordering`: rules between tasks; `storage`: mounts and volumes
 //! * `controllers`: whether controllers answer; `local_restart`: restarts without them; `node_trouble`: failures because of this node
 //! * `networks`, `etc_files`: networks and host names of containers; `execs`: commands that users run in containers
+//! * `moving`: moves of running containers between nodes, and checkpoints
 //! * `ended_logs`: logs of ended tasks; `queries`: read access for other modules
 
 mod controllers;
@@ -14,6 +15,7 @@ mod entry;
 mod etc_files;
 mod execs;
 mod local_restart;
+mod moving;
 mod networks;
 mod node_trouble;
 mod ordering;
@@ -193,6 +195,8 @@ pub struct Worker {
     plugin_volumes: PluginVolumes,
     /// Tasks that are paused while their volumes are copied.
     copy_pauses: PauseCounts,
+    /// Tasks that are being saved or restored.
+    moving_tasks: Mutex<BTreeSet<TaskId>>,
     /// Directories that running tasks use through bind mounts.
     directories: watch::Sender<BTreeMap<TaskId, TaskDirectories>>,
     /// Numbers of volume moves that were cancelled. Data that still arrives for these moves is deleted.
@@ -236,6 +240,7 @@ impl Worker {
             plugin_volumes,
             volume_sizes: VolumeSizes::default(),
             copy_pauses: PauseCounts::default(),
+            moving_tasks: Mutex::default(),
             volumes: VolumeInventory::new(&components.node_config.volumes_dir),
             volume_users: Arc::new(VolumeUsers::new(&components.node_config.volumes_dir)),
             directories: watch::Sender::default(),
@@ -261,6 +266,7 @@ impl Worker {
         storage::named_volumes::mark_incomplete_removed(&worker.components.node_config.volumes_dir);
         worker.delete_removed_volumes();
         worker.resume_after_interrupted_copies().await;
+        worker.end_interrupted_moves();
         // Without a stored assignment, nothing is stopped until a controller sends one.
         if generation != Generation::default() {
             worker.start_idle_tasks();
@@ -372,8 +378,13 @@ impl Worker {
     /// Pauses or resumes a task's container. The runner then reports the new state.
     ///
     /// # Errors
-    /// If the container does not run, or the runtime fails.
+    /// If the container does not run or is being saved, or the runtime fails.
     pub async fn set_paused(&self, task: TaskId, paused: bool) -> Result<(), RuntimeError> {
+        self.check_not_held(task)?;
+        self.change_pause(task, paused).await
+    }
+
+    async fn change_pause(&self, task: TaskId, paused: bool) -> Result<(), RuntimeError> {
         self.components.runtime.set_paused(&task.to_string(), paused).await?;
         if let Some(entry) = self.tasks.lock().get(&task) {
             entry.pauses.send_replace(());

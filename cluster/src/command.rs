@@ -242,6 +242,30 @@ pub enum Command {
         /// True if the target node has all data. Else the volume stays on its node.
         complete: bool,
     },
+    /// Starts the move of a running task and its volumes to another node. The task keeps running on its node. (Since feature
+    /// level 5.)
+    MoveTask {
+        /// The task.
+        task: TaskId,
+        /// Its new node.
+        to: NodeId,
+    },
+    /// Ends the move of a task and its volumes. (Since feature level 5.)
+    EndTaskMove {
+        /// The task.
+        task: TaskId,
+        /// Number of the move. A move with another number is not changed.
+        number: u64,
+        /// True if the new node has restored the container, and may let it run. Else the task continues on its node.
+        complete: bool,
+    },
+    /// Stops a task, and places its successor on another node. (Since feature level 5.)
+    RestartTaskOn {
+        /// The task.
+        task: TaskId,
+        /// Node of the successor.
+        node: NodeId,
+    },
     /// Stops the tasks that use volumes, and lets none start until the volumes are released. (Since feature level 5.)
     HoldVolumes {
         /// Names.

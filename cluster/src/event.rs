@@ -7,7 +7,8 @@ use crate::{
     model::{
         Allocation, Availability, BackupResult, Blob, ClusterInfo, Controller, DesiredState,
         DirectoryEvidence, DirectoryKey, Execution, FileKind, JoinRole, NetworkSpec, Node, NodeDescription,
-        NodeState, Registry, Rollout, ServiceName, ServiceSpec, Slot, Subnet, Token, VolumeMove, VolumeSpec,
+        NodeState, Registry, Rollout, ServiceName, ServiceSpec, Slot, Subnet, TaskMove, Token, VolumeMove,
+        VolumeSpec,
     },
 };
 use std::{
@@ -162,6 +163,10 @@ pub enum Event {
     TaskPending { id: TaskId },
     /// A task was assigned to a node.
     TaskPlaced { id: TaskId, node: NodeId, allocation: Option<Arc<Allocation>> },
+    /// The move of a task to another node started, or ended without success.
+    TaskMoving { id: TaskId, moving: Option<Arc<TaskMove>> },
+    /// A running task is on another node now.
+    TaskMoved { id: TaskId, node: NodeId },
     /// The desired state of a task changed.
     TaskDesired { id: TaskId, desired: DesiredState },
     /// A task lost its slot together with its node, or got it back.

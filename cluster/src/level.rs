@@ -27,7 +27,7 @@ impl Level {
     /// nodes; a cache for registries.
     pub const FOURTH: Level = Level(4);
     /// Nodes that shut down, directories of nodes that tasks use, file systems below bind mounts, reasons for the end
-    /// of a task, schedules, volume plugins, and backups of volumes.
+    /// of a task, moves of tasks, schedules, volume plugins, and backups of volumes.
     pub const FIFTH: Level = Level(5);
     /// Highest level that this version supports.
     pub const NEWEST: Level = Level::FIFTH;
@@ -113,6 +113,9 @@ impl Command {
             Command::StartExecution { service: _, due: _ }
             | Command::SkipExecution { service: _, due: _, message: _ }
             | Command::EndExecution { service: _, number: _, state: _, message: _ }
+            | Command::MoveTask { task: _, to: _ }
+            | Command::EndTaskMove { task: _, number: _, complete: _ }
+            | Command::RestartTaskOn { task: _, node: _ }
             | Command::HoldVolumes { names: _, number: _ }
             | Command::ReleaseVolumes { number: _ }
             | Command::RecordBackup { name: _, due: _, result: _ }

@@ -73,7 +73,7 @@ pub use standalone_container::{
     ContainerHealth, ContainerPhase, ContainerRestart, ContainerState, Lifecycle,
 };
 pub use subnet::{IPV6_PREFIX_LENGTH, Subnet, SubnetError, ipv6_of};
-pub use task::{Connections, DesiredState, Exit, Slot, StopReason, Task, TaskState, TaskStatus};
+pub use task::{Connections, DesiredState, Exit, Slot, StopReason, Task, TaskMove, TaskState, TaskStatus};
 pub use template::{Reservation, Resources, RestartCondition, RestartPolicy, TaskTemplate};
 pub use token::{JoinRole, Token};
 pub use volume::{

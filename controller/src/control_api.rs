@@ -53,9 +53,9 @@ use wharf_proto::v1::{
     ApplyServiceRequest, ApplyServiceResponse, ApplyStackRequest, BackupChunk, BackupRequest, ClientFrame,
     ConnectTaskRequest, CreateContainerRequest, CreateContainerResponse, CreateNetworkRequest,
     CreateVolumeRequest, DeclareNodesDownRequest, DisconnectTaskRequest, GetRequest, GetResponse,
-    LabelFileRequest, LogEntry, LogInRequest, LogOutRequest, LogsRequest, MoveVolumeProgress,
-    MoveVolumeRequest, NodeImagesReply, NodeImagesRequest, PlanStackRequest, PlanStackResponse,
-    RemoveControllerRequest, RemoveFileRequest, RemoveNetworkRequest, RemoveNodeRequest,
+    LabelFileRequest, LogEntry, LogInRequest, LogOutRequest, LogsRequest, MoveTaskRequest,
+    MoveVolumeProgress, MoveVolumeRequest, NodeImagesReply, NodeImagesRequest, PlanStackRequest,
+    PlanStackResponse, RemoveControllerRequest, RemoveFileRequest, RemoveNetworkRequest, RemoveNodeRequest,
     RemoveRegistryRequest, RemoveServiceRequest, RemoveStackRequest, RemoveVolumeRequest,
     RenameContainerRequest, ReplaceNodeRequest, RestartServiceRequest, RestartTasksRequest, RestoreRequest,
     RestoreResponse, RotateTokenRequest, ScaleServicesRequest, ServerFrame, SetAvailabilityRequest,
@@ -89,6 +89,7 @@ impl ControlApi for ControlService {
     type NodeImagesStream = ResponseStream<NodeImagesReply>;
     type BackupStream = ResponseStream<BackupChunk>;
     type MoveVolumeStream = ResponseStream<MoveVolumeProgress>;
+    type MoveTaskStream = ResponseStream<MoveVolumeProgress>;
     type RunVolumeJobStream = ResponseStream<VolumeJobProgress>;
 
     async fn plan_stack(&self, request: Request<PlanStackRequest>) -> ApiResult<PlanStackResponse> {
@@ -147,6 +148,10 @@ impl ControlApi for ControlService {
 
     async fn move_volume(&self, request: Request<MoveVolumeRequest>) -> ApiResult<Self::MoveVolumeStream> {
         volume_jobs::move_volume(&self.core, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn move_task(&self, request: Request<MoveTaskRequest>) -> ApiResult<Self::MoveTaskStream> {
+        volume_jobs::move_task(&self.core, request.get_ref()).map(Response::new)
     }
 
     async fn run_volume_job(

@@ -1,6 +1,7 @@
 //! Work on the data of volumes. The leader has the agents do it step by step, and keeps no data itself.
 //!
 //! * `moves`: moves a volume to another node; `whole_copy`: the same for older agents
+//! * `task_moves`: moves a running task with its memory and its volumes; `transfer`: copies files between two agents
 //! * `capture`: copies volumes at one moment; `backups`, `snapshots`: keep these copies; `restore`: brings them back
 //! * `job`: what these have in common; `job_volume`: their volumes; `turns`: lets them wait for one another
 //! * `agent_job`: the steps of one agent; `rounds`: decides when a copy is close enough to its volume
@@ -14,12 +15,16 @@ mod moves;
 mod restore;
 mod rounds;
 mod snapshots;
+mod task_moves;
+mod transfer;
 mod turns;
 mod whole_copy;
 
 pub(crate) use job::Job;
 pub(crate) use job_volume::JobVolume;
 pub(crate) use moves::VolumeMover;
+pub(crate) use task_moves::TaskMover;
+pub(crate) use transfer::MoveClient;
 pub(crate) use turns::Turns;
 
 use std::sync::Arc;

@@ -35,7 +35,8 @@ pub use stack::{
 };
 pub use store::{CreateFile, StoredFileCommand};
 pub use task::{
-    Attach, Commit, Cp, DetachArgs, Diff, Exec, Export, Inspect, Kill, Pause, Restart, Run, Stats, Top, Wait,
+    Attach, Commit, Cp, DetachArgs, Diff, Exec, Export, Inspect, Kill, Move, Pause, Restart, Run, Stats, Top,
+    Wait,
 };
 pub use volume::{CopyArgs, RepositoryArgs, RestoreVolume, VolumeCommand, VolumeSelection};
 

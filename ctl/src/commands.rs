@@ -6,6 +6,7 @@ mod confirm;
 mod feature_level;
 mod image;
 mod login;
+mod move_progress;
 mod network;
 mod queries;
 mod registry;
@@ -86,6 +87,7 @@ async fn execute<'a>(
         Command::Diff(args) => tasks::diff::print_changes(open_client()?, &args).await,
         Command::Inspect(args) => queries::inspect::inspect(open_client()?, &args).await,
         Command::Restart(args) => services::restart::restart(open_client()?, args, wait_timeout).await,
+        Command::Move(args) => tasks::moves::move_task(open_client()?, args, wait_timeout).await,
         Command::Commit(args) => tasks::commit::commit(open_client()?, *args).await,
         Command::Export(args) => tasks::export::export(open_client()?, args).await,
         Command::Import(args) => image::run(open_client, ImageCommand::Import(args)).await,

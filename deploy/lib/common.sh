@@ -59,11 +59,11 @@ test_servers=$root_dir/target/servers
 # Unpacks Debian's packages of these servers. Installing them would start them on this machine.
 install_test_servers() {
     [ ! -e "$test_servers/complete" ] || return 0
-    print_step "Unpacking PostgreSQL, nginx, Python and dnsmasq in $test_servers"
+    print_step "Unpacking PostgreSQL, Redis, nginx, Python, dnsmasq and CRIU in $test_servers"
     local debian=$test_servers/debian
     rm -rf "$test_servers"
     mkdir -p "$test_servers"
-    mmdebstrap --quiet --variant=extract --include=postgresql-15,nginx,python3-psycopg2,dnsmasq-base bookworm "$debian" 2>"$test_servers/log" ||
+    mmdebstrap --quiet --variant=extract --include=postgresql-15,redis-tools,nginx,python3-psycopg2,dnsmasq-base bookworm "$debian" 2>"$test_servers/log" ||
         die "mmdebstrap failed: $(tail -n 3 "$test_servers/log")"
     # The first import compiles the modules, which would take most of the application's start.
     PYTHONDONTWRITEBYTECODE='' chroot "$debian" /usr/bin/python3.11 -c 'import http.server, queue, psycopg2'
@@ -71,8 +71,34 @@ install_test_servers() {
         usr/lib/python3/dist-packages/psycopg2
     copy_with_libraries "$debian" "$test_servers/database" usr/lib/postgresql/15/bin/{postgres,initdb,pg_isready,psql} \
         usr/lib/postgresql/15/lib/{plpgsql,dict_snowball}.so usr/share/postgresql
+    # This program is Redis' server if it is called by that name.
+    copy_with_libraries "$debian" "$test_servers/cache" usr/bin/redis-{check-rdb,cli}
+    ln -s redis-check-rdb "$test_servers/cache/usr/bin/redis-server"
     rm -rf "$debian"
+    unpack_criu "$test_servers/criu"
     touch "$test_servers/complete"
+}
+
+# unpack_criu DIRECTORY: creates the program DIRECTORY/bin/criu from Debian 14's packages, with their own C library. Older
+# versions of CRIU cannot save sockets on current kernels. The packages of this machine stay as they are.
+unpack_criu() {
+    local work=$1/apt mirror package libraries
+    mkdir -p "$work"/{lists,cache/archives}/partial "$1/bin"
+    apt-get update -qq >/dev/null || die "apt-get update failed; run it yourself to see the cause"
+    # shellcheck disable=SC2016 # apt replaces this.
+    mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | sed -n 1p)
+    echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror forky main" >"$work/sources.list"
+    touch "$work/status"
+    local apt=(apt-get -qq -o APT::Sandbox::User=root -o Acquire::Languages=none -o Dir::Etc::sourceparts=-
+        -o "Dir::Etc::sourcelist=$work/sources.list" -o "Dir::State::lists=$work/lists" -o "Dir::State::status=$work/status"
+        -o "Dir::Cache=$work/cache")
+    "${apt[@]}" update >/dev/null && "${apt[@]}" install --download-only --no-install-recommends criu >/dev/null ||
+        die "cannot download CRIU of Debian 14 from $mirror; see the messages of apt above"
+    for package in "$work"/cache/archives/*.deb; do dpkg-deb -x "$package" "$1/root"; done
+    rm -rf "$work"
+    libraries=$1/root/usr/lib/$(gcc -print-multiarch)
+    printf '#!/bin/sh\nexec "%s" --library-path "%s" "%s" "$@"\n' "$libraries"/ld-linux-*.so.* "$libraries" "$1/root/usr/sbin/criu" >"$1/bin/criu"
+    chmod +x "$1/bin/criu"
 }
 
 # copy_with_libraries ROOT TARGET PATH...: copies files and directories of a root file system to the directory TARGET, and the

@@ -10,6 +10,7 @@
 
 mod archive;
 mod attach;
+mod checkpoints;
 mod commit;
 mod container;
 mod control;
@@ -75,8 +76,10 @@ pub(crate) async fn route(engine: &Arc<Engine>, call: Call) -> Reply {
         (Method::DELETE, ["containers", name, alias]) if call.flag("link") => {
             links::remove(engine, name, alias).await
         }
-        (_, ["containers", _, "checkpoints", ..]) => {
-            Err(ApiError::unsupported("Wharf does not support checkpoints of containers"))
+        (Method::GET, ["containers", name, "checkpoints"]) => checkpoints::list(engine, &call, name).await,
+        (Method::POST, ["containers", name, "checkpoints"]) => checkpoints::create(engine, call, name).await,
+        (Method::DELETE, ["containers", name, "checkpoints", id]) => {
+            checkpoints::remove(engine, &call, name, id).await
         }
         (Method::GET, ["containers", name, action]) => handle_get(engine, &call, name, action).await,
         (Method::POST, ["containers", name, action]) => handle_post(engine, call, name, action).await,

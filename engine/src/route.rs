@@ -51,7 +51,8 @@ pub(crate) async fn handle(engine: Arc<Engine>, request: Request<Body>) -> Respo
         }
     }
     headers.insert("Ostype", HeaderValue::from_static("linux"));
-    headers.insert("Docker-Experimental", HeaderValue::from_static("false"));
+    // Otherwise, `docker` refuses its commands for checkpoints.
+    headers.insert("Docker-Experimental", HeaderValue::from_static("true"));
     if method == Method::HEAD {
         // Clients expect a length, which hyper adds only to responses of other methods.
         headers.entry(CONTENT_LENGTH).or_insert(HeaderValue::from_static("0"));

@@ -41,7 +41,9 @@ pub use import::{ImportSource, ImportSpec};
 pub use keyed_locks::KeyedLocks;
 pub use load::LoadError;
 pub use registry::{Credentials, RegistryOptions, RegistrySettings};
-pub use rootfs::layers::{Change, ChangeKind, ContainerView, CreatedLayer, LayerError};
+pub use rootfs::layers::{
+    Change, ChangeKind, ContainerView, CreatedLayer, LayerError, load_changed_files, save_changed_files,
+};
 pub use storage::layer_sizes::measure_files;
 pub use storage::local::{
     FindImageError, LocalImage, build_placeholder_name, create_temporary_name, find_image,

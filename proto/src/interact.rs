@@ -20,8 +20,26 @@ pub const FRAME_DATA_SIZE: usize = 32 << 10;
 pub const INPUT_WINDOW_SIZE: usize = 256 << 10;
 /// The kernel's limit for paths in bytes, including the terminating NUL.
 const MAX_PATH_SIZE: usize = 4096;
+/// Largest length of the name of a checkpoint.
+const MAX_CHECKPOINT_NAME: usize = 128;
 /// Largest number of rows or columns of a terminal.
 const MAX_TERMINAL_SIZE: u32 = 65_535;
+
+/// Checks the name of a checkpoint, which becomes that of a directory. The rule is Docker's.
+fn check_checkpoint_name(action: &v1::checkpoint_action::Action) -> Result<(), Invalid> {
+    use v1::checkpoint_action::Action;
+    let (Action::Create(name) | Action::Remove(name) | Action::Start(name)) = action;
+    let is_valid = name.len() <= MAX_CHECKPOINT_NAME
+        && name.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c));
+    match is_valid {
+        true => Ok(()),
+        false => Err(Invalid::new(
+            "checkpoint",
+            "must begin with a letter or digit, and have at most 128 letters, digits, '_', '.' or '-'",
+        )),
+    }
+}
 
 /// Checks a client's request, except its target.
 ///
@@ -46,6 +64,7 @@ pub fn check_interaction(interaction: &v1::Interaction) -> Result<(), Invalid> {
         ) => Ok(()),
         Some(What::Start(start)) => check_networks(start.networks.as_ref()),
         Some(What::Stop(stop)) => check_stop(stop),
+        Some(What::Checkpoint(request)) => request.action.as_ref().map_or(Ok(()), check_checkpoint_name),
         Some(What::Resize(resize)) => {
             limits::check_text("exec", &resize.exec)?;
             resize.size.as_ref().map_or(Ok(()), check_size)

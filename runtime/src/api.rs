@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime};
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 
+use crate::checkpoint::Checkpoints;
 pub use crate::command_error::CommandError;
 use crate::interactive::{Stdio, Streams, WindowSize};
 pub use crate::logs::{LogDriver, LogOptions};
@@ -100,6 +101,11 @@ pub trait ContainerRuntime: Send + Sync + 'static {
 
     /// Replaces the limits of a running container's cgroup. Absent limits are removed.
     async fn update(&self, id: &str, resources: &Resources) -> Result<(), RuntimeError>;
+
+    /// Returns the interface for checkpoints, if the implementation has one.
+    fn checkpoints(&self) -> Option<&dyn Checkpoints> {
+        None
+    }
 
     /// Returns the directory of the container's log, for [`crate::logs::Cursor`].
     fn log_dir(&self, id: &str) -> PathBuf;

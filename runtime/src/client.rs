@@ -4,6 +4,7 @@
 mod attach;
 mod bundle;
 mod cgroup;
+mod checkpoints;
 mod child_processes;
 mod container_files;
 mod create;
@@ -44,6 +45,7 @@ use crate::api::{
     ListedContainer, ProcessInfo, RunningContainer, RuntimeError, Started, Stats, Status, StopRequest,
     StopSignal,
 };
+use crate::checkpoint::Checkpoints;
 use crate::host::HostFacts;
 use crate::interactive::{Stdio, Streams, WindowSize};
 use crate::layout::{self, EXIT, ExitRecord, Reply, Request};
@@ -51,6 +53,7 @@ use crate::runtimes::Runtimes;
 use crate::spec::{Resources, is_valid_id};
 use filters::FilterCache;
 
+pub(crate) use create::SHIM_PATH;
 pub use init_program::unmount_run_dir;
 
 /// Longest wait for a shim to exit after its container has exited.
@@ -174,7 +177,7 @@ impl Shims {
             return Ok(());
         }
         let path = config.cgroup_path.clone();
-        let thaw = move |inner: &Inner| freezer::set_frozen(&inner.config.host, &config.cgroup_path, false);
+        let thaw = move |inner: &Inner| inner.set_frozen(&config.id, &config.cgroup_path, false);
         self.run_blocking(thaw).await.map_err(|e| io_error("cannot resume the processes of", &path, e))
     }
 
@@ -242,7 +245,7 @@ impl ContainerRuntime for Shims {
 
     async fn create(&self, request: CreateRequest) -> Result<Started, CreateError> {
         let permit = self.inner.create_permits.acquire().await;
-        let result = self.run_blocking(move |inner| inner.create(&request)).await;
+        let result = self.run_blocking(move |inner| inner.create(&request, None)).await;
         drop(permit);
         result
     }
@@ -429,7 +432,8 @@ impl ContainerRuntime for Shims {
     async fn set_paused(&self, id: &str, paused: bool) -> Result<(), RuntimeError> {
         let container = self.inspect(id).await?;
         let path = container.cgroup.clone();
-        let set = move |inner: &Inner| freezer::set_frozen(&inner.config.host, &container.cgroup, paused);
+        let id = id.to_owned();
+        let set = move |inner: &Inner| inner.set_frozen(&id, &container.cgroup, paused);
         let action = if paused { "cannot pause the processes of" } else { "cannot resume the processes of" };
         self.run_blocking(set).await.map_err(|e| io_error(action, &path, e))
     }
@@ -442,6 +446,10 @@ impl ContainerRuntime for Shims {
         let update =
             move |inner: &Inner| update::update_limits(&inner.config.host, &config.cgroup_path, &resources);
         self.run_blocking(update).await
+    }
+
+    fn checkpoints(&self) -> Option<&dyn Checkpoints> {
+        Some(self)
     }
 
     fn log_dir(&self, id: &str) -> PathBuf {

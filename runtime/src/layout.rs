@@ -30,6 +30,8 @@ pub(crate) const EXIT: &str = "exit.json";
 pub(crate) const STOP: &str = "stop.json";
 /// Reason why the container could not be created, or not removed completely after its exit.
 pub(crate) const ERROR: &str = "error";
+/// File that is locked while CRIU saves the container. CRIU inherits the lock, so it outlives the agent.
+pub(crate) const CHECKPOINT_LOCK: &str = "checkpoint.lock";
 /// Log of an external OCI runtime.
 pub(crate) const RUNTIME_LOG: &str = "runtime.log";
 /// File to which an external OCI runtime writes the pid of the container.
@@ -80,6 +82,23 @@ pub(crate) struct ShimConfig {
     /// Bundle of another container, if this shim only supervises a command in it. [`CONFIG`] then describes the process.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) command_in: Option<PathBuf>,
+    /// Checkpoint whose processes the container gets instead of its command.
+    #[serde(default)]
+    pub(crate) restore: Option<RestoreConfig>,
+}
+
+/// Settings for the start of a container from a checkpoint.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct RestoreConfig {
+    /// Path of the program CRIU.
+    pub(crate) criu: PathBuf,
+    pub(crate) directory: PathBuf,
+    /// For a move: the start time on the old node, in nanoseconds since 1970.
+    pub(crate) moved: Option<u64>,
+    /// Directories that the container's cgroup may have, one in each hierarchy.
+    pub(crate) cgroups: Vec<PathBuf>,
+    /// Destinations and sources of the mounts that are not part of the checkpoint.
+    pub(crate) mounts: Vec<(PathBuf, PathBuf)>,
 }
 
 /// Cgroup v2 and the devices that its processes may open, in addition to those of every container.
@@ -121,6 +140,9 @@ pub(crate) struct LogConfig {
 pub(crate) struct StartedRecord {
     pub(crate) pid: i32,
     pub(crate) started_at_nanos: u64,
+    /// Inodes of the pipes of stdin, stdout and stderr. Shims of version 0.1 record none.
+    #[serde(default)]
+    pub(crate) pipes: [Option<u64>; 3],
 }
 
 /// Exit of a container, stored in a file and sent by the shim. The fields are those of `api::Exit`, with times in

@@ -11,15 +11,18 @@
 //! | `<run>/<id>/started.json` | shim | pid of the container's first process and its start time |
 //! | `<run>/<id>/exit.json` | shim | exit status; written once, atomically |
 //! | `<run>/<id>/stop.json` | agent | request to stop the container |
+//! | `<run>/<id>/checkpoint.lock` | client | locked while CRIU saves the container |
 //! | `<run>/<id>/error` | shim | reason why the container could not be created, as text |
 //! | `<run>/.oci/<id>/` | OCI runtime | state of the runtime |
 //!
 //! Logs are in `<log_dir>/<id>/` (see [`logs`]) and stay until they are removed.
 
 pub mod api;
+pub mod checkpoint;
 pub mod client;
 pub mod command_error;
 pub mod control;
+mod criu;
 pub mod host;
 pub mod interactive;
 mod layout;

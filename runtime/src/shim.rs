@@ -18,6 +18,7 @@ mod process;
 mod propagation;
 mod report;
 mod reservation;
+mod restore;
 mod run;
 mod seccomp;
 mod serve;

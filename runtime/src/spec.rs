@@ -35,7 +35,7 @@ pub use oci::build_oci_spec;
 pub(crate) use resources::{CPU_PERIOD, build_oci_resources, find_kernel_resource};
 pub use resources::{Resources, Ulimit};
 pub use rootfs::create_mount_point;
-pub(crate) use rootfs::make_dir_in_root;
+pub(crate) use rootfs::{make_dir_in_root, openat2_with_retry};
 pub use user::{ResolvedUser, resolve_user};
 pub(crate) use user::{add_primary_group, resolve_group};
 pub use wharf_cluster::model::{

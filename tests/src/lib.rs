@@ -10,6 +10,7 @@
 mod cluster;
 mod cpu_limit;
 mod crafted_image;
+mod criu;
 mod disk_space;
 mod docker;
 mod file_search;
@@ -37,6 +38,7 @@ mod wait;
 pub use cluster::{Cluster, Options, program_directory};
 pub use cpu_limit::CpuLimit;
 pub use crafted_image::push_image_with_layer;
+pub use criu::Criu;
 pub use disk_space::fill_disk;
 pub use docker::Docker;
 pub use file_search::directory_contains;

@@ -99,6 +99,12 @@ impl Streams {
                     return send_error(message, sender, stream).await;
                 }
             }
+            Some(What::TaskMove(request)) => {
+                if let Err(message) = Box::pin(self.worker.run_move_job(request, &sender, &mut stream)).await
+                {
+                    return send_error(message, sender, stream).await;
+                }
+            }
             Some(What::VolumeOut(request)) => {
                 let result = tokio::select! {
                     result = self.worker.send_volume(request, &sender) => result,

@@ -1,13 +1,15 @@
 //! Starts, stops and changes standalone containers, and waits for their exit: `docker start`, `stop`, `restart`,
-//! `update` and `wait`.
+//! `update`, `wait` and `checkpoint`.
 
 use std::time::Duration;
 
 use tonic::Code;
 use wharf_cluster::model::{ContainerPhase, INGRESS_NETWORK};
+use wharf_proto::v1::checkpoint_action::Action;
 use wharf_proto::v1::server_frame::Frame;
 use wharf_proto::v1::{
-    Ended, KnownNetworks, Refusal, ResizeTerminal, StopContainer, UpdateContainer, WaitContainer,
+    CheckpointAction, Ended, KnownNetworks, Refusal, ResizeTerminal, StopContainer, UpdateContainer,
+    WaitContainer,
 };
 
 use super::frames::FrameSender;
@@ -37,6 +39,41 @@ pub(super) async fn start(
     }
     let started = task_handle.worker.start_container(task_handle.task).await;
     report_start(task_handle, started).await
+}
+
+/// Creates, removes or starts a checkpoint. Otherwise, returns the names of all.
+pub(super) async fn use_checkpoint(
+    task_handle: &TaskHandle<'_>,
+    request: CheckpointAction,
+) -> InteractionResult {
+    let (worker, task) = (task_handle.worker, task_handle.task);
+    if !task_handle.is_standalone() {
+        return Err(task_handle.request_refusal(&RequestError::NotStandalone));
+    }
+    let names = worker.list_checkpoints(task);
+    let done = match request.action {
+        None => return Ok(Ended { code: 0, message: names.join("\n") }),
+        Some(Action::Create(name)) if names.contains(&name) => {
+            return Err(refusal(Code::AlreadyExists, format!("checkpoint with name {name} already exists")));
+        }
+        Some(Action::Create(_)) if worker.has_ended(task) => {
+            return Err(task_handle.state_refusal("is not running"));
+        }
+        Some(Action::Create(name)) => worker.create_checkpoint(task, name, request.exit).await,
+        Some(Action::Remove(name) | Action::Start(name)) if !names.contains(&name) => {
+            return Err(refusal(
+                Code::NotFound,
+                format!("checkpoint {name} does not exist for {}", task_handle.name),
+            ));
+        }
+        Some(Action::Remove(name)) => worker.remove_checkpoint(task, &name).await,
+        Some(Action::Start(name)) => {
+            return report_start(task_handle, worker.start_from_checkpoint(task, &name).await).await;
+        }
+    };
+    done.map_err(|reason| refusal(Code::FailedPrecondition, format!("task {}: {reason}", task_handle.name)))?;
+    task_handle.wait_until_reported().await;
+    Ok(Ended::default())
 }
 
 async fn report_start(

@@ -135,6 +135,8 @@ pub(super) async fn copy_in(
     request: CopyIn,
     client: &mut ClientFrames,
 ) -> InteractionResult {
+    // The container's new node would not get the files.
+    task_handle.worker.check_not_held(task_handle.task).map_err(|error| task_handle.to_refusal(error))?;
     let root = open_task_root(task_handle).await?;
     let path = parse_path(&request.path);
     let source = request.source.map(|source| CopySource {

@@ -90,6 +90,8 @@ pub struct AddressPool {
     subnet: Subnet,
     /// Addresses in use, as numbers.
     allocated: BTreeSet<u32>,
+    /// Addresses that containers have taken to other nodes.
+    lent: BTreeSet<u32>,
     /// Address at which the search for a free one starts.
     next: u32,
 }
@@ -99,7 +101,12 @@ impl AddressPool {
     pub fn new(subnet: Subnet, allocated: impl IntoIterator<Item = Ipv4Addr>) -> Self {
         let allocated: BTreeSet<u32> = allocated.into_iter().map(Ipv4Addr::to_bits).collect();
         let next = allocated.last().map_or(subnet.gateway().to_bits() + 1, |last| last + 1);
-        AddressPool { subnet, allocated, next }
+        AddressPool { subnet, allocated, lent: BTreeSet::new(), next }
+    }
+
+    /// Sets the addresses that containers on other nodes have. Only a request for such an address gets it.
+    pub fn set_lent(&mut self, addresses: impl Iterator<Item = Ipv4Addr>) {
+        self.lent = addresses.map(Ipv4Addr::to_bits).collect();
     }
 
     /// Returns the subnet of the pool.
@@ -119,7 +126,9 @@ impl AddressPool {
     pub fn allocate_next(&mut self) -> Option<Ipv4Addr> {
         let (first, end) = (self.subnet.gateway().to_bits() + 1, self.subnet.last_address().to_bits());
         let start = if (first..end).contains(&self.next) { self.next } else { first };
-        let free = (start..end).chain(first..start).find(|address| !self.allocated.contains(address))?;
+        let free = (start..end)
+            .chain(first..start)
+            .find(|address| !self.allocated.contains(address) && !self.lent.contains(address))?;
         self.allocated.insert(free);
         self.next = free + 1;
         Some(Ipv4Addr::from_bits(free))
@@ -158,6 +167,16 @@ mod tests {
         let first = pool.allocate_next().unwrap();
         pool.release(first);
         assert_ne!(pool.allocate_next(), Some(first));
+    }
+
+    #[test]
+    fn the_address_of_a_moved_container_is_kept_for_its_return() {
+        let mut pool = AddressPool::new(subnet("10.1.2.0/30"), []);
+        let moved = pool.allocate_next().unwrap();
+        pool.set_lent([moved].into_iter());
+        pool.release(moved);
+        assert_eq!(pool.allocate_next(), None);
+        assert!(pool.allocate_specific(moved));
     }
 
     #[test]

@@ -4,6 +4,7 @@
 
 mod attach;
 mod change_networks;
+mod moving;
 mod reconcile;
 mod script;
 mod state;
@@ -378,6 +379,10 @@ impl Network for Router {
         if let Some(encryption) = &self.encryption {
             encryption.set_connected(is_connected);
         }
+    }
+
+    fn moving(&self) -> Option<&dyn super::moving::MovingNetwork> {
+        Some(self)
     }
 
     fn ingress_ports(&self) -> BTreeSet<(Protocol, u16)> {

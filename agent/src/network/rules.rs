@@ -205,6 +205,11 @@ impl Rules {
             let range = Cidr::of_subnet(peer.subnet, *address);
             let set = AddressFamily::of(*address).hairpin_clients;
             self.add_element(set, &format!("{address} . {range}"), "");
+            // Tasks that were moved to the node.
+            for task in peer.fixed_addresses.iter().filter(|task| !peer.subnet.contains(**task)) {
+                let task = both_addresses(*task).filter(|task| task.is_ipv6() == address.is_ipv6());
+                task.for_each(|task| self.add_element(set, &format!("{address} . {task}"), ""));
+            }
         }
         let mac_address = format_mac_address(derive_mac_address(peer.subnet.network_address()));
         let mark = calculate_origin_mark(ingress, peer.subnet);

@@ -15,6 +15,7 @@ fn task(spec: ContainerSpec) -> TaskAssignment {
         devices: Vec::new(),
         awaits_release: false,
         restart: None,
+        moving: None,
         id: TaskId(35),
         name: "shop/web.3".into(),
         stack: "shop".into(),

@@ -18,7 +18,7 @@ use crate::volumes::PluginVolume;
 /// Number of digits of a container's id that are its default host name, as in Docker.
 const SHORT_ID_LENGTH: usize = 12;
 
-/// A task as a controller assigned it. Only `desired`, `awaits_release`, the names and the networks in `container` may
+/// A task as a controller assigned it. Only `desired`, `awaits_release`, `moving`, the names and the networks in `container` may
 /// change later.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TaskAssignment {
@@ -60,9 +60,33 @@ pub struct TaskAssignment {
     pub awaits_release: bool,
     /// Policy by which this node restarts the task's program while no controller answers. `None` if it must not.
     pub restart: Option<RestartPolicy>,
+    /// Present while the task is being moved from or to this node.
+    pub moving: Option<AssignedMove>,
+}
+
+/// Move of a task, as one of its two nodes sees it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AssignedMove {
+    /// Unique number of the move.
+    pub number: u64,
+    /// On the new node: the addresses that the task keeps, by VNI.
+    pub arriving: Option<BTreeMap<u32, Ipv4Addr>>,
+}
+
+impl From<v1::TaskMove> for AssignedMove {
+    fn from(message: v1::TaskMove) -> Self {
+        let addresses =
+            message.addresses.iter().filter_map(|(vni, address)| Some((*vni, address.parse().ok()?)));
+        AssignedMove { number: message.number, arriving: message.arriving.then(|| addresses.collect()) }
+    }
 }
 
 impl TaskAssignment {
+    /// Returns the addresses that the task keeps, by VNI, if it is being moved to this node.
+    pub fn arriving_addresses(&self) -> Option<&BTreeMap<u32, Ipv4Addr>> {
+        self.moving.as_ref()?.arriving.as_ref()
+    }
+
     /// Returns the settings of a container that exists until it is removed, or `None` for other tasks.
     pub fn lifecycle(&self) -> Option<&Lifecycle> {
         self.container.as_ref().ok()?.lifecycle.as_ref()
@@ -117,6 +141,7 @@ impl TryFrom<v1::AssignedTask> for TaskAssignment {
             awaits_release: message.awaits_release,
             // An agent that does not know the policy leaves the restart to the controllers.
             restart: message.restart.and_then(|policy| policy.try_into().ok()),
+            moving: message.moving.map(AssignedMove::from),
             volume_options,
             volume_limits,
             plugin_volumes,

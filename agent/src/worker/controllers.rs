@@ -101,9 +101,15 @@ impl Worker {
 
 impl Runner {
     /// After a restart of the machine, waits for the assignment before a task of a service is started. Returns whether that
-    /// was necessary: the task may have to stop now. Standalone containers always belong to this node.
-    pub(super) async fn wait_for_confirmation(&self, step: Step) -> bool {
+    /// was necessary: the task may have to stop now. Standalone containers belong to this node, unless they are being moved.
+    pub(super) async fn wait_for_confirmation(&mut self, step: Step) -> bool {
         let starts_something = matches!(step, Step::Accept | Step::Prepare | Step::Start);
+        // The container may run on its new node already.
+        if starts_something && self.assignment.borrow().0.as_ref().is_some_and(|task| task.moving.is_some()) {
+            // This cannot fail, because the sender lives as long as the task's entry.
+            let _ = self.assignment.changed().await;
+            return true;
+        }
         let is_standalone =
             self.assignment.borrow().0.as_ref().is_some_and(|task| task.lifecycle().is_some());
         if !starts_something || is_standalone || *self.worker.is_assignment_confirmed.borrow() {

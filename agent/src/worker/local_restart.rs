@@ -52,7 +52,10 @@ impl Runner {
 
     /// Returns the status of an ended task, and when it may start again without controllers. Returns `None` if it may not.
     fn find_local_start(&self, task: &TaskAssignment) -> Option<(Status, u64)> {
-        let policy = task.restart.as_ref().filter(|_| task.desired == DesiredState::Running)?;
+        let policy = task
+            .restart
+            .as_ref()
+            .filter(|_| task.desired == DesiredState::Running && task.moving.is_none())?;
         let status = self.worker.status(self.id)?;
         let run_time =
             self.exit.as_ref().and_then(|exit| exit.finished_at.duration_since(exit.started_at).ok());

@@ -1,6 +1,7 @@
 //! Runs one task, step by step. The runner compares what the cluster wants with what exists on the node, and takes the
 //! next step until there is nothing to do.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -62,6 +63,8 @@ pub(super) struct Runner {
     pub(super) stop_waiters: Vec<oneshot::Sender<StopOutcome>>,
     /// Users who have requested a restart. They wait for the start as soon as the program has exited.
     pub(super) restart_waiters: Vec<oneshot::Sender<Result<StartOutcome, StartFailure>>>,
+    /// Checkpoint from which the program of a standalone container starts next.
+    pub(super) checkpoint: Option<PathBuf>,
     retry_delay: Duration,
     /// Restarts of the program while no controller answered.
     pub(super) local_restarts: LocalRestarts,
@@ -96,6 +99,7 @@ pub(super) fn start_if_idle(worker: &Arc<Worker>, id: TaskId, entry: &mut TaskEn
         start_waiters: Vec::new(),
         stop_waiters: Vec::new(),
         restart_waiters: Vec::new(),
+        checkpoint: None,
         retry_delay: FIRST_RETRY_DELAY,
         local_restarts: LocalRestarts::default(),
         is_restarting: false,
@@ -110,6 +114,9 @@ impl Runner {
         loop {
             let assignment = self.assignment.borrow_and_update().clone();
             let desired = assignment.desired();
+            if Box::pin(self.follow_move(&assignment)).await {
+                continue;
+            }
             // Only has an effect if the agent's database, with the record of a standalone container, was lost.
             self.adopt_container(&assignment);
             self.cancel_restart_if_connected();

@@ -12,7 +12,7 @@ pub(super) mod paused_writers;
 mod plugin_volumes;
 mod tmpfs_modes;
 pub(super) mod volume_inventory;
-mod volume_job;
+pub(super) mod volume_job;
 pub(super) mod volume_limits;
 pub(super) mod volume_sizes;
 pub(super) mod volume_transfer;

@@ -4,7 +4,7 @@ use super::{
     file::FileUse,
     hooks::Hooks,
     is_default,
-    isolation::{Devices, Isolation, Terminal},
+    isolation::{Devices, IpcMode, Isolation, Terminal},
     kernel_settings::{BlockIo, KernelSettings},
     network::{INGRESS_NETWORK, NetworkUse},
     shared_namespaces::SharedNamespaces,
@@ -170,6 +170,22 @@ impl ContainerSpec {
     #[must_use]
     pub fn writes_data(&self) -> bool {
         self.mounts.iter().any(Mount::holds_writable_data)
+    }
+
+    /// Returns why the container's processes cannot be saved and restored, if its settings prevent that.
+    #[must_use]
+    pub fn find_checkpoint_obstacle(&self) -> Option<&'static str> {
+        let Isolation { privileged, ipc, host_pid, host_uts, .. } = &self.isolation;
+        let obstacles = [
+            (self.exec_in.is_some(), "it is a command in another container"),
+            (self.terminal.tty, "it has a terminal"),
+            (*privileged, "it is privileged"),
+            (self.devices != Devices::default(), "it uses devices of its node"),
+            (self.network_mode == NetworkMode::Host, "it uses the network of its node"),
+            (*host_pid || *host_uts || *ipc == IpcMode::Host, "it uses namespaces of its node"),
+            (!self.shared_namespaces.is_empty(), "it uses namespaces of another container"),
+        ];
+        obstacles.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
     }
 }
 

@@ -6,8 +6,8 @@ use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use std::{fmt, net::Ipv4Addr, str::FromStr, sync::Arc};
 
-/// Attempt to run a service's container. The template of a task never changes. Its node never changes either
-/// once the task has one.
+/// Attempt to run a service's container. The template of a task never changes. Once the task has a node, that changes
+/// only if the container is moved with its memory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Task {
     /// Id.
@@ -56,6 +56,23 @@ pub struct Task {
     /// Why the cluster has stopped the task; `None` if it was not stopped, or ended before. (Since feature level 5.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub stop_reason: Option<StopReason>,
+    /// Move to another node that has not ended. (Since feature level 5.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub moving: Option<Arc<TaskMove>>,
+    /// Those of `status.addresses` that the task has brought from another node. (Since feature level 5.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub kept_addresses: Vec<(u32, Ipv4Addr)>,
+}
+
+/// Move of a running container to another node, with its memory.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TaskMove {
+    /// Unique number of the move. The moves of the task's volumes have the same one.
+    pub number: u64,
+    /// Node that has the task afterwards.
+    pub to: NodeId,
+    /// Addresses that the container keeps, each with the number of its network.
+    pub addresses: Vec<(u32, Ipv4Addr)>,
 }
 
 /// Reason why the cluster stops a task that could run on.

@@ -101,7 +101,10 @@ impl ReconcileQueue {
                     self.add_dependents(state, task.service);
                 }
             }
-            Event::TaskDesired { id, .. } | Event::TaskLost { id, .. } | Event::TaskEnded { id, .. } => {
+            Event::TaskDesired { id, .. }
+            | Event::TaskMoved { id, .. }
+            | Event::TaskLost { id, .. }
+            | Event::TaskEnded { id, .. } => {
                 self.add_service_of(state, *id);
                 self.add_stoppable_dependencies(state, *id);
                 self.needs_scheduling = true;
@@ -115,6 +118,7 @@ impl ReconcileQueue {
             Event::TaskPending { id } => self.add_service_of(state, *id),
             Event::TaskRemoved { .. }
             | Event::TaskConnected { .. }
+            | Event::TaskMoving { .. }
             | Event::UnplacedExplained { .. }
             | Event::ServiceRenamed { .. }
             | Event::ClusterInitialized { .. }

@@ -60,6 +60,8 @@ pub fn apply(state: &mut State, event: &Event) {
         Event::TaskCreated { .. }
         | Event::TaskPending { .. }
         | Event::TaskPlaced { .. }
+        | Event::TaskMoving { .. }
+        | Event::TaskMoved { .. }
         | Event::TaskDesired { .. }
         | Event::TaskLost { .. }
         | Event::TaskReported { .. }

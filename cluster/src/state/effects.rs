@@ -22,6 +22,7 @@ mod runs;
 mod services;
 mod single_services;
 mod stacks;
+mod task_moves;
 mod tasks;
 pub(super) mod volume_data;
 mod volume_holds;
@@ -132,6 +133,11 @@ pub fn derive_events(state: &State, command: &Command) -> EventsResult {
         Command::EndVolumeMove { name, number, complete } => {
             volume_moves::finish(state, name, *number, *complete)
         }
+        Command::MoveTask { task, to } => task_moves::start(state, *task, *to),
+        Command::EndTaskMove { task, number, complete } => {
+            task_moves::finish(state, *task, *number, *complete)
+        }
+        Command::RestartTaskOn { task, node } => task_moves::restart_on(state, *task, *node),
         Command::HoldVolumes { names, number } => volume_holds::hold(state, names, *number),
         Command::ReleaseVolumes { number } => Ok(volume_holds::release(state, *number)),
         Command::RecordBackup { name, due, result } => backups::record(state, name, *due, result),

@@ -254,6 +254,11 @@ pub(super) fn describe(state: &State, event: &Event) -> Option<Content> {
         }
         Event::NodeLabelled { node: id, .. } => content("node", node(*id), "labelled", ""),
         Event::TaskPlaced { id, node: on, .. } => content("task", task(*id), "assigned", &node(*on)),
+        Event::TaskMoving { id, moving: Some(moving) } => {
+            content("task", task(*id), "moving", &node(moving.to))
+        }
+        Event::TaskMoving { id, moving: None } => content("task", task(*id), "not moved", ""),
+        Event::TaskMoved { id, node: to } => content("task", task(*id), "moved", &node(*to)),
         // The task of a standalone container stays `running`, so the phases of its container are recorded instead.
         Event::TaskReported { report } if report.container.is_some() => {
             let container = report.container.as_ref()?;

@@ -77,6 +77,16 @@ impl State {
         has_address.then_some((task.node?, address))
     }
 
+    /// Returns whether a task may have an address in a network: it is in the subnet of the task's node, is reserved for the
+    /// task, or was moved with it.
+    #[must_use]
+    pub fn is_address_of(&self, task: &Task, network: &Network, address: Ipv4Addr) -> bool {
+        let Some(node) = task.node else { return false };
+        network.nodes.get(&node).is_some_and(|subnet| subnet.contains(address))
+            || task.kept_addresses.contains(&(network.vni, address))
+            || self.find_routed_address(task.service, network) == Some((node, address))
+    }
+
     /// Checks whether a standalone container can start with the fixed addresses that it has in its networks. Another
     /// container can have the same address while one of them is stopped.
     ///

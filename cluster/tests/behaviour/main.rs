@@ -45,6 +45,7 @@ mod stop_order;
 mod stop_reasons;
 mod subnets;
 mod successors;
+mod task_moves;
 mod timetables;
 mod volume_backups;
 mod volume_data;

@@ -79,6 +79,8 @@ mod tests {
                 restarts: 0,
                 fixed_addresses: Default::default(),
                 stop_reason: None,
+                moving: None,
+                kept_addresses: Vec::new(),
             })
         };
         use {DesiredState::*, TaskState as State};

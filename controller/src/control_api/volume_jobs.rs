@@ -1,4 +1,4 @@
-//! Checks requests for moves, snapshots, backups and restores of volumes, and starts them ([`crate::volume_jobs`]).
+//! Checks requests for moves, snapshots, backups and restores of volumes and for moves of tasks, and starts them ([`crate::volume_jobs`]).
 
 use std::sync::Arc;
 
@@ -10,13 +10,14 @@ use super::{ResponseStream, agent_errors, nodes};
 use crate::{
     core::Core,
     propose::parse_request_id,
-    volume_jobs::{self, Job, JobVolume, VolumeMover},
+    volume_jobs::{self, Job, JobVolume, MoveClient, TaskMover, VolumeMover},
 };
 use wharf_cluster::model::BackupPolicy;
 use wharf_proto::{
     convert::{check_snapshot_name, check_stored_volume_name, parse_copy_mode},
     v1::{
-        MoveVolumeProgress, MoveVolumeRequest, VolumeJobProgress, VolumeJobRequest, volume_job_request::What,
+        MoveTaskRequest, MoveVolumeProgress, MoveVolumeRequest, VolumeJobProgress, VolumeJobRequest,
+        volume_job_request::What,
     },
 };
 
@@ -28,7 +29,31 @@ pub(super) async fn move_volume(
     let sessions = core.dispatcher.current_sessions().ok_or_else(agent_errors::not_leader_error)?;
     let (to, request_id) = (nodes::find_node(core, &request.to)?, parse_request_id(&request.request_id)?);
     let (client, stream) = mpsc::unbounded_channel();
+    let (request_id, client) = (Some(request_id), MoveClient(client));
     VolumeMover { core: core.clone(), sessions, name: request.name, to, request_id, client }.start().await?;
+    Ok(Box::pin(UnboundedReceiverStream::new(stream)))
+}
+
+/// Starts the move of a running task to another node. The returned stream shows the progress.
+pub(super) fn move_task(
+    core: &Arc<Core>,
+    request: &MoveTaskRequest,
+) -> Result<ResponseStream<MoveVolumeProgress>, Status> {
+    let sessions = core.dispatcher.current_sessions().ok_or_else(agent_errors::not_leader_error)?;
+    let to = (!request.to.is_empty()).then(|| nodes::find_node(core, &request.to)).transpose()?;
+    let (request_id, state) = (parse_request_id(&request.request_id)?, core.published.state());
+    let task = request.task.parse().ok().and_then(|id| state.task(id));
+    let found = task.and_then(|task| Some((task, task.node?)));
+    let (task, from) =
+        found.ok_or_else(|| Status::not_found(format!("no node has a task with the id {}", request.task)))?;
+    let (client, stream) = mpsc::unbounded_channel();
+    let (name, client) = (state.task_name(task), MoveClient(client));
+    let mover = TaskMover { core: core.clone(), sessions, task: task.id, name, from, request_id, client };
+    match (request.restart, to) {
+        (false, to) => tokio::spawn(mover.run(to)),
+        (true, Some(to)) => tokio::spawn(mover.run_with_restart(to)),
+        (true, None) => return Err(Status::invalid_argument("to: is needed for a restart")),
+    };
     Ok(Box::pin(UnboundedReceiverStream::new(stream)))
 }
 

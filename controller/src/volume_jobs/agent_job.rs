@@ -11,7 +11,7 @@ use wharf_proto::v1::{
     OpenVolume, StreamData, VolumeReply, VolumeStep, open_stream::What, stream_data::Data, volume_step::Step,
 };
 
-/// Job of an agent with one volume. It ends when this is dropped.
+/// Job of an agent with one volume, or with one task that is moved. It ends when this is dropped.
 pub(super) struct AgentJob {
     stream: AgentStream,
     node: String,
@@ -41,6 +41,15 @@ impl AgentJob {
     ) -> Result<Self, OpenError> {
         let has_limit = state.volume(volume).is_some_and(|volume| volume.spec.size_limit().is_some());
         let what = What::Volume(OpenVolume { name: volume.to_owned(), has_limit });
+        Self::open_job(sessions, id, node, what).await
+    }
+
+    pub(super) async fn open_job(
+        sessions: &Sessions,
+        id: NodeId,
+        node: &str,
+        what: What,
+    ) -> Result<Self, OpenError> {
         let mut stream = open_stream(sessions, id, node, what).await.map_err(OpenError::Unreachable)?;
         match stream.inbound.message().await {
             Ok(Some(StreamData { data: Some(Data::VolumeReply(_)) })) => {

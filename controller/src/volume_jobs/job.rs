@@ -261,7 +261,7 @@ pub(super) async fn wait_for_interruption(core: &Core) -> String {
 }
 
 /// Waits until `check` has a result for the state.
-async fn wait_for_state<T>(
+pub(super) async fn wait_for_state<T>(
     core: &Core,
     mut check: impl FnMut(&State) -> Option<Result<T, String>>,
 ) -> Result<T, String> {

@@ -4,20 +4,15 @@
 //! or an agent disconnects or the leader changes, the move ends as incomplete. This controller or the next leader, which finds
 //! the move in the state, records that.
 
-use std::{
-    collections::BTreeSet,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeSet, sync::Arc};
 
 use futures::{FutureExt, future::BoxFuture};
-use tokio::sync::mpsc;
 use tonic::Status;
 
 use super::{
     agent_job::{AgentJob, OpenError, next_message},
     job::{wait_for_interruption, wait_until_unused},
-    rounds::Rounds,
+    transfer::{MoveClient, Transfer},
     turns::Resource,
 };
 use crate::{core::Core, leader::dispatcher::Sessions, propose::WriteError};
@@ -29,12 +24,8 @@ use wharf_cluster::{
     state::derive_events,
 };
 use wharf_proto::v1::{
-    AcceptMove, CopyRound, FileUpdates, MoveVolumeProgress, NoArguments, NodeImagesRequest, PullNodeImage,
-    VolumeReply, file_update::Update, node_images_request, open_stream::What, volume_step::Step,
+    NoArguments, NodeImagesRequest, PullNodeImage, node_images_request, open_stream::What, volume_step::Step,
 };
-
-/// Interval between progress messages to the client.
-pub(super) const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Move of one volume.
 pub(crate) struct VolumeMover {
@@ -42,15 +33,8 @@ pub(crate) struct VolumeMover {
     pub(crate) sessions: Arc<Sessions>,
     pub(crate) name: String,
     pub(crate) to: NodeId,
-    pub(crate) request_id: RequestId,
-    pub(crate) client: mpsc::UnboundedSender<Result<MoveVolumeProgress, Status>>,
-}
-
-/// Jobs of the two agents, after the rounds during which the tasks ran.
-struct Transfer {
-    from: NodeId,
-    source: AgentJob,
-    target: AgentJob,
+    pub(crate) request_id: Option<RequestId>,
+    pub(crate) client: MoveClient,
 }
 
 impl VolumeMover {
@@ -72,10 +56,7 @@ impl VolumeMover {
             if let Err(status) = &result {
                 tracing::warn!(volume = self.name, reason = status.message(), "a volume was not moved");
             }
-            // Fails only if the client has disconnected.
-            let _ = self
-                .client
-                .send(result.map(|()| MoveVolumeProgress { complete: true, ..Default::default() }));
+            self.client.send_result(result);
         });
         Ok(())
     }
@@ -86,7 +67,7 @@ impl VolumeMover {
 
     /// Records the move, which stops the volume's tasks. Returns `None` if the volume had no data, and is on the new node already.
     async fn propose_move(&self) -> Result<Option<VolumeMove>, Status> {
-        self.core.proposer.propose(Some(self.request_id), self.create_command()).await?;
+        self.core.proposer.propose(self.request_id, self.create_command()).await?;
         let state = self.core.published.state();
         let volume = state.volume(&self.name);
         match volume.and_then(|volume| volume.moving).filter(|moving| moving.to == self.to) {
@@ -98,9 +79,9 @@ impl VolumeMover {
         }
     }
 
-    async fn run(&self, from: NodeId) -> Result<(), Status> {
+    pub(super) async fn run(&self, from: NodeId) -> Result<(), Status> {
         let prepare = async {
-            let on_wait = || self.send_note("waiting for another job with the same volume".to_owned());
+            let on_wait = || self.client.send_note("waiting for another job with the same volume".to_owned());
             let turn =
                 self.core.volume_turns.take([Resource::Volume(self.name.clone())].into(), on_wait).await;
             Ok((turn, self.copy_while_running(from).await?))
@@ -111,7 +92,7 @@ impl VolumeMover {
             .map_err(|reason| self.describe_failure(from, &reason))?;
         // This is not cancelled, because nobody would end the move.
         match self.propose_move().await? {
-            Some(moving) => self.finish(moving, transfer).boxed().await,
+            Some(moving) => self.finish(moving, transfer.filter(|_| moving.from == from)).boxed().await,
             None => Ok(()),
         }
     }
@@ -119,7 +100,7 @@ impl VolumeMover {
     async fn run_until_cancelled<T>(&self, work: BoxFuture<'_, Result<T, String>>) -> Result<T, String> {
         tokio::select! {
             result = work => result,
-            () = self.client.closed() => Err("the client has disconnected".to_owned()),
+            () = self.client.0.closed() => Err("the client has disconnected".to_owned()),
             reason = wait_for_interruption(&self.core) => Err(reason),
         }
     }
@@ -131,29 +112,21 @@ impl VolumeMover {
         let source = AgentJob::open(&self.sessions, &state, from, &from_name, &self.name).await;
         let target = AgentJob::open(&self.sessions, &state, self.to, &to_name, &self.name).await;
         let mut transfer = match (source, target) {
-            (Ok(source), Ok(target)) => Transfer { from, source, target },
+            (Ok(source), Ok(target)) => Transfer { source, target },
             (Err(OpenError::Unreachable(reason)), _) | (_, Err(OpenError::Unreachable(reason))) => {
                 return Err(reason);
             }
             (Err(OpenError::Refused(reason)), _) | (_, Err(OpenError::Refused(reason))) => {
-                self.send_note(format!("the tasks stop during the whole copy ({reason})"));
+                self.client.send_note(format!("the tasks stop during the whole copy ({reason})"));
                 return Ok(None);
             }
         };
         let total = transfer.source.run(Step::PrepareMove(NoArguments {})).await?.bytes;
         transfer.target.run(Step::StartCopy(total)).await?;
         self.pull_images().await;
-        self.send_note(format!("copying it from {from_name} to {to_name} while its tasks run"));
-        let (mut rounds, mut shown_total) = (Rounds::default(), Some(total));
-        loop {
-            let start = Instant::now();
-            self.copy_round(&mut transfer, CopyRound::default(), shown_total.take()).await?;
-            // The last round then has little to write to the disk.
-            transfer.target.run(Step::Sync(NoArguments {})).await?;
-            if !rounds.record(start.elapsed()) {
-                return Ok(Some(transfer));
-            }
-        }
+        self.client.send_note(format!("copying it from {from_name} to {to_name} while its tasks run"));
+        transfer.copy_in_rounds(Some((&self.client, total))).await?;
+        Ok(Some(transfer))
     }
 
     /// Has the new node pull the images of the volume's tasks, so that their successors need not wait for them.
@@ -171,55 +144,21 @@ impl VolumeMover {
         }
     }
 
-    /// Relays one round, and returns the last reply of the source. With `total`, the client gets the progress.
-    async fn copy_round(
-        &self,
-        transfer: &mut Transfer,
-        round: CopyRound,
-        total: Option<u64>,
-    ) -> Result<VolumeReply, String> {
-        transfer.source.send(Step::SendUpdates(round)).await?;
-        let (mut copied, mut last_progress) = (0, Instant::now());
-        loop {
-            let mut reply = transfer.source.receive().await?;
-            if let Some(updates) = reply.updates.take() {
-                copied += count_data(&updates);
-                transfer.target.send(Step::Updates(updates)).await?;
-            }
-            if let Some(total) = total.filter(|_| reply.done || last_progress.elapsed() >= PROGRESS_INTERVAL)
-            {
-                last_progress = Instant::now();
-                self.send_progress(if reply.done { total } else { copied }, total);
-            }
-            if reply.done {
-                return Ok(reply);
-            }
-        }
-    }
-
     /// Copies the rest while no task uses the volume, and records the end of the move.
     async fn finish(&self, moving: VolumeMove, transfer: Option<Transfer>) -> Result<(), Status> {
         let copy = async {
             wait_until_unused(&self.core, &self.name, &[moving.from, moving.to], &|note| {
-                self.send_note(note);
+                self.client.send_note(note);
             })
             .await?;
-            let Some(mut transfer) = transfer.filter(|transfer| transfer.from == moving.from) else {
+            let Some(mut transfer) = transfer else {
                 return self.copy_whole_volume(moving).await;
             };
-            self.send_note(format!(
+            self.client.send_note(format!(
                 "copying the last changes, and checking the copy on {}",
                 self.find_node_name(self.to)
             ));
-            let digest = self
-                .copy_round(&mut transfer, CopyRound { last: CopyMode::Stop.to_string() }, None)
-                .await?
-                .digest;
-            transfer
-                .target
-                .run(Step::AcceptMove(AcceptMove { number: moving.number, digest }))
-                .await
-                .map(drop)
+            transfer.finish(CopyMode::Stop, moving.number, None).await
         };
         let copied = self.run_until_cancelled(copy.boxed()).await;
         let end = Command::EndVolumeMove {
@@ -249,26 +188,4 @@ impl VolumeMover {
     pub(super) fn find_node_name(&self, node: NodeId) -> String {
         self.core.published.state().node_name(node)
     }
-
-    pub(super) fn send_note(&self, note: String) {
-        // If the client has disconnected, `run_until_cancelled` notices it.
-        let _ = self.client.send(Ok(MoveVolumeProgress { note, ..Default::default() }));
-    }
-
-    pub(super) fn send_progress(&self, copied: u64, total: u64) {
-        let _ = self.client.send(Ok(MoveVolumeProgress {
-            copied: copied.min(total),
-            total,
-            ..Default::default()
-        }));
-    }
-}
-
-/// Returns the number of bytes of files in updates.
-fn count_data(updates: &FileUpdates) -> u64 {
-    let sizes = updates.updates.iter().map(|update| match &update.update {
-        Some(Update::Block(block)) => block.data.len() as u64,
-        _ => 0,
-    });
-    sizes.sum()
 }

@@ -4,7 +4,8 @@ use std::time::Instant;
 
 use super::{
     agent_job::{next_message, open_stream},
-    moves::{PROGRESS_INTERVAL, VolumeMover},
+    moves::VolumeMover,
+    transfer::PROGRESS_INTERVAL,
 };
 use wharf_cluster::model::VolumeMove;
 use wharf_proto::v1::{StreamData, VolumeContent, VolumeIn, VolumeOut, open_stream::What, stream_data::Data};
@@ -17,7 +18,7 @@ impl VolumeMover {
         let mut source = open_stream(&self.sessions, moving.from, &from, read_request).await?;
         let write_request = What::VolumeIn(VolumeIn { name: self.name.clone(), number: moving.number });
         let mut target = open_stream(&self.sessions, moving.to, &to, write_request).await?;
-        self.send_note(format!("copying it from {from} to {to}"));
+        self.client.send_note(format!("copying it from {from} to {to}"));
         let (mut copied, mut total, mut last_progress) = (0, 0, Instant::now());
         // Protocol: the source sends the size, then the data, and at last the size with the digest.
         loop {
@@ -49,11 +50,11 @@ impl VolumeMover {
             }
             if last_progress.elapsed() >= PROGRESS_INTERVAL {
                 last_progress = Instant::now();
-                self.send_progress(copied, total);
+                self.client.send_progress(copied, total);
             }
         }
-        self.send_progress(total, total);
-        self.send_note(format!("checking the copy on {to}"));
+        self.client.send_progress(total, total);
+        self.client.send_note(format!("checking the copy on {to}"));
         match next_message(&mut target.inbound).await {
             // The target confirms the copy after it has checked the digest.
             Ok(Data::Volume(_)) => Ok(()),

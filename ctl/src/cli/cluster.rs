@@ -27,6 +27,9 @@ pub enum NodeCommand {
         /// Exit immediately instead of waiting until the tasks have stopped
         #[arg(short, long)]
         detach: bool,
+        /// First move tasks and containers with their memory where that is possible, as wharf move does
+        #[arg(long, conflicts_with = "detach")]
+        live: bool,
     },
     /// Make a cordoned or drained node schedulable again
     Activate {

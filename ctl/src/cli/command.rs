@@ -2,9 +2,9 @@
 
 use super::{
     Apply, Attach, Backup, Commit, Config, ContextCommand, ControllerCommand, Cp, Describe, Diff, Down,
-    Events, Exec, Export, Get, ImageCommand, Import, Inspect, Kill, Login, Logs, NetworkCommand, NodeCommand,
-    Pause, Plan, RegistryCommand, Restart, Restore, Rm, RolloutCommand, Run, Scale, Shortcut, Stats,
-    StoredFileCommand, TokenCommand, Top, Update, VolumeCommand, Wait,
+    Events, Exec, Export, Get, ImageCommand, Import, Inspect, Kill, Login, Logs, Move, NetworkCommand,
+    NodeCommand, Pause, Plan, RegistryCommand, Restart, Restore, Rm, RolloutCommand, Run, Scale, Shortcut,
+    Stats, StoredFileCommand, TokenCommand, Top, Update, VolumeCommand, Wait,
 };
 use clap::Subcommand;
 
@@ -202,6 +202,16 @@ Examples:
   wharf restart shop/web.3
   wharf restart shop/web shop/db --detach")]
     Restart(Restart),
+    /// Move a running task to another node, with its memory
+    ///
+    /// The programs continue where they were, with their files and volumes. They keep their addresses and their open
+    /// connections in the cluster's networks. The task pauses twice, each time for about as long as writing its memory
+    /// to a file takes. If anything fails, it continues on its old node. Both nodes need the program CRIU.
+    #[command(after_help = "\
+Examples:
+  wharf move shop/cache.1 --to a2
+  wharf move shop/web.3 --to a2 --restart     Stop the task, and start it on a2")]
+    Move(Move),
     /// Create an image from a running task and push it
     ///
     /// The image adds one layer to the task's image, with the changes that wharf diff lists. Volumes and other mounts are

@@ -253,6 +253,19 @@ pub struct Restart {
 }
 
 #[derive(Debug, Args)]
+pub struct Move {
+    /// Task, or a service or container with one task
+    #[arg(value_name = "TASK|SERVICE")]
+    pub target: String,
+    /// Name or ID of the new node; by default, the suitable node with the fewest tasks
+    #[arg(long, value_name = "NODE")]
+    pub to: Option<String>,
+    /// Stop the task and start a new one, instead of moving its memory. Its volumes move too
+    #[arg(long, requires = "to")]
+    pub restart: bool,
+}
+
+#[derive(Debug, Args)]
 pub struct Commit {
     /// Commit message, for the history of the image
     #[arg(short, long, default_value = "", hide_default_value = true, value_name = "TEXT")]

@@ -8,6 +8,7 @@ pub(super) mod exec;
 pub(super) mod export;
 pub(super) mod kill;
 pub(super) mod logs;
+pub(super) mod moves;
 pub(super) mod pause;
 pub(super) mod run;
 pub(super) mod running_tasks;

@@ -6,24 +6,20 @@ mod sizes;
 pub(super) use sizes::add_sizes;
 
 use super::{
-    confirm,
+    confirm, move_progress,
     queries::get,
     stacks::follow::{self, Scope},
 };
 use crate::{
     cli::{Format, VolumeCommand},
-    client::{Api, Client, into_volumes, is_transient, list_request, request_id},
-    failure::{Failure, Result},
-    output::{self, print_line, sanitize},
+    client::{Api, Client, into_volumes, list_request, request_id},
+    failure::Result,
+    output::{self, print_line},
 };
-use indicatif::{ProgressBar, ProgressStyle};
-use std::{
-    io::{IsTerminal, stderr},
-    time::Duration,
-};
+use std::time::Duration;
 use wharf_proto::v1::{
-    CreateVolumeRequest, GetRequest, Kind, MoveVolumeProgress, MoveVolumeRequest, RemoveVolumeRequest,
-    UseVolumeRequest, VolumeSpec,
+    CreateVolumeRequest, GetRequest, Kind, MoveVolumeRequest, RemoveVolumeRequest, UseVolumeRequest,
+    VolumeSpec,
 };
 
 /// Runs a subcommand of `wharf volume`.
@@ -118,59 +114,13 @@ async fn move_volume(
     let before = follow::record_state_of_services(client, &services).await?;
     let request = MoveVolumeRequest { request_id: request_id(), name: name.clone(), to: to.clone() };
     let call = |mut api: Api, request| async move { api.move_volume(request).await };
-    let mut progress = client.write(request, call).await?;
-    let mut display = MoveProgress::new();
-    let connection_lost = || {
-        format!(
-            "lost the connection while moving volume {name}; the move is cancelled unless it was already complete; to see \
-             where the volume is, run: wharf volume ls"
-        )
-    };
-    loop {
-        match progress.message().await {
-            Ok(Some(MoveVolumeProgress { complete: true, .. })) => break,
-            Ok(Some(progress)) => display.show(&progress),
-            Ok(None) => return Err(Failure::failed(connection_lost())),
-            Err(status) if is_transient(&status) => {
-                return Err(Failure::failed(format!("{}; {}", status.message(), connection_lost())));
-            }
-            Err(status) => return Err(status.into()),
-        }
-    }
-    display.bar.finish_and_clear();
+    let progress = client.write(request, call).await?;
+    move_progress::follow(progress, &format!("volume {name}"), "wharf volume ls").await?;
     print_line(&format!("volume {name} is now on {to}"))?;
     if detach || services.is_empty() {
         return Ok(());
     }
     follow::wait_until_running(client, &Scope::Services(services), &before, wait_timeout).await
-}
-
-/// Progress of a move on standard error: a bar on a terminal, or else lines of text.
-struct MoveProgress {
-    bar: ProgressBar,
-}
-
-impl MoveProgress {
-    fn new() -> Self {
-        if !stderr().is_terminal() {
-            return MoveProgress { bar: ProgressBar::hidden() };
-        }
-        let style = ProgressStyle::with_template("{msg} [{bar:24}] {bytes}/{total_bytes} {eta}")
-            .unwrap_or_else(|_| ProgressStyle::default_bar())
-            .progress_chars("=> ");
-        MoveProgress { bar: ProgressBar::new(0).with_style(style) }
-    }
-
-    fn show(&mut self, progress: &MoveVolumeProgress) {
-        if progress.note.is_empty() {
-            self.bar.set_length(progress.total);
-            self.bar.set_position(progress.copied);
-        } else if self.bar.is_hidden() {
-            eprintln!("{}", sanitize(&progress.note));
-        } else {
-            self.bar.set_message(sanitize(&progress.note));
-        }
-    }
 }
 
 /// Removes a volume with its data on all nodes, or only the unused copy on `node`. With `force`, the cluster does not

@@ -53,7 +53,8 @@ pub(super) async fn start(engine: &Arc<Engine>, mut call: Call, name: &str) -> R
     let container = lookup::find(engine, name).await?;
     container.require_standalone("start")?;
     check_networks(&container)?;
-    let start = What::Start(StartContainer { networks: Some(list_networks(&container)) });
+    let start = super::checkpoints::parse_start(&call)?
+        .unwrap_or_else(|| What::Start(StartContainer { networks: Some(list_networks(&container)) }));
     let result = engine.act(&container.task.id, start).await;
     let error = match result {
         Ok(answer) if answer.code == 0 && answer.message == RUNNING => {

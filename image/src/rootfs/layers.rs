@@ -1,5 +1,6 @@
 //! Creates layers from the changes in root filesystems, lists these changes, and exports root filesystems.
 
+mod changed_files;
 mod changes;
 mod diff;
 mod images;
@@ -28,6 +29,7 @@ use crate::storage::content::ContentError;
 use crate::storage::pins::Pins;
 use crate::storage::snapshot::{Snapshot, SnapshotKey};
 
+pub use changed_files::{load_changed_files, save_changed_files};
 pub use changes::{Change, ChangeKind};
 
 /// Root filesystem as seen from its container.

@@ -15,6 +15,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use super::bundle::{self, ShimSettings};
 use super::{Inner, cgroup, make_private_dir, shim_socket};
 use crate::api::{CommandError, CreateError, CreateRequest, Started};
+use crate::checkpoint::Restore;
 use crate::host::CgroupMode;
 use crate::layout::{self, CONFIG, LogConfig, Reply, SECCOMP, SHIM_CONFIG, ShimConfig};
 use crate::runtimes::Runtime;
@@ -31,6 +32,8 @@ pub(crate) const INCOMPLETE_PREFIX: &str = ".new-";
 const MAX_REPLY: usize = 64 * 1024;
 /// Longest wait for a container to be created. A container that takes longer hangs, and blocks the creation of others.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(120);
+/// Longest wait for a container from a checkpoint, which may have hundreds of gigabytes.
+const RESTORE_TIMEOUT: Duration = Duration::from_secs(3600);
 
 impl From<SpecError> for CreateError {
     fn from(error: SpecError) -> Self {
@@ -39,8 +42,12 @@ impl From<SpecError> for CreateError {
 }
 
 impl Inner {
-    /// Creates a container and starts its program. Nothing is left if that fails.
-    pub(crate) fn create(&self, request: &CreateRequest) -> Result<Started, CreateError> {
+    /// Creates a container and starts its program, or restores its processes. Nothing is left if that fails.
+    pub(crate) fn create(
+        &self,
+        request: &CreateRequest,
+        restore: Option<&Restore>,
+    ) -> Result<Started, CreateError> {
         let runtime = self.find_runtime(request)?;
         let spec = resolve_user_and_groups(&request.spec)?;
         let mut oci = build_oci_spec(&spec, &self.config.host, Some(&self.init_path()))?;
@@ -53,21 +60,25 @@ impl Inner {
         // The working directory belongs to the container's root.
         make_dir_in_root(&spec.rootfs, &spec.cwd, spec.users.map_or(0, |users| users.first))?;
 
-        let config = self.build_shim_config(&spec, request, runtime, settings);
+        let mut config = self.build_shim_config(&spec, request, runtime, settings);
+        config.restore =
+            restore.map(|restore| self.plan_restore(restore, &oci, &config.cgroup_path)).transpose()?;
         let dir = self.config.run_dir.join(&spec.id);
         let listener = self.write_bundle(&dir, &oci, &config, filter.as_deref())?;
         cgroup::create_parent(&self.config.host, &config.cgroup_path);
-        self.start_or_remove(&spec.id, &dir, listener)
+        self.start_or_remove(&config, &dir, listener)
     }
 
     /// Starts the shim for the bundle `dir`, and removes the bundle if that fails.
     pub(super) fn start_or_remove(
         &self,
-        id: &str,
+        config: &ShimConfig,
         dir: &Path,
         listener: UnixListener,
     ) -> Result<Started, CreateError> {
-        let result = self.start_shim(dir, listener);
+        let (id, timeout) =
+            (&config.id, if config.restore.is_some() { RESTORE_TIMEOUT } else { CREATE_TIMEOUT });
+        let result = self.start_shim(dir, listener, timeout);
         if result.is_err() {
             // The next call of `list` or `delete` finds and removes the rest.
             if let Err(error) = self.remove(id) {
@@ -163,12 +174,18 @@ impl Inner {
             propagations: settings.propagations,
             limit_files: settings.limit_files,
             command_in: None,
+            restore: None,
         }
     }
 
     /// Starts the shim for the bundle `dir`, and waits until the container runs. The shim inherits `listener` as its
     /// stdin.
-    fn start_shim(&self, dir: &Path, listener: UnixListener) -> Result<Started, CreateError> {
+    fn start_shim(
+        &self,
+        dir: &Path,
+        listener: UnixListener,
+        timeout: Duration,
+    ) -> Result<Started, CreateError> {
         let shim = &self.config.shim;
         let mut child = Command::new(shim)
             .arg("run")
@@ -180,8 +197,7 @@ impl Inner {
             .stderr(Stdio::null())
             .spawn()
             .map_err(create_error(format!("cannot start {}", shim.display())))?;
-        let read =
-            child.stdout.take().map_or(Ok(Vec::new()), |stdout| read_first_line(stdout, CREATE_TIMEOUT));
+        let read = child.stdout.take().map_or(Ok(Vec::new()), |stdout| read_first_line(stdout, timeout));
         if read.is_err() {
             // The shim itself may hang, and `wait` would then never return.
             let _ = child.kill();

@@ -29,6 +29,6 @@ impl Inner {
             ..ShimConfig::default()
         };
         let listener = self.write_bundle(&dir, &process, &config, None)?;
-        self.start_or_remove(&request.id, &dir, listener)
+        self.start_or_remove(&config, &dir, listener)
     }
 }

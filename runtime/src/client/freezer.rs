@@ -59,6 +59,14 @@ impl Freezer {
     }
 }
 
+/// Returns the directory of a cgroup in the hierarchy that can pause it.
+pub(crate) fn find_directory(host: &HostFacts, cgroup: &Path) -> Option<PathBuf> {
+    match Freezer::find(host, cgroup)? {
+        Freezer::V1(file) => file.parent().map(Path::to_owned),
+        Freezer::V2(directory) => Some(directory),
+    }
+}
+
 /// Returns `true` if a cgroup's processes are paused or being paused.
 pub(crate) fn is_frozen(host: &HostFacts, cgroup: &Path) -> bool {
     // A cgroup that no longer exists pauses no process.

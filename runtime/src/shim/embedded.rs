@@ -7,10 +7,10 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::Path;
 
 use anyhow::Context;
-use libcontainer::container::Container;
 use libcontainer::container::builder::ContainerBuilder;
+use libcontainer::container::{Container, ContainerStatus};
 use libcontainer::syscall::syscall::SyscallType;
-use nix::fcntl::OFlag;
+use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::sched::{CloneFlags, setns};
 use nix::sys::wait::WaitStatus;
 use nix::unistd::pipe2;
@@ -24,7 +24,8 @@ use super::{devices, user_namespace};
 use crate::layout::{CONSOLE_SOCKET, SECCOMP, ShimConfig};
 
 /// Creates and starts the container whose bundle is the current directory. Its first process gets `stdio` as stdin,
-/// stdout and stderr. Returns its pid once it executes the command; it is then a child of this process.
+/// stdout and stderr. Returns its pid once it executes the command; it is then a child of this process. A container that is
+/// to be restored is only created.
 pub(crate) fn start(config: &ShimConfig, stdio: &[OwnedFd; 3]) -> Result<i32, String> {
     // All processes that create the container hold the writing end until the command is executed. The end of the stream
     // means that it was executed or that all processes have failed.
@@ -45,6 +46,11 @@ pub(crate) fn start(config: &ShimConfig, stdio: &[OwnedFd; 3]) -> Result<i32, St
     if !matches!(ended, Ok(WaitStatus::Exited(..))) {
         kill_children();
         return Err(format!("the process that creates the container failed: {ended:?}"));
+    }
+    if config.restore.is_some() {
+        // The container's process waits for its start, so it keeps the pipe open.
+        fcntl(&reader, FcntlArg::F_SETFL(OFlag::O_NONBLOCK))
+            .map_err(|e| format!("cannot read a pipe: {e}"))?;
     }
     match Outcome::parse(&read_text(reader)) {
         Outcome::Started(pid) => Ok(pid),
@@ -82,8 +88,16 @@ fn create(config: &ShimConfig, stdio: &[OwnedFd; 3], report: &StatusReport) -> a
     for (file, value) in &config.limit_files {
         std::fs::write(file, value).with_context(|| format!("cannot write {value} to {}", file.display()))?;
     }
-    container.start()?;
+    if config.restore.is_none() {
+        container.start()?;
+    }
     Ok(pid.as_raw())
+}
+
+/// Makes `pid` the first process of a container that was created but not started, so that commands can join it.
+pub(crate) fn adopt_process(config: &ShimConfig, pid: i32) -> anyhow::Result<()> {
+    let mut container = Container::load(config.oci_root.join(&config.id))?;
+    Ok(container.set_pid(pid).set_status(ContainerStatus::Running).save()?)
 }
 
 fn enter_network_namespace(config: &ShimConfig) -> anyhow::Result<()> {

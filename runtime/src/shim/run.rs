@@ -12,7 +12,7 @@ use anyhow::Context;
 use nix::fcntl::OFlag;
 use nix::sys::prctl;
 use nix::sys::signal::{SigSet, SigmaskHow, Signal, sigprocmask};
-use nix::sys::stat::{Mode, umask};
+use nix::sys::stat::{Mode, fstat, umask};
 use nix::unistd::{pipe2, setsid};
 use wharf_files::Durability;
 
@@ -20,7 +20,7 @@ use super::external::ExternalRuntime;
 use super::log::Log;
 use super::process::{fork_child, install_stdio, kill_children};
 use super::supervise::{ExitStatus, Stdio, Supervisor};
-use super::{command, console, embedded, memory, reservation};
+use super::{command, console, embedded, memory, reservation, restore};
 use crate::layout::{
     CONSOLE_SOCKET, ERROR, EXIT, ExitRecord, Reply, SHIM_CONFIG, SOCKET, STARTED, ShimConfig, StartedRecord,
     read_json, to_nanos, write_json_atomically, write_private_file,
@@ -67,7 +67,11 @@ fn supervise_container() -> anyhow::Result<()> {
         // The socket stays in stdin until now, so that no process that creates the container inherits it. It must close
         // when the shim exits.
         let listener = take_listener().context("cannot use the socket")?;
-        let record = StartedRecord { pid, started_at_nanos: to_nanos(SystemTime::now()) };
+        let moved = config.restore.as_ref().and_then(|restore| restore.moved);
+        let started_at_nanos = moved.unwrap_or_else(|| to_nanos(SystemTime::now()));
+        let pipes = [stdio.stdin.as_ref(), Some(&stdio.stdout), stdio.stderr.as_ref()];
+        let pipes = pipes.map(|pipe| Some(fstat(pipe?).ok()?.st_ino));
+        let record = StartedRecord { pid, started_at_nanos, pipes };
         // No sync is needed, because the container does not survive a power failure either.
         write_json_atomically(Path::new(STARTED), &record, Durability::None)
             .context("cannot write started.json")?;
@@ -156,10 +160,14 @@ fn start(config: &ShimConfig) -> Result<(i32, Stdio), String> {
         (null()?, None)
     };
     let stdio = [stdin_reader, stdout_writer, stderr_writer];
-    let pid = match (&config.command_in, &config.runtime) {
-        (Some(container), _) => command::start(container, &stdio)?,
-        (None, None) => embedded::start(config, &stdio)?,
-        (None, Some(program)) => ExternalRuntime::new(program, config).start(stdio)?,
+    let pid = match (&config.command_in, &config.runtime, &config.restore) {
+        (Some(container), ..) => command::start(container, &stdio)?,
+        (None, None, None) => embedded::start(config, &stdio)?,
+        (None, None, Some(checkpoint)) => {
+            restore::restore(config, checkpoint, embedded::start(config, &stdio)?, &stdio)
+                .map_err(|error| format!("cannot restore the container: {error:#}"))?
+        }
+        (None, Some(program), _) => ExternalRuntime::new(program, config).start(stdio)?,
     };
     let Some(listener) = console else {
         return Ok((pid, Stdio { stdin, stdout, stderr: Some(stderr) }));

@@ -11,7 +11,7 @@ use nix::unistd::{Gid, Uid, fchownat};
 use super::error::SpecError;
 
 /// Calls `openat2(2)`, which has to be repeated if a file was moved or mounted on the host at the same time.
-fn openat2_with_retry(root: &File, path: impl AsRef<Path>, how: OpenHow) -> nix::Result<OwnedFd> {
+pub(crate) fn openat2_with_retry(root: &File, path: impl AsRef<Path>, how: OpenHow) -> nix::Result<OwnedFd> {
     loop {
         match openat2(root, path.as_ref(), how) {
             Err(nix::Error::EAGAIN) => {}

@@ -45,6 +45,7 @@ mod shared_resources;
 mod stack;
 mod stored_data;
 mod stores;
+mod task_moves;
 mod untrusted_layers;
 mod volume_backups;
 mod volume_limits;

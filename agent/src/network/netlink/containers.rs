@@ -132,6 +132,22 @@ impl Netlink {
         Ok(())
     }
 
+    /// Adds addresses to the loopback interface of a container, or removes them.
+    pub(in crate::network) async fn set_loopback_addresses(
+        namespace: &Path,
+        addresses: &[IpAddr],
+        is_added: bool,
+    ) -> Result<(), NetworkError> {
+        let container = Self::open_in(namespace)?;
+        for address in addresses {
+            match is_added {
+                true => container.add_address(1, "lo", *address).await?,
+                false => container.remove_address(1, *address).await?,
+            }
+        }
+        Ok(())
+    }
+
     /// Returns whether a container has a route to the DNS server's loopback address. Agents of older versions did not
     /// add this route.
     pub(in crate::network) fn has_dns_route(namespace: &Path) -> Result<bool, NetworkError> {

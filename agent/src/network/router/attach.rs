@@ -43,7 +43,10 @@ impl Router {
         let (routed, cni_networks) = self.state.lock().view().split_by_driver(options.networks);
         let mut attached = self.allocate(task, &AttachOptions { networks: &routed, ..options }).await?;
         let mac_address = options.mac_address.unwrap_or_else(|| derive_mac_address(attached.address));
-        if let Err(error) = self.connect_task(task, &mut attached, mac_address, &cni_networks).await {
+        let is_blocked = options.arriving.is_some();
+        if let Err(error) =
+            self.connect_task(task, &mut attached, mac_address, &cni_networks, is_blocked).await
+        {
             // Now the state also contains the networks of plugins that the task has joined.
             self.state.lock().insert(task, attached);
             if let Err(cleanup_error) = self.detach_task(task).await {
@@ -69,8 +72,9 @@ impl Router {
     /// Detaches a task, even if it was only partly attached. After a failure, its addresses and ports stay allocated,
     /// because they may still be in use, and the next call tries again.
     pub(super) async fn detach_task(&self, task: TaskId) -> Result<(), NetworkError> {
-        let Some(attached) = self.state.lock().begin_removal(task) else { return Ok(()) };
+        let Some(attached) = self.state.lock().begin_removal(task, self.node) else { return Ok(()) };
         self.disconnect_task(task, &attached).await?;
+        self.restore_peer_routes(&attached).await;
         self.state.lock().release(task);
         self.released.notify_waiters();
         Ok(())
@@ -109,6 +113,7 @@ impl Router {
         attached: &mut Attachment,
         mac_address: [u8; 6],
         cni_networks: &BTreeMap<u32, CniNetwork>,
+        is_blocked: bool,
     ) -> Result<(), NetworkError> {
         // An earlier failed attempt may have left a namespace.
         self.namespaces.remove(task)?;
@@ -116,6 +121,10 @@ impl Router {
         tokio::task::spawn_blocking(move || namespaces.create(task))
             .await
             .map_err(|_| NetworkError::Stopped)??;
+        if is_blocked {
+            // A namespace without the sockets would reset their connections.
+            super::moving::set_blocked(&attached.netns, true).await?;
+        }
         let name = format!("{LINK_PREFIX}{task}");
         let link = self.container_link(&name, attached, mac_address);
         let routes = attached.routes_with_source(self.state.lock().view());

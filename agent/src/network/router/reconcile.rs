@@ -9,7 +9,6 @@ use wharf_files::{Durability, write_atomically};
 use wharf_proto::v1::NetworkNews;
 
 use super::Router;
-use crate::network::NetworkError;
 use crate::network::address::{Cidr, dual_stack_addresses, ipv6_of};
 use crate::network::mtu::calculate_network_mtu;
 use crate::network::netlink::{Vxlan, VxlanTransport};
@@ -20,6 +19,7 @@ use crate::network::network_config::{
 use crate::network::rules::{UdpTargets, VXLAN_PORT};
 use crate::network::sysctl::{enable_ipv6, enable_ipv6_forwarding, set_sysctl, supports_ipv6};
 use crate::network::view::{ClusterView, PeerNode};
+use crate::network::{Attachment, NetworkError};
 
 /// Interval between checks of the kernel's configuration.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -109,6 +109,19 @@ impl Router {
         networks.values_mut().for_each(|network| network.peers.clear());
         *self.configured_networks.lock().await = networks;
         self.reconcile_networks().await
+    }
+
+    /// Routes the addresses of a detached task to the other nodes that have them. If the task has failed to move here, the routes
+    /// to its link have replaced those.
+    pub(super) async fn restore_peer_routes(&self, attached: &Attachment) {
+        let mut is_replaced = false;
+        for (vni, network) in self.configured_networks.lock().await.iter_mut() {
+            let Some(address) = attached.addresses.get(vni) else { continue };
+            network.peers.values_mut().for_each(|peer| is_replaced |= peer.fixed_addresses.remove(address));
+        }
+        if is_replaced && let Err(error) = self.reconcile_networks().await {
+            tracing::warn!(%error, "cannot configure the node's networks; retrying soon");
+        }
     }
 
     /// Configures encryption for the nodes of encrypted networks. Returns whether the WireGuard device was created.

@@ -141,6 +141,9 @@ impl State {
         let is_gone = |task: &TaskId| update.gone_tasks.contains(&task.to_string());
         self.withdrawn.retain(|task, _| !is_gone(task));
         self.view.apply_update(update);
+        // A task that was moved is reachable on its new node.
+        let tasks = &self.view.tasks;
+        self.withdrawn.retain(|task, ended| tasks.get(task).is_none_or(|now| now.node == ended.node));
         self.update_pools();
         before.difference(&reachable(&self.view)).copied().collect()
     }
@@ -151,11 +154,12 @@ impl State {
             self.view.networks.get(vni).is_some_and(|network| network.node_subnet == pool.subnet())
         });
         for (vni, network) in &self.view.networks {
-            self.network_pools.entry(*vni).or_insert_with(|| {
+            let pool = self.network_pools.entry(*vni).or_insert_with(|| {
                 let all = attached.values().chain(incomplete.values());
                 let addresses = all.filter_map(|attached| attached.addresses.get(vni).copied());
                 AddressPool::new(network.node_subnet, addresses)
             });
+            pool.set_lent(network.peers.values().flat_map(|peer| &peer.fixed_addresses).copied());
         }
         self.ports.set_ingress_ports(&list_ingress_ports(&self.view));
         self.version += 1;
@@ -171,6 +175,7 @@ impl State {
         let ports = self.ports.allocate(task, options.ports)?;
         // Other nodes know the addresses of a task that has ended and starts again.
         let previous = self.withdrawn.get(&task).map(|endpoint| endpoint.addresses.clone());
+        let previous = options.arriving.cloned().or(previous);
         match self.allocate_addresses(netns, options, &previous.unwrap_or_default()) {
             Ok(attached) => {
                 let attached = Attachment { ports, ..attached };
@@ -408,9 +413,12 @@ impl State {
     /// Begins to remove the attachment of a task, and returns it. The task is no longer reachable, whatever the controllers
     /// report. Also returns attachments that are incomplete, because an
     /// earlier call has failed or was cancelled. Returns `None` if nothing of the task is left.
-    pub(super) fn begin_removal(&mut self, task: TaskId) -> Option<Attachment> {
+    pub(super) fn begin_removal(&mut self, task: TaskId, node: Option<NodeId>) -> Option<Attachment> {
         if let Some(attached) = self.attached.remove(&task) {
-            let endpoint = self.view.tasks.remove(&task);
+            // After a move, or a failed one, the task stays reachable on the other node.
+            let is_elsewhere =
+                self.view.tasks.get(&task).zip(node).is_some_and(|(known, node)| known.node != node);
+            let endpoint = if is_elsewhere { None } else { self.view.tasks.remove(&task) };
             self.version += u64::from(!attached.ports.is_empty() || endpoint.is_some());
             self.withdrawn.extend(endpoint.map(|endpoint| (task, endpoint)));
             self.incomplete.insert(task, attached);
@@ -462,7 +470,7 @@ mod tests {
         assert!(is_reachable(&state));
 
         let version = state.version();
-        state.begin_removal(TaskId(7));
+        state.begin_removal(TaskId(7), None);
         assert!(!is_reachable(&state) && state.version() > version);
         state.release(TaskId(7));
         // Another task gets another address meanwhile.
@@ -472,7 +480,7 @@ mod tests {
         assert!(state.restore_endpoint(TaskId(7)) && is_reachable(&state));
         assert!(!state.restore_endpoint(TaskId(7)), "nothing changes for a reachable task");
         // Controllers that know of the end do not want the task back.
-        state.begin_removal(TaskId(7));
+        state.begin_removal(TaskId(7), None);
         state.apply_update(NetworkNews { gone_tasks: vec![TaskId(7).to_string()], ..NetworkNews::default() });
         state.release(TaskId(7));
         attach(&mut state, 7);

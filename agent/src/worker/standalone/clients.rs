@@ -72,7 +72,7 @@ impl Worker {
 
     /// Attaches the waiting clients to a program that has just started. Its output waits for them if
     /// [`Self::has_waiting_clients`] was true before the start.
-    pub(super) async fn connect_clients(&self, task: TaskId) {
+    pub(in crate::worker) async fn connect_clients(&self, task: TaskId) {
         // Clients that register while others are being attached follow in the next round.
         loop {
             let waiting = self.take_waiting_clients(task);

@@ -4,6 +4,7 @@
 //!
 //! For the controllers, the container's task is `running` until the removal, even while the program does not run.
 
+use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 use tokio::sync::oneshot;
@@ -11,7 +12,7 @@ use wharf_cluster::ids::Timestamp;
 use wharf_cluster::model::{ContainerHealth, ContainerPhase, Exit as TaskExit, TaskState};
 use wharf_runtime::api::{Exit, RuntimeError, Started, StopSignal};
 
-use super::requests::{ContainerRequest, StartOutcome, StopOutcome};
+use super::requests::{ContainerRequest, StartFailure, StartOutcome, StopOutcome};
 use crate::spec;
 use crate::tasks::health::HealthLog;
 use crate::tasks::lifecycle::{ContainerRecord, SettingsChange};
@@ -179,7 +180,7 @@ impl Runner {
         let is_running = self.observed.container == ObservedContainer::Running;
         // Users may have disconnected, so that nobody receives the results.
         match request {
-            ContainerRequest::Start(result) if is_running => {
+            ContainerRequest::Start(result) | ContainerRequest::StartFrom(_, result) if is_running => {
                 drop(result.send(Ok(StartOutcome::AlreadyRunning)));
             }
             ContainerRequest::Restart(result) if is_running => {
@@ -187,12 +188,10 @@ impl Runner {
                 self.stop_program().await;
             }
             ContainerRequest::Start(result) | ContainerRequest::Restart(result) => {
-                if let Some(record) = &mut self.record {
-                    record.reset_restarts();
-                }
-                self.start_waiters.push(result);
-                self.observed.program = Some(ProgramGoal::Starting);
+                self.request_start(None, result);
             }
+            ContainerRequest::StartFrom(checkpoint, result) => self.request_start(Some(checkpoint), result),
+            ContainerRequest::Arrive(_, result) => drop(result.send(Err("the move has ended".to_owned()))),
             ContainerRequest::Stop(result) => {
                 self.stop_waiters.push(result);
                 if is_running {
@@ -216,6 +215,19 @@ impl Runner {
                 drop(result.send(opened));
             }
         }
+    }
+
+    fn request_start(
+        &mut self,
+        checkpoint: Option<PathBuf>,
+        result: oneshot::Sender<Result<StartOutcome, StartFailure>>,
+    ) {
+        if let Some(record) = &mut self.record {
+            record.reset_restarts();
+        }
+        self.checkpoint = checkpoint;
+        self.start_waiters.push(result);
+        self.observed.program = Some(ProgramGoal::Starting);
     }
 
     /// Stops the program for a user.

@@ -3,6 +3,7 @@
 
 use std::fmt::Display;
 use std::panic::resume_unwind;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use wharf_runtime::api::{CommandError, CreateError, RuntimeError, StopSignal};
 
 use super::stopped_root::ContainerRoot;
 use crate::tasks::lifecycle::SettingsChange;
+use crate::worker::moving::ArrivalStep;
 use crate::worker::{Worker, runner};
 
 /// Signals with which users end programs, besides the stop signal of the container.
@@ -22,6 +24,10 @@ const ENDING_SIGNALS: [i32; 4] = [libc::SIGKILL, libc::SIGTERM, libc::SIGINT, li
 pub(in crate::worker) enum ContainerRequest {
     /// Start the program.
     Start(oneshot::Sender<Result<StartOutcome, StartFailure>>),
+    /// Start the program from the checkpoint in this directory.
+    StartFrom(PathBuf, oneshot::Sender<Result<StartOutcome, StartFailure>>),
+    /// Take a step of the move to this node. The leader requests this, also for other tasks.
+    Arrive(ArrivalStep, oneshot::Sender<Result<(), String>>),
     /// Stop the program.
     Stop(oneshot::Sender<StopOutcome>),
     /// Stop the program if it runs, and start it again, also if the user disconnects meanwhile.
@@ -224,12 +230,21 @@ impl Worker {
     }
 
     /// Sends a request to the runner of a container, which is started if needed, and waits for the result.
-    async fn send_request<T>(
+    pub(in crate::worker) async fn send_request<T>(
         self: &Arc<Self>,
         task: TaskId,
         request: impl FnOnce(oneshot::Sender<T>) -> ContainerRequest,
     ) -> Result<T, RequestError> {
         self.wait_until(|| self.check_created(task)).await?;
+        self.ask_runner(task, request).await
+    }
+
+    /// Sends a request to the runner of any task, and waits for the result.
+    pub(in crate::worker) async fn ask_runner<T>(
+        self: &Arc<Self>,
+        task: TaskId,
+        request: impl FnOnce(oneshot::Sender<T>) -> ContainerRequest,
+    ) -> Result<T, RequestError> {
         let (sender, result) = oneshot::channel();
         {
             let mut tasks = self.tasks.lock();

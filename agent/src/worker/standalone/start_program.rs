@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use wharf_cluster::model::{ContainerPhase, Exit as TaskExit, TaskState};
 use wharf_runtime::api::{CreateError, Started};
+use wharf_runtime::checkpoint::Restore;
 
 use super::requests::StartFailure;
 use crate::tasks::next_step::{ObservedContainer, ProgramGoal, Step};
@@ -70,7 +71,7 @@ impl Runner {
 
     /// Prepares the container, and starts its program.
     async fn try_to_start(&mut self, task: &TaskAssignment) -> Result<Started, StartFailure> {
-        let worker = self.worker.clone();
+        let (worker, checkpoint) = (self.worker.clone(), self.checkpoint.take());
         let components = &worker.components;
         // `changes` are the settings that a user has changed since the creation (`docker update`).
         let task = self.record.as_ref().map_or_else(|| task.clone(), |record| record.changes.apply(task));
@@ -101,6 +102,12 @@ impl Runner {
         else {
             return Err(StartFailure::new("the container was not prepared"));
         };
+        if let Some(directory) = checkpoint {
+            self.delete_container().await;
+            let checkpoints = worker.checkpoints().map_err(|reason| StartFailure::new(&reason))?;
+            let restored = checkpoints.restore(request, Restore { directory, moved: None }).await;
+            return restored.map_err(|error| StartFailure::from(&error));
+        }
         let mut created = components.runtime.create(request.clone()).await;
         if matches!(created, Err(CreateError::Exists(_))) {
             // An agent that was killed has left the rest of an earlier start.

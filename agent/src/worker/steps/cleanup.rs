@@ -41,7 +41,7 @@ impl Worker {
         remove_dir(&directory)
     }
 
-    /// Removes the rest of a task that is no longer assigned: logs, anonymous volumes and records.
+    /// Removes the rest of a task that is no longer assigned: logs, anonymous volumes, checkpoints and records.
     pub(in crate::worker) async fn remove_task(&self, id: TaskId) -> Result<(), String> {
         let components = &self.components;
         // When the status is missing, readers of the log know that the log is complete.
@@ -52,9 +52,10 @@ impl Worker {
             let _ = timeout(LOG_READERS_TIMEOUT, readers.closed()).await;
         }
         components.runtime.remove_logs(&id.to_string()).await.map_err(|error| error.to_string())?;
-        let volumes = anonymous_volumes_dir(&components.node_config.volumes_dir, id);
-        if volumes.exists() {
-            let removed = tokio::task::spawn_blocking(move || remove_dir(&volumes)).await;
+        let directories =
+            [anonymous_volumes_dir(&components.node_config.volumes_dir, id), self.checkpoints_dir(id)];
+        for directory in directories.into_iter().filter(|directory| directory.exists()) {
+            let removed = tokio::task::spawn_blocking(move || remove_dir(&directory)).await;
             removed.map_err(|error| error.to_string())??;
         }
         self.directories.send_if_modified(|directories| directories.remove(&id).is_some());
@@ -66,7 +67,7 @@ impl Worker {
     }
 }
 
-fn remove_dir(path: &Path) -> Result<(), String> {
+pub(in crate::worker) fn remove_dir(path: &Path) -> Result<(), String> {
     match wharf_image::remove_tree(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             Err(format!("cannot remove {}: {error}", path.display()))

@@ -186,7 +186,10 @@ impl Runner {
     }
 
     /// Pulls the container's image, and reports the progress. Returns `None` if the task is to stop.
-    async fn pull_image(&self, spec: &ContainerSpec) -> Option<Result<Arc<ImageRecord>, ImageError>> {
+    pub(in crate::worker) async fn pull_image(
+        &self,
+        spec: &ContainerSpec,
+    ) -> Option<Result<Arc<ImageRecord>, ImageError>> {
         let mut assignment = self.assignment.clone();
         let progress = Arc::new(PullProgress::default());
         let images = self.worker.components.images.clone();
@@ -316,6 +319,7 @@ impl Worker {
         let naming_stack =
             task.service.parse().map_or_else(|_| task.stack.clone(), |service| find_naming_stack(&service));
         let options = AttachOptions {
+            arriving: task.arriving_addresses(),
             ports: &spec.ports,
             mac_address,
             networks: &networks,
@@ -345,8 +349,8 @@ impl Worker {
         let (rootfs, attached) = futures::join!(rootfs, attached);
         let (rootfs, attached) = (rootfs?, attached?);
         let task_dir = node_config.task_dir(task.id);
-        // A standalone container has got its volumes when it was created.
-        let fill = if task.lifecycle().is_some() { Fill::New } else { Fill::Empty };
+        // A standalone container has got its volumes when it was created, and a moved one on its old node.
+        let fill = if task.lifecycle().is_some() || task.moving.is_some() { Fill::New } else { Fill::Empty };
         let mut mounts = self
             .create_mounts(task, requests, rootfs.clone(), user_namespace.clone(), &task_dir, fill)
             .await?;

@@ -106,7 +106,7 @@ impl PreparedContainer {
     }
 
     /// Records how many of the first `post_start` hooks have run.
-    pub(super) fn record_post_start_hooks(directory: &Path, count: usize) -> io::Result<()> {
+    pub(in crate::worker) fn record_post_start_hooks(directory: &Path, count: usize) -> io::Result<()> {
         write_atomically(
             &directory.join(POST_START_COUNT),
             count.to_string().as_bytes(),

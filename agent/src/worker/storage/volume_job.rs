@@ -1,7 +1,7 @@
 //! Takes the steps that the leader requests for one volume: those of moves, snapshots, backups and restores. `volumes.proto`
 //! describes them. `files` has the work on the disk.
 
-mod files;
+pub(in crate::worker) mod files;
 
 use std::io;
 use std::sync::Arc;
@@ -166,6 +166,7 @@ impl Job {
                 self.worker.refresh_volumes().await;
             }
             Step::UndoReplace(snapshot) => self.use_files(move |files| files.undo_replace(&snapshot)).await?,
+            Step::TaskMove(_) => return Err("the leader has requested a step of another job".to_owned()),
             Step::RunCommand(request) => self.run_command(request).await?,
         }
         Ok(reply)

@@ -300,6 +300,10 @@ pub struct FakeImages {
 
 #[async_trait]
 impl ImageSource for FakeImages {
+    async fn list_changes(&self, _: TaskId) -> Result<Vec<wharf_image::Change>, wharf_image::LayerError> {
+        Ok(Vec::new())
+    }
+
     async fn pull(
         &self,
         name: &str,

@@ -27,6 +27,7 @@ pub(super) fn disconnect(state: &mut State, id: TaskId, network: &Arc<str>) {
     task.fixed_addresses.remove(network);
     // If the task joins the network again, it gets another address.
     task.status.addresses.retain(|(other, _)| Some(*other) != vni);
+    task.kept_addresses.retain(|(other, _)| Some(*other) != vni);
 }
 
 /// Stores the names of a task in a network, or `None` if the task has left it. Updates the load of the task's node.

@@ -35,6 +35,15 @@ pub(super) fn apply(state: &mut State, event: &Event) {
                 add_to_load(state, *id);
             }
         }
+        Event::TaskMoving { id, moving } => {
+            if let Some(moving) = moving {
+                advance_next_id(state, moving.number);
+            }
+            if let Some(task) = get_mut(&mut state.tasks, id) {
+                task.moving.clone_from(moving);
+            }
+        }
+        Event::TaskMoved { id, node } => move_task(state, *id, *node),
         Event::TaskDesired { id, desired } => set_desired_state(state, *id, *desired),
         Event::TaskLost { id, lost } => {
             if let Some(task) = get_mut(&mut state.tasks, id) {
@@ -108,10 +117,25 @@ fn create_task(
         restarts: count_restarts(state, service, slot, template_version),
         fixed_addresses: OrdMap::new(),
         stop_reason: None,
+        moving: None,
+        kept_addresses: Vec::new(),
     };
     state.slots.insert((service, slot, id));
     state.unplaced_tasks.entry((service, template_version)).or_default().insert(id);
     state.tasks.insert(id, Arc::new(task));
+}
+
+fn move_task(state: &mut State, id: TaskId, node: NodeId) {
+    remove_from_load(state, id);
+    let Some(task) = get_mut(&mut state.tasks, &id) else { return };
+    task.node = Some(node);
+    task.kept_addresses = task.moving.take().map(|moving| moving.addresses.clone()).unwrap_or_default();
+    // The new node reports its own values when the container runs again.
+    task.status.addresses.clone_from(&task.kept_addresses);
+    task.status.ports.clear();
+    task.status.pid = None;
+    task.status.paused = false;
+    add_to_load(state, id);
 }
 
 fn set_desired_state(state: &mut State, id: TaskId, desired: DesiredState) {
@@ -195,6 +219,7 @@ fn report_task(state: &mut State, report: &TaskReport) {
     if status.visible_state() != before {
         status.since = now;
     }
+    task.kept_addresses.retain(|address| status.addresses.contains(address));
     containers::update_ports(state, report.task);
 }
 
@@ -217,12 +242,16 @@ fn remove_unplaced(unplaced: &mut OrdMap<(ServiceId, u64), OrdSet<TaskId>>, task
     }
 }
 
-/// Adds a placed task to its node's load. Repeating this changes nothing.
+/// Adds a placed task to its node's load.
 fn add_to_load(state: &mut State, id: TaskId) {
     let Some((task, node, template)) = find_placed_task(state, id) else { return };
     let load = state.loads.entry(node).or_default();
     load.add_task(id, task.service, &template);
     load.assign_devices(id, task.allocation.as_ref());
+    // A task that was moved may have joined or left networks before.
+    if !task.connections.is_empty() {
+        load.change_networks(template.container.network_names(), task.network_names(&template.container));
+    }
 }
 
 /// Removes a task from its node's load. Repeating this changes nothing.

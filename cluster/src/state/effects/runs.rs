@@ -132,7 +132,7 @@ impl State {
     }
 
     /// Returns a copy of the state with the effects of `events`.
-    fn with_events(&self, events: &[Event]) -> State {
+    pub(super) fn with_events(&self, events: &[Event]) -> State {
         let mut state = self.clone();
         events.iter().for_each(|event| apply(&mut state, event));
         state

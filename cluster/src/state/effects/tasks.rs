@@ -180,7 +180,11 @@ fn has_news(state: &State, task: &Task, report: &TaskReport) -> bool {
         TaskState::Ready => state.level() >= Level::FOURTH && task.status.message != report.message,
         TaskState::Starting | TaskState::Running => {
             let has_new_addresses = !report.addresses.is_empty() && task.status.addresses != report.addresses;
+            // The first report after a move has the process id on the new node.
+            let has_arrived =
+                state.level() >= Level::FIFTH && task.status.pid.is_none() && report.pid.is_some();
             has_new_addresses
+                || has_arrived
                 || task.status.paused != report.paused
                 || task.status.message != report.message
                 || has_container_news(task, report)

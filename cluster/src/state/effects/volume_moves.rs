@@ -21,6 +21,29 @@ use std::sync::Arc;
 pub(super) fn start(state: &State, name: &str, to: NodeId) -> EventsResult {
     let volume = find_volume(state, name)?;
     let to = find_node(state, to)?;
+    let Some(from) = check_movable(state, volume, to)? else {
+        // There is no data to copy yet.
+        return Ok(vec![Event::VolumePlaced { name: volume.name.clone(), node: to.id }]);
+    };
+    check_users(state, volume, to)?;
+    let moving = VolumeMove { number: state.next_id, from: from.id, to: to.id };
+    let mut events = Vec::new();
+    if !volume.nodes.contains_key(&from.id) {
+        events.push(Event::VolumePlaced { name: volume.name.clone(), node: from.id });
+    }
+    events.push(Event::VolumeMoving { name: volume.name.clone(), moving: Some(moving) });
+    let running = find_tasks_to_stop(state, name);
+    events.extend(running.map(|id| Event::TaskDesired { id, desired: DesiredState::Shutdown }));
+    Ok(events)
+}
+
+/// Checks that the data of a volume can be copied to the node `to`. Returns the node with the data, if there is any.
+pub(super) fn check_movable<'a>(
+    state: &'a State,
+    volume: &'a Volume,
+    to: &Node,
+) -> Result<Option<&'a Arc<Node>>, Rejection> {
+    let name = &*volume.name;
     check_not_busy(state, volume)?;
     let reject = |reason: String| Err(Rejection::Precondition(format!("volume {name} {reason}")));
     if volume.is_shared() {
@@ -36,10 +59,7 @@ pub(super) fn start(state: &State, name: &str, to: NodeId) -> EventsResult {
     if !volume.spec.is_directory() {
         return reject("is a mount (driver_opts); its data is on the device and cannot be moved".to_owned());
     }
-    let Some(from) = find_source(state, volume)? else {
-        // There is no data to copy yet.
-        return Ok(vec![Event::VolumePlaced { name: volume.name.clone(), node: to.id }]);
-    };
+    let Some(from) = find_source(state, volume)? else { return Ok(None) };
     if from.id == to.id {
         return reject(format!("is already on {}", to.name));
     }
@@ -55,16 +75,7 @@ pub(super) fn start(state: &State, name: &str, to: NodeId) -> EventsResult {
             to.name, to.name, to.name
         ));
     }
-    check_users(state, volume, to)?;
-    let moving = VolumeMove { number: state.next_id, from: from.id, to: to.id };
-    let mut events = Vec::new();
-    if !volume.nodes.contains_key(&from.id) {
-        events.push(Event::VolumePlaced { name: volume.name.clone(), node: from.id });
-    }
-    events.push(Event::VolumeMoving { name: volume.name.clone(), moving: Some(moving) });
-    let running = find_tasks_to_stop(state, name);
-    events.extend(running.map(|id| Event::TaskDesired { id, desired: DesiredState::Shutdown }));
-    Ok(events)
+    Ok(Some(from))
 }
 
 /// Returns the only node with the volume's data, or `None` if there is no data. Rejects the move if several nodes have

@@ -35,7 +35,7 @@ impl Invariants {
     /// Checks the state after a command that caused `events`.
     pub fn check(&mut self, state: &State, events: &[Event], agents: &BTreeMap<NodeId, Agent>) {
         self.check_new_ids(events);
-        self.check_task_changes(state);
+        self.check_task_changes(state, events);
         check_loads(state);
         check_capacity(state);
         let placement = |event: &Event| match event {
@@ -70,7 +70,7 @@ impl Invariants {
         }
     }
 
-    fn check_task_changes(&mut self, state: &State) {
+    fn check_task_changes(&mut self, state: &State, events: &[Event]) {
         for task in state.tasks() {
             let status = task.status.state;
             let current = (status, task.desired, task.node, task.template_version);
@@ -78,7 +78,9 @@ impl Invariants {
                 let is_valid = previous <= status && !(previous.is_final() && previous != status);
                 assert!(is_valid, "previous state {previous}: {task:?}");
                 assert!(desired <= task.desired, "previous desired state {desired}: {task:?}");
-                assert!(node.is_none() || node == task.node, "previous node {node:?}: {task:?}");
+                let is_moved =
+                    events.iter().any(|event| matches!(event, Event::TaskMoved { id, .. } if *id == task.id));
+                assert!(node.is_none() || node == task.node || is_moved, "previous node {node:?}: {task:?}");
                 assert_eq!(template_version, task.template_version);
             }
         }

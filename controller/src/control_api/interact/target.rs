@@ -37,6 +37,7 @@ pub(super) fn waits_for_start(what: &What) -> bool {
             | What::Start(_)
             | What::Stop(_)
             | What::Wait(_)
+            | What::Checkpoint(_)
     )
 }
 
@@ -45,6 +46,9 @@ pub(super) fn starts_container(what: &What) -> bool {
     match what {
         What::Start(_) => true,
         What::Stop(stop) => stop.restart,
+        What::Checkpoint(request) => {
+            matches!(request.action, Some(wharf_proto::v1::checkpoint_action::Action::Start(_)))
+        }
         _ => false,
     }
 }

@@ -58,6 +58,7 @@ impl Affected {
             }
             Event::TaskPending { id }
             | Event::TaskPlaced { id, .. }
+            | Event::TaskMoved { id, .. }
             | Event::TaskDesired { id, .. }
             | Event::TaskLost { id, .. }
             | Event::TaskEnded { id, .. }
@@ -103,6 +104,7 @@ impl Affected {
             | Event::TaskCreated { service: id, .. } => self.add_service(*id, state),
             Event::TaskPending { id }
             | Event::TaskPlaced { id, .. }
+            | Event::TaskMoved { id, .. }
             | Event::TaskDesired { id, .. }
             | Event::TaskLost { id, .. }
             | Event::TaskEnded { id, .. } => self.add_service_of(*id, state),

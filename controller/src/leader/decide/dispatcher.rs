@@ -39,6 +39,7 @@ mod expected_nodes;
 mod failure_detector;
 #[cfg(test)]
 mod fixture;
+mod kept_addresses;
 mod mass_loss;
 mod messages;
 mod network_updates;

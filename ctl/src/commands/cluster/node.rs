@@ -1,6 +1,6 @@
 //! `wharf node`: changes the availability and the labels of nodes, and replaces or removes nodes.
 
-use crate::commands::{confirm, queries::get};
+use crate::commands::{confirm, queries::get, tasks::moves};
 use crate::{
     cli::NodeCommand,
     client::{Client, into_nodes, into_volumes, list_request, request_id},
@@ -39,7 +39,11 @@ pub(crate) async fn run(client: &Client, command: NodeCommand, wait_timeout: Dur
                 "{node} is active: it gets new tasks; to spread running tasks again: wharf restart SERVICE"
             ))
         }
-        NodeCommand::Drain { node, detach } => {
+        NodeCommand::Drain { node, detach, live } => {
+            if live {
+                set_availability(client, &node, "cordoned").await?;
+                moves::move_all_from(client, &node).await?;
+            }
             let stranded = set_availability(client, &node, "drained").await?;
             stranded.iter().try_for_each(|service| print_line(&describe_impact(service)))?;
             if detach {

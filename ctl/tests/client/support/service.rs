@@ -204,6 +204,7 @@ impl ControlApi for FakeControl {
     type NodeImagesStream = ReplyStream<NodeImagesReply>;
     type BackupStream = ReplyStream<BackupChunk>;
     type MoveVolumeStream = ReplyStream<MoveVolumeProgress>;
+    type MoveTaskStream = ReplyStream<MoveVolumeProgress>;
     type RunVolumeJobStream = ReplyStream<VolumeJobProgress>;
 
     async fn plan_stack(&self, _: Request<PlanStackRequest>) -> Reply<PlanStackResponse> {
@@ -262,6 +263,10 @@ impl ControlApi for FakeControl {
 
     async fn move_volume(&self, _: Request<MoveVolumeRequest>) -> Reply<Self::MoveVolumeStream> {
         Err(Status::unimplemented("not supported by the fake controller"))
+    }
+
+    async fn move_task(&self, _: Request<wharf_proto::v1::MoveTaskRequest>) -> Reply<Self::MoveTaskStream> {
+        Err(Status::failed_precondition("task shop/web.1 cannot move with its memory: it has a terminal"))
     }
 
     async fn run_volume_job(&self, _: Request<VolumeJobRequest>) -> Reply<Self::RunVolumeJobStream> {

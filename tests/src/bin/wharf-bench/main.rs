@@ -22,6 +22,7 @@ mod registry;
 mod registry_client;
 mod report;
 mod run;
+mod task_move;
 mod usage;
 mod volume_move;
 mod watch;
@@ -68,7 +69,7 @@ enum Benchmark {
     /// containers
     NodeLost(node_lost::NodeLostArgs),
     /// Pause of a program that writes 10 MB per second to random places of its volume, while the volume is moved to
-    /// another node, and while a snapshot is made
+    /// another node, and while a snapshot is made. Then the pause of Redis while it is moved with its memory
     Move(volume_move::MoveArgs),
     /// Time to pull and unpack an image of 300 MB in 8 layers, compared with a separate dockerd and the same
     /// local registry

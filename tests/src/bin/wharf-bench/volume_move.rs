@@ -15,6 +15,10 @@ pub struct MoveArgs {
     /// Size of the volume in MiB. It is a single file, all of which has to be read again during the pause
     #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u32).range(1..=30_000))]
     size: u32,
+
+    /// Measure only the pauses of the volume, or only that of Redis, whose data has the same size
+    #[arg(long, value_parser = ["volume", "memory"])]
+    only: Option<String>,
 }
 
 const SERVICE: &str = "bench/writer";
@@ -47,6 +51,15 @@ volumes:
 
 /// Runs the benchmark and prints the results.
 pub fn measure(args: &MoveArgs, report: &mut Report) {
+    if args.only.as_deref() != Some("memory") {
+        measure_volume(args, report);
+    }
+    if args.only.as_deref() != Some("volume") {
+        crate::task_move::measure(args.rounds, args.size, report);
+    }
+}
+
+fn measure_volume(args: &MoveArgs, report: &mut Report) {
     let cluster = Cluster::start_with(Options { agents: 2, ..Options::default() });
     cluster.apply(&create_stack(&import_busybox(&cluster, "1"), args.size));
     let [mut moves, mut move_pauses, mut snapshot_pauses] = [const { Vec::new() }; 3];

@@ -113,10 +113,7 @@ impl JobFiles {
             self.start_scanner(self.data_dir())?;
         }
         let Some(scanner) = &mut self.scanner else { return Ok(VolumeReply::default()) };
-        let mut sink = StreamSink { sender, updates: Vec::new(), size: 0 };
-        let round = scanner.scan(&mut sink, is_last)?;
-        sink.flush()?;
-        Ok(describe_round(round))
+        send_round(scanner, sender, is_last)
     }
 
     /// Creates the directory of the copy, if the disk has room for this number of bytes.
@@ -246,6 +243,18 @@ impl JobFiles {
     }
 }
 
+/// Sends the changes of one round to the leader, and returns the last reply.
+pub(in crate::worker) fn send_round(
+    scanner: &mut Scanner,
+    sender: &mpsc::Sender<StreamData>,
+    is_last: bool,
+) -> io::Result<VolumeReply> {
+    let mut sink = StreamSink { sender, updates: Vec::new(), size: 0 };
+    let round = scanner.scan(&mut sink, is_last)?;
+    sink.flush()?;
+    Ok(describe_round(round))
+}
+
 /// Sends updates to the leader, several in each message.
 struct StreamSink<'a> {
     sender: &'a mpsc::Sender<StreamData>,
@@ -291,7 +300,7 @@ fn can_clone(original: &Path, directory: &Path) -> bool {
 }
 
 /// Fails if a copy of this size would fill the disk, which the running containers need.
-fn check_free_space(directory: &Path, bytes: u64) -> io::Result<()> {
+pub(in crate::worker) fn check_free_space(directory: &Path, bytes: u64) -> io::Result<()> {
     let disk = statvfs(directory)?;
     let free = disk.f_bavail.saturating_mul(disk.f_frsize);
     let needed = bytes.saturating_add((disk.f_blocks.saturating_mul(disk.f_frsize) / 10).min(MAX_RESERVE));

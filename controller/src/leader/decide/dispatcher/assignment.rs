@@ -17,7 +17,9 @@ use wharf_cluster::{
     },
     state::State,
 };
-use wharf_proto::v1::{AssignedFile, AssignedTask, AssignmentDifference, AssignmentFull, Generation};
+use wharf_proto::v1::{
+    AssignedFile, AssignedTask, AssignmentDifference, AssignmentFull, Generation, TaskMove,
+};
 
 /// Assignment as the agent has received it.
 #[derive(Debug)]
@@ -38,12 +40,20 @@ struct SentTask {
     connections: Connections,
     /// Name of the service. Only that of a standalone container (of `docker run`) changes.
     service: Option<ServiceName>,
+    /// Number of the task's move.
+    moving: Option<u64>,
 }
 
 impl SentTask {
     fn from_task(state: &State, task: &Task) -> Self {
         let service = state.service(task.service).map(|service| service.name.clone());
-        SentTask { desired: choose_desired_state(task), connections: task.connections.clone(), service }
+        let moving = task.moving.as_ref().map(|moving| moving.number);
+        SentTask {
+            desired: choose_desired_state(task),
+            connections: task.connections.clone(),
+            service,
+            moving,
+        }
     }
 }
 
@@ -85,7 +95,7 @@ impl Assignment {
         let mut tasks = Vec::new();
         let mut removed = Vec::new();
         for id in changed {
-            let on_this_node = state.task(id).filter(|task| task.node == Some(self.node));
+            let on_this_node = state.task(id).filter(|task| is_assigned_to(task, self.node));
             match on_this_node {
                 None => {
                     if self.sent.remove(&id).is_some() {
@@ -122,10 +132,12 @@ impl Assignment {
 
     /// Returns a task as the agent gets it, and records that it was sent.
     fn assign(&mut self, state: &State, id: TaskId, draining: &DrainingTasks) -> Option<AssignedTask> {
-        let task = state.task(id).filter(|task| task.node == Some(self.node))?;
+        let task = state.task(id).filter(|task| is_assigned_to(task, self.node))?;
         let service = state.service(task.service)?;
         let template = state.template_of(task)?;
-        let desired = choose_desired_state(task);
+        let arriving = task.node != Some(self.node);
+        // An agent that does not know moves must not start the task either.
+        let desired = if arriving { DesiredState::Ready } else { choose_desired_state(task) };
         let is_new = self.sent.insert(id, SentTask::from_task(state, task)).is_none();
         // The agent still has the files of tasks that it knows, and a task that has to stop needs none.
         if is_new && desired <= DesiredState::Running {
@@ -176,6 +188,15 @@ impl Assignment {
                 .collect(),
             // The session sends `TasksReleased` when all nodes have confirmed, so no difference has to repeat this task.
             awaits_release: draining.contains(id),
+            moving: task.moving.as_ref().map(|moving| TaskMove {
+                number: moving.number,
+                arriving,
+                addresses: moving
+                    .addresses
+                    .iter()
+                    .map(|(vni, address)| (*vni, address.to_string()))
+                    .collect(),
+            }),
             restart: (!service.is_run()).then(|| (&choose_restart_policy(service, template)).into()),
             image_name: match service.spec.docker_settings.as_str() {
                 "" => String::new(),
@@ -183,6 +204,11 @@ impl Assignment {
             },
         })
     }
+}
+
+/// Returns whether a task is on a node, or is being moved there.
+fn is_assigned_to(task: &Task, node: NodeId) -> bool {
+    task.node == Some(node) || task.moving.as_ref().is_some_and(|moving| moving.to == node)
 }
 
 /// Returns the policy by which an agent restarts a task without controllers. A task of a job is not repeated.

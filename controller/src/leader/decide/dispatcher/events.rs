@@ -10,7 +10,12 @@ use wharf_cluster::{event::Event, ids::NodeId, model::NodeState, state::State};
 impl DispatcherState {
     /// Processes an applied event.
     pub fn observe(&mut self, state: &State, event: &Event) {
-        if let Some((node, task)) = self.node_tasks.apply_event(event) {
+        let moved = self
+            .node_tasks
+            .apply_move(event)
+            .into_iter()
+            .flat_map(|(task, nodes)| nodes.map(|node| (node, task)));
+        for (node, task) in moved.chain(self.node_tasks.apply_event(event)) {
             self.update_outbox(node, |outbox| {
                 outbox.changed_tasks.insert(task);
             });

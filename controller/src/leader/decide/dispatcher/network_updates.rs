@@ -135,8 +135,10 @@ impl NetworkUpdates {
         let encrypted = is_encrypted(source.state, network);
         let is_ingress = **name == *INGRESS_NETWORK;
         let mut routed_addresses: BTreeMap<NodeId, Vec<String>> = BTreeMap::new();
-        for (node, address) in members.routed_addresses.values() {
-            routed_addresses.entry(*node).or_default().push(address.to_string());
+        for (node, address) in
+            members.routed_addresses.values().copied().chain(source.networks.kept_addresses.in_network(vni))
+        {
+            routed_addresses.entry(node).or_default().push(address.to_string());
         }
         let peers = network.nodes.iter().filter(|(node, _)| **node != self.node);
         let peers = peers.filter(|_| network.spec.driver == NetworkDriver::Overlay);

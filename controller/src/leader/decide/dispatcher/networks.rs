@@ -8,7 +8,7 @@ use std::{
     sync::Arc,
 };
 
-use super::DispatcherState;
+use super::{DispatcherState, kept_addresses::KeptAddresses};
 use wharf_cluster::{
     event::Event,
     expand::{TaskContext, expand},
@@ -44,6 +44,8 @@ pub(super) struct NetworkIndex {
     endpoints: BTreeMap<TaskId, Endpoint>,
     /// Tasks that can be reached in each network, by VNI.
     tasks: BTreeSet<(u32, TaskId)>,
+    /// Addresses that tasks have brought from other nodes.
+    pub(super) kept_addresses: KeptAddresses,
     /// Nodes that are down, but expected back (see `expected_nodes.rs`). Their tasks count as reachable.
     expected_nodes: BTreeSet<NodeId>,
 }
@@ -205,6 +207,13 @@ impl NetworkIndex {
                 let members = self.by_vni.get(&vni)?;
                 members.nodes.iter().for_each(|node| notify(*node, NetworkItem::Service(service)));
                 self.update_routed_address(state, vni, service, notify);
+                return self.update_task(state, *id, notify);
+            }
+            Event::TaskMoved { id, .. } => {
+                let service = state.task(*id)?.service;
+                for vni in self.networks_of(service).collect::<Vec<_>>() {
+                    self.update_routed_address(state, vni, service, notify);
+                }
                 return self.update_task(state, *id, notify);
             }
             // A service that is being removed keeps its name until its last task has to stop.
@@ -381,6 +390,10 @@ impl NetworkIndex {
         if self.by_vni.is_empty() && self.endpoints.is_empty() {
             return None;
         }
+        for vni in self.kept_addresses.update(state, id) {
+            let nodes = self.by_vni.get(&vni).into_iter().flat_map(|members| &members.nodes);
+            nodes.for_each(|node| notify(*node, NetworkItem::Network(vni)));
+        }
         let now = find_endpoint(state, id, &self.expected_nodes);
         let before = self.endpoints.remove(&id);
         if before == now {
@@ -437,9 +450,9 @@ fn find_endpoint(state: &State, id: TaskId, expected_nodes: &BTreeSet<NodeId>) -
     let addresses = task.network_names(container).filter_map(|name| {
         let network = state.network(name)?;
         let (vni, address) = task.status.addresses.iter().find(|(vni, _)| *vni == network.vni)?;
-        let is_own = network.nodes.get(&node.id)?.contains(*address)
-            || state.find_routed_address(service.id, network) == Some((node.id, *address));
-        (is_own || network.spec.driver == NetworkDriver::Cni).then(|| (*vni, address.to_string()))
+        let is_own =
+            state.is_address_of(task, network, *address) || network.spec.driver == NetworkDriver::Cni;
+        (is_own && network.nodes.contains_key(&node.id)).then(|| (*vni, address.to_string()))
     });
     let addresses: BTreeMap<u32, String> = addresses.collect();
     if addresses.is_empty() {

@@ -15,6 +15,8 @@ use wharf_cluster::{
 pub(super) struct NodeTasks {
     by_node: BTreeMap<NodeId, BTreeSet<TaskId>>,
     node_of: BTreeMap<TaskId, NodeId>,
+    /// New nodes of the tasks that are being moved. Such a task belongs to both nodes.
+    destinations: BTreeMap<TaskId, NodeId>,
 }
 
 impl NodeTasks {
@@ -29,6 +31,9 @@ impl NodeTasks {
             if let Some(node) = task.node {
                 node_tasks.insert(task.id, node);
             }
+            if let Some(moving) = &task.moving {
+                node_tasks.add_destination(task.id, moving.to);
+            }
         }
         node_tasks
     }
@@ -36,6 +41,44 @@ impl NodeTasks {
     fn insert(&mut self, task: TaskId, node: NodeId) {
         self.by_node.entry(node).or_default().insert(task);
         self.node_of.insert(task, node);
+    }
+
+    fn add_destination(&mut self, task: TaskId, node: NodeId) {
+        self.by_node.entry(node).or_default().insert(task);
+        self.destinations.insert(task, node);
+    }
+
+    fn remove_from(&mut self, task: TaskId, node: NodeId) {
+        if let Some(tasks) = self.by_node.get_mut(&node) {
+            tasks.remove(&task);
+            if tasks.is_empty() {
+                self.by_node.remove(&node);
+            }
+        }
+    }
+
+    /// Updates the index after an event that begins or ends a move. Returns the task and the nodes that have to be notified.
+    pub(super) fn apply_move(&mut self, event: &Event) -> Option<(TaskId, [NodeId; 2])> {
+        match event {
+            Event::TaskMoving { id, moving: Some(moving) } => {
+                let from = *self.node_of.get(id)?;
+                self.add_destination(*id, moving.to);
+                Some((*id, [from, moving.to]))
+            }
+            Event::TaskMoving { id, moving: None } | Event::TaskRemoved { id } => {
+                let to = self.destinations.remove(id)?;
+                self.remove_from(*id, to);
+                Some((*id, [*self.node_of.get(id)?, to]))
+            }
+            Event::TaskMoved { id, node } => {
+                let from = *self.node_of.get(id)?;
+                self.destinations.remove(id);
+                self.remove_from(*id, from);
+                self.insert(*id, *node);
+                Some((*id, [from, *node]))
+            }
+            _ => None,
+        }
     }
 
     /// Returns the tasks of a node.
@@ -58,12 +101,7 @@ impl NodeTasks {
             | Event::TaskDisconnected { id, .. } => Some((*self.node_of.get(id)?, *id)),
             Event::TaskRemoved { id } => {
                 let node = self.node_of.remove(id)?;
-                if let Some(tasks) = self.by_node.get_mut(&node) {
-                    tasks.remove(id);
-                    if tasks.is_empty() {
-                        self.by_node.remove(&node);
-                    }
-                }
+                self.remove_from(*id, node);
                 Some((node, *id))
             }
             _ => None,

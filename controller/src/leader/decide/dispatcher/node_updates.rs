@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, time::Duration};
 use super::returning_nodes::ReturningNodes;
 use wharf_cluster::{
     command::{Command, DirectoryReport},
-    ids::NodeId,
+    ids::{NodeId, TaskId},
     level::Level,
     model::{Node, NodeDescription, NodeState},
     state::State,
@@ -98,18 +98,23 @@ impl NodeUpdates {
         }
     }
 
-    /// Ends the moves and holds of volumes that the previous leader started, because no controller continues them.
+    /// Ends the moves of tasks, and the moves and holds of volumes, that the previous leader started, because no controller continues them.
     pub(super) fn end_interrupted_jobs(&mut self, state: &State) {
+        let tasks: BTreeMap<u64, TaskId> =
+            state.tasks().filter_map(|task| Some((task.moving.as_ref()?.number, task.id))).collect();
+        let task_moves = tasks.iter().map(|(number, task)| Command::EndTaskMove {
+            task: *task,
+            number: *number,
+            complete: false,
+        });
         let moves = state.volumes().filter_map(|volume| {
-            Some(Command::EndVolumeMove {
-                name: volume.name.to_string(),
-                number: volume.moving?.number,
-                complete: false,
-            })
+            // The move of a task ends those of its volumes.
+            let number = volume.moving.filter(|moving| !tasks.contains_key(&moving.number))?.number;
+            Some(Command::EndVolumeMove { name: volume.name.to_string(), number, complete: false })
         });
         let holds =
             state.volumes().filter_map(|volume| Some(Command::ReleaseVolumes { number: volume.hold? }));
-        self.interrupted_jobs = moves.chain(holds).collect();
+        self.interrupted_jobs = task_moves.chain(moves).chain(holds).collect();
     }
 
     /// Returns whether there are updates to propose.

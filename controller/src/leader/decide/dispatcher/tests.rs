@@ -7,6 +7,7 @@ mod expected_nodes;
 mod failure_detection;
 mod heartbeats;
 mod mass_loss;
+mod moves;
 mod networks;
 mod returning_nodes;
 mod sessions;

@@ -1,0 +1,206 @@
+//! Blocks the network of a container while it moves, and carries its entries in the kernel's connection tracking over to its new
+//! node.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
+use std::process::Output;
+
+use async_trait::async_trait;
+use nix::sched::{CloneFlags, setns};
+use tokio::process::Command;
+use wharf_cluster::ids::TaskId;
+
+use super::Router;
+use crate::network::filter::run_with_input;
+use crate::network::moving::{MovingNetwork, ServiceConnection};
+use crate::network::netlink::Netlink;
+use crate::network::{Attachment, NetworkError, netns};
+
+/// Removes the table in a container's namespace. The first command creates a missing one, which `nft` cannot delete.
+const UNBLOCK: &str = "table inet wharf_move\ndelete table inet wharf_move\n";
+/// A sender doubles its delay after each lost packet, and would wait up to twice as long as the pause. An ICMP error undoes this
+/// for an open connection (RFC 6069). For a new connection, it would be final.
+const BLOCK: &str = "table inet wharf_move {
+  chain input {
+    type filter hook input priority raw; policy drop;
+    iif lo accept
+    tcp flags & (syn | rst) == 0 reject with icmpx host-unreachable
+  }
+  chain output {
+    type filter hook output priority raw; policy drop;
+    oif lo accept
+    icmp type destination-unreachable accept
+    icmpv6 type destination-unreachable accept
+  }
+}
+";
+/// Kernel parameters with the least time between two ICMP errors, and their default in milliseconds.
+const ICMP_INTERVALS: [&str; 2] = ["/proc/sys/net/ipv4/icmp_ratelimit", "/proc/sys/net/ipv6/icmp/ratelimit"];
+const DEFAULT_ICMP_INTERVAL: &str = "1000";
+/// Seconds for which the kernel remembers an idle connection by default.
+const CONNECTION_TIMEOUT: &str = "432000";
+/// Number of attempts to add a connection. Each packet of its server creates an entry that is in the way.
+const INSERT_ATTEMPTS: usize = 20;
+
+#[async_trait]
+impl MovingNetwork for Router {
+    async fn set_blocked(&self, task: TaskId, is_blocked: bool) -> Result<(), NetworkError> {
+        let Some(attached) = self.find_attachment(task) else { return Ok(()) };
+        set_blocked(&attached.netns, is_blocked).await
+    }
+
+    async fn list_connections(&self, task: TaskId) -> Result<Vec<ServiceConnection>, NetworkError> {
+        let mut connections = Vec::new();
+        for address in self.list_addresses(task) {
+            let listed = run_conntrack(&format!("-L -p tcp -s {address}")).await?;
+            check_conntrack(&listed)?;
+            connections.extend(String::from_utf8_lossy(&listed.stdout).lines().filter_map(parse_connection));
+        }
+        // Others are connections to published ports, or to a network that the container has left.
+        let state = self.state.lock();
+        let is_virtual_ip = |address: IpAddr| {
+            let members = state.view().services.values().flat_map(|service| service.networks.values());
+            members
+                .flat_map(|member| crate::network::address::both_addresses(member.address))
+                .any(|ip| ip == address)
+        };
+        connections.retain(|connection| is_virtual_ip(connection.service.ip()));
+        Ok(connections)
+    }
+
+    async fn replace_connections(
+        &self,
+        task: TaskId,
+        connections: &[ServiceConnection],
+    ) -> Result<(), NetworkError> {
+        let addresses = self.list_addresses(task);
+        for address in &addresses {
+            // This fails if there are no entries.
+            run_conntrack(&format!("-D -p tcp -s {address}")).await?;
+        }
+        for connection in connections.iter().filter(|connection| addresses.contains(&connection.client.ip()))
+        {
+            add_connection(connection).await?;
+        }
+        Ok(())
+    }
+
+    async fn lend_addresses(
+        &self,
+        task: TaskId,
+        addresses: &BTreeSet<IpAddr>,
+        is_lent: bool,
+    ) -> Result<(), NetworkError> {
+        let Some(attached) = self.find_attachment(task) else { return Ok(()) };
+        let missing: Vec<IpAddr> = addresses.difference(&attached.all_addresses()).copied().collect();
+        Netlink::set_loopback_addresses(&attached.netns, &missing, is_lent).await
+    }
+}
+
+impl Router {
+    fn find_attachment(&self, task: TaskId) -> Option<Attachment> {
+        self.state.lock().attached().get(&task).cloned()
+    }
+
+    fn list_addresses(&self, task: TaskId) -> BTreeSet<IpAddr> {
+        self.find_attachment(task).map(|attached| attached.all_addresses()).unwrap_or_default()
+    }
+}
+
+/// Blocks or unblocks the container with this network namespace.
+pub(super) async fn set_blocked(namespace: &Path, is_blocked: bool) -> Result<(), NetworkError> {
+    let (rules, interval) = if is_blocked { (BLOCK, "0") } else { ("", DEFAULT_ICMP_INTERVAL) };
+    netns::run_in_namespace(namespace, || {
+        // Without these parameters, as on a kernel without IPv6, clients only wait longer.
+        ICMP_INTERVALS.iter().for_each(|path| drop(std::fs::write(path, interval)));
+        Ok(())
+    })?;
+    let file = File::open(namespace).map_err(NetworkError::io("open", namespace))?;
+    let mut nft = Command::new("nft");
+    // SAFETY: runs between fork and exec, and makes one system call.
+    unsafe { nft.args(["-f", "-"]).pre_exec(move || Ok(setns(&file, CloneFlags::CLONE_NEWNET)?)) };
+    match run_with_input(&mut nft, &format!("{UNBLOCK}{rules}")).await {
+        Ok(output) if output.status.success() => Ok(()),
+        Ok(output) => Err(NetworkError::PacketFilter(read_first_error(&output))),
+        Err(error) => Err(NetworkError::PacketFilter(format!("cannot run it: {error}"))),
+    }
+}
+
+async fn add_connection(
+    ServiceConnection { client, service, task }: &ServiceConnection,
+) -> Result<(), NetworkError> {
+    let (address, port, service_port) = (client.ip(), client.port(), service.port());
+    let insert = format!(
+        "-I -p tcp -s {address} -d {} --sport {port} --dport {service_port} --dst-nat {task} --state ESTABLISHED \
+         -u SEEN_REPLY,ASSURED -t {CONNECTION_TIMEOUT}",
+        service.ip()
+    );
+    let mut inserted = run_conntrack(&insert).await?;
+    for _ in 0..INSERT_ATTEMPTS {
+        if inserted.status.success() {
+            break;
+        }
+        run_conntrack(&format!("-D -p tcp -s {task} -d {address} --sport {service_port} --dport {port}"))
+            .await?;
+        inserted = run_conntrack(&insert).await?;
+    }
+    check_conntrack(&inserted)
+}
+
+async fn run_conntrack(args: &str) -> Result<Output, NetworkError> {
+    let mut command = Command::new("conntrack");
+    command.args(args.split_whitespace());
+    let missing =
+        |error| NetworkError::Conntrack(format!("cannot run it; install the package conntrack: {error}"));
+    run_with_input(&mut command, "").await.map_err(missing)
+}
+
+fn check_conntrack(output: &Output) -> Result<(), NetworkError> {
+    if output.status.success() { Ok(()) } else { Err(NetworkError::Conntrack(read_first_error(output))) }
+}
+
+fn read_first_error(output: &Output) -> String {
+    String::from_utf8_lossy(&output.stderr).lines().next().unwrap_or("it failed without a message").to_owned()
+}
+
+/// Parses a line of a listing, which describes the client's packets first, and then the replies. Returns `None` unless the
+/// connection is open, and only its destination was translated.
+fn parse_connection(line: &str) -> Option<ServiceConnection> {
+    let find = |name: &str, number: usize| {
+        line.split_whitespace().filter_map(|field| field.strip_prefix(name)).nth(number)
+    };
+    let find_end = |address: &str, port: &str, number: usize| {
+        Some(SocketAddr::new(find(address, number)?.parse().ok()?, find(port, number)?.parse().ok()?))
+    };
+    let (client, service) = (find_end("src=", "sport=", 0)?, find_end("dst=", "dport=", 0)?);
+    let (task, reply_to) = (find_end("src=", "sport=", 1)?, find_end("dst=", "dport=", 1)?);
+    let is_open = !line.split_whitespace().any(|word| matches!(word, "TIME_WAIT" | "CLOSE"));
+    (is_open && task != service && reply_to == client).then_some(ServiceConnection {
+        client,
+        service,
+        task: task.ip(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_open_connections_with_a_translated_destination_are_carried_over() {
+        let parse = |state: &str, task: &str, reply_to: &str| {
+            parse_connection(&format!(
+                "tcp 6 431999 {state} src=10.64.4.2 dst=10.64.0.5 sport=40000 dport=5432 src={task} dst={reply_to} \
+                 sport=5432 dport=40000 [ASSURED] mark=0 use=1"
+            ))
+        };
+        let (client, service) = ("10.64.4.2:40000".parse().unwrap(), "10.64.0.5:5432".parse().unwrap());
+        let expected = ServiceConnection { client, service, task: "10.64.5.2".parse().unwrap() };
+        assert_eq!(parse("ESTABLISHED", "10.64.5.2", "10.64.4.2"), Some(expected));
+        assert_eq!(parse("TIME_WAIT", "10.64.5.2", "10.64.4.2"), None);
+        assert_eq!(parse("ESTABLISHED", "10.64.0.5", "10.64.4.2"), None);
+        assert_eq!(parse("ESTABLISHED", "10.64.4.2", "10.201.0.1"), None);
+    }
+}

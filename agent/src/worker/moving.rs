@@ -1,0 +1,119 @@
+//! Moves running containers between nodes with their memory, and keeps checkpoints of standalone containers. `TaskMove` in
+//! `agent.proto` has the rule by which only one node lets a moved container run.
+//!
+//! * `job`: takes the steps that the leader requests; `parts`: the files that it copies; `pages`: omits unchanged memory
+//! * `departure`: holds and saves a container on its old node; `arrival`: restores and releases it on its new node
+//! * `checkpoints`: `docker checkpoint`
+
+mod arrival;
+mod checkpoints;
+mod departure;
+mod job;
+mod pages;
+mod parts;
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::io;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use wharf_cluster::ids::TaskId;
+use wharf_files::{Durability, write_atomically};
+use wharf_runtime::checkpoint::Checkpoints;
+
+use super::Worker;
+use crate::network::moving::{MovingNetwork, ServiceConnection};
+use crate::tasks::lifecycle::ContainerRecord;
+pub(in crate::worker) use arrival::ArrivalStep;
+
+/// Directory in the agent's data with the checkpoints of moves, by task.
+const MOVES_DIR: &str = "moves";
+/// File of a move's checkpoint with its [`SavedTask`].
+const SAVED_TASK: &str = "task.json";
+/// Longest wait for the clean-up after an earlier move of the same task.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Facts about a moved container that only its old node has.
+#[derive(Serialize, Deserialize)]
+struct SavedTask {
+    /// Digest of the image's configuration.
+    image_id: String,
+    started_at: SystemTime,
+    /// Present for a standalone container.
+    record: Option<ContainerRecord>,
+    /// All addresses of the container, also those that it does not keep.
+    addresses: BTreeSet<IpAddr>,
+    connections: Vec<ServiceConnection>,
+}
+
+/// Right to save or restore a task. Only one job has it at a time.
+struct MoveClaim {
+    worker: Arc<Worker>,
+    task: TaskId,
+}
+
+impl Drop for MoveClaim {
+    fn drop(&mut self) {
+        self.worker.moving_tasks.lock().remove(&self.task);
+        self.worker.task_changed.notify_waiters();
+    }
+}
+
+impl Worker {
+    fn try_claim_for_move(self: &Arc<Self>, task: TaskId) -> Option<MoveClaim> {
+        let is_free = self.moving_tasks.lock().insert(task);
+        is_free.then(|| MoveClaim { worker: self.clone(), task })
+    }
+
+    async fn claim_for_move(self: &Arc<Self>, task: TaskId) -> Result<MoveClaim, String> {
+        let claimed =
+            tokio::time::timeout(CLEANUP_TIMEOUT, self.wait_until(|| self.try_claim_for_move(task))).await;
+        claimed
+            .map_err(|_| "another move or checkpoint of the task has not ended; try again later".to_owned())
+    }
+
+    pub(super) fn checkpoints(&self) -> Result<&dyn Checkpoints, String> {
+        if self.components.node_config.user_namespace.is_some() {
+            return Err(
+                "an agent with --userns-remap cannot save or restore the memory of containers".to_owned()
+            );
+        }
+        self.components.runtime.checkpoints().ok_or_else(|| "its runtime has no checkpoints".to_owned())
+    }
+
+    fn moving_network(&self) -> Result<&dyn MovingNetwork, String> {
+        self.components.network.moving().ok_or_else(|| "its network does not support moves".to_owned())
+    }
+
+    fn moves_dir(&self) -> PathBuf {
+        self.components.node_config.data_dir.join(MOVES_DIR)
+    }
+}
+
+/// Runs work that blocks.
+async fn run_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> Result<T, String> {
+    tokio::task::spawn_blocking(work).await.map_err(to_text)?.map_err(to_text)
+}
+
+fn read_json<T: DeserializeOwned>(path: &Path) -> Result<T, String> {
+    let read = fs::read(path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
+    read.map_err(|error| format!("cannot read {}: {error}", path.display()))
+}
+
+/// Writes a file without a sync, because no container survives a power failure.
+fn write_json(path: &Path, value: &impl Serialize) -> Result<(), String> {
+    let bytes = serde_json::to_vec(value).map_err(to_text)?;
+    write_atomically(path, &bytes, 0o600, Durability::None)
+        .map_err(|error| format!("cannot write {}: {error}", path.display()))
+}
+
+#[allow(clippy::needless_pass_by_value, reason = "map_err passes errors by value")]
+fn to_text(error: impl ToString) -> String {
+    error.to_string()
+}

@@ -1,0 +1,179 @@
+//! Restores a container on its new node, and lets it run when its move is complete. The task's runner does this, so that it
+//! cleans up after a failed move as after any task that is no longer assigned.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use wharf_cluster::model::{ContainerSpec, TaskState};
+use wharf_image::load_changed_files;
+use wharf_runtime::checkpoint::Restore;
+
+use super::{SAVED_TASK, SavedTask, read_json, run_blocking, to_text, write_json};
+use crate::tasks::next_step::{ObservedContainer, ProgramGoal};
+use crate::tasks::task::{Status, TaskAssignment, to_millis};
+use crate::worker::PreparedContainer;
+use crate::worker::entry::Assignment;
+use crate::worker::runner::Runner;
+use crate::worker::standalone::requests::ContainerRequest;
+
+/// File in the directory of a task with its [`SavedTask`]. It exists while the restored container stands still.
+const ARRIVAL_FILE: &str = "arrived.json";
+
+/// Step of a move on the new node, with the directory of the checkpoint.
+pub(in crate::worker) enum ArrivalStep {
+    /// Does what is possible while the container still runs.
+    Prepare(PathBuf),
+    Restore(PathBuf),
+}
+
+impl Runner {
+    /// Takes the next step that a move demands. Returns false if there is none.
+    pub(in crate::worker) async fn follow_move(&mut self, assignment: &Assignment) -> bool {
+        let is_running = self.observed.container == ObservedContainer::Running;
+        match &assignment.0 {
+            Some(task) if task.arriving_addresses().is_some() => self.serve_arrival(task).await,
+            Some(_) if is_running && self.arrival_file().exists() => self.release_arrived().await,
+            // The container runs on another node, so this copy must not even handle a stop signal.
+            None if is_running && (self.arrival_file().exists() || self.worker.is_held(self.id)) => {
+                match self.worker.components.runtime.delete(&self.id.to_string()).await {
+                    Ok(()) => self.observed.container = ObservedContainer::None,
+                    Err(error) => self.handle_runtime_error(&error).await,
+                }
+            }
+            _ => return false,
+        }
+        true
+    }
+
+    fn arrival_file(&self) -> PathBuf {
+        self.worker.task_dir(self.id).join(ARRIVAL_FILE)
+    }
+
+    /// Waits for the leader's next step and takes it, or for the end of the move.
+    async fn serve_arrival(&mut self, task: &TaskAssignment) {
+        let (step, result) = tokio::select! {
+            _ = self.assignment.changed() => return,
+            // Users get no answer, because the container is not on this node yet.
+            Some(request) = self.requests.recv() => match request {
+                ContainerRequest::Arrive(step, result) => (step, result),
+                _ => return,
+            },
+        };
+        self.observed.has_leftovers = true;
+        let done = match (&task.container, step) {
+            (Err(invalid), _) => Err(invalid.to_string()),
+            (Ok(spec), ArrivalStep::Prepare(directory)) => self.prepare_arrival(task, spec, &directory).await,
+            (Ok(_), ArrivalStep::Restore(directory)) => self.restore(task, directory).await,
+        };
+        // The leader may have disconnected.
+        let _ = result.send(done);
+    }
+
+    async fn prepare_arrival(
+        &mut self,
+        task: &TaskAssignment,
+        spec: &ContainerSpec,
+        checkpoint: &Path,
+    ) -> Result<(), String> {
+        let (worker, ended) = (self.worker.clone(), || "the move has ended".to_owned());
+        let saved: SavedTask = read_json(&checkpoint.join(SAVED_TASK))?;
+        worker
+            .checkpoints()?
+            .check_support(spec.runtime.as_deref(), Some(checkpoint))
+            .await
+            .map_err(to_text)?;
+        let image = self.pull_image(spec).await.ok_or_else(ended)?.map_err(to_text)?;
+        if image.config_digest.to_string() != saved.image_id {
+            return Err(format!(
+                "{} names another image here than the one that the container runs",
+                spec.image
+            ));
+        }
+        worker.store_image(self.id, &image).map_err(to_text)?;
+        worker.components.images.prepare(self.id, &image, None).await.map_err(to_text)?;
+        let mut assignment = self.assignment.clone();
+        tokio::select! {
+            stored = worker.components.secrets.wait_for_files(&spec.files) => stored.map_err(to_text)?,
+            () = Self::wait_until_stopping(&mut assignment) => return Err(ended()),
+        }
+        self.claim_slot(task).await.then_some(()).ok_or_else(ended)
+    }
+
+    /// Restores the container. Its processes stand still, and its network is blocked.
+    async fn restore(&mut self, task: &TaskAssignment, directory: PathBuf) -> Result<(), String> {
+        let (worker, id) = (self.worker.clone(), self.id);
+        let saved: SavedTask = read_json(&directory.join(SAVED_TASK))?;
+        // `changes` are the settings that a user has changed since the creation (`docker update`).
+        let task = saved.record.as_ref().map_or_else(|| task.clone(), |record| record.changes.apply(task));
+        let spec = task.container.as_ref().map_err(to_text)?;
+        let image = worker.load_container_image(id, spec).await?;
+        let (rootfs, files) =
+            (worker.components.images.prepare(id, &image, None).await.map_err(to_text)?, directory.clone());
+        let loaded = run_blocking(move || load_changed_files(&files, &rootfs)).await;
+        loaded.map_err(|reason| format!("cannot apply its changed files: {reason}"))?;
+        let mut prepared =
+            worker.prepare_container(&task, spec, &image).await.map_err(|failure| failure.message)?;
+        prepared.container.awaits_client = false;
+        let kept = task.arriving_addresses().cloned().unwrap_or_default();
+        if let Some((_, address)) =
+            kept.iter().find(|(vni, address)| prepared.addresses.get(vni) != Some(address))
+        {
+            return Err(format!("the container cannot keep its address {address}"));
+        }
+        let task_dir = worker.task_dir(id);
+        prepared.save(&task_dir).map_err(to_text)?;
+        PreparedContainer::record_post_start_hooks(&task_dir, prepared.hooks.post_start.len())
+            .map_err(to_text)?;
+        write_json(&self.arrival_file(), &saved)?;
+        worker.volume_users.mark_used(id);
+
+        let (network, checkpoints) = (worker.moving_network()?, worker.checkpoints()?);
+        network.lend_addresses(id, &saved.addresses, true).await.map_err(to_text)?;
+        let (started, translated) = tokio::join!(
+            checkpoints
+                .restore(prepared.create_request(), Restore { directory, moved: Some(saved.started_at) }),
+            network.replace_connections(id, &saved.connections)
+        );
+        (self.started, self.prepared) = (Some(started.map_err(to_text)?), Some(prepared));
+        (self.observed.container, self.observed.is_prepared) = (ObservedContainer::Running, true);
+        self.never_started = false;
+        translated.and(network.lend_addresses(id, &saved.addresses, false).await).map_err(to_text)
+    }
+
+    /// Lets the restored container run, and reports it. Repeats that after an error or a restart of the agent.
+    async fn release_arrived(&mut self) {
+        let (worker, id) = (self.worker.clone(), self.id);
+        let release = async {
+            worker.moving_network()?.set_blocked(id, false).await.map_err(to_text)?;
+            worker.checkpoints()?.release(&id.to_string()).await.map_err(to_text)?;
+            read_json::<SavedTask>(&self.arrival_file())
+        };
+        let saved = match release.await {
+            Ok(saved) => saved,
+            Err(reason) => {
+                tracing::warn!(task = %id, reason, "cannot continue a container that was moved here; retrying");
+                self.wait_before_retry().await;
+                return self.update_container_state().await;
+            }
+        };
+        self.observed.program = saved.record.is_some().then_some(ProgramGoal::Started);
+        self.record = saved.record;
+        let (ports, addresses) = self
+            .prepared
+            .as_ref()
+            .map(|prepared| (prepared.ports.clone(), prepared.addresses.clone()))
+            .unwrap_or_default();
+        let pid = self.started.as_ref().and_then(|started| u32::try_from(started.pid).ok());
+        let at = to_millis(saved.started_at);
+        self.set_status(Status { at, pid, ports, addresses, ..Status::new(TaskState::Running, "") });
+        if self.record.is_some() {
+            worker.connect_clients(id).await;
+        }
+        // The next agent needs this file until the status is on the disk. The store repeats a failed write by itself.
+        let _ = worker.components.store.flush().await;
+        if let Err(error) = fs::remove_file(self.arrival_file()) {
+            tracing::warn!(task = %id, %error, "cannot record that a container has arrived; retrying");
+            self.wait_before_retry().await;
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! Checkpoints that users make of standalone containers (`docker checkpoint`). They are deleted with the container.
+
+use std::fs;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use wharf_cluster::ids::TaskId;
+use wharf_runtime::checkpoint::Connections;
+
+use super::parts::{create_checkpoint_dir, sync_file_system};
+use super::{run_blocking, to_text};
+use crate::worker::standalone::requests::ContainerRequest;
+use crate::worker::steps::cleanup::remove_dir;
+use crate::worker::{RequestError, StartOutcome, Worker};
+
+/// Directory in the agent's data with the checkpoints, by task and name.
+const CHECKPOINTS_DIR: &str = "checkpoints";
+/// Directory of a checkpoint that is being made or deleted. Names of checkpoints do not begin with a dot.
+const INCOMPLETE: &str = ".incomplete";
+
+impl Worker {
+    pub(in crate::worker) fn checkpoints_dir(&self, task: TaskId) -> PathBuf {
+        self.components.node_config.data_dir.join(CHECKPOINTS_DIR).join(task.to_string())
+    }
+
+    /// Returns the names of a container's checkpoints, sorted.
+    pub(crate) fn list_checkpoints(&self, task: TaskId) -> Vec<String> {
+        let entries = fs::read_dir(self.checkpoints_dir(task)).into_iter().flatten().flatten();
+        let mut names: Vec<String> =
+            entries.filter_map(|entry| entry.file_name().into_string().ok()).collect();
+        names.retain(|name| name != INCOMPLETE);
+        names.sort();
+        names
+    }
+
+    /// Saves a running container. With `exits`, its program ends without running again.
+    pub(crate) async fn create_checkpoint(
+        self: &Arc<Self>,
+        task: TaskId,
+        name: String,
+        exits: bool,
+    ) -> Result<(), String> {
+        let (worker, claim) = (self.clone(), self.claim_for_move(task).await?);
+        // The container must continue also if the user disconnects.
+        let creating = tokio::spawn(async move {
+            let saved = worker.save_checkpoint(task, &name, exits).await;
+            claim.end().await;
+            saved
+        });
+        creating.await.map_err(to_text)?
+    }
+
+    async fn save_checkpoint(&self, task: TaskId, name: &str, exits: bool) -> Result<(), String> {
+        let (assigned, id) =
+            (self.assignment(task).ok_or("the container has been removed")?, task.to_string());
+        let spec = assigned.container.as_ref().map_err(to_text)?;
+        if let Some(reason) = spec.find_checkpoint_obstacle() {
+            return Err(format!("the container cannot be saved: {reason}"));
+        }
+        let checkpoints = self.checkpoints()?;
+        checkpoints.check_support(spec.runtime.as_deref(), None).await.map_err(to_text)?;
+        let (incomplete, complete) =
+            (self.checkpoints_dir(task).join(INCOMPLETE), self.checkpoints_dir(task).join(name));
+        let memory = self.components.runtime.stats(&id).await.map_err(to_text)?.memory;
+        remove_dir(&incomplete)?;
+        create_checkpoint_dir(&incomplete, memory).map_err(to_text)?;
+        self.hold(task, None).await?;
+        if let Err(error) = checkpoints.save(&id, &incomplete, Connections::Close).await {
+            return remove_dir(&incomplete).and(Err(error.to_string()));
+        }
+        if !exits {
+            self.end_hold(task).await;
+        }
+        // The checkpoint is all that remains of a program that exits.
+        run_blocking(move || {
+            sync_file_system(&incomplete)?;
+            fs::rename(&incomplete, &complete)?;
+            sync_file_system(&complete)
+        })
+        .await?;
+        if let Some(mut exit) = self.subscribe_exits(task).filter(|_| exits) {
+            self.signal(task, libc::SIGKILL).await.map_err(to_text)?;
+            // This fails if the container is removed.
+            let _ = exit.changed().await;
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn remove_checkpoint(self: &Arc<Self>, task: TaskId, name: &str) -> Result<(), String> {
+        let _claim = self.claim_for_move(task).await?;
+        let (incomplete, complete) =
+            (self.checkpoints_dir(task).join(INCOMPLETE), self.checkpoints_dir(task).join(name));
+        let remove = move || {
+            remove_dir(&incomplete)?;
+            fs::rename(complete, &incomplete).map_err(to_text)?;
+            remove_dir(&incomplete)
+        };
+        tokio::task::spawn_blocking(remove).await.map_err(to_text)?
+    }
+
+    /// Starts the stopped program of a container from a checkpoint, and returns when it runs.
+    pub(crate) async fn start_from_checkpoint(
+        self: &Arc<Self>,
+        task: TaskId,
+        name: &str,
+    ) -> Result<StartOutcome, RequestError> {
+        let directory = self.checkpoints_dir(task).join(name);
+        Ok(self.send_request(task, |result| ContainerRequest::StartFrom(directory, result)).await??)
+    }
+}

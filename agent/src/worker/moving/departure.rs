@@ -1,0 +1,200 @@
+//! Holds a container still while it is saved, and lets it continue if it stays on this node. A file records the hold, so that
+//! the next agent ends it if this one is killed.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
+use wharf_cluster::ids::TaskId;
+use wharf_image::save_changed_files;
+use wharf_runtime::api::RuntimeError;
+use wharf_runtime::checkpoint::Connections;
+
+use super::{MoveClaim, SAVED_TASK, SavedTask, parts, read_json, run_blocking, to_text, write_json};
+use crate::network::moving::ServiceConnection;
+use crate::worker::Worker;
+use crate::worker::steps::cleanup::remove_dir;
+
+/// File in the directory of a task with its [`Hold`].
+const HOLD_FILE: &str = "held.json";
+/// Longest wait for a moment without commands in the container, such as health checks.
+const COMMANDS_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+#[derive(Default, Serialize, Deserialize)]
+struct Hold {
+    /// Number of the move whose end decides if the container continues. `None` if it continues in any case.
+    number: Option<u64>,
+    /// Connections that this node has forgotten, because the container's new node translates them.
+    connections: Vec<ServiceConnection>,
+}
+
+impl Worker {
+    fn hold_file(&self, task: TaskId) -> PathBuf {
+        self.task_dir(task).join(HOLD_FILE)
+    }
+
+    pub(super) fn is_held(&self, task: TaskId) -> bool {
+        self.hold_file(task).exists()
+    }
+
+    /// Fails while nobody may change a container.
+    pub(crate) fn check_not_held(&self, task: TaskId) -> Result<(), RuntimeError> {
+        match self.is_held(task) {
+            true => Err(RuntimeError::Runtime("it is being moved or saved; try again".to_owned())),
+            false => Ok(()),
+        }
+    }
+
+    /// Pauses a container at a moment when all its processes descend from the first one. CRIU cannot save others. The caller has
+    /// to call [`Worker::end_hold`], also after an error.
+    pub(super) async fn hold(&self, task: TaskId, number: Option<u64>) -> Result<(), String> {
+        let (runtime, id, deadline) =
+            (&self.components.runtime, task.to_string(), Instant::now() + COMMANDS_TIMEOUT);
+        let container = runtime.inspect(&id).await.map_err(to_text)?;
+        if container.paused {
+            return Err("the container is paused".to_owned());
+        }
+        write_json(&self.hold_file(task), &Hold { number, ..Hold::default() })?;
+        let find_command = async || {
+            let processes = runtime.processes(&id).await.map_err(to_text)?;
+            let has_parent = |parent: i32| processes.iter().any(|process| process.pid == parent);
+            let found =
+                processes.iter().find(|process| process.pid != container.pid && !has_parent(process.parent));
+            Ok::<_, String>(found.map(|process| process.command.clone()))
+        };
+        loop {
+            match find_command().await? {
+                Some(command) if Instant::now() > deadline => {
+                    return Err(format!(
+                        "a command of exec runs in the container ({command}); try again when it has ended"
+                    ));
+                }
+                Some(_) => sleep(RETRY_INTERVAL).await,
+                None => {
+                    self.change_pause(task, true).await.map_err(to_text)?;
+                    if find_command().await?.is_none() {
+                        return Ok(());
+                    }
+                    self.change_pause(task, false).await.map_err(to_text)?;
+                }
+            }
+        }
+    }
+
+    /// Fails if a held container may have run since its hold began: a request to stop it resumes it.
+    pub(super) async fn check_still_held(&self, task: TaskId) -> Result<(), String> {
+        let (runtime, id) = (&self.components.runtime, task.to_string());
+        match runtime.inspect(&id).await.is_ok_and(|container| container.paused)
+            && runtime.stop_request(&id).is_none()
+        {
+            true => Ok(()),
+            false => Err("the container was stopped".to_owned()),
+        }
+    }
+
+    /// Saves the processes of a held container in the new directory `directory`, and blocks its network for that.
+    pub(super) async fn save_for_move(&self, task: TaskId, directory: &Path) -> Result<(), String> {
+        let (network, id) = (self.moving_network()?, task.to_string());
+        let memory = self.components.runtime.stats(&id).await.map_err(to_text)?.memory;
+        parts::create_checkpoint_dir(directory, memory).map_err(to_text)?;
+        network.set_blocked(task, true).await.map_err(to_text)?;
+        let save =
+            async { self.checkpoints()?.save(&id, directory, Connections::Keep).await.map_err(to_text) };
+        let (saved, described) = tokio::join!(save, self.describe_for_move(task));
+        saved?;
+        write_json(&directory.join(SAVED_TASK), &described?)
+    }
+
+    async fn describe_for_move(&self, task: TaskId) -> Result<SavedTask, String> {
+        let (network, mut hold): (_, Hold) = (self.moving_network()?, read_json(&self.hold_file(task))?);
+        hold.connections = network.list_connections(task).await.map_err(to_text)?;
+        if hold.number.is_some() {
+            // If a server is on this node, these entries would translate its answers a second time.
+            write_json(&self.hold_file(task), &hold)?;
+            network.replace_connections(task, &[]).await.map_err(to_text)?;
+        }
+        let container = self.components.runtime.inspect(&task.to_string()).await.map_err(to_text)?;
+        Ok(SavedTask {
+            image_id: self.prepared(task).map(|prepared| prepared.image_id).unwrap_or_default(),
+            started_at: container.started_at,
+            record: self.status(task).and_then(|status| status.container),
+            addresses: self
+                .find_attachment(task)
+                .map(|attached| attached.all_addresses())
+                .unwrap_or_default(),
+            connections: hold.connections,
+        })
+    }
+
+    /// Saves what a held container has changed in its root filesystem.
+    pub(super) async fn save_files(&self, task: TaskId, directory: PathBuf) -> Result<(), String> {
+        let rootfs = self.prepared(task).ok_or("the container does not run")?.container.rootfs;
+        let changes = self.components.images.list_changes(task).await.map_err(to_text)?;
+        let saved = run_blocking(move || save_changed_files(&rootfs, &changes, &directory)).await;
+        saved.map_err(|reason| format!("cannot save its changed files: {reason}"))
+    }
+
+    /// Lets a held container continue, unless its move is complete. Waits for the end of that move, however long it takes: the
+    /// container may run on the other node.
+    pub(super) async fn end_hold(&self, task: TaskId) {
+        let Ok(hold) = read_json::<Hold>(&self.hold_file(task)) else { return };
+        let stays = || match self.assignment(task) {
+            Some(assigned) => assigned
+                .moving
+                .as_ref()
+                .is_none_or(|moving| Some(moving.number) != hold.number)
+                .then_some(true),
+            // The runner kills the container.
+            None => Some(false),
+        };
+        if !self.wait_until(stays).await {
+            return;
+        }
+        if let Err(reason) = self.continue_container(task, &hold).await {
+            tracing::error!(%task, reason, "cannot continue a container that was saved; restart the task");
+        }
+        // The file is gone if the task has ended meanwhile.
+        let _ = fs::remove_file(self.hold_file(task));
+    }
+
+    /// Undoes each part of a hold, also if another one fails.
+    async fn continue_container(&self, task: TaskId, hold: &Hold) -> Result<(), String> {
+        // This comes first, because it waits for CRIU, which must not see packets.
+        let resumed = match self.change_pause(task, false).await {
+            Err(RuntimeError::NotFound(_) | RuntimeError::NotRunning(_)) => Ok(()),
+            resumed => resumed.map_err(to_text),
+        };
+        let network = self.moving_network()?;
+        let translated = match hold.connections.is_empty() {
+            true => Ok(()),
+            false => network.replace_connections(task, &hold.connections).await,
+        };
+        resumed.and(network.set_blocked(task, false).await.and(translated).map_err(to_text))
+    }
+
+    /// Ends the holds of an earlier agent, and deletes the checkpoints of its moves.
+    pub(in crate::worker) fn end_interrupted_moves(self: &Arc<Self>) {
+        let moved = fs::read_dir(self.moves_dir()).into_iter().flatten().flatten();
+        let moved = moved.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+        let tasks: Vec<TaskId> = self.tasks.lock().keys().copied().collect();
+        let interrupted = tasks.into_iter().filter(|task| self.is_held(*task)).chain(moved);
+        for claim in interrupted.filter_map(|task| self.try_claim_for_move(task)) {
+            tokio::spawn(claim.end());
+        }
+    }
+}
+
+impl MoveClaim {
+    /// Ends the task's hold if it has one, and deletes the checkpoints of its move.
+    pub(super) async fn end(self) {
+        self.worker.end_hold(self.task).await;
+        let directory = self.worker.moves_dir().join(self.task.to_string());
+        if let Ok(Err(reason)) = tokio::task::spawn_blocking(move || remove_dir(&directory)).await {
+            tracing::warn!(task = %self.task, reason, "cannot delete the checkpoints of a move");
+        }
+    }
+}

@@ -1,0 +1,223 @@
+//! Takes the steps that the leader requests for the move of a task. `volumes.proto` describes them.
+//!
+//! Unlike that of a volume job, a step is not cancelled when the stream ends: the container must be in a known state then.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep, timeout};
+use tonic::Streaming;
+use wharf_cluster::ids::TaskId;
+use wharf_proto::v1::stream_data::Data;
+use wharf_proto::v1::task_move_step::Step as MoveStep;
+use wharf_proto::v1::volume_step::Step;
+use wharf_proto::v1::{OpenTaskMove, StreamData, TaskPart, VolumeReply};
+
+use super::parts::{Parts, create_private_dir, sync_file_system};
+use super::{ArrivalStep, CLEANUP_TIMEOUT, MoveClaim, pages, run_blocking, to_text};
+use crate::worker::standalone::requests::ContainerRequest;
+use crate::worker::steps::cleanup::remove_dir;
+use crate::worker::{Worker, stream_data};
+
+const POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(20);
+
+struct Job {
+    worker: Arc<Worker>,
+    task: TaskId,
+    is_arriving: bool,
+    sender: mpsc::Sender<StreamData>,
+    parts: Arc<Mutex<Parts>>,
+    /// Set once this node may get the task.
+    is_restored: bool,
+}
+
+impl Worker {
+    /// Takes the steps that arrive in `stream`, until the stream ends or a step fails.
+    pub(crate) async fn run_move_job(
+        self: &Arc<Self>,
+        request: OpenTaskMove,
+        sender: &mpsc::Sender<StreamData>,
+        stream: &mut Streaming<StreamData>,
+    ) -> Result<(), String> {
+        let task: TaskId = request.task.parse().map_err(to_text)?;
+        let claim = self.claim_for_move(task).await?;
+        self.check_can_move(task, request.arriving).await?;
+        let (worker, sender, parts) = (self.clone(), sender.clone(), Arc::default());
+        let mut job = Job { worker, task, is_arriving: request.arriving, sender, parts, is_restored: false };
+        let result = job.run(stream).await;
+        // The leader ends the move only when it has the result.
+        tokio::spawn(job.end(claim));
+        result
+    }
+
+    async fn check_can_move(&self, task: TaskId, is_arriving: bool) -> Result<(), String> {
+        let runtime = match is_arriving {
+            // The assignment names the runtime later.
+            true => Some(wharf_runtime::runtimes::EMBEDDED.to_owned()),
+            false => self.prepared(task).ok_or("the container does not run")?.runtime,
+        };
+        self.checkpoints()?.check_support(runtime.as_deref(), None).await.map_err(to_text)?;
+        self.moving_network()?;
+        let deadline = Instant::now() + CLEANUP_TIMEOUT;
+        while is_arriving && self.tasks.lock().contains_key(&task) {
+            if Instant::now() > deadline {
+                return Err(
+                    "it still removes what an earlier move of the task has left; try again later".to_owned()
+                );
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+}
+
+impl Job {
+    async fn run(&mut self, stream: &mut Streaming<StreamData>) -> Result<(), String> {
+        let mut reply = Some(VolumeReply::default());
+        loop {
+            if let Some(reply) = reply.take() {
+                // If the leader has disconnected, the stream ends.
+                let _ = self
+                    .sender
+                    .send(stream_data(Data::VolumeReply(VolumeReply { done: true, ..reply })))
+                    .await;
+            }
+            let Ok(Some(message)) = stream.message().await else { return Ok(()) };
+            let Some(Data::VolumeStep(step)) = message.data else { continue };
+            let needs_reply = !matches!(step.step, Some(Step::Updates(_)));
+            reply = Some(Box::pin(self.take_step(step.step)).await?).filter(|_| needs_reply);
+        }
+    }
+
+    async fn take_step(&mut self, step: Option<Step>) -> Result<VolumeReply, String> {
+        let mut reply = VolumeReply::default();
+        match step {
+            Some(Step::SendUpdates(round)) => {
+                let sender = self.sender.clone();
+                reply =
+                    self.use_parts(move |parts| parts.send_updates(&sender, !round.last.is_empty())).await?;
+            }
+            Some(Step::StartCopy(bytes)) => self.use_parts(move |parts| parts.start_copy(bytes)).await?,
+            Some(Step::Updates(updates)) => self.use_parts(|parts| parts.apply_updates(updates)).await?,
+            Some(Step::Sync(_)) => self.use_parts(|parts| parts.sync()).await?,
+            Some(Step::AcceptMove(accept)) => {
+                self.use_parts(move |parts| parts.finish_copy(&accept.digest)).await?;
+            }
+            Some(Step::TaskMove(step)) => {
+                reply.bytes = self.take_move_step(step.step.ok_or_else(unknown_step)?).await?;
+            }
+            _ => return Err(unknown_step()),
+        }
+        Ok(reply)
+    }
+
+    /// Returns the size of a part that is selected on the old node.
+    async fn take_move_step(&mut self, step: MoveStep) -> Result<u64, String> {
+        let (worker, task) = (self.worker.clone(), self.task);
+        match step {
+            MoveStep::Select(part) => {
+                let part = TaskPart::try_from(part).map_err(|_| unknown_step())?;
+                self.parts.lock().select(part, self.find_part(part));
+                if !self.is_arriving {
+                    return self.use_parts(Parts::start_scanner).await;
+                }
+            }
+            MoveStep::SaveFirst(_) => {
+                worker.hold(task, None).await?;
+                worker.save_for_move(task, &self.find_part(TaskPart::FirstCheckpoint)).await?;
+                worker.end_hold(task).await;
+            }
+            MoveStep::Prepare(_) => {
+                self.wait_for_move(None).await?;
+                self.arrive(ArrivalStep::Prepare(self.find_part(TaskPart::FirstCheckpoint))).await?;
+                // The sync during the pause then has little to write.
+                self.sync().await?;
+            }
+            MoveStep::Freeze(number) => {
+                // From now on, an assignment without this move means that the move has ended.
+                self.wait_for_move(Some(number)).await?;
+                worker.hold(task, Some(number)).await?;
+            }
+            MoveStep::SaveLast(_) => self.save_last().await?,
+            MoveStep::CheckFrozen(_) => worker.check_still_held(task).await?,
+            MoveStep::Restore(_) => {
+                self.arrive(ArrivalStep::Restore(self.find_part(TaskPart::LastCheckpoint))).await?;
+                // The old node deletes its files as soon as the move is complete.
+                self.sync().await?;
+                self.is_restored = true;
+            }
+        }
+        Ok(0)
+    }
+
+    async fn save_last(&self) -> Result<(), String> {
+        let (first, last) =
+            (self.find_part(TaskPart::FirstCheckpoint), self.find_part(TaskPart::LastCheckpoint));
+        let full = last.with_file_name("full");
+        create_private_dir(&last).map_err(to_text)?;
+        let (memory, files) = tokio::join!(
+            self.worker.save_for_move(self.task, &full),
+            self.worker.save_files(self.task, last.clone())
+        );
+        memory.and(files)?;
+        let reduced = full.clone();
+        run_blocking(move || pages::omit_unchanged(&reduced, &first, &last)).await?;
+        // This keeps the kernel from writing these files to the disk. The end of the job deletes what remains.
+        drop(tokio::task::spawn_blocking(move || remove_dir(&full)));
+        Ok(())
+    }
+
+    /// Waits until the task's assignment has a move, with this number if one is given.
+    async fn wait_for_move(&self, number: Option<u64>) -> Result<(), String> {
+        let find_move = || {
+            let found = self.worker.assignment(self.task)?.moving.as_ref()?.number;
+            number.is_none_or(|number| number == found).then_some(())
+        };
+        timeout(CLEANUP_TIMEOUT, self.worker.wait_until(find_move))
+            .await
+            .map_err(|_| "the move has ended".to_owned())
+    }
+
+    async fn arrive(&self, step: ArrivalStep) -> Result<(), String> {
+        let asked = self.worker.ask_runner(self.task, |result| ContainerRequest::Arrive(step, result)).await;
+        asked.map_err(|_| "the move has ended")?
+    }
+
+    async fn sync(&self) -> Result<(), String> {
+        let directories = [self.find_part(TaskPart::OwnVolumes), self.worker.moves_dir()];
+        run_blocking(move || directories.iter().try_for_each(|directory| sync_file_system(directory))).await
+    }
+
+    fn find_part(&self, part: TaskPart) -> PathBuf {
+        self.worker.find_part(self.task, part)
+    }
+
+    async fn use_parts<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut Parts) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, String> {
+        let parts = self.parts.clone();
+        run_blocking(move || work(&mut parts.lock())).await
+    }
+
+    async fn end(self, claim: MoveClaim) {
+        // The task's runner deletes these too, but it may have done so before the last step.
+        if self.is_arriving && !self.is_restored {
+            let directories = [TaskPart::OwnVolumes, TaskPart::Log].map(|part| self.find_part(part));
+            let remove = move || directories.iter().try_for_each(|directory| remove_dir(directory));
+            if let Ok(Err(reason)) = tokio::task::spawn_blocking(remove).await {
+                tracing::warn!(task = %self.task, reason, "cannot delete the files of a failed move");
+            }
+        }
+        // The leader sees the end of the stream only when this sender is gone.
+        drop(self);
+        claim.end().await;
+    }
+}
+
+fn unknown_step() -> String {
+    "this version of the agent does not support the request: upgrade the node".to_owned()
+}

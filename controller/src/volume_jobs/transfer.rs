@@ -1,0 +1,103 @@
+//! Copies files from one agent to another in rounds, and shows the progress of a move to its client.
+
+use std::time::{Duration, Instant};
+
+use tokio::sync::mpsc;
+use tonic::Status;
+
+use super::{agent_job::AgentJob, rounds::Rounds};
+use wharf_cluster::model::CopyMode;
+use wharf_proto::v1::{
+    AcceptMove, CopyRound, FileUpdates, MoveVolumeProgress, NoArguments, VolumeReply, file_update::Update,
+    volume_step::Step,
+};
+
+/// Interval between progress messages to the client.
+pub(super) const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Client that has requested a move. Sending fails only if it has disconnected, which cancels the move.
+#[derive(Clone)]
+pub(crate) struct MoveClient(pub(crate) mpsc::UnboundedSender<Result<MoveVolumeProgress, Status>>);
+
+impl MoveClient {
+    pub(super) fn send_note(&self, note: String) {
+        let _ = self.0.send(Ok(MoveVolumeProgress { note, ..Default::default() }));
+    }
+
+    pub(super) fn send_progress(&self, copied: u64, total: u64) {
+        let _ =
+            self.0.send(Ok(MoveVolumeProgress { copied: copied.min(total), total, ..Default::default() }));
+    }
+
+    pub(super) fn send_result(&self, result: Result<(), Status>) {
+        let _ = self.0.send(result.map(|()| MoveVolumeProgress { complete: true, ..Default::default() }));
+    }
+}
+
+/// Jobs of the agent that has the files, and of the one that gets them.
+pub(super) struct Transfer {
+    pub(super) source: AgentJob,
+    pub(super) target: AgentJob,
+}
+
+/// Client that gets the progress of a round, and the number of bytes that is expected.
+pub(super) type Progress<'a> = Option<(&'a MoveClient, u64)>;
+
+impl Transfer {
+    /// Copies files that are in use, until another round would not shorten the last one.
+    pub(super) async fn copy_in_rounds(&mut self, mut progress: Progress<'_>) -> Result<(), String> {
+        let mut rounds = Rounds::default();
+        loop {
+            let start = Instant::now();
+            self.copy_round(CopyRound::default(), progress.take()).await?;
+            // The last round then has little to write to the disk.
+            self.target.run(Step::Sync(NoArguments {})).await?;
+            if !rounds.record(start.elapsed()) {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Copies the last changes, and has the target check and keep its copy for the move with this number. `programs` is the state
+    /// that the source checks.
+    pub(super) async fn finish(
+        &mut self,
+        programs: CopyMode,
+        number: u64,
+        progress: Progress<'_>,
+    ) -> Result<(), String> {
+        let digest = self.copy_round(CopyRound { last: programs.to_string() }, progress).await?.digest;
+        self.target.run(Step::AcceptMove(AcceptMove { number, digest })).await.map(drop)
+    }
+
+    /// Relays one round, and returns the last reply of the source.
+    async fn copy_round(&mut self, round: CopyRound, progress: Progress<'_>) -> Result<VolumeReply, String> {
+        self.source.send(Step::SendUpdates(round)).await?;
+        let (mut copied, mut last_progress) = (0, Instant::now());
+        loop {
+            let mut reply = self.source.receive().await?;
+            if let Some(updates) = reply.updates.take() {
+                copied += count_data(&updates);
+                self.target.send(Step::Updates(updates)).await?;
+            }
+            if let Some((client, total)) =
+                progress.filter(|_| reply.done || last_progress.elapsed() >= PROGRESS_INTERVAL)
+            {
+                last_progress = Instant::now();
+                client.send_progress(if reply.done { total } else { copied }, total);
+            }
+            if reply.done {
+                return Ok(reply);
+            }
+        }
+    }
+}
+
+/// Returns the number of bytes of files in updates.
+fn count_data(updates: &FileUpdates) -> u64 {
+    let sizes = updates.updates.iter().map(|update| match &update.update {
+        Some(Update::Block(block)) => block.data.len() as u64,
+        _ => 0,
+    });
+    sizes.sum()
+}

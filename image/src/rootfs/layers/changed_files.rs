@@ -1,0 +1,97 @@
+//! Carries the changes of one root filesystem over to another one of the same image. Either can be an overlay or a plain copy,
+//! so this works on the files as containers see them.
+
+use std::ffi::OsStr;
+use std::fs::{self, File};
+use std::io::{self, BufReader, BufWriter, Write};
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+
+use super::{Change, ChangeKind};
+use crate::filesystem::fs_error::if_exists;
+use crate::formats::archive::writer::{Times, TreeWriter};
+use crate::remove_tree;
+use crate::rootfs::file_copy::{NameMapping, Ownership, Root, unpack};
+
+/// Archive with the new and changed files.
+const ARCHIVE: &str = "files.tar";
+/// Paths of the image that are in the way, each with a NUL after it. A path with a slash at its end stays if it is a directory.
+const REMOVED: &str = "removed-files";
+
+/// Saves the `changes` of `rootfs` in `directory`. No process may write to it meanwhile. Blocks.
+///
+/// # Errors
+/// If a file cannot be read or written.
+pub fn save_changed_files(rootfs: &Path, changes: &[Change], directory: &Path) -> io::Result<()> {
+    let (root, mut removed) = (Root::open_directory(rootfs)?, Vec::new());
+    let mut archive = BufWriter::new(File::create(directory.join(ARCHIVE))?);
+    let mut writer = TreeWriter::new(&mut archive, None, Times::NotAfter(None)).preserve_all();
+    for Change { kind, path } in changes {
+        let name = path.as_os_str().as_bytes();
+        let file = (*kind != ChangeKind::Deleted).then(|| root.open_file(name, false)).transpose()?;
+        if *kind != ChangeKind::Added {
+            let is_directory = file.as_ref().is_some_and(|file| file.metadata().is_dir());
+            removed.extend([name, if is_directory { b"/\0" } else { b"\0" }].concat());
+        }
+        file.map_or(Ok(()), |file| writer.add_open_file(&file, path))?;
+    }
+    writer.finish()?;
+    archive.flush()?;
+    fs::write(directory.join(REMOVED), removed)
+}
+
+/// Applies what [`save_changed_files`] has saved to an unchanged root filesystem. No path leads out of it. Blocks.
+///
+/// # Errors
+/// If a file cannot be read or written.
+pub fn load_changed_files(directory: &Path, rootfs: &Path) -> io::Result<()> {
+    let root = Root::open_directory(rootfs)?;
+    for entry in fs::read(directory.join(REMOVED))?.split(|byte| *byte == 0) {
+        let path = Path::new(OsStr::from_bytes(entry));
+        let Some((parent, name)) = path.parent().zip(path.file_name()) else { continue };
+        let parent = root.open_file(parent.as_os_str().as_bytes(), true)?;
+        let path = parent.path().join(name);
+        match if_exists(path.symlink_metadata())? {
+            Some(found) if !found.is_dir() => fs::remove_file(path)?,
+            Some(_) if !entry.ends_with(b"/") => remove_tree(&path)?,
+            _ => {}
+        }
+    }
+    let archive = BufReader::new(File::open(directory.join(ARCHIVE))?);
+    unpack(archive, &root, b"", &NameMapping::AddPrefix(Vec::new()), Ownership::Exact)
+        .map_err(io::Error::other)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::changes::Comparison;
+    use super::*;
+    use crate::rootfs::file_copy::IdMaps;
+    use std::process::Command;
+
+    #[test]
+    fn the_other_root_gets_the_same_files() {
+        let top = tempfile::tempdir().unwrap();
+        let shell = |script: &str| {
+            let output = Command::new("sh").args(["-ec", script]).current_dir(&top).output().unwrap();
+            assert!(output.status.success(), "{output:?}");
+            String::from_utf8(output.stdout).unwrap()
+        };
+        shell(
+            "mkdir -p saved outside image/kept image/gone/below image/to-file image/to-link; cd image
+             touch kept/same kept/changed kept/gone to-file/a to-link/a to-directory ../outside/a; ln -s ../outside was-link
+             cd ..; cp -a image old; cp -a image new; cd old
+             rm -r gone kept/gone to-file to-link to-directory was-link; mkdir to-directory was-link
+             echo 1 >kept/changed; echo 2 >to-file; ln to-file hard; echo 3 >was-link/a; ln -s ../outside to-link",
+        );
+        let [image, old, new, saved] = ["image", "old", "new", "saved"].map(|name| top.path().join(name));
+        let comparison = Comparison { is_copy: true, ids: &IdMaps::default(), excluded: &Default::default() };
+        save_changed_files(&old, &comparison.list_changes(&old, &[image]).unwrap(), &saved).unwrap();
+        load_changed_files(&saved, &new).unwrap();
+        let list = |name: &str| {
+            shell(&format!("cd {name}; find . ! -type d -printf '%p %y %s %n %T@ %l\\n' -o -print | sort"))
+        };
+        assert_eq!(list("new"), list("old"));
+        assert_eq!(shell("wc -c <outside/a").trim(), "0");
+    }
+}

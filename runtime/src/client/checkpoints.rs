@@ -1,0 +1,178 @@
+//! Saves containers with CRIU, and prepares their restore, which the shim runs (`shim/restore.rs`).
+
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::AsRawFd;
+use std::path::{Path, PathBuf};
+
+use async_trait::async_trait;
+use libcontainer::oci_spec::runtime::Spec;
+use nix::fcntl::{OFlag, OpenHow, ResolveFlag};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+use super::{Inner, Shims, cgroup, freezer, io_error, processes};
+use crate::api::{CreateError, CreateRequest, RuntimeError, Started};
+use crate::checkpoint::{Checkpoints, Connections, Restore};
+use crate::criu::{self, Criu, DESCRIPTION, Description};
+use crate::host::CgroupMode;
+use crate::layout::{self, CHECKPOINT_LOCK, CONFIG, RestoreConfig, to_nanos};
+use crate::runtimes::{EMBEDDED, Runtime};
+use crate::spec::openat2_with_retry;
+
+/// Largest deleted file that a container may still have open. It becomes part of the checkpoint.
+const MAX_DELETED_FILE: &str = "1G";
+
+#[async_trait]
+impl Checkpoints for Shims {
+    async fn check_support(
+        &self,
+        runtime: Option<&str>,
+        checkpoint: Option<&Path>,
+    ) -> Result<(), RuntimeError> {
+        let program = self.inner.find_criu(runtime).map_err(RuntimeError::Runtime)?;
+        let Some(directory) = checkpoint.map(Path::to_owned) else { return Ok(()) };
+        self.run_blocking(move |inner| inner.check_checkpoint(&program, &directory)).await
+    }
+
+    async fn save(&self, id: &str, directory: &Path, connections: Connections) -> Result<(), RuntimeError> {
+        let (id, directory) = (id.to_owned(), directory.to_owned());
+        self.run_blocking(move |inner| inner.save(&id, &directory, connections)).await
+    }
+
+    async fn restore(&self, request: CreateRequest, restore: Restore) -> Result<Started, CreateError> {
+        self.inner.find_criu(request.runtime.as_deref()).map_err(CreateError::Invalid)?;
+        self.run_blocking(move |inner| inner.create(&request, Some(&restore))).await
+    }
+
+    async fn release(&self, id: &str) -> Result<(), RuntimeError> {
+        let config = self.inner.shim_config(id)?;
+        let pids = self.run_blocking(move |inner| processes::list(&inner.config.host, &config)).await;
+        // Children come first, so that their parents do not see them stopped.
+        for pid in pids.into_iter().rev() {
+            // This fails if the process has just exited.
+            let _ = kill(Pid::from_raw(pid), Signal::SIGCONT);
+        }
+        Ok(())
+    }
+}
+
+impl Inner {
+    /// Returns the path of CRIU, or why containers of a runtime have no checkpoints here.
+    fn find_criu(&self, runtime: Option<&str>) -> Result<PathBuf, String> {
+        if self.config.host.user_namespace.is_some() {
+            return Err("a rootless agent cannot save or restore the memory of containers".to_owned());
+        }
+        if self.config.runtimes.get(runtime) != Some(&Runtime::Embedded) {
+            return Err(format!(
+                "only containers of the built-in runtime ({EMBEDDED}) can be saved and restored"
+            ));
+        }
+        criu::find_program()
+            .ok_or_else(|| "the program criu is missing: install CRIU 4.2 or newer".to_owned())
+    }
+
+    /// Pauses or resumes a container, after a checkpoint that is being made.
+    pub(super) fn set_frozen(&self, id: &str, cgroup: &Path, frozen: bool) -> io::Result<()> {
+        // The file exists only if the container was ever saved.
+        if let Ok(lock) = File::open(self.config.run_dir.join(id).join(CHECKPOINT_LOCK)) {
+            lock.lock()?;
+        }
+        freezer::set_frozen(&self.config.host, cgroup, frozen)
+    }
+
+    fn save(&self, id: &str, directory: &Path, connections: Connections) -> Result<(), RuntimeError> {
+        let (config, bundle, host) = (self.shim_config(id)?, self.dir(id)?, &self.config.host);
+        let refuse = |reason: &str| Err(RuntimeError::Runtime(reason.to_owned()));
+        let started = self.read_start(id)?.ok_or_else(|| RuntimeError::NotRunning(id.to_owned()))?;
+        if config.runtime.is_some() || config.has_user_namespace {
+            return refuse("only containers of the built-in runtime without a user namespace can be saved");
+        }
+        if started.pipes == [None; 3] {
+            return refuse("an earlier version has started the container: restart it once");
+        }
+        let program = self.find_criu(Some(EMBEDDED)).map_err(RuntimeError::Runtime)?;
+        let prepare = || -> io::Result<Criu> {
+            let lock = File::create(bundle.join(CHECKPOINT_LOCK))?;
+            lock.lock()?;
+            let freezer = freezer::find_directory(host, &config.cgroup_path);
+            let freezer = freezer.filter(|_| freezer::is_frozen(host, &config.cgroup_path));
+            let freezer = freezer.ok_or_else(|| io::Error::other("it is not paused"))?;
+            let description =
+                Description { pipes: started.pipes, has_cgroup_v2: host.cgroup_mode == CgroupMode::V2 };
+            layout::write_private_file(&directory.join(DESCRIPTION), &serde_json::to_vec(&description)?)?;
+            let spec: Spec = serde_json::from_slice(&fs::read(bundle.join(CONFIG))?)?;
+            let mut criu = Criu::new(&program, &["dump"], directory);
+            criu.set_container(&spec, started.pid, connections)?;
+            for (destination, _) in self.list_node_mounts(&spec, &config.cgroup_path) {
+                criu.omit_mount(&destination, &resolve_in_container(started.pid, &destination)?);
+            }
+            // "Running" is the state that the processes had before: frozen.
+            criu.command
+                .args(["--tree", &started.pid.to_string(), "--leave-running", "--freeze-cgroup"])
+                .arg(freezer);
+            // Clients whose connections were not accepted yet try again.
+            criu.command.args([
+                "--network-lock",
+                "skip",
+                "--skip-in-flight",
+                "--ghost-limit",
+                MAX_DELETED_FILE,
+            ]);
+            criu.command.stdin(lock);
+            Ok(criu)
+        };
+        let criu = prepare().map_err(|error| io_error("cannot save the container in", directory, error))?;
+        criu.run().map_err(RuntimeError::Runtime)
+    }
+
+    fn check_checkpoint(&self, program: &Path, directory: &Path) -> Result<(), RuntimeError> {
+        let path = directory.join(DESCRIPTION);
+        let description: Option<Description> =
+            layout::read_json(&path).map_err(|e| io_error("cannot read", &path, e))?;
+        let has_cgroup_v2 = self.config.host.cgroup_mode == CgroupMode::V2;
+        if description.is_none_or(|description| description.has_cgroup_v2 != has_cgroup_v2) {
+            return Err(RuntimeError::Runtime("the nodes have different versions of cgroups".to_owned()));
+        }
+        let checked = Criu::new(program, &["cpuinfo", "check"], directory).run();
+        checked.map_err(|reason| {
+            RuntimeError::Runtime(format!("its processor lacks features of the other one ({reason})"))
+        })
+    }
+
+    /// Returns the shim's settings for a restore.
+    pub(super) fn plan_restore(
+        &self,
+        restore: &Restore,
+        spec: &Spec,
+        cgroup_path: &Path,
+    ) -> Result<RestoreConfig, CreateError> {
+        let hierarchies = self.config.host.cgroup_mounts.iter();
+        Ok(RestoreConfig {
+            criu: self.find_criu(Some(EMBEDDED)).map_err(CreateError::Invalid)?,
+            directory: restore.directory.clone(),
+            moved: restore.moved.map(to_nanos),
+            cgroups: hierarchies.map(|hierarchy| cgroup::cgroup_dir(hierarchy, cgroup_path)).collect(),
+            mounts: self.list_node_mounts(spec, cgroup_path),
+        })
+    }
+
+    fn list_node_mounts(&self, spec: &Spec, cgroup_path: &Path) -> Vec<(PathBuf, PathBuf)> {
+        let unified = self.config.host.cgroup_mounts.iter().find(|hierarchy| hierarchy.v2);
+        criu::list_node_mounts(
+            spec,
+            unified.map(|hierarchy| cgroup::cgroup_dir(hierarchy, cgroup_path)).as_deref(),
+        )
+    }
+}
+
+/// Follows the links in a path of a container, such as `/var/run`.
+fn resolve_in_container(pid: i32, path: &Path) -> io::Result<PathBuf> {
+    let root = File::open(format!("/proc/{pid}/root"))?;
+    let how = OpenHow::new()
+        .flags(OFlag::O_PATH | OFlag::O_CLOEXEC)
+        .resolve(ResolveFlag::RESOLVE_IN_ROOT | ResolveFlag::RESOLVE_NO_MAGICLINKS);
+    let file = openat2_with_retry(&root, path, how)?;
+    // The kernel names a file of another mount namespace from the root of that namespace.
+    fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd()))
+}

@@ -1,0 +1,73 @@
+//! Gives a container the processes of a checkpoint. The runtime has created the container as for a start, with its cgroups, their
+//! limits and its mount points. CRIU's processes then replace the one that waits for the start.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+
+use anyhow::Context;
+use libcontainer::oci_spec::runtime::Spec;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::{Pid, dup};
+
+use super::embedded;
+use super::process::{reset_signals, wait_for};
+use crate::checkpoint::Connections;
+use crate::criu::{Criu, DESCRIPTION, Description};
+use crate::layout::{CONFIG, RUNTIME_PID, RestoreConfig, ShimConfig, read_json};
+
+/// Replaces the waiting process `placeholder`, and returns the pid of the new first process. It is a child of the shim, which
+/// inherits it when CRIU exits.
+pub(super) fn restore(
+    config: &ShimConfig,
+    checkpoint: &RestoreConfig,
+    placeholder: i32,
+    stdio: &[OwnedFd; 3],
+) -> anyhow::Result<i32> {
+    let description: Description =
+        read_json(&checkpoint.directory.join(DESCRIPTION))?.context("the checkpoint is incomplete")?;
+    let spec: Spec = read_json(Path::new(CONFIG))?.context("config.json is missing")?;
+    let pid_file = std::env::current_dir()?.join(RUNTIME_PID);
+    let mut criu = Criu::new(&checkpoint.criu, &["restore"], &checkpoint.directory);
+    criu.command.arg("--restore-detached").arg("--pidfile").arg(&pid_file);
+    criu.command.args(checkpoint.moved.map(|_| "--leave-stopped"));
+    checkpoint.mounts.iter().for_each(|(destination, source)| criu.supply_mount(destination, source));
+    let mut inherited = Vec::new();
+    for (pipe, inode) in stdio.iter().zip(description.pipes) {
+        let Some(inode) = inode else { continue };
+        // Unlike the original, this descriptor stays open across exec.
+        let pipe = dup(pipe)?;
+        criu.command.arg("--inherit-fd").arg(format!("fd[{}]:pipe:[{inode}]", pipe.as_raw_fd()));
+        inherited.push(pipe);
+    }
+    join_cgroups(&mut criu, checkpoint)?;
+    criu.enter_namespace(placeholder, "cgroup")?;
+    let connections = if checkpoint.moved.is_some() { Connections::Keep } else { Connections::Close };
+    criu.set_container(&spec, placeholder, connections)?;
+    kill(Pid::from_raw(placeholder), Signal::SIGKILL)?;
+    wait_for(Pid::from_raw(placeholder))?;
+    criu.run().map_err(anyhow::Error::msg)?;
+    let pid = fs::read_to_string(pid_file)?.trim().parse().context("CRIU wrote no pid")?;
+    embedded::adopt_process(config, pid)?;
+    Ok(pid)
+}
+
+/// Makes CRIU run in the container's cgroups. The restored processes inherit them, and their memory counts from the first page.
+fn join_cgroups(criu: &mut Criu, checkpoint: &RestoreConfig) -> io::Result<()> {
+    // The runtime uses only some of the hierarchies.
+    let lists =
+        checkpoint.cgroups.iter().map(|cgroup| cgroup.join("cgroup.procs")).filter(|list| list.exists());
+    let mut lists: Vec<File> =
+        lists.map(|list| File::options().write(true).open(list)).collect::<io::Result<_>>()?;
+    // SAFETY: runs between fork and exec of a single-threaded process and only makes system calls.
+    unsafe {
+        criu.command.pre_exec(move || {
+            reset_signals();
+            // The number 0 stands for the writer.
+            lists.iter_mut().try_for_each(|list| list.write_all(b"0"))
+        });
+    }
+    Ok(())
+}

@@ -1,0 +1,183 @@
+//! Moves running containers with their memory, and saves them in checkpoints.
+
+use std::process::Stdio;
+use wharf_tests::{Cluster, Criu, Options, import_busybox, is_running, wait_for, wait_until};
+
+/// Counts in its memory, and writes each number to its log, to its root filesystem, to a tmpfs and to a volume.
+const COUNTER: &str = "rm /etc/group; while n=$((n + 1)); do echo $n | tee -a /numbers /dev/shm/numbers /data/numbers; usleep 50000; done";
+
+fn start_cluster(agents: u8) -> (Cluster, Criu) {
+    let criu = Criu::install();
+    let options = Options { controllers: 1, agents, agent_path: criu.search_path(), ..Options::default() };
+    (Cluster::start_with(options), criu)
+}
+
+/// Returns a stack with Redis, and a client that counts there through a single connection to the service's virtual IP.
+fn create_stack(image: &str) -> String {
+    format!(
+        r#"name: shop
+services:
+  db:
+    image: {image}
+    command: [redis-server, --protected-mode, "no", --dir, /data, --appendonly, "yes", --appendfsync, "no"]
+    healthcheck: {{test: [CMD, redis-cli, ping], interval: 2s, timeout: 30s, start_period: 120s}}
+    secrets: [key]
+    volumes: ["data:/data"]
+  client:
+    image: {image}
+    command: [sh, -c, "while echo INCR orders; do usleep 50000; done | nc db 6379"]
+    depends_on: {{db: {{condition: service_healthy}}}}
+    restart: "no"
+    stop_signal: SIGKILL
+secrets:
+  key: {{environment: HOME}}
+volumes:
+  data:
+"#
+    )
+}
+
+/// Waits until a program prints more numbers, and checks that it has printed each one once, in order. Returns the last one.
+fn wait_for_numbers(read: impl Fn() -> String) -> usize {
+    let parse = || -> Vec<String> {
+        read()
+            .lines()
+            .map(|line| line.trim_end().rsplit([' ', ':']).next().unwrap_or_default().to_owned())
+            .collect()
+    };
+    let before = parse().len();
+    let lines = wait_until("the program continues", 60, parse, |lines| lines.len() > before + 2);
+    assert!(lines.iter().zip(1..).all(|(line, number)| *line == number.to_string()), "{lines:?}");
+    lines.len()
+}
+
+#[test]
+fn a_database_and_its_client_keep_their_connection_through_moves_and_failures() {
+    let (mut cluster, criu) = start_cluster(3);
+    cluster.apply(&create_stack(&cluster.import_server("cache")));
+    let find = |cluster: &Cluster, service: &str| cluster.wait_for_running(service, 1, 60).remove(0);
+    let wait_for_answers = |cluster: &Cluster| wait_for_numbers(|| cluster.run_ok(&["logs", "shop/client"]));
+    let (db, client) = (find(&cluster, "shop/db"), find(&cluster, "shop/client"));
+    let third = ["a1", "a2", "a3"].into_iter().find(|node| *node != db.node && *node != client.node).unwrap();
+    wait_for_answers(&cluster);
+    // Each of the two moves to the other's node, away from it, and back to the node whose subnet has its address.
+    for (task, to) in [(&db, &*client.node), (&client, third), (&client, &*client.node), (&db, third)] {
+        cluster.run_ok(&["move", &task.name, "--to", to]);
+        let moved = find(&cluster, &task.service);
+        assert_eq!((&moved.id, &*moved.node), (&task.id, to));
+        wait_for_answers(&cluster);
+    }
+    let names = cluster.run_ok(&[
+        "exec",
+        "shop/db",
+        "--",
+        "sh",
+        "-c",
+        "cat /run/secrets/key; nslookup -type=a client.",
+    ]);
+    assert!(names.contains("Name:"), "{names}");
+
+    // The task stays if its restore fails, or if one of the three programs is killed while the task exists twice.
+    criu.fail("restore");
+    let (_, error) = cluster.run_err(&["move", "shop/client", "--to", third]);
+    assert!(error.contains(&format!("stays on {}", client.node)) && error.contains("CRIU failed"), "{error}");
+    criu.reset();
+    wait_for_answers(&cluster);
+    let index = |node: &str| usize::from(node.as_bytes()[1] - b'1');
+    for killed in [None, Some(index(third)), Some(index(&client.node))] {
+        criu.hold("restore");
+        let mut command = cluster.client_command(&["move", "shop/db", "--to", &client.node]);
+        let mut moving = command.stderr(Stdio::null()).spawn().unwrap();
+        criu.wait_until_held();
+        match killed {
+            Some(agent) => cluster.kill_agent(agent),
+            None => cluster.kill_controller(0),
+        }
+        criu.reset();
+        assert!(!moving.wait().unwrap().success());
+        match killed {
+            Some(agent) => cluster.start_agent(agent),
+            None => cluster.start_controller(0),
+        }
+        cluster.wait_until_nodes_are_ready();
+        let left = cluster.agent_dirs(index(&client.node));
+        wait_for("the new node removes its copy", 60, || {
+            let paths = [
+                left.0.join("containers").join(&db.id),
+                left.1.join("volumes/shop_data"),
+                left.1.join("moves").join(&db.id),
+            ];
+            let is_known =
+                cluster.run_ok(&["volume", "inspect", "shop_data"]).contains(&format!("\"{}\"", client.node));
+            (!is_known && paths.iter().all(|path| !path.exists())).then_some(())
+        });
+        wait_for_answers(&cluster);
+        assert_eq!(find(&cluster, "shop/db").node, third);
+    }
+    let confirmed = wait_for_answers(&cluster);
+    let stored = cluster.run_ok(&["exec", "shop/db", "--", "sh", "-c", "cat /data/*/*.aof | grep -c INCR"]);
+    assert!(
+        stored.trim().parse::<usize>().unwrap() >= confirmed,
+        "{stored} of {confirmed} changes are in the volume"
+    );
+    assert_eq!((cluster.all_tasks("shop/db").len(), cluster.all_tasks("shop/client").len()), (1, 1));
+}
+
+#[test]
+fn containers_are_saved_drained_and_restarted_elsewhere() {
+    let (cluster, _criu) = start_cluster(2);
+    cluster.run_ok(&["registry", "set", &cluster.registry_address(), "--cache"]);
+    let (docker, image) = (cluster.docker(), import_busybox(&cluster, "1"));
+    docker.run_ok(&[
+        "run", "-d", "--init", "--name", "counter", "-m", "64m", "-v", "/data", &image, "sh", "-c", COUNTER,
+    ]);
+    let read_log = || docker.run_ok(&["logs", "counter"]);
+    wait_for_numbers(read_log);
+
+    docker.run_ok(&["checkpoint", "create", "--leave-running", "counter", "early"]);
+    wait_for_numbers(read_log);
+    assert!(docker.run_err(&["checkpoint", "create", "counter", "early"]).1.contains("already exists"));
+    docker.run_ok(&["checkpoint", "create", "counter", "late"]);
+    assert_eq!(docker.run_ok(&["inspect", "-f", "{{.State.Status}}", "counter"]).trim(), "exited");
+    docker.run_ok(&["checkpoint", "rm", "counter", "early"]);
+    assert_eq!(docker.run_ok(&["checkpoint", "ls", "counter"]).lines().skip(1).collect::<Vec<_>>(), ["late"]);
+    assert!(docker.run_err(&["start", "--checkpoint", "early", "counter"]).1.contains("does not exist"));
+    docker.run_ok(&["start", "--checkpoint", "late", "counter"]);
+    wait_for_numbers(read_log);
+
+    let before = cluster.wait_for_running("run/counter", 1, 60).remove(0);
+    let (from, to) = if before.node == "a1" { ("a1", "a2") } else { ("a2", "a1") };
+    cluster.run_ok(&["node", "cordon", to]);
+    cluster.apply(&format!(
+        "name: shop\nservices:\n  shell: {{image: {image}, command: [sleep, 1h], tty: true, stop_signal: SIGKILL}}\n"
+    ));
+    cluster.run_ok(&["node", "activate", to]);
+    let (_, error) = cluster.run_err(&["move", "shop/shell", "--to", to]);
+    assert!(
+        error.contains("it has a terminal") && error.contains(&format!("--to {to} --restart")),
+        "{error}"
+    );
+
+    let describe =
+        || docker.run_ok(&["inspect", "-f", "{{.Id}} {{.State.StartedAt}} {{.State.Status}}", "counter"]);
+    let description = describe();
+    cluster.run_ok(&["node", "drain", from, "--live"]);
+    assert_eq!((describe(), &*cluster.wait_for_running("run/counter", 1, 60)[0].node), (description, to));
+    wait_for_numbers(read_log);
+    for file in ["/numbers", "/dev/shm/numbers", "/data/numbers"] {
+        wait_for_numbers(|| docker.run_ok(&["exec", "counter", "cat", file]));
+    }
+    let limit =
+        "cat /sys/fs/cgroup/memory.max 2>/dev/null || cat /sys/fs/cgroup/memory/memory.limit_in_bytes";
+    let checks = format!("ls /etc/group; grep Seccomp: /proc/1/status; {limit}");
+    assert_eq!(
+        docker.run_ok(&["exec", "counter", "sh", "-c", &checks]),
+        format!("Seccomp:\t2\n{}", 64 << 20)
+    );
+    wait_for("the old container is killed", 60, || (!is_running(before.pid.unwrap())).then_some(()));
+
+    assert_eq!(cluster.wait_for_running("shop/shell", 1, 60)[0].node, to);
+    cluster.run_ok(&["node", "activate", from]);
+    cluster.run_ok(&["move", "shop/shell", "--to", from, "--restart"]);
+    assert_eq!(cluster.wait_for_running("shop/shell", 1, 60)[0].node, from);
+}
