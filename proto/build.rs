@@ -3,6 +3,7 @@
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let files =
         ["identity", "control", "agent", "raft", "registry"].map(|name| format!("wharf/v1/{name}.proto"));
+    let files = [&files[..], &["csi/v1/csi.proto".to_owned()]].concat();
     println!("cargo:rerun-if-changed=proto");
     let descriptors = protox::compile(&files, ["proto"])?;
     tonic_prost_build::configure()
@@ -12,9 +13,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".wharf.v1.Object.object.service")
         .boxed(".wharf.v1.Task.listed")
         // These messages contain passwords. src/convert implements `Debug` without them.
-        .skip_debug([".wharf.v1.RegistryLogin", ".wharf.v1.OpenRepository"])
+        .skip_debug([".wharf.v1.RegistryLogin", ".wharf.v1.OpenRepository", ".wharf.v1.CsiCall"])
         // `wharf` can print messages as JSON.
-        .type_attribute(".", "#[derive(serde::Serialize)] #[serde(rename_all = \"snake_case\")]")
+        .type_attribute(".wharf.v1", "#[derive(serde::Serialize)] #[serde(rename_all = \"snake_case\")]")
         // Users' scripts read the field under this name.
         .field_attribute("kernel_settings", "#[serde(rename = \"bounds\")]")
         .compile_fds(descriptors)?;

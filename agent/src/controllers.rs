@@ -1,6 +1,7 @@
 //! Connection to the controllers: the [`session`], the [`reports`] and the [`description`] that it sends, and the [`streams`] that
 //! a controller requests.
 
+mod csi_plugins;
 pub mod description;
 pub mod reports;
 pub mod session;

@@ -3,8 +3,9 @@
 //! * `mirror`: keeps a copy of a directory up to date, while programs write to it
 //! * `snapshots`: copies that stay beside their volume; `restic`: backups in a repository
 //! * `quota`: size limits
-//! * `plugins`: Docker's volume plugins
+//! * `plugins`: Docker's volume plugins; `csi`: CSI drivers
 
+pub(crate) mod csi;
 pub(crate) mod mirror;
 pub(crate) mod plugins;
 pub(crate) mod quota;

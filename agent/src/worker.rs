@@ -49,6 +49,7 @@ use crate::store::{Store, StoreError};
 use crate::tasks::next_step::{Step, next_steps};
 use crate::tasks::secrets::Secrets;
 use crate::tasks::task::{Status, TaskAssignment};
+use crate::volumes::csi::CsiVolumes;
 use crate::volumes::plugins::PluginVolumes;
 
 use controllers::SessionStatus;
@@ -193,6 +194,7 @@ pub struct Worker {
     volume_users: Arc<VolumeUsers>,
     volume_sizes: VolumeSizes,
     plugin_volumes: PluginVolumes,
+    csi_volumes: CsiVolumes,
     /// Tasks that are paused while their volumes are copied.
     copy_pauses: PauseCounts,
     /// Tasks that are being saved or restored.
@@ -236,8 +238,10 @@ impl Worker {
                 && components.reports.get(id).is_none_or(|status| !status.state.is_final())
         };
         let plugin_volumes = PluginVolumes::new(plugin_dirs.clone(), volumes_dir.clone(), is_active);
+        let csi_grants = components.node_config.tasks_dir.with_file_name("csi");
         let worker = Arc::new(Worker {
             plugin_volumes,
+            csi_volumes: CsiVolumes::new(volumes_dir.clone(), csi_grants),
             volume_sizes: VolumeSizes::default(),
             copy_pauses: PauseCounts::default(),
             moving_tasks: Mutex::default(),

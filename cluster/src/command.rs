@@ -8,9 +8,9 @@ use crate::{
     ids::{ControllerId, NodeId, RequestId, ServiceId, TaskId, Timestamp},
     level::Level,
     model::{
-        Availability, BackupResult, Blob, ContainerState, DesiredState, ExecutionState, Exit, FileKind,
-        JoinRole, NetworkSpec, NodeDescription, NodeState, PublishedPort, RegistryLogin, RolloutState,
-        ServiceName, ServiceSpec, Slot, StackSpec, TaskState, VolumeSpec, is_default,
+        Availability, BackupResult, Blob, ContainerState, CsiVolume, DesiredState, ExecutionState, Exit,
+        FileKind, JoinRole, NetworkSpec, NodeDescription, NodeState, PublishedPort, RegistryLogin,
+        RolloutState, ServiceName, ServiceSpec, Slot, StackSpec, TaskState, VolumeSpec, is_default,
     },
 };
 use serde::{Deserialize, Serialize};
@@ -277,6 +277,21 @@ pub enum Command {
     ReleaseVolumes {
         /// Number of the hold.
         number: u64,
+    },
+    /// Replaces the record of a CSI volume, if it still has the identity and the revision of the new one. (Since feature
+    /// level 5.)
+    UpdateCsiVolume {
+        /// Name of the volume.
+        name: String,
+        /// New record.
+        csi: Arc<CsiVolume>,
+    },
+    /// Ends the removal of a CSI volume, which its driver has deleted. (Since feature level 5.)
+    ForgetCsiVolume {
+        /// Name of the volume.
+        name: String,
+        /// Identity of its record.
+        identity: String,
     },
     /// Records the result of a volume's backup. (Since feature level 5.)
     RecordBackup {

@@ -5,7 +5,7 @@ use crate::{
     ids::{ControllerId, NodeId, ServiceId, TaskId, Timestamp},
     level::Level,
     model::{
-        Allocation, Availability, BackupResult, Blob, ClusterInfo, Controller, DesiredState,
+        Allocation, Availability, BackupResult, Blob, ClusterInfo, Controller, CsiVolume, DesiredState,
         DirectoryEvidence, DirectoryKey, Execution, FileKind, JoinRole, NetworkSpec, Node, NodeDescription,
         NodeState, Registry, Rollout, ServiceName, ServiceSpec, Slot, Subnet, TaskMove, Token, VolumeMove,
         VolumeSpec,
@@ -124,6 +124,8 @@ pub enum Event {
     VolumeMoving { name: Arc<str>, moving: Option<VolumeMove> },
     /// The hold of a volume started or ended.
     VolumeHeld { name: Arc<str>, hold: Option<u64> },
+    /// A volume of a CSI driver has got its first task, or its record has changed.
+    CsiVolumeChanged { name: Arc<str>, csi: Arc<CsiVolume> },
     /// A backup of a volume was made, or has failed.
     BackupRecorded { name: Arc<str>, due: Option<Timestamp>, result: BackupResult },
     /// A directory of a node belongs to a slot now, or there is another reason for it.

@@ -2,9 +2,9 @@
 
 use crate::model::{
     Availability, CgroupMode, CgroupNamespace, Condition, ContainerHealth, ContainerPhase, ContainerRestart,
-    CopyMode, DesiredState, EndpointMode, ExecutionState, FailureAction, FileKind, IpcMode, JoinRole,
-    NetworkDriver, NetworkMode, NodeState, Order, Overlap, PluginScope, PortMode, Propagation, Protocol,
-    PullPolicy, RestartCondition, RolloutState, Strategy, Submounts,
+    CopyMode, CsiRole, CsiScope, CsiSharing, DesiredState, EndpointMode, ExecutionState, FailureAction,
+    FileKind, IpcMode, JoinRole, NetworkDriver, NetworkMode, NodeState, Order, Overlap, PluginScope,
+    PortMode, Propagation, Protocol, PullPolicy, RestartCondition, RolloutState, Strategy, Submounts,
 };
 use std::fmt;
 
@@ -55,6 +55,16 @@ keywords!(
     NetworkDriver::Overlay => "overlay", NetworkDriver::Bridge => "bridge", NetworkDriver::Cni => "cni",
 );
 keywords!(CopyMode, None, CopyMode::Pause => "pause", CopyMode::Stop => "stop", CopyMode::Run => "run");
+keywords!(
+    CsiRole, Some(CsiRole::All),
+    CsiRole::All => "all", CsiRole::Node => "node", CsiRole::Controller => "controller",
+);
+keywords!(CsiScope, Some(CsiScope::Single), CsiScope::Single => "single", CsiScope::Multi => "multi");
+keywords!(
+    CsiSharing, Some(CsiSharing::All),
+    CsiSharing::All => "all", CsiSharing::None => "none", CsiSharing::ReadOnly => "readonly",
+    CsiSharing::OneWriter => "onewriter",
+);
 keywords!(PluginScope, Some(PluginScope::Local), PluginScope::Local => "local", PluginScope::Global => "global");
 keywords!(
     Overlap, Some(Overlap::Skip),

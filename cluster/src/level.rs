@@ -27,7 +27,7 @@ impl Level {
     /// nodes; a cache for registries.
     pub const FOURTH: Level = Level(4);
     /// Nodes that shut down, directories of nodes that tasks use, file systems below bind mounts, reasons for the end
-    /// of a task, moves of tasks, schedules, volume plugins, and backups of volumes.
+    /// of a task, moves of tasks, schedules, volume plugins, CSI drivers, and backups of volumes.
     pub const FIFTH: Level = Level(5);
     /// Highest level that this version supports.
     pub const NEWEST: Level = Level::FIFTH;
@@ -118,6 +118,8 @@ impl Command {
             | Command::RestartTaskOn { task: _, node: _ }
             | Command::HoldVolumes { names: _, number: _ }
             | Command::ReleaseVolumes { number: _ }
+            | Command::UpdateCsiVolume { name: _, csi: _ }
+            | Command::ForgetCsiVolume { name: _, identity: _ }
             | Command::RecordBackup { name: _, due: _, result: _ }
             | Command::UseDirectories { service: _, slot: _, node: _ }
             | Command::ReportDirectories { node: _, reports: _ } => Level::FIFTH,

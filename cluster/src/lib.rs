@@ -21,12 +21,14 @@
 //!   reaping)
 //! * [`timetable`]: calculates when jobs with a schedule are due
 //! * [`backup`]: decisions about snapshots and backups of volumes
+//! * [`csi`]: decisions about the volumes of CSI drivers
 //! * [`preview`]: predicts the effects of applying a stack
 //! * [`planted_bugs`]: deliberate bugs that prove that the tests find such bugs; they are only compiled with the feature
 //!   `planted-bugs`, which released programs do not enable
 
 pub mod backup;
 pub mod command;
+pub mod csi;
 pub mod current_tasks;
 pub mod dependency;
 pub mod docker_socket;

@@ -10,6 +10,7 @@ mod allocation;
 mod backup;
 mod container;
 mod controller;
+mod csi;
 mod dependency;
 mod device;
 mod directory;
@@ -43,6 +44,10 @@ pub use container::{
     PortRange, Propagation, Protocol, PullPolicy, Submounts, Ulimit, choose_hostname,
 };
 pub use controller::{ClusterInfo, Controller};
+pub use csi::{
+    CSI_DIR, CSI_SOCKET, CsiAttachment, CsiCopy, CsiCopyState, CsiDriver, CsiHandle, CsiObject, CsiOrigin,
+    CsiPlugin, CsiRefusal, CsiRole, CsiScope, CsiSharing, CsiSpec, CsiVolume, Topology,
+};
 pub use dependency::{Condition, Dependency};
 pub use device::{DeviceRequest, NodeDevice, choose_devices};
 pub use directory::{DirectoryEvidence, DirectoryKey, SlotDirectory};
@@ -77,8 +82,8 @@ pub use task::{Connections, DesiredState, Exit, Slot, StopReason, Task, TaskMove
 pub use template::{Reservation, Resources, RestartCondition, RestartPolicy, TaskTemplate};
 pub use token::{JoinRole, Token};
 pub use volume::{
-    LOCAL_DRIVER, NodeVolumes, PluginScope, Volume, VolumeMove, VolumeSpec, mask_mount_options,
-    mask_volume_options,
+    LOCAL_DRIVER, NodeVolumes, PluginScope, Volume, VolumeMove, VolumeSpec, mask_mount_flags,
+    mask_mount_options, mask_volume_options,
 };
 pub use volume_limit::{SIZE_OPTION, check_size_option, find_size_limit, is_directory_volume};
 

@@ -7,10 +7,11 @@
 //! * `load`: resources that a node's tasks use
 //! * `locations`: nodes of volumes and networks; `node_subnets`: addresses that nodes have in networks
 //! * `namespaces`: tasks that share namespaces; `slot_claims`: tasks of a slot that must not run at the same time
-//! * `directories`: nodes with the data of bind mounts
+//! * `directories`: nodes with the data of bind mounts; `csi`: nodes that can reach the volumes of CSI drivers
 //! * `queries`, `dependencies`, `files`, `networks`, `registries`, `volumes`: queries
 
 mod apply;
+mod csi;
 mod dependencies;
 mod directories;
 mod effects;
@@ -31,6 +32,7 @@ mod stop_reason;
 mod volumes;
 
 pub use apply::apply;
+pub use csi::CsiUsers;
 pub use effects::{Rejection, derive_events};
 pub use history::Record;
 pub use load::NodeLoad;

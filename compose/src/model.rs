@@ -15,7 +15,7 @@ mod stored_files;
 use std::collections::BTreeMap;
 
 use indexmap::IndexMap;
-use wharf_cluster::model::{BackupPolicy, LOCAL_DRIVER};
+use wharf_cluster::model::{BackupPolicy, CsiSpec, LOCAL_DRIVER};
 
 pub use build::{Build, BuildContext, BuildNetwork};
 pub use deploy::{Deploy, DeployMode, DeviceRequest, RestartPolicy, UpdateConfig};
@@ -60,6 +60,8 @@ pub struct Volume {
     pub labels: BTreeMap<String, String>,
     /// Settings for backups. Their secrets are named by their keys in the project.
     pub backup: Option<BackupPolicy>,
+    /// Settings for a CSI driver (`x-cluster-spec`). Their secrets are named in the same way.
+    pub csi: Option<CsiSpec>,
 }
 
 impl Volume {
@@ -78,6 +80,7 @@ impl Volume {
             external: false,
             labels: BTreeMap::new(),
             backup: None,
+            csi: None,
         }
     }
 }

@@ -6,6 +6,7 @@ pub(crate) mod build;
 pub(crate) mod command;
 mod completion;
 mod container_names;
+mod csi;
 mod dependencies;
 mod deploy;
 mod devices;

@@ -2,6 +2,7 @@
 //!
 //! `$` is written as `$$`, so that the output loads to the same project.
 
+mod csi;
 mod deploy;
 mod project;
 mod service;

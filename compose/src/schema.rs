@@ -124,12 +124,12 @@ impl Shape {
 /// Checks the keys of a mapping and of all mappings below it. Removes the extension keys of other programs.
 pub(crate) fn check_keys(node: &mut Node, shape: &'static Shape, path: &str, report: &mut Report) {
     let Some(map) = node.as_map_mut() else { return };
-    map.retain(|name, _| !is_other_extension(name));
+    map.retain(|name, _| !is_other_extension(name) || shape.key(name).is_some());
     for (name, entry) in map.iter_mut() {
         match shape.key(name) {
             Some(key) => check_value(&mut entry.value, key.kind, &join_path(path, name), report),
-            // `docker compose config` also prints some keys that are not set.
-            None if shape.is_known(name) && is_empty_value(&entry.value) => {}
+            // `docker compose config` also prints some keys that are not set. Swarm's `block_volume` is set by being there.
+            None if shape.is_known(name) && is_empty_value(&entry.value) && name != "block_volume" => {}
             None => report_unknown_key(name, entry.key_pos, shape, path, report),
         }
     }

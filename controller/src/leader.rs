@@ -5,7 +5,7 @@
 //! * [`dispatcher`]: sessions of the agents
 //! * `orchestrate`: creates, replaces and stops tasks
 //! * `schedule`: selects the nodes of new tasks
-//! * `backups`: starts the backups of volumes that are due
+//! * `backups`: starts the backups of volumes that are due; [`crate::csi`] has the loop for CSI volumes
 //! * `members`: changes the Raft group when controllers are added or removed
 //! * `reachability`: gives leadership to a controller that more agents reach
 //! * `vault`: gives all controllers the key that encrypts secrets
@@ -48,6 +48,7 @@ pub(crate) async fn run(core: Arc<Core>, stop: CancellationToken) {
         let mut loops = JoinSet::new();
         let sessions = core.dispatcher.start_term(&core, current.term, &mut loops);
         loops.spawn(backups::run(core.clone(), sessions.clone()));
+        loops.spawn(crate::csi::run(core.clone(), sessions.clone()));
         loops.spawn(members::run(core.clone()));
         loops.spawn(orchestrate::run(core.clone()));
         loops.spawn(reachability::run(core.clone(), sessions.clone()));

@@ -3,12 +3,14 @@
 //! * `moves`: moves a volume to another node; `whole_copy`: the same for older agents
 //! * `task_moves`: moves a running task with its memory and its volumes; `transfer`: copies files between two agents
 //! * `capture`: copies volumes at one moment; `backups`, `snapshots`: keep these copies; `restore`: brings them back
+//! * `csi`: the same with the snapshots of CSI drivers
 //! * `job`: what these have in common; `job_volume`: their volumes; `turns`: lets them wait for one another
 //! * `agent_job`: the steps of one agent; `rounds`: decides when a copy is close enough to its volume
 
 mod agent_job;
 mod backups;
 mod capture;
+mod csi;
 mod job;
 mod job_volume;
 mod moves;

@@ -52,6 +52,7 @@ pub fn to_stack_spec(project: &compose::Project) -> Result<cluster::StackSpec> {
                 labels: volume.labels.clone(),
                 external: volume.external,
                 options: volume.driver_opts.clone(),
+                csi: volume.csi.as_ref().map(|spec| files::name_csi_secrets(project, spec).into()),
                 driver: volume.plugin().unwrap_or_default().to_owned(),
                 backup: volume
                     .backup

@@ -27,7 +27,6 @@ use crate::{
 };
 use serde::Serialize;
 use std::io::{IsTerminal, Write, stdout};
-use wharf_cluster::model::mask_volume_options;
 use wharf_proto::v1::{Object, object};
 
 /// Returns whether to use colours: on a terminal, unless `NO_COLOR` is set.
@@ -78,7 +77,7 @@ fn to_message(object: &Object) -> Option<Message<'_>> {
     Some(match object.object.as_ref()? {
         object::Object::Stack(found) => {
             let mut shown = found.clone();
-            shown.volumes.values_mut().for_each(|volume| mask_volume_options(&mut volume.options));
+            shown.volumes.values_mut().for_each(stores::mask_volume);
             Message::Stack(Box::new(shown))
         }
         object::Object::Service(found) => Message::Service(found),
@@ -89,7 +88,7 @@ fn to_message(object: &Object) -> Option<Message<'_>> {
         object::Object::File(found) => Message::File(found),
         object::Object::Volume(found) => {
             let mut shown = found.clone();
-            shown.spec.iter_mut().for_each(|volume| mask_volume_options(&mut volume.options));
+            shown.spec.iter_mut().for_each(stores::mask_volume);
             Message::Volume(Box::new(shown))
         }
         object::Object::Network(found) => Message::Network(found),

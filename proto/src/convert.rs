@@ -3,6 +3,7 @@
 mod backups;
 mod container;
 mod container_state;
+mod csi;
 mod device;
 mod files;
 mod hooks;
@@ -21,6 +22,7 @@ mod volumes;
 pub use backups::{check_snapshot_name, parse_copy_mode};
 pub use container::{convert_extra_hosts, parse_mac_address};
 pub use container_state::{check_container_name, check_container_request};
+pub use csi::convert_csi_reply;
 pub use files::{check_content, check_file_name};
 pub use keywords::{parse_availability, parse_desired_state, parse_file_kind, parse_join_role};
 pub use network::{

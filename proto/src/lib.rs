@@ -1,6 +1,7 @@
 //! Messages between Wharf's programs, and formats of their files.
 //!
 //! * [`v1`]: generated from `proto/wharf/v1/*.proto`
+//! * [`csi`]: generated from `proto/csi/v1/csi.proto`, for calls to storage drivers
 //! * [`convert`]: conversion between messages and the cluster's model; all messages from outside are
 //!   validated here
 //! * [`codec`]: the encoding of log entries and snapshots
@@ -24,4 +25,10 @@ pub use wharf_cluster as cluster;
 #[allow(missing_docs, clippy::all, clippy::pedantic, rustdoc::all)]
 pub mod v1 {
     tonic::include_proto!("wharf.v1");
+}
+
+/// Generated messages and services of the Container Storage Interface.
+#[allow(missing_docs, clippy::all, clippy::pedantic, rustdoc::all)]
+pub mod csi {
+    tonic::include_proto!("csi.v1");
 }

@@ -12,6 +12,7 @@ use wharf_image::Platform;
 use wharf_proto::v1::{self, NodeDescription};
 use wharf_runtime::host::HostFacts;
 
+use crate::controllers::csi_plugins::update_csi_plugins;
 use crate::controllers::trouble::update_trouble;
 use crate::host::cdi;
 use crate::network::cni::PluginLists;
@@ -59,6 +60,7 @@ pub fn describe_node(
         host_network_only: false,
         shutting_down: false,
         volume_plugins: BTreeMap::new(),
+        csi_plugins: Vec::new(),
     }
 }
 
@@ -73,6 +75,7 @@ pub(crate) fn spawn_updates(
     let (data_dir, store) = (local.data_dir.clone(), local.store.clone());
     tokio::spawn(update_trouble(data_dir, store, worker.clone(), description.clone()));
     tokio::spawn(update_volume_plugins(PluginList::new(settings.plugin_dirs.clone()), description.clone()));
+    tokio::spawn(update_csi_plugins(worker.clone(), description.clone()));
     tokio::spawn(retry_plugin_unmounts(worker.clone()));
     tokio::spawn(update_devices(settings.cdi_specs.clone(), description.clone()));
     set_field(description, |description| &mut description.host_network_only, router.is_none());

@@ -105,6 +105,13 @@ impl Streams {
                     return send_error(message, sender, stream).await;
                 }
             }
+            Some(What::Csi(call)) => {
+                match Box::pin(self.worker.call_csi_plugin(call, wait_until_closed(&mut stream))).await {
+                    // If the leader has disconnected, it repeats the call.
+                    Ok(reply) => drop(sender.send(stream_data(Data::CsiReply(reply))).await),
+                    Err(message) => return send_error(message, sender, stream).await,
+                }
+            }
             Some(What::VolumeOut(request)) => {
                 let result = tokio::select! {
                     result = self.worker.send_volume(request, &sender) => result,
@@ -130,9 +137,9 @@ impl Streams {
     }
 }
 
-/// Returns whether a request only controls a container.
+/// Returns whether a request only controls a container or calls a CSI plugin.
 fn has_no_data(request: Option<&What>) -> bool {
-    let Some(What::Interaction(request)) = request else { return false };
+    let Some(What::Interaction(request)) = request else { return matches!(request, Some(What::Csi(_))) };
     let what = request.interaction.as_ref().and_then(|interaction| interaction.what.as_ref());
     matches!(
         what,

@@ -7,8 +7,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use serde::{Deserialize, Serialize};
 use wharf_cluster::ids::TaskId;
 use wharf_cluster::model::{
-    ContainerPhase, ContainerSpec, DesiredState, Exit, Lifecycle, NetworkMode, PublishedPort, Resources,
-    RestartPolicy, TaskState,
+    CSI_DIR, CSI_SOCKET, ContainerPhase, ContainerSpec, DesiredState, Exit, Lifecycle, NetworkMode,
+    PublishedPort, Resources, RestartPolicy, TaskState,
 };
 use wharf_proto::{Invalid, convert, v1};
 
@@ -113,6 +113,9 @@ impl TryFrom<v1::AssignedTask> for TaskAssignment {
         let mut container: Result<ContainerSpec, Invalid> = message.container.unwrap_or_default().try_into();
         if let Ok(spec) = &mut container {
             set_default_hostname(spec, id);
+            if spec.csi_driver.is_some() {
+                spec.environment.insert("CSI_ENDPOINT".to_owned(), format!("unix://{CSI_DIR}/{CSI_SOCKET}"));
+            }
         }
         let (mut volume_options, mut plugin_volumes) = (BTreeMap::new(), BTreeMap::new());
         let mut volume_limits = BTreeMap::new();
@@ -122,7 +125,8 @@ impl TryFrom<v1::AssignedTask> for TaskAssignment {
             } else if driver.is_empty() {
                 volume_options.insert(name, options);
             } else {
-                plugin_volumes.insert(name, PluginVolume { driver, options });
+                let is_csi = message.csi_volumes.contains(&name);
+                plugin_volumes.insert(name, PluginVolume { driver, options, is_csi });
             }
         }
         Ok(TaskAssignment {

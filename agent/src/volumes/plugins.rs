@@ -40,6 +40,8 @@ pub struct PluginVolume {
     pub driver: String,
     /// Options of the plugin.
     pub options: BTreeMap<String, String>,
+    /// True if the plugin is a CSI driver, whose volumes the leader has mounted ([`super::csi`]).
+    pub is_csi: bool,
 }
 
 /// Volumes of plugins on this node.

@@ -3,6 +3,7 @@
 //! the data of a volume. `volume_transfer` moves volumes if the other agent or the controllers are older.
 
 pub(super) mod bind_mounts;
+mod csi_volumes;
 pub(super) mod directories;
 pub(super) mod mounted_volumes;
 pub(super) mod mounts;

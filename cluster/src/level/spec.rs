@@ -29,8 +29,8 @@ impl VolumeSpec {
     /// Returns the level that a controller must support to read this spec.
     #[must_use]
     pub fn level(&self) -> Level {
-        let VolumeSpec { labels: _, external: _, options, driver, backup } = self;
-        if !driver.is_empty() || backup.is_some() || self.size_limit().is_some() {
+        let VolumeSpec { labels: _, external: _, options, driver, backup, csi } = self;
+        if !driver.is_empty() || backup.is_some() || csi.is_some() || self.size_limit().is_some() {
             return Level::FIFTH;
         }
         choose_level(is_default(options))
@@ -60,8 +60,9 @@ impl NodeDescription {
             host_network_only,
             shutting_down,
             volume_plugins,
+            csi_plugins,
         } = self;
-        if *host_network_only || *shutting_down || !volume_plugins.is_empty() {
+        if *host_network_only || *shutting_down || !volume_plugins.is_empty() || !csi_plugins.is_empty() {
             return Level::FIFTH;
         }
         if !trouble.is_empty() || !addresses.is_empty() || !devices.is_empty() {
@@ -78,6 +79,7 @@ impl NodeDescription {
             lowered.host_network_only = false;
             lowered.shutting_down = false;
             lowered.volume_plugins.clear();
+            lowered.csi_plugins.clear();
         }
         if level < Level::FOURTH {
             (lowered.trouble, lowered.addresses) = (String::new(), Vec::new());
@@ -177,8 +179,9 @@ impl ContainerSpec {
             shared_namespaces,
             exec_in,
             lifecycle,
+            csi_driver,
         } = self;
-        if exec_in.is_some() {
+        if exec_in.is_some() || csi_driver.is_some() {
             return Level::FIFTH;
         }
         let parts_level =

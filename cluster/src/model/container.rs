@@ -1,6 +1,7 @@
 //! Container settings in a service's template: image, program, mounts, ports and health check.
 
 use super::{
+    csi::CsiDriver,
     file::FileUse,
     hooks::Hooks,
     is_default,
@@ -120,6 +121,9 @@ pub struct ContainerSpec {
     /// for tasks of services and of `wharf run`. (Since feature level 4.)
     #[serde(skip_serializing_if = "is_default")]
     pub lifecycle: Option<Lifecycle>,
+    /// CSI driver of which the container is a plugin. (Since feature level 5.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub csi_driver: Option<CsiDriver>,
 }
 
 impl ContainerSpec {

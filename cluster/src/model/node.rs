@@ -1,6 +1,6 @@
 //! Nodes: the machines that run agents.
 
-use super::{NodeDevice, NodeVolumes, PluginScope, is_default};
+use super::{CsiPlugin, NodeDevice, NodeVolumes, PluginScope, is_default};
 use crate::ids::{NodeId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt, sync::Arc};
@@ -143,6 +143,9 @@ pub struct NodeDescription {
     /// Volume plugins that have answered, by name. (Since feature level 5.)
     #[serde(skip_serializing_if = "is_default")]
     pub volume_plugins: BTreeMap<String, PluginScope>,
+    /// Running containers of CSI drivers. (Since feature level 5.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub csi_plugins: Vec<CsiPlugin>,
 }
 
 impl NodeDescription {

@@ -1,6 +1,6 @@
 //! Named volumes: directories that outlive tasks, and the nodes that they are on.
 
-use super::{BackupHistory, BackupPolicy, is_default};
+use super::{BackupHistory, BackupPolicy, CsiSpec, CsiVolume, is_default};
 use crate::ids::{NodeId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -25,6 +25,9 @@ pub struct VolumeSpec {
     /// Settings for backups. (Since feature level 5.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub backup: Option<Arc<BackupPolicy>>,
+    /// Settings for a CSI driver. Such a driver also takes volumes without them. (Since feature level 5.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub csi: Option<Arc<CsiSpec>>,
 }
 
 /// Name of the driver of all volumes without a plugin.
@@ -98,6 +101,11 @@ pub fn mask_volume_options(options: &mut BTreeMap<String, String>) {
     }
 }
 
+/// Replaces the passwords in the mount options of a CSI volume.
+pub fn mask_mount_flags(flags: &mut [String]) {
+    flags.iter_mut().for_each(|flag| *flag = mask_mount_options(flag));
+}
+
 fn has_secret_word(text: &str) -> bool {
     let text = text.to_ascii_lowercase();
     SECRET_WORDS.iter().any(|word| text.contains(word))
@@ -147,13 +155,16 @@ pub struct Volume {
     /// Last backups. (Since feature level 5.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub backups: BackupHistory,
+    /// Progress in a CSI driver, from the first use on. `nodes` then stays empty. (Since feature level 5.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub csi: Option<Arc<CsiVolume>>,
 }
 
 impl Volume {
     /// Returns whether the volume has the same data on every node.
     #[must_use]
     pub fn is_shared(&self) -> bool {
-        self.global || self.spec.is_network_file_system()
+        self.global || self.csi.is_some() || self.spec.is_network_file_system()
     }
 }
 

@@ -143,6 +143,13 @@ impl ReconcileQueue {
             | Event::NetworkLeft { .. }
             | Event::NetworkRemoving { .. }
             | Event::NetworkRemoved { .. } => {}
+            // The tasks of a driver stop after its volumes have left their nodes.
+            Event::CsiVolumeChanged { .. } => {
+                let drivers =
+                    state.services().filter(|service| service.spec.template.container.csi_driver.is_some());
+                self.services.extend(drivers.map(|service| service.id));
+                self.needs_scheduling = true;
+            }
             // These events can change where tasks may be placed.
             Event::VolumeRecorded { .. }
             | Event::VolumePlaced { .. }

@@ -1,17 +1,20 @@
 //! Order of stopping tasks whose services depend on each other (`depends_on`). The dependents stop first, so that they
 //! can still use their dependencies during their shutdown. A dependent that does not stop delays its dependencies only
-//! for its grace period.
+//! for its grace period. The plugins of a CSI driver stop after its volumes were unmounted.
 
 use super::{context::Context, reconciliation::ReconciliationBuilder};
 use crate::{
     ids::Timestamp,
     level::Level,
-    model::{DesiredState, Task, TaskState},
+    model::{CsiAttachment, CsiRole, DesiredState, Task, TaskState},
 };
 use std::sync::Arc;
 
 /// Time after the grace period of a task within which the agent reports the task's end, in milliseconds.
 const END_REPORT_DELAY: u64 = 5_000;
+
+/// Time for which a removed CSI driver waits until volumes have left their nodes, in milliseconds.
+const MAX_DRIVER_DELAY: u64 = 120_000;
 
 /// Delay before a task is stopped on which other tasks depend.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,6 +41,29 @@ pub(super) fn find_removal_delay(context: &Context<'_>) -> Option<StopDelay> {
         other.updated <= service.updated && other.spec.depends_on.contains_key(&*service.name.service)
     });
     find_delay(context, dependents.flat_map(|other| context.state.tasks_of(other.id)))
+        .or_else(|| find_driver_removal_delay(context))
+}
+
+/// Returns the delay for a removed CSI driver with volumes whose tasks have ended, or are being removed too.
+fn find_driver_removal_delay(context: &Context<'_>) -> Option<StopDelay> {
+    let (state, until) = (context.state, context.service.updated.plus(MAX_DRIVER_DELAY));
+    let driver = context.service.spec.template.container.csi_driver.as_ref()?;
+    let is_ending = |attachment: &CsiAttachment| {
+        let mut services = attachment.tasks.iter().filter_map(|id| state.service(state.task(*id)?.service));
+        attachment.is_active() && services.all(|service| service.removing)
+    };
+    let mut volumes = state.csi_volumes_of(&driver.name).filter_map(|volume| volume.csi.as_ref());
+    let must_wait = until > context.now && volumes.any(|csi| csi.attachments.values().any(is_ending));
+    must_wait.then_some(StopDelay { until: Some(until) })
+}
+
+/// Returns whether `task` is the plugin of a CSI driver that has yet to take a volume from its node.
+fn has_csi_volumes(context: &Context<'_>, task: &Task) -> bool {
+    let driver = context.state.template_of(task).and_then(|template| template.container.csi_driver.as_ref());
+    let (Some(driver), Some(node)) = (driver, task.node) else { return false };
+    let mut volumes = context.state.csi_volumes_of(&driver.name).filter_map(|volume| volume.csi.as_ref());
+    driver.role.includes(CsiRole::Node)
+        && volumes.any(|csi| csi.attachments.get(&node).is_some_and(CsiAttachment::is_active))
 }
 
 /// Returns the delay for `task` on a node that is being drained or shuts down; `None` if it may stop now. Tasks on the node whose
@@ -47,6 +73,9 @@ pub(super) fn find_drain_delay(context: &Context<'_>, task: &Task) -> Option<Sto
     // A task that uses the namespaces of an ended task is of no use to others.
     if !is_needed_by_dependents(context, task) || context.has_lost_namespaces(task) {
         return None;
+    }
+    if has_csi_volumes(context, task) {
+        return Some(StopDelay { until: None });
     }
     let dependents = context.state.dependents_of(&context.service.name);
     let tasks = dependents.flat_map(|dependent| {

@@ -96,6 +96,7 @@ pub fn apply(state: &mut State, event: &Event) {
         | Event::VolumeDeletionRequested { .. }
         | Event::VolumeDeletionConfirmed { .. }
         | Event::VolumeHeld { .. }
+        | Event::CsiVolumeChanged { .. }
         | Event::BackupRecorded { .. }
         | Event::VolumeMoving { .. } => volumes::apply(state, event),
         Event::DirectoryAssigned { key, node, evidence } => {

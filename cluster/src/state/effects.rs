@@ -9,6 +9,7 @@ mod backups;
 mod cluster;
 mod connections;
 mod containers;
+mod csi;
 pub(super) mod directories;
 mod executions;
 mod files;
@@ -140,6 +141,8 @@ pub fn derive_events(state: &State, command: &Command) -> EventsResult {
         Command::RestartTaskOn { task, node } => task_moves::restart_on(state, *task, *node),
         Command::HoldVolumes { names, number } => volume_holds::hold(state, names, *number),
         Command::ReleaseVolumes { number } => Ok(volume_holds::release(state, *number)),
+        Command::UpdateCsiVolume { name, csi } => csi::update(state, name, csi),
+        Command::ForgetCsiVolume { name, identity } => Ok(csi::forget(state, name, identity)),
         Command::RecordBackup { name, due, result } => backups::record(state, name, *due, result),
 
         Command::CreateNetwork { name, spec } => networks::create(state, name, spec),

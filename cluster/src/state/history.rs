@@ -212,6 +212,10 @@ pub(super) fn describe(state: &State, event: &Event) -> Option<Content> {
         Event::VolumeMoving { name, moving: Some(moving) } => {
             content("volume", name.to_string(), "moving", &node(moving.to))
         }
+        Event::CsiVolumeChanged { name, csi } => {
+            let (action, message) = crate::csi::describe_change(state.volume(name)?.csi.as_ref()?, csi)?;
+            content("volume", name.to_string(), action, &message)
+        }
         Event::BackupRecorded { name, result, .. } => match &result.id {
             Some(id) => content(
                 "volume",

@@ -2,7 +2,7 @@
 //! only tasks on this node can use it. The checks know the nodes in the state, and those that the placements accepted so
 //! far will add.
 
-use super::{NodeLoad, State, namespaces::NamespaceUsers, node_subnets::NodeSubnets};
+use super::{NodeLoad, State, csi::CsiLocations, namespaces::NamespaceUsers, node_subnets::NodeSubnets};
 use crate::{
     event::Event,
     expand::{self, TaskContext},
@@ -31,6 +31,7 @@ pub struct Locations<'a> {
     /// volumes since the cluster was restored.
     unreported: OnceCell<Vec<&'a Node>>,
     node_subnets: NodeSubnets<'a>,
+    csi: CsiLocations<'a>,
     /// Services that use the namespaces of others.
     pub(super) namespace_users: OnceCell<NamespaceUsers<'a>>,
 }
@@ -44,6 +45,7 @@ impl<'a> Locations<'a> {
             added_nodes: BTreeMap::new(),
             unreported: OnceCell::new(),
             node_subnets: NodeSubnets::new(&state.networks),
+            csi: CsiLocations::new(state),
             namespace_users: OnceCell::new(),
         }
     }
@@ -65,7 +67,7 @@ impl<'a> Locations<'a> {
         let container = &candidate.template.container;
         let task_context = create_task_context(self.state, candidate, Some(node));
         expand::expand_volume_names(container, task_context)
-            .try_for_each(|name| self.check_volume(&name, candidate.slot, node))
+            .try_for_each(|name| self.check_volume(&name, candidate, node))
     }
 
     /// Returns whether a service publishes this port on every node, so that no task can publish it on its own
@@ -75,13 +77,13 @@ impl<'a> Locations<'a> {
         self.state.publishing_service(port, protocol).is_some()
     }
 
-    /// Checks whether the volume `name` allows the task of `slot` to run on `node`. The volume may not exist yet.
-    fn check_volume(&self, name: &str, slot: Slot, node: &Node) -> Result<(), Reason> {
+    /// Checks whether the volume `name` allows `candidate` to run on `node`. The volume may not exist yet.
+    fn check_volume(&self, name: &str, candidate: Candidate<'_>, node: &Node) -> Result<(), Reason> {
         if node.volumes.to_delete.contains_key(name) {
             return Err(Reason::Volume(format!("the node is still deleting older data of volume {name}")));
         }
         // A task of a global service uses the volume's data on its own node, whatever other nodes have.
-        let is_replica = matches!(slot, Slot::Replica(_));
+        let is_replica = matches!(candidate.slot, Slot::Replica(_));
         let Some(volume) = self.state.volume(name) else {
             return match self.added_nodes.get(name) {
                 _ if !is_replica => Ok(()),
@@ -102,6 +104,9 @@ impl<'a> Locations<'a> {
         }
         if volume.hold.is_some() {
             return Err(Reason::Volume(format!("volume {name} is being copied or restored")));
+        }
+        if self.csi.includes(volume) {
+            return self.csi.check(volume, candidate, node, self.list_unreported()).map_err(Reason::Volume);
         }
         let (driver, scope) = (&volume.spec.driver, node.find_plugin_scope(&volume.spec.driver));
         if !driver.is_empty() && scope.is_none() {
@@ -150,11 +155,15 @@ impl<'a> Locations<'a> {
         }
     }
 
+    fn list_unreported(&self) -> &[&'a Node] {
+        self.unreported.get_or_init(|| {
+            self.state.nodes().map(|node| &**node).filter(|node| node.volumes.awaits_report).collect()
+        })
+    }
+
     /// Rejects a new empty volume while a node that may have its data has not reported its volumes.
     fn check_missing_data(&self, name: &str) -> Result<(), Reason> {
-        let unreported = self.unreported.get_or_init(|| {
-            self.state.nodes().map(|node| &**node).filter(|node| node.volumes.awaits_report).collect()
-        });
+        let unreported = self.list_unreported();
         let mut possible_nodes =
             unreported.iter().copied().filter(|node| !node.volumes.to_delete.contains_key(name)).peekable();
         if possible_nodes.peek().is_none() {
@@ -218,6 +227,10 @@ impl<'a> Locations<'a> {
         for name in expand::expand_volume_names(&candidate.template.container, task_context) {
             let name = &*name;
             let volume = self.state.volume(name);
+            if let Some(volume) = volume.filter(|volume| self.csi.includes(volume)) {
+                events.extend(self.csi.add_placement(volume, node));
+                continue;
+            }
             let is_on_node = volume.is_some_and(|volume| volume.nodes.contains_key(&node));
             let is_first_placement = !self.added_nodes.contains_key(name);
             if is_on_node || !self.added_nodes.entry(name.into()).or_default().insert(node) {

@@ -100,10 +100,13 @@ impl State {
             || self.writes_shared(service, task.template_version)
     }
 
-    /// Returns whether a task may change data on a network file system.
+    /// Returns whether a task may change data on a network file system. A node may write to a CSI volume even if its task only
+    /// reads.
     #[must_use]
     pub fn writes_shared_data(&self, task: &Task) -> bool {
+        let is_csi = |name: &str| self.volume(name).is_some_and(|volume| volume.csi.is_some());
         self.service(task.service).is_some_and(|service| self.writes_shared(service, task.template_version))
+            || self.volumes_of(task).iter().any(|name| is_csi(name))
     }
 
     fn writes_shared(&self, service: &Service, version: u64) -> bool {

@@ -10,6 +10,7 @@
 mod containers;
 mod controllers;
 mod convergence;
+mod csi;
 mod dependencies;
 mod devices;
 mod differences;

@@ -6,7 +6,7 @@ use wharf_cluster::model::{ContainerSpec, FileKind, PullPolicy};
 
 use super::field::{Field, Object};
 use super::{
-    Declarations, build, command, dependencies, deploy, environment, health, isolation, kernel_settings,
+    Declarations, build, command, csi, dependencies, deploy, environment, health, isolation, kernel_settings,
     limits, logging, mounts, names, networks, ports, stored_files,
 };
 use crate::interpolate::Variables;
@@ -100,6 +100,8 @@ pub(super) fn parse_service(
     names::parse_names(get_effective_field, &network, &mut container, report);
     let ports = get_effective_field("ports").map(|field| parse_published_ports(&field, &network, report));
     parse_process(&object, &mut container, report);
+    container.csi_driver =
+        get_field("x-wharf-csi").and_then(|field| csi::parse_driver(&field, &container, report));
     Some(Service {
         name: name.to_owned(),
         container,

@@ -5,7 +5,7 @@ use wharf_cluster::expand::has_placeholder;
 use wharf_cluster::model::{SIZE_OPTION, check_size_option};
 
 use super::field::Object;
-use super::{backup, parse_named_entries, reject_with_external, stored_files};
+use super::{backup, csi, parse_named_entries, reject_with_external, stored_files};
 use crate::model::Volume;
 use crate::report::Report;
 use crate::session::Session;
@@ -31,6 +31,9 @@ pub(super) fn parse_volumes(
             }
             parse_driver(&object, &mut volume, report);
             volume.labels = object.field("labels").map(|field| field.parse_pairs(report)).unwrap_or_default();
+            volume.csi = object
+                .field(csi::VOLUME_KEY)
+                .and_then(|field| csi::parse_cluster_spec(&field, &volume, root, report));
             volume.backup = object
                 .field(backup::KEY)
                 .and_then(|field| backup::parse_backup(&field, &volume, root, report));

@@ -26,6 +26,7 @@ impl Print for Volume {
             .with_set("driver_opts", &self.driver_opts)
             .with_set("external", &self.external)
             .with_set("labels", &self.labels)
+            .with("x-cluster-spec", &self.csi)
             .with("x-wharf-backup", &self.backup)
             .into()
     }

@@ -81,10 +81,56 @@ static VOLUME: Shape = Shape {
         key("external", Value, Replace),
         key("labels", Free, Keyed),
         key("name", Value, Replace),
+        key("x-cluster-spec", Object(&CLUSTER_SPEC), Deep),
         key("x-wharf-backup", Object(&BACKUP), Deep),
     ],
     unsupported: &[],
 };
+
+/// Swarm's settings of a CSI volume.
+static CLUSTER_SPEC: Shape = Shape {
+    keys: &[
+        key("access_mode", Object(&ACCESS_MODE), Deep),
+        key("accessibility_requirements", Object(&TOPOLOGY_REQUIREMENT), Deep),
+        key("capacity_range", Object(&CAPACITY_RANGE), Deep),
+        key("secrets", List(&VOLUME_SECRET), Replace),
+        key("x-wharf-id", Value, Replace),
+    ],
+    unsupported: &[
+        ignored("availability", "to stop the use of a volume, scale its services to 0"),
+        ignored("group", "services name their volumes"),
+    ],
+};
+
+static ACCESS_MODE: Shape = Shape {
+    keys: &[
+        key("mount_volume", Object(&CSI_MOUNT), Deep),
+        key("scope", Value, Replace),
+        key("sharing", Value, Replace),
+    ],
+    unsupported: &[unsupported_with_hint("block_volume", "use mount_volume: containers get a file system")],
+};
+
+static CSI_MOUNT: Shape =
+    Shape { keys: &[key("fs_type", Value, Replace), key("mount_flags", Value, Replace)], unsupported: &[] };
+
+static TOPOLOGY_REQUIREMENT: Shape = Shape {
+    keys: &[key("preferred", List(&TOPOLOGY), Replace), key("requisite", List(&TOPOLOGY), Replace)],
+    unsupported: &[],
+};
+
+static TOPOLOGY: Shape = Shape { keys: &[key("segments", Free, Keyed)], unsupported: &[] };
+
+static CAPACITY_RANGE: Shape = Shape {
+    keys: &[key("limit_bytes", Value, Replace), key("required_bytes", Value, Replace)],
+    unsupported: &[],
+};
+
+static VOLUME_SECRET: Shape =
+    Shape { keys: &[key("key", Value, Replace), key("secret", Value, Replace)], unsupported: &[] };
+
+static CSI_DRIVER: Shape =
+    Shape { keys: &[key("name", Value, Replace), key("role", Value, Replace)], unsupported: &[] };
 
 static BACKUP: Shape = Shape {
     keys: &[
@@ -248,6 +294,7 @@ const SERVICE_KEYS: &[Key] = &[
     key("volumes", List(&MOUNT), Targets),
     key("volumes_from", Value, Unique),
     key("working_dir", Value, Replace),
+    key("x-wharf-csi", Object(&CSI_DRIVER), Replace),
     key("x-wharf-traffic", Value, Replace),
 ];
 

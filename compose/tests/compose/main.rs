@@ -5,6 +5,7 @@
 mod backups;
 mod common;
 mod container_settings;
+mod csi;
 mod fixtures;
 mod merging;
 mod moving_from_docker;

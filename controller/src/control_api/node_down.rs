@@ -4,9 +4,10 @@
 use tonic::Status;
 
 use super::{agent_errors, nodes::find_node, write_request::write};
-use crate::core::Core;
+use crate::{core::Core, csi::change_record};
 use wharf_cluster::{
     command::Command,
+    csi::give_up_nodes,
     ids::{NodeId, TaskId},
     model::{NodeState, Task},
 };
@@ -38,6 +39,7 @@ pub(super) async fn declare_down(
     let response =
         write(core, &request.request_id, Command::SetNodeStates { nodes: states.collect() }).await?;
     orphan_writers(core, &nodes).await?;
+    give_up_csi_volumes(core, &nodes).await?;
     Ok(response)
 }
 
@@ -56,6 +58,19 @@ async fn orphan_writers(core: &Core, lost_nodes: &[NodeId]) -> Result<(), Status
     let tasks: Vec<TaskId> = tasks.filter(must_orphan).collect();
     if !tasks.is_empty() {
         core.proposer.propose_all(vec![Command::OrphanTasks { tasks }]).await?;
+    }
+    Ok(())
+}
+
+/// Lets the drivers detach the CSI volumes of these nodes, although the nodes cannot unmount them.
+async fn give_up_csi_volumes(core: &Core, lost_nodes: &[NodeId]) -> Result<(), Status> {
+    let state = core.published.state();
+    for volume in state.volumes().filter(|volume| volume.csi.is_some()) {
+        let changed = change_record(core, &volume.name, |state, csi| {
+            give_up_nodes(state, csi, lost_nodes);
+            Ok(())
+        });
+        changed.await.map_err(Status::unavailable)?;
     }
     Ok(())
 }

@@ -83,6 +83,10 @@ pub(super) async fn create_volume(
     if spec.backup.is_some() {
         return Err(Status::invalid_argument("backup: only stacks can declare backups"));
     }
+    // Users of a node could otherwise send any secret to a driver.
+    if spec.csi.is_some() {
+        return Err(Status::invalid_argument("csi: only stacks can declare these settings"));
+    }
     if !spec.driver.is_empty() {
         // After the timeout, the rejection of the command names the node.
         let _ = tokio::time::timeout(REMOVAL_TIMEOUT, wait_for_removal(core, &request.name)).await;
@@ -90,10 +94,14 @@ pub(super) async fn create_volume(
     write(core, &request.request_id, Command::CreateVolume { name: request.name, spec, node }).await
 }
 
-/// Waits until no node has to delete an earlier volume of this name.
+/// Waits until no node or CSI driver has to delete an earlier volume of this name.
 async fn wait_for_removal(core: &Core, name: &str) {
     let mut changes = core.published.subscribe();
-    let is_pending = || core.published.state().nodes().any(|node| node.volumes.to_delete.contains_key(name));
+    let is_pending = || {
+        let state = core.published.state();
+        state.volume(name).is_some_and(|volume| volume.removing && volume.csi.is_some())
+            || state.nodes().any(|node| node.volumes.to_delete.contains_key(name))
+    };
     while is_pending() && changes.next().await.is_some() {}
 }
 

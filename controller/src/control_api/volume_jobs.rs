@@ -73,6 +73,11 @@ pub(super) fn start_job(
         }
         What::ListSnapshots(_) => {}
         What::CreateBackup(_) | What::ListBackups(_) | What::RestoreBackup(_) => {
+            if let Some(volume) = volumes.iter().find(|volume| volume.is_csi) {
+                let reason =
+                    format!("volume {} belongs to a CSI driver, so it only has snapshots", volume.name);
+                return Err(Status::failed_precondition(reason));
+            }
             volumes
                 .iter()
                 .try_for_each(|volume| volume.find_policy().map(drop))

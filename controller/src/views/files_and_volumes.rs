@@ -1,6 +1,7 @@
 //! Converts secrets, configs and volumes to messages for clients.
 
 use wharf_cluster::{
+    csi::plan_volume,
     model::{self, FileKind},
     state::State,
 };
@@ -38,7 +39,9 @@ pub fn convert_volume(state: &State, volume: &model::Volume) -> v1::Volume {
         node: node.name.clone(),
         state: node.status.state.to_string(),
     });
-    let homes = volume.nodes.iter().map(|(id, name)| {
+    let attachments = volume.csi.iter().flat_map(|csi| &csi.attachments).filter(|(_, own)| own.is_active());
+    let attached = attachments.map(|(id, own)| (id, own.node_name.as_str()));
+    let homes = volume.nodes.iter().map(|(id, name)| (id, &**name)).chain(attached).map(|(id, name)| {
         let node = state.node(*id);
         v1::VolumeHome {
             node_id: id.to_string(),
@@ -60,6 +63,21 @@ pub fn convert_volume(state: &State, volume: &model::Volume) -> v1::Volume {
         held: volume.hold.is_some(),
         shared: volume.is_shared(),
         size: None,
+        csi: convert_csi_status(state, volume),
         moving_to: volume.moving.map(|moving| state.node_name(moving.to)).unwrap_or_default(),
     }
+}
+
+fn convert_csi_status(state: &State, volume: &model::Volume) -> Option<v1::CsiStatus> {
+    let csi = volume.csi.as_ref()?;
+    let (users, has_job) = (Vec::from_iter(state.tasks_using_volume(&volume.name)), true);
+    let plan = plan_volume(state, volume, &users, has_job, state.now());
+    let handle = csi.storage.handle.clone().unwrap_or_default();
+    Some(v1::CsiStatus {
+        id: handle.id,
+        capacity: handle.bytes,
+        topology: handle.topology.iter().map(Into::into).collect(),
+        message: plan.describe(csi),
+        stuck: plan.is_stuck(csi),
+    })
 }

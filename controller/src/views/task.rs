@@ -95,6 +95,9 @@ fn convert_addresses(state: &State, task: &model::Task) -> Vec<v1::TaskAddress> 
 
 /// Returns why the task was stopped and the message in its status, or else the reason why the task does not run yet.
 fn explain_state(state: &State, task: &model::Task) -> String {
+    if let Some(reason) = wharf_cluster::csi::explain_task(state, task) {
+        return reason;
+    }
     let explained = state.explain_end(task, &task.status.message);
     if !explained.is_empty() {
         return explained;

@@ -6,6 +6,7 @@ use super::{
     Job, JobVolume, MAX_VOLUMES,
     agent_job::AgentJob,
     capture::{OpenVolume, capture},
+    csi::DriverSnapshots,
 };
 use wharf_cluster::{
     backup::DueBackup,
@@ -81,7 +82,7 @@ async fn copy_and_upload(volumes: &[JobVolume], results: &mut Results<'_>) -> Re
     // Volumes whose programs keep running need no copy. They are read before the commands after the copy run.
     let (mut direct, mut copied): (Vec<_>, Vec<_>) =
         opened.into_iter().partition(|(volume, _)| volume.mode == CopyMode::Run);
-    capture(job, copied.iter_mut().collect()).await?;
+    capture(job, copied.iter_mut().collect(), &mut DriverSnapshots::none()).await?;
     let at = job.core.proposer.now();
     let mut uploads = Vec::new();
     for open in &mut direct {

@@ -5,17 +5,21 @@ use std::time::Instant;
 
 use futures::future::try_join_all;
 
-use super::{Job, JobVolume, agent_job::AgentJob, rounds::Rounds};
+use super::{Job, JobVolume, agent_job::AgentJob, csi::DriverSnapshots, rounds::Rounds};
 use wharf_cluster::model::CopyMode;
 use wharf_proto::v1::{CopyRound, NoArguments, volume_step::Step};
 
 /// Volume and the job of its agent.
 pub(super) type OpenVolume<'a> = (&'a JobVolume, AgentJob);
 
-/// Makes a complete copy in the job of each agent, and lets the programs go on.
-pub(super) async fn capture(job: &Job, mut volumes: Vec<&mut OpenVolume<'_>>) -> Result<(), String> {
-    let stopped: Vec<&JobVolume> =
-        volumes.iter().map(|open| open.0).filter(|volume| volume.mode == CopyMode::Stop).collect();
+/// Makes a complete copy in the job of each agent, has drivers make their snapshots, and lets the programs go on.
+pub(super) async fn capture(
+    job: &Job,
+    mut volumes: Vec<&mut OpenVolume<'_>>,
+    drivers: &mut DriverSnapshots<'_>,
+) -> Result<(), String> {
+    let all = volumes.iter().map(|open| open.0).chain(drivers.volumes.iter().copied());
+    let stopped: Vec<&JobVolume> = all.filter(|volume| volume.mode == CopyMode::Stop).collect();
     job.check_hold(&stopped)?;
     for (volume, _) in &mut volumes {
         job.send_note(format!("copying {} on {}", volume.name, volume.node_name));
@@ -31,6 +35,7 @@ pub(super) async fn capture(job: &Job, mut volumes: Vec<&mut OpenVolume<'_>>) ->
     }
     job.hold(&stopped).await?;
     run_steps(&mut volumes, |mode| (mode == CopyMode::Pause).then_some(Step::Pause(NoArguments {}))).await?;
+    drivers.cut(job).await?;
     run_steps(&mut volumes, |mode| Some(Step::Copy(CopyRound { last: mode.to_string() }))).await?;
     job.check_still_held(&stopped)?;
     job.release().await;

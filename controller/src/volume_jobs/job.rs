@@ -128,9 +128,13 @@ impl Job {
     }
 
     pub(super) async fn open(&self, volume: &JobVolume) -> Result<AgentJob, String> {
+        self.open_on(volume.node, volume).await
+    }
+
+    pub(super) async fn open_on(&self, node: NodeId, volume: &JobVolume) -> Result<AgentJob, String> {
         let state = self.core.published.state();
         volume.check_is_on_node(&state)?;
-        Ok(AgentJob::open(&self.sessions, &state, volume.node, &volume.node_name, &volume.name).await?)
+        Ok(AgentJob::open(&self.sessions, &state, node, &state.node_name(node), &volume.name).await?)
     }
 
     /// Rejects volumes whose tasks cannot be stopped, before any work is done.
@@ -156,7 +160,8 @@ impl Job {
             .await
             .map_err(|error| error.to_string())?;
         for volume in volumes {
-            wait_until_unused(&self.core, &volume.name, &[volume.node], &|note| self.send_note(note)).await?;
+            let nodes = volume.list_nodes(&self.core.published.state());
+            wait_until_unused(&self.core, &volume.name, &nodes, &|note| self.send_note(note)).await?;
         }
         self.check_still_held(volumes)
     }
@@ -243,7 +248,8 @@ impl Job {
         let name = state.task(task).map_or_else(|| task.to_string(), |task| state.task_name(task));
         self.send_note(format!("running the command of {name}"));
         let step = Step::RunCommand(RunCommand { task: task.to_string(), command, user });
-        self.open(volume).await?.run(step).await.map(drop)
+        let node = state.task(task).and_then(|task| task.node).unwrap_or(volume.node);
+        self.open_on(node, volume).await?.run(step).await.map(drop)
     }
 }
 

@@ -12,10 +12,12 @@ use wharf_cluster::{
 };
 use wharf_proto::v1::{OpenRepository, volume_step::Step};
 
-/// Volume whose data is in a directory of one node.
+/// Volume whose data is in a directory of one node, or in a CSI driver.
 #[derive(Clone)]
 pub(crate) struct JobVolume {
     pub(crate) name: String,
+    /// True for the volume of a CSI driver, for which `node` and `node_name` have no meaning.
+    pub(crate) is_csi: bool,
     pub(crate) node: NodeId,
     pub(crate) node_name: String,
     /// Name under which its backups are looked for.
@@ -30,7 +32,13 @@ impl JobVolume {
         let name = volume.name.to_string();
         let nodes: Vec<NodeId> = volume.nodes.keys().copied().collect();
         let reason = match nodes[..] {
-            _ if !volume.spec.is_directory() => {
+            _ if volume.csi.is_some() && !volume.removing => {
+                let (mode, source) = (choose_copy_mode(state, &name), name.clone());
+                let (node, node_name) = (NodeId(0), String::new());
+                return Ok(JobVolume { name, is_csi: true, node, node_name, source, policy: None, mode });
+            }
+            _ if state.is_csi_volume(volume) && !volume.removing => "has not been used yet".to_owned(),
+            _ if !volume.spec.is_directory() && !volume.removing => {
                 "has a driver or driver_opts: use the tools of the storage that has its data".to_owned()
             }
             _ if volume.removing => "is being removed".to_owned(),
@@ -47,6 +55,7 @@ impl JobVolume {
                 return Ok(JobVolume {
                     source: name.clone(),
                     name,
+                    is_csi: false,
                     node,
                     node_name: state.node_name(node),
                     policy,
@@ -62,10 +71,18 @@ impl JobVolume {
     pub(super) fn check_is_on_node(&self, state: &State) -> Result<(), String> {
         match state
             .volume(&self.name)
-            .is_some_and(|volume| !volume.removing && volume.nodes.keys().eq([&self.node]))
+            .is_some_and(|volume| !volume.removing && (self.is_csi || volume.nodes.keys().eq([&self.node])))
         {
             true => Ok(()),
             false => Err(format!("volume {} is no longer on {}; try again", self.name, self.node_name)),
+        }
+    }
+
+    /// Returns the nodes on which tasks may use the volume.
+    pub(super) fn list_nodes(&self, state: &State) -> Vec<NodeId> {
+        match self.is_csi {
+            true => state.tasks_using_volume(&self.name).filter_map(|task| task.node).collect(),
+            false => vec![self.node],
         }
     }
 

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use super::{Job, JobVolume, backups, capture::OpenVolume};
+use super::{Job, JobVolume, backups, capture::OpenVolume, csi};
 use wharf_proto::v1::{NoArguments, SavedCopy, volume_step::Step};
 
 /// Word for the newest backup.
@@ -20,22 +20,38 @@ pub(super) enum Origin<'a> {
 
 pub(super) async fn restore(job: &Job, volumes: &[JobVolume], origin: Origin<'_>) -> Result<(), String> {
     job.wait_for_turn(volumes.iter().flat_map(JobVolume::list_resources).collect()).await;
+    let snapshot =
+        format!("before-restore-{}", format_time(job.core.proposer.now().0).replace(['-', ':'], ""));
+    // Volumes of CSI drivers, each with the name of its new data.
+    let mut in_drivers = Vec::new();
     let prepare = async {
         let held = Vec::from_iter(volumes);
         job.check_hold(&held)?;
         let agents = Box::pin(load(job, volumes, origin)).await?;
-        job.hold(&held).await.map(|()| agents)
+        if let Origin::Snapshot(name) = origin {
+            for volume in volumes.iter().filter(|volume| volume.is_csi) {
+                in_drivers.push((volume, csi::load(job, volume, name, &snapshot).await?));
+            }
+        }
+        job.hold(&held).await?;
+        for (volume, _) in &in_drivers {
+            csi::wait_until_detached(job, volume).await?;
+        }
+        Ok::<_, String>(agents)
     };
     let mut agents = prepare.await.map_err(|reason| format!("nothing was restored: {reason}"))?;
     // Programs must not start with some volumes restored and others not.
     job.ignore_client();
-    let snapshot =
-        format!("before-restore-{}", format_time(job.core.proposer.now().0).replace(['-', ':'], ""));
     for index in 0..agents.len() {
         if let Err(reason) = agents[index].1.run(Step::Replace(snapshot.clone())).await {
             let failure = format!("cannot replace the data of {}: {reason}", agents[index].0.name);
             return Err(failure + &undo(&mut agents[..index], &snapshot).await);
         }
+    }
+    for (volume, source) in in_drivers {
+        // This only changes the state, so it fails only with the leader, which then cannot undo anything.
+        csi::replace(job, volume, &source, &snapshot).await?;
+        job.send_note(format!("the previous data of {} is in its snapshot {snapshot}", volume.name));
     }
     for (volume, agent) in &mut agents {
         let snapshots = agent.run(Step::ListSnapshots(NoArguments {})).await.unwrap_or_default().copies;
@@ -70,7 +86,7 @@ async fn load<'a>(
     let (mut agents, mut steps) = (Vec::new(), Vec::new());
     match origin {
         Origin::Snapshot(name) => {
-            for volume in volumes {
+            for volume in volumes.iter().filter(|volume| !volume.is_csi) {
                 agents.push((volume, job.open(volume).await?));
                 steps.push((
                     format!("copying snapshot {name} of {}", volume.name),

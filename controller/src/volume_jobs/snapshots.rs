@@ -1,12 +1,12 @@
-//! Creates, lists and removes snapshots: copies of volumes that stay on their nodes.
+//! Creates, lists and removes snapshots: copies of volumes that stay on their nodes, or in their CSI drivers.
 
-use super::{Job, JobVolume, capture::capture, turns::Resource};
+use super::{Job, JobVolume, capture::capture, csi, turns::Resource};
 use wharf_proto::v1::{NoArguments, volume_step::Step};
 
 pub(super) async fn create(job: &Job, volumes: &[JobVolume], name: &str) -> Result<(), String> {
     job.wait_for_turn(volumes.iter().map(|volume| Resource::Volume(volume.name.clone())).collect()).await;
-    let mut opened = Vec::new();
-    for volume in volumes {
+    let (mut opened, mut drivers) = (Vec::new(), csi::DriverSnapshots::new(job, volumes, name)?);
+    for volume in volumes.iter().filter(|volume| !volume.is_csi) {
         let mut agent = job.open(volume).await?;
         if agent
             .run(Step::ListSnapshots(NoArguments {}))
@@ -20,7 +20,7 @@ pub(super) async fn create(job: &Job, volumes: &[JobVolume], name: &str) -> Resu
         opened.push((volume, agent));
     }
     job.run_commands_before(&Vec::from_iter(volumes)).await?;
-    capture(job, opened.iter_mut().collect()).await?;
+    capture(job, opened.iter_mut().collect(), &mut drivers).await?;
     job.resume_programs().await;
     for (volume, agent) in &mut opened {
         agent
@@ -28,19 +28,25 @@ pub(super) async fn create(job: &Job, volumes: &[JobVolume], name: &str) -> Resu
             .await
             .map_err(|reason| format!("volume {}: {reason}", volume.name))?;
     }
-    Ok(())
+    drivers.keep(job).await
 }
 
 pub(super) async fn list(job: &Job, volumes: &[JobVolume]) -> Result<(), String> {
     for volume in volumes {
-        job.send_copies(job.open(volume).await?.run(Step::ListSnapshots(NoArguments {})).await?.copies);
+        job.send_copies(match volume.is_csi {
+            true => csi::list_snapshots(job, volume)?,
+            false => job.open(volume).await?.run(Step::ListSnapshots(NoArguments {})).await?.copies,
+        });
     }
     Ok(())
 }
 
 pub(super) async fn remove(job: &Job, volumes: &[JobVolume], name: &str) -> Result<(), String> {
     for volume in volumes {
-        job.open(volume).await?.run(Step::RemoveSnapshot(name.to_owned())).await?;
+        match volume.is_csi {
+            true => csi::remove_snapshot(job, volume, name).await?,
+            false => drop(job.open(volume).await?.run(Step::RemoveSnapshot(name.to_owned())).await?),
+        }
     }
     Ok(())
 }

@@ -25,6 +25,11 @@ pub(super) struct Turn {
 }
 
 impl Turns {
+    /// Returns whether a job has a volume.
+    pub(crate) fn is_volume_busy(&self, name: &str) -> bool {
+        self.busy.borrow().contains(&Resource::Volume(name.to_owned()))
+    }
+
     /// Waits until all resources are free. They are taken together, so that two jobs never wait for each other. `on_wait` is
     /// called once if one of them is in use.
     pub(super) async fn take(&self, resources: BTreeSet<Resource>, on_wait: impl FnOnce()) -> Turn {

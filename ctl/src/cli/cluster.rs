@@ -45,7 +45,7 @@ pub enum NodeCommand {
     /// you declare the nodes lost with this command.
     ///
     /// A task that writes to a volume on a network file system is only replaced when its node returns or is declared lost
-    /// here. Otherwise, two tasks could write to the same data.
+    /// here. Otherwise, two tasks could write to the same data. The same holds for the volumes of CSI drivers.
     ///
     /// Make sure that the nodes are really down: tasks on a node that is only disconnected run twice until the node
     /// reconnects. The command refuses nodes that respond. A node that returns becomes ready again, and one of each pair of

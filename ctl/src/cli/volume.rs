@@ -33,7 +33,7 @@ pub enum VolumeCommand {
         /// Label of the volume; can be repeated
         #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse_key_value)]
         labels: Vec<(String, String)>,
-        /// Volume plugin that has the data [default: local]
+        /// Volume plugin or CSI driver that has the data [default: local]
         #[arg(short, long, value_name = "PLUGIN")]
         driver: Option<String>,
         /// Option of the plugin, mount option (type=, o= or device=) or limit (size=10G), as in driver_opts of a Compose file; can be repeated
@@ -62,7 +62,8 @@ Examples:
     /// Keep a copy of volumes on their nodes
     ///
     /// All volumes are copied at one moment. Their programs run while most data is copied, and are paused for the last
-    /// changes. A snapshot is lost with its node, and is removed with its volume.
+    /// changes. A snapshot is lost with its node, and is removed with its volume. A CSI driver makes and keeps the
+    /// snapshots of its volumes itself.
     #[command(after_help = "\
 Examples:
   wharf volume snapshot shop_data --name before-upgrade

@@ -10,7 +10,12 @@ use wharf_proto::v1::{Kind, StackSpec, VolumeSpec};
 
 pub(super) async fn check_stack(client: &Client, spec: &StackSpec) -> Result<()> {
     let has_schedule = spec.services.values().any(|service| service.schedule.is_some());
-    if has_schedule || spec.volumes.values().any(needs_fifth_level) {
+    let mut containers =
+        spec.services.values().filter_map(|service| service.template.as_ref()?.container.as_ref());
+    if has_schedule
+        || containers.any(|container| container.csi_driver.is_some())
+        || spec.volumes.values().any(needs_fifth_level)
+    {
         check_level(client).await
     } else {
         Ok(())

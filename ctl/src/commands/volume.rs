@@ -1,6 +1,7 @@
 //! `wharf volume`: manages volumes, and moves them to other nodes. `copies` has the commands for snapshots and backups.
 
 mod copies;
+mod csi;
 mod sizes;
 
 pub(super) use sizes::add_sizes;
@@ -38,7 +39,11 @@ pub(crate) async fn run(client: &Client, command: VolumeCommand, wait_timeout: D
             if output != Format::Name {
                 add_sizes(client, &mut volumes).await;
             }
-            get::print_list(&volumes, output)
+            get::print_list(&volumes, output)?;
+            if matches!(output, Format::Table | Format::Wide) {
+                csi::print_messages(volumes);
+            }
+            Ok(())
         }
         VolumeCommand::Inspect { names } => {
             let request = GetRequest { names, ..list_request(Kind::Volume) };
@@ -91,10 +96,10 @@ pub(crate) async fn run(client: &Client, command: VolumeCommand, wait_timeout: D
                 false => format!("Delete the data of {}{location}?", names.join(", ")),
             };
             confirm(&question, yes).await?;
-            for name in names {
-                remove(client, name, force, node.clone()).await?;
+            for name in &names {
+                remove(client, name.clone(), force, node.clone()).await?;
             }
-            Ok(())
+            csi::wait_until_deleted(client, &names).await
         }
         VolumeCommand::Prune { yes } => prune(client, yes).await,
     }
@@ -159,8 +164,8 @@ async fn prune(client: &Client, yes: bool) -> Result<()> {
         return print_line("there are no unused volumes");
     }
     confirm(&format!("Delete the data of {}?", unused.join(", ")), yes).await?;
-    for name in unused {
-        remove(client, name, false, None).await?;
+    for name in &unused {
+        remove(client, name.clone(), false, None).await?;
     }
-    Ok(())
+    csi::wait_until_deleted(client, &unused).await
 }

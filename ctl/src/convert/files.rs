@@ -19,8 +19,10 @@ pub(super) fn stored_secrets(project: &compose::Project) -> impl Iterator<Item =
         let mut services = project.services.values();
         let mut builds = services.clone().filter_map(|service| service.build.as_ref());
         let mut backups = project.volumes.values().filter_map(|volume| volume.backup.as_ref());
+        let mut csi_specs = project.volumes.values().filter_map(|volume| volume.csi.as_ref());
         services.any(|service| uses(&service.secrets, key))
             || backups.any(|policy| policy.secrets.values().any(|used| used == key))
+            || csi_specs.any(|spec| spec.secrets.values().any(|used| used == key))
             || !builds.any(|build| uses(&build.secrets, key))
     };
     project.secrets.iter().filter(move |(key, _)| is_stored(key)).map(|(_, file)| file)
@@ -32,13 +34,24 @@ pub(super) fn name_backup_secrets(
     policy: &cluster::BackupPolicy,
 ) -> cluster::BackupPolicy {
     let mut policy = policy.clone();
-    for key in policy.secrets.values_mut() {
+    name_secrets(project, &mut policy.secrets);
+    policy
+}
+
+/// Returns the settings for a CSI driver with the full names of their secrets.
+pub(super) fn name_csi_secrets(project: &compose::Project, spec: &cluster::CsiSpec) -> cluster::CsiSpec {
+    let mut spec = spec.clone();
+    name_secrets(project, &mut spec.secrets);
+    spec
+}
+
+fn name_secrets(project: &compose::Project, secrets: &mut BTreeMap<String, String>) {
+    for key in secrets.values_mut() {
         // The parser has checked that the secret is declared.
         if let Some(secret) = project.secrets.get(key.as_str()) {
             key.clone_from(&secret.name);
         }
     }
-    policy
 }
 
 /// Returns the specs of secrets or configs by their full names, without their content.

@@ -1,8 +1,8 @@
 //! Columns and rows in the tables of secrets, configs and volumes.
 
 use super::time::format_age;
-use wharf_cluster::model::{LOCAL_DRIVER, NodeState, mask_volume_options};
-use wharf_proto::v1::{StoredFile, Volume};
+use wharf_cluster::model::{LOCAL_DRIVER, NodeState, mask_mount_flags, mask_volume_options};
+use wharf_proto::v1::{StoredFile, Volume, VolumeSpec};
 
 pub(super) fn file_columns(wide: bool) -> &'static [&'static str] {
     if wide {
@@ -53,6 +53,11 @@ pub(super) fn volume_row(volume: &Volume, wide: bool) -> Vec<String> {
         (true, _) => "removing",
         _ if !volume.moving_to.is_empty() => "moving",
         _ if volume.held => "copying",
+        _ if volume.csi.as_ref().is_some_and(|csi| csi.stuck) => "waiting",
+        _ if volume.csi.as_ref().is_some_and(|csi| !csi.message.is_empty()) => "changing",
+        _ if volume.homes.is_empty() && volume.csi.as_ref().is_some_and(|csi| !csi.id.is_empty()) => {
+            "detached"
+        }
         // Nodes have data under this name, but the volume has not been assigned to any of them.
         _ if volume.homes.is_empty() && !volume.copies.is_empty() => "found",
         (false, _) if volume.homes.is_empty() => "unused",
@@ -92,6 +97,12 @@ fn describe_size(volume: &Volume) -> String {
     }
 }
 
+/// Replaces the passwords in the settings of a volume.
+pub(super) fn mask_volume(spec: &mut VolumeSpec) {
+    mask_volume_options(&mut spec.options);
+    spec.csi.iter_mut().for_each(|csi| mask_mount_flags(&mut csi.mount_flags));
+}
+
 /// Returns the age of a volume's last good backup, and whether a later one has failed.
 fn describe_backup(volume: &Volume) -> String {
     let is_declared = volume.spec.as_ref().is_some_and(|spec| spec.backup.is_some());
@@ -112,7 +123,7 @@ pub(super) fn format_labels(labels: &std::collections::BTreeMap<String, String>)
 #[cfg(test)]
 mod tests {
     use super::super::{object_table, to_json};
-    use wharf_proto::v1::{Object, Stack, Volume, VolumeSpec, object};
+    use wharf_proto::v1::{CsiSpec, Object, Stack, Volume, VolumeSpec, object};
 
     #[test]
     fn no_output_contains_the_password_of_a_volume() {
@@ -123,7 +134,8 @@ mod tests {
             ("url".to_owned(), "https://a:hunter2@nas".to_owned()),
         ]
         .into();
-        let spec = VolumeSpec { options, ..VolumeSpec::default() };
+        let csi = CsiSpec { mount_flags: vec!["password=hunter2".to_owned()], ..CsiSpec::default() };
+        let spec = VolumeSpec { options, csi: Some(csi), ..VolumeSpec::default() };
         let volumes = [("media".to_owned(), spec.clone())].into();
         let volume = Volume { spec: Some(spec), ..Volume::default() };
         for object in
@@ -131,7 +143,7 @@ mod tests {
         {
             let object = Object { object: Some(object) };
             let json = to_json(&object).unwrap().to_string();
-            assert!(json.contains("username=a,password=********"), "{json}");
+            assert!(json.contains("username=a,password=********") && !json.contains("hunter2"), "{json}");
             assert!(!object_table(&[object], true).render().contains("hunter2"));
         }
     }

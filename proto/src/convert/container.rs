@@ -76,6 +76,7 @@ impl TryFrom<v1::ContainerSpec> for ContainerSpec {
             shared_namespaces,
             exec_in: message.exec_in,
             lifecycle: message.lifecycle.map(Lifecycle::try_from).transpose()?,
+            csi_driver: message.csi_driver.map(TryInto::try_into).transpose()?,
         })
     }
 }
@@ -211,6 +212,7 @@ impl From<&ContainerSpec> for v1::ContainerSpec {
             networks: spec.networks.iter().map(|(name, network)| (name.clone(), network.into())).collect(),
             exec_in: spec.exec_in.clone(),
             lifecycle: spec.lifecycle.as_ref().map(v1::Lifecycle::from),
+            csi_driver: spec.csi_driver.as_ref().map(Into::into),
         };
         namespaces::add_service_references(&spec.shared_namespaces, &mut message);
         message

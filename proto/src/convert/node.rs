@@ -30,6 +30,7 @@ impl TryFrom<v1::NodeDescription> for NodeDescription {
         limits::check_texts("addresses", message.addresses.iter())?;
         check_labels(&message.labels)?;
         limits::check_texts("volume_plugins", message.volume_plugins.keys())?;
+        limits::check_count("csi_plugins", message.csi_plugins.len())?;
         let plugins = message.volume_plugins.into_iter();
         let plugins = plugins.map(|(name, scope)| Ok((name, parse_keyword("volume_plugins", &scope)?)));
         Ok(NodeDescription {
@@ -50,6 +51,7 @@ impl TryFrom<v1::NodeDescription> for NodeDescription {
             devices: device::convert_node_devices(message.devices)?,
             host_network_only: message.host_network_only,
             shutting_down: message.shutting_down,
+            csi_plugins: message.csi_plugins.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?,
             volume_plugins: plugins.collect::<Result<_, Invalid>>()?,
         })
     }
@@ -75,6 +77,7 @@ impl From<&NodeDescription> for v1::NodeDescription {
             devices: node.devices.iter().map(v1::NodeDevice::from).collect(),
             host_network_only: node.host_network_only,
             shutting_down: node.shutting_down,
+            csi_plugins: node.csi_plugins.iter().map(Into::into).collect(),
             volume_plugins: node
                 .volume_plugins
                 .iter()

@@ -127,6 +127,7 @@ impl From<&VolumeSpec> for v1::VolumeSpec {
             external: volume.external,
             options: volume.options.clone(),
             driver: volume.driver.clone(),
+            csi: volume.csi.as_deref().map(Into::into),
             backup: volume.backup.as_deref().map(Into::into),
         }
     }

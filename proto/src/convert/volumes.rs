@@ -5,7 +5,7 @@ use crate::{limits, v1};
 use std::{collections::BTreeMap, sync::Arc};
 use wharf_cluster::{
     expand::{Field, Part, has_placeholder, parse_parts},
-    model::{BackupPolicy, LOCAL_DRIVER, SIZE_OPTION, VolumeSpec, check_size_option},
+    model::{BackupPolicy, CsiSpec, LOCAL_DRIVER, SIZE_OPTION, VolumeSpec, check_size_option},
 };
 
 /// Converts and checks the settings of a volume.
@@ -23,7 +23,12 @@ pub fn convert_volume_spec(message: v1::VolumeSpec) -> Result<VolumeSpec, Invali
     }
     let backup = message.backup.map(BackupPolicy::try_from).transpose();
     let backup = backup.map_err(|error| error.within("backup"))?.map(Arc::new);
+    let csi = message.csi.map(CsiSpec::try_from).transpose().map_err(|error| error.within("csi"))?;
+    if csi.is_some() && driver.is_empty() {
+        return Err(Invalid::new("csi", "is only possible with a driver"));
+    }
     let spec = VolumeSpec {
+        csi: csi.map(Arc::new),
         labels: message.labels,
         external: message.external,
         options: message.options,

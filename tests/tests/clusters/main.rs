@@ -11,6 +11,7 @@ mod cleanup;
 mod client;
 mod compose_features;
 mod controllers;
+mod csi_drivers;
 mod disaster_recovery;
 mod docker_builds;
 mod docker_cluster;

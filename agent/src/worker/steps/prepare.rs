@@ -139,6 +139,9 @@ impl Runner {
         if image.is_ok() && self.should_start_now() && !self.claim_slot(task).await {
             return;
         }
+        if image.is_ok() && !self.wait_for_csi_volumes(task).await {
+            return;
+        }
         // The permit limits how many tasks start at the same time. `acquire_owned` fails only if the semaphore is closed,
         // which never happens.
         self.permit = worker.start_permits.clone().acquire_owned().await.ok();
@@ -411,6 +414,7 @@ impl Worker {
         task_dir: &Path,
         fill: Fill,
     ) -> Result<Vec<wharf_runtime::spec::Mount>, PreparationFailure> {
+        self.add_csi_plugin_mounts(task, &mut requests)?;
         if requests.is_empty() {
             return Ok(Vec::new());
         }

@@ -32,7 +32,10 @@ impl Worker {
             self.check_driver(name, driver).map_err(|reason| rejected(name, reason, true))?;
         }
         for (name, volume) in &task.plugin_volumes {
-            let mounted = self.plugin_volumes.mount(task.id, name, volume).await;
+            let mounted = match volume.is_csi {
+                true => self.find_csi_mount(task.id, name).await,
+                false => self.plugin_volumes.mount(task.id, name, volume).await,
+            };
             let mount_point = mounted.map_err(|reason| rejected(name, reason, false))?;
             let own_directory = volume_data_dir(self.volumes_dir(), name);
             for request in requests.iter_mut() {

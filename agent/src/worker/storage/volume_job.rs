@@ -141,6 +141,8 @@ impl Job {
             Step::Pause(_) => {
                 self.paused = Some(PausedWriters::pause(self.worker.clone(), self.name.clone()).await?);
             }
+            Step::Resume(_) => self.resume().await?,
+            Step::FlushMount(_) => self.worker.flush_csi_volume(&self.name).await?,
             Step::KeepSnapshot(name) => self.use_files(move |files| files.keep_snapshot(&name)).await?,
             Step::ListSnapshots(_) => reply.copies = self.use_files(|files| files.snapshots().list()).await?,
             Step::RemoveSnapshot(name) => {
@@ -184,15 +186,19 @@ impl Job {
         }
         let reply = self.use_files(move |files| copy(files, last.is_some())).await?;
         match last {
-            Some(CopyMode::Pause) => {
-                let paused = self.paused.take().ok_or("the programs were not paused")?;
-                paused.check().await?;
-                paused.resume().await;
-            }
+            Some(CopyMode::Pause) => self.resume().await?,
             // The leader checks that the cluster has started no task meanwhile.
             Some(CopyMode::Stop | CopyMode::Run) | None => {}
         }
         Ok(reply)
+    }
+
+    /// Resumes the paused programs. Fails if one may have written meanwhile.
+    async fn resume(&mut self) -> Result<(), String> {
+        let paused = self.paused.take().ok_or("the programs were not paused")?;
+        paused.check().await?;
+        paused.resume().await;
+        Ok(())
     }
 
     async fn upload(&self, request: &UploadBackup) -> Result<VolumeReply, String> {

@@ -104,6 +104,11 @@ pub(super) fn apply(state: &mut State, event: &Event) {
                 volume.hold = *hold;
             }
         }
+        Event::CsiVolumeChanged { name, csi } => {
+            if let Some(volume) = get_mut(&mut state.volumes, name) {
+                volume.csi = Some(csi.clone());
+            }
+        }
         Event::BackupRecorded { name, due, result } => {
             if let Some(volume) = get_mut(&mut state.volumes, name) {
                 volume.backups.record(*due, result.clone());
@@ -169,6 +174,7 @@ fn new_volume(name: &Arc<str>, stack: &Option<Arc<str>>, spec: &VolumeSpec, now:
         unused_on: BTreeSet::new(),
         global: false,
         hold: None,
+        csi: None,
         backups: BackupHistory { handled_until, ..BackupHistory::default() },
     }
 }

@@ -92,6 +92,7 @@ pub(super) fn remove(state: &State, kind: FileKind, name: &str) -> EventsResult 
     }
     if kind == FileKind::Secret {
         backups::check_secret_unused(state, name)?;
+        super::csi::check_secret_unused(state, name)?;
     }
     let users = state.services_using_file(kind, name);
     if users.is_empty() {
@@ -189,7 +190,9 @@ pub(super) fn apply_stack(state: &State, spec: &StackSpec) -> EventsResult {
             continue;
         }
         // A rollback to an older template may need the file.
-        if !find_needed_versions(state, file.kind, &file.name, Some(spec)).is_empty() {
+        if !find_needed_versions(state, file.kind, &file.name, Some(spec)).is_empty()
+            || is_needed_by_driver(state, file)
+        {
             continue;
         }
         events.push(Event::FileRemoved { kind: file.kind, name: file.name.clone() });
@@ -197,11 +200,16 @@ pub(super) fn apply_stack(state: &State, spec: &StackSpec) -> EventsResult {
     Ok(events)
 }
 
+/// Returns whether a file is a secret that has to stay as long as a CSI volume, which outlives its stack.
+fn is_needed_by_driver(state: &State, file: &StoredFile) -> bool {
+    file.kind == FileKind::Secret && state.csi_volumes_with_secret(&file.name).next().is_some()
+}
+
 /// Returns the events that remove a stack's secrets and configs, except those that other stacks use.
 pub(super) fn derive_stack_removal(state: &State, stack: &str) -> Vec<Event> {
     state
         .files()
-        .filter(|file| file.stack.as_deref() == Some(stack))
+        .filter(|file| file.stack.as_deref() == Some(stack) && !is_needed_by_driver(state, file))
         .filter(|file| {
             state.services_using_file(file.kind, &file.name).iter().all(|user| *user.stack == *stack)
         })

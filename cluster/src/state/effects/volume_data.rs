@@ -38,7 +38,8 @@ pub(in crate::state) fn report(state: &State, id: NodeId, held: Option<&[String]
             events.push(Event::VolumeFound { name: name.clone(), node: id });
             continue;
         };
-        if volume.nodes.contains_key(&id) {
+        // The node's data has nothing to do with a CSI volume of the same name.
+        if volume.nodes.contains_key(&id) || volume.csi.is_some() {
             continue;
         }
         // The volume's node has left, and probably joined again under a new id.
@@ -129,7 +130,7 @@ pub(super) fn set_node(state: &State, name: &str, id: NodeId) -> EventsResult {
         return volumes::create(state, name, &VolumeSpec::default(), Some(id));
     };
     check_not_busy(state, volume)?;
-    if volume.is_shared() {
+    if volume.is_shared() || state.is_csi_volume(volume) {
         return Err(Rejection::Precondition(format!("volume {name} is the same on every node")));
     }
     if let Some(task) = state.tasks_using_volume(name).find(|task| task.node != Some(id)) {

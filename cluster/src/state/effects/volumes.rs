@@ -1,11 +1,11 @@
 //! Commands about volumes, and the effects of applying a stack on them.
 
-use super::{EventsResult, Rejection, backups, join_service_names, volume_data};
+use super::{EventsResult, Rejection, backups, csi, join_service_names, volume_data};
 use crate::{
     event::Event,
     ids::NodeId,
     level::Level,
-    model::{Service, StackSpec, Volume, VolumeSpec},
+    model::{CsiRole, Service, StackSpec, Volume, VolumeSpec},
     state::State,
 };
 use std::{collections::BTreeSet, sync::Arc};
@@ -30,7 +30,9 @@ pub(super) fn create(state: &State, name: &str, spec: &VolumeSpec, node: Option<
 fn check_plugin_exists(state: &State, spec: &VolumeSpec, node: Option<NodeId>) -> Result<(), Rejection> {
     let driver = &spec.driver;
     let mut nodes = state.nodes().filter(|known| node.is_none_or(|id| id == known.id));
-    if driver.is_empty() || nodes.any(|node| node.find_plugin_scope(driver).is_some()) {
+    // A CSI volume belongs to no node.
+    let is_csi = || node.is_none() && state.services_of_csi_driver(driver, CsiRole::Node).next().is_some();
+    if driver.is_empty() || is_csi() || nodes.any(|node| node.find_plugin_scope(driver).is_some()) {
         return Ok(());
     }
     // Tools search for this text of Docker.
@@ -99,6 +101,9 @@ enum VolumeRecord {
 
 /// Returns the events for the deletion of a volume's data on every node, including nodes that can delete the data only later.
 fn remove_everywhere(state: &State, volume: &Volume, record: VolumeRecord) -> Vec<Event> {
+    if volume.csi.is_some() {
+        return csi::remove(state, volume, record == VolumeRecord::DeleteNow);
+    }
     let name = || volume.name.clone();
     let current_nodes = volume.nodes.keys().copied().filter(|node| state.node(*node).is_some());
     let nodes_with_data: BTreeSet<NodeId> =
@@ -175,6 +180,7 @@ pub(super) fn apply_stack(state: &State, spec: &StackSpec) -> EventsResult {
         if let Some(policy) = &wanted.backup {
             backups::check_policy(state, spec, name, policy)?;
         }
+        csi::check_declaration(state, spec, name, wanted)?;
         if state.volume(name).is_none_or(|existing| existing.spec.driver != wanted.driver) {
             check_no_pending_removal(state, name, wanted)?;
         }
@@ -219,12 +225,13 @@ pub(super) fn apply_stack(state: &State, spec: &StackSpec) -> EventsResult {
 fn is_created(state: &State, volume: &Volume) -> bool {
     let is_in_plugin =
         !volume.spec.driver.is_empty() && state.nodes_with_volume_data(&volume.name).next().is_some();
-    is_in_plugin || !volume.nodes.is_empty()
+    let is_in_csi = volume.csi.as_ref().is_some_and(|csi| csi.storage.handle.is_some());
+    is_in_plugin || is_in_csi || !volume.nodes.is_empty()
 }
 
 /// Returns whether a stack may give a volume another driver, because the volume has no data of its present one.
 fn is_changeable(state: &State, volume: &Volume, stack: &Arc<str>) -> bool {
-    volume.found || !is_created(state, volume) && volume.stack.as_ref() == Some(stack)
+    volume.found || !is_created(state, volume) && volume.csi.is_none() && volume.stack.as_ref() == Some(stack)
 }
 
 /// Returns whether a volume stays as it is when a stack declares it. The first stack that declares a volume determines its

@@ -178,7 +178,10 @@ fn check_volumes(state: &State) {
         // The volume of a task that is stopping may have been removed. Below feature level 3, only agents manage volumes.
         let is_checked = task.is_wanted() && state.level() >= Level::THIRD;
         for name in state.volumes_of(task).iter().filter(|_| is_checked) {
-            let is_on_node = state.volume(name).is_some_and(|volume| volume.nodes.contains_key(&node));
+            // A CSI volume follows its tasks.
+            let is_on_node = state
+                .volume(name)
+                .is_some_and(|volume| volume.csi.is_some() || volume.nodes.contains_key(&node));
             assert!(is_on_node, "{task:?} uses {name}: {:?}", state.volume(name));
         }
     }

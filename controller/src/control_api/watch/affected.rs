@@ -66,6 +66,10 @@ impl Affected {
             | Event::TaskDisconnected { id, .. }
             | Event::TaskRemoved { id } => self.add_slot(*id, state),
             Event::TaskReported { report } => self.add_slot(report.task, state),
+            // The message of a waiting task has the progress of its volumes.
+            Event::CsiVolumeChanged { name, .. } => {
+                self.ids.extend(state.tasks_using_volume(name).map(|task| task.id.0));
+            }
             Event::ServiceRenamed { id, .. } => self.ids.extend(state.tasks_of(*id).map(|task| task.id.0)),
             Event::UnplacedExplained { id, .. } => {
                 let waiting = state.unplaced_tasks().filter(|task| task.service == *id);

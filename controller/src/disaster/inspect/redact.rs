@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use wharf_cluster::{
     command::Command,
-    model::{Blob, FileKind, VolumeSpec, mask_volume_options},
+    model::{Blob, FileKind, VolumeSpec, mask_mount_flags, mask_volume_options},
     state::SnapshotItem,
 };
 
@@ -54,7 +54,10 @@ pub(super) fn remove_secrets_from_item(item: &mut SnapshotItem) {
 }
 
 fn mask_volumes<'a>(volumes: impl IntoIterator<Item = &'a mut VolumeSpec>) {
-    volumes.into_iter().for_each(|volume| mask_volume_options(&mut volume.options));
+    for volume in volumes {
+        mask_volume_options(&mut volume.options);
+        volume.csi.iter_mut().for_each(|csi| mask_mount_flags(&mut Arc::make_mut(csi).mount_flags));
+    }
 }
 
 fn no_content() -> Blob {

@@ -88,7 +88,9 @@ pub(crate) async fn run(client: &Client, command: NodeCommand, wait_timeout: Dur
 pub(crate) async fn report_volumes(client: &Client, node: &str) -> Result<()> {
     let request = GetRequest { node: node.to_owned(), ..list_request(Kind::Volume) };
     let (mut only_copies, mut other_copies) = (Vec::new(), Vec::new());
-    for volume in into_volumes(client.get(&request).await?) {
+    // The data of a CSI volume is not on its node.
+    for volume in into_volumes(client.get(&request).await?).into_iter().filter(|volume| volume.csi.is_none())
+    {
         // `homes` are the nodes that the volume is assigned to, and `copies` are other nodes with data under its name.
         let mut locations = volume.homes.iter().chain(&volume.copies);
         // `node` is a name or an ID. A location is "gone" if its node has left the cluster.

@@ -18,6 +18,16 @@ use wharf_proto::v1::{
     BackupPolicy, Kind, NoArguments, SavedCopy, Volume, VolumeJobRequest, volume_job_request::What,
 };
 
+/// Kind of the copies that a command concerns.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Snapshot,
+    /// `needs_policy` is true if the command names no repository.
+    Backup {
+        needs_policy: bool,
+    },
+}
+
 pub(super) async fn create_snapshot(client: &Client, copy: CopyArgs, name: Option<String>) -> Result<()> {
     let name = name.unwrap_or_else(|| jiff::Timestamp::now().strftime("%Y%m%dT%H%M%SZ").to_string());
     let request =
@@ -111,24 +121,28 @@ async fn create_request(
         secrets: secrets.into_iter().collect(),
         ..Default::default()
     });
-    let needs_policy = backup.is_none()
-        && matches!(what, What::CreateBackup(_) | What::ListBackups(_) | What::RestoreBackup(_));
+    let purpose = match what {
+        What::CreateBackup(_) | What::ListBackups(_) | What::RestoreBackup(_) => {
+            Purpose::Backup { needs_policy: backup.is_none() }
+        }
+        _ => Purpose::Snapshot,
+    };
     let names = match volumes.stack {
-        Some(stack) => find_volumes_of_stack(client, stack, needs_policy).await?,
+        Some(stack) => find_volumes_of_stack(client, stack, purpose).await?,
         None => volumes.names,
     };
     Ok(VolumeJobRequest { names, backup, what: Some(what), ..VolumeJobRequest::default() })
 }
 
 /// Returns the volumes of a stack that can be copied, and tells the user about the others.
-async fn find_volumes_of_stack(client: &Client, stack: String, needs_policy: bool) -> Result<Vec<String>> {
+async fn find_volumes_of_stack(client: &Client, stack: String, purpose: Purpose) -> Result<Vec<String>> {
     let mut names = Vec::new();
     let volumes = into_volumes(client.get(&list_request(Kind::Volume)).await?).into_iter();
     // A stack also uses external volumes, and those that a user has created before it.
     for volume in volumes
         .filter(|volume| volume.stack == stack || volume.used_by.iter().any(|user| is_of_stack(user, &stack)))
     {
-        match find_reason_to_omit(&volume, &stack, needs_policy) {
+        match find_reason_to_omit(&volume, &stack, purpose) {
             Some(reason) => eprintln!("leaving out {}: {reason}", sanitize(&volume.name)),
             None => names.push(volume.name),
         }
@@ -145,16 +159,21 @@ fn is_of_stack(service: &str, stack: &str) -> bool {
     service.split('/').next() == Some(stack)
 }
 
-fn find_reason_to_omit(volume: &Volume, stack: &str, needs_policy: bool) -> Option<&'static str> {
+fn find_reason_to_omit(volume: &Volume, stack: &str, purpose: Purpose) -> Option<&'static str> {
     let spec = volume.spec.clone().unwrap_or_default();
     match volume.homes.len() {
         _ if volume.stack != stack && !volume.used_by.iter().all(|user| is_of_stack(user, stack)) => {
             Some("another stack uses it, too")
         }
+        _ if purpose == Purpose::Snapshot && volume.csi.as_ref().is_some_and(|csi| !csi.id.is_empty()) => {
+            None
+        }
         _ if !wharf_cluster::model::is_directory_volume(&spec.driver, &spec.options) => {
             Some("it has a driver or driver_opts")
         }
-        _ if needs_policy && spec.backup.is_none() => Some("it has no x-wharf-backup"),
+        _ if purpose == (Purpose::Backup { needs_policy: true }) && spec.backup.is_none() => {
+            Some("it has no x-wharf-backup")
+        }
         0 => Some("it is on no node yet"),
         1 => None,
         _ => Some("it has different data on several nodes"),

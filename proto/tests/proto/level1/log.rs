@@ -93,6 +93,7 @@ fn node_commands() -> Vec<Command> {
         devices: Vec::new(),
         shutting_down: false,
         volume_plugins: BTreeMap::new(),
+        csi_plugins: Vec::new(),
     };
     let with_hostname =
         |hostname: &str| NodeDescription { hostname: hostname.to_owned(), ..description.clone() };

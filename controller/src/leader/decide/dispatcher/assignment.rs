@@ -12,8 +12,8 @@ use wharf_cluster::{
     expand::{self, TaskContext},
     ids::{NodeId, TaskId},
     model::{
-        Connections, ContainerSpec, DesiredState, FileKind, RestartCondition, RestartPolicy, Service,
-        ServiceName, Slot, Task, TaskTemplate,
+        Connections, ContainerSpec, CsiRole, DesiredState, FileKind, RestartCondition, RestartPolicy,
+        Service, ServiceName, Slot, Task, TaskTemplate,
     },
     state::State,
 };
@@ -156,6 +156,12 @@ impl Assignment {
                 .filter(|volume| !volume.spec.is_directory() || volume.spec.size_limit().is_some())?;
             Some((name.to_owned(), (&volume.spec).into()))
         });
+        let csi_volumes = container.volume_names().filter_map(|name| state.volume(name));
+        let csi_volumes: Vec<_> = csi_volumes.filter(|volume| volume.csi.is_some()).collect();
+        // When the machine shuts down, the task stops before the drivers of its volumes.
+        let drivers = csi_volumes
+            .iter()
+            .flat_map(|volume| state.services_of_csi_driver(&volume.spec.driver, CsiRole::Node));
         // The tasks whose namespaces this one shares are sent under the name `hosts`.
         let namespace_owners = task.allocation.iter().flat_map(|allocation| &allocation.namespace_owners);
         Some(AssignedTask {
@@ -179,7 +185,9 @@ impl Assignment {
                 .depends_on
                 .keys()
                 .map(|name| format!("{}/{name}", service.name.stack))
+                .chain(drivers.map(|driver| driver.name.to_string()))
                 .collect(),
+            csi_volumes: csi_volumes.iter().map(|volume| volume.name.to_string()).collect(),
             hosts: namespace_owners.map(|(name, owner)| (name.clone(), owner.to_string())).collect(),
             devices: task
                 .allocation

@@ -1,0 +1,87 @@
+//! Keeps the CSI plugins in the description of the node up to date. Each plugin is asked by a task of its own, because one may
+//! hang.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tokio::time::sleep;
+use wharf_cluster::ids::TaskId;
+use wharf_cluster::model::CsiRole;
+use wharf_proto::v1::{CsiPlugin, NodeDescription};
+
+use crate::worker::Worker;
+
+/// Interval at which started and ended plugins are looked for.
+const INTERVAL: Duration = Duration::from_millis(500);
+/// Shortest delay before a plugin that is not ready is asked again.
+const FIRST_DELAY: Duration = Duration::from_millis(200);
+/// Interval at which a ready plugin is probed.
+const PROBE_INTERVAL: Duration = Duration::from_secs(10);
+
+pub(super) async fn update_csi_plugins(worker: Arc<Worker>, description: watch::Sender<NodeDescription>) {
+    let mut watchers: BTreeMap<(TaskId, u32), JoinHandle<()>> = BTreeMap::new();
+    loop {
+        let running = worker.list_csi_plugins();
+        let ended = watchers
+            .keys()
+            .copied()
+            .filter(|key| !running.iter().any(|(task, pid, _)| (*task, *pid) == *key));
+        for key in Vec::from_iter(ended) {
+            if let Some(watcher) = watchers.remove(&key) {
+                watcher.abort();
+                // Afterwards, it cannot add its plugin again.
+                let _ = watcher.await;
+            }
+            set_plugin(&description, key.0, None);
+        }
+        for (task, pid, role) in running {
+            let start = || tokio::spawn(watch_plugin(worker.clone(), description.clone(), (task, pid, role)));
+            watchers.entry((task, pid)).or_insert_with(start);
+        }
+        sleep(INTERVAL).await;
+    }
+}
+
+async fn watch_plugin(
+    worker: Arc<Worker>,
+    description: watch::Sender<NodeDescription>,
+    (task, pid, role): (TaskId, u32, CsiRole),
+) {
+    // The specification does not let capabilities and ids change while a plugin runs.
+    let mut known: Option<CsiPlugin> = None;
+    let mut retry_delay = FIRST_DELAY;
+    loop {
+        let asked = async {
+            let plugin = worker.connect_csi_plugin(task).await?;
+            plugin.probe().await?;
+            match known.clone() {
+                Some(known) => Ok(known),
+                None => plugin.describe(role).await,
+            }
+        };
+        let asked = asked.await;
+        // The delays grow, because each new text of an error becomes an entry of the controllers' log.
+        retry_delay = if asked.is_ok() { FIRST_DELAY } else { (retry_delay * 3 / 2).min(PROBE_INTERVAL) };
+        let interval = if asked.is_ok() { PROBE_INTERVAL } else { retry_delay };
+        known = asked.as_ref().ok().cloned().or(known);
+        let plugin = asked.unwrap_or_else(|problem| CsiPlugin { problem, ..CsiPlugin::default() });
+        set_plugin(&description, task, Some(CsiPlugin { task: task.to_string(), pid, ..plugin }));
+        sleep(interval).await;
+    }
+}
+
+fn set_plugin(description: &watch::Sender<NodeDescription>, task: TaskId, plugin: Option<CsiPlugin>) {
+    description.send_if_modified(|description| {
+        let (plugins, task) = (&mut description.csi_plugins, task.to_string());
+        if plugins.iter().find(|known| known.task == task) == plugin.as_ref() {
+            return false;
+        }
+        plugins.retain(|known| known.task != task);
+        plugins.extend(plugin);
+        plugins.sort_by(|first, second| first.task.cmp(&second.task));
+        true
+    });
+}

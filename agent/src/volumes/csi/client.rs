@@ -1,0 +1,290 @@
+//! Calls of the Container Storage Interface, on the socket of one plugin.
+
+use std::os::unix::fs::FileTypeExt;
+use std::path::Path;
+use std::time::Duration;
+
+use tonic::transport::{Channel, Endpoint};
+use tonic::{Request, Response, Status};
+use wharf_cluster::csi::is_reachable;
+use wharf_cluster::model::{CsiRole, CsiSharing, CsiSpec, Topology};
+use wharf_proto::csi::controller_client::ControllerClient;
+use wharf_proto::csi::identity_client::IdentityClient;
+use wharf_proto::csi::node_client::NodeClient;
+use wharf_proto::csi::{self, AccessMode, ControllerCapability, Empty, NodeCapability, PluginCapability};
+use wharf_proto::v1::csi_call::Action;
+use wharf_proto::v1::{CsiCall, CsiCreateVolume, CsiMount, CsiPlugin, CsiReply, CsiTopology};
+
+/// Time for a call that changes something. A plugin goes on with its work, and a later call gets the result.
+const CALL_TIMEOUT: Duration = Duration::from_secs(120);
+/// Time for a call that only asks.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Connection to a plugin.
+pub(crate) struct Plugin(Channel);
+
+impl Plugin {
+    pub(crate) async fn connect(socket: &Path) -> Result<Self, String> {
+        // The container could make a link to any socket of the node.
+        if !std::fs::symlink_metadata(socket).is_ok_and(|metadata| metadata.file_type().is_socket()) {
+            return Err("it has not created its socket".to_owned());
+        }
+        let endpoint = Endpoint::from_shared(format!("unix://{}", socket.display()));
+        let endpoint = endpoint.map_err(|error| error.to_string())?.connect_timeout(QUERY_TIMEOUT);
+        endpoint.connect().await.map(Plugin).map_err(|_| "it does not listen on its socket".to_owned())
+    }
+
+    /// Returns the capabilities of a ready plugin, and its view of the node. The task and the process id are left empty.
+    pub(crate) async fn describe(&self, role: CsiRole) -> Result<CsiPlugin, String> {
+        self.read_description(role).await.map_err(|status| describe_error(&status))
+    }
+
+    /// Fails if the plugin is not ready.
+    pub(crate) async fn probe(&self) -> Result<(), String> {
+        let answer = query(IdentityClient::new(self.0.clone()).probe(Empty {})).await;
+        match answer.map_err(|status| describe_error(&status))?.ready.is_none_or(|ready| ready.value) {
+            true => Ok(()),
+            false => Err("it is still starting".to_owned()),
+        }
+    }
+
+    async fn read_description(&self, role: CsiRole) -> Result<CsiPlugin, Status> {
+        let own = query(IdentityClient::new(self.0.clone()).get_plugin_capabilities(Empty {})).await?;
+        let mut plugin = CsiPlugin::default();
+        if role.includes(CsiRole::Controller) && has(&own, PluginCapability::Controller) {
+            let controller = query(self.controller().controller_get_capabilities(Empty {})).await?;
+            plugin.can_create = has(&controller, ControllerCapability::Create);
+            plugin.can_attach = has(&controller, ControllerCapability::Attach);
+            plugin.can_snapshot = has(&controller, ControllerCapability::Snapshot);
+        }
+        if role.includes(CsiRole::Node) {
+            let info = query(self.node().node_get_info(Empty {})).await?;
+            // A request to detach with an empty id would concern all nodes.
+            if info.node_id.is_empty() {
+                return Err(Status::internal("it has no id for the node"));
+            }
+            plugin.node_id = info.node_id;
+            plugin.max_volumes = info.max_volumes.try_into().unwrap_or_default();
+            let place = info.topology.filter(|_| has(&own, PluginCapability::Topology));
+            plugin.topology = place.unwrap_or_default().segments;
+        }
+        Ok(plugin)
+    }
+
+    /// Makes a call that is neither a mount nor an unmount.
+    pub(super) async fn call_controller(&self, call: &CsiCall) -> Result<CsiReply, Status> {
+        let (mut client, id, secrets) = (self.controller(), call.id.clone(), call.secrets.clone());
+        let no_id = || Status::internal("the driver's answer has no id");
+        let mut reply = CsiReply::default();
+        match call.action.clone() {
+            Some(Action::CreateVolume(create)) => {
+                let request = create_volume_request(call, create)?;
+                let volume = change(request, |request| client.create_volume(request)).await?.volume;
+                let volume = volume.filter(|volume| !volume.id.is_empty()).ok_or_else(no_id)?;
+                let places =
+                    volume.topology.into_iter().map(|place| CsiTopology { segments: place.segments });
+                (reply.id, reply.context, reply.topology) = (volume.id, volume.context, places.collect());
+                reply.bytes = volume.capacity_bytes.try_into().unwrap_or_default();
+            }
+            Some(Action::CreateSnapshot(_)) => {
+                let request = csi::CreateSnapshotRequest { volume_id: id, name: call.key.clone(), secrets };
+                let snapshot = change(request, |request| client.create_snapshot(request)).await?.snapshot;
+                let snapshot = snapshot.filter(|snapshot| !snapshot.id.is_empty()).ok_or_else(no_id)?;
+                (reply.id, reply.incomplete) = (snapshot.id, !snapshot.ready);
+            }
+            Some(Action::DeleteVolume(_)) => {
+                change(csi::DeleteRequest { id, secrets }, |request| client.delete_volume(request)).await?;
+            }
+            Some(Action::DeleteSnapshot(_)) => {
+                change(csi::DeleteRequest { id, secrets }, |request| client.delete_snapshot(request)).await?;
+            }
+            Some(Action::Attach(node_id)) => {
+                let (capability, volume_context) =
+                    (Some(describe_use(&read_spec(call)?)), call.context.clone());
+                let request =
+                    csi::AttachRequest { volume_id: id, node_id, capability, secrets, volume_context };
+                reply.context = change(request, |request| client.controller_publish_volume(request))
+                    .await?
+                    .publish_context;
+            }
+            Some(Action::Detach(node_id)) => {
+                let request = csi::DetachRequest { volume_id: id, node_id, secrets };
+                change(request, |request| client.controller_unpublish_volume(request)).await?;
+            }
+            Some(Action::Mount(_) | Action::Unmount(_)) | None => {
+                return Err(Status::unavailable("the agent does not support the request: upgrade the node"));
+            }
+        }
+        Ok(reply)
+    }
+
+    pub(super) async fn needs_staging(&self) -> Result<bool, Status> {
+        // An error of this question says nothing about the volume.
+        let capabilities = query(self.node().node_get_capabilities(Empty {})).await;
+        let capabilities = capabilities.map_err(|status| Status::unavailable(status.message()))?;
+        Ok(has(&capabilities, NodeCapability::Stage))
+    }
+
+    pub(super) async fn stage(&self, call: &CsiCall, mount: &CsiMount, staging: &Path) -> Result<(), Status> {
+        let request = csi::StageRequest {
+            volume_id: call.id.clone(),
+            publish_context: mount.context.clone(),
+            staging_path: staging.display().to_string(),
+            capability: Some(describe_use(&read_spec(call)?)),
+            secrets: call.secrets.clone(),
+            volume_context: call.context.clone(),
+        };
+        let mut client = self.node();
+        change(request, |request| client.node_stage_volume(request)).await.map(drop)
+    }
+
+    pub(super) async fn publish(
+        &self,
+        call: &CsiCall,
+        mount: &CsiMount,
+        staging: Option<&Path>,
+        target: &Path,
+    ) -> Result<(), Status> {
+        let spec = read_spec(call)?;
+        let request = csi::PublishRequest {
+            volume_id: call.id.clone(),
+            publish_context: mount.context.clone(),
+            staging_path: staging.map(|path| path.display().to_string()).unwrap_or_default(),
+            target_path: target.display().to_string(),
+            capability: Some(describe_use(&spec)),
+            read_only: spec.sharing == CsiSharing::ReadOnly,
+            secrets: call.secrets.clone(),
+            volume_context: call.context.clone(),
+        };
+        let mut client = self.node();
+        change(request, |request| client.node_publish_volume(request)).await.map(drop)
+    }
+
+    pub(super) async fn unpublish(&self, call: &CsiCall, target: &Path) -> Result<(), Status> {
+        let mut client = self.node();
+        change(unmount_request(call, target), |request| client.node_unpublish_volume(request)).await.map(drop)
+    }
+
+    pub(super) async fn unstage(&self, call: &CsiCall, staging: &Path) -> Result<(), Status> {
+        let mut client = self.node();
+        change(unmount_request(call, staging), |request| client.node_unstage_volume(request)).await.map(drop)
+    }
+
+    fn controller(&self) -> ControllerClient<Channel> {
+        ControllerClient::new(self.0.clone())
+    }
+
+    fn node(&self) -> NodeClient<Channel> {
+        NodeClient::new(self.0.clone())
+    }
+}
+
+/// Returns the message of an error, or the meaning of its code if it has none.
+pub(super) fn describe_error(status: &Status) -> String {
+    if status.message().is_empty() { status.code().description() } else { status.message() }.to_owned()
+}
+
+async fn query<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, Status> {
+    let answer = tokio::time::timeout(QUERY_TIMEOUT, call).await;
+    answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("it does not answer"))).map(Response::into_inner)
+}
+
+/// Sends a request with a deadline, which the plugin and the channel observe.
+async fn change<M, T, F>(message: M, send: impl FnOnce(Request<M>) -> F) -> Result<T, Status>
+where
+    F: Future<Output = Result<Response<T>, Status>>,
+{
+    let mut request = Request::new(message);
+    request.set_timeout(CALL_TIMEOUT);
+    // The channel's deadline ends with the head of the response.
+    let answer = tokio::time::timeout(CALL_TIMEOUT + QUERY_TIMEOUT, send(request)).await;
+    answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("it does not answer"))).map(Response::into_inner)
+}
+
+fn has(list: &csi::Capabilities, wanted: impl Into<i32>) -> bool {
+    let wanted = wanted.into();
+    list.capabilities.iter().any(|capability| capability.kind.is_some_and(|kind| kind.number == wanted))
+}
+
+fn read_spec(call: &CsiCall) -> Result<CsiSpec, Status> {
+    Ok(CsiSpec::try_from(call.spec.clone().unwrap_or_default())?)
+}
+
+fn unmount_request(call: &CsiCall, path: &Path) -> csi::UnmountRequest {
+    csi::UnmountRequest { volume_id: call.id.clone(), path: path.display().to_string() }
+}
+
+fn describe_use(spec: &CsiSpec) -> csi::VolumeCapability {
+    // With `onewriter`, the writer may be on any node. The leader admits only one.
+    let mode = match (spec.is_for_one_node(), spec.sharing == CsiSharing::ReadOnly) {
+        (true, false) => AccessMode::SingleNodeWriter,
+        (true, true) => AccessMode::SingleNodeReader,
+        (false, false) => AccessMode::MultiNodeWriter,
+        (false, true) => AccessMode::MultiNodeReader,
+    };
+    let file_system =
+        csi::FileSystem { fs_type: spec.fs_type.clone(), mount_flags: spec.mount_flags.clone() };
+    csi::VolumeCapability { file_system: Some(file_system), access: Some(csi::Access { mode: mode.into() }) }
+}
+
+fn create_volume_request(
+    call: &CsiCall,
+    create: CsiCreateVolume,
+) -> Result<csi::CreateVolumeRequest, Status> {
+    let spec = read_spec(call)?;
+    let [required_bytes, limit_bytes] = [spec.required_bytes, spec.limit_bytes].map(u64::cast_signed);
+    let snapshot = Some(create.snapshot).filter(|id| !id.is_empty()).map(|id| csi::SnapshotSource { id });
+    Ok(csi::CreateVolumeRequest {
+        name: call.key.clone(),
+        capacity: (required_bytes > 0 || limit_bytes > 0)
+            .then_some(csi::CapacityRange { required_bytes, limit_bytes }),
+        capabilities: vec![describe_use(&spec)],
+        parameters: create.parameters,
+        secrets: call.secrets.clone(),
+        source: snapshot.map(|snapshot| csi::ContentSource { snapshot: Some(snapshot) }),
+        topology: require_places(&spec, &create.place),
+    })
+}
+
+/// Returns where a volume has to be, if its first task is in `place`. A driver without places must get no requirement.
+fn require_places(spec: &CsiSpec, place: &Topology) -> Option<csi::TopologyRequirement> {
+    if place.is_empty() {
+        return None;
+    }
+    // Without a list of the user, the volume may be in the preferred places.
+    let mut requisite: Vec<&Topology> = match spec.requisite.is_empty() {
+        true => [place].into_iter().chain(spec.preferred.iter().filter(|other| *other != place)).collect(),
+        false => spec.requisite.iter().collect(),
+    };
+    let has_task = |other: &Topology| is_reachable(std::slice::from_ref(other), place);
+    requisite.sort_by_key(|other| {
+        (
+            !has_task(other),
+            spec.preferred.iter().position(|preferred| preferred == *other).unwrap_or(usize::MAX),
+        )
+    });
+    let places: Vec<_> =
+        requisite.into_iter().map(|place| csi::Topology { segments: place.clone() }).collect();
+    Some(csi::TopologyRequirement { requisite: places.clone(), preferred: places })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_place_of_the_first_task_is_preferred_within_the_required_ones() {
+        let zones = |names: &str| {
+            Vec::from_iter(names.chars().map(|name| Topology::from([("zone".into(), name.into())])))
+        };
+        let require = |requisite, preferred| {
+            let spec =
+                CsiSpec { requisite: zones(requisite), preferred: zones(preferred), ..CsiSpec::default() };
+            assert!(require_places(&spec, &Topology::new()).is_none());
+            let places = require_places(&spec, &zones("b")[0]).unwrap();
+            assert!(places.preferred.iter().all(|place| places.requisite.contains(place)));
+            places.preferred.iter().map(|place| place.segments["zone"].as_str()).collect::<String>()
+        };
+        assert_eq!([require("", ""), require("", "cb"), require("abc", "cd")], ["b", "bc", "bca"]);
+    }
+}

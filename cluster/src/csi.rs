@@ -1,0 +1,87 @@
+//! Decisions about the volumes of CSI drivers. The leader makes all calls for a volume, one at a time, through the agents.
+//!
+//! * `plan`: finds what a volume needs next; `call`: the calls, and how they change a volume's record
+//! * `retries`: decides when a failed call is repeated; `plugins`: finds the containers that answer calls
+//! * `copies`: changes of the record for snapshots and restores
+
+mod call;
+mod copies;
+mod plan;
+mod plugins;
+mod retries;
+
+pub use call::{Action, Call, CallError, ErrorKind};
+pub use copies::{add_snapshot, finish_restore, start_restore};
+pub use plan::{Plan, explain_task, plan_volume};
+pub(crate) use plugins::describe_places;
+pub use plugins::{find_controller, find_node_plugin, is_reachable};
+pub use retries::Retries;
+
+use crate::{
+    ids::NodeId,
+    model::{CsiHandle, CsiObject, CsiOrigin, CsiVolume, Volume},
+    state::State,
+};
+
+/// Length of the part of a key that users recognize. Storage services allow names of about 63 characters.
+const MAX_KEY_PREFIX: usize = 32;
+
+/// Returns the record of a volume whose first task is being placed.
+pub(crate) fn create_record(state: &State, volume: &Volume) -> CsiVolume {
+    let cluster = state.cluster().map_or("", |cluster| &cluster.id);
+    let key = create_key(&volume.name, &format!("{cluster} {} {}", volume.name, state.now().0));
+    let existing = volume.spec.csi.as_ref().map(|spec| &spec.existing_id).filter(|id| !id.is_empty());
+    let handle = existing.map(|id| CsiHandle {
+        id: id.clone(),
+        context: volume.spec.options.clone(),
+        ..CsiHandle::default()
+    });
+    let origin = if handle.is_some() { CsiOrigin::Existing } else { CsiOrigin::Empty };
+    CsiVolume {
+        identity: key.clone(),
+        revision: 0,
+        storage: CsiObject { key, origin, requested: None, handle },
+        attachments: Default::default(),
+        copies: Default::default(),
+        refusals: Default::default(),
+        failures: Default::default(),
+    }
+}
+
+/// Returns a name that every driver accepts: the start of `name`, and a hash of `unique`.
+fn create_key(name: &str, unique: &str) -> String {
+    // FNV-1a. All replicas must compute the same key, and the standard library's hash may change between versions.
+    let hash = unique
+        .bytes()
+        .fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3));
+    let simplify = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' };
+    let prefix: String = name.chars().take(MAX_KEY_PREFIX).map(simplify).collect();
+    format!("wharf-{prefix}-{hash:016x}")
+}
+
+/// Records that a user has declared these machines to be off. Their attachments then end without them, unless a task still
+/// counts as running there.
+pub fn give_up_nodes(state: &State, csi: &mut CsiVolume, nodes: &[NodeId]) {
+    for (_, attachment) in csi.attachments.iter_mut().filter(|(node, _)| nodes.contains(node)) {
+        if attachment.tasks.iter().all(|id| state.task(*id).is_none_or(|task| task.is_final())) {
+            (attachment.is_given_up, attachment.is_leaving) = (true, true);
+        }
+    }
+}
+
+/// Returns the action and the message with which the history shows a change of a record, if users need one.
+pub(crate) fn describe_change(old: &CsiVolume, new: &CsiVolume) -> Option<(&'static str, String)> {
+    let mut failures = new.failures.iter().filter(|(purpose, _)| !old.failures.contains_key(*purpose));
+    if let Some((purpose, reason)) = failures.next() {
+        return Some(("driver failed", format!("cannot {purpose}: {reason}")));
+    }
+    let find_only_in = |first: &CsiVolume, second: &CsiVolume| {
+        let is_attached =
+            |csi: &CsiVolume, node| csi.attachments.get(node).is_some_and(|found| found.context.is_some());
+        let mut attachments = first.attachments.iter();
+        let found = attachments.find(|(node, _)| is_attached(first, *node) && !is_attached(second, *node));
+        found.map(|(_, attachment)| attachment.node_name.clone())
+    };
+    let attached = find_only_in(new, old).map(|node| ("attached", node));
+    attached.or_else(|| Some(("detached", find_only_in(old, new)?)))
+}

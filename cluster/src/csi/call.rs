@@ -1,0 +1,155 @@
+//! Calls to a driver, and what a volume's record says before and after each of them.
+
+use crate::{
+    ids::{NodeId, TaskId, Timestamp},
+    model::{CsiAttachment, CsiCopyState, CsiHandle, CsiObject, CsiOrigin, CsiRefusal, CsiVolume, Topology},
+};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Time for which tasks avoid a node for which the driver has had no room, in milliseconds.
+const REFUSAL_TIME: u64 = 60_000;
+
+/// Request to a plugin. It can be repeated any number of times.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Call {
+    /// Purpose for users, such as `attach it to a1`. No two calls of a plan have the same one.
+    pub purpose: String,
+    /// Node whose agent makes the call.
+    pub node: NodeId,
+    /// Task and process id of the plugin. `None` lets the agent confirm that nothing is mounted.
+    pub plugin: Option<(TaskId, u32)>,
+    /// Key of the volume or snapshot.
+    pub key: String,
+    /// The driver's id of it; empty if it is to be created.
+    pub id: String,
+    /// Context of the volume, for attaching and mounting.
+    pub context: BTreeMap<String, String>,
+    /// Work to do.
+    pub action: Action,
+}
+
+/// Work of a call. `node` is the node of an attachment, and `node_id` the driver's id of it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(missing_docs, reason = "the variants explain their fields")]
+pub enum Action {
+    /// Creates a volume in `place` or a snapshot. `for_node` has a task that waits for the volume in this place.
+    Create { origin: CsiOrigin, place: Topology, for_node: Option<NodeId> },
+    /// Deletes a volume or a snapshot.
+    Delete { origin: CsiOrigin },
+    /// Attaches the volume to a node.
+    Attach { node: NodeId, node_id: String },
+    /// Stages and publishes the volume on the node of the call, and lets `tasks` use it. `context` comes from `Attach`.
+    Mount { context: BTreeMap<String, String>, tasks: BTreeSet<TaskId> },
+    /// Unpublishes and unstages the volume on the node of the call.
+    Unmount,
+    /// Detaches the volume from a node. With `may_be_gone`, the driver need not know the volume or the node any more.
+    Detach { node: NodeId, node_id: String, may_be_gone: bool },
+}
+
+/// Failure of a call.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CallError {
+    /// Meaning for the next steps.
+    pub kind: ErrorKind,
+    /// Reason, for users.
+    pub message: String,
+}
+
+/// Meaning of a failure.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ErrorKind {
+    /// The call may have had its effect, and may succeed later.
+    Temporary,
+    /// The driver does not know the volume, the snapshot or the node.
+    NotFound,
+    /// The storage is full, or the node has its largest number of volumes.
+    NoRoom,
+    /// The same call would fail again.
+    Permanent,
+}
+
+impl Call {
+    /// Records that the call may have had its effect. The result must be stored before the call is made.
+    pub fn record_start(&self, csi: &mut CsiVolume) {
+        match &self.action {
+            Action::Create { place, .. } => {
+                self.change_object(csi, |object| object.requested = Some(place.clone()));
+            }
+            Action::Delete { .. } => {}
+            Action::Attach { node, .. } => change_attachment(csi, *node, |own| own.needs_detach = true),
+            Action::Mount { .. } => change_attachment(csi, self.node, |own| own.needs_unmount = true),
+            Action::Unmount => change_attachment(csi, self.node, |own| own.mounted_by = None),
+            Action::Detach { node, .. } => change_attachment(csi, *node, |own| own.is_leaving = true),
+        }
+    }
+
+    /// Records the result of the call.
+    pub fn record_result(&self, csi: &mut CsiVolume, result: &Result<CsiHandle, CallError>, now: Timestamp) {
+        match result {
+            Ok(answer) => self.record_success(csi, answer),
+            Err(error) if error.kind == ErrorKind::NotFound && self.is_done_if_missing() => {
+                self.record_success(csi, &CsiHandle::default());
+            }
+            Err(error) => self.record_failure(csi, error, now),
+        }
+    }
+
+    fn is_done_if_missing(&self) -> bool {
+        matches!(self.action, Action::Delete { .. } | Action::Detach { may_be_gone: true, .. })
+    }
+
+    fn record_success(&self, csi: &mut CsiVolume, answer: &CsiHandle) {
+        csi.failures.remove(&self.purpose);
+        match &self.action {
+            Action::Create { .. } => self.change_object(csi, |object| object.handle = Some(answer.clone())),
+            Action::Delete { .. } => {
+                self.change_object(csi, |object| (object.requested, object.handle) = (None, None));
+            }
+            Action::Attach { node, .. } => {
+                change_attachment(csi, *node, |own| own.context = Some(answer.context.clone()));
+            }
+            Action::Mount { tasks, .. } => change_attachment(csi, self.node, |own| {
+                own.mounted_by = self.plugin.filter(|_| own.tasks.is_subset(tasks));
+            }),
+            Action::Unmount => change_attachment(csi, self.node, |own| own.needs_unmount = false),
+            Action::Detach { node, .. } => {
+                change_attachment(csi, *node, |own| (own.needs_detach, own.context) = (false, None));
+            }
+        }
+    }
+
+    fn record_failure(&self, csi: &mut CsiVolume, error: &CallError, now: Timestamp) {
+        let reason = || error.message.clone();
+        csi.failures.insert(self.purpose.clone(), reason());
+        let refused_node = match &self.action {
+            // The specification says that these errors create nothing. `NotFound` concerns the source of the data.
+            Action::Create { for_node, .. } if error.kind != ErrorKind::Temporary => {
+                self.change_object(csi, |object| {
+                    object.requested.take_if(|_| object.handle.is_none());
+                });
+                let copy = csi.copies.values_mut().find(|copy| copy.object.key == self.key);
+                if let Some(copy) = copy.filter(|copy| copy.state == CsiCopyState::Pending) {
+                    copy.state = CsiCopyState::Refused(reason());
+                }
+                *for_node
+            }
+            Action::Attach { node, .. } => Some(*node),
+            _ => None,
+        };
+        if let Some(node) = refused_node.filter(|_| error.kind == ErrorKind::NoRoom) {
+            csi.refusals.insert(node, CsiRefusal { reason: reason(), until: now.plus(REFUSAL_TIME) });
+        }
+    }
+
+    fn change_object(&self, csi: &mut CsiVolume, change: impl FnOnce(&mut CsiObject)) {
+        if let Some(object) = csi.find_object_mut(&self.key) {
+            change(object);
+        }
+    }
+}
+
+fn change_attachment(csi: &mut CsiVolume, node: NodeId, change: impl FnOnce(&mut CsiAttachment)) {
+    if let Some(attachment) = csi.attachments.get_mut(&node) {
+        change(attachment);
+    }
+}

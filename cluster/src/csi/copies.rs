@@ -1,0 +1,82 @@
+//! Changes of a volume's record for snapshots and restores. The volume's plan then has the calls.
+//!
+//! A restore makes a new volume in the driver, which replaces the previous one. That one stays as a snapshot: some drivers
+//! would refuse to delete it while it has snapshots, and others would delete these with it.
+
+use super::create_key;
+use crate::{
+    ids::Timestamp,
+    model::{CsiCopy, CsiCopyState, CsiObject, CsiOrigin, CsiVolume},
+};
+
+/// Requests a snapshot.
+///
+/// # Errors
+/// Returns the reason why it is not possible, as the rest of a sentence about the volume.
+pub fn add_snapshot(csi: &mut CsiVolume, name: &str, now: Timestamp) -> Result<(), String> {
+    let handle = csi.storage.handle.as_ref().ok_or("has not been created yet")?;
+    add_copy(csi, name, CsiOrigin::SnapshotOf(handle.id.clone()), now)
+}
+
+fn add_copy(csi: &mut CsiVolume, name: &str, origin: CsiOrigin, now: Timestamp) -> Result<(), String> {
+    check_name_is_free(csi, name)?;
+    let key = create_key(name, &format!("{} {} {}", csi.identity, csi.revision, now.0));
+    let object = CsiObject { key, origin, requested: None, handle: None };
+    csi.copies.insert(name.to_owned(), CsiCopy { object, created: now, state: CsiCopyState::Pending });
+    Ok(())
+}
+
+fn check_name_is_free(csi: &CsiVolume, name: &str) -> Result<(), String> {
+    match csi.copies.get(name).map(|copy| &copy.state) {
+        None => Ok(()),
+        Some(CsiCopyState::Kept) => Err(format!("already has a snapshot {name}: choose another name")),
+        Some(_) => Err(format!("is still deleting a snapshot {name}; try again later")),
+    }
+}
+
+/// Prepares the restore of `snapshot`. Returns the name of the copy that [`finish_restore`] needs once the driver has created
+/// it. `previous` is the name that the present data will get.
+///
+/// # Errors
+/// Returns the reason why it is not possible, as the rest of a sentence about the volume.
+pub fn start_restore(
+    csi: &mut CsiVolume,
+    snapshot: &str,
+    previous: &str,
+    now: Timestamp,
+) -> Result<String, String> {
+    let copy = csi.copies.get(snapshot).filter(|copy| copy.state == CsiCopyState::Kept);
+    let object = &copy.ok_or_else(|| format!("has no snapshot {snapshot}"))?.object;
+    let handle = object.handle.as_ref().filter(|handle| !handle.is_incomplete);
+    let handle = handle.ok_or_else(|| format!("has no complete snapshot {snapshot} yet; try again later"))?;
+    if !object.origin.is_snapshot() {
+        check_name_is_free(csi, previous)?;
+        return Ok(snapshot.to_owned());
+    }
+    add_copy(csi, previous, CsiOrigin::FromSnapshot(handle.id.clone()), now)?;
+    Ok(previous.to_owned())
+}
+
+/// Makes the copy `source` the volume, and keeps the present data under the name `previous`.
+///
+/// # Errors
+/// Returns the reason why it is not possible, as the rest of a sentence about the volume.
+pub fn finish_restore(
+    csi: &mut CsiVolume,
+    source: &str,
+    previous: &str,
+    now: Timestamp,
+) -> Result<(), String> {
+    if let Some(attachment) = csi.attachments.values().find(|attachment| attachment.is_active()) {
+        return Err(format!("is still attached to {}", attachment.node_name));
+    }
+    let is_usable = |copy: &CsiCopy| copy.state != CsiCopyState::Removing && copy.object.handle.is_some();
+    let copy = csi.copies.get(source).filter(|copy| is_usable(copy));
+    let restored = copy.ok_or("has lost the restored data; try again")?.object.clone();
+    csi.copies.remove(source);
+    let object = std::mem::replace(&mut csi.storage, restored);
+    csi.copies.insert(previous.to_owned(), CsiCopy { object, created: now, state: CsiCopyState::Kept });
+    // The remaining ones belong to the previous data.
+    csi.attachments.values_mut().for_each(|attachment| attachment.is_leaving = true);
+    Ok(())
+}

@@ -1,0 +1,160 @@
+//! Compares the record of a volume with its tasks, and finds what it needs next. The order is: create, attach, mount, and
+//! after the end of the last task on a node: unmount, detach.
+//!
+//! `admission` decides which tasks may use the volume, `attachments` brings it to their nodes and takes it away again, and
+//! `objects` creates and deletes it and its snapshots.
+
+mod admission;
+mod attachments;
+mod objects;
+
+use super::{Action, Call, find_controller};
+use crate::{
+    command::Command,
+    ids::{NodeId, TaskId, Timestamp},
+    model::{CsiPlugin, CsiSpec, CsiVolume, DesiredState, Task, TaskState, Topology, Volume},
+    state::State,
+};
+use std::{collections::BTreeMap, sync::Arc};
+
+/// Largest number of reasons in a description.
+const MAX_REASONS: usize = 3;
+
+/// Next steps of a volume.
+#[derive(Debug, Default)]
+pub struct Plan {
+    /// Command that has to be applied before any call. The volume is then planned again.
+    pub command: Option<Command>,
+    /// Calls that may be made in any order, one at a time.
+    pub calls: Vec<Call>,
+    /// Reasons why something cannot be done now, for users.
+    pub obstacles: Vec<String>,
+}
+
+impl Plan {
+    /// Returns whether a call has failed, or something cannot be done now.
+    #[must_use]
+    pub fn is_stuck(&self, csi: &CsiVolume) -> bool {
+        !self.obstacles.is_empty() || self.calls.iter().any(|call| csi.failures.contains_key(&call.purpose))
+    }
+
+    /// Returns what the volume waits for, or an empty text.
+    #[must_use]
+    pub fn describe(&self, csi: &CsiVolume) -> String {
+        let (mut reasons, mut progress) = (Vec::new(), Vec::new());
+        for Call { purpose, .. } in &self.calls {
+            match csi.failures.get(purpose) {
+                Some(reason) => reasons.push(format!("cannot {purpose}: {reason}")),
+                None => progress.push(format!("the driver is asked to {purpose}")),
+            }
+        }
+        reasons.extend(self.obstacles.iter().cloned().chain(progress));
+        reasons.truncate(MAX_REASONS);
+        reasons.join("; ")
+    }
+}
+
+struct Planner<'a> {
+    state: &'a State,
+    volume: &'a Volume,
+    spec: &'a CsiSpec,
+    /// Placed tasks with the volume that have not ended.
+    users: &'a [&'a Arc<Task>],
+    now: Timestamp,
+    /// The record with the changes that need no call.
+    csi: CsiVolume,
+    /// Tasks that have to be replaced on another node.
+    misplaced: Vec<TaskId>,
+    plan: Plan,
+}
+
+/// Returns the next steps of a volume. `users` are its placed tasks that have not ended. `has_job` is true while a snapshot or
+/// restore of the volume runs.
+#[must_use]
+pub fn plan_volume(
+    state: &State,
+    volume: &Volume,
+    users: &[&Arc<Task>],
+    has_job: bool,
+    now: Timestamp,
+) -> Plan {
+    let Some(current) = volume.csi.as_deref() else { return Plan::default() };
+    let default = CsiSpec::default();
+    let spec = volume.spec.csi.as_deref().unwrap_or(&default);
+    let (csi, plan) = (current.clone(), Plan::default());
+    let mut planner = Planner { state, volume, spec, users, now, csi, misplaced: Vec::new(), plan };
+    planner.forget_ended_tasks();
+    let waiting = planner.admit_tasks();
+    planner.plan_attachments(&waiting);
+    let is_deleted = planner.plan_objects(&waiting, has_job);
+    let Planner { mut csi, misplaced, mut plan, .. } = planner;
+    csi.failures.retain(|purpose, _| plan.calls.iter().any(|call| call.purpose == *purpose));
+    let name = || volume.name.to_string();
+    plan.command = if !misplaced.is_empty() {
+        let tasks = misplaced.into_iter().map(|task| (task, DesiredState::Shutdown)).collect();
+        Some(Command::SetDesired { tasks })
+    } else if is_deleted {
+        Some(Command::ForgetCsiVolume { name: name(), identity: csi.identity })
+    } else {
+        (csi != *current).then(|| Command::UpdateCsiVolume { name: name(), csi: Arc::new(csi) })
+    };
+    plan
+}
+
+/// Returns why a task that should run does not have one of its CSI volumes yet.
+#[must_use]
+pub fn explain_task(state: &State, task: &Task) -> Option<String> {
+    let is_waiting = task.desired == DesiredState::Running && task.status.state < TaskState::Starting;
+    let node = task.node.filter(|_| is_waiting && task.is_wanted())?;
+    state.volumes_of(task).iter().find_map(|name| {
+        let volume = state.volume(name)?;
+        let csi = volume.csi.as_ref()?;
+        let attachment = csi.attachments.get(&node);
+        if attachment.is_some_and(|own| own.tasks.contains(&task.id) && own.mounted_by.is_some()) {
+            return None;
+        }
+        let (users, has_job): (Vec<_>, _) = (state.tasks_using_volume(name).collect(), true);
+        let reason = plan_volume(state, volume, &users, has_job, state.now()).describe(csi);
+        Some(format!("waits for volume {name}{}{reason}", if reason.is_empty() { "" } else { ": " }))
+    })
+}
+
+impl<'a> Planner<'a> {
+    fn driver(&self) -> &'a str {
+        &self.volume.spec.driver
+    }
+
+    fn add_obstacle(&mut self, reason: String) {
+        if !self.plan.obstacles.contains(&reason) {
+            self.plan.obstacles.push(reason);
+        }
+    }
+
+    /// Returns the places from which the volume can be reached.
+    fn list_places(&self) -> Vec<Topology> {
+        self.csi.storage.handle.as_ref().map(|handle| handle.topology.clone()).unwrap_or_default()
+    }
+
+    /// Returns a controller for a volume in `places` and its node, or records why there is none.
+    fn choose_controller(&mut self, places: &[Topology]) -> Option<(NodeId, &'a CsiPlugin)> {
+        let found = find_controller(self.state, self.driver(), places);
+        found.map(|(node, plugin)| (node.id, plugin)).map_err(|reason| self.add_obstacle(reason)).ok()
+    }
+
+    /// Adds a call about the object with this key and id.
+    fn add_call(
+        &mut self,
+        purpose: String,
+        (node, plugin): (NodeId, Option<&CsiPlugin>),
+        (key, id): (&str, &str),
+        action: Action,
+    ) {
+        let context = match (&action, &self.csi.storage.handle) {
+            (Action::Attach { .. } | Action::Mount { .. }, Some(handle)) => handle.context.clone(),
+            _ => BTreeMap::new(),
+        };
+        let (plugin, key, id) =
+            (plugin.map(|plugin| (plugin.task, plugin.pid)), key.to_owned(), id.to_owned());
+        self.plan.calls.push(Call { purpose, node, plugin, key, id, context, action });
+    }
+}

@@ -1,0 +1,146 @@
+//! Decides which tasks may use a volume. An agent starts only tasks that were admitted here, so this is what prevents a
+//! second writer.
+
+use super::Planner;
+use crate::{
+    csi::{find_node_plugin, is_reachable},
+    model::{CsiAttachment, CsiPlugin, CsiSharing, DesiredState, Node, NodeState, Task},
+};
+
+impl<'a> Planner<'a> {
+    /// Removes ended tasks and old refusals from the record.
+    pub(super) fn forget_ended_tasks(&mut self) {
+        for (node, attachment) in &mut self.csi.attachments {
+            let count = attachment.tasks.len();
+            attachment.tasks.retain(|id| self.state.task(*id).is_some_and(|task| !task.is_final()));
+            if attachment.tasks.len() < count {
+                attachment.last_used = self.now;
+            }
+            if self.state.node(*node).is_none() {
+                (attachment.is_given_up, attachment.is_leaving, attachment.needs_unmount) =
+                    (true, true, false);
+            }
+        }
+        self.csi.refusals.retain(|_, refusal| refusal.until > self.now);
+    }
+
+    /// Admits the tasks that should run, the oldest first. Returns the nodes of those that still wait, with their plugins.
+    pub(super) fn admit_tasks(&mut self) -> Vec<(&'a Node, &'a CsiPlugin)> {
+        let mut tasks: Vec<&Task> = self.users.iter().map(|task| &***task).collect();
+        tasks.retain(|task| task.is_wanted() && task.desired == DesiredState::Running);
+        tasks.sort_by_key(|task| task.id);
+        let mut waiting = Vec::new();
+        for task in tasks {
+            let Some(node) = task.node.and_then(|node| self.state.node(node)) else { continue };
+            let attachment = self.csi.attachments.get(&node.id);
+            let is_admitted = attachment.is_some_and(|own| own.tasks.contains(&task.id));
+            if is_admitted && attachment.is_some_and(|own| own.context.is_some()) {
+                continue;
+            }
+            let plugin = match self.check_node(task, node) {
+                Ok(plugin) => plugin,
+                Err(reason) => {
+                    self.add_obstacle(reason);
+                    continue;
+                }
+            };
+            if !is_admitted && !self.admit(task, node, plugin) {
+                waiting.push((&**node, plugin));
+            }
+        }
+        waiting
+    }
+
+    /// Returns the plugin of a task's node, or why the node cannot get the volume. Marks the task if another node is better.
+    fn check_node(&mut self, task: &Task, node: &'a Node) -> Result<&'a CsiPlugin, String> {
+        let name = &node.name;
+        let plugin = find_node_plugin(self.state, node, self.driver())
+            .map_err(|reason| format!("{reason} on {name}"))?;
+        let reason = match self.csi.refusals.get(&node.id) {
+            Some(refusal) => format!("the driver has no room for it on {name}: {}", refusal.reason),
+            None if !is_reachable(&self.list_places(), &plugin.topology) => {
+                format!("it cannot be reached from {name}")
+            }
+            None => match self.find_lasting_node().filter(|other| other.id != node.id) {
+                Some(other) => format!("it is in use on {}", other.name),
+                None => return Ok(plugin),
+            },
+        };
+        // Nothing would replace the task of a run.
+        if self.state.service(task.service).is_some_and(|service| !service.is_run()) {
+            self.misplaced.push(task.id);
+        }
+        Err(reason)
+    }
+
+    /// Returns the node that is going to keep a volume for one node. Tasks were placed elsewhere while that node was down.
+    fn find_lasting_node(&self) -> Option<&'a Node> {
+        let attachments = self.csi.attachments.values().filter(|_| self.spec.is_for_one_node());
+        let tasks =
+            attachments.flat_map(|attachment| &attachment.tasks).filter_map(|id| self.state.task(*id));
+        let mut nodes = tasks.filter(|task| task.is_wanted()).filter_map(|task| self.state.node(task.node?));
+        nodes
+            .find(|node| node.status.state == NodeState::Ready && !node.must_release_tasks())
+            .map(|node| &**node)
+    }
+
+    /// Adds a task to the attachment of its node. Returns false if it has to wait.
+    fn admit(&mut self, task: &Task, node: &Node, plugin: &CsiPlugin) -> bool {
+        let Some(volume_id) = self.csi.storage.handle.as_ref().map(|handle| handle.id.clone()) else {
+            return false;
+        };
+        if let Some(reason) = self.find_conflict(task, node) {
+            self.add_obstacle(reason);
+            return false;
+        }
+        let key = self.csi.storage.key.clone();
+        let attachment = self.csi.attachments.entry(node.id).or_insert_with(|| CsiAttachment {
+            node_name: node.name.clone(),
+            node_id: plugin.node_id.clone(),
+            key,
+            volume_id,
+            ..CsiAttachment::default()
+        });
+        attachment.tasks.insert(task.id);
+        attachment.mounted_by = None;
+        true
+    }
+
+    /// Returns why a task cannot use the volume beside those that were admitted.
+    fn find_conflict(&self, task: &Task, node: &Node) -> Option<String> {
+        for (id, attachment) in &self.csi.attachments {
+            let (name, is_own_node) = (&attachment.node_name, *id == node.id);
+            let excludes_node = !is_own_node && self.spec.is_for_one_node();
+            let mut others = attachment.tasks.iter().filter_map(|id| self.state.task(*id));
+            let other = others.find(|other| excludes_node || self.exclude_each_other(task, other));
+            if let Some(other) = other {
+                let is_down = self.state.node(*id).is_some_and(|node| node.status.state == NodeState::Down);
+                let hint = match is_down {
+                    true => format!(", which is down (if the machine is off: wharf node down {name})"),
+                    false => String::new(),
+                };
+                return Some(format!("{} uses it on {name}{hint}", self.state.task_name(other)));
+            }
+            if excludes_node && attachment.is_active() || is_own_node && attachment.is_leaving {
+                return Some(format!("it has to leave {name} first"));
+            }
+        }
+        None
+    }
+
+    fn exclude_each_other(&self, first: &Task, second: &Task) -> bool {
+        match self.spec.sharing {
+            CsiSharing::All | CsiSharing::ReadOnly => false,
+            CsiSharing::None => true,
+            CsiSharing::OneWriter => self.may_write(first) && self.may_write(second),
+        }
+    }
+
+    fn may_write(&self, task: &Task) -> bool {
+        let mounts = self.state.template_of(task).into_iter().flat_map(|template| &template.container.mounts);
+        // The names of the task's volumes have the order of their mounts.
+        let mut mounts =
+            mounts.filter(|mount| mount.volume_name().is_some()).zip(self.state.volumes_of(task));
+        mounts.any(|(mount, name)| *name == *self.volume.name && !mount.read_only)
+    }
+}

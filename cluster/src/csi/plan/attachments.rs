@@ -1,0 +1,97 @@
+//! Brings a volume to the nodes with admitted tasks, and takes it from the others.
+
+use super::Planner;
+use crate::{
+    csi::{Action, find_node_plugin},
+    ids::NodeId,
+    model::{CsiAttachment, CsiOrigin, CsiPlugin, CsiRole, Node, NodeState},
+};
+use std::collections::BTreeMap;
+
+/// Time for which a node keeps a volume that nobody needs, in milliseconds. Its last task may get a successor there.
+const LINGER_TIME: u64 = 2_000;
+
+impl Planner<'_> {
+    /// Plans the next step of each attachment. `waiting` has the nodes of tasks that were not admitted.
+    pub(super) fn plan_attachments(&mut self, waiting: &[(&Node, &CsiPlugin)]) {
+        for (node, attachment) in self.csi.attachments.clone() {
+            if !attachment.tasks.is_empty() {
+                self.bring(node, &attachment);
+            } else if !self.may_stay(node, &attachment, waiting) {
+                self.take_away(node, &attachment);
+            }
+        }
+    }
+
+    fn bring(&mut self, id: NodeId, attachment: &CsiAttachment) {
+        let (name, object) = (&attachment.node_name, (&*attachment.key, &*attachment.volume_id));
+        let Some(context) = attachment.context.clone() else { return self.attach(id, attachment) };
+        let Some(node) = self.state.node(id).filter(|node| node.status.state == NodeState::Ready) else {
+            return;
+        };
+        match find_node_plugin(self.state, node, self.driver()) {
+            Ok(plugin) if attachment.mounted_by == Some((plugin.task, plugin.pid)) => {}
+            Ok(plugin) => {
+                let action = Action::Mount { context, tasks: attachment.tasks.clone() };
+                self.add_call(format!("mount it on {name}"), (id, Some(plugin)), object, action);
+            }
+            Err(reason) => self.add_obstacle(format!("{reason} on {name}")),
+        }
+    }
+
+    fn attach(&mut self, node: NodeId, attachment: &CsiAttachment) {
+        if self.csi.refusals.contains_key(&node) {
+            return;
+        }
+        // Only a driver whose volumes exist already can do without a controller.
+        let needs_controller = self.csi.storage.origin != CsiOrigin::Existing
+            || self.state.services_of_csi_driver(self.driver(), CsiRole::Controller).next().is_some();
+        if needs_controller {
+            let Some((agent, plugin)) = self.choose_controller(&self.list_places()) else { return };
+            if plugin.can_attach {
+                let (purpose, node_id) =
+                    (format!("attach it to {}", attachment.node_name), &attachment.node_id);
+                let action = Action::Attach { node, node_id: node_id.clone() };
+                let object = (&*attachment.key, &*attachment.volume_id);
+                return self.add_call(purpose, (agent, Some(plugin)), object, action);
+            }
+        }
+        self.csi.attachments.entry(node).and_modify(|own| own.context = Some(BTreeMap::new()));
+    }
+
+    /// Returns whether a node keeps the volume without an admitted task, because it will probably need it again.
+    fn may_stay(&self, node: NodeId, attachment: &CsiAttachment, waiting: &[(&Node, &CsiPlugin)]) -> bool {
+        let is_needed_elsewhere =
+            self.spec.is_for_one_node() && waiting.iter().any(|(other, _)| other.id != node);
+        let must_go = attachment.is_leaving
+            || attachment.context.is_none()
+            || is_needed_elsewhere
+            || self.volume.removing
+            || self.volume.hold.is_some()
+            || self.state.node(node).is_none_or(|node| node.must_release_tasks());
+        let has_next_task = || self.users.iter().any(|task| task.node == Some(node) && task.is_wanted());
+        !must_go && (self.now < attachment.last_used.plus(LINGER_TIME) || has_next_task())
+    }
+
+    fn take_away(&mut self, id: NodeId, attachment: &CsiAttachment) {
+        let (name, object) = (&attachment.node_name, (&*attachment.key, &*attachment.volume_id));
+        let ready_node = self.state.node(id).filter(|node| node.status.state == NodeState::Ready);
+        if let Some(node) = ready_node.filter(|_| attachment.needs_unmount) {
+            let plugin = find_node_plugin(self.state, node, self.driver()).ok();
+            self.add_call(format!("unmount it on {name}"), (id, plugin), object, Action::Unmount);
+        } else if attachment.needs_unmount && !attachment.is_given_up {
+            // The machine may only be cut off, and its kernel may still write to the mounted file system.
+            self.add_obstacle(format!(
+                "it is still mounted on {name}, which does not respond (if the machine is off: wharf node down {name})"
+            ));
+        } else if attachment.needs_detach {
+            let Some((agent, plugin)) = self.choose_controller(&self.list_places()) else { return };
+            let may_be_gone = attachment.is_given_up || attachment.context.is_none() || self.volume.removing;
+            let action = Action::Detach { node: id, node_id: attachment.node_id.clone(), may_be_gone };
+            self.add_call(format!("detach it from {name}"), (agent, Some(plugin)), object, action);
+        } else if !attachment.needs_unmount || self.volume.removing {
+            self.csi.attachments.remove(&id);
+        }
+        // Otherwise, the record stays so that the node unmounts the volume when it returns. It blocks no other node.
+    }
+}

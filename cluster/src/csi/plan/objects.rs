@@ -1,0 +1,100 @@
+//! Creates and deletes a volume and its snapshots in their driver.
+
+use super::Planner;
+use crate::{
+    csi::Action,
+    ids::NodeId,
+    model::{CsiCopyState, CsiObject, CsiOrigin, CsiPlugin, Node, Topology},
+};
+
+impl Planner<'_> {
+    /// Plans the calls for all objects. `waiting` has the nodes of tasks that were not admitted. Returns true if the volume is
+    /// being removed, and nothing is left of it.
+    pub(super) fn plan_objects(&mut self, waiting: &[(&Node, &CsiPlugin)], has_job: bool) -> bool {
+        // Nothing is deleted before the last node has lost the volume.
+        if self.volume.removing && !self.csi.attachments.is_empty() {
+            return false;
+        }
+        self.plan_copies(has_job);
+        let storage = self.csi.storage.clone();
+        if self.volume.removing {
+            // Snapshots come first. But a volume may depend on one, so a failure does not keep it waiting.
+            let mut calls = self.plan.calls.iter();
+            let is_due = calls.all(|call| self.csi.failures.contains_key(&call.purpose));
+            return is_due && self.delete(&storage, "it") && self.csi.copies.is_empty();
+        }
+        if let Some((node, plugin)) = waiting.first().filter(|_| storage.handle.is_none()) {
+            // A request that may have had its effect is repeated unchanged.
+            let place = storage.requested.clone().unwrap_or_else(|| plugin.topology.clone());
+            let for_node = (!place.is_empty() && place == plugin.topology).then_some(node.id);
+            self.create(&storage, "it", place, for_node);
+        }
+        false
+    }
+
+    fn plan_copies(&mut self, has_job: bool) {
+        for (name, mut copy) in self.csi.copies.clone() {
+            let is_abandoned = !has_job && copy.state != CsiCopyState::Kept;
+            if is_abandoned || self.volume.removing {
+                copy.state = CsiCopyState::Removing;
+                self.csi.copies.insert(name.clone(), copy.clone());
+            }
+            let (object, noun) = (&copy.object, format!("its snapshot {name}"));
+            match copy.state {
+                CsiCopyState::Removing => {
+                    // After a restore, a lost node may not have been detached from the previous data yet.
+                    let mut attachments = self.csi.attachments.values();
+                    let is_attached = attachments.any(|own| own.key == object.key && own.is_active());
+                    if !is_attached && self.delete(object, &noun) {
+                        self.csi.copies.remove(&name);
+                    }
+                }
+                CsiCopyState::Refused(_) => {}
+                _ if object.handle.as_ref().is_some_and(|handle| !handle.is_incomplete) => {}
+                CsiCopyState::Pending | CsiCopyState::Kept => {
+                    let place = object.requested.as_ref().or(self.csi.storage.requested.as_ref());
+                    self.create(object, &noun, place.cloned().unwrap_or_default(), None);
+                }
+            }
+        }
+    }
+
+    /// Plans the creation of an object, which users know as `noun`.
+    fn create(&mut self, object: &CsiObject, noun: &str, place: Topology, for_node: Option<NodeId>) {
+        let places = match self.list_places() {
+            places if places.is_empty() && !place.is_empty() => vec![place.clone()],
+            places => places,
+        };
+        let Some((agent, plugin)) = self.choose_controller(&places) else { return };
+        if !plugin.can_create && !object.origin.is_snapshot() {
+            let driver = self.driver();
+            return self.add_obstacle(format!(
+                "CSI driver {driver} cannot create volumes: name an existing one with x-wharf-id in x-cluster-spec"
+            ));
+        }
+        let action = Action::Create { origin: object.origin.clone(), place, for_node };
+        self.add_call(format!("create {noun}"), (agent, Some(plugin)), (&object.key, ""), action);
+    }
+
+    /// Plans the deletion of an object, which users know as `noun`. Returns true if there is nothing to delete.
+    fn delete(&mut self, object: &CsiObject, noun: &str) -> bool {
+        match (&object.handle, &object.requested) {
+            _ if object.origin == CsiOrigin::Existing => return true,
+            (None, None) => return true,
+            // The driver may have created it, and only the same call tells its id.
+            (None, Some(place)) => self.create(object, noun, place.clone(), None),
+            (Some(handle), _) => {
+                // A snapshot has only the place for which its volume was requested.
+                let requested =
+                    object.requested.iter().filter(|place| object.origin.is_snapshot() && !place.is_empty());
+                let places: Vec<Topology> = handle.topology.iter().chain(requested).cloned().collect();
+                if let Some((agent, plugin)) = self.choose_controller(&places) {
+                    let action = Action::Delete { origin: object.origin.clone() };
+                    let object = (&*object.key, &*handle.id);
+                    self.add_call(format!("delete {noun}"), (agent, Some(plugin)), object, action);
+                }
+            }
+        }
+        false
+    }
+}

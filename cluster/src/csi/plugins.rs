@@ -1,0 +1,79 @@
+//! Finds the containers of a driver. An agent's description counts only for a task that the cluster has placed there as
+//! a plugin, so that no other node gets the secrets of volumes.
+
+use crate::{
+    model::{CsiPlugin, CsiRole, Node, NodeState, Topology},
+    state::State,
+};
+
+/// Returns the plugins of a node that do the work of `role`, also those that are not ready.
+fn list_plugins<'a>(
+    state: &State,
+    node: &'a Node,
+    driver: &str,
+    role: CsiRole,
+) -> impl Iterator<Item = &'a CsiPlugin> {
+    node.description.csi_plugins.iter().filter(move |plugin| {
+        let task = state.task(plugin.task).filter(|task| task.node == Some(node.id) && task.is_wanted());
+        // Users of a node's Docker socket can create runs.
+        let task = task.filter(|task| state.service(task.service).is_some_and(|service| !service.is_run()));
+        let declared = task.and_then(|task| state.template_of(task)?.container.csi_driver.as_ref());
+        declared.is_some_and(|declared| declared.name == driver && declared.role.includes(role))
+    })
+}
+
+/// Returns the plugin that mounts a driver's volumes on a node.
+///
+/// # Errors
+/// Returns the reason why there is none, without the name of the node.
+pub fn find_node_plugin<'a>(state: &State, node: &'a Node, driver: &str) -> Result<&'a CsiPlugin, String> {
+    match list_plugins(state, node, driver, CsiRole::Node).min_by_key(|plugin| !plugin.problem.is_empty()) {
+        None => Err(format!("CSI driver {driver} is not running")),
+        Some(plugin) if plugin.problem.is_empty() => Ok(plugin),
+        Some(plugin) => Err(format!("CSI driver {driver} is not ready ({})", plugin.problem)),
+    }
+}
+
+/// Returns a plugin that can create, attach and delete a volume in one of `places`, and its node. Some drivers keep the data
+/// on the node of the plugin, so that a plugin in another place would not know the volume.
+///
+/// # Errors
+/// Returns the reason why there is none.
+pub fn find_controller<'a>(
+    state: &'a State,
+    driver: &str,
+    places: &[Topology],
+) -> Result<(&'a Node, &'a CsiPlugin), String> {
+    let mut reason = format!("no controller of CSI driver {driver} is running");
+    for node in state.nodes().filter(|node| node.status.state == NodeState::Ready) {
+        for plugin in list_plugins(state, node, driver, CsiRole::Controller) {
+            if !plugin.problem.is_empty() {
+                reason = format!("CSI driver {driver} is not ready ({}) on {}", plugin.problem, node.name);
+            } else if plugin.topology.is_empty() || is_reachable(places, &plugin.topology) {
+                return Ok((node, plugin));
+            } else {
+                reason = format!("no controller of CSI driver {driver} runs in {}", describe_places(places));
+            }
+        }
+    }
+    Err(reason)
+}
+
+/// Returns whether a node in the place `node` is within one of `places`. No places mean all.
+#[must_use]
+pub fn is_reachable(places: &[Topology], node: &Topology) -> bool {
+    let is_within = |place: &Topology| {
+        place.iter().all(|(key, value)| {
+            node.iter().any(|(own_key, own_value)| own_key.eq_ignore_ascii_case(key) && own_value == value)
+        })
+    };
+    places.is_empty() || places.iter().any(is_within)
+}
+
+/// Returns places as users read them: `zone=a or zone=b`.
+pub(crate) fn describe_places(places: &[Topology]) -> String {
+    let describe = |place: &Topology| {
+        place.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(",")
+    };
+    places.iter().map(describe).collect::<Vec<_>>().join(" or ")
+}

@@ -1,0 +1,81 @@
+//! Decides when the calls of one volume are repeated. A new leader starts without this knowledge, and so repeats each once.
+
+use super::{Call, ErrorKind};
+use crate::{
+    ids::Timestamp,
+    model::{FileKind, Volume, VolumeSpec},
+    state::State,
+};
+use std::{collections::BTreeMap, sync::Arc};
+
+/// First and longest delay in milliseconds.
+const FIRST_DELAY: u64 = 500;
+const MAX_DELAY: u64 = 60_000;
+
+/// Calls of a volume that were made and are still needed, by their purpose.
+#[derive(Debug, Default)]
+pub struct Retries(BTreeMap<String, Attempt>);
+
+#[derive(Debug)]
+struct Attempt {
+    request: Request,
+    delay: u64,
+    /// Time of the next attempt; `None` if the request has to change first.
+    next: Option<Timestamp>,
+}
+
+/// Everything on which the result of a call depends. After a change, the call is made at once.
+#[derive(Debug, PartialEq)]
+struct Request {
+    call: Call,
+    spec: VolumeSpec,
+    secret_versions: Vec<Arc<str>>,
+}
+
+impl Request {
+    fn new(state: &State, volume: &Volume, call: &Call) -> Self {
+        let secrets = volume.spec.csi.iter().flat_map(|spec| spec.secrets.values());
+        let versions = secrets.filter_map(|name| Some(state.file(FileKind::Secret, name)?.current.clone()));
+        Request { call: call.clone(), spec: volume.spec.clone(), secret_versions: versions.collect() }
+    }
+}
+
+impl Retries {
+    /// Returns those of a plan's calls that may be made now, and forgets calls that are no longer needed.
+    pub fn select_due<'a>(
+        &mut self,
+        state: &State,
+        volume: &Volume,
+        calls: &'a [Call],
+        now: Timestamp,
+    ) -> Vec<&'a Call> {
+        self.0.retain(|purpose, attempt| {
+            let call = calls.iter().find(|call| call.purpose == *purpose);
+            call.is_some_and(|call| attempt.request == Request::new(state, volume, call))
+        });
+        let is_due = |attempt: &Attempt| attempt.next.is_some_and(|next| next <= now);
+        let mut due: Vec<&Call> =
+            calls.iter().filter(|call| self.0.get(&call.purpose).is_none_or(is_due)).collect();
+        // A call that hangs each time must not keep the others of its volume waiting for ever.
+        due.sort_by_key(|call| self.0.get(&call.purpose).map(|attempt| attempt.next));
+        due
+    }
+
+    /// Records the end of a call that was planned for `state`. A successful one is delayed, too, because a snapshot is
+    /// requested until it is complete.
+    pub fn record(
+        &mut self,
+        state: &State,
+        volume: &Volume,
+        call: &Call,
+        error: Option<ErrorKind>,
+        now: Timestamp,
+    ) {
+        let delay = self.0.get(&call.purpose).map_or(FIRST_DELAY, |last| (last.delay * 2).min(MAX_DELAY));
+        let next = (error != Some(ErrorKind::Permanent)).then(|| now.plus(delay));
+        self.0.insert(
+            call.purpose.clone(),
+            Attempt { request: Request::new(state, volume, call), delay, next },
+        );
+    }
+}

@@ -1,0 +1,41 @@
+//! Work for the volumes of CSI drivers. [`wharf_cluster::csi`] makes the decisions.
+//!
+//! * `steps`: loop of the leader that takes the next step of each volume; `agent_call`: has an agent call a plugin
+
+mod agent_call;
+mod steps;
+
+pub(crate) use steps::run;
+
+use std::sync::Arc;
+
+use crate::{core::Core, propose::WriteError};
+use wharf_cluster::{
+    command::Command,
+    model::CsiVolume,
+    state::{Rejection, State},
+};
+
+/// Changes the record of a volume, and repeats that if somebody else has changed it meanwhile. Returns the result of `change`.
+/// If that is an error, the record stays as it is.
+pub(crate) async fn change_record<T>(
+    core: &Core,
+    name: &str,
+    mut change: impl FnMut(&State, &mut CsiVolume) -> Result<T, String>,
+) -> Result<T, String> {
+    loop {
+        let state = core.published.state();
+        let current = state.volume(name).and_then(|volume| volume.csi.as_deref());
+        let current = current.ok_or_else(|| format!("volume {name} was removed"))?;
+        let mut csi = current.clone();
+        let result = change(&state, &mut csi).map_err(|reason| format!("volume {name} {reason}"))?;
+        if csi == *current {
+            return Ok(result);
+        }
+        let command = Command::UpdateCsiVolume { name: name.to_owned(), csi: Arc::new(csi) };
+        match core.proposer.propose_with_retry(command).await {
+            Err(WriteError::Rejected(Rejection::Conflict(_))) => {}
+            proposed => return proposed.map(|_| result).map_err(|error| error.to_string()),
+        }
+    }
+}

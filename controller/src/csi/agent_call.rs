@@ -1,0 +1,105 @@
+//! Has an agent call a plugin on its node, and waits for the result.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use crate::{core::Core, leader::dispatcher::Sessions};
+use wharf_cluster::{
+    csi::{Action, Call, CallError, ErrorKind},
+    model::{CsiHandle, CsiOrigin, FileKind, Volume},
+};
+use wharf_proto::{
+    convert::convert_csi_reply,
+    v1::{
+        CsiCall, CsiCreateVolume, CsiMount, CsiNoArguments, StreamData, csi_call, open_stream::What,
+        stream_data::Data,
+    },
+};
+
+/// Interval at which the agent's session is checked during a call. The agent itself limits the time of the call.
+const SESSION_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(super) async fn call_plugin(
+    core: &Core,
+    sessions: &Sessions,
+    volume: &Volume,
+    call: &Call,
+) -> Result<CsiHandle, CallError> {
+    let failed = |message: String| CallError { kind: ErrorKind::Temporary, message };
+    let node = core.published.state().node_name(call.node);
+    let request = create_request(core, volume, call).map_err(failed)?;
+    let opened = sessions.open_stream(call.node, What::Csi(request)).await;
+    let mut stream = opened.map_err(|error| failed(format!("node {node}: {error}")))?;
+    let session_ended = async {
+        while sessions.is_responding(call.node) {
+            tokio::time::sleep(SESSION_INTERVAL).await;
+        }
+    };
+    let message = tokio::select! {
+        message = stream.inbound.message() => message.ok().flatten(),
+        () = session_ended => None,
+    };
+    match message {
+        Some(StreamData { data: Some(Data::CsiReply(reply)) }) => convert_csi_reply(reply),
+        Some(StreamData { data: Some(Data::Error(reason)) }) => Err(failed(format!("node {node}: {reason}"))),
+        _ => Err(failed(format!("node {node} has not answered"))),
+    }
+}
+
+fn create_request(core: &Core, volume: &Volume, call: &Call) -> Result<CsiCall, String> {
+    use csi_call::Action as Request;
+    let (mut id, none) = (call.id.clone(), CsiNoArguments {});
+    let action = match call.action.clone() {
+        Action::Create { origin: CsiOrigin::SnapshotOf(source), .. } => {
+            id = source;
+            Request::CreateSnapshot(none)
+        }
+        Action::Create { origin, place, .. } => {
+            let snapshot =
+                if let CsiOrigin::FromSnapshot(snapshot) = origin { snapshot } else { String::new() };
+            Request::CreateVolume(CsiCreateVolume {
+                parameters: volume.spec.options.clone(),
+                place,
+                snapshot,
+            })
+        }
+        Action::Delete { origin } if origin.is_snapshot() => Request::DeleteSnapshot(none),
+        Action::Delete { .. } => Request::DeleteVolume(none),
+        Action::Attach { node_id, .. } => Request::Attach(node_id),
+        Action::Detach { node_id, .. } => Request::Detach(node_id),
+        Action::Mount { context, tasks } => {
+            Request::Mount(CsiMount { context, tasks: tasks.iter().map(ToString::to_string).collect() })
+        }
+        Action::Unmount => Request::Unmount(none),
+    };
+    Ok(CsiCall {
+        volume: volume.name.to_string(),
+        driver: volume.spec.driver.clone(),
+        task: call.plugin.map(|(task, _)| task.to_string()).unwrap_or_default(),
+        key: call.key.clone(),
+        id,
+        context: call.context.clone(),
+        spec: volume.spec.csi.as_deref().map(Into::into),
+        secrets: match read_secrets(core, volume) {
+            // The plugin gets none for an unmount. The agent only removes them from its errors.
+            Err(_) if call.action == Action::Unmount => BTreeMap::new(),
+            secrets => secrets?,
+        },
+        action: Some(action),
+    })
+}
+
+/// Returns the decrypted secrets of a volume, by their keys.
+fn read_secrets(core: &Core, volume: &Volume) -> Result<BTreeMap<String, String>, String> {
+    let (state, kind) = (core.published.state(), FileKind::Secret);
+    let read = |(key, name): (&String, &String)| {
+        let file = state.file(kind, name);
+        let stored = file.and_then(|file| Some((file, state.file_version(kind, name, &file.current)?)));
+        let (file, version) = stored.ok_or_else(|| {
+            format!("there is no secret {name}; to create it: wharf secret create {name} FILE")
+        })?;
+        let content = core.vault.decode_content(&state, kind, name, &file.current, version.data.bytes());
+        let text = String::from_utf8(content.map_err(|status| status.message().to_owned())?);
+        Ok((key.clone(), text.map_err(|_| format!("secret {name} is no text, which CSI requires"))?))
+    };
+    volume.spec.csi.iter().flat_map(|spec| &spec.secrets).map(read).collect()
+}

@@ -1,0 +1,182 @@
+//! Conversion of the settings of CSI drivers and their volumes, and of what drivers answer.
+
+use super::{Invalid, check_file_name, keywords::parse_keyword};
+use crate::{limits, v1};
+use std::{collections::BTreeMap, fmt};
+use tonic::Code;
+use wharf_cluster::{
+    csi::{CallError, ErrorKind},
+    model::{CsiDriver, CsiHandle, CsiPlugin, CsiSpec, FileKind, Topology},
+};
+
+/// Longest message of a driver that the cluster stores, in bytes.
+const MAX_MESSAGE_LENGTH: usize = 1000;
+/// Largest size of all texts in an answer or a description. The specification allows 4 KiB for each map.
+const MAX_ANSWER_SIZE: usize = 64 << 10;
+
+impl TryFrom<v1::CsiDriver> for CsiDriver {
+    type Error = Invalid;
+
+    fn try_from(message: v1::CsiDriver) -> Result<Self, Invalid> {
+        limits::check_name("csi_driver.name", &message.name)?;
+        Ok(CsiDriver { name: message.name, role: parse_keyword("csi_driver.role", &message.role)? })
+    }
+}
+
+impl From<&CsiDriver> for v1::CsiDriver {
+    fn from(driver: &CsiDriver) -> Self {
+        v1::CsiDriver { name: driver.name.clone(), role: driver.role.to_string() }
+    }
+}
+
+impl TryFrom<v1::CsiPlugin> for CsiPlugin {
+    type Error = Invalid;
+
+    fn try_from(message: v1::CsiPlugin) -> Result<Self, Invalid> {
+        let task = message.task.parse().map_err(|_| Invalid::new("csi_plugins.task", "is not an id"))?;
+        let mut plugin = CsiPlugin {
+            task,
+            pid: message.pid,
+            problem: limits::truncate(message.problem, MAX_MESSAGE_LENGTH),
+            can_create: message.can_create,
+            can_attach: message.can_attach,
+            can_snapshot: message.can_snapshot,
+            node_id: message.node_id,
+            topology: message.topology,
+            max_volumes: message.max_volumes,
+        };
+        // A faulty driver must not make the description of its whole node invalid.
+        if plugin.node_id.len() + measure(&plugin.topology) > MAX_ANSWER_SIZE {
+            (plugin.node_id, plugin.topology) = Default::default();
+            "its description of the node is too large".clone_into(&mut plugin.problem);
+        }
+        Ok(plugin)
+    }
+}
+
+impl From<&CsiPlugin> for v1::CsiPlugin {
+    fn from(plugin: &CsiPlugin) -> Self {
+        let CsiPlugin {
+            task,
+            pid,
+            problem,
+            can_create,
+            can_attach,
+            can_snapshot,
+            node_id,
+            topology,
+            max_volumes,
+        } = plugin.clone();
+        let task = task.to_string();
+        v1::CsiPlugin {
+            task,
+            pid,
+            problem,
+            can_create,
+            can_attach,
+            can_snapshot,
+            node_id,
+            topology,
+            max_volumes,
+        }
+    }
+}
+
+impl TryFrom<v1::CsiSpec> for CsiSpec {
+    type Error = Invalid;
+
+    fn try_from(message: v1::CsiSpec) -> Result<Self, Invalid> {
+        limits::check_text("fs_type", &message.fs_type)?;
+        limits::check_text("existing_id", &message.existing_id)?;
+        limits::check_texts("mount_flags", message.mount_flags.iter())?;
+        limits::check_texts("secrets", message.secrets.keys())?;
+        message.secrets.values().try_for_each(|name| check_file_name(FileKind::Secret, name))?;
+        let (required_bytes, limit_bytes) = (message.required_bytes, message.limit_bytes);
+        if i64::try_from(required_bytes.max(limit_bytes)).is_err() {
+            return Err(Invalid::new("capacity_range", "is too large"));
+        }
+        if limit_bytes > 0 && limit_bytes < required_bytes {
+            return Err(Invalid::new("capacity_range", "limit_bytes is less than required_bytes"));
+        }
+        let convert_places = |field, places: Vec<v1::CsiTopology>| {
+            limits::check_count(field, places.len())?;
+            let convert = |place: v1::CsiTopology| {
+                limits::check_texts(field, place.segments.keys())?;
+                limits::check_texts(field, place.segments.values()).map(|()| place.segments)
+            };
+            places.into_iter().map(convert).collect::<Result<Vec<Topology>, Invalid>>()
+        };
+        Ok(CsiSpec {
+            scope: parse_keyword("scope", &message.scope)?,
+            sharing: parse_keyword("sharing", &message.sharing)?,
+            fs_type: message.fs_type,
+            mount_flags: message.mount_flags,
+            required_bytes,
+            limit_bytes,
+            requisite: convert_places("requisite", message.requisite)?,
+            preferred: convert_places("preferred", message.preferred)?,
+            secrets: message.secrets,
+            existing_id: message.existing_id,
+        })
+    }
+}
+
+impl From<&CsiSpec> for v1::CsiSpec {
+    fn from(spec: &CsiSpec) -> Self {
+        v1::CsiSpec {
+            scope: spec.scope.to_string(),
+            sharing: spec.sharing.to_string(),
+            fs_type: spec.fs_type.clone(),
+            mount_flags: spec.mount_flags.clone(),
+            required_bytes: spec.required_bytes,
+            limit_bytes: spec.limit_bytes,
+            requisite: spec.requisite.iter().map(Into::into).collect(),
+            preferred: spec.preferred.iter().map(Into::into).collect(),
+            secrets: spec.secrets.clone(),
+            existing_id: spec.existing_id.clone(),
+        }
+    }
+}
+
+impl From<&Topology> for v1::CsiTopology {
+    fn from(place: &Topology) -> Self {
+        v1::CsiTopology { segments: place.clone() }
+    }
+}
+
+/// Converts the result of a call to a driver.
+///
+/// # Errors
+/// When the call has failed, or the answer is too large to be stored.
+pub fn convert_csi_reply(reply: v1::CsiReply) -> Result<CsiHandle, CallError> {
+    let v1::CsiReply { code, error, id, context, topology, bytes, incomplete } = reply;
+    let topology: Vec<Topology> = topology.into_iter().map(|place| place.segments).collect();
+    // An empty place counts, too, so that their number is limited.
+    let size = id.len() + measure(&context) + topology.iter().map(|place| 1 + measure(place)).sum::<usize>();
+    let kind = match Code::from_i32(code) {
+        Code::Ok if size > MAX_ANSWER_SIZE => {
+            let message = "the driver's answer is too large".to_owned();
+            return Err(CallError { kind: ErrorKind::Temporary, message });
+        }
+        Code::Ok => return Ok(CsiHandle { id, context, topology, bytes, is_incomplete: incomplete }),
+        Code::InvalidArgument | Code::AlreadyExists | Code::OutOfRange | Code::Unimplemented => {
+            ErrorKind::Permanent
+        }
+        Code::NotFound => ErrorKind::NotFound,
+        Code::ResourceExhausted => ErrorKind::NoRoom,
+        // This includes missing permissions, which users can grant without a change of the request.
+        _ => ErrorKind::Temporary,
+    };
+    Err(CallError { kind, message: limits::truncate(error, MAX_MESSAGE_LENGTH) })
+}
+
+fn measure(map: &BTreeMap<String, String>) -> usize {
+    map.iter().map(|(key, value)| key.len() + value.len()).sum()
+}
+
+/// Shows the call without its secrets and mount options.
+impl fmt::Debug for v1::CsiCall {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("CsiCall").field("volume", &self.volume).finish_non_exhaustive()
+    }
+}
