@@ -106,6 +106,17 @@ fn a_volume_leaves_a_drained_node_before_its_driver_does() {
 }
 
 #[test]
+fn a_task_moves_with_its_volume_only_by_a_restart() {
+    let (mut rig, _) = start(2);
+    let (task, to) = (rig.world.running("shop/db")[0].id, rig.world.node(1));
+    let refused = rig.world.request(Command::MoveTask { task, to }).unwrap_err();
+    assert!(refused.to_string().contains("belongs to CSI driver disks"), "{refused}");
+    rig.world.request(Command::RestartTaskOn { task, node: to }).unwrap();
+    rig.run(1);
+    assert_eq!(list_nodes(&rig), [to]);
+}
+
+#[test]
 fn the_delays_between_failed_calls_grow() {
     let mut rig = Rig::new(1);
     rig.choose_fault = Box::new(|_| Some(Fault::Refused(ErrorKind::Temporary)));

@@ -82,10 +82,12 @@ pub(super) fn restart_on(state: &State, id: TaskId, node: NodeId) -> EventsResul
     if state.slot_tasks(service, slot).any(|other| other.id != id && other.is_wanted()) {
         return Err(running.reject("is being replaced; try again when its update has ended"));
     }
-    let (placement, allocation) = running.place(state, to)?;
+    // A task that is to run keeps its CSI volumes on its node.
+    let stop = Event::TaskDesired { id, desired: DesiredState::Shutdown };
+    let (placement, allocation) = running.place(&state.with_events(std::slice::from_ref(&stop)), to)?;
     let (successor, desired) = (TaskId(state.next_id), DesiredState::Ready);
     let mut events = vec![
-        Event::TaskDesired { id, desired: DesiredState::Shutdown },
+        stop,
         Event::TaskCreated { id: successor, service, slot, template_version, desired, hold_until: None },
     ];
     events.extend(placement);

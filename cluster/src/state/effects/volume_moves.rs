@@ -46,6 +46,12 @@ pub(super) fn check_movable<'a>(
     let name = &*volume.name;
     check_not_busy(state, volume)?;
     let reject = |reason: String| Err(Rejection::Precondition(format!("volume {name} {reason}")));
+    if state.is_csi_volume(volume) {
+        return reject(format!(
+            "belongs to CSI driver {}, and follows tasks that start on another node",
+            volume.spec.driver
+        ));
+    }
     if volume.is_shared() {
         return reject("is the same on every node".to_owned());
     }
