@@ -142,9 +142,11 @@ impl Restic {
         // The lock of a node that has died must not prevent a restore, and the repository may be read-only.
         let args = ["restore", "--no-lock", "--quiet", "--verify", "--target", ".", "--", id];
         self.launcher.run(&args, Some(directory)).await.map_err(|error| error.message)?;
+        // For a volume with a limit, `_data` has existed before. Other files show that it is not the content of the backup.
+        let is_alone = std::fs::read_dir(directory).is_ok_and(|entries| entries.count() == 1);
         match directory.join("_data").symlink_metadata() {
-            Ok(metadata) if metadata.is_dir() => Ok(()),
-            _ => Err(format!("backup {id} was not made by Wharf: it has no directory _data")),
+            Ok(metadata) if metadata.is_dir() && is_alone => Ok(()),
+            _ => Err(format!("backup {id} was not made by Wharf: it must only have the directory _data")),
         }
     }
 

@@ -117,6 +117,10 @@ impl VolumeMover {
                 return Err(reason);
             }
             (Err(OpenError::Refused(reason)), _) | (_, Err(OpenError::Refused(reason))) => {
+                // Such an agent knows no limits, and would reject the volume's tasks.
+                if state.volume(&self.name).is_some_and(|volume| volume.spec.size_limit().is_some()) {
+                    return Err(format!("it has a size limit, which needs newer agents ({reason})"));
+                }
                 self.client.send_note(format!("the tasks stop during the whole copy ({reason})"));
                 return Ok(None);
             }
