@@ -96,6 +96,10 @@ impl Runner {
             stored = worker.components.secrets.wait_for_files(&spec.files) => stored.map_err(to_text)?,
             () = Self::wait_until_stopping(&mut assignment) => return Err(ended()),
         }
+        // After a power failure, this node would otherwise start the program from its beginning.
+        if !self.record_single_start(task).await {
+            return Err("the node cannot write to its database".to_owned());
+        }
         self.claim_slot(task).await.then_some(()).ok_or_else(ended)
     }
 

@@ -9,7 +9,7 @@ use crate::worker::runner::Runner;
 
 impl Runner {
     /// Stores that the program is about to start, if it may start only once. If that fails, ends the task and returns false.
-    pub(super) async fn record_single_start(&mut self, task: &TaskAssignment) -> bool {
+    pub(in crate::worker) async fn record_single_start(&mut self, task: &TaskAssignment) -> bool {
         if !task.starts_once() {
             return true;
         }
