@@ -48,11 +48,13 @@ pub enum Bug {
     LateRunsDropped,
     /// Tasks may use a volume while its last changes are copied to another node.
     MovingVolumeUsed,
+    /// The new node of a task that is being moved gets it like any other task.
+    ArrivalUnmarked,
 }
 
 impl Bug {
     /// All bugs.
-    pub const ALL: [Bug; 22] = [
+    pub const ALL: [Bug; 23] = [
         Bug::SentBeforeDurable,
         Bug::VoteForgotten,
         Bug::RequestsForgotten,
@@ -75,6 +77,7 @@ impl Bug {
         Bug::LostRunRepeated,
         Bug::LateRunsDropped,
         Bug::MovingVolumeUsed,
+        Bug::ArrivalUnmarked,
     ];
 }
 

@@ -9,7 +9,7 @@
 //! * [`net`], [`packets`], [`stream`], [`agent_disk`]: connections and disks that can lose data
 //! * [`controller`], [`observed_replica`], [`calls`], [`leader`], [`status_exchange`]: a controller;
 //!   [`node`], [`node_task`], [`session`]: an agent
-//! * [`client`], [`workload`]: requests of clients; [`faults`]: faults; [`volumes`]: data of volumes, and their moves
+//! * [`client`], [`workload`]: requests of clients; [`faults`]: faults; [`volumes`], [`moves`]: data of volumes, and moves of volumes and tasks
 
 pub mod agent_disk;
 pub mod calls;
@@ -19,6 +19,7 @@ pub mod controller;
 pub mod convergence;
 pub mod faults;
 pub mod leader;
+pub mod moves;
 pub mod net;
 pub mod node;
 pub mod node_task;

@@ -41,6 +41,7 @@ fn suitable_checks(bug: Bug) -> &'static [Check] {
         Bug::FailedVersionRestored => &[Check::FailedVersionRestored],
         Bug::DirectoriesIgnored => &[Check::EmptyDirectory],
         Bug::LostRunRepeated => &[Check::RunRepeated],
+        Bug::ArrivalUnmarked => &[Check::SlotHeldTwice, Check::TwoWriters, Check::DataLost],
         Bug::LateRunsDropped => &[Check::RunLost],
         Bug::MovingVolumeUsed => &[Check::DataLost, Check::TwoWriters],
     }
@@ -56,11 +57,12 @@ fn first_seed(bug: Bug) -> u64 {
         Bug::RequestsForgotten => 3,
         Bug::MonitorIgnored => 4,
         Bug::WritersOverlap => 9,
-        Bug::ReadUnconfirmed | Bug::MovingVolumeUsed => 10,
+        Bug::ReadUnconfirmed => 10,
         Bug::PlacementUnchecked => 11,
         Bug::ReportsGoBack => 13,
-        Bug::SentBeforeDurable => 16,
+        Bug::SentBeforeDurable | Bug::LateRunsDropped | Bug::MovingVolumeUsed | Bug::ArrivalUnmarked => 16,
         Bug::FailedVersionRestored => 24,
+        Bug::LostRunRepeated => 29,
         Bug::VoteForgotten => 34,
         Bug::NodeLossIgnored => 42,
         _ => 1,
@@ -74,8 +76,10 @@ fn assert_found(bug: Bug) {
     let first = first.unwrap_or_else(|| first_seed(bug));
     let mut seeds = first..first + MAX_SEEDS;
     // Each bug is looked for with the workload that finds it sooner.
-    let has_schedules_and_moves =
-        matches!(bug, Bug::LostRunRepeated | Bug::LateRunsDropped | Bug::MovingVolumeUsed);
+    let has_schedules_and_moves = matches!(
+        bug,
+        Bug::LostRunRepeated | Bug::LateRunsDropped | Bug::MovingVolumeUsed | Bug::ArrivalUnmarked
+    );
     let found = seeds.find_map(|seed| {
         let options = Some(choose_options(seed))
             .filter(|options| options.has_schedules_and_moves || !has_schedules_and_moves)?;
@@ -132,6 +136,7 @@ test_bugs! {
     a_run_that_starts_twice_is_found: LostRunRepeated,
     a_lost_run_is_found: LateRunsDropped,
     a_write_that_a_move_leaves_behind_is_found: MovingVolumeUsed,
+    a_moved_task_that_runs_on_both_nodes_is_found: ArrivalUnmarked,
 }
 
 /// Random seeds almost never find this bug: a node must join while the previous leader is frozen, and connect to that

@@ -2,7 +2,7 @@
 //! desired tasks, and each task that does not run has an explanation. A slot is a position of a service, such as its
 //! second replica. The tasks of a slot replace one another.
 
-use super::{client::Client, workload::is_moved_volume, world::World};
+use super::{client::Client, moves::list_moves, workload::is_moved_volume, world::World};
 use std::collections::{BTreeMap, BTreeSet};
 use wharf_cluster::{
     current_tasks::CurrentTasks,
@@ -85,9 +85,10 @@ impl World {
 
     /// Checks that all moves have ended, and that only the node of a volume has its data, which is the latest.
     fn check_volumes(&self, state: &State) -> CheckResult {
+        let unfinished = list_moves(state).next();
+        ensure(unfinished.is_none(), || format!("a move has not ended: {unfinished:?}"))?;
         for volume in state.volumes().filter(|volume| is_moved_volume(&volume.name)) {
             let name = &*volume.name;
-            ensure(volume.moving.is_none(), || format!("{name} is still moving"))?;
             for machine in &self.nodes {
                 let has_volume = machine.id.is_some_and(|id| volume.nodes.contains_key(&id));
                 let copy = machine.volumes.get(name);
@@ -124,6 +125,8 @@ impl World {
                 .filter(|id| state.task(*id).is_some_and(|task| task.status.state >= TaskState::Starting))
                 .collect();
             ensure(running == expected, || format!("node {id} runs {running:?}, not {expected:?}"))?;
+            let frozen = running.iter().find(|task| self.is_frozen(number, **task));
+            ensure(frozen.is_none(), || format!("task {frozen:?} stands still on node {id}"))?;
             let mut present = machine.containers.keys().chain(&machine.prepared);
             let left = present.find(|task| !state.load(id).tasks.contains(*task));
             ensure(left.is_none(), || format!("node {id} has not cleaned up after {left:?}"))?;

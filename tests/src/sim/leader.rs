@@ -11,6 +11,7 @@ mod proposals;
 
 use super::{
     controller::{ControllerEvent, Proposer},
+    moves::list_moves,
     time::{MILLI, Micros},
     world::{World, trace},
 };
@@ -61,7 +62,7 @@ pub struct LeaderState {
     pub reachability: Reachability,
     streams_by_session: BTreeMap<SessionKey, u64>,
     sessions_by_stream: BTreeMap<u64, SessionKey>,
-    /// Numbers of the moves of volumes that this leader executes, or that an earlier one has started.
+    /// Numbers of the moves that this leader executes, or that an earlier one has started.
     known_moves: BTreeSet<u64>,
     is_changing_members: bool,
     /// Earliest time of the next membership change.
@@ -112,15 +113,17 @@ impl World {
         Some(self.controllers[controller].process.as_ref()?.leader_state.as_ref()?.number)
     }
 
-    /// Starts to execute the moves of volumes that clients have requested from this leader.
+    /// Starts to execute the moves that clients have requested from this leader.
     fn start_new_moves(&mut self, controller: usize, state: &State) {
-        for volume in state.volumes() {
-            if let Some(moving) = volume.moving
-                && let Some(leader_state) = self.leader_state(controller)
-                && leader_state.known_moves.insert(moving.number)
+        if !self.options.has_schedules_and_moves {
+            return;
+        }
+        for what in list_moves(state) {
+            if let Some(leader_state) = self.leader_state(controller)
+                && leader_state.known_moves.insert(what.route.number)
             {
                 let leadership = leader_state.number;
-                self.start_move(controller, leadership, volume.name.to_string(), moving);
+                self.start_move(controller, leadership, what);
             }
         }
     }
@@ -191,7 +194,7 @@ impl World {
             reachability: Reachability::new(Duration::ZERO, timings.node_timeout(state.nodes().count())),
             streams_by_session: BTreeMap::new(),
             sessions_by_stream: BTreeMap::new(),
-            known_moves: state.volumes().filter_map(|volume| Some(volume.moving?.number)).collect(),
+            known_moves: list_moves(&state).map(|what| what.route.number).collect(),
             is_changing_members: false,
             next_member_change: start,
             next_wake: 0,

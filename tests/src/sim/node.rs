@@ -81,6 +81,17 @@ pub struct Container {
     pub number: u64,
     /// Exit code if it has ended.
     pub exit_code: Option<i32>,
+    /// Set while its processes stand still.
+    pub standstill: Option<Standstill>,
+}
+
+/// Reason why a container stands still.
+#[derive(Clone, Copy, Debug)]
+pub enum Standstill {
+    /// It waits on its old node for the end of the move with this number.
+    Departing(u64),
+    /// It was restored on its new node.
+    Arrived,
 }
 
 /// Running agent process.
@@ -258,7 +269,7 @@ impl World {
     pub fn reboot(&mut self, node: usize) {
         self.stop_agent(node);
         for (task, container) in std::mem::take(&mut self.nodes[node].containers) {
-            if container.exit_code.is_none() {
+            if container.exit_code.is_none() && container.standstill.is_none() {
                 self.checks.agents.record_container_end(task);
                 self.checks.writers.record_container_end(task);
             }

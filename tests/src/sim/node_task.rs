@@ -1,5 +1,7 @@
 //! Tasks on a simulated node. The agent's own code determines each step, and the simulation performs it.
 
+mod moving;
+
 use super::{
     agent_disk::Write,
     node::{Container, FlushPurpose, NodeEvent, SIGTERM_EXIT_CODE},
@@ -56,13 +58,21 @@ impl NodeTask {
         spec.map(|spec| spec.image.clone()).unwrap_or_default()
     }
 
+    fn has_volume(&self, name: &str) -> bool {
+        let spec = self.assignment.as_ref().and_then(|task| task.container.as_ref().ok());
+        spec.is_some_and(|spec| spec.volume_names().any(|used| used == name))
+    }
+
+    /// Returns whether the task has a volume and is to run.
+    #[must_use]
+    pub fn wants_volume(&self, name: &str) -> bool {
+        self.has_volume(name) && self.desired() <= Some(DesiredState::Running)
+    }
+
     /// Returns whether the task has not ended and may use a volume. The volumes of a task that is not assigned are unknown.
     #[must_use]
     pub fn may_use_volume(&self, name: &str) -> bool {
-        let has_volume = |task: &TaskAssignment| {
-            task.container.as_ref().is_ok_and(|spec| spec.volume_names().any(|used| used == name))
-        };
-        self.assignment.as_ref().is_none_or(has_volume)
+        (self.assignment.is_none() || self.has_volume(name))
             && !self.observed.state.is_some_and(TaskState::is_final)
     }
 }
@@ -82,16 +92,16 @@ impl World {
     }
 
     /// Returns whether the agent takes a step now. It starts nothing while its machine shuts down, nor before it gets its
-    /// assignment after that.
-    fn may_take(&self, node: usize, step: Step) -> bool {
+    /// assignment after that, nor a task that may run on its new node already.
+    fn may_take(&self, node: usize, step: Step, is_moving: bool) -> bool {
         let machine = &self.nodes[node];
         let starts_something = matches!(step, Step::Accept | Step::Prepare | Step::Start);
-        !starts_something || !machine.description.shutting_down && !machine.awaits_assignment
+        !starts_something || !machine.description.shutting_down && !machine.awaits_assignment && !is_moving
     }
 
     /// Performs the next steps of a task until one takes time or nothing is left to do.
     pub fn advance_task(&mut self, node: usize, task: TaskId) {
-        loop {
+        while self.follow_move(node, task) {
             let Some(node_task) = self.node_task(node, task) else { return };
             let desired = node_task.desired();
             let is_wanted = desired.is_some_and(|desired| desired <= DesiredState::Running);
@@ -102,7 +112,8 @@ impl World {
                 None => {}
             }
             let step = next_step(desired, &node_task.observed);
-            if !self.may_take(node, step) {
+            let is_moving = node_task.assignment.as_ref().is_some_and(|task| task.moving.is_some());
+            if !self.may_take(node, step, is_moving) {
                 return;
             }
             let Some(node_task) = self.node_task(node, task) else { return };
@@ -115,14 +126,7 @@ impl World {
                     return self.start_work(node, task, Work::Prepare, duration);
                 }
                 Step::Start => {
-                    // Only the check of runs depends on this record.
-                    if node_task.assignment.as_ref().is_some_and(TaskAssignment::starts_once)
-                        && self.options.has_schedules_and_moves
-                    {
-                        let disk = &mut self.nodes[node].disk;
-                        disk.write(Write::Status(task, Box::new(Status::new(TaskState::Starting, ""))));
-                        disk.mark_flushed(disk.write_count());
-                    }
+                    self.record_single_start(node, task);
                     let duration = self.rng.exponential(100 * MILLI);
                     return self.start_work(node, task, Work::Start, duration);
                 }
@@ -131,6 +135,8 @@ impl World {
                     let checked = self.checks.agents.check_stop(&self.checks.history, node, task);
                     self.record_check(checked);
                     trace!(self, "agent {node} stops task {task}");
+                    // A frozen container has to run to handle its stop signal.
+                    self.continue_container(node, task);
                     // Some programs ignore SIGTERM until they are killed.
                     let duration =
                         if self.rng.chance(0.15) { 9 * SECOND } else { self.rng.exponential(SECOND) };
@@ -239,21 +245,40 @@ impl World {
             return;
         }
         let number = self.next_number();
-        self.nodes[node].containers.insert(task, Container { number, exit_code: None });
+        self.nodes[node].containers.insert(task, Container { number, exit_code: None, standstill: None });
         trace!(self, "machine {node}: container of task {task} starts");
         self.stats.containers += 1;
+        self.run_program(node, task, image);
+        let checked = self.checks.runs.check_container_start(task);
+        self.record_check(checked);
+    }
+
+    /// Stores that a program is about to run, if it must not start a second time.
+    fn record_single_start(&mut self, node: usize, task: TaskId) {
+        let assignment = self.node_task(node, task).and_then(|task| task.assignment.as_ref());
+        // Only the check of runs depends on this record.
+        if assignment.is_some_and(TaskAssignment::starts_once) && self.options.has_schedules_and_moves {
+            let disk = &mut self.nodes[node].disk;
+            disk.write(Write::Status(task, Box::new(Status::new(TaskState::Starting, ""))));
+            disk.mark_flushed(disk.write_count());
+        }
+    }
+
+    /// Checks the program of a container that starts or continues, and schedules its end.
+    fn run_program(&mut self, node: usize, task: TaskId, image: &str) {
+        let Some(number) = self.nodes[node].containers.get(&task).map(|container| container.number) else {
+            return;
+        };
         let slot_checked = self.checks.agents.check_container_start(node, task);
         let writers_checked = self.checks.writers.check_container_start(node, task);
         let directories_checked = self.checks.directories.check_container_start(node, task);
-        self.record_check(slot_checked.and(writers_checked).and(directories_checked));
-        let (run_checked, volumes) =
-            (self.checks.runs.check_container_start(task), &mut self.nodes[node].volumes);
+        let volumes = &mut self.nodes[node].volumes;
         let count = volumes.len();
         let volume_checked = self.checks.volumes.check_container_start(node, task, volumes);
         if volumes.len() > count {
             self.report_volumes(node);
         }
-        self.record_check(run_checked.and(volume_checked));
+        self.record_check(slot_checked.and(writers_checked).and(directories_checked).and(volume_checked));
         let exit = if image.starts_with("job") {
             Some((self.rng.exponential(3 * SECOND), 0))
         } else if image.starts_with("bad") && self.options.failures_enabled {
@@ -269,7 +294,7 @@ impl World {
     /// Simulates that the program of the container with this number exits. The agent notices it a little later.
     pub fn exit_container(&mut self, node: usize, task: TaskId, number: u64, exit_code: i32) {
         let container = self.nodes[node].containers.get(&task);
-        if container.is_some_and(|container| container.number == number) {
+        if container.is_some_and(|container| container.number == number && container.standstill.is_none()) {
             self.record_container_exit(node, task, exit_code);
             let delay = self.rng.exponential(20 * MILLI);
             self.schedule_node_event(node, delay, NodeEvent::ExitNoticed(task));
@@ -282,11 +307,16 @@ impl World {
         if container.exit_code.is_none() {
             container.exit_code = Some(exit_code);
             trace!(self, "machine {node}: container of task {task} ends: {exit_code}");
-            self.checks.agents.record_container_end(task);
-            self.checks.writers.record_container_end(task);
-            let checked = self.checks.volumes.check_container_end(node, task, &mut self.nodes[node].volumes);
-            self.record_check(checked);
+            self.check_program_end(node, task);
         }
+    }
+
+    /// Checks the program of a container that ends or is frozen.
+    fn check_program_end(&mut self, node: usize, task: TaskId) {
+        self.checks.agents.record_container_end(task);
+        self.checks.writers.record_container_end(task);
+        let checked = self.checks.volumes.check_container_end(node, task, &mut self.nodes[node].volumes);
+        self.record_check(checked);
     }
 
     /// Updates the agent's view after a container has ended.

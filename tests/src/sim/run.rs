@@ -96,6 +96,7 @@ pub fn run_seed_with_options(seed: u64, options: Options, mode: TraceMode) -> Ou
     stats.writes = world.checks.responses.writes;
     stats.reads = world.checks.responses.reads;
     stats.runs = world.checks.runs.count;
+    stats.task_moves = world.checks.tasks.moves;
     stats.volume_moves = world.checks.volumes.moves;
     if world.net.lost > 0 {
         stats.faults.insert("message lost", world.net.lost);

@@ -25,6 +25,8 @@ pub struct Stats {
     pub runs: u64,
     /// Completed moves of volumes.
     pub volume_moves: u64,
+    /// Completed moves of tasks with their memory.
+    pub task_moves: u64,
     /// Opened sessions.
     pub sessions: u64,
     /// Created snapshots.
@@ -53,6 +55,7 @@ impl Stats {
         self.containers += other.containers;
         self.runs += other.runs;
         self.volume_moves += other.volume_moves;
+        self.task_moves += other.task_moves;
         self.sessions += other.sessions;
         self.snapshots += other.snapshots;
         self.installs += other.installs;
@@ -75,7 +78,7 @@ impl fmt::Display for Stats {
         writeln!(f, "sessions           {}", self.sessions)?;
         writeln!(f, "containers started {}", self.containers)?;
         writeln!(f, "runs of schedules  {}", self.runs)?;
-        writeln!(f, "volumes moved      {}", self.volume_moves)?;
+        writeln!(f, "moves              {} volumes, {} running tasks", self.volume_moves, self.task_moves)?;
         writeln!(f, "snapshots          {} created, {} installed", self.snapshots, self.installs)?;
         writeln!(f, "faults             {}", self.faults.values().sum::<u64>())?;
         for (kind, count) in &self.faults {

@@ -1,22 +1,10 @@
-//! Data of volumes on simulated nodes, and their moves. The state machine and the dispatcher are the real ones. The steps of a
-//! move follow `controller/src/volume_jobs/moves.rs`, which needs real streams. They only contain the last round of the copy.
+//! Data of the volumes that move, on the simulated nodes.
 
 use super::{
     checks::Check,
-    controller::Proposer,
-    net::Machine,
-    time::{MILLI, Micros, SECOND},
-    world::{Event, World, trace},
-};
-use wharf_cluster::{
-    command::Command,
-    ids::NodeId,
-    model::{NodeState, VolumeMove},
+    world::{World, trace},
 };
 use wharf_proto::v1::{RemoveVolumes, VolumesHeld, VolumesRemoved, agent_message::Message};
-
-/// Interval at which a move checks what it waits for.
-const POLL_INTERVAL: Micros = 300 * MILLI;
 
 /// Data of a volume on one machine.
 #[derive(Clone, Copy, Debug, Default)]
@@ -27,110 +15,16 @@ pub struct VolumeCopy {
     brought_by: Option<u64>,
 }
 
-/// Move that a leader executes.
-#[derive(Debug)]
-pub struct Mover {
-    controller: usize,
-    /// Number of the leadership. The move is interrupted when it ends.
-    leadership: u64,
-    name: String,
-    moving: VolumeMove,
-    step: Step,
-}
-
-#[derive(Clone, Copy, Debug)]
-enum Step {
-    /// Wait until no task uses the volume, and read its data.
-    Read,
-    /// The data arrives at this machine, unless its agent has stopped since this incarnation.
-    Store { writes: u64, node: usize, incarnation: u64 },
-    /// Record the end of the move, until that is committed.
-    End { complete: bool },
-}
-
 impl World {
-    /// Starts to execute a move that was recorded during this leadership.
-    pub fn start_move(&mut self, controller: usize, leadership: u64, name: String, moving: VolumeMove) {
-        let mover = Mover { controller, leadership, name, moving, step: Step::Read };
-        self.schedule(MILLI, Event::Move(Box::new(mover)));
-    }
-
-    /// Takes the next step of a move.
-    pub fn continue_move(&mut self, mut mover: Box<Mover>) {
-        let mut delay = POLL_INTERVAL;
-        let Mover { controller, moving, .. } = *mover;
-        match mover.step {
-            // Data that is on its way also arrives if the leader has failed.
-            Step::Store { writes, node, incarnation } => {
-                if self.nodes[node].paused_events.is_none() {
-                    let is_stored =
-                        self.nodes[node].incarnation == incarnation && self.store_copy(node, &mover, writes);
-                    let is_lost =
-                        self.net.is_disconnected(Machine::Node(node), Machine::Controller(controller));
-                    mover.step = Step::End { complete: is_stored && !is_lost };
-                }
-            }
-            _ if self.find_leadership(controller) != Some(mover.leadership) => return,
-            _ if self.controllers[controller].paused_events.is_some() => {}
-            Step::Read => {
-                mover.step = self.read_volume(&mover);
-                if matches!(mover.step, Step::Store { .. }) {
-                    delay = self.rng.exponential(2 * SECOND);
-                }
-            }
-            Step::End { complete } => {
-                let state =
-                    self.controllers[controller].process.as_ref().map(|process| process.published.state());
-                if state.and_then(|state| state.volume(&mover.name)?.moving) != Some(moving) {
-                    return;
-                }
-                let end =
-                    Command::EndVolumeMove { name: mover.name.clone(), number: moving.number, complete };
-                self.propose_commands(controller, Proposer::Other, vec![end]);
-                self.process_effects(controller);
-                delay = SECOND;
-            }
-        }
-        self.schedule(delay, Event::Move(mover));
-    }
-
-    /// Reads a volume as soon as neither the leader nor the old node knows a task that uses it. Returns the next step.
-    fn read_volume(&self, mover: &Mover) -> Step {
-        let Mover { controller, name, moving, .. } = mover;
-        let failed = Step::End { complete: false };
-        let Some(process) = &self.controllers[*controller].process else { return failed };
-        let state = process.published.state();
-        let find_machine = |id: NodeId| {
-            let node = self.nodes.iter().position(|machine| machine.id == Some(id))?;
-            let stream = self.nodes[node].agent.as_ref()?.session.as_ref()?.stream;
-            let is_connected = process.leader_state.as_ref()?.has_session(stream)
-                && !self.net.is_disconnected(Machine::Node(node), Machine::Controller(*controller));
-            (is_connected && state.node(id)?.status.state == NodeState::Ready).then_some(node)
-        };
-        let (Some(source), Some(target)) = (find_machine(moving.from), find_machine(moving.to)) else {
-            return failed;
-        };
-        let source = &self.nodes[source];
-        let mut local_tasks = source.agent.iter().flat_map(|agent| agent.tasks.values());
-        if source.paused_events.is_some()
-            || state.tasks_using_volume(name).next().is_some()
-            || local_tasks.any(|task| task.may_use_volume(name))
-        {
-            return Step::Read;
-        }
-        let writes = source.volumes.get(name).map_or(0, |copy| copy.writes);
-        Step::Store { writes, node: target, incarnation: self.nodes[target].incarnation }
-    }
-
     /// Stores the copy of a move. Returns false if the move was cancelled, or the machine has other data.
-    fn store_copy(&mut self, node: usize, mover: &Mover, writes: u64) -> bool {
-        let (machine, number) = (&mut self.nodes[node], mover.moving.number);
+    pub fn store_copy(&mut self, node: usize, name: &str, number: u64, writes: u64) -> bool {
+        let machine = &mut self.nodes[node];
         let is_cancelled = machine.agent.as_ref().is_none_or(|agent| agent.cancelled_moves.contains(&number));
-        if is_cancelled || machine.volumes.get(&mover.name).is_some_and(|copy| copy.writes > 0) {
+        if is_cancelled || machine.volumes.get(name).is_some_and(|copy| copy.writes > 0) {
             return false;
         }
-        machine.volumes.insert(mover.name.clone(), VolumeCopy { writes, brought_by: Some(number) });
-        trace!(self, "machine {node} stores {writes} writes to {} of move {number}", mover.name);
+        machine.volumes.insert(name.to_owned(), VolumeCopy { writes, brought_by: Some(number) });
+        trace!(self, "machine {node} stores {writes} writes to {name} of move {number}");
         self.report_volumes(node);
         true
     }
@@ -156,6 +50,10 @@ impl World {
         for (name, number) in request.names.into_iter().map(|name| (name, None)).chain(of_moves) {
             let machine = &mut self.nodes[node];
             if let Some(agent) = &mut machine.agent {
+                // As the real agent, this one keeps the volumes of tasks that are to run, and does not confirm them.
+                if agent.tasks.values().any(|task| task.wants_volume(&name)) {
+                    continue;
+                }
                 agent.cancelled_moves.extend(number);
             }
             let is_meant =

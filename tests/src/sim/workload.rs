@@ -1,17 +1,18 @@
 //! Random operations of clients. They apply, change, scale, restart, roll back and remove stacks with all
-//! kinds of services, drain and label nodes, move volumes, and read.
+//! kinds of services, drain and label nodes, move volumes and tasks, and read.
 
 use super::{rng::Rng, world::World};
 use std::collections::BTreeMap;
 use wharf_cluster::{
     command::Command,
-    ids::{ControllerId, NodeId},
+    ids::{ControllerId, NodeId, TaskId},
     level::Level,
     model::{
         Availability, FailureAction, Mode, Mount, MountKind, Order, Overlap, Port, Preference,
         RestartCondition, RestartPolicy, Schedule, ServiceName, ServiceSpec, StackSpec, Strategy, Submounts,
-        UpdateConfig, VolumeSpec,
+        TaskState, UpdateConfig, VolumeSpec,
     },
+    state::derive_events,
 };
 
 /// Operation of a client. The last four kinds come only from the client that operates the cluster.
@@ -37,6 +38,8 @@ const STACKS: [&str; 2] = ["blog", "shop"];
 const SHARED_VOLUME: &str = "share";
 /// End of the name of the volume that clients move in each stack. Only the service `api` uses it.
 const MOVED_VOLUME: &str = "_moved";
+/// Number of random pairs of a task and a node among which a client looks for a possible move.
+const MOVE_ATTEMPTS: usize = 12;
 /// Names of the services. The index determines a service's mode: two are replicated, one is global, one is a
 /// replicated job and one a global job.
 const SERVICES: [&str; 5] = ["web", "api", "agent", "job", "everywhere"];
@@ -178,9 +181,11 @@ impl World {
         let node = self.choose_node_id();
         // Each range is the share of an operation in percent.
         let command = match self.rng.range(0..=99) {
+            0..=14 if self.options.has_schedules_and_moves => self.choose_task_move(stack),
             0..=29 => return Operation::Read(stack.to_owned()),
-            // Moves need time without other changes, so they replace most changes of whole stacks.
-            30..=45 if self.options.has_schedules_and_moves => {
+            // Moves and runs need services that exist for a while, so fewer stacks are changed or removed.
+            83..=86 if self.options.has_schedules_and_moves => self.choose_stack(stack),
+            30..=41 if self.options.has_schedules_and_moves => {
                 Command::MoveVolume { name: format!("{stack}{MOVED_VOLUME}"), to: node }
             }
             30..=54 => self.choose_stack(stack),
@@ -210,6 +215,24 @@ impl World {
             }
         };
         Operation::Command(Box::new(command))
+    }
+
+    /// Returns a command that moves a random task to another node, usually with its memory. Without a task that can move, it
+    /// applies a stack.
+    fn choose_task_move(&mut self, stack: &str) -> Command {
+        let state = self.checks.history.latest_state().cloned().unwrap_or_default();
+        let running = state.tasks().filter(|task| task.status.state == TaskState::Running);
+        let running: Vec<TaskId> = running.map(|task| task.id).collect();
+        // Most tasks cannot move to a given node. The real leader also checks that before it proposes a move.
+        for _ in 0..MOVE_ATTEMPTS {
+            let Some(task) = self.rng.choose(&running).copied() else { break };
+            let node = self.choose_node_id();
+            let command = Command::MoveTask { task, to: node };
+            if derive_events(&state, &command).is_ok() {
+                return if self.rng.chance(0.85) { command } else { Command::RestartTaskOn { task, node } };
+            }
+        }
+        self.choose_stack(stack)
     }
 
     /// Returns a command that applies a stack with random services.

@@ -6,6 +6,7 @@ use super::{
     client::{Client, ClientEvent},
     controller::{ControllerEvent, ControllerMachine},
     faults::{ActiveFault, Faults},
+    moves::Mover,
     net::{Machine, Net, Packet},
     node::{NodeEvent, NodeMachine},
     options::Options,
@@ -15,7 +16,6 @@ use super::{
     stream::{Frame, Lane, Stream},
     time::Micros,
     trace::{Trace, TraceMode},
-    volumes::Mover,
 };
 use std::{collections::BTreeMap, time::Instant};
 use wharf_cluster::ids::TaskId;
@@ -84,7 +84,7 @@ pub enum Event {
         /// Content.
         event: ClientEvent,
     },
-    /// Take the next step of a volume's move.
+    /// Take the next step of a move.
     Move(Box<Mover>),
     /// End this fault.
     EndFault(ActiveFault),

@@ -69,7 +69,10 @@ impl Agents {
     pub fn check_container_start(&mut self, machine: usize, task: TaskId) -> Checked {
         let Some(slot) = self.slots.get(&task).copied() else { return Ok(()) };
         let running = self.running.entry(slot).or_default();
-        running.insert(task, machine);
+        let twin = running.insert(task, machine).filter(|other| *other != machine);
+        ensure(twin.is_none(), Check::SlotHeldTwice, || {
+            format!("task {task} runs on machines {machine} and {twin:?}")
+        })?;
         if self.start_first.contains(&slot.0) || self.lost_tasks.contains(&task) {
             return Ok(());
         }
@@ -106,6 +109,19 @@ impl Agents {
                 wanted.map(|task| (task.id, task.desired, task.status.state))
             )
         })
+    }
+
+    /// Checks that the agent of `node` may kill a container that stood still for a move.
+    ///
+    /// # Errors
+    /// If the task is wanted on this node.
+    pub fn check_kill(&self, history: &ExpectedHistory, node: Option<NodeId>, task: TaskId) -> Checked {
+        let current = history.latest_state().and_then(|state| state.task(task));
+        ensure(
+            !current.is_some_and(|task| task.is_wanted() && task.node == node),
+            Check::WantedTaskStopped,
+            || format!("node {node:?} kills the container of its task {task}"),
+        )
     }
 
     /// Checks an assignment that an agent applies.

@@ -26,6 +26,8 @@ pub struct Tasks {
     progress: BTreeMap<TaskId, Progress>,
     /// Highest id so far. Tasks, services and nodes get their ids from the same sequence.
     highest_id: u64,
+    /// Number of tasks that were moved with their memory.
+    pub moves: u64,
 }
 
 impl Tasks {
@@ -44,6 +46,15 @@ impl Tasks {
             ensure(id > self.highest_id, Check::TaskRegressed, || format!("id {id} was used before"))?;
             self.highest_id = id;
         }
+        for event in events {
+            // Only a move changes the node of a task.
+            if let Event::TaskMoved { id, node } = event
+                && let Some(progress) = self.progress.get_mut(id)
+            {
+                progress.node = Some(*node);
+                self.moves += 1;
+            }
+        }
         let changed: BTreeSet<TaskId> = events.iter().filter_map(find_task).collect();
         for id in changed {
             match state.task(id) {
@@ -54,7 +65,7 @@ impl Tasks {
         let placed: Vec<(TaskId, NodeId)> = events
             .iter()
             .filter_map(|event| match event {
-                Event::TaskPlaced { id, node, .. } => Some((*id, *node)),
+                Event::TaskPlaced { id, node, .. } | Event::TaskMoved { id, node } => Some((*id, *node)),
                 _ => None,
             })
             .collect();

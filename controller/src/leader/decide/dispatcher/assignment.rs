@@ -15,6 +15,7 @@ use wharf_cluster::{
         Connections, ContainerSpec, CsiRole, DesiredState, FileKind, RestartCondition, RestartPolicy,
         Service, ServiceName, Slot, Task, TaskTemplate,
     },
+    planted_bugs::{self, Bug},
     state::State,
 };
 use wharf_proto::v1::{
@@ -135,7 +136,8 @@ impl Assignment {
         let task = state.task(id).filter(|task| is_assigned_to(task, self.node))?;
         let service = state.service(task.service)?;
         let template = state.template_of(task)?;
-        let arriving = task.node != Some(self.node);
+        // Tests activate this bug to prove that the simulation detects it.
+        let arriving = task.node != Some(self.node) && !planted_bugs::is_active(Bug::ArrivalUnmarked);
         // An agent that does not know moves must not start the task either.
         let desired = if arriving { DesiredState::Ready } else { choose_desired_state(task) };
         let is_new = self.sent.insert(id, SentTask::from_task(state, task)).is_none();
