@@ -41,7 +41,7 @@ use wharf_proto::v1::{ClientFrame, Ended, Refusal, StreamData, TaskInteraction};
 use wharf_proto::{Invalid, interact};
 use wharf_runtime::api::RuntimeError;
 
-use crate::worker::Worker;
+use crate::worker::{MOVED_AWAY, Worker};
 use frames::{ClientFrames, FrameSender};
 
 /// Time for the task to be assigned. The leader may request the stream a moment before it sends the assignment.
@@ -121,7 +121,13 @@ async fn run(
         return Err(refusal(Code::NotFound, format!("task {} is not on this node", request.task)));
     };
     let task_handle = TaskHandle { worker, task, container_id: task.to_string(), name };
-    interact_with_task(&task_handle, builder, what, client, sender).await
+    let exits = worker.subscribe_exits(task);
+    let result = interact_with_task(&task_handle, builder, what, client, sender).await;
+    // The end of the copy on this node is not that of the program.
+    if exits.is_some_and(|exits| *exits.borrow() == MOVED_AWAY) {
+        return Err(refusal(Code::Unavailable, format!("task {} has left this node", task_handle.name)));
+    }
+    result
 }
 
 /// Starts an interaction with a task. Its future is on the heap: on the stack, each interaction would need as much

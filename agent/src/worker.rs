@@ -55,6 +55,7 @@ use crate::volumes::plugins::PluginVolumes;
 use controllers::SessionStatus;
 use ended_logs::EndedLogs;
 use entry::{Assignment, TaskEntry};
+pub(crate) use moving::MOVED_AWAY;
 pub use ordering::slot::SlotWriter;
 pub(crate) use standalone::clients::Registration;
 pub(crate) use standalone::requests::{RequestError, StartFailure, StartOutcome, StopOptions, StopOutcome};

@@ -10,13 +10,16 @@ use crate::api::{CreateError, CreateRequest, RuntimeError, Started};
 /// Saves and restores the processes of containers. Files are not part of a checkpoint, except those in a tmpfs.
 #[async_trait]
 pub trait Checkpoints: Send + Sync {
-    /// Checks that this node can save and restore containers of the runtime with this name. With `checkpoint`, also checks that
-    /// it can run the programs that another node has saved there.
+    /// Checks that this node can save and restore containers of the runtime with this name. With `other_node`, also checks that
+    /// it can run the programs of the node that is described there.
     async fn check_support(
         &self,
         runtime: Option<&str>,
-        checkpoint: Option<&Path>,
+        other_node: Option<&Path>,
     ) -> Result<(), RuntimeError>;
+
+    /// Writes to a directory what programs of this node may need: the features of its processor, and its kind of cgroups.
+    async fn describe_node(&self, directory: &Path) -> Result<(), RuntimeError>;
 
     /// Saves a paused container in an empty directory. It stays paused, and cannot be resumed meanwhile.
     async fn save(&self, id: &str, directory: &Path, connections: Connections) -> Result<(), RuntimeError>;

@@ -13,21 +13,13 @@ use std::process::{Command, Stdio};
 
 use libcontainer::oci_spec::runtime::Spec;
 use nix::sched::{CloneFlags, setns};
-use serde::{Deserialize, Serialize};
 
 use crate::checkpoint::Connections;
 use crate::client::SHIM_PATH;
 
-/// File of a checkpoint with its [`Description`].
-pub(crate) const DESCRIPTION: &str = "container.json";
-
-/// Facts about a saved container that CRIU's files lack.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct Description {
-    /// Inodes of the pipes of stdin, stdout and stderr. The restored processes get those of their new shim instead.
-    pub(crate) pipes: [Option<u64>; 3],
-    pub(crate) has_cgroup_v2: bool,
-}
+/// File of a checkpoint with the inodes of the pipes of stdin, stdout and stderr. The restored processes get those of their new
+/// shim instead.
+pub(crate) const PIPES: &str = "pipes.json";
 
 /// Finds CRIU in the `PATH` of this process, or in the usual directories.
 pub(crate) fn find_program() -> Option<PathBuf> {
@@ -99,6 +91,8 @@ impl Criu {
 
     /// Runs CRIU. It is never killed, because that could leave the container's processes with CRIU's code in them.
     pub(crate) fn run(mut self) -> Result<(), String> {
+        // CRIU would follow a link with this name. Usually, there is no such file.
+        let _ = fs::remove_file(&self.log);
         let status = self.command.status().map_err(|error| format!("cannot run CRIU: {error}"))?;
         if status.success() {
             return Ok(());

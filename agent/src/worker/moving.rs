@@ -1,7 +1,8 @@
 //! Moves running containers between nodes with their memory, and keeps checkpoints of standalone containers. `TaskMove` in
 //! `agent.proto` has the rule by which only one node lets a moved container run.
 //!
-//! * `job`: takes the steps that the leader requests; `parts`: the files that it copies; `pages`: omits unchanged memory
+//! * `job`: takes the steps that the leader requests; `parts`: the files that it copies; `pages`, `page_stream`: omit unchanged
+//!   memory
 //! * `departure`: holds and saves a container on its old node; `arrival`: restores and releases it on its new node
 //! * `checkpoints`: `docker checkpoint`
 
@@ -9,6 +10,7 @@ mod arrival;
 mod checkpoints;
 mod departure;
 mod job;
+mod page_stream;
 mod pages;
 mod parts;
 
@@ -34,14 +36,16 @@ pub(in crate::worker) use arrival::ArrivalStep;
 const MOVES_DIR: &str = "moves";
 /// File of a move's checkpoint with its [`SavedTask`].
 const SAVED_TASK: &str = "task.json";
+/// File among the requirements of a move with the digest of the image's configuration.
+const IMAGE_ID: &str = "image.json";
+/// Value of a container's exits when it is killed because it runs on another node. No program has this exit code.
+pub(crate) const MOVED_AWAY: i32 = -1;
 /// Longest wait for the clean-up after an earlier move of the same task.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Facts about a moved container that only its old node has.
 #[derive(Serialize, Deserialize)]
 struct SavedTask {
-    /// Digest of the image's configuration.
-    image_id: String,
     started_at: SystemTime,
     /// Present for a standalone container.
     record: Option<ContainerRecord>,

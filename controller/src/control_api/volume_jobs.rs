@@ -29,7 +29,7 @@ pub(super) async fn move_volume(
     let sessions = core.dispatcher.current_sessions().ok_or_else(agent_errors::not_leader_error)?;
     let (to, request_id) = (nodes::find_node(core, &request.to)?, parse_request_id(&request.request_id)?);
     let (client, stream) = mpsc::unbounded_channel();
-    let (request_id, client) = (Some(request_id), MoveClient(client));
+    let client = MoveClient(client);
     VolumeMover { core: core.clone(), sessions, name: request.name, to, request_id, client }.start().await?;
     Ok(Box::pin(UnboundedReceiverStream::new(stream)))
 }

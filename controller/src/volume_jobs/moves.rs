@@ -33,7 +33,7 @@ pub(crate) struct VolumeMover {
     pub(crate) sessions: Arc<Sessions>,
     pub(crate) name: String,
     pub(crate) to: NodeId,
-    pub(crate) request_id: Option<RequestId>,
+    pub(crate) request_id: RequestId,
     pub(crate) client: MoveClient,
 }
 
@@ -67,7 +67,7 @@ impl VolumeMover {
 
     /// Records the move, which stops the volume's tasks. Returns `None` if the volume had no data, and is on the new node already.
     async fn propose_move(&self) -> Result<Option<VolumeMove>, Status> {
-        self.core.proposer.propose(self.request_id, self.create_command()).await?;
+        self.core.proposer.propose(Some(self.request_id), self.create_command()).await?;
         let state = self.core.published.state();
         let volume = state.volume(&self.name);
         match volume.and_then(|volume| volume.moving).filter(|moving| moving.to == self.to) {

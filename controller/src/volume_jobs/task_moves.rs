@@ -74,23 +74,25 @@ impl TaskMover {
         let state = self.core.published.state();
         let is_local = |name: &String| state.volume(name).is_some_and(|volume| !volume.is_shared());
         let volumes: Vec<String> = self.list_volumes().into_iter().filter(is_local).collect();
-        if volumes.is_empty() {
-            self.core
-                .proposer
-                .propose(Some(self.request_id), Command::RestartTaskOn { task: self.task, node: to })
-                .await?;
+        match &volumes[..] {
+            [] => {
+                let command = Command::RestartTaskOn { task: self.task, node: to };
+                Ok(self.core.proposer.propose(Some(self.request_id), command).await.map(drop)?)
+            }
+            // The successor follows the volume.
+            [name] => {
+                let (core, sessions, client) = (self.core.clone(), self.sessions.clone(), self.client.clone());
+                let (name, request_id) = (name.clone(), self.request_id);
+                derive_events(&state, &Command::MoveVolume { name: name.clone(), to }).map_err(WriteError::Rejected)?;
+                VolumeMover { core, sessions, name, to, request_id, client }.run(self.from).boxed().await
+            }
+            // A failure between two of these moves would leave the task without a node.
+            _ => Err(self.describe_failure(&format!(
+                "it has several volumes ({}); move each one, and it starts when all have arrived: wharf volume move NAME --to {}",
+                volumes.join(", "),
+                self.find_node_name(to)
+            ))),
         }
-        // With only some of its volumes on the new node, the task could run nowhere.
-        for name in &volumes {
-            derive_events(&state, &Command::MoveVolume { name: name.clone(), to })
-                .map_err(WriteError::Rejected)?;
-        }
-        // The successor follows the volumes.
-        for name in volumes {
-            let (core, sessions, client) = (self.core.clone(), self.sessions.clone(), self.client.clone());
-            VolumeMover { core, sessions, name, to, request_id: None, client }.run(self.from).boxed().await?;
-        }
-        Ok(())
     }
 
     /// Errors with the code `FailedPrecondition` mean that nothing was changed, and that a restart may be possible.
@@ -189,6 +191,12 @@ impl TaskMover {
         number: u64,
     ) -> Result<Instant, String> {
         let (from_name, to_name) = (self.find_node_name(self.from), self.find_node_name(to));
+        task.source.run(to_step(MoveStep::SaveRequirements(NoArguments {}))).await?;
+        start_part(task, TaskPart::Requirements).await?;
+        // Volume jobs know nothing of the task's pause, so all rounds say that the programs run.
+        task.finish(CopyMode::Run, number, None).await?;
+        task.target.run(to_step(MoveStep::Prepare(NoArguments {}))).await?;
+
         let (state, mut volumes) = (self.core.published.state(), Vec::new());
         for name in volume_names {
             let source = AgentJob::open(&self.sessions, &state, self.from, &from_name, name).await?;
@@ -209,9 +217,9 @@ impl TaskMover {
         self.client.send_note(format!("copying its memory from {from_name} to {to_name}"));
         task.source.run(to_step(MoveStep::SaveFirst(NoArguments {}))).await?;
         let total = start_part(task, TaskPart::FirstCheckpoint).await?;
-        // Volume jobs know nothing of this pause, so they are told that the programs run.
         task.finish(CopyMode::Run, number, Some((&self.client, total))).await?;
-        task.target.run(to_step(MoveStep::Prepare(NoArguments {}))).await?;
+        // The sync during the pause then has little to write.
+        task.target.run(Step::Sync(NoArguments {})).await?;
         try_join_all(volumes.iter_mut().map(|volume| volume.copy_in_rounds(None))).await?;
 
         self.client.send_note("pausing it for the last changes".to_owned());

@@ -14,7 +14,7 @@ use nix::unistd::Pid;
 use super::{Inner, Shims, cgroup, freezer, io_error, processes};
 use crate::api::{CreateError, CreateRequest, RuntimeError, Started};
 use crate::checkpoint::{Checkpoints, Connections, Restore};
-use crate::criu::{self, Criu, DESCRIPTION, Description};
+use crate::criu::{self, Criu, PIPES};
 use crate::host::CgroupMode;
 use crate::layout::{self, CHECKPOINT_LOCK, CONFIG, RestoreConfig, to_nanos};
 use crate::runtimes::{EMBEDDED, Runtime};
@@ -22,17 +22,30 @@ use crate::spec::openat2_with_retry;
 
 /// Largest deleted file that a container may still have open. It becomes part of the checkpoint.
 const MAX_DELETED_FILE: &str = "1G";
+/// File that exists in the description of a node with cgroup v2.
+const CGROUP_V2: &str = "cgroup-v2";
 
 #[async_trait]
 impl Checkpoints for Shims {
     async fn check_support(
         &self,
         runtime: Option<&str>,
-        checkpoint: Option<&Path>,
+        other_node: Option<&Path>,
     ) -> Result<(), RuntimeError> {
         let program = self.inner.find_criu(runtime).map_err(RuntimeError::Runtime)?;
-        let Some(directory) = checkpoint.map(Path::to_owned) else { return Ok(()) };
-        self.run_blocking(move |inner| inner.check_checkpoint(&program, &directory)).await
+        let Some(directory) = other_node.map(Path::to_owned) else { return Ok(()) };
+        self.run_blocking(move |inner| inner.check_other_node(&program, &directory)).await
+    }
+
+    async fn describe_node(&self, directory: &Path) -> Result<(), RuntimeError> {
+        let (program, directory) =
+            (self.inner.find_criu(Some(EMBEDDED)).map_err(RuntimeError::Runtime)?, directory.to_owned());
+        if self.inner.config.host.cgroup_mode == CgroupMode::V2 {
+            fs::write(directory.join(CGROUP_V2), "")
+                .map_err(|e| io_error("cannot write to", &directory, e))?;
+        }
+        let dump = move |_: &Inner| Criu::new(&program, &["cpuinfo", "dump"], &directory).run();
+        self.run_blocking(dump).await.map_err(RuntimeError::Runtime)
     }
 
     async fn save(&self, id: &str, directory: &Path, connections: Connections) -> Result<(), RuntimeError> {
@@ -98,9 +111,7 @@ impl Inner {
             let freezer = freezer::find_directory(host, &config.cgroup_path);
             let freezer = freezer.filter(|_| freezer::is_frozen(host, &config.cgroup_path));
             let freezer = freezer.ok_or_else(|| io::Error::other("it is not paused"))?;
-            let description =
-                Description { pipes: started.pipes, has_cgroup_v2: host.cgroup_mode == CgroupMode::V2 };
-            layout::write_private_file(&directory.join(DESCRIPTION), &serde_json::to_vec(&description)?)?;
+            layout::write_private_file(&directory.join(PIPES), &serde_json::to_vec(&started.pipes)?)?;
             let spec: Spec = serde_json::from_slice(&fs::read(bundle.join(CONFIG))?)?;
             let mut criu = Criu::new(&program, &["dump"], directory);
             criu.set_container(&spec, started.pid, connections)?;
@@ -126,12 +137,8 @@ impl Inner {
         criu.run().map_err(RuntimeError::Runtime)
     }
 
-    fn check_checkpoint(&self, program: &Path, directory: &Path) -> Result<(), RuntimeError> {
-        let path = directory.join(DESCRIPTION);
-        let description: Option<Description> =
-            layout::read_json(&path).map_err(|e| io_error("cannot read", &path, e))?;
-        let has_cgroup_v2 = self.config.host.cgroup_mode == CgroupMode::V2;
-        if description.is_none_or(|description| description.has_cgroup_v2 != has_cgroup_v2) {
+    fn check_other_node(&self, program: &Path, directory: &Path) -> Result<(), RuntimeError> {
+        if directory.join(CGROUP_V2).exists() != (self.config.host.cgroup_mode == CgroupMode::V2) {
             return Err(RuntimeError::Runtime("the nodes have different versions of cgroups".to_owned()));
         }
         let checked = Criu::new(program, &["cpuinfo", "check"], directory).run();

@@ -15,7 +15,7 @@ use nix::unistd::{Pid, dup};
 use super::embedded;
 use super::process::{reset_signals, wait_for};
 use crate::checkpoint::Connections;
-use crate::criu::{Criu, DESCRIPTION, Description};
+use crate::criu::{Criu, PIPES};
 use crate::layout::{CONFIG, RUNTIME_PID, RestoreConfig, ShimConfig, read_json};
 
 /// Replaces the waiting process `placeholder`, and returns the pid of the new first process. It is a child of the shim, which
@@ -26,8 +26,8 @@ pub(super) fn restore(
     placeholder: i32,
     stdio: &[OwnedFd; 3],
 ) -> anyhow::Result<i32> {
-    let description: Description =
-        read_json(&checkpoint.directory.join(DESCRIPTION))?.context("the checkpoint is incomplete")?;
+    let pipes: [Option<u64>; 3] =
+        read_json(&checkpoint.directory.join(PIPES))?.context("the checkpoint is incomplete")?;
     let spec: Spec = read_json(Path::new(CONFIG))?.context("config.json is missing")?;
     let pid_file = std::env::current_dir()?.join(RUNTIME_PID);
     let mut criu = Criu::new(&checkpoint.criu, &["restore"], &checkpoint.directory);
@@ -35,7 +35,7 @@ pub(super) fn restore(
     criu.command.args(checkpoint.moved.map(|_| "--leave-stopped"));
     checkpoint.mounts.iter().for_each(|(destination, source)| criu.supply_mount(destination, source));
     let mut inherited = Vec::new();
-    for (pipe, inode) in stdio.iter().zip(description.pipes) {
+    for (pipe, inode) in stdio.iter().zip(pipes) {
         let Some(inode) = inode else { continue };
         // Unlike the original, this descriptor stays open across exec.
         let pipe = dup(pipe)?;

@@ -1,6 +1,6 @@
 //! Moves running containers with their memory, and saves them in checkpoints.
 
-use std::process::Stdio;
+use std::{fs::File, process::Stdio};
 use wharf_tests::{Cluster, Criu, Options, import_busybox, is_running, wait_for, wait_until};
 
 /// Counts in its memory, and writes each number to its log, to its root filesystem, to a tmpfs and to a volume.
@@ -19,7 +19,7 @@ fn create_stack(image: &str) -> String {
 services:
   db:
     image: {image}
-    command: [redis-server, --protected-mode, "no", --dir, /data, --appendonly, "yes", --appendfsync, "no"]
+    command: [redis-server, --protected-mode, "no", --dir, /data, --appendonly, "yes", --enable-debug-command, "yes"]
     healthcheck: {{test: [CMD, redis-cli, ping], interval: 2s, timeout: 30s, start_period: 120s}}
     secrets: [key]
     volumes: ["data:/data"]
@@ -59,6 +59,12 @@ fn a_database_and_its_client_keep_their_connection_through_moves_and_failures() 
     let wait_for_answers = |cluster: &Cluster| wait_for_numbers(|| cluster.run_ok(&["logs", "shop/client"]));
     let (db, client) = (find(&cluster, "shop/db"), find(&cluster, "shop/client"));
     let third = ["a1", "a2", "a3"].into_iter().find(|node| *node != db.node && *node != client.node).unwrap();
+    // With this much memory, the last checkpoint is received through a pipe.
+    let redis = |cluster: &Cluster, args: &str| {
+        cluster.run_ok(&["exec", "shop/db", "--", "sh", "-c", &format!("redis-cli -n 1 {args}")])
+    };
+    redis(&cluster, "debug populate 20000 key 1000");
+    let digest = redis(&cluster, "debug digest-value key:1 key:9999 key:19999");
     wait_for_answers(&cluster);
     // Each of the two moves to the other's node, away from it, and back to the node whose subnet has its address.
     for (task, to) in [(&db, &*client.node), (&client, third), (&client, &*client.node), (&db, third)] {
@@ -89,6 +95,7 @@ fn a_database_and_its_client_keep_their_connection_through_moves_and_failures() 
         let mut command = cluster.client_command(&["move", "shop/db", "--to", &client.node]);
         let mut moving = command.stderr(Stdio::null()).spawn().unwrap();
         criu.wait_until_held();
+        assert!(cluster.run_err(&["kill", "shop/db.1"]).1.contains("is being moved"));
         match killed {
             Some(agent) => cluster.kill_agent(agent),
             None => cluster.kill_controller(0),
@@ -114,6 +121,7 @@ fn a_database_and_its_client_keep_their_connection_through_moves_and_failures() 
         wait_for_answers(&cluster);
         assert_eq!(find(&cluster, "shop/db").node, third);
     }
+    assert_eq!(redis(&cluster, "debug digest-value key:1 key:9999 key:19999"), digest);
     let confirmed = wait_for_answers(&cluster);
     let stored = cluster.run_ok(&["exec", "shop/db", "--", "sh", "-c", "cat /data/*/*.aof | grep -c INCR"]);
     assert!(
@@ -158,6 +166,18 @@ fn containers_are_saved_drained_and_restarted_elsewhere() {
         "{error}"
     );
 
+    let move_counter = || cluster.run_err(&["move", "run/counter", "--to", to]).1;
+    assert!(move_counter().contains("checkpoints do not move"));
+    docker.run_ok(&["checkpoint", "rm", "counter", "late"]);
+    let waiting = docker.command(&["wait", "counter"]).stdout(Stdio::piped()).spawn().unwrap();
+    let log = cluster.path("followed.log");
+    let mut following =
+        docker.command(&["logs", "-f", "counter"]).stdout(File::create(&log).unwrap()).spawn().unwrap();
+    let read_followed = || {
+        let text = std::fs::read_to_string(&log).unwrap();
+        text[..text.rfind('\n').unwrap_or(0)].to_owned()
+    };
+    wait_for_numbers(read_followed);
     let describe =
         || docker.run_ok(&["inspect", "-f", "{{.Id}} {{.State.StartedAt}} {{.State.Status}}", "counter"]);
     let description = describe();
@@ -175,6 +195,11 @@ fn containers_are_saved_drained_and_restarted_elsewhere() {
         format!("Seccomp:\t2\n{}", 64 << 20)
     );
     wait_for("the old container is killed", 60, || (!is_running(before.pid.unwrap())).then_some(()));
+
+    wait_for_numbers(read_followed);
+    docker.run_ok(&["kill", "counter"]);
+    assert_eq!(waiting.wait_with_output().unwrap().stdout, b"137\n");
+    following.wait().unwrap();
 
     assert_eq!(cluster.wait_for_running("shop/shell", 1, 60)[0].node, to);
     cluster.run_ok(&["node", "activate", from]);

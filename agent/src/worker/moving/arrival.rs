@@ -8,7 +8,7 @@ use wharf_cluster::model::{ContainerSpec, TaskState};
 use wharf_image::load_changed_files;
 use wharf_runtime::checkpoint::Restore;
 
-use super::{SAVED_TASK, SavedTask, read_json, run_blocking, to_text, write_json};
+use super::{IMAGE_ID, MOVED_AWAY, SAVED_TASK, SavedTask, read_json, run_blocking, to_text, write_json};
 use crate::tasks::next_step::{ObservedContainer, ProgramGoal};
 use crate::tasks::task::{Status, TaskAssignment, to_millis};
 use crate::worker::PreparedContainer;
@@ -19,7 +19,9 @@ use crate::worker::standalone::requests::ContainerRequest;
 /// File in the directory of a task with its [`SavedTask`]. It exists while the restored container stands still.
 const ARRIVAL_FILE: &str = "arrived.json";
 
-/// Step of a move on the new node, with the directory of the checkpoint.
+const ENDED: &str = "the move has ended";
+
+/// Step of a move on the new node, with the directory of its requirements or of its checkpoint.
 pub(in crate::worker) enum ArrivalStep {
     /// Does what is possible while the container still runs.
     Prepare(PathBuf),
@@ -35,6 +37,9 @@ impl Runner {
             Some(_) if is_running && self.arrival_file().exists() => self.release_arrived().await,
             // The container runs on another node, so this copy must not even handle a stop signal.
             None if is_running && (self.arrival_file().exists() || self.worker.is_held(self.id)) => {
+                if let Some(entry) = self.worker.tasks.lock().get(&self.id) {
+                    entry.exits.send_replace(MOVED_AWAY);
+                }
                 match self.worker.components.runtime.delete(&self.id.to_string()).await {
                     Ok(()) => self.observed.container = ObservedContainer::None,
                     Err(error) => self.handle_runtime_error(&error).await,
@@ -73,17 +78,17 @@ impl Runner {
         &mut self,
         task: &TaskAssignment,
         spec: &ContainerSpec,
-        checkpoint: &Path,
+        requirements: &Path,
     ) -> Result<(), String> {
-        let (worker, ended) = (self.worker.clone(), || "the move has ended".to_owned());
-        let saved: SavedTask = read_json(&checkpoint.join(SAVED_TASK))?;
+        let (worker, ended) = (self.worker.clone(), || ENDED.to_owned());
+        let image_id: String = read_json(&requirements.join(IMAGE_ID))?;
         worker
             .checkpoints()?
-            .check_support(spec.runtime.as_deref(), Some(checkpoint))
+            .check_support(spec.runtime.as_deref(), Some(requirements))
             .await
             .map_err(to_text)?;
         let image = self.pull_image(spec).await.ok_or_else(ended)?.map_err(to_text)?;
-        if image.config_digest.to_string() != saved.image_id {
+        if image.config_digest.to_string() != image_id {
             return Err(format!(
                 "{} names another image here than the one that the container runs",
                 spec.image
@@ -115,6 +120,8 @@ impl Runner {
             (worker.components.images.prepare(id, &image, None).await.map_err(to_text)?, directory.clone());
         let loaded = run_blocking(move || load_changed_files(&files, &rootfs)).await;
         loaded.map_err(|reason| format!("cannot apply its changed files: {reason}"))?;
+        // The volumes of a cancelled move are deleted, and would be created again.
+        self.should_run().then_some(()).ok_or(ENDED)?;
         let mut prepared =
             worker.prepare_container(&task, spec, &image).await.map_err(|failure| failure.message)?;
         prepared.container.awaits_client = false;
@@ -132,6 +139,7 @@ impl Runner {
         worker.volume_users.mark_used(id);
 
         let (network, checkpoints) = (worker.moving_network()?, worker.checkpoints()?);
+        self.should_run().then_some(()).ok_or(ENDED)?;
         network.lend_addresses(id, &saved.addresses, true).await.map_err(to_text)?;
         let (started, translated) = tokio::join!(
             checkpoints
@@ -141,7 +149,24 @@ impl Runner {
         (self.started, self.prepared) = (Some(started.map_err(to_text)?), Some(prepared));
         (self.observed.container, self.observed.is_prepared) = (ObservedContainer::Running, true);
         self.never_started = false;
-        translated.and(network.lend_addresses(id, &saved.addresses, false).await).map_err(to_text)
+        translated.and(network.lend_addresses(id, &saved.addresses, false).await).map_err(to_text)?;
+        // Should the machine restart, the next agent must know that the program has run. The controllers ignore this status
+        // until the move is complete.
+        self.report_arrival(saved);
+        worker.components.store.flush().await.map_err(to_text)
+    }
+
+    fn report_arrival(&mut self, saved: SavedTask) {
+        self.observed.program = saved.record.is_some().then_some(ProgramGoal::Started);
+        self.record = saved.record;
+        let (ports, addresses) = self
+            .prepared
+            .as_ref()
+            .map(|prepared| (prepared.ports.clone(), prepared.addresses.clone()))
+            .unwrap_or_default();
+        let pid = self.started.as_ref().and_then(|started| u32::try_from(started.pid).ok());
+        let at = to_millis(saved.started_at);
+        self.set_status(Status { at, pid, ports, addresses, ..Status::new(TaskState::Running, "") });
     }
 
     /// Lets the restored container run, and reports it. Repeats that after an error or a restart of the agent.
@@ -160,21 +185,10 @@ impl Runner {
                 return self.update_container_state().await;
             }
         };
-        self.observed.program = saved.record.is_some().then_some(ProgramGoal::Started);
-        self.record = saved.record;
-        let (ports, addresses) = self
-            .prepared
-            .as_ref()
-            .map(|prepared| (prepared.ports.clone(), prepared.addresses.clone()))
-            .unwrap_or_default();
-        let pid = self.started.as_ref().and_then(|started| u32::try_from(started.pid).ok());
-        let at = to_millis(saved.started_at);
-        self.set_status(Status { at, pid, ports, addresses, ..Status::new(TaskState::Running, "") });
+        self.report_arrival(saved);
         if self.record.is_some() {
             worker.connect_clients(id).await;
         }
-        // The next agent needs this file until the status is on the disk. The store repeats a failed write by itself.
-        let _ = worker.components.store.flush().await;
         if let Err(error) = fs::remove_file(self.arrival_file()) {
             tracing::warn!(task = %id, %error, "cannot record that a container has arrived; retrying");
             self.wait_before_retry().await;

@@ -79,7 +79,7 @@ impl Worker {
         })
         .await?;
         if let Some(mut exit) = self.subscribe_exits(task).filter(|_| exits) {
-            self.signal(task, libc::SIGKILL).await.map_err(to_text)?;
+            self.send_signal(task, libc::SIGKILL).await.map_err(to_text)?;
             // This fails if the container is removed.
             let _ = exit.changed().await;
         }

@@ -10,10 +10,14 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 use wharf_cluster::ids::TaskId;
 use wharf_image::save_changed_files;
+use wharf_proto::v1::Generation;
 use wharf_runtime::api::RuntimeError;
 use wharf_runtime::checkpoint::Connections;
 
-use super::{MoveClaim, SAVED_TASK, SavedTask, parts, read_json, run_blocking, to_text, write_json};
+use super::{
+    IMAGE_ID, MoveClaim, SAVED_TASK, SavedTask, page_stream, parts, read_json, run_blocking, to_text,
+    write_json,
+};
 use crate::network::moving::ServiceConnection;
 use crate::worker::Worker;
 use crate::worker::steps::cleanup::remove_dir;
@@ -22,6 +26,8 @@ use crate::worker::steps::cleanup::remove_dir;
 const HOLD_FILE: &str = "held.json";
 /// Longest wait for a moment without commands in the container, such as health checks.
 const COMMANDS_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time between two attempts to end a hold.
+const CONTINUE_INTERVAL: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Default, Serialize, Deserialize)]
@@ -39,6 +45,10 @@ impl Worker {
 
     pub(super) fn is_held(&self, task: TaskId) -> bool {
         self.hold_file(task).exists()
+    }
+
+    pub(in crate::worker) fn is_held_for_move(&self, task: TaskId) -> bool {
+        read_json::<Hold>(&self.hold_file(task)).is_ok_and(|hold| hold.number.is_some())
     }
 
     /// Fails while nobody may change a container.
@@ -96,6 +106,16 @@ impl Worker {
         }
     }
 
+    /// Saves what another node needs for checking that it can restore a container. The container keeps running.
+    pub(super) async fn save_requirements(&self, task: TaskId, directory: &Path) -> Result<(), String> {
+        parts::create_private_dir(directory).map_err(to_text)?;
+        self.checkpoints()?.describe_node(directory).await.map_err(to_text)?;
+        write_json(
+            &directory.join(IMAGE_ID),
+            &self.prepared(task).ok_or("the container does not run")?.image_id,
+        )
+    }
+
     /// Saves the processes of a held container in the new directory `directory`, and blocks its network for that.
     pub(super) async fn save_for_move(&self, task: TaskId, directory: &Path) -> Result<(), String> {
         let (network, id) = (self.moving_network()?, task.to_string());
@@ -119,7 +139,6 @@ impl Worker {
         }
         let container = self.components.runtime.inspect(&task.to_string()).await.map_err(to_text)?;
         Ok(SavedTask {
-            image_id: self.prepared(task).map(|prepared| prepared.image_id).unwrap_or_default(),
             started_at: container.started_at,
             record: self.status(task).and_then(|status| status.container),
             addresses: self
@@ -148,14 +167,17 @@ impl Worker {
                 .as_ref()
                 .is_none_or(|moving| Some(moving.number) != hold.number)
                 .then_some(true),
-            // The runner kills the container.
-            None => Some(false),
+            // The runner kills the container, unless this agent has lost its database and knows no assignment yet.
+            None => (self.generation() != Generation::default()).then_some(false),
         };
         if !self.wait_until(stays).await {
             return;
         }
-        if let Err(reason) = self.continue_container(task, &hold).await {
-            tracing::error!(%task, reason, "cannot continue a container that was saved; restart the task");
+        while self.is_held(task)
+            && let Err(reason) = self.continue_container(task, &hold).await
+        {
+            tracing::error!(%task, reason, "cannot continue a container that was saved; retrying");
+            sleep(CONTINUE_INTERVAL).await;
         }
         // The file is gone if the task has ended meanwhile.
         let _ = fs::remove_file(self.hold_file(task));
@@ -191,8 +213,9 @@ impl Worker {
 impl MoveClaim {
     /// Ends the task's hold if it has one, and deletes the checkpoints of its move.
     pub(super) async fn end(self) {
-        self.worker.end_hold(self.task).await;
         let directory = self.worker.moves_dir().join(self.task.to_string());
+        page_stream::close_leftovers(&directory.join(parts::FULL_CHECKPOINT));
+        self.worker.end_hold(self.task).await;
         if let Ok(Err(reason)) = tokio::task::spawn_blocking(move || remove_dir(&directory)).await {
             tracing::warn!(task = %self.task, reason, "cannot delete the checkpoints of a move");
         }

@@ -16,7 +16,8 @@ use wharf_proto::v1::task_move_step::Step as MoveStep;
 use wharf_proto::v1::volume_step::Step;
 use wharf_proto::v1::{OpenTaskMove, StreamData, TaskPart, VolumeReply};
 
-use super::parts::{Parts, create_private_dir, sync_file_system};
+use super::page_stream::FirstPages;
+use super::parts::{FULL_CHECKPOINT, Parts, create_private_dir, sync_file_system};
 use super::{ArrivalStep, CLEANUP_TIMEOUT, MoveClaim, pages, run_blocking, to_text};
 use crate::worker::standalone::requests::ContainerRequest;
 use crate::worker::steps::cleanup::remove_dir;
@@ -30,6 +31,8 @@ struct Job {
     is_arriving: bool,
     sender: mpsc::Sender<StreamData>,
     parts: Arc<Mutex<Parts>>,
+    /// On the old node: the memory of the first checkpoint.
+    first: Option<Arc<FirstPages>>,
     /// Set once this node may get the task.
     is_restored: bool,
 }
@@ -46,7 +49,15 @@ impl Worker {
         let claim = self.claim_for_move(task).await?;
         self.check_can_move(task, request.arriving).await?;
         let (worker, sender, parts) = (self.clone(), sender.clone(), Arc::default());
-        let mut job = Job { worker, task, is_arriving: request.arriving, sender, parts, is_restored: false };
+        let mut job = Job {
+            worker,
+            task,
+            is_arriving: request.arriving,
+            sender,
+            parts,
+            first: None,
+            is_restored: false,
+        };
         let result = job.run(stream).await;
         // The leader ends the move only when it has the result.
         tokio::spawn(job.end(claim));
@@ -61,6 +72,11 @@ impl Worker {
         };
         self.checkpoints()?.check_support(runtime.as_deref(), None).await.map_err(to_text)?;
         self.moving_network()?;
+        if let Some(name) = self.list_checkpoints(task).first().filter(|_| !is_arriving) {
+            return Err(format!(
+                "checkpoints do not move, and the container has one ({name}); remove it: docker checkpoint rm"
+            ));
+        }
         let deadline = Instant::now() + CLEANUP_TIMEOUT;
         while is_arriving && self.tasks.lock().contains_key(&task) {
             if Instant::now() > deadline {
@@ -116,7 +132,8 @@ impl Job {
 
     /// Returns the size of a part that is selected on the old node.
     async fn take_move_step(&mut self, step: MoveStep) -> Result<u64, String> {
-        let (worker, task) = (self.worker.clone(), self.task);
+        let (worker, task, start) = (self.worker.clone(), self.task, Instant::now());
+        let name = format!("{step:?}");
         match step {
             MoveStep::Select(part) => {
                 let part = TaskPart::try_from(part).map_err(|_| unknown_step())?;
@@ -125,16 +142,19 @@ impl Job {
                     return self.use_parts(Parts::start_scanner).await;
                 }
             }
-            MoveStep::SaveFirst(_) => {
-                worker.hold(task, None).await?;
-                worker.save_for_move(task, &self.find_part(TaskPart::FirstCheckpoint)).await?;
-                worker.end_hold(task).await;
+            MoveStep::SaveRequirements(_) => {
+                worker.save_requirements(task, &self.find_part(TaskPart::Requirements)).await?
             }
             MoveStep::Prepare(_) => {
                 self.wait_for_move(None).await?;
-                self.arrive(ArrivalStep::Prepare(self.find_part(TaskPart::FirstCheckpoint))).await?;
-                // The sync during the pause then has little to write.
-                self.sync().await?;
+                self.arrive(ArrivalStep::Prepare(self.find_part(TaskPart::Requirements))).await?;
+            }
+            MoveStep::SaveFirst(_) => {
+                let directory = self.find_part(TaskPart::FirstCheckpoint);
+                worker.hold(task, None).await?;
+                worker.save_for_move(task, &directory).await?;
+                worker.end_hold(task).await;
+                self.first = Some(run_blocking(move || FirstPages::read(&directory)).await?);
             }
             MoveStep::Freeze(number) => {
                 // From now on, an assignment without this move means that the move has ended.
@@ -150,24 +170,26 @@ impl Job {
                 self.is_restored = true;
             }
         }
+        tracing::debug!(%task, step = name, duration = ?start.elapsed(), "took a step of a move");
         Ok(0)
     }
 
-    async fn save_last(&self) -> Result<(), String> {
+    async fn save_last(&mut self) -> Result<(), String> {
         let (first, last) =
-            (self.find_part(TaskPart::FirstCheckpoint), self.find_part(TaskPart::LastCheckpoint));
-        let full = last.with_file_name("full");
-        create_private_dir(&last).map_err(to_text)?;
+            (self.first.clone().ok_or_else(unknown_step)?, self.find_part(TaskPart::LastCheckpoint));
+        let full = last.with_file_name(FULL_CHECKPOINT);
+        let streams = create_private_dir(&last)
+            .and_then(|()| create_private_dir(&full))
+            .and_then(|()| first.listen(&full));
+        let streams = streams.map_err(to_text)?;
         let (memory, files) = tokio::join!(
             self.worker.save_for_move(self.task, &full),
             self.worker.save_files(self.task, last.clone())
         );
+        // CRIU fails if a stream does, so the error of the stream is the cause.
+        let streamed = run_blocking(move || streams.finish()).await?;
         memory.and(files)?;
-        let reduced = full.clone();
-        run_blocking(move || pages::omit_unchanged(&reduced, &first, &last)).await?;
-        // This keeps the kernel from writing these files to the disk. The end of the job deletes what remains.
-        drop(tokio::task::spawn_blocking(move || remove_dir(&full)));
-        Ok(())
+        run_blocking(move || pages::omit_unchanged(&full, streamed, &first, &last)).await
     }
 
     /// Waits until the task's assignment has a move, with this number if one is given.

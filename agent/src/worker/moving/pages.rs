@@ -4,21 +4,22 @@
 //! result is written in CRIU's format for such checkpoints. Each address space has a file `pagemap-*.img`: two magic numbers, and
 //! then messages, each after its length. The first one names the file `pages-*.img`. The others list the ranges in that file.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
-use std::os::unix::fs::{FileExt, symlink};
+use std::os::unix::fs::symlink;
 use std::path::Path;
+use std::sync::Arc;
 
 use prost::Message;
 
+use super::page_stream::{self, FirstPages, PageFile, Pages};
 use super::parts::FIRST_CHECKPOINT;
 
 const MAGIC: [u8; 8] = [0x19, 0x43, 0x56, 0x54, 0x25, 0x40, 0x08, 0x56];
 /// Flags of a range: its pages are in the earlier checkpoint, or in this one.
 const IN_PARENT: u32 = 1;
 const PRESENT: u32 = 4;
-/// Number of pages that are compared at a time. They fit into the processor's cache.
-const CHUNK_PAGES: u64 = 64;
 
 #[derive(Message)]
 struct Head {
@@ -45,21 +46,42 @@ impl Entry {
     }
 }
 
-/// Saved memory of one address space.
-struct Memory {
+/// Ranges of one address space.
+struct PageMap {
     head: Head,
-    /// Ranges in the order of their addresses, each with its offset in `pages`.
+    /// Ranges in the order of their addresses, each with its offset in the file of pages.
     ranges: Vec<(Entry, u64)>,
-    pages: File,
+    /// Size of that file.
+    size: u64,
 }
 
-/// Moves the checkpoint `full` to `target`, without the pages that `first` has at the same address. Blocks.
-pub(super) fn omit_unchanged(full: &Path, first: &Path, target: &Path) -> io::Result<()> {
+/// Moves the checkpoint `full` to `target`, without the pages that `first` has at the same address. `streamed` has the content of
+/// those files that were pipes. Blocks.
+pub(super) fn omit_unchanged(
+    full: &Path,
+    mut streamed: BTreeMap<String, Pages>,
+    first: &FirstPages,
+    target: &Path,
+) -> io::Result<()> {
     for file in fs::read_dir(full)?.collect::<io::Result<Vec<_>>>()? {
         let name = file.file_name().to_string_lossy().into_owned();
         if name.starts_with("pagemap-") {
-            let earlier = first.join(&name).exists().then(|| Memory::open(first, &name)).transpose()?;
-            Memory::open(full, &name)?.write_changes(earlier.as_ref(), target, &name)?;
+            let map = PageMap::read(&file.path())?;
+            let pages = match streamed.remove(&map.pages_name()) {
+                Some(pages) => pages,
+                None => {
+                    let pages = Arc::new(PageFile::map(&File::open(full.join(map.pages_name()))?)?);
+                    vec![(pages.clone(), 0..pages.bytes().len())]
+                }
+            };
+            let earlier = first.directory.join(&name);
+            let earlier = earlier.exists().then(|| PageMap::read(&earlier)).transpose()?;
+            let earlier =
+                earlier.as_ref().and_then(|map| Some((map, first.files.get(&map.pages_name())?.bytes())));
+            let mut out = BufWriter::new(File::create(target.join(map.pages_name()))?);
+            let entries = map.write_changes(&pages, earlier, &mut out)?;
+            out.flush()?;
+            fs::write(target.join(name), encode_pagemap(&map.head, &entries))?;
         } else if !name.starts_with("pages-") {
             fs::rename(file.path(), target.join(name))?;
         }
@@ -68,88 +90,98 @@ pub(super) fn omit_unchanged(full: &Path, first: &Path, target: &Path) -> io::Re
 }
 
 fn page_size() -> u64 {
-    // SAFETY: the call takes no pointers.
-    unsafe { libc::sysconf(libc::_SC_PAGESIZE) }.unsigned_abs()
+    page_stream::page_size() as u64
 }
 
-impl Memory {
-    fn open(directory: &Path, name: &str) -> io::Result<Self> {
-        let unknown =
-            || io::Error::other(format!("{name} has a format of CRIU that this version does not know"));
-        let bytes = fs::read(directory.join(name))?;
-        let (mut rest, mut messages) = (bytes.strip_prefix(&MAGIC).ok_or_else(unknown)?, Vec::new());
+fn unknown_format_error() -> io::Error {
+    io::Error::other("CRIU has saved the memory in a format that this version does not know")
+}
+
+impl PageMap {
+    fn read(path: &Path) -> io::Result<Self> {
+        let (bytes, page_size) = (fs::read(path)?, page_size());
+        let (mut rest, mut messages) =
+            (bytes.strip_prefix(&MAGIC).ok_or_else(unknown_format_error)?, Vec::new());
         while let Some((length, after)) = rest.split_first_chunk() {
             let message;
-            (message, rest) =
-                after.split_at_checked(u32::from_ne_bytes(*length) as usize).ok_or_else(unknown)?;
+            (message, rest) = after
+                .split_at_checked(u32::from_ne_bytes(*length) as usize)
+                .ok_or_else(unknown_format_error)?;
             messages.push(message);
         }
-        let (head, entries) = messages.split_first().ok_or_else(unknown)?;
-        let (head, mut ranges, mut offset) = (Head::decode(*head)?, Vec::new(), 0);
+        let (head, entries) = messages.split_first().ok_or_else(unknown_format_error)?;
+        let mut map = PageMap { head: Head::decode(*head)?, ranges: Vec::new(), size: 0 };
         for message in entries {
             let entry = Entry::decode(*message)?;
             // Fields that are not known here would be lost.
             if entry.flags() & PRESENT == 0 || entry.encoded_len() != message.len() {
-                return Err(unknown());
+                return Err(unknown_format_error());
             }
-            ranges.push((entry, offset));
-            offset += entry.count_pages() * page_size();
+            map.ranges.push((entry, map.size));
+            map.size += entry.count_pages() * page_size;
         }
-        let pages = File::open(directory.join(format!("pages-{}.img", head.pages_id)))?;
-        if pages.metadata()?.len() == offset { Ok(Memory { head, ranges, pages }) } else { Err(unknown()) }
+        Ok(map)
     }
 
-    /// Returns the offset of the page at `address` if it was saved, and for how many pages from there on the answer is the same.
+    fn pages_name(&self) -> String {
+        format!("pages-{}.img", self.head.pages_id)
+    }
+
+    /// Returns the offset of the page at `address` if it was saved, and for how many bytes from there on the answer is the same.
     fn locate(&self, address: u64, page_size: u64) -> (Option<u64>, u64) {
-        let next = self
-            .ranges
-            .partition_point(|(entry, _)| entry.address + entry.count_pages() * page_size <= address);
-        match self.ranges.get(next) {
+        let end = |entry: &Entry| entry.address + entry.count_pages() * page_size;
+        match self.ranges.get(self.ranges.partition_point(|(entry, _)| end(entry) <= address)) {
             Some((entry, offset)) if entry.address <= address => {
-                let skipped = address - entry.address;
-                (Some(offset + skipped), entry.count_pages() - skipped / page_size)
+                (Some(offset + address - entry.address), end(entry) - address)
             }
-            Some((entry, _)) => (None, (entry.address - address) / page_size),
+            Some((entry, _)) => (None, entry.address - address),
             None => (None, u64::MAX),
         }
     }
 
-    fn write_changes(&self, earlier: Option<&Memory>, target: &Path, name: &str) -> io::Result<()> {
-        let (page_size, mut entries) = (page_size(), Vec::new());
-        let mut pages =
-            BufWriter::new(File::create(target.join(format!("pages-{}.img", self.head.pages_id)))?);
-        let (mut new, mut old) =
-            (vec![0; (CHUNK_PAGES * page_size) as usize], vec![0; (CHUNK_PAGES * page_size) as usize]);
-        for (range, offset) in &self.ranges {
+    /// Writes those of `pages` to `out` that differ from the `earlier` ones, and returns the new ranges.
+    fn write_changes(
+        &self,
+        pages: &Pages,
+        earlier: Option<(&PageMap, &[u8])>,
+        out: &mut impl Write,
+    ) -> io::Result<Vec<Entry>> {
+        if pages.iter().map(|(_, run)| run.len() as u64).sum::<u64>() != self.size {
+            return Err(unknown_format_error());
+        }
+        let mut runs = pages.iter().filter_map(|(file, run)| file.bytes().get(run.clone()));
+        let (page_size, mut entries, mut run) = (page_size(), Vec::new(), &[][..]);
+        for (range, _) in &self.ranges {
             // Ranges are not joined, because they may belong to different mappings.
-            let (mut done, first_entry) = (0, entries.len());
-            while done < range.count_pages() {
-                let address = range.address + done * page_size;
-                let (old_offset, count) =
-                    earlier.map_or((None, u64::MAX), |earlier| earlier.locate(address, page_size));
-                let count = count.min(range.count_pages() - done).min(CHUNK_PAGES);
-                let (new, old) =
-                    (&mut new[..(count * page_size) as usize], &mut old[..(count * page_size) as usize]);
-                self.pages.read_exact_at(new, offset + done * page_size)?;
-                if let Some((earlier, old_offset)) = earlier.zip(old_offset) {
-                    earlier.pages.read_exact_at(old, old_offset)?;
+            let (mut address, first_entry) = (range.address, entries.len());
+            let end = address + range.count_pages() * page_size;
+            while address < end {
+                if run.is_empty() {
+                    run = runs.next().ok_or_else(unknown_format_error)?;
                 }
-                let step = if old_offset.is_none() || new == old { new.len() } else { page_size as usize };
-                for (new, old) in new.chunks(step).zip(old.chunks(step)) {
-                    let is_same = old_offset.is_some() && (step > page_size as usize || new == old);
+                let (offset, length) =
+                    earlier.map_or((None, u64::MAX), |(map, _)| map.locate(address, page_size));
+                let new;
+                (new, run) = run.split_at(length.min(end - address).min(run.len() as u64) as usize);
+                let old = earlier
+                    .zip(offset)
+                    .and_then(|((_, old), offset)| old.get(offset as usize..)?.get(..new.len()));
+                // Most received pages are those of the first checkpoint, which need no comparison.
+                let is_identical = old.is_some_and(|old| std::ptr::eq(old, new));
+                let step = if old.is_none() || is_identical { new.len() } else { page_size as usize };
+                for (start, new) in (0..).step_by(step).zip(new.chunks(step)) {
+                    let is_same = is_identical || old.is_some_and(|old| old[start..].starts_with(new));
                     if !is_same {
-                        pages.write_all(new)?;
+                        out.write_all(new)?;
                     }
-                    let (flags, count) =
-                        (if is_same { Some(IN_PARENT) } else { range.flags }, new.len() as u64 / page_size);
-                    let can_extend = entries.len() > first_entry;
-                    add_pages(&mut entries, can_extend, range.address + done * page_size, count, flags);
-                    done += count;
+                    let (flags, can_extend) =
+                        (if is_same { Some(IN_PARENT) } else { range.flags }, entries.len() > first_entry);
+                    add_pages(&mut entries, can_extend, address, new.len() as u64 / page_size, flags);
+                    address += new.len() as u64;
                 }
             }
         }
-        pages.flush()?;
-        fs::write(target.join(name), encode_pagemap(&self.head, &entries))
+        Ok(entries)
     }
 }
 
@@ -172,7 +204,6 @@ fn encode_pagemap(head: &Head, entries: &[Entry]) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::collections::BTreeMap;
 
     const NAME: &str = "pagemap-1.img";
 
@@ -184,7 +215,6 @@ mod tests {
             add_pages(&mut entries, can_extend, number * page_size(), 1, Some(PRESENT));
             pages.extend(vec![*value; page_size() as usize]);
         }
-        fs::create_dir(directory).unwrap();
         fs::write(directory.join(NAME), encode_pagemap(&Head { pages_id: 1 }, &entries)).unwrap();
         fs::write(directory.join("pages-1.img"), pages).unwrap();
     }
@@ -192,18 +222,23 @@ mod tests {
     #[test]
     fn exactly_the_changed_and_new_pages_remain() {
         let mut random = fastrand::Rng::with_seed(1);
-        for rarity in [2, 20, 500] {
+        // With many missing pages, the file is too small for a pipe.
+        for rarity in [2, 3, 20, 500] {
             let before: BTreeMap<u64, u8> =
-                (1..400).filter(|_| random.u32(..rarity) > 0).map(|n| (n, n as u8)).collect();
+                (1..800).filter(|_| random.u32(..rarity) > 0).map(|n| (n, n as u8)).collect();
             let mut after: BTreeMap<u64, u8> =
-                (1..420).filter(|_| random.u32(..rarity) > 0).map(|n| (n, n as u8)).collect();
+                (1..820).filter(|_| random.u32(..rarity) > 0).map(|n| (n, n as u8)).collect();
             after.values_mut().filter(|_| random.u32(..rarity) == 0).for_each(|value| *value ^= 1);
             let top = tempfile::tempdir().unwrap();
             let [first, full, last] = [FIRST_CHECKPOINT, "full", "last"].map(|name| top.path().join(name));
+            [&first, &full, &last].into_iter().for_each(|directory| fs::create_dir(directory).unwrap());
             write(&first, &before);
+            let first = FirstPages::read(&first).unwrap();
+            let streams = first.listen(&full).unwrap();
             write(&full, &after);
-            fs::create_dir(&last).unwrap();
-            omit_unchanged(&full, &first, &last).unwrap();
+            let streamed = streams.finish().unwrap();
+            assert_eq!(streamed.is_empty(), rarity == 2);
+            omit_unchanged(&full, streamed, &first, &last).unwrap();
 
             let (map, pages) =
                 (fs::read(last.join(NAME)).unwrap(), fs::read(last.join("pages-1.img")).unwrap());

@@ -19,6 +19,8 @@ use crate::worker::storage::volume_job::files::{check_free_space, send_round};
 
 /// Name of the directory of the first checkpoint. The last one is beside it, and refers to it.
 pub(super) const FIRST_CHECKPOINT: &str = "first";
+/// Name of the directory in which the last checkpoint is made, before its unchanged memory is omitted.
+pub(super) const FULL_CHECKPOINT: &str = "full";
 
 /// Copies of the parts of one task, on its old node or on its new one.
 #[derive(Default)]
@@ -35,6 +37,7 @@ impl Worker {
         let checkpoints = self.moves_dir().join(task.to_string());
         match part {
             TaskPart::FirstCheckpoint | TaskPart::Unspecified => checkpoints.join(FIRST_CHECKPOINT),
+            TaskPart::Requirements => checkpoints.join("requirements"),
             TaskPart::LastCheckpoint => checkpoints.join("last"),
             TaskPart::OwnVolumes => anonymous_volumes_dir(self.volumes_dir(), task),
             TaskPart::Log => self.log_dir(task),

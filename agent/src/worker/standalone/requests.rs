@@ -136,6 +136,7 @@ impl Worker {
         task: TaskId,
         options: StopOptions,
     ) -> Result<StopOutcome, RequestError> {
+        self.check_not_held(task)?;
         self.set_stop_options(task, options);
         self.send_request(task, ContainerRequest::Stop).await
     }
@@ -143,6 +144,7 @@ impl Worker {
     /// Stops the container of a task that is not standalone, and returns when it has exited. The cluster may replace the
     /// task then. If a service stops the task at the same time, the container still gets a single signal.
     pub(crate) async fn stop_task(&self, task: TaskId, options: StopOptions) -> Result<(), RuntimeError> {
+        self.check_not_held(task)?;
         let (own_signal, own_grace) = runner::find_stop_settings(self.prepared(task).as_ref());
         let signal = options.signal.map_or(StopSignal::Own(own_signal), StopSignal::Chosen);
         let grace = options.grace.unwrap_or(own_grace);
@@ -160,6 +162,7 @@ impl Worker {
         task: TaskId,
         options: StopOptions,
     ) -> Result<StartOutcome, RequestError> {
+        self.check_not_held(task)?;
         self.set_stop_options(task, options);
         Ok(self.send_request(task, ContainerRequest::Restart).await??)
     }
@@ -178,6 +181,7 @@ impl Worker {
         task: TaskId,
         changes: SettingsChange,
     ) -> Result<(), RequestError> {
+        self.check_not_held(task)?;
         Ok(self.send_request(task, |result| ContainerRequest::Change(Box::new(changes), result)).await??)
     }
 
@@ -192,6 +196,11 @@ impl Worker {
     /// Sends a signal to the first process of a task's container. If the signal ends the program, the restart policy
     /// does not start it again.
     pub(crate) async fn signal(&self, task: TaskId, signal: i32) -> Result<(), RuntimeError> {
+        self.check_not_held(task)?;
+        self.send_signal(task, signal).await
+    }
+
+    pub(in crate::worker) async fn send_signal(&self, task: TaskId, signal: i32) -> Result<(), RuntimeError> {
         let stop_signal = self.prepared(task).map(|prepared| prepared.stop_signal);
         let is_ending = ENDING_SIGNALS.contains(&signal) || stop_signal == Some(signal);
         // The exit may be handled before the runtime returns.

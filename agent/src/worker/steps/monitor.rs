@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 use wharf_cluster::ids::TaskId;
 use wharf_cluster::model::{ContainerHealth, PublishedPort, TaskState};
-use wharf_runtime::api::{ContainerRuntime, RuntimeError, Started};
+use wharf_runtime::api::{ContainerRuntime, RuntimeError, Started, StopSignal};
 
 use super::exit::join_messages;
 use crate::tasks::health::HealthMonitor;
@@ -123,6 +123,10 @@ impl Runner {
                     // The machine shuts down. Containers stop before those that they depend on.
                     () = &mut shutting_down => {
                         self.set_failure(SHUTDOWN_REASON.to_owned());
+                        // The container may run on its new node already, so this copy must not run again.
+                        if worker.is_held_for_move(self.id) {
+                            return self.stop_with(StopSignal::Own(libc::SIGKILL), Duration::ZERO).await;
+                        }
                         return self.stop().await;
                     }
                     ended = &mut maintaining_networks => match ended {

@@ -219,7 +219,8 @@ fn report_task(state: &mut State, report: &TaskReport) {
     if status.visible_state() != before {
         status.since = now;
     }
-    task.kept_addresses.retain(|address| status.addresses.contains(address));
+    // A standalone container has no addresses between two starts, and may get the same ones again.
+    task.kept_addresses.retain(|address| status.addresses.is_empty() || status.addresses.contains(address));
     containers::update_ports(state, report.task);
 }
 

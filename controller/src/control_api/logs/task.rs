@@ -4,7 +4,10 @@ use std::{sync::Arc, time::Duration};
 
 use super::{super::agent_errors, Client};
 use crate::{clock, core::Core, leader::dispatcher::Sessions};
-use wharf_cluster::{ids::TaskId, state::State};
+use wharf_cluster::{
+    ids::{NodeId, TaskId},
+    state::State,
+};
 use wharf_proto::v1::{LogEntry, LogsRequest, StreamData, TaskLogs, open_stream::What, stream_data::Data};
 
 /// Delay before the log is requested again after an interruption.
@@ -51,16 +54,19 @@ impl TaskLog {
         let mut last_sent = 0;
         let mut has_noted = false;
         loop {
-            let previous = last_sent;
-            match self.read_stream(request.clone(), &mut last_sent, client).await {
+            let (previous, node) = (last_sent, self.find_node());
+            let result = self.read_stream(request.clone(), &mut last_sent, client).await;
+            if last_sent > previous {
+                has_noted = false;
+                // Continues after the last line that was sent. `since` is in milliseconds, the timestamps of lines are in
+                // nanoseconds.
+                (request.tail, request.since) = (None, last_sent / 1_000_000);
+            }
+            match result {
+                // The log has moved with the task.
+                StreamResult::Complete if self.find_node() != node => {}
                 StreamResult::Complete | StreamResult::ClientGone => return,
                 StreamResult::Interrupted(reason) => {
-                    if last_sent > previous {
-                        has_noted = false;
-                        // Continues after the last line that was sent. `since` is in milliseconds, the timestamps of
-                        // lines are in nanoseconds.
-                        (request.tail, request.since) = (None, last_sent / 1_000_000);
-                    }
                     // Further attempts that bring no new line do not repeat the note.
                     if !std::mem::replace(&mut has_noted, true) {
                         self.send_note(client, &reason).await;
@@ -72,6 +78,11 @@ impl TaskLog {
             }
             tokio::time::sleep(RETRY_DELAY).await;
         }
+    }
+
+    /// Returns the node of the task.
+    fn find_node(&self) -> Option<NodeId> {
+        self.core.published.state().task(self.task)?.node
     }
 
     /// Reads one stream from the agent. `last_sent` is the timestamp of the last line that was sent. Lines that are not
