@@ -171,7 +171,7 @@ mod tests {
 
     #[test]
     fn the_address_of_a_moved_container_is_kept_for_its_return() {
-        let mut pool = AddressPool::new(subnet("10.1.2.0/30"), []);
+        let mut pool = AddressPool::new(Subnet::new(Ipv4Addr::new(10, 1, 2, 0), 30), []);
         let moved = pool.allocate_next().unwrap();
         pool.set_lent([moved].into_iter());
         pool.release(moved);

@@ -44,6 +44,7 @@ impl Fixture {
             mode: 0o444,
         }];
         let value = "{{.Node.Hostname}}.{{.Task.Slot}}".to_owned();
+        web.template.container.image = "web:1".to_owned();
         web.template.container.environment = [("PLACE".to_owned(), value)].into();
         let spec = StackSpec {
             name: "shop".to_owned(),
