@@ -8,9 +8,10 @@ use crate::{
     ids::{ControllerId, NodeId, RequestId, ServiceId, TaskId, Timestamp},
     level::Level,
     model::{
-        Availability, BackupResult, Blob, ContainerState, CsiVolume, DesiredState, ExecutionState, Exit,
-        FileKind, JoinRole, NetworkSpec, NodeDescription, NodeState, PublishedPort, RegistryLogin,
-        RolloutState, ServiceName, ServiceSpec, Slot, StackSpec, TaskState, VolumeSpec, is_default,
+        AccessKind, AccessValue, Availability, BackupResult, Blob, ContainerState, CsiVolume, DesiredState,
+        ExecutionState, Exit, FileKind, JoinRole, NetworkSpec, NodeDescription, NodeState, PublishedPort,
+        RegistryLogin, RolloutState, ServiceName, ServiceSpec, Slot, StackSpec, TaskState, VolumeSpec,
+        is_default,
     },
 };
 use serde::{Deserialize, Serialize};
@@ -88,6 +89,24 @@ pub enum Command {
     RaiseLevel {
         /// New level. If it is not higher than the current one, nothing changes.
         to: Level,
+    },
+
+    /// Creates or replaces an account, a group, a permit, a quota or a provider. (Since feature level 5.)
+    StoreAccess {
+        /// Name of the record.
+        name: String,
+        /// New content.
+        value: Box<AccessValue>,
+        /// Version that the record must have; 0 if it must not exist.
+        expected_version: u64,
+    },
+    /// Removes such a record. Accounts leave a removed group, and the accounts of a removed provider are removed, too.
+    /// (Since feature level 5.)
+    RemoveAccess {
+        /// Kind of the record.
+        kind: AccessKind,
+        /// Name of the record.
+        name: String,
     },
 
     /// Creates or updates a stack from a spec: creates, updates and removes its services.

@@ -5,10 +5,10 @@ use crate::{
     ids::{ControllerId, NodeId, ServiceId, TaskId, Timestamp},
     level::Level,
     model::{
-        Allocation, Availability, BackupResult, Blob, ClusterInfo, Controller, CsiVolume, DesiredState,
-        DirectoryEvidence, DirectoryKey, Execution, FileKind, JoinRole, NetworkSpec, Node, NodeDescription,
-        NodeState, Registry, Rollout, ServiceName, ServiceSpec, Slot, Subnet, TaskMove, Token, VolumeMove,
-        VolumeSpec,
+        AccessKind, AccessRecord, Allocation, Availability, BackupResult, Blob, ClusterInfo, Controller,
+        CsiVolume, DesiredState, DirectoryEvidence, DirectoryKey, Execution, FileKind, JoinRole, NetworkSpec,
+        Node, NodeDescription, NodeState, Registry, Rollout, ServiceName, ServiceSpec, Slot, Subnet,
+        TaskMove, Token, VolumeMove, VolumeSpec,
     },
 };
 use std::{
@@ -32,6 +32,11 @@ pub enum Event {
     ControllerRecorded { controller: Controller },
     /// A controller was removed.
     ControllerRemoved { controller: ControllerId },
+
+    /// An account, a group, a permit, a quota or a provider was created or changed.
+    AccessStored { record: Arc<AccessRecord> },
+    /// Such a record was removed.
+    AccessRemoved { kind: AccessKind, name: Arc<str> },
 
     /// A stack was created or changed.
     StackUpdated { stack: Arc<str>, volumes: BTreeMap<String, VolumeSpec> },

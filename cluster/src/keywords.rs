@@ -1,10 +1,11 @@
 //! Keywords that stand for the values of enums in messages, in Compose files and in output.
 
 use crate::model::{
-    Availability, CgroupMode, CgroupNamespace, Condition, ContainerHealth, ContainerPhase, ContainerRestart,
-    CopyMode, CsiRole, CsiScope, CsiSharing, DesiredState, EndpointMode, ExecutionState, FailureAction,
-    FileKind, IpcMode, JoinRole, NetworkDriver, NetworkMode, NodeState, Order, Overlap, PluginScope,
-    PortMode, Propagation, Protocol, PullPolicy, RestartCondition, RolloutState, Strategy, Submounts,
+    AccessKind, AccessRole, AccountKind, Availability, CgroupMode, CgroupNamespace, Condition,
+    ContainerHealth, ContainerPhase, ContainerRestart, CopyMode, CsiRole, CsiScope, CsiSharing, DesiredState,
+    EndpointMode, ExecutionState, FailureAction, FileKind, IpcMode, JoinRole, NetworkDriver, NetworkMode,
+    NodeState, Order, Overlap, PluginScope, PortMode, Propagation, Protocol, PullPolicy, RestartCondition,
+    RolloutState, Strategy, Submounts,
 };
 use std::fmt;
 
@@ -167,3 +168,13 @@ keywords!(
     Propagation::Private => "private", Propagation::Rprivate => "rprivate", Propagation::Shared => "shared",
     Propagation::Rshared => "rshared", Propagation::Slave => "slave", Propagation::Rslave => "rslave",
 );
+keywords!(
+    AccessRole, None,
+    AccessRole::View => "view", AccessRole::Operate => "operate", AccessRole::Deploy => "deploy", AccessRole::Admin => "admin",
+);
+keywords!(
+    AccessKind, None,
+    AccessKind::Account => "account", AccessKind::Group => "group", AccessKind::Permit => "permit",
+    AccessKind::Quota => "quota", AccessKind::Provider => "provider",
+);
+keywords!(AccountKind, None, AccountKind::User => "user", AccountKind::Token => "token", AccountKind::Login => "login");

@@ -27,7 +27,7 @@ impl Level {
     /// nodes; a cache for registries.
     pub const FOURTH: Level = Level(4);
     /// Nodes that shut down, directories of nodes that tasks use, file systems below bind mounts, reasons for the end
-    /// of a task, moves of tasks, schedules, volume plugins, CSI drivers, and backups of volumes.
+    /// of a task, moves of tasks, schedules, volume plugins, CSI drivers, backups of volumes, and users.
     pub const FIFTH: Level = Level(5);
     /// Highest level that this version supports.
     pub const NEWEST: Level = Level::FIFTH;
@@ -110,7 +110,9 @@ impl Command {
             Command::SetRegistry { host: _, mirrors: _, plain_http: _, default: _, cache } => {
                 if cache.is_some() { Level::FOURTH } else { Level::THIRD }
             }
-            Command::StartExecution { service: _, due: _ }
+            Command::StoreAccess { name: _, value: _, expected_version: _ }
+            | Command::RemoveAccess { kind: _, name: _ }
+            | Command::StartExecution { service: _, due: _ }
             | Command::SkipExecution { service: _, due: _, message: _ }
             | Command::EndExecution { service: _, number: _, state: _, message: _ }
             | Command::MoveTask { task: _, to: _ }

@@ -20,12 +20,14 @@
 //! * [`orchestrator`]: creates, stops and deletes tasks (replicas, global services, jobs, restarts, rollouts,
 //!   reaping)
 //! * [`timetable`]: calculates when jobs with a schedule are due
+//! * [`access`]: decides what a user may do
 //! * [`backup`]: decisions about snapshots and backups of volumes
 //! * [`csi`]: decisions about the volumes of CSI drivers
 //! * [`preview`]: predicts the effects of applying a stack
 //! * [`planted_bugs`]: deliberate bugs that prove that the tests find such bugs; they are only compiled with the feature
 //!   `planted-bugs`, which released programs do not enable
 
+pub mod access;
 pub mod backup;
 pub mod command;
 pub mod csi;

@@ -5,7 +5,9 @@
 //! contain parts of the container's settings: `isolation` (and devices), `kernel_settings`, `hooks`,
 //! `shared_namespaces`, and `standalone_container` for containers of `docker run`. An `allocation` is what a task got
 //! on its node, `directory` contains the directories of nodes that belong to slots, and `file` contains secrets and configs.
+//! `access` and `provider` contain what decides the rights of users.
 
+mod access;
 mod allocation;
 mod backup;
 mod container;
@@ -22,6 +24,7 @@ mod log_driver;
 mod network;
 mod node;
 mod placement;
+mod provider;
 mod published_port;
 mod registry;
 mod rollout;
@@ -37,6 +40,10 @@ mod token;
 mod volume;
 mod volume_limit;
 
+pub use access::{
+    AccessKind, AccessRecord, AccessRole, AccessValue, Account, AccountKind, AccountSecret, Grant, Group,
+    Permit, Quota, StackPattern,
+};
 pub use allocation::Allocation;
 pub use backup::{BackupHistory, BackupPolicy, BackupResult, CopyMode, REPOSITORY_SECRETS, RETENTION_RULES};
 pub use container::{
@@ -63,6 +70,7 @@ pub use network::{
 };
 pub use node::{Availability, CgroupMode, Node, NodeDescription, NodeState, NodeStatus, Platform};
 pub use placement::{Comparison, Constraint, NodeProperty, Placement, Preference, Strategy};
+pub use provider::{LoginRule, Provider};
 pub use published_port::{PortBinding, PublishedPort};
 pub use registry::{
     DOCKER_HUB, Registry, RegistryLogin, explicit_registry, image_registry, qualify_image_name,
@@ -82,7 +90,7 @@ pub use task::{Connections, DesiredState, Exit, Slot, StopReason, Task, TaskMove
 pub use template::{Reservation, Resources, RestartCondition, RestartPolicy, TaskTemplate};
 pub use token::{JoinRole, Token};
 pub use volume::{
-    LOCAL_DRIVER, NodeVolumes, PluginScope, Volume, VolumeMove, VolumeSpec, mask_mount_flags,
+    LOCAL_DRIVER, MASK, NodeVolumes, PluginScope, Volume, VolumeMove, VolumeSpec, mask_mount_flags,
     mask_mount_options, mask_volume_options,
 };
 pub use volume_limit::{SIZE_OPTION, check_size_option, find_size_limit, is_directory_volume};

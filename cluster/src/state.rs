@@ -8,8 +8,10 @@
 //! * `locations`: nodes of volumes and networks; `node_subnets`: addresses that nodes have in networks
 //! * `namespaces`: tasks that share namespaces; `slot_claims`: tasks of a slot that must not run at the same time
 //! * `directories`: nodes with the data of bind mounts; `csi`: nodes that can reach the volumes of CSI drivers
+//! * `access`: accounts, groups, permits, quotas and providers
 //! * `queries`, `dependencies`, `files`, `networks`, `registries`, `volumes`: queries
 
+mod access;
 mod apply;
 mod csi;
 mod dependencies;
@@ -53,6 +55,7 @@ use crate::{
     },
     planted_bugs::{self, Bug},
 };
+use access::AccessRecords;
 use history::History;
 use imbl::{OrdMap, OrdSet};
 use requests::StoredResponses;
@@ -79,6 +82,7 @@ pub struct State {
     directories: OrdMap<DirectoryKey, Arc<SlotDirectory>>,
     networks: OrdMap<Arc<str>, Arc<Network>>,
     registries: OrdMap<Arc<str>, Arc<Registry>>,
+    access: AccessRecords,
     history: History,
     responses: StoredResponses,
     /// Next id. Ids are never reused.

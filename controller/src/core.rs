@@ -78,6 +78,8 @@ pub struct CoreFields {
     pub replacement: ClusterReplacement,
     /// Volumes and repositories that jobs of this controller use.
     pub(crate) volume_turns: Turns,
+    /// Held from the check of a client's command until it is applied, if the check depends on the state.
+    pub(crate) checked_writes: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Core {

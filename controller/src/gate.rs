@@ -1,15 +1,20 @@
 //! The gate is the middleware in front of all gRPC services: it identifies the caller, checks whether the
 //! caller's role allows the call, and selects the controller that handles it.
 //!
-//! It works on HTTP messages before they are decoded, so all services and methods are checked in one place.
+//! It works on HTTP messages before they are decoded, so all services and methods are checked in one place. For a client, it
+//! also finds the account's roles (`actor`), and ends streams when they shrink (`revocation`). Handlers decide by these roles.
 
 mod access;
+mod actor;
 mod caller;
 mod forward;
+mod revocation;
 
-pub use access::{AccessRule, Handler, find_access_rule};
-pub use caller::Caller;
+pub use access::{AccessRule, Callers, Handler, find_access_rule};
+pub use actor::Actor;
+pub use caller::{Caller, OwnEndpoint};
 pub use forward::Forwarder;
+pub use revocation::{CheckedConnection, RightsCheck};
 
 use std::{
     convert::Infallible,
@@ -21,17 +26,24 @@ use std::{
 use tonic::{Status, body::Body};
 use tower::Service;
 
+use crate::{clock, control_api::refuse, core::Core};
+use actor::find_actor;
+use revocation::{CheckedBody, Direction};
+use wharf_cluster::access::Action;
+use wharf_identity::Role;
+
 /// gRPC services of a controller, with the gate in front of them.
 #[derive(Clone)]
 pub struct Gate<S> {
     services: S,
+    core: Arc<Core>,
     forwarder: Arc<Forwarder>,
 }
 
 impl<S> Gate<S> {
     /// Creates a gate in front of `services`.
-    pub fn new(services: S, forwarder: Arc<Forwarder>) -> Self {
-        Gate { services, forwarder }
+    pub fn new(services: S, core: Arc<Core>) -> Self {
+        Gate { services, forwarder: Arc::new(Forwarder::new(&core)), core }
     }
 }
 
@@ -65,32 +77,69 @@ impl<S: LocalServices> Service<http::Request<Body>> for Gate<S> {
         // Only the original is known to be ready. It handles this call, and its clone handles the next one.
         let clone = self.services.clone();
         let mut services = std::mem::replace(&mut self.services, clone);
-        let forwarder = self.forwarder.clone();
+        let (core, forwarder) = (self.core.clone(), self.forwarder.clone());
         Box::pin(async move {
-            let handler = match admit(&mut request, &forwarder) {
-                Ok(handler) => handler,
+            let rule = find_access_rule(request.uri().path());
+            let (caller, actor) = match admit(&core, &mut request, rule.callers).await {
+                Ok(admitted) => admitted,
                 Err(status) => return Ok(status.into_http()),
             };
-            match handler {
-                Handler::ThisController => services.call(request).await,
-                Handler::Leader => Ok(forwarder.forward(services, request).await),
-                // Unlike a single request, a stream cannot be repeated after a change of the leader.
-                Handler::LeaderStream => Ok(forwarder.forward_stream(services, request).await),
+            let create_check =
+                || Some(RightsCheck::new(core.clone(), caller.clone(), actor.as_ref()?.rights.clone()));
+            let check = create_check();
+            // A client that does not read the response must not be able to keep typing into a shell.
+            if rule.handler == Handler::LeaderStream
+                && let Some(check) = create_check()
+            {
+                request = request.map(|body| CheckedBody::wrap(body, Direction::Request, check));
             }
+            request.extensions_mut().insert(caller);
+            actor.map(|actor| request.extensions_mut().insert(actor));
+            let response = match rule.handler {
+                Handler::ThisController => services.call(request).await?,
+                Handler::Leader => forwarder.forward(services, request).await,
+                // Unlike a single request, a stream cannot be repeated after a change of the leader.
+                Handler::LeaderStream => forwarder.forward_stream(services, request).await,
+            };
+            Ok(match check {
+                Some(check) => response.map(|body| CheckedBody::wrap(body, Direction::Response, check)),
+                None => response,
+            })
         })
     }
 }
 
-/// Identifies the caller and checks whether it may make the call. Returns where the call is handled.
-fn admit(request: &mut http::Request<Body>, forwarder: &Forwarder) -> Result<Handler, Status> {
-    let caller = Caller::identify(request, |id| forwarder.is_member(id))?;
-    let rule = find_access_rule(request.uri().path());
-    if let Err(status) = caller.require(rule.roles) {
-        tracing::warn!(
-            path = request.uri().path(), remote = %caller.remote_address(), reason = status.message(), "refused a call"
-        );
-        return Err(status);
+/// Identifies the caller and checks whether it may make the call. Also returns the actor if the caller is a client.
+async fn admit(
+    core: &Core,
+    request: &mut http::Request<Body>,
+    callers: Callers,
+) -> Result<(Caller, Option<Actor>), Status> {
+    let caller = Caller::identify(request, |id| core.published.state().controller(id).is_some())?;
+    let admitted = match callers {
+        Callers::Everybody => Ok(None),
+        Callers::Certificates(roles) => caller.require(roles).map(|()| None),
+        Callers::Users => identify_client(core, &caller).await.map(Some),
+        Callers::Admins => identify_client(core, &caller).await.and_then(|actor| {
+            actor.rights.check_anywhere(Action::Manage).map_err(refuse)?;
+            Ok(Some(actor))
+        }),
+    };
+    if let Err(status) = &admitted {
+        tracing::warn!(path = request.uri().path(), remote = %caller.remote_address(), reason = status.message(), "refused a call");
     }
-    request.extensions_mut().insert(caller);
-    Ok(rule.handler)
+    Ok((caller, admitted?))
+}
+
+/// Returns who a client is, and what it may do.
+///
+/// # Errors
+/// When the caller is no client, or has lost its access.
+pub async fn identify_client(core: &Core, caller: &Caller) -> Result<Actor, Status> {
+    caller.require(&[Role::Admin, Role::User])?;
+    match find_actor(&core.published.state(), caller, clock::now()) {
+        Ok(actor) => Ok(actor),
+        // This controller may not have applied a login that the leader has just confirmed.
+        Err(_) => find_actor(&Box::pin(core.read_latest()).await?.state, caller, clock::now()),
+    }
 }

@@ -180,6 +180,7 @@ fn check_member(state: &State, leaf: &Leaf) -> Result<(), Status> {
         Role::Controller => identity.id.parse().is_ok_and(|id: ControllerId| state.controller(id).is_some()),
         // The state has no list of these members.
         Role::Registry | Role::Admin => true,
+        Role::User => false,
     };
     if is_member {
         return Ok(());

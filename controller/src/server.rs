@@ -11,7 +11,7 @@ use crate::{
     control_api::{ControlService, NodeService},
     core::Core,
     engine::{self, EngineService},
-    gate::{Forwarder, Gate},
+    gate::Gate,
     identity_api::IdentityService,
     registry_api::RegistryService,
     transport::RaftService,
@@ -32,8 +32,7 @@ pub(crate) async fn serve(
     credentials: CredentialsCell,
 ) -> Result<(), ServeError> {
     let config = server_config(&credentials, Protocols::Http2)?;
-    let forwarder = Arc::new(Forwarder::new(&core));
-    let engine = engine::create(&core, &forwarder, &credentials)?;
+    let engine = Arc::new(engine::Endpoint::new(core.clone(), &credentials)?);
     let routes = Routes::new(IdentityService::server(core.clone()))
         .add_service(ControlService::server(core.clone()))
         .add_service(AgentService::server(core.clone()))
@@ -44,7 +43,7 @@ pub(crate) async fn serve(
         .prepare();
     let stopping = core.stopping.clone();
     let served = grpc_server().serve_with_incoming_shutdown(
-        Gate::new(routes, forwarder),
+        Gate::new(routes, core.clone()),
         tls_incoming(listener, config),
         stopping.clone().cancelled_owned(),
     );

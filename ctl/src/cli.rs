@@ -1,5 +1,6 @@
 //! Command line of `wharf`: commands, options and their help texts.
 
+mod access;
 mod backup;
 mod cluster;
 mod command;
@@ -18,6 +19,9 @@ mod store;
 mod task;
 mod volume;
 
+pub use access::{
+    AuthCommand, CanI, GroupCommand, PermitCommand, QuotaCommand, RoleChanges, SetQuota, UserCommand,
+};
 pub use backup::{Backup, InspectFormat, Restore};
 pub use cluster::{ContextCommand, ControllerCommand, NodeCommand, TokenCommand, TokenRole};
 pub use command::Command;

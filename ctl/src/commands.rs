@@ -1,6 +1,7 @@
 //! Implementation of the commands. The folders `stacks`, `services`, `tasks`, `queries` and `cluster` have one module for each
-//! command. `image`, `network`, `volume`, `store` and `registry` have the subcommands of these words, and `confirm` asks the user.
+//! command. `access`, `image`, `network`, `volume`, `store` and `registry` have the subcommands of these words, and `confirm` asks the user.
 
+mod access;
 mod cluster;
 mod confirm;
 mod feature_level;
@@ -110,6 +111,11 @@ async fn execute<'a>(
         Command::Login(args) => login::login(open_client()?, args).await,
         Command::Logout { registry } => login::logout(open_client()?, registry.as_deref()).await,
         Command::Registry(command) => registry::run(open_client()?, command).await,
+        Command::User(command) => access::users::run(open_client()?, command).await,
+        Command::Group(command) => access::groups::run(open_client()?, command).await,
+        Command::Permit(command) => access::permits::run(open_client()?, command).await,
+        Command::Quota(command) => access::quotas::run(open_client()?, command).await,
+        Command::Auth(command) => access::run_auth(open_client, command).await,
         Command::Context(command) => cluster::context::run(command).await,
         Command::Events(args) => queries::events::print_events(open_client()?, args).await,
         Command::Completion { shell } => completion::print_script(shell),

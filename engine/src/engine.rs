@@ -1,8 +1,14 @@
 //! State that all requests of an endpoint share.
 
-use std::sync::Arc;
+use std::{ops::Deref, sync::Arc};
 
-use tonic::transport::Channel;
+use http::HeaderMap;
+use tonic::{
+    Request, Status,
+    metadata::MetadataMap,
+    service::{Interceptor, interceptor::InterceptedService},
+    transport::Channel,
+};
 use wharf_proto::v1::{GetRequest, control_api_client::ControlApiClient, object::Object};
 
 use crate::{buildkit::BuildKit, error::ApiError, events::Events, exec::Execs, volumes::Mountpoints};
@@ -11,7 +17,25 @@ use crate::{buildkit::BuildKit, error::ApiError, events::Events, exec::Execs, vo
 const MAX_MESSAGE_BYTES: usize = 256 << 20;
 
 /// Client of the control API.
-pub(crate) type Api = ControlApiClient<Channel>;
+pub(crate) type Api = ControlApiClient<InterceptedService<Channel, ClientHeaders>>;
+
+/// Headers that tell the control API for which client the endpoint calls it.
+#[derive(Clone)]
+pub(crate) struct ClientHeaders(Arc<HeaderMap>);
+
+impl Interceptor for ClientHeaders {
+    fn call(&mut self, request: Request<()>) -> Result<Request<()>, Status> {
+        let (metadata, extensions, ()) = request.into_parts();
+        let mut headers = metadata.into_headers();
+        headers.extend(self.0.iter().map(|(name, value)| (name.clone(), value.clone())));
+        Ok(Request::from_parts(MetadataMap::from_headers(headers), extensions, ()))
+    }
+}
+
+fn create_api(channel: &Channel, headers: HeaderMap) -> Api {
+    ControlApiClient::with_interceptor(channel.clone(), ClientHeaders(Arc::new(headers)))
+        .max_decoding_message_size(MAX_MESSAGE_BYTES)
+}
 
 /// Containers that an endpoint manages.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,6 +49,22 @@ pub enum Scope {
 /// Endpoint of the Docker Engine API.
 pub struct Engine {
     api: Api,
+    shared: Arc<SharedState>,
+}
+
+impl Deref for Engine {
+    type Target = SharedState;
+
+    fn deref(&self) -> &SharedState {
+        &self.shared
+    }
+}
+
+/// State that the connections of an endpoint share.
+pub struct SharedState {
+    channel: Channel,
+    /// Client for the watches, which outlive connections.
+    pub(crate) watch_api: Api,
     pub(crate) scope: Scope,
     /// Path on nodes of a socket with this endpoint. Containers get it when they mount Docker's socket.
     pub(crate) socket: String,
@@ -43,16 +83,30 @@ impl Engine {
     /// serves the same endpoint.
     #[must_use]
     pub fn new(channel: Channel, scope: Scope, socket: &str) -> Arc<Self> {
-        let api = Api::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
-        Arc::new(Engine {
+        Self::for_client(channel, HeaderMap::new(), scope, socket)
+    }
+
+    /// Creates an endpoint whose calls have these headers.
+    #[must_use]
+    pub fn for_client(channel: Channel, headers: HeaderMap, scope: Scope, socket: &str) -> Arc<Self> {
+        let api = create_api(&channel, headers);
+        let shared = SharedState {
             execs: Execs::default(),
             events: Events::default(),
             mountpoints: Mountpoints::default(),
             buildkit: BuildKit::default(),
-            api,
+            watch_api: api.clone(),
+            channel,
             scope,
             socket: socket.to_owned(),
-        })
+        };
+        Arc::new(Engine { api, shared: Arc::new(shared) })
+    }
+
+    /// Returns an endpoint with the same events, commands and builds, whose calls have other headers.
+    #[must_use]
+    pub fn with_headers(&self, headers: HeaderMap) -> Arc<Self> {
+        Arc::new(Engine { api: create_api(&self.channel, headers), shared: self.shared.clone() })
     }
 
     /// Returns a client of the control API.

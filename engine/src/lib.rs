@@ -5,7 +5,7 @@
 //!
 //! * `server`, `socket`, `channel`, `refusal`: connections; `route`: finds the module for a path; `version`: versions
 //!   of the API
-//! * `call`, `filters`, `json`, `times`: read requests; `reply`, `error`: create responses
+//! * `call`, `filters`, `json`, `times`: read requests; `reply`, `error`: create responses; `redact`: hides values in stored requests
 //! * `session`: interactions with containers and nodes; `streams`: connects them to clients
 //! * `engine`: state that all requests of an endpoint share; `ids`: ids in the forms that clients expect;
 //!   `local_names`: names and labels of objects that were created at the socket of a node
@@ -25,6 +25,7 @@ mod images;
 mod json;
 mod local_names;
 mod networks;
+mod redact;
 mod refusal;
 mod reply;
 mod route;
@@ -43,6 +44,7 @@ pub use containers::{LogSource, check_log_option};
 pub use engine::{Engine, Scope};
 pub use ids::container_id;
 pub use local_names::PROJECT_LABEL;
+pub use redact::{redact_request, redact_written_settings};
 pub use refusal::refuse_connection;
 pub use server::serve_connection;
 pub use socket::{bind_socket, serve_socket};

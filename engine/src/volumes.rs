@@ -66,6 +66,13 @@ pub(crate) fn anonymous_spec() -> v1::VolumeSpec {
     v1::VolumeSpec { labels: [(ANONYMOUS.to_owned(), String::new())].into(), ..v1::VolumeSpec::default() }
 }
 
+/// Gives a volume that is created for a container or service to the stack of that one, whose users then have access to both.
+pub(crate) fn put_into_stack(volume: &mut v1::VolumeSpec, stack: &str) {
+    if wharf_cluster::access::find_labelled_stack(&volume.labels).is_none() {
+        volume.labels.insert(wharf_cluster::access::STACK_LABEL.to_owned(), stack.to_owned());
+    }
+}
+
 /// Creates the volumes that do not exist yet. Existing volumes keep their settings, as in Docker. Returns a warning for each
 /// new volume whose name looks misspelled.
 pub(crate) async fn create_missing(

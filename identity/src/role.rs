@@ -18,13 +18,15 @@ pub enum Role {
     Agent,
     /// Image registry.
     Registry,
-    /// User or script that operates the cluster with `wharf`.
+    /// Holder of a controller's `admin.json`, who has all rights without an account.
     Admin,
+    /// Person or program with an account. The id is that of the account, whose roles are in the cluster's state.
+    User,
 }
 
 impl Role {
     /// All roles.
-    pub const ALL: [Self; 4] = [Self::Controller, Self::Agent, Self::Registry, Self::Admin];
+    pub const ALL: [Self; 5] = [Self::Controller, Self::Agent, Self::Registry, Self::Admin, Self::User];
 
     /// Returns the role's name in certificates, tokens and messages.
     pub fn as_str(self) -> &'static str {
@@ -33,6 +35,7 @@ impl Role {
             Self::Agent => "agent",
             Self::Registry => "registry",
             Self::Admin => "admin",
+            Self::User => "user",
         }
     }
 
@@ -43,7 +46,7 @@ impl Role {
             Self::Controller => Some("controller.wharf.internal"),
             Self::Agent => Some("agent.wharf.internal"),
             Self::Registry => Some("registry.wharf.internal"),
-            Self::Admin => None,
+            Self::Admin | Self::User => None,
         }
     }
 
@@ -52,6 +55,7 @@ impl Role {
         match self {
             Self::Controller | Self::Agent | Self::Registry => "join again with a token",
             Self::Admin => "add the file admin.json of a controller again (wharf context add)",
+            Self::User => "log in again (wharf auth login)",
         }
     }
 
@@ -62,6 +66,7 @@ impl Role {
             Self::Agent => "an agent",
             Self::Registry => "a registry",
             Self::Admin => "an admin",
+            Self::User => "a user",
         }
     }
 }
@@ -122,7 +127,7 @@ pub(crate) fn check_id(of: &'static str, id: &str) -> Result<String, IdentityErr
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum IdentityError {
     /// Unknown role.
-    #[error("{text:?} is not a role; the roles are controller, agent, registry and admin")]
+    #[error("{text:?} is not a role; the roles are controller, agent, registry, admin and user")]
     Role {
         /// Given text, truncated to 64 characters.
         text: String,

@@ -1,5 +1,6 @@
 //! Converts messages to the model and checks them. Also converts the model to messages, which cannot fail.
 
+mod access;
 mod backups;
 mod container;
 mod container_state;
@@ -13,12 +14,14 @@ mod keywords;
 mod namespaces;
 mod network;
 mod node;
+mod provider;
 mod registry;
 mod service;
 mod stack;
 mod task;
 mod volumes;
 
+pub use access::{convert_access_record, parse_access_kind, parse_grants};
 pub use backups::{check_snapshot_name, parse_copy_mode};
 pub use container::{convert_extra_hosts, parse_mac_address};
 pub use container_state::{check_container_name, check_container_request};

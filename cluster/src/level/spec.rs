@@ -180,8 +180,9 @@ impl ContainerSpec {
             exec_in,
             lifecycle,
             csi_driver,
+            socket_account,
         } = self;
-        if exec_in.is_some() || csi_driver.is_some() {
+        if exec_in.is_some() || csi_driver.is_some() || socket_account.is_some() {
             return Level::FIFTH;
         }
         let parts_level =

@@ -124,6 +124,10 @@ pub struct ContainerSpec {
     /// CSI driver of which the container is a plugin. (Since feature level 5.)
     #[serde(skip_serializing_if = "is_default")]
     pub csi_driver: Option<CsiDriver>,
+    /// Id of the account whose rights the container has through Docker's socket; `None` for an admin's. Only controllers set
+    /// it. (Since feature level 5.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub socket_account: Option<String>,
 }
 
 impl ContainerSpec {

@@ -69,7 +69,7 @@ const SECRET_OPTIONS: [&str; 4] = ["password", "password2", "pass", "secret"];
 /// Parts of the names of plugins' options whose values are probably secret.
 const SECRET_WORDS: [&str; 5] = ["pass", "secret", "key", "token", "credential"];
 /// Text that replaces a password, as in Docker.
-const MASK: &str = "********";
+pub const MASK: &str = "********";
 
 /// Replaces the passwords in a list of mount options, so that the list can be shown.
 #[must_use]

@@ -123,6 +123,8 @@ impl ReconcileQueue {
             | Event::ServiceRenamed { .. }
             | Event::ClusterInitialized { .. }
             | Event::TokenRotated { .. }
+            | Event::AccessStored { .. }
+            | Event::AccessRemoved { .. }
             | Event::LevelRaised { .. }
             | Event::ControllerRecorded { .. }
             | Event::ControllerRemoved { .. }

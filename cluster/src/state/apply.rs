@@ -40,6 +40,11 @@ pub fn apply(state: &mut State, event: &Event) {
         Event::ControllerRemoved { controller } => {
             state.controllers.remove(controller);
         }
+        Event::AccessStored { record } => {
+            advance_next_id(state, record.version);
+            state.access.insert(record.clone());
+        }
+        Event::AccessRemoved { kind, name } => state.access.remove(*kind, name),
         Event::StackUpdated { .. }
         | Event::StackRemoved { .. }
         | Event::ServiceCreated { .. }

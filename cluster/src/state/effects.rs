@@ -5,6 +5,7 @@
 //! connects tasks to networks, `first_use` decides what belongs to a node after a task's first reports, `volume_data` handles the data that nodes have of volumes, and `network_allocator` and
 //! `ports` assign addresses and port numbers.
 
+mod access;
 mod backups;
 mod cluster;
 mod connections;
@@ -89,6 +90,11 @@ pub fn derive_events(state: &State, command: &Command) -> EventsResult {
             cluster::set_controller_votes(state, *controller, *votes)
         }
         Command::RaiseLevel { to } => Ok(cluster::raise_level(state, *to)),
+
+        Command::StoreAccess { name, value, expected_version } => {
+            access::store(state, name, value, *expected_version)
+        }
+        Command::RemoveAccess { kind, name } => access::remove(state, *kind, name),
 
         Command::ApplyStack { spec, expected_version } => stacks::apply(state, spec, *expected_version),
         Command::RemoveStack { stack } => stacks::remove(state, stack),

@@ -320,6 +320,9 @@ pub(super) fn describe(state: &State, event: &Event) -> Option<Content> {
         | Event::NetworkJoined { .. }
         | Event::NetworkLeft { .. }
         | Event::UnplacedExplained { reason: None, .. }
+        // The audit log has these, because all users read the history.
+        | Event::AccessStored { .. }
+        | Event::AccessRemoved { .. }
         | Event::TaskCreated { .. }
         | Event::TaskPending { .. }
         | Event::TaskDesired { .. }

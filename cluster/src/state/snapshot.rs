@@ -6,8 +6,8 @@ use crate::{
     ids::{RequestId, Timestamp},
     level::Level,
     model::{
-        ClusterInfo, Controller, DesiredState, FileKind, FileVersion, JoinRole, Network, Node, Registry,
-        Service, SlotDirectory, Stack, StoredFile, Task, Token, Volume,
+        AccessRecord, ClusterInfo, Controller, DesiredState, FileKind, FileVersion, JoinRole, Network, Node,
+        Registry, Service, SlotDirectory, Stack, StoredFile, Task, Token, Volume,
     },
     planted_bugs::{self, Bug},
 };
@@ -57,6 +57,8 @@ pub enum SnapshotItem {
     Network(Arc<Network>),
     /// Registry settings.
     Registry(Arc<Registry>),
+    /// Account, group, permit, quota or provider. (Since feature level 5.)
+    Access(Arc<AccessRecord>),
     /// History record.
     Record(Record),
     /// Response to a client's request.
@@ -85,6 +87,7 @@ impl State {
             .chain(self.directories.values().cloned().map(SnapshotItem::Directory))
             .chain(self.networks.values().cloned().map(SnapshotItem::Network))
             .chain(self.registries.values().cloned().map(SnapshotItem::Registry))
+            .chain(self.access.records.values().cloned().map(SnapshotItem::Access))
             .chain(self.history.records().iter().cloned().map(SnapshotItem::Record))
             .chain(
                 self.responses
@@ -109,6 +112,7 @@ impl State {
             + self.directories.len()
             + self.networks.len()
             + self.registries.len()
+            + self.access.records.len()
             + self.history.records().len()
             + self.responses.len()
     }
@@ -150,6 +154,7 @@ impl State {
             SnapshotItem::Directory(directory) => self.restore_directory(directory),
             SnapshotItem::Network(network) => drop(self.networks.insert(network.name.clone(), network)),
             SnapshotItem::Registry(registry) => drop(self.registries.insert(registry.host.clone(), registry)),
+            SnapshotItem::Access(record) => self.access.insert(record),
             SnapshotItem::Record(record) => self.history.restore(record),
             // Deliberate bug, which only tests activate.
             SnapshotItem::Response(..) if planted_bugs::is_active(Bug::SnapshotWithoutRequests) => {}

@@ -8,8 +8,10 @@ use std::sync::Arc;
 use tonic::{Code, Status};
 
 use super::{
+    Call,
     node_api::{find_container, own_name},
     nodes::find_node,
+    run_owner::assign_owner,
     stack_spec,
     stacks::parse_service_name,
     write_request::{Lookup, conflict, look_up, write},
@@ -47,14 +49,14 @@ const NAME_ATTEMPTS: u128 = 5;
 
 /// Creates a container without starting it. Its node prepares it, and starts the program when a client asks for it.
 pub(super) async fn create(
-    core: &Core,
+    call: &Call,
     request: CreateContainerRequest,
     creator: Creator,
 ) -> Result<CreateContainerResponse, Status> {
     check_container_request(&request)?;
     let id = parse_request_id(&request.request_id)?;
     if !request.name.is_empty() {
-        return create_with_id(core, request, creator, id).await;
+        return create_with_id(call, request, creator, id).await;
     }
     // Several containers that are created at the same time can get the same name, which only one of them keeps. The others
     // get another name. They need another id for it, because the cluster has stored the outcome of the first. A repetition of
@@ -63,7 +65,7 @@ pub(super) async fn create(
     loop {
         let id = RequestId(id.0.wrapping_add(attempt));
         attempt += 1;
-        match create_with_id(core, request.clone(), creator, id).await {
+        match create_with_id(call, request.clone(), creator, id).await {
             Err(error) if error.code() == Code::Aborted && attempt < NAME_ATTEMPTS => {}
             result => return result,
         }
@@ -71,12 +73,12 @@ pub(super) async fn create(
 }
 
 async fn create_with_id(
-    core: &Core,
+    call: &Call,
     request: CreateContainerRequest,
     creator: Creator,
     id: RequestId,
 ) -> Result<CreateContainerResponse, Status> {
-    let state = core.published.state();
+    let state = call.published.state();
     // The name of a retry would be in use, by the container that the first attempt has created.
     if let Some(outcome) = state.request_outcome(id) {
         let reply = outcome.clone().map_err(WriteError::from)?;
@@ -104,15 +106,17 @@ async fn create_with_id(
     let name = stored_name(&name);
     // `near` is a label in the form `KEY=VALUE`.
     let preferred_label = request.near.split_once('=').map(|(key, value)| (key.to_owned(), value.to_owned()));
-    let required_node = find_required_node(core, &state, &request)?;
-    let spec = Arc::new(create_spec(&state, request, creator)?);
+    let required_node = find_required_node(call, &state, &request)?;
+    let mut spec = create_spec(&state, request, creator)?;
+    assign_owner(call, id, &name, &mut spec).await?;
+    let (spec, state) = (Arc::new(spec), call.published.state());
     let node = match required_node {
         Some(node) => node,
         None => choose_node(state, name.clone(), spec.clone(), preferred_label).await?,
     };
     let command = Command::Run { name, spec, node: Some(node) };
-    let committed = core.proposer.propose(Some(id), command).await?;
-    create_response(&core.published.state(), committed.reply)
+    let committed = call.propose(id, command).await?;
+    create_response(&call.published.state(), committed.reply)
 }
 
 fn create_response(state: &State, reply: Reply) -> Result<CreateContainerResponse, Status> {
@@ -206,16 +210,16 @@ async fn choose_node(
     chosen.map_err(|rejected| WriteError::Rejected(rejected).into())
 }
 
-pub(super) async fn rename(core: &Core, request: RenameContainerRequest) -> Result<WriteResponse, Status> {
+pub(super) async fn rename(call: &Call, request: RenameContainerRequest) -> Result<WriteResponse, Status> {
     check_container_name(&request.name)?;
-    match look_up(core, &request.request_id, |state| find_service(state, &request.service))? {
+    match look_up(call, &request.request_id, |state| find_service(state, &request.service))? {
         Lookup::Found(service) => {
             // What users of a node have created keeps the node in its name.
-            let state = core.published.state();
+            let state = call.published.state();
             let node = state.service(service).and_then(|known| creating_node(&known.name.service));
             let name = node.map(|node| stored_name(&request.name, node)).unwrap_or(request.name);
             let command = Command::RenameContainer { service, name };
-            write(core, &request.request_id, command).await
+            write(call, &request.request_id, command).await
         }
         Lookup::AlreadyExecuted(response) => Ok(response),
     }

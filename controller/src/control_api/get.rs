@@ -3,10 +3,13 @@
 use http::HeaderMap;
 use tonic::{Request, Response, Status, metadata::MetadataMap, transport::Channel};
 
-use super::{ApiResult, node_api::NodeScope, selection::Selection};
+use super::{
+    ApiResult,
+    selection::{Reader, Selection},
+};
 use crate::{
     core::{Core, no_leader_error},
-    gate::Caller,
+    gate::{Actor, Caller},
     replica::View,
 };
 use wharf_proto::v1::{GetRequest, GetResponse, Kind, control_api_client::ControlApiClient};
@@ -15,21 +18,18 @@ pub(super) async fn get(core: &Core, request: Request<GetRequest>) -> ApiResult<
     if let Some((mut leader, request)) = prepare_leader_request(core, &request).await? {
         return leader.get(request).await;
     }
-    read(core, request.into_inner(), None).await
+    let reader = Reader::Client(Actor::from_extensions(&request)?.rights.clone());
+    read(core, request.into_inner(), reader).await
 }
 
-/// Returns the requested objects. `scope` is set for requests of an agent, which gets only what concerns its node.
-pub(super) async fn read(
-    core: &Core,
-    mut request: GetRequest,
-    scope: Option<NodeScope>,
-) -> ApiResult<GetResponse> {
+/// Returns the requested objects, as far as the reader may read them.
+pub(super) async fn read(core: &Core, mut request: GetRequest, reader: Reader) -> ApiResult<GetResponse> {
     let View { index, state } =
         if request.stale { core.published.view() } else { core.read_latest().await? };
-    if let Some(scope) = scope {
+    if let Reader::Node(scope) = &reader {
         scope.use_stored_names(&state, &mut request);
     }
-    let selection = Selection::from_request(request, scope)?;
+    let selection = Selection::from_request(core, request, reader)?;
     let found = selection.find_objects(core, &state);
     selection.check_names(&state, &found)?;
     Ok(Response::new(GetResponse { objects: found.into_values().collect(), index }))

@@ -2,11 +2,14 @@
 //! the client and the agent.
 //!
 //! * `target`: the task that a client names; `node_choice`: the node for an interaction without a task
+//! * `decision`, `images`: whether the client may do it
 //! * `relay`: passes frames between client and agent
 //! * `run`: creates a run, which is the service with the task of `wharf run`
 //! * `abandoned`: removes a run whose client is gone
 
 mod abandoned;
+mod decision;
+mod images;
 mod node_choice;
 mod relay;
 mod run;
@@ -15,10 +18,10 @@ mod target;
 use std::{sync::Arc, time::Duration};
 
 use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
+use tokio_stream::{StreamExt, wrappers::ReceiverStream};
 use tonic::{Request, Status, Streaming};
 
-use super::{ResponseStream, agent_errors};
+use super::{Call, ResponseStream, agent_errors};
 use crate::{core::Core, gate::Caller};
 use relay::{Attachment, Relay};
 use target::InteractionTarget;
@@ -42,17 +45,20 @@ pub(super) async fn start_interaction(
     request: Request<Streaming<ClientFrame>>,
 ) -> Result<ResponseStream<ServerFrame>, Status> {
     let caller = Caller::from_extensions(&request)?.clone();
+    let call = Call::from_request(core, &request)?;
     let mut inbound = request.into_inner();
     let interaction = receive_interaction(&mut inbound).await?;
     if let Some(interaction::What::Run(run)) = interaction.what {
-        return run::run(core, caller, run, inbound).await;
+        return run::run(&call, caller, run, inbound).await;
     }
+    decision::check_visibility(&core.published.state(), call.rights(), &interaction)?;
     if interaction.what.as_ref().is_some_and(target::waits_for_start) {
         target::wait_for_start(core, &interaction.target).await;
     }
     let sessions = core.dispatcher.current_sessions().ok_or_else(agent_errors::not_leader_error)?;
     let state = core.published.state();
     let target = choose_target(&state, &interaction)?;
+    decision::check_interaction(&state, call.rights(), &target, &interaction)?;
     if interaction.what.as_ref().is_some_and(target::starts_container) {
         target::check_start(&state, &target)?;
     }
@@ -66,7 +72,8 @@ pub(super) async fn start_interaction(
     let (client, frames) = mpsc::channel(QUEUE_CAPACITY);
     let relay = Relay { core: core.clone(), target, client, attachment };
     tokio::spawn(async move { relay.run(inbound, agent_stream).await });
-    Ok(Box::pin(ReceiverStream::new(frames)))
+    let frames = ReceiverStream::new(frames);
+    Ok(Box::pin(frames.map(move |frame| frame.map(|frame| decision::restrict_frame(&call, frame)))))
 }
 
 /// Returns the task or the node that handles the interaction.

@@ -11,10 +11,10 @@ use tokio::{sync::mpsc, task::JoinSet};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use super::{ResponseStream, agent_errors, service_or_task::ServiceOrTask, task_start};
+use super::{Call, ResponseStream, agent_errors, service_or_task::ServiceOrTask, task_start};
 use crate::{core::Core, leader::dispatcher::Sessions, replica::Changes};
 use task::TaskLog;
-use wharf_cluster::ids::TaskId;
+use wharf_cluster::{access::Action, ids::TaskId};
 use wharf_proto::v1::{LogEntry, LogsRequest};
 
 /// Capacity of the queue of lines to the client.
@@ -24,13 +24,13 @@ const QUEUE_CAPACITY: usize = 256;
 type Client = mpsc::Sender<Result<LogEntry, Status>>;
 
 /// Sends the requested lines, and also new ones if the client follows the log.
-pub(super) async fn send_logs(
-    core: &Arc<Core>,
-    request: LogsRequest,
-) -> Result<ResponseStream<LogEntry>, Status> {
+pub(super) async fn send_logs(call: &Call, request: LogsRequest) -> Result<ResponseStream<LogEntry>, Status> {
+    let core = &call.core;
     let sessions = core.dispatcher.current_sessions().ok_or_else(agent_errors::not_leader_error)?;
     let changes = core.published.subscribe();
-    let target = ServiceOrTask::find(&core.published.state(), &request.target)?;
+    let state = core.published.state();
+    let target = ServiceOrTask::find(&state, &request.target)?;
+    target.check(&state, call.rights(), Action::Logs)?;
     let (client, stream) = mpsc::channel(QUEUE_CAPACITY);
     let reader = Reader { core: core.clone(), sessions, target, request };
     tokio::spawn(async move {

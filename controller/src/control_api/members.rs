@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tonic::Status;
 
+use super::Call;
 use super::write_request::{Lookup, look_up, write};
 use crate::{
     core::Core,
@@ -38,12 +39,12 @@ fn find_controller(state: &State, name: &str) -> Result<Controller, Status> {
 }
 
 /// Removes a controller. Without `force`, the controller has to respond, so that it is informed of its removal.
-pub(super) async fn remove(core: &Core, request: RemoveControllerRequest) -> Result<WriteResponse, Status> {
-    let response = match look_up(core, &request.request_id, |state| {
+pub(super) async fn remove(call: &Call, request: RemoveControllerRequest) -> Result<WriteResponse, Status> {
+    let response = match look_up(call, &request.request_id, |state| {
         find_controller(state, &request.controller)
     })? {
         Lookup::Found(controller) => {
-            check_change(core, |state, status| {
+            check_change(call, |state, status| {
                 check_can_stop_voting(state, status, &controller)?;
                 if !request.force && !is_reachable(status, controller.id.0) {
                     return Err(format!(
@@ -55,31 +56,31 @@ pub(super) async fn remove(core: &Core, request: RemoveControllerRequest) -> Res
                 Ok(())
             })
             .await?;
-            write(core, &request.request_id, Command::RemoveController { controller: controller.id }).await?
+            write(call, &request.request_id, Command::RemoveController { controller: controller.id }).await?
         }
         Lookup::AlreadyExecuted(response) => response,
     };
-    wait_for_table_match(core, response, "the controller was removed from the table").await
+    wait_for_table_match(call, response, "the controller was removed from the table").await
 }
 
 /// Makes a controller a voter, or takes its vote away.
 pub(super) async fn set_votes(
-    core: &Core,
+    call: &Call,
     request: SetControllerVotesRequest,
 ) -> Result<WriteResponse, Status> {
     let votes = request.votes;
-    let controller = find_controller(&core.published.state(), &request.controller)?;
+    let controller = find_controller(&call.published.state(), &request.controller)?;
     if !votes && controller.votes {
-        check_change(core, |state, status| check_can_stop_voting(state, status, &controller)).await?;
+        check_change(call, |state, status| check_can_stop_voting(state, status, &controller)).await?;
     }
     let command = Command::SetControllerVotes { controller: controller.id, votes };
-    let response = write(core, &request.request_id, command).await?;
+    let response = write(call, &request.request_id, command).await?;
     if !votes {
-        return wait_for_table_match(core, response, "the controller was demoted").await;
+        return wait_for_table_match(call, response, "the controller was demoted").await;
     }
     let id = controller.id.0;
     wait_for_group(
-        core,
+        call,
         response,
         |_, status| status.voters.contains(&id),
         || {

@@ -3,11 +3,11 @@
 use tonic::Status;
 
 use super::{
+    Call,
     service_or_task::ServiceOrTask,
     write_request::{Lookup, look_up, write},
 };
-use crate::core::Core;
-use wharf_cluster::{command::Command, ids::TaskId, state::State};
+use wharf_cluster::{access::label_with_stack, command::Command, ids::TaskId, state::State};
 use wharf_proto::{
     convert::{check_aliases, check_stored_network_name, convert_network_spec, parse_address},
     v1::{
@@ -15,39 +15,40 @@ use wharf_proto::{
     },
 };
 
-pub(super) async fn create(core: &Core, request: CreateNetworkRequest) -> Result<WriteResponse, Status> {
+pub(super) async fn create(call: &Call, request: CreateNetworkRequest) -> Result<WriteResponse, Status> {
     check_stored_network_name(&request.name)?;
-    let spec = convert_network_spec(request.spec.unwrap_or_default())?;
+    let mut spec = convert_network_spec(request.spec.unwrap_or_default())?;
+    label_with_stack(call.rights(), &request.name, &mut spec.labels);
     if spec.external {
         return Err(Status::invalid_argument(
             "spec.external: a network that is created here cannot be external",
         ));
     }
-    write(core, &request.request_id, Command::CreateNetwork { name: request.name, spec }).await
+    write(call, &request.request_id, Command::CreateNetwork { name: request.name, spec }).await
 }
 
-pub(super) async fn remove(core: &Core, request: RemoveNetworkRequest) -> Result<WriteResponse, Status> {
-    write(core, &request.request_id, Command::RemoveNetwork { name: request.name }).await
+pub(super) async fn remove(call: &Call, request: RemoveNetworkRequest) -> Result<WriteResponse, Status> {
+    write(call, &request.request_id, Command::RemoveNetwork { name: request.name }).await
 }
 
-pub(super) async fn connect(core: &Core, request: ConnectTaskRequest) -> Result<WriteResponse, Status> {
+pub(super) async fn connect(call: &Call, request: ConnectTaskRequest) -> Result<WriteResponse, Status> {
     let ConnectTaskRequest { request_id, network, task, aliases, address } = request;
     check_stored_network_name(&network)?;
     check_aliases(&aliases)?;
     let address = (!address.is_empty()).then(|| parse_address("address", &address)).transpose()?;
-    match look_up(core, &request_id, |state| find_task(state, &task))? {
+    match look_up(call, &request_id, |state| find_task(state, &task))? {
         Lookup::Found(task) => {
-            write(core, &request_id, Command::ConnectTask { task, network, aliases, address }).await
+            write(call, &request_id, Command::ConnectTask { task, network, aliases, address }).await
         }
         // The task has been removed since an earlier attempt of this request.
         Lookup::AlreadyExecuted(response) => Ok(response),
     }
 }
 
-pub(super) async fn disconnect(core: &Core, request: DisconnectTaskRequest) -> Result<WriteResponse, Status> {
+pub(super) async fn disconnect(call: &Call, request: DisconnectTaskRequest) -> Result<WriteResponse, Status> {
     let DisconnectTaskRequest { request_id, network, task } = request;
-    match look_up(core, &request_id, |state| find_task(state, &task))? {
-        Lookup::Found(task) => write(core, &request_id, Command::DisconnectTask { task, network }).await,
+    match look_up(call, &request_id, |state| find_task(state, &task))? {
+        Lookup::Found(task) => write(call, &request_id, Command::DisconnectTask { task, network }).await,
         Lookup::AlreadyExecuted(response) => Ok(response),
     }
 }

@@ -13,14 +13,19 @@ use std::sync::Arc;
 use tonic::{Request, Response, Status};
 
 use super::{
-    ApiResult, ResponseStream,
+    ApiResult, Call, ResponseStream,
     containers::{self, Creator},
-    get, networks, stacks, storage, watch,
+    get, networks,
+    selection::Reader,
+    stacks, storage, watch,
     write_request::{Lookup, conflict, look_up},
 };
-use crate::core::Core;
+use crate::{
+    core::Core,
+    gate::{Actor, Caller},
+};
 use local_names::find_volume_name;
-use wharf_cluster::state::State;
+use wharf_cluster::{access::Rights, state::State};
 use wharf_proto::convert::check_volume_name;
 use wharf_proto::v1::{
     ConnectTaskRequest, CreateContainerRequest, CreateContainerResponse, CreateNetworkRequest,
@@ -41,10 +46,17 @@ impl NodeService {
         NodeApiServer::new(NodeService { core })
     }
 
-    /// Returns the limits of the agent that sent a request, and the contents of the request.
-    fn identify_scope<T>(&self, request: Request<T>) -> Result<(NodeScope, T), Status> {
-        let scope = NodeScope::of_caller(&request, &self.core.published.state())?;
-        Ok((scope, request.into_inner()))
+    /// Returns the limits of the agent that sent a request, its call, and the contents of the request.
+    fn identify_scope<T>(&self, request: Request<T>) -> Result<(NodeScope, Call, T), Status> {
+        let state = self.core.published.state();
+        let scope = NodeScope::of_caller(&request, &state)?;
+        let (name, address) = (
+            format!("node {}", state.node_name(scope.node())),
+            Caller::from_extensions(&request)?.remote_address().ip(),
+        );
+        // The users of a node have no roles. The scope limits them.
+        let actor = Actor { name: name.into(), account: None, rights: Rights::ADMIN, address };
+        Ok((scope, Call { core: self.core.clone(), actor }, request.into_inner()))
     }
 
     /// Fails if `check` does not allow a write. Returns the earlier response if the write is a retry of one that was
@@ -66,52 +78,52 @@ impl NodeApi for NodeService {
     type WatchStream = ResponseStream<WatchResponse>;
 
     async fn get(&self, request: Request<GetRequest>) -> ApiResult<GetResponse> {
-        let (scope, request) = self.identify_scope(request)?;
-        get::read(&self.core, request, Some(scope)).await
+        let (scope, call, request) = self.identify_scope(request)?;
+        get::read(&call, request, Reader::Node(scope)).await
     }
 
     async fn watch(&self, request: Request<GetRequest>) -> ApiResult<Self::WatchStream> {
-        let (scope, request) = self.identify_scope(request)?;
-        watch::follow(&self.core, request, Some(scope)).await
+        let (scope, call, request) = self.identify_scope(request)?;
+        watch::follow(&call.core, request, Reader::Node(scope)).await
     }
 
     async fn create_container(
         &self,
         request: Request<CreateContainerRequest>,
     ) -> ApiResult<CreateContainerResponse> {
-        let (scope, request) = self.identify_scope(request)?;
+        let (scope, call, request) = self.identify_scope(request)?;
         let request = scope.limit_container(&self.core.published.state(), request)?;
-        containers::create(&self.core, request, Creator::NodeUser(scope.node())).await.map(Response::new)
+        containers::create(&call, request, Creator::NodeUser(scope.node())).await.map(Response::new)
     }
 
     async fn rename_container(&self, request: Request<RenameContainerRequest>) -> ApiResult<WriteResponse> {
-        let (scope, request) = self.identify_scope(request)?;
+        let (scope, call, request) = self.identify_scope(request)?;
         let check = |state: &State| scope.check_new_name(state, &request.service, &request.name);
         if let Some(earlier_response) = self.check_write(&request.request_id, check)? {
             return Ok(earlier_response);
         }
-        containers::rename(&self.core, request).await.map(Response::new)
+        containers::rename(&call, request).await.map(Response::new)
     }
 
     async fn remove_service(&self, request: Request<RemoveServiceRequest>) -> ApiResult<WriteResponse> {
-        let (scope, request) = self.identify_scope(request)?;
+        let (scope, call, request) = self.identify_scope(request)?;
         let check = |state: &State| scope.check_container(state, &request.service);
         if let Some(earlier_response) = self.check_write(&request.request_id, check)? {
             return Ok(earlier_response);
         }
-        stacks::remove_service(&self.core, request).await.map(Response::new)
+        stacks::remove_service(&call, request).await.map(Response::new)
     }
 
     async fn create_volume(&self, request: Request<CreateVolumeRequest>) -> ApiResult<WriteResponse> {
-        let (scope, request) = self.identify_scope(request)?;
+        let (scope, call, request) = self.identify_scope(request)?;
         check_volume_name(&request.name)?;
         let name = find_volume_name(&self.core.published.state(), scope.node(), &request.name);
         let request = CreateVolumeRequest { name, node: scope.node().to_string(), ..request };
-        storage::create_volume(&self.core, request).await.map(Response::new)
+        storage::create_volume(&call, request).await.map(Response::new)
     }
 
     async fn remove_volume(&self, request: Request<RemoveVolumeRequest>) -> ApiResult<WriteResponse> {
-        let (scope, request) = self.identify_scope(request)?;
+        let (scope, call, request) = self.identify_scope(request)?;
         // Lists contain names in the cluster. Names from requests are only used for the anonymous volumes of a container that
         // could not be created.
         let state = self.core.published.state();
@@ -125,11 +137,11 @@ impl NodeApi for NodeService {
         if let Some(earlier_response) = self.check_write(&request.request_id, check)? {
             return Ok(earlier_response);
         }
-        storage::remove_volume(&self.core, request).await.map(Response::new)
+        storage::remove_volume(&call, request).await.map(Response::new)
     }
 
     async fn create_network(&self, request: Request<CreateNetworkRequest>) -> ApiResult<WriteResponse> {
-        let (scope, request) = self.identify_scope(request)?;
+        let (scope, call, request) = self.identify_scope(request)?;
         scope::check_new_network(&request)?;
         let state = self.core.published.state();
         if scope.shows_network(&state, &request.name) {
@@ -137,20 +149,20 @@ impl NodeApi for NodeService {
             return Err(conflict(message));
         }
         let request = CreateNetworkRequest { name: own_name(&state, scope.node(), &request.name), ..request };
-        networks::create(&self.core, request).await.map(Response::new)
+        networks::create(&call, request).await.map(Response::new)
     }
 
     async fn remove_network(&self, request: Request<RemoveNetworkRequest>) -> ApiResult<WriteResponse> {
-        let (scope, request) = self.identify_scope(request)?;
+        let (scope, call, request) = self.identify_scope(request)?;
         let check = |state: &State| scope.check_network_removal(state, &request.name);
         if let Some(earlier_response) = self.check_write(&request.request_id, check)? {
             return Ok(earlier_response);
         }
-        networks::remove(&self.core, request).await.map(Response::new)
+        networks::remove(&call, request).await.map(Response::new)
     }
 
     async fn connect_task(&self, request: Request<ConnectTaskRequest>) -> ApiResult<WriteResponse> {
-        let (scope, request) = self.identify_scope(request)?;
+        let (scope, call, request) = self.identify_scope(request)?;
         let check = |state: &State| {
             scope.check_task(state, &request.task)?;
             scope.check_network(state, &request.network)
@@ -158,15 +170,15 @@ impl NodeApi for NodeService {
         if let Some(earlier_response) = self.check_write(&request.request_id, check)? {
             return Ok(earlier_response);
         }
-        networks::connect(&self.core, request).await.map(Response::new)
+        networks::connect(&call, request).await.map(Response::new)
     }
 
     async fn disconnect_task(&self, request: Request<DisconnectTaskRequest>) -> ApiResult<WriteResponse> {
-        let (scope, request) = self.identify_scope(request)?;
+        let (scope, call, request) = self.identify_scope(request)?;
         let check = |state: &State| scope.check_task(state, &request.task);
         if let Some(earlier_response) = self.check_write(&request.request_id, check)? {
             return Ok(earlier_response);
         }
-        networks::disconnect(&self.core, request).await.map(Response::new)
+        networks::disconnect(&call, request).await.map(Response::new)
     }
 }

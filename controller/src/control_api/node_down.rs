@@ -3,7 +3,7 @@
 
 use tonic::Status;
 
-use super::{agent_errors, nodes::find_node, write_request::write};
+use super::{Call, agent_errors, nodes::find_node, write_request::write};
 use crate::{core::Core, csi::change_record};
 use wharf_cluster::{
     command::Command,
@@ -18,15 +18,15 @@ const MAX_NODES: usize = 10_000;
 
 /// Sets the state of the nodes to `down`. Fails if the agent of one of them responds.
 pub(super) async fn declare_down(
-    core: &Core,
+    call: &Call,
     request: DeclareNodesDownRequest,
 ) -> Result<WriteResponse, Status> {
     if request.nodes.is_empty() || request.nodes.len() > MAX_NODES {
         return Err(Status::invalid_argument(format!("nodes: must name 1 to {MAX_NODES} nodes")));
     }
-    let nodes = request.nodes.iter().map(|name| find_node(core, name)).collect::<Result<Vec<_>, _>>()?;
+    let nodes = request.nodes.iter().map(|name| find_node(call, name)).collect::<Result<Vec<_>, _>>()?;
     // Only the leader knows which agents respond.
-    let sessions = core.dispatcher.current_sessions().ok_or_else(agent_errors::not_leader_error)?;
+    let sessions = call.dispatcher.current_sessions().ok_or_else(agent_errors::not_leader_error)?;
     for (node, name) in nodes.iter().zip(&request.nodes) {
         if sessions.is_responding(*node) {
             return Err(Status::failed_precondition(format!(
@@ -37,9 +37,9 @@ pub(super) async fn declare_down(
     }
     let states = nodes.iter().map(|node| (*node, NodeState::Down, "declared down".to_owned()));
     let response =
-        write(core, &request.request_id, Command::SetNodeStates { nodes: states.collect() }).await?;
-    orphan_writers(core, &nodes).await?;
-    give_up_csi_volumes(core, &nodes).await?;
+        write(call, &request.request_id, Command::SetNodeStates { nodes: states.collect() }).await?;
+    orphan_writers(call, &nodes).await?;
+    give_up_csi_volumes(call, &nodes).await?;
     Ok(response)
 }
 

@@ -6,9 +6,10 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use super::{ResponseStream, agent_errors};
+use super::{Call, ResponseStream, agent_errors, refuse};
 use crate::{core::Core, leader::dispatcher::Sessions};
 use wharf_cluster::{
+    access::Action,
     ids::NodeId,
     model::{Node, NodeState},
 };
@@ -24,12 +25,19 @@ type Client = mpsc::Sender<Result<NodeImagesReply, Status>>;
 
 /// Sends the request to the selected nodes. The returned stream contains the replies of all of them.
 pub(super) fn send_to_nodes(
-    core: &Arc<Core>,
+    call: &Call,
     request: &NodeImagesRequest,
 ) -> Result<ResponseStream<NodeImagesReply>, Status> {
-    if request.what.is_none() {
-        return Err(Status::invalid_argument("what: is missing, or not supported by this controller"));
-    }
+    let action = match request.what {
+        Some(What::List(_)) => Action::Read,
+        Some(What::Pull(_) | What::Resolve(_)) => Action::Deploy,
+        Some(What::Prune(_)) => Action::Manage,
+        None => {
+            return Err(Status::invalid_argument("what: is missing, or not supported by this controller"));
+        }
+    };
+    call.rights().check_anywhere(action).map_err(refuse)?;
+    let core = &call.core;
     let sessions = core.dispatcher.current_sessions().ok_or_else(agent_errors::not_leader_error)?;
     let mut nodes = select_nodes(core, &request.nodes)?;
     if matches!(request.what, Some(What::Resolve(_))) {

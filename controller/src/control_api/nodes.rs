@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use tonic::Status;
 
+use super::Call;
 use super::write_request::{Lookup, look_up, write};
 use crate::{core::Core, leader::offload::run_decision};
 use wharf_cluster::{
@@ -34,13 +35,13 @@ fn find_node_in(state: &State, name: &str) -> Result<NodeId, Status> {
 
 /// Activates, cordons or drains a node. The response to a drain names the services whose tasks find no other node.
 pub(super) async fn set_availability(
-    core: &Core,
+    call: &Call,
     request: SetAvailabilityRequest,
 ) -> Result<WriteResponse, Status> {
     let availability = parse_availability(&request.availability)?;
-    let node = find_node(core, &request.node)?;
-    let state_before_drain = (availability == Availability::Drained).then(|| core.published.state());
-    let response = write(core, &request.request_id, Command::SetAvailability { node, availability }).await?;
+    let node = find_node(call, &request.node)?;
+    let state_before_drain = (availability == Availability::Drained).then(|| call.published.state());
+    let response = write(call, &request.request_id, Command::SetAvailability { node, availability }).await?;
     let stranded = match state_before_drain {
         Some(state) => find_stranded_services(&state, node).await,
         None => Vec::new(),
@@ -67,13 +68,13 @@ async fn find_stranded_services(state: &Arc<State>, node: NodeId) -> Vec<Strande
 }
 
 pub(super) async fn set_node_labels(
-    core: &Core,
+    call: &Call,
     request: SetNodeLabelsRequest,
 ) -> Result<WriteResponse, Status> {
     check_labels(&request.set, &request.remove)?;
-    let node = find_node(core, &request.node)?;
+    let node = find_node(call, &request.node)?;
     let command = Command::SetNodeLabels { node, set: request.set, remove: request.remove };
-    write(core, &request.request_id, command).await
+    write(call, &request.request_id, command).await
 }
 
 fn check_labels(set: &BTreeMap<String, String>, remove: &[String]) -> Result<(), Status> {
@@ -90,22 +91,22 @@ fn check_labels(set: &BTreeMap<String, String>, remove: &[String]) -> Result<(),
     Ok(())
 }
 
-pub(super) async fn replace_node(core: &Core, request: ReplaceNodeRequest) -> Result<WriteResponse, Status> {
+pub(super) async fn replace_node(call: &Call, request: ReplaceNodeRequest) -> Result<WriteResponse, Status> {
     let ReplaceNodeRequest { request_id, node, by, volumes } = request;
     // A retry does not find the node `by`, because the first attempt has given it the name of the replaced node.
-    match look_up(core, &request_id, |state| Ok((find_node_in(state, &node)?, find_node_in(state, &by)?)))? {
+    match look_up(call, &request_id, |state| Ok((find_node_in(state, &node)?, find_node_in(state, &by)?)))? {
         Lookup::Found((node, by)) => {
-            write(core, &request_id, Command::ReplaceNode { node, by, volumes }).await
+            write(call, &request_id, Command::ReplaceNode { node, by, volumes }).await
         }
         Lookup::AlreadyExecuted(response) => Ok(response),
     }
 }
 
-pub(super) async fn remove_node(core: &Core, request: RemoveNodeRequest) -> Result<WriteResponse, Status> {
+pub(super) async fn remove_node(call: &Call, request: RemoveNodeRequest) -> Result<WriteResponse, Status> {
     // A retry does not find the node, because the first attempt has removed it.
-    match look_up(core, &request.request_id, |state| find_node_in(state, &request.node))? {
+    match look_up(call, &request.request_id, |state| find_node_in(state, &request.node))? {
         Lookup::Found(node) => {
-            write(core, &request.request_id, Command::RemoveNode { node, force: request.force }).await
+            write(call, &request.request_id, Command::RemoveNode { node, force: request.force }).await
         }
         Lookup::AlreadyExecuted(response) => Ok(response),
     }

@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 
 use tonic::Status;
 
+use super::Call;
 use super::stack_spec;
-use crate::{core::Core, propose::WriteError};
+use crate::propose::WriteError;
 use wharf_cluster::{
+    command::Command,
     model::{Mode, ServiceName, Slot, StackSpec},
     preview::{Action, PlannedTask, Preview, preview},
     state::State,
@@ -18,15 +20,18 @@ use wharf_proto::v1::{
 
 /// Returns what applying the requested specification would change, without changing anything. The request has either the
 /// whole `spec` of a stack, or only `changes` of some services.
-pub(super) async fn plan_stack(core: &Core, request: PlanStackRequest) -> Result<PlanStackResponse, Status> {
-    let state = core.read_latest().await?.state;
+pub(super) async fn plan_stack(call: &Call, request: PlanStackRequest) -> Result<PlanStackResponse, Status> {
+    let state = call.read_latest().await?.state;
     // The changes are planned for the current version of the stack, whatever it is.
     let expected_version = None;
-    let mut spec = stack_spec::build_requested_spec(&state, request.spec, request.changes, expected_version)?;
+    let mut spec =
+        stack_spec::build_requested_spec(call, &state, request.spec, request.changes, expected_version)?;
     // The stored state has image names with a registry, and encoded secrets and configs. Only the same form of the
     // specification can be compared with it.
     state.qualify_images(&mut spec);
-    core.vault.encode_stack_contents(&state, &mut spec)?;
+    call.vault.encode_stack_contents(&state, &mut spec)?;
+    // Users learn of a missing permit or a full quota before they confirm.
+    call.check(&state, &Command::ApplyStack { spec: spec.clone(), expected_version })?;
     let planned = tokio::task::spawn_blocking(move || {
         let planned = preview(&state, &spec)?;
         Ok(create_response(&state, &spec, &planned))

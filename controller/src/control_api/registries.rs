@@ -2,8 +2,8 @@
 
 use tonic::Status;
 
+use super::Call;
 use super::write_request::write;
-use crate::core::Core;
 use wharf_cluster::{command::Command, model::DOCKER_HUB};
 use wharf_proto::{
     convert::{check_login, check_registry_host},
@@ -14,7 +14,7 @@ use wharf_proto::{
 const MAX_MIRRORS: usize = 16;
 
 /// Changes the settings of a registry. Settings that the request does not contain stay unchanged.
-pub(super) async fn set(core: &Core, request: SetRegistryRequest) -> Result<WriteResponse, Status> {
+pub(super) async fn set(call: &Call, request: SetRegistryRequest) -> Result<WriteResponse, Status> {
     check_registry_host("host", &request.host)?;
     let mirrors = request.mirrors.map(|mirrors| mirrors.hosts);
     for mirror in mirrors.iter().flatten() {
@@ -36,20 +36,20 @@ pub(super) async fn set(core: &Core, request: SetRegistryRequest) -> Result<Writ
         default: request.default,
         cache: request.cache,
     };
-    write(core, &request.request_id, command).await
+    write(call, &request.request_id, command).await
 }
 
-pub(super) async fn remove(core: &Core, request: RemoveRegistryRequest) -> Result<WriteResponse, Status> {
-    write(core, &request.request_id, Command::RemoveRegistry { host: request.host }).await
+pub(super) async fn remove(call: &Call, request: RemoveRegistryRequest) -> Result<WriteResponse, Status> {
+    write(call, &request.request_id, Command::RemoveRegistry { host: request.host }).await
 }
 
-pub(super) async fn log_in(core: &Core, request: LogInRequest) -> Result<WriteResponse, Status> {
+pub(super) async fn log_in(call: &Call, request: LogInRequest) -> Result<WriteResponse, Status> {
     let login = request.login.ok_or_else(|| Status::invalid_argument("login: is missing"))?;
     check_login(&login)?;
-    let encrypted_login = core.vault.encrypt_login(&core.published.state(), &login)?;
-    write(core, &request.request_id, Command::LogIn { host: login.registry, login: encrypted_login }).await
+    let encrypted_login = call.vault.encrypt_login(&call.published.state(), &login)?;
+    write(call, &request.request_id, Command::LogIn { host: login.registry, login: encrypted_login }).await
 }
 
-pub(super) async fn log_out(core: &Core, request: LogOutRequest) -> Result<WriteResponse, Status> {
-    write(core, &request.request_id, Command::LogOut { host: request.host }).await
+pub(super) async fn log_out(call: &Call, request: LogOutRequest) -> Result<WriteResponse, Status> {
+    write(call, &request.request_id, Command::LogOut { host: request.host }).await
 }

@@ -4,10 +4,10 @@
 use tonic::Status;
 
 use super::{
+    Call,
     service_or_task::ServiceOrTask,
     write_request::{Lookup, look_up, write},
 };
-use crate::core::Core;
 use wharf_cluster::{
     command::Command,
     ids::TaskId,
@@ -21,7 +21,7 @@ use wharf_proto::v1::{RestartTasksRequest, WriteResponse};
 const MAX_TASKS: usize = 1000;
 
 pub(super) async fn restart_tasks(
-    core: &Core,
+    call: &Call,
     request: RestartTasksRequest,
 ) -> Result<WriteResponse, Status> {
     if request.tasks.is_empty() || request.tasks.len() > MAX_TASKS {
@@ -30,12 +30,12 @@ pub(super) async fn restart_tasks(
     let find = |state: &State| {
         request.tasks.iter().map(|text| find_replaceable_task(state, text)).collect::<Result<Vec<_>, _>>()
     };
-    let tasks = match look_up(core, &request.request_id, find)? {
+    let tasks = match look_up(call, &request.request_id, find)? {
         Lookup::Found(tasks) => tasks,
         Lookup::AlreadyExecuted(response) => return Ok(response),
     };
     let tasks = tasks.into_iter().map(|task| (task, DesiredState::Shutdown)).collect();
-    write(core, &request.request_id, Command::SetDesired { tasks }).await
+    write(call, &request.request_id, Command::SetDesired { tasks }).await
 }
 
 /// Rejects a standalone container, which gets no other task. Its node restarts it, at the request of a client.

@@ -9,9 +9,10 @@ use std::{
 
 use tonic::Status;
 
-use super::node_api::NodeScope;
+use super::{node_api::NodeScope, refuse, visibility};
 use crate::{core::Core, views};
 use wharf_cluster::{
+    access::{Action, Rights, find_service_owner},
     event::Event,
     ids::{NodeId, ServiceId, TaskId},
     model::{self, ServiceName, Slot, TaskState},
@@ -58,12 +59,33 @@ pub(super) struct Selection {
     last_event: u64,
     /// Set for requests of an agent, which gets only what concerns its node.
     scope: Option<NodeScope>,
+    /// Set for requests of a user who is no admin, who gets only what concerns some stacks.
+    rights: Option<Rights>,
+}
+
+/// Sender of a request to read objects.
+#[derive(Clone, Debug)]
+pub(super) enum Reader {
+    /// Client with these rights.
+    Client(Rights),
+    /// Agent, for the users of its node.
+    Node(NodeScope),
 }
 
 impl Selection {
-    /// Creates the selection of a request. `scope` is set for requests of an agent, which gets only what concerns its
-    /// node.
-    pub(super) fn from_request(request: GetRequest, scope: Option<NodeScope>) -> Result<Self, Status> {
+    /// Creates the selection of a request.
+    pub(super) fn from_request(core: &Core, request: GetRequest, reader: Reader) -> Result<Self, Status> {
+        let (scope, rights) = match reader {
+            Reader::Node(scope) => (Some(scope), None),
+            Reader::Client(rights) => (None, Some(rights).filter(|rights| !rights.is_admin())),
+        };
+        if let Some(rights) = &rights {
+            rights.check_anywhere(Action::Read).map_err(refuse)?;
+            // This controller may not know that the account was removed.
+            if request.stale && core.leadership.borrow().leader.is_none() {
+                return Err(Status::unavailable("no leader is known, and only admins may read without one"));
+            }
+        }
         let kind = request.kind();
         if kind == Kind::Unspecified {
             return Err(Status::invalid_argument("kind: is missing, or not supported by this controller"));
@@ -88,6 +110,7 @@ impl Selection {
             includes_old_tasks: request.all,
             last_event: request.after,
             scope,
+            rights,
         })
     }
 
@@ -163,12 +186,12 @@ impl Selection {
         found
     }
 
-    /// Removes what does not concern the node of the caller from an object. Returns whether the rest may be sent.
+    /// Removes what the caller may not read from an object. Returns whether the rest may be sent.
     fn restrict(&self, state: &State, object: &mut Object) -> bool {
-        match (self.scope, &mut object.object) {
-            (Some(scope), Some(object)) => scope.restrict(state, object),
-            _ => true,
-        }
+        object.object.as_mut().is_some_and(|object| {
+            self.scope.is_none_or(|scope| scope.restrict(state, object))
+                && self.rights.as_ref().is_none_or(|rights| visibility::restrict(state, rights, object))
+        })
     }
 
     /// Returns the ids in the request if it selects services or tasks only by id. Returns `None` if the request has names,
@@ -197,7 +220,7 @@ impl Selection {
             return Err(Status::not_found(format!("there is no node {}", self.node)));
         }
         if let Some(service) = &self.service
-            && state.service_named(service).is_none()
+            && state.service_named(service).is_none_or(|service| !self.may_read(service))
         {
             return Err(Status::not_found(format!("there is no service {service}")));
         }
@@ -209,6 +232,12 @@ impl Selection {
             Some(missing) => Err(Status::not_found(format!("there is no {kind} {missing}"))),
             None => Ok(()),
         }
+    }
+
+    fn may_read(&self, service: &model::Service) -> bool {
+        self.rights.as_ref().is_none_or(|rights| {
+            rights.allows(Action::Read, find_service_owner(&service.name, &service.spec))
+        })
     }
 
     fn kind_name(&self) -> &'static str {

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use tonic::Status;
 
 use wharf_cluster::{
+    access::{Action, Rights, find_service_owner},
     ids::{ServiceId, TaskId},
-    model::{Task, TaskState},
+    model::{RUN_STACK, Task, TaskState},
     state::State,
 };
 
@@ -32,6 +33,21 @@ impl ServiceOrTask {
         named
             .map(|task| ServiceOrTask::Task(task.id))
             .ok_or_else(|| Status::not_found(format!("there is no service or task {text}")))
+    }
+
+    /// Checks that a client may take an action on it.
+    pub(in crate::control_api) fn check(
+        self,
+        state: &State,
+        rights: &Rights,
+        action: Action,
+    ) -> Result<(), Status> {
+        let service = match self {
+            ServiceOrTask::Service(id) => state.service(id),
+            ServiceOrTask::Task(id) => state.task(id).and_then(|task| state.service(task.service)),
+        };
+        let stack = service.map_or(RUN_STACK, |service| find_service_owner(&service.name, &service.spec));
+        rights.check(action, stack).map_err(super::refuse)
     }
 }
 

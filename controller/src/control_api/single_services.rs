@@ -2,9 +2,10 @@
 
 use tonic::Status;
 
-use super::{stack_spec::check_local_volumes, stacks::parse_service_name};
-use crate::{core::Core, propose::parse_request_id, views};
+use super::{Call, stack_spec::check_local_volumes, stacks::parse_service_name};
+use crate::{propose::parse_request_id, views};
 use wharf_cluster::{
+    access::SocketUpdate,
     command::Command,
     model::{ServiceName, ServiceSpec},
     state::{Reply, State},
@@ -15,23 +16,24 @@ use wharf_proto::{
 };
 
 /// Creates a service, or changes it if it exists.
-pub(super) async fn apply(core: &Core, request: ApplyServiceRequest) -> Result<ApplyServiceResponse, Status> {
+pub(super) async fn apply(call: &Call, request: ApplyServiceRequest) -> Result<ApplyServiceResponse, Status> {
     let id = parse_request_id(&request.request_id)?;
     let service = parse_service_name(&request.service)?;
     // Parsing has only split the name into stack and service.
     check_service_name(&service)?;
     let spec = request.spec.ok_or_else(|| Status::invalid_argument("spec: is missing"))?;
     let mut spec: ServiceSpec = spec.try_into()?;
-    let state = core.published.state();
+    let state = call.published.state();
     spec.lower_to(state.level());
+    call.assign_socket(&state, Some(&service), &mut spec, SocketUpdate::Partial)?;
     check_dependencies(&state, &service, &spec)?;
     check_local_volumes(&state, &spec.template.container)?;
     // With the registry in the name, a later change of the default registry does not affect the service.
     state.qualify_image(&mut spec.template.container.image);
     let command =
         Command::ApplyService { service, spec: spec.into(), expected_version: request.expected_version };
-    let committed = core.proposer.propose(Some(id), command).await?;
-    let state = core.published.state();
+    let committed = call.propose(id, command).await?;
+    let state = call.published.state();
     let service = match committed.reply {
         Reply::Service(id) => state.service(id),
         Reply::Done | Reply::Version(_) | Reply::Node(_) | Reply::Controller(_) => None,

@@ -5,9 +5,11 @@ use std::collections::BTreeSet;
 
 use tonic::Status;
 
+use super::{Call, refuse};
 use wharf_cluster::{
+    access::{Action, SocketUpdate},
     local_name::creating_node,
-    model::{ContainerSpec, FileSpec, NetworkSpec, StackSpec},
+    model::{ContainerSpec, FileSpec, NetworkSpec, ServiceName, StackSpec},
     state::State,
 };
 use wharf_proto::v1;
@@ -16,11 +18,17 @@ use wharf_proto::v1;
 /// were made for another version of the stack than the current one. `expected_version` is that version, if the client
 /// names one.
 pub(super) fn build_requested_spec(
+    call: &Call,
     state: &State,
     spec: Option<v1::StackSpec>,
     changes: Option<v1::StackSpec>,
     expected_version: Option<u64>,
 ) -> Result<StackSpec, Status> {
+    // Later errors could tell what the stack contains.
+    if let Some(named) = spec.as_ref().or(changes.as_ref()) {
+        call.rights().check(Action::Deploy, &named.name).map_err(refuse)?;
+    }
+    let update = if spec.is_some() { SocketUpdate::Whole } else { SocketUpdate::Partial };
     let mut requested: StackSpec = match (spec, changes) {
         (Some(spec), None) => spec.try_into()?,
         (None, Some(changes)) => complete_changes(state, changes.try_into()?, expected_version)?,
@@ -29,7 +37,10 @@ pub(super) fn build_requested_spec(
             return Err(Status::invalid_argument("changes: cannot be combined with a spec"));
         }
     };
-    requested.services.values_mut().for_each(|service| service.lower_to(state.level()));
+    for (name, service) in &mut requested.services {
+        service.lower_to(state.level());
+        call.assign_socket(state, Some(&ServiceName::new(&requested.name, name)), service, update)?;
+    }
     Ok(requested)
 }
 

@@ -2,8 +2,7 @@
 
 use tonic::Status;
 
-use super::{restart::check_not_a_container, stack_spec, write_request::write};
-use crate::core::Core;
+use super::{Call, restart::check_not_a_container, stack_spec, write_request::write};
 use wharf_cluster::{
     command::Command,
     model::{RUN_STACK, ServiceName},
@@ -20,10 +19,15 @@ pub(super) fn parse_service_name(text: &str) -> Result<ServiceName, Status> {
     text.parse().map_err(|error: String| Status::invalid_argument(error))
 }
 
-pub(super) async fn apply_stack(core: &Core, request: ApplyStackRequest) -> Result<WriteResponse, Status> {
-    let state = core.published.state();
-    let mut spec =
-        stack_spec::build_requested_spec(&state, request.spec, request.changes, request.expected_version)?;
+pub(super) async fn apply_stack(call: &Call, request: ApplyStackRequest) -> Result<WriteResponse, Status> {
+    let state = call.published.state();
+    let mut spec = stack_spec::build_requested_spec(
+        call,
+        &state,
+        request.spec,
+        request.changes,
+        request.expected_version,
+    )?;
     // A stack with this name that an older version has accepted can still be changed.
     if spec.name == RUN_STACK && state.stack(RUN_STACK).is_none() {
         return Err(Status::invalid_argument(format!(
@@ -34,25 +38,25 @@ pub(super) async fn apply_stack(core: &Core, request: ApplyStackRequest) -> Resu
     containers.try_for_each(|container| stack_spec::check_local_volumes(&state, container))?;
     // The state stores full image names and encrypted secrets.
     state.qualify_images(&mut spec);
-    core.vault.encode_stack_contents(&state, &mut spec)?;
+    call.vault.encode_stack_contents(&state, &mut spec)?;
     let command = Command::ApplyStack { spec, expected_version: request.expected_version };
-    write(core, &request.request_id, command).await
+    write(call, &request.request_id, command).await
 }
 
-pub(super) async fn remove_stack(core: &Core, request: RemoveStackRequest) -> Result<WriteResponse, Status> {
-    write(core, &request.request_id, Command::RemoveStack { stack: request.stack }).await
+pub(super) async fn remove_stack(call: &Call, request: RemoveStackRequest) -> Result<WriteResponse, Status> {
+    write(call, &request.request_id, Command::RemoveStack { stack: request.stack }).await
 }
 
 pub(super) async fn remove_service(
-    core: &Core,
+    call: &Call,
     request: RemoveServiceRequest,
 ) -> Result<WriteResponse, Status> {
     let service = parse_service_name(&request.service)?;
-    write(core, &request.request_id, Command::RemoveService { service, volumes: request.volumes }).await
+    write(call, &request.request_id, Command::RemoveService { service, volumes: request.volumes }).await
 }
 
 pub(super) async fn scale_services(
-    core: &Core,
+    call: &Call,
     request: ScaleServicesRequest,
 ) -> Result<WriteResponse, Status> {
     if request.replicas.is_empty() || request.replicas.len() > MAX_SERVICES {
@@ -63,21 +67,21 @@ pub(super) async fn scale_services(
         .iter()
         .map(|(name, number)| Ok((parse_service_name(name)?, *number)))
         .collect::<Result<_, Status>>()?;
-    write(core, &request.request_id, Command::ScaleServices { replicas }).await
+    write(call, &request.request_id, Command::ScaleServices { replicas }).await
 }
 
 pub(super) async fn restart_service(
-    core: &Core,
+    call: &Call,
     request: RestartServiceRequest,
 ) -> Result<WriteResponse, Status> {
     let service = parse_service_name(&request.service)?;
-    if let Some(known) = core.published.state().service_named(&service) {
+    if let Some(known) = call.published.state().service_named(&service) {
         check_not_a_container(known)?;
     }
-    write(core, &request.request_id, Command::RestartService { service }).await
+    write(call, &request.request_id, Command::RestartService { service }).await
 }
 
-pub(super) async fn undo_rollout(core: &Core, request: UndoRolloutRequest) -> Result<WriteResponse, Status> {
+pub(super) async fn undo_rollout(call: &Call, request: UndoRolloutRequest) -> Result<WriteResponse, Status> {
     let service = parse_service_name(&request.service)?;
-    write(core, &request.request_id, Command::UndoRollout { service, to: request.to }).await
+    write(call, &request.request_id, Command::UndoRollout { service, to: request.to }).await
 }

@@ -2,6 +2,7 @@
 
 use tonic::Status;
 
+use super::Call;
 use crate::{clock, core::Core, keys::authority::get_join_token, propose::parse_request_id};
 use wharf_cluster::{command::Command, model::JoinRole, state::State};
 use wharf_identity::TokenSecret;
@@ -15,7 +16,7 @@ pub(super) async fn show(core: &Core, request: &ShowTokenRequest) -> Result<Toke
     create_response(&core.read_latest().await?.state, role)
 }
 
-pub(super) async fn rotate(core: &Core, request: &RotateTokenRequest) -> Result<TokenResponse, Status> {
+pub(super) async fn rotate(call: &Call, request: &RotateTokenRequest) -> Result<TokenResponse, Status> {
     let role = parse_join_role(&request.role)?;
     let secret = TokenSecret::generate()
         .map_err(|error| Status::internal(format!("cannot generate a secret: {error}")))?
@@ -23,11 +24,11 @@ pub(super) async fn rotate(core: &Core, request: &RotateTokenRequest) -> Result<
     // Without a lifetime (0), the token never expires.
     let expires = (request.ttl > 0).then(|| clock::now().plus(request.ttl));
     let command = Command::RotateToken { role, secret, expires };
-    core.proposer.propose(Some(parse_request_id(&request.request_id)?), command).await?;
+    call.propose(parse_request_id(&request.request_id)?, command).await?;
     tracing::info!(%role, "rotated a join token");
     // A retry has the request id of the first attempt, so its command changes nothing. The state then has the token
     // of the first attempt, not `secret`.
-    create_response(&core.published.state(), role)
+    create_response(&call.published.state(), role)
 }
 
 fn create_response(state: &State, role: JoinRole) -> Result<TokenResponse, Status> {

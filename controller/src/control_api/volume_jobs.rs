@@ -6,13 +6,17 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::Status;
 
-use super::{ResponseStream, agent_errors, nodes};
+use super::{Call, ResponseStream, agent_errors, nodes, refuse};
 use crate::{
     core::Core,
     propose::parse_request_id,
     volume_jobs::{self, Job, JobVolume, MoveClient, TaskMover, VolumeMover},
 };
-use wharf_cluster::model::BackupPolicy;
+use wharf_cluster::{
+    access::{Action, Refusal, Subject, check_backup_policy},
+    command::Command,
+    model::{BackupPolicy, RUN_STACK},
+};
 use wharf_proto::{
     convert::{check_snapshot_name, check_stored_volume_name, parse_copy_mode},
     v1::{
@@ -23,11 +27,13 @@ use wharf_proto::{
 
 /// Starts the move of a volume to another node. The returned stream shows the progress.
 pub(super) async fn move_volume(
-    core: &Arc<Core>,
+    call: &Call,
     request: MoveVolumeRequest,
 ) -> Result<ResponseStream<MoveVolumeProgress>, Status> {
+    let core = &call.core;
     let sessions = core.dispatcher.current_sessions().ok_or_else(agent_errors::not_leader_error)?;
     let (to, request_id) = (nodes::find_node(core, &request.to)?, parse_request_id(&request.request_id)?);
+    call.check(&core.published.state(), &Command::MoveVolume { name: request.name.clone(), to })?;
     let (client, stream) = mpsc::unbounded_channel();
     let client = MoveClient(client);
     VolumeMover { core: core.clone(), sessions, name: request.name, to, request_id, client }.start().await?;
@@ -36,9 +42,10 @@ pub(super) async fn move_volume(
 
 /// Starts the move of a running task to another node. The returned stream shows the progress.
 pub(super) fn move_task(
-    core: &Arc<Core>,
+    call: &Call,
     request: &MoveTaskRequest,
 ) -> Result<ResponseStream<MoveVolumeProgress>, Status> {
+    let core = &call.core;
     let sessions = core.dispatcher.current_sessions().ok_or_else(agent_errors::not_leader_error)?;
     let to = (!request.to.is_empty()).then(|| nodes::find_node(core, &request.to)).transpose()?;
     let (request_id, state) = (parse_request_id(&request.request_id)?, core.published.state());
@@ -46,6 +53,7 @@ pub(super) fn move_task(
     let found = task.and_then(|task| Some((task, task.node?)));
     let (task, from) =
         found.ok_or_else(|| Status::not_found(format!("no node has a task with the id {}", request.task)))?;
+    call.check(&state, &Command::MoveTask { task: task.id, to: to.unwrap_or(from) })?;
     let (client, stream) = mpsc::unbounded_channel();
     let (name, client) = (state.task_name(task), MoveClient(client));
     let mover = TaskMover { core: core.clone(), sessions, task: task.id, name, from, request_id, client };
@@ -59,10 +67,12 @@ pub(super) fn move_task(
 
 /// Starts a job with snapshots or backups. The returned stream shows the progress.
 pub(super) fn start_job(
-    core: &Arc<Core>,
+    call: &Call,
     request: VolumeJobRequest,
 ) -> Result<ResponseStream<VolumeJobProgress>, Status> {
+    let core = &call.core;
     let sessions = core.dispatcher.current_sessions().ok_or_else(agent_errors::not_leader_error)?;
+    check_job(call, &request)?;
     let volumes = find_volumes(core, &request)?;
     let what = request
         .what
@@ -87,6 +97,34 @@ pub(super) fn start_job(
     let (client, stream) = mpsc::unbounded_channel();
     tokio::spawn(volume_jobs::run_request(Job::new(core.clone(), sessions, Some(client)), volumes, what));
     Ok(Box::pin(UnboundedReceiverStream::new(stream)))
+}
+
+/// Checks that a client may start a job with its volumes, its source and its repository.
+fn check_job(call: &Call, request: &VolumeJobRequest) -> Result<(), Status> {
+    let (state, rights) = (call.published.state(), call.rights());
+    if rights.is_admin() {
+        return Ok(());
+    }
+    let action = match request.what {
+        Some(What::ListSnapshots(_) | What::ListBackups(_)) if request.backup.is_none() => Action::Read,
+        _ => Action::Deploy,
+    };
+    let policy = request.backup.clone().map(BackupPolicy::try_from).transpose()?;
+    for name in request.names.iter().chain(Some(&request.source).filter(|source| !source.is_empty())) {
+        // Repositories keep the backups of removed volumes, and several stacks may share one.
+        let by_name = || {
+            name.match_indices('_').map(|(end, _)| &name[..end]).find(|stack| rights.allows(action, stack))
+        };
+        let stack = Subject::Volume(name).find_owner(&state).or_else(by_name).unwrap_or(RUN_STACK);
+        rights
+            .check(action, stack)
+            .map_err(|refusal| refuse(Refusal(format!("volume {name}: {refusal}"))))?;
+        policy
+            .iter()
+            .try_for_each(|policy| check_backup_policy(&state, rights, stack, policy))
+            .map_err(refuse)?;
+    }
+    Ok(())
 }
 
 /// Returns the volumes of a request with their settings.

@@ -17,10 +17,9 @@ use tonic::{Request, Response, Status};
 use super::{
     ApiResult, ResponseStream,
     get::prepare_leader_request,
-    node_api::NodeScope,
-    selection::{Selection, SortKey},
+    selection::{Reader, Selection, SortKey},
 };
-use crate::{core::Core, replica::Changes};
+use crate::{core::Core, gate::Actor, replica::Changes};
 use affected::Affected;
 use wharf_proto::v1::{GetRequest, Kind, Object, WatchResponse, watch_response};
 
@@ -38,18 +37,18 @@ pub(super) async fn watch(
         let responses = leader.watch(request).await?;
         return Ok(responses.map(|stream| Box::pin(stream) as ResponseStream<WatchResponse>));
     }
-    follow(core, request.into_inner(), None).await
+    let reader = Reader::Client(Actor::from_extensions(&request)?.rights.clone());
+    follow(core, request.into_inner(), reader).await
 }
 
-/// Sends the requested objects and their changes. `scope` is set for requests of an agent, which gets only what
-/// concerns its node.
+/// Sends the requested objects and their changes, as far as the reader may read them.
 pub(super) async fn follow(
     core: &Arc<Core>,
     request: GetRequest,
-    scope: Option<NodeScope>,
+    reader: Reader,
 ) -> ApiResult<ResponseStream<WatchResponse>> {
     let stale = request.stale;
-    let selection = Selection::from_request(request, scope)?;
+    let selection = Selection::from_request(core, request, reader)?;
     let changes = core.published.subscribe();
     let view = if stale { core.published.view() } else { core.read_latest().await? };
     let found = selection.find_objects(core, &view.state);

@@ -3,6 +3,7 @@
 
 use tonic::Status;
 
+use super::Call;
 use crate::{
     core::Core,
     propose::{Committed, WriteError, parse_request_id},
@@ -14,9 +15,9 @@ use wharf_cluster::{
 use wharf_proto::v1::WriteResponse;
 
 /// Proposes the command of the request with the id `request_id`, and waits until it is applied.
-pub(super) async fn write(core: &Core, request_id: &[u8], command: Command) -> Result<WriteResponse, Status> {
+pub(super) async fn write(call: &Call, request_id: &[u8], command: Command) -> Result<WriteResponse, Status> {
     let request_id = parse_request_id(request_id)?;
-    let Committed { index, reply } = core.proposer.propose(Some(request_id), command).await?;
+    let Committed { index, reply } = call.propose(request_id, command).await?;
     Ok(create_response(index, reply))
 }
 

@@ -129,6 +129,7 @@ fn name_kind_of_data(item: &SnapshotItem) -> Option<&'static str> {
             return None;
         }
         SnapshotItem::Network(_) => "networks",
+        SnapshotItem::Access(_) => "users, tokens or other settings for access",
         SnapshotItem::Registry(_) => "registries with settings or a login",
         // `check_cluster_is_empty` counts the controllers itself.
         SnapshotItem::Controller(_)

@@ -1,7 +1,7 @@
 //! Connections of containers to the cluster's endpoint, the Docker API of the controllers. The container's agent
 //! forwards them, because it knows the controllers and has a certificate.
 
-use std::{path::Path, pin::Pin, sync::Arc, time::Duration};
+use std::{pin::Pin, sync::Arc, time::Duration};
 
 use futures::StreamExt;
 use http::StatusCode;
@@ -13,14 +13,14 @@ use tokio_stream::Stream;
 use tokio_util::io::ReaderStream;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::Endpoint;
 use crate::{core::Core, gate::Caller};
 use wharf_cluster::{
-    docker_socket::is_cluster_socket,
-    ids::NodeId,
-    model::{Mount, MountKind},
+    access::{Rights, find_socket_rights},
+    ids::{NodeId, TaskId},
     state::State,
 };
-use wharf_engine::{Engine, refuse_connection, serve_connection};
+use wharf_engine::refuse_connection;
 use wharf_proto::v1::{
     EngineData,
     engine_api_server::{EngineApi, EngineApiServer},
@@ -31,20 +31,22 @@ const BUFFER_BYTES: usize = 64 << 10;
 /// Largest number of bytes in a message.
 const CHUNK_BYTES: usize = 32 << 10;
 
-/// Interval at which the controller checks whether an open connection is still allowed.
+/// Interval at which the controller checks whether the container of an open connection is still on its node.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Header in which an agent names the task whose container has connected.
+const TASK_HEADER: &str = "wharf-task";
 
 /// Accepts connections that agents forward.
 pub(crate) struct EngineService {
     core: Arc<Core>,
-    engine: Arc<Engine>,
+    endpoint: Arc<Endpoint>,
 }
 
 impl EngineService {
     /// Creates the gRPC service.
     #[must_use]
-    pub(crate) fn server(core: Arc<Core>, engine: Arc<Engine>) -> EngineApiServer<Self> {
-        EngineApiServer::new(EngineService { core, engine })
+    pub(crate) fn server(core: Arc<Core>, endpoint: Arc<Endpoint>) -> EngineApiServer<Self> {
+        EngineApiServer::new(EngineService { core, endpoint })
     }
 }
 
@@ -56,39 +58,43 @@ impl EngineApi for EngineService {
         &self,
         request: Request<Streaming<EngineData>>,
     ) -> Result<Response<Self::TunnelStream>, Status> {
-        let identity = Caller::from_extensions(&request)?.identity();
-        let node = identity.and_then(|identity| identity.id.parse::<NodeId>().ok());
+        let agent = Caller::from_extensions(&request)?;
+        let node = agent.identity().and_then(|identity| identity.id.parse::<NodeId>().ok());
+        let named = request.metadata().get(TASK_HEADER).map(|value| value.to_str().unwrap_or_default());
         let state = self.core.read_latest().await?.state;
-        let is_allowed = node.is_some_and(|node| has_mounted_endpoint(&state, node));
+        let (endpoint, address) = (self.endpoint.clone(), agent.remote_address());
+        let found = find_container(&state, node, named);
         let (client, server) = tokio::io::duplex(BUFFER_BYTES);
-        let engine = self.engine.clone();
+        let task = found.as_ref().ok().map(|(task, _)| *task);
         tokio::spawn(async move {
-            if is_allowed {
-                return serve_connection(engine, server).await;
+            match found {
+                Ok((task, rights)) => {
+                    let caller =
+                        Caller::from_container(endpoint.choose_container_identity(&rights), task, address);
+                    endpoint.serve(caller, server).await;
+                }
+                // The refusal is an HTTP response. If this call failed instead, the agent would tell the container that it cannot
+                // reach the cluster.
+                Err(message) => refuse_connection(server, StatusCode::FORBIDDEN, message).await,
             }
-            // The refusal is an HTTP response. If this call failed instead, the agent would tell the container that it cannot
-            // reach the cluster.
-            let message = "no container on this node has mounted the socket of the cluster's endpoint";
-            refuse_connection(server, StatusCode::FORBIDDEN, message).await;
         });
         let (from_engine, to_engine) = tokio::io::split(client);
         tokio::spawn(copy_requests(request.into_inner(), to_engine));
         let chunks = ReaderStream::with_capacity(from_engine, CHUNK_BYTES);
         let responses = chunks.map(|chunk| Ok(EngineData { data: chunk? }));
-        // This also ends connections that the engine has handed over, such as that of `docker exec`.
-        let responses = responses.take_until(wait_for_revocation(self.core.clone(), node));
+        let responses = responses.take_until(wait_for_departure(self.core.clone(), node, task));
         Ok(Response::new(Box::pin(responses)))
     }
 }
 
-/// Waits until no container on the node may use the endpoint any more, for example because the node was removed from the
-/// cluster.
-async fn wait_for_revocation(core: Arc<Core>, node: Option<NodeId>) {
+/// Waits until the container is no longer on the node, because it was moved or the node was removed from the cluster.
+async fn wait_for_departure(core: Arc<Core>, node: Option<NodeId>, task: Option<TaskId>) {
     // Refused connections end by themselves, after the client has received the reason.
     let mut checks = tokio::time::interval_at(Instant::now() + CHECK_INTERVAL, CHECK_INTERVAL);
     loop {
         checks.tick().await;
-        if !node.is_some_and(|node| has_mounted_endpoint(&core.published.state(), node)) {
+        let state = core.published.state();
+        if task.and_then(|id| state.task(id)).is_none_or(|task| task.node != node || task.is_final()) {
             return;
         }
     }
@@ -105,10 +111,31 @@ async fn copy_requests(mut from_client: Streaming<EngineData>, mut to_engine: Wr
     let _ = to_engine.shutdown().await;
 }
 
-/// Returns whether a live task on the node has mounted the endpoint. Only admins can create such tasks.
-fn has_mounted_endpoint(state: &State, node: NodeId) -> bool {
-    let is_endpoint = |mount: &Mount| matches!(&mount.kind, MountKind::Bind { source, .. } if is_cluster_socket(Path::new(source)));
-    let tasks = state.find_load(node).into_iter().flat_map(|load| load.tasks.iter());
-    let mut templates = tasks.filter_map(|task| state.template_of(state.task(*task)?));
-    templates.any(|template| template.container.mounts.iter().any(is_endpoint))
+/// Returns the container of a connection and its rights, or the reason for a refusal. `named` is the id that the agent has sent.
+fn find_container(
+    state: &State,
+    node: Option<NodeId>,
+    named: Option<&str>,
+) -> Result<(TaskId, Rights), &'static str> {
+    let tasks = node.and_then(|node| state.find_load(node)).into_iter().flat_map(|load| load.tasks.iter());
+    let mut containers =
+        tasks.filter(|id| named.is_none_or(|named| named.parse() == Ok(**id))).filter_map(|id| {
+            let task = state.task(*id)?;
+            Some((
+                *id,
+                find_socket_rights(
+                    state,
+                    &state.service(task.service)?.spec,
+                    &state.template_of(task)?.container,
+                )?,
+            ))
+        });
+    let first = containers
+        .next()
+        .ok_or("no container on this node has mounted the socket of the cluster's endpoint")?;
+    // Older agents do not name the container.
+    if named.is_none() && !(first.1.is_admin() && containers.all(|(_, rights)| rights.is_admin())) {
+        return Err("the agent of this node is too old for containers with limited rights: upgrade it");
+    }
+    Ok(first)
 }

@@ -13,11 +13,53 @@ pub enum Handler {
     LeaderStream,
 }
 
+/// Those who may call a method.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Callers {
+    /// Everybody, also without a certificate.
+    Everybody,
+    /// Holders of a certificate with one of these roles.
+    Certificates(&'static [Role]),
+    /// All clients. The handler decides by the request and the client's roles.
+    Users,
+    /// Clients with the role admin.
+    Admins,
+}
+
+/// Methods of the leader whose handlers decide by the stack that a request concerns.
+const STACK_METHODS: [&str; 25] = [
+    "ApplyService",
+    "ApplyStack",
+    "ConnectTask",
+    "CreateContainer",
+    "CreateNetwork",
+    "CreateVolume",
+    "DisconnectTask",
+    "LabelFile",
+    "Logs",
+    "MoveTask",
+    "MoveVolume",
+    "NodeImages",
+    "RemoveFile",
+    "RemoveNetwork",
+    "RemoveService",
+    "RemoveStack",
+    "RemoveVolume",
+    "RenameContainer",
+    "RestartService",
+    "RestartTasks",
+    "RunVolumeJob",
+    "ScaleServices",
+    "StoreFile",
+    "UndoRollout",
+    "UseVolume",
+];
+
 /// Access rule of a method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AccessRule {
-    /// Roles that may call the method. Empty if it needs no certificate.
-    pub roles: &'static [Role],
+    /// Those who may call the method.
+    pub callers: Callers,
     /// Controller that handles the method.
     pub handler: Handler,
 }
@@ -28,40 +70,60 @@ pub struct AccessRule {
 pub fn find_access_rule(path: &str) -> AccessRule {
     let (service, method) = path.trim_start_matches('/').split_once('/').unwrap_or((path, ""));
     match (service, method) {
-        ("wharf.v1.IdentityApi", "Join") => AccessRule { roles: &[], handler: Handler::Leader },
-        ("wharf.v1.IdentityApi", "ShareVault") => {
-            AccessRule { roles: &[Role::Controller], handler: Handler::ThisController }
+        ("wharf.v1.IdentityApi", "Join") => {
+            AccessRule { callers: Callers::Everybody, handler: Handler::Leader }
         }
-        ("wharf.v1.IdentityApi", _) => AccessRule { roles: &Role::ALL, handler: Handler::ThisController },
+        ("wharf.v1.IdentityApi", "ShareVault") => AccessRule {
+            callers: Callers::Certificates(&[Role::Controller]),
+            handler: Handler::ThisController,
+        },
+        ("wharf.v1.IdentityApi", _) => {
+            AccessRule { callers: Callers::Certificates(&Role::ALL), handler: Handler::ThisController }
+        }
         // Sessions are not forwarded: the service redirects an agent to the leader.
-        ("wharf.v1.AgentApi", _) => AccessRule { roles: &[Role::Agent], handler: Handler::ThisController },
+        ("wharf.v1.AgentApi", _) => {
+            AccessRule { callers: Callers::Certificates(&[Role::Agent]), handler: Handler::ThisController }
+        }
         // The service limits the calls to the node of the caller.
         ("wharf.v1.NodeApi", "Get" | "Watch") => {
-            AccessRule { roles: &[Role::Agent], handler: Handler::ThisController }
+            AccessRule { callers: Callers::Certificates(&[Role::Agent]), handler: Handler::ThisController }
         }
         // Connections of containers to the controllers' Docker API. The service checks whether a container on the caller's
         // node has mounted the socket for them.
-        ("wharf.v1.EngineApi", _) => AccessRule { roles: &[Role::Agent], handler: Handler::ThisController },
-        ("wharf.v1.NodeApi", _) => AccessRule { roles: &[Role::Agent], handler: Handler::Leader },
-        ("wharf.v1.RaftApi", _) => {
-            AccessRule { roles: &[Role::Controller], handler: Handler::ThisController }
+        ("wharf.v1.EngineApi", _) => {
+            AccessRule { callers: Callers::Certificates(&[Role::Agent]), handler: Handler::ThisController }
         }
+        ("wharf.v1.NodeApi", _) => {
+            AccessRule { callers: Callers::Certificates(&[Role::Agent]), handler: Handler::Leader }
+        }
+        ("wharf.v1.RaftApi", _) => AccessRule {
+            callers: Callers::Certificates(&[Role::Controller]),
+            handler: Handler::ThisController,
+        },
         // `GetRegistries` returns logins for other registries, which are encrypted in the state. The leader creates the key and
         // sends it to the other controllers, which may not have received it yet.
-        ("wharf.v1.RegistryApi", _) => AccessRule { roles: &[Role::Registry], handler: Handler::Leader },
+        ("wharf.v1.RegistryApi", _) => {
+            AccessRule { callers: Callers::Certificates(&[Role::Registry]), handler: Handler::Leader }
+        }
         // Any controller handles reads. If it needs data from the leader, it requests them itself.
-        ("wharf.v1.ControlApi", "Get" | "Watch" | "PlanStack" | "ShowToken" | "Backup") => {
-            AccessRule { roles: &[Role::Admin], handler: Handler::ThisController }
+        ("wharf.v1.ControlApi", "Get" | "Watch" | "PlanStack" | "ListAccess" | "GetRights") => {
+            AccessRule { callers: Callers::Users, handler: Handler::ThisController }
+        }
+        ("wharf.v1.ControlApi", "ShowToken" | "Backup") => {
+            AccessRule { callers: Callers::Admins, handler: Handler::ThisController }
         }
         // Only a new cluster can be replaced by a restored one. It has a single controller, so the stream is not
         // forwarded.
         ("wharf.v1.ControlApi", "Restore") => {
-            AccessRule { roles: &[Role::Admin], handler: Handler::ThisController }
+            AccessRule { callers: Callers::Admins, handler: Handler::ThisController }
         }
         ("wharf.v1.ControlApi", "Interact") => {
-            AccessRule { roles: &[Role::Admin], handler: Handler::LeaderStream }
+            AccessRule { callers: Callers::Users, handler: Handler::LeaderStream }
         }
-        _ => AccessRule { roles: &[Role::Admin], handler: Handler::Leader },
+        ("wharf.v1.ControlApi", method) if STACK_METHODS.contains(&method) => {
+            AccessRule { callers: Callers::Users, handler: Handler::Leader }
+        }
+        _ => AccessRule { callers: Callers::Admins, handler: Handler::Leader },
     }
 }
 
@@ -73,15 +135,27 @@ mod tests {
     fn the_leader_handles_writes_and_only_joining_needs_no_certificate() {
         assert_eq!(find_access_rule("/wharf.v1.ControlApi/ApplyStack").handler, Handler::Leader);
         assert_eq!(find_access_rule("/wharf.v1.ControlApi/Get").handler, Handler::ThisController);
-        assert_eq!(find_access_rule("/wharf.v1.AgentApi/Session").roles, [Role::Agent]);
+        assert_eq!(
+            find_access_rule("/wharf.v1.AgentApi/Session").callers,
+            Callers::Certificates(&[Role::Agent])
+        );
         assert_eq!(find_access_rule("/wharf.v1.NodeApi/Get").handler, Handler::ThisController);
         let create = find_access_rule("/wharf.v1.NodeApi/CreateContainer");
-        assert_eq!((create.roles, create.handler), (&[Role::Agent][..], Handler::Leader));
-        assert!(find_access_rule("/wharf.v1.IdentityApi/Join").roles.is_empty());
-        assert_eq!(find_access_rule("/wharf.v1.IdentityApi/ShareVault").roles, [Role::Controller]);
-        assert_eq!(find_access_rule("/wharf.v1.RegistryApi/GetRegistries").roles, [Role::Registry]);
+        assert_eq!(
+            (create.callers, create.handler),
+            (Callers::Certificates(&[Role::Agent]), Handler::Leader)
+        );
+        assert_eq!(find_access_rule("/wharf.v1.IdentityApi/Join").callers, Callers::Everybody);
+        assert_eq!(
+            find_access_rule("/wharf.v1.IdentityApi/ShareVault").callers,
+            Callers::Certificates(&[Role::Controller])
+        );
+        assert_eq!(
+            find_access_rule("/wharf.v1.RegistryApi/GetRegistries").callers,
+            Callers::Certificates(&[Role::Registry])
+        );
         for path in ["", "/", "/wharf.v1.Other/Thing", "/wharf.v1.ControlApi/", "nonsense"] {
-            assert_eq!(find_access_rule(path).roles, [Role::Admin], "{path}");
+            assert_eq!(find_access_rule(path).callers, Callers::Admins, "{path}");
         }
     }
 }

@@ -1,18 +1,33 @@
 //! Caller of a request: the peer of the connection, or the client for which another controller forwards the
 //! request. The gate, which every request passes first, identifies it.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::{
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+    str::FromStr,
+    sync::Arc,
+};
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use tonic::{Request, Status, body::Body};
 
-use wharf_cluster::ids::ControllerId;
+use wharf_cluster::ids::{ControllerId, TaskId};
 use wharf_identity::{Identity, Peer, Role, require_role};
 
 /// Header with the original caller of a forwarded request: `role id`, or `-` for a caller without a
 /// certificate.
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("wharf-forwarded-for");
 const NO_CERTIFICATE: &str = "-";
+/// Header with the address of that caller.
+const FORWARDED_ADDRESS: HeaderName = HeaderName::from_static("wharf-forwarded-address");
+/// Header with the id of a task, if that caller is a container which uses Docker's socket.
+const FORWARDED_TASK: HeaderName = HeaderName::from_static("wharf-forwarded-task");
+
+/// Marks the requests of this controller's own endpoint of Docker's API, which names its clients as a forwarding controller does.
+#[derive(Clone, Debug)]
+pub struct OwnEndpoint {
+    /// Id of the cluster.
+    pub cluster: Arc<str>,
+}
 
 /// Caller of a request.
 #[derive(Clone, Debug)]
@@ -26,6 +41,19 @@ pub struct Caller {
 struct Forwarded {
     /// Identity in the caller's certificate; `None` if it has no certificate.
     identity: Option<Identity>,
+    /// `None` if an older controller has forwarded the request.
+    address: Option<SocketAddr>,
+    container: Option<TaskId>,
+}
+
+fn parse_header<T: FromStr>(value: Option<HeaderValue>) -> Result<Option<T>, Status> {
+    let parse = |value: HeaderValue| value.to_str().ok()?.parse().ok();
+    value
+        .map(|value| {
+            parse(value)
+                .ok_or_else(|| Status::invalid_argument("a header about the original caller is malformed"))
+        })
+        .transpose()
 }
 
 impl Caller {
@@ -39,28 +67,55 @@ impl Caller {
         is_member: impl Fn(ControllerId) -> bool,
     ) -> Result<Self, Status> {
         let peer = request.extensions().get::<Peer>().cloned();
-        let header = request.headers_mut().remove(FORWARDED_FOR);
-        let identity = peer.as_ref().and_then(Peer::identity);
-        let (Some(header), Some(controller)) =
-            (header, identity.filter(|peer| peer.role == Role::Controller))
-        else {
-            return Ok(Caller { peer, forwarded: None });
-        };
-        if !controller.id.parse().is_ok_and(is_member) {
+        let [header, address, container] =
+            [FORWARDED_FOR, FORWARDED_ADDRESS, FORWARDED_TASK].map(|name| request.headers_mut().remove(name));
+        let controller = peer.as_ref().and_then(Peer::identity).filter(|peer| peer.role == Role::Controller);
+        let (header, cluster) = match (header, controller, request.extensions().get::<OwnEndpoint>()) {
+            (Some(header), _, Some(endpoint)) => (header, &*endpoint.cluster),
+            (Some(header), Some(controller), None) if controller.id.parse().is_ok_and(is_member) => {
+                (header, &*controller.cluster)
+            }
             // Another controller may still be able to handle the request, so the caller should try again.
-            return Err(Status::unavailable(format!("{controller} is no longer a member of this cluster")));
-        }
+            (Some(_), Some(controller), None) => {
+                return Err(Status::unavailable(format!(
+                    "{controller} is no longer a member of this cluster"
+                )));
+            }
+            _ => return Ok(Caller { peer, forwarded: None }),
+        };
         let malformed = || Status::invalid_argument("wharf-forwarded-for: must be a role and an id");
         let header = header.to_str().map_err(|_| malformed())?;
         let identity = match header.split_once(' ') {
             _ if header == NO_CERTIFICATE => None,
             Some((role, id)) => {
                 let role = role.parse().map_err(|_| malformed())?;
-                Some(Identity::new(&controller.cluster, role, id).map_err(|_| malformed())?)
+                Some(Identity::new(cluster, role, id).map_err(|_| malformed())?)
             }
             None => return Err(malformed()),
         };
-        Ok(Caller { peer, forwarded: Some(Forwarded { identity }) })
+        let forwarded =
+            Forwarded { identity, address: parse_header(address)?, container: parse_header(container)? };
+        Ok(Caller { peer, forwarded: Some(forwarded) })
+    }
+
+    /// Returns the caller at the other end of a connection.
+    #[must_use]
+    pub fn from_peer(peer: Peer) -> Self {
+        Caller { peer: Some(peer), forwarded: None }
+    }
+
+    /// Returns a container that has connected to Docker's socket on the node with this address.
+    #[must_use]
+    pub fn from_container(identity: Identity, task: TaskId, node_address: SocketAddr) -> Self {
+        let forwarded =
+            Forwarded { identity: Some(identity), address: Some(node_address), container: Some(task) };
+        Caller { peer: None, forwarded: Some(forwarded) }
+    }
+
+    /// Returns the task of a caller that is a container.
+    #[must_use]
+    pub fn container(&self) -> Option<TaskId> {
+        self.forwarded.as_ref()?.container
     }
 
     /// Returns the identity in the caller's certificate, if it has one.
@@ -81,15 +136,16 @@ impl Caller {
     /// Returns whether another controller forwarded this request.
     #[must_use]
     pub fn is_forwarded(&self) -> bool {
-        self.forwarded.is_some()
+        // The endpoint of Docker's API in this process is no peer.
+        self.forwarded.is_some() && self.peer.is_some()
     }
 
-    /// Returns the remote address of the connection, or `0.0.0.0:0` if it is unknown.
+    /// Returns the address of the original caller, or `0.0.0.0:0` if it is unknown.
     #[must_use]
     pub fn remote_address(&self) -> SocketAddr {
-        self.peer
-            .as_ref()
-            .map_or_else(|| SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0), Peer::remote_addr)
+        let original = self.forwarded.as_ref().and_then(|forwarded| forwarded.address);
+        let address = original.or_else(|| self.peer.as_ref().map(Peer::remote_addr));
+        address.unwrap_or(SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0))
     }
 
     /// Checks that the caller has one of these roles. An empty list allows every caller.
@@ -115,7 +171,7 @@ impl Caller {
         }
     }
 
-    /// Adds the header with the original caller to a request that is forwarded.
+    /// Adds the headers with the original caller to a request that is forwarded.
     pub fn set_forwarded_for(&self, headers: &mut HeaderMap) {
         let caller = match self.identity() {
             // Never invalid: an identity only has characters that are allowed in a header.
@@ -123,6 +179,12 @@ impl Caller {
             None => None,
         };
         headers.insert(FORWARDED_FOR, caller.unwrap_or(HeaderValue::from_static(NO_CERTIFICATE)));
+        let task = self.container().map(|task| (FORWARDED_TASK, task.to_string()));
+        for (name, text) in
+            std::iter::once((FORWARDED_ADDRESS, self.remote_address().to_string())).chain(task)
+        {
+            headers.extend(HeaderValue::try_from(text).ok().map(|value| (name, value)));
+        }
     }
 
     /// Returns the caller that the gate identified for a request.

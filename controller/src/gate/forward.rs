@@ -17,7 +17,6 @@ use super::{Caller, LocalServices};
 use crate::{
     core::Core,
     leadership::{LeaderTimeout, Leadership},
-    replica::PublishedState,
     transport::Peers,
 };
 use wharf_cluster::ids::ControllerId;
@@ -34,7 +33,6 @@ pub struct Forwarder {
     id: ControllerId,
     leadership: watch::Receiver<Leadership>,
     leader_timeout: LeaderTimeout,
-    published: Arc<PublishedState>,
     peers: Arc<Peers>,
 }
 
@@ -46,14 +44,8 @@ impl Forwarder {
             id: core.id,
             leadership: core.leadership.clone(),
             leader_timeout: core.leader_timeout.clone(),
-            published: core.published.clone(),
             peers: core.peers.clone(),
         }
-    }
-
-    /// Returns whether a controller is a member, according to the local state.
-    pub(super) fn is_member(&self, id: ControllerId) -> bool {
-        self.published.state().controller(id).is_some()
     }
 
     /// Has the leader handle a call. `services` handle it if this controller is the leader.

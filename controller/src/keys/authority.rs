@@ -77,7 +77,7 @@ pub fn renew_certificate(
 ) -> Result<String, Status> {
     let lifetime = match current.identity.role {
         Role::Admin => ADMIN_LIFETIME,
-        Role::Agent | Role::Controller | Role::Registry => timings.certificate_lifetime,
+        Role::Agent | Role::Controller | Role::Registry | Role::User => timings.certificate_lifetime,
     };
     authority.reissue(csr, current, SystemTime::now(), lifetime).map_err(|error| to_status(&error))
 }

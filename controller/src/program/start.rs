@@ -367,6 +367,7 @@ async fn start_replica(
         vault,
         replacement,
         volume_turns: Default::default(),
+        checked_writes: Arc::default(),
     };
     Ok((Arc::new(core.into()), thread))
 }

@@ -422,6 +422,56 @@ Examples:
   wharf registry rm 10.0.0.20:5000"
     )]
     Registry(RegistryCommand),
+    /// Manage the people who use the cluster
+    ///
+    /// A role applies to stacks, named by a pattern: view:shop, operate:team-a-*, deploy:*. The role admin has the whole cluster.
+    #[command(
+        subcommand,
+        after_help = "\
+Examples:
+  wharf user add ann --role deploy:shop
+  wharf user set ann --add-role 'view:*' --add-group team-a
+  wharf user rm ann"
+    )]
+    User(super::UserCommand),
+    /// Manage groups, which give roles to several users
+    #[command(
+        subcommand,
+        after_help = "\
+Example:
+  wharf group add team-a --role 'deploy:team-a-*'"
+    )]
+    Group(super::GroupCommand),
+    /// Allow stacks what only admins may use otherwise
+    ///
+    /// Most of these settings give root on a node to everybody who may deploy or enter these stacks.
+    #[command(
+        subcommand,
+        after_help = "\
+Examples:
+  wharf permit add 'team-a-*' network:proxy bind-ro:/etc/localtime
+  wharf permit rm shop host-network"
+    )]
+    Permit(super::PermitCommand),
+    /// Limit the CPUs, memory, tasks and ports of stacks
+    #[command(
+        subcommand,
+        after_help = "\
+Examples:
+  wharf quota set team-a --stacks 'team-a-*' --cpus 8 --memory 16g --tasks 50
+  wharf quota describe team-a"
+    )]
+    Quota(super::QuotaCommand),
+    /// Log in to a cluster, and see your rights
+    #[command(
+        subcommand,
+        after_help = "\
+Examples:
+  wharf auth whoami
+  wharf auth can-i
+  wharf auth can-i exec shop"
+    )]
+    Auth(super::AuthCommand),
     /// Manage contexts
     ///
     /// A context holds the addresses and credentials of one cluster.

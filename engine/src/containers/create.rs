@@ -8,6 +8,7 @@ use std::{
 use http::StatusCode;
 use serde::Deserialize;
 use serde_json::json;
+use wharf_cluster::access::find_labelled_stack;
 use wharf_proto::v1::{CreateContainerRequest, ImageDetails, Platform};
 
 use super::{
@@ -195,6 +196,10 @@ async fn create_container(
     mut converted: ConvertedRequest,
     auto_remove: bool,
 ) -> Result<(Container, Vec<String>), ApiError> {
+    let container = converted.template.container.as_ref().filter(|_| engine.scope == Scope::Cluster);
+    if let Some(stack) = container.and_then(|container| find_labelled_stack(&container.labels)) {
+        converted.volumes.values_mut().for_each(|volume| volumes::put_into_stack(volume, stack));
+    }
     match volumes::create_missing(engine, &converted.volumes).await {
         Ok(warnings) => converted.warnings.extend(warnings),
         Err(error) => {

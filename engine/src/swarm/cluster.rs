@@ -63,7 +63,13 @@ fn already_joined() -> ApiError {
 async fn read_tokens(engine: &Engine) -> Result<[String; 2], ApiError> {
     let show = |(role, _): (&str, &str)| {
         let (mut api, request) = (engine.api(), ShowTokenRequest { role: role.to_owned() });
-        async move { api.show_token(request).await.map(|response| response.into_inner().token) }
+        async move {
+            match api.show_token(request).await {
+                // Only admins get the tokens. Tools such as Portainer need the rest of the description.
+                Err(status) if status.code() == tonic::Code::PermissionDenied => Ok(String::new()),
+                result => result.map(|response| response.into_inner().token),
+            }
+        }
     };
     let [worker, manager] = TOKENS.map(show);
     let (worker, manager) = tokio::try_join!(worker, manager)?;

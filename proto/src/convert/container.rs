@@ -77,6 +77,7 @@ impl TryFrom<v1::ContainerSpec> for ContainerSpec {
             exec_in: message.exec_in,
             lifecycle: message.lifecycle.map(Lifecycle::try_from).transpose()?,
             csi_driver: message.csi_driver.map(TryInto::try_into).transpose()?,
+            socket_account: None,
         })
     }
 }

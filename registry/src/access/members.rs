@@ -113,6 +113,7 @@ impl Known {
     /// Returns the rights of a member, or `None` if it was removed.
     fn find(&self, identity: &Identity) -> Option<Arc<PushRights>> {
         match (self, identity.role) {
+            (_, Role::User) => None,
             (Known::Unsupported, _) => Some(Arc::new(PushRights::Unknown)),
             // The controllers have no list of admins and registries.
             (Known::Nothing | Known::Unreachable, _) | (_, Role::Admin | Role::Registry) => {

@@ -141,6 +141,7 @@ pub(crate) fn decide(anonymous: AnonymousAccess, sender: &Sender, needed: Permis
         Sender::Anonymous { .. } => return Decision::Unauthenticated,
         Sender::Member { identity, pushes } => match identity.role {
             Role::Controller | Role::Admin | Role::Registry => true,
+            Role::User => false,
             Role::Agent => match needed {
                 Permission::LogIn | Permission::Use(Action::Pull, _) => true,
                 // Agents push the results of builds and commits. For other changes, users of the node need an account.

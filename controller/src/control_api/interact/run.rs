@@ -8,13 +8,14 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
 use super::{
-    super::{agent_errors, stack_spec},
+    super::{Call, agent_errors, refuse, run_owner::assign_owner, stack_spec},
     QUEUE_CAPACITY, ResponseStream, abandoned, relay,
     relay::{Attachment, Relay, RelayEnd},
     target::InteractionTarget,
 };
 use crate::{core::Core, gate::Caller, leader::offload, propose::parse_request_id};
 use wharf_cluster::{
+    access::check_entry,
     command::Command,
     ids::{NodeId, ServiceId},
     model::{self, Mode, RUN_STACK, RestartCondition, RestartPolicy, ServiceName, ServiceSpec, TaskTemplate},
@@ -31,12 +32,12 @@ const REMOVAL_WAIT: Duration = Duration::from_secs(2);
 
 /// Creates the task, and connects the client to it unless the task runs detached.
 pub(super) async fn run(
-    core: &Arc<Core>,
+    call: &Call,
     caller: Caller,
     run: Run,
     inbound: Streaming<ClientFrame>,
 ) -> Result<ResponseStream<ServerFrame>, Status> {
-    let request = parse_request_id(&run.request_id)?;
+    let (core, request) = (&call.core, parse_request_id(&run.request_id)?);
     let (detach, input, resumable) = (run.detach, run.input, run.resumable);
     let name = run.name.clone();
     let mut spec = create_spec(run)?;
@@ -44,12 +45,18 @@ pub(super) async fn run(
     state.qualify_image(&mut spec.template.container.image);
     stack_spec::set_file_versions(&state, &mut spec.template.container.files)?;
     stack_spec::check_local_volumes(&state, &spec.template.container)?;
+    assign_owner(call, request, &name, &mut spec).await?;
     let spec = Arc::new(spec);
-    let node = choose_node(state, name.clone(), spec.clone()).await;
+    let node = choose_node(core.published.state(), name.clone(), spec.clone()).await;
     let command = Command::Run { name: name.clone(), spec, node };
-    core.proposer.propose(Some(request), command).await?;
-    let service = ServiceName::new(RUN_STACK, &name);
-    let service_id = core.published.state().service_named(&service).map(|service| service.id);
+    call.propose(request, command).await?;
+    let (service, state) = (ServiceName::new(RUN_STACK, &name), core.published.state());
+    let created = state.service_named(&service);
+    // A repeated request id is answered without a check of its command, which may name another user's run.
+    if let Some(created) = created {
+        check_entry(&state, call.rights(), created, &created.spec.template.container).map_err(refuse)?;
+    }
+    let service_id = created.map(|service| service.id);
     let (client, stream) = mpsc::channel(QUEUE_CAPACITY);
     let owner = Owner { core: core.clone(), caller, service, service_id, resumable, client };
     tokio::spawn(async move {

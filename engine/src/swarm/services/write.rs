@@ -103,7 +103,11 @@ async fn convert(
     }
     warnings.extend(change::apply_changes(&mut spec, &shown, &posted, &context)?);
     if before.mounts != after.mounts {
-        warnings.extend(volumes::create_missing(engine, &change::new_volumes(&posted)?).await?);
+        let mut new_volumes = change::new_volumes(&posted)?;
+        if let Some(stack) = super::super::names::stack_namespace(name) {
+            new_volumes.values_mut().for_each(|volume| volumes::put_into_stack(volume, stack));
+        }
+        warnings.extend(volumes::create_missing(engine, &new_volumes).await?);
     }
     let change = ServiceChange { name, before: &shown, after: &posted, references: &references };
     let mut jobs = JobChanges::plan(engine, call, change, &mut spec).await?;

@@ -1,0 +1,35 @@
+//! Decides what a user may do. The leader calls these functions before it proposes a command, so a corrected rule needs no
+//! feature level.
+//!
+//! * `grants`: roles and patterns as text; `rights`: the roles of a caller; `actions`: the role that each action needs
+//! * `owners`: the stack to which an object belongs
+//! * `privileges`: settings that reach beyond a stack; `permits`: checks them against the exceptions that admins have made
+//! * `commands`: the decision for each command; `objects`: its part about volumes, networks, secrets and configs
+//! * `sockets`: rights of containers that mount Docker's socket; `containers`: who may enter a container
+//! * `quotas`: limits and usage
+
+mod actions;
+mod commands;
+mod containers;
+mod grants;
+mod objects;
+mod owners;
+mod permits;
+mod privileges;
+mod quotas;
+mod rights;
+mod sockets;
+
+pub use actions::Action;
+pub use commands::check_command;
+pub use containers::check_entry;
+pub use objects::{Subject, check_backup_policy};
+pub use owners::{
+    STACK_LABEL, find_file_owner, find_labelled_stack, find_network_owner, find_service_owner,
+    find_volume_owner, label_with_stack,
+};
+pub use permits::{check_privilege, is_permitted_for};
+pub use privileges::{PRIVILEGE_KINDS, Privilege};
+pub use quotas::{Usage, check_new_limits, check_quotas, measure_usage};
+pub use rights::{Refusal, Rights};
+pub use sockets::{ROLE_LABEL, SocketUpdate, assign_socket_account, find_socket_rights, mounts_socket};

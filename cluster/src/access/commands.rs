@@ -1,0 +1,207 @@
+//! Decides whether a user may propose a command. Every command is listed, so that a new one does not compile without a
+//! decision.
+
+use super::{
+    Action, Refusal, Rights, Subject, find_service_owner, find_socket_rights,
+    objects::{check_network, check_references, check_volume},
+    owners::find_owner,
+    permits::check_privileges,
+    privileges::list_container_privileges,
+};
+use crate::{
+    command::Command,
+    event::Event,
+    ids::TaskId,
+    model::{FileKind, RUN_STACK, Service, ServiceName, ServiceSpec, StackSpec},
+    state::{State, derive_events},
+};
+use std::{collections::BTreeMap, sync::Arc};
+
+/// Checks that a caller with these rights may propose a command.
+///
+/// # Errors
+/// When the caller lacks a role, or its stack lacks a permit.
+pub fn check_command(state: &State, rights: &Rights, command: &Command) -> Result<(), Refusal> {
+    if rights.is_admin() {
+        return Ok(());
+    }
+    let user = User { state, rights };
+    match command {
+        Command::ApplyStack { spec, expected_version: _ } => user.check_stack(spec),
+        Command::RemoveStack { stack } => rights.check(Action::Deploy, stack),
+        Command::ApplyService { service, spec, expected_version: _ } => {
+            user.check_service(Action::Deploy, service)?;
+            user.check_spec(service, spec)
+        }
+        Command::Run { name, spec, node: _ } => user.check_spec(&ServiceName::new(RUN_STACK, name), spec),
+        Command::RemoveService { service, volumes: _ } => user.check_service(Action::Deploy, service),
+        Command::RenameContainer { service, name: _ } => user.check_found(Action::Deploy, state.service(*service)),
+        Command::UndoRollout { service, to: _ } => user.check_rollback(service, command),
+        Command::ScaleServices { replicas } => replicas.iter().try_for_each(|(name, _)| user.check_service(Action::Scale, name)),
+        Command::RestartService { service } => user.check_service(Action::Restart, service),
+        Command::SetDesired { tasks } => tasks.iter().try_for_each(|(task, _)| user.check_task(Action::Restart, *task)),
+        Command::MoveTask { task, to: _ } | Command::RestartTaskOn { task, node: _ } | Command::DisconnectTask { task, network: _ } => {
+            user.check_task(Action::Deploy, *task)
+        }
+        Command::ConnectTask { task, network, aliases: _, address: _ } => {
+            user.check_task(Action::Deploy, *task)?;
+            let stack = user.find_service(*task).map_or(RUN_STACK, |service| find_service_owner(&service.name, &service.spec));
+            Subject::Network(network).check_use(state, rights, stack)
+        }
+        Command::UseDirectories { service, slot: _, node: _ } => user.check_service(Action::Deploy, service),
+
+        Command::StoreFile { kind, name, labels, version: _, data: _, size: _, replace: _ }
+        | Command::LabelFile { kind, name, labels } => user.check_file(*kind, name, labels),
+        Command::RemoveFile { kind, name } => Subject::File(*kind, name).check_change(state, rights),
+        Command::CreateVolume { name, spec, node: _ } => {
+            let stack = find_owner(name, None, &spec.labels);
+            // The rejection of an existing name tells Docker's clients that they can use the volume.
+            if state.volume(name).is_some() {
+                return rights.check(Action::Deploy, stack);
+            }
+            check_volume(state, rights, stack, name, &crate::model::VolumeSpec { external: false, ..spec.clone() })
+        }
+        Command::RemoveVolume { name, force: _ }
+        | Command::RemoveVolumeCopy { name, node: _ }
+        | Command::UseVolume { name, node: _ }
+        | Command::MoveVolume { name, to: _ } => Subject::Volume(name).check_change(state, rights),
+        Command::CreateNetwork { name, spec } => {
+            let spec = crate::model::NetworkSpec { external: false, ..spec.clone() };
+            check_network(state, rights, find_owner(name, None, &spec.labels), name, &spec)
+        }
+        Command::RemoveNetwork { name } => Subject::Network(name).check_change(state, rights),
+
+        // Settings of the whole cluster.
+        Command::RotateToken { .. }
+        | Command::RemoveController { .. }
+        | Command::SetControllerVotes { .. }
+        | Command::StoreAccess { .. }
+        | Command::RemoveAccess { .. }
+        | Command::SetRegistry { .. }
+        | Command::RemoveRegistry { .. }
+        | Command::LogIn { .. }
+        | Command::LogOut { .. }
+        | Command::RemoveNode { .. }
+        | Command::ReplaceNode { .. }
+        | Command::SetAvailability { .. }
+        | Command::SetNodeLabels { .. }
+        | Command::SetNodeStates { .. }
+        | Command::OrphanTasks { .. }
+        // Only controllers propose these.
+        | Command::InitCluster { .. }
+        | Command::AddController { .. }
+        | Command::SetControllerAddress { .. }
+        | Command::RaiseLevel { .. }
+        | Command::SetVault { .. }
+        | Command::EndVolumeMove { .. }
+        | Command::EndTaskMove { .. }
+        | Command::HoldVolumes { .. }
+        | Command::ReleaseVolumes { .. }
+        | Command::UpdateCsiVolume { .. }
+        | Command::ForgetCsiVolume { .. }
+        | Command::RecordBackup { .. }
+        | Command::RegisterNode { .. }
+        | Command::DescribeNode { .. }
+        | Command::ReportTasks { .. }
+        | Command::ForgetVolumes { .. }
+        | Command::ReportVolumes { .. }
+        | Command::ReportDirectories { .. }
+        | Command::CreateTasks { .. }
+        | Command::PlaceTasks { .. }
+        | Command::ExplainUnplaced { .. }
+        | Command::SetLost { .. }
+        | Command::RemoveTasks { .. }
+        | Command::SetRollout { .. }
+        | Command::StartExecution { .. }
+        | Command::SkipExecution { .. }
+        | Command::EndExecution { .. }
+        | Command::ForgetService { .. } => rights.check_anywhere(Action::Manage),
+    }
+}
+
+/// Caller who is no admin.
+struct User<'a> {
+    state: &'a State,
+    rights: &'a Rights,
+}
+
+impl<'a> User<'a> {
+    /// Checks a whole stack, also the parts that do not change: a changed config or volume takes over a privileged service.
+    fn check_stack(&self, spec: &StackSpec) -> Result<(), Refusal> {
+        let StackSpec { name: stack, services, volumes, networks, secrets, configs } = spec;
+        let User { state, rights } = *self;
+        rights.check(Action::Deploy, stack)?;
+        volumes.iter().try_for_each(|(name, volume)| check_volume(state, rights, stack, name, volume))?;
+        networks.iter().try_for_each(|(name, network)| check_network(state, rights, stack, name, network))?;
+        for (kind, files) in [(FileKind::Secret, secrets), (FileKind::Config, configs)] {
+            files.iter().try_for_each(|(name, file)| match file.external {
+                true => Subject::File(kind, name).check_use(state, rights, stack),
+                false => Subject::File(kind, name).check_creation(state, rights, stack),
+            })?;
+        }
+        services.iter().try_for_each(|(name, service)| {
+            let name = ServiceName::new(stack, name);
+            self.check_service(Action::Deploy, &name)?;
+            self.check_spec(&name, service)
+        })
+    }
+
+    /// Checks the new spec of a service.
+    fn check_spec(&self, name: &ServiceName, spec: &ServiceSpec) -> Result<(), Refusal> {
+        let User { state, rights } = *self;
+        let (stack, container) = (find_service_owner(name, spec), &spec.template.container);
+        rights.check(Action::Deploy, stack)?;
+        let kind = if spec.run.is_some() { "container" } else { "service" };
+        check_privileges(state, stack, &format!("{kind} {name}"), &list_container_privileges(container))?;
+        if let Some(gained) =
+            find_socket_rights(state, spec, container).filter(|gained| !rights.includes(gained))
+        {
+            return Err(Refusal(format!(
+                "{kind} {name} would have {gained} through Docker's socket, and you have {rights}"
+            )));
+        }
+        check_references(state, rights, stack, name, container)
+    }
+
+    /// Checks the spec to which a rollback returns. An admin may have written it.
+    fn check_rollback(&self, name: &ServiceName, command: &Command) -> Result<(), Refusal> {
+        self.check_service(Action::Deploy, name)?;
+        derive_events(self.state, command).unwrap_or_default().iter().try_for_each(|event| match event {
+            Event::ServiceUpdated { spec, .. } => self.check_spec(name, spec),
+            _ => Ok(()),
+        })
+    }
+
+    /// Checks new content or labels of a secret or config.
+    fn check_file(
+        &self,
+        kind: FileKind,
+        name: &str,
+        labels: &BTreeMap<String, String>,
+    ) -> Result<(), Refusal> {
+        Subject::File(kind, name).check_creation(self.state, self.rights, find_owner(name, None, labels))
+    }
+
+    fn check_service(&self, action: Action, name: &ServiceName) -> Result<(), Refusal> {
+        match self.state.service_named(name) {
+            None if *name.stack != *RUN_STACK => self.rights.check(action, &name.stack),
+            found => self.check_found(action, found),
+        }
+    }
+
+    fn check_task(&self, action: Action, task: TaskId) -> Result<(), Refusal> {
+        self.check_found(action, self.find_service(task))
+    }
+
+    fn find_service(&self, task: TaskId) -> Option<&'a Arc<Service>> {
+        self.state.service(self.state.task(task)?.service)
+    }
+
+    /// Checks an action on a service. The command fails by itself if the service is missing.
+    fn check_found(&self, action: Action, service: Option<&Arc<Service>>) -> Result<(), Refusal> {
+        match service {
+            Some(service) => self.rights.check(action, find_service_owner(&service.name, &service.spec)),
+            None => self.rights.check_anywhere(action),
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! Patterns of stacks and grants of roles: their text and their meaning.
+
+use crate::{
+    keywords::Keyword,
+    model::{AccessRole, Grant, RUN_STACK, StackPattern},
+};
+use std::{fmt, str::FromStr};
+
+/// Longest pattern in bytes: the longest name of a stack, and a star.
+const MAX_LENGTH: usize = 64;
+
+impl StackPattern {
+    /// Returns the pattern for all stacks.
+    #[must_use]
+    pub fn all() -> Self {
+        StackPattern("*".to_owned())
+    }
+
+    /// Returns whether the pattern includes a stack. [`RUN_STACK`] contains everything that belongs to nobody, so `r*` does not
+    /// include it.
+    #[must_use]
+    pub fn matches(&self, stack: &str) -> bool {
+        match self.0.strip_suffix('*') {
+            Some("") => true,
+            Some(prefix) => stack.starts_with(prefix) && stack != RUN_STACK,
+            None => self.0 == stack,
+        }
+    }
+
+    /// Returns whether the pattern includes all stacks of `other`.
+    #[must_use]
+    pub fn includes(&self, other: &StackPattern) -> bool {
+        match other.0.strip_suffix('*') {
+            Some(longer) => self.0.strip_suffix('*').is_some_and(|prefix| longer.starts_with(prefix)),
+            None => self.matches(&other.0),
+        }
+    }
+
+    /// Returns whether a stack matches both patterns.
+    #[must_use]
+    pub fn overlaps(&self, other: &StackPattern) -> bool {
+        self.includes(other) || other.includes(self)
+    }
+
+    /// Returns the stack for objects that a user creates without naming one: `shop`, or `team-a-run` for `team-a-*`.
+    pub(super) fn choose_stack(&self) -> String {
+        self.0.replace('*', RUN_STACK)
+    }
+}
+
+impl FromStr for StackPattern {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let is_valid = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
+        let name = text.strip_suffix('*').unwrap_or(text);
+        if text.is_empty() || text.len() > MAX_LENGTH || !name.chars().all(is_valid) {
+            return Err(format!(
+                "{text:.80?} is no pattern of stacks: write a name such as shop, its beginning with a star such as team-a-*, or *"
+            ));
+        }
+        Ok(StackPattern(text.to_owned()))
+    }
+}
+
+impl fmt::Display for StackPattern {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(&self.0)
+    }
+}
+
+impl FromStr for Grant {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (name, stacks) = text.split_once(':').map_or((text, None), |(name, stacks)| (name, Some(stacks)));
+        match (AccessRole::from_keyword(name), stacks) {
+            (None, _) => {
+                Err(format!("{name:.80?} is no role: the roles are view, operate, deploy and admin"))
+            }
+            (Some(role @ AccessRole::Admin), None) => Ok(Grant { role, stacks: StackPattern::all() }),
+            (Some(AccessRole::Admin), Some(stacks)) => Err(format!(
+                "an admin has the whole cluster: write admin, or deploy:{stacks:.80} for everything in these stacks"
+            )),
+            (Some(role), None) => {
+                Err(format!("the role {role} needs stacks: write {role}:shop, {role}:team-a-* or {role}:*"))
+            }
+            (Some(role), Some(stacks)) => Ok(Grant { role, stacks: stacks.parse()? }),
+        }
+    }
+}
+
+impl fmt::Display for Grant {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.role {
+            AccessRole::Admin => self.role.fmt(f),
+            role => write!(f, "{role}:{}", self.stacks),
+        }
+    }
+}

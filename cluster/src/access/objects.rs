@@ -1,0 +1,229 @@
+//! Decides which volumes, networks, secrets, configs and containers a user may create, change or use.
+
+use super::{
+    Action, Privilege, Refusal, Rights,
+    containers::check_entry,
+    owners,
+    permits::{check_privileges, is_permitted},
+    privileges::{list_network_privileges, list_volume_privileges},
+};
+use crate::{
+    expand::has_placeholder,
+    model::{BackupPolicy, ContainerSpec, FileKind, NetworkSpec, ServiceName, VolumeSpec},
+    state::State,
+};
+
+/// Object that containers use by its name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Subject<'a> {
+    /// Volume.
+    Volume(&'a str),
+    /// Network.
+    Network(&'a str),
+    /// Secret or config.
+    File(FileKind, &'a str),
+}
+
+impl<'a> Subject<'a> {
+    /// Returns the stack of the object, or `None` if it does not exist.
+    #[must_use]
+    pub fn find_owner(self, state: &State) -> Option<&str> {
+        match self {
+            Subject::Volume(name) => state.volume(name).map(|volume| owners::find_volume_owner(volume)),
+            Subject::Network(name) => state.network(name).map(|network| owners::find_network_owner(network)),
+            Subject::File(kind, name) => state.file(kind, name).map(|file| owners::find_file_owner(file)),
+        }
+    }
+
+    fn get_kind_and_name(self) -> (&'static str, &'a str) {
+        match self {
+            Subject::Volume(name) => ("volume", name),
+            Subject::Network(name) => ("network", name),
+            Subject::File(FileKind::Secret, name) => ("secret", name),
+            Subject::File(FileKind::Config, name) => ("config", name),
+        }
+    }
+
+    /// Returns the privilege with which other stacks may use the object.
+    #[must_use]
+    pub fn to_privilege(self) -> Privilege {
+        let (kind, name) = self.get_kind_and_name();
+        Privilege::new(kind, name)
+    }
+
+    /// Checks that a user may change or remove the object. The command fails by itself if the object is missing.
+    ///
+    /// # Errors
+    /// When the user may not deploy its stack.
+    pub fn check_change(self, state: &State, rights: &Rights) -> Result<(), Refusal> {
+        match self.find_owner(state) {
+            Some(owner) => rights.check(Action::Deploy, owner).map_err(|refusal| self.explain(&refusal.0)),
+            None => rights.check_anywhere(Action::Deploy),
+        }
+    }
+
+    /// Checks that a user may create the object in a stack, or replace it.
+    pub(super) fn check_creation(self, state: &State, rights: &Rights, stack: &str) -> Result<(), Refusal> {
+        rights.check(Action::Deploy, stack)?;
+        if self.find_owner(state).is_some() {
+            return self.check_change(state, rights);
+        }
+        let name = self.get_kind_and_name().1;
+        let claimed = self.find_claimant(state).filter(|other| !rights.allows(Action::Deploy, other));
+        if let Some(other) = claimed {
+            return Err(self.explain(&format!("the name is reserved for stack {other}: choose another one")));
+        }
+        // Stacks name their objects STACK_NAME, also those stacks that do not exist yet.
+        let mut prefixes = name.match_indices('_').map(|(end, _)| &name[..end]).peekable();
+        if prefixes.peek().is_none() || prefixes.any(|prefix| rights.allows(Action::Deploy, prefix)) {
+            return Ok(());
+        }
+        Err(self.explain(&format!(
+            "a name with an underscore must begin with one of your stacks: choose {stack}_{name}"
+        )))
+    }
+
+    /// Returns an existing stack that will get the missing object of this name.
+    fn find_claimant(self, state: &State) -> Option<&str> {
+        let name = self.get_kind_and_name().1;
+        let by_name = name.rmatch_indices('_').find_map(|(end, _)| state.stack(&name[..end]));
+        // A node creates the volume of a service with its first task.
+        let by_use = || {
+            let Subject::Volume(_) = self else { return None };
+            let may_be_named = |used: &str| match used.split_once("{{") {
+                Some((prefix, _)) => !prefix.is_empty() && name.starts_with(prefix),
+                None => used == name,
+            };
+            let mut services = state.services();
+            let user =
+                services.find(|service| service.spec.template.container.volume_names().any(may_be_named))?;
+            Some(owners::find_service_owner(&user.name, &user.spec))
+        };
+        by_use().or(by_name.map(|stack| stack.name.as_str()))
+    }
+
+    /// Checks that a user may give the object to a container or volume of a stack.
+    pub(super) fn check_use(self, state: &State, rights: &Rights, stack: &str) -> Result<(), Refusal> {
+        match self.find_owner(state) {
+            Some(owner) if rights.allows(Action::Deploy, owner) => Ok(()),
+            Some(_) => check_privileges(state, stack, "the change", &[self.to_privilege()]),
+            None if is_permitted(state, stack, &self.to_privilege()) => Ok(()),
+            None => self.check_creation(state, rights, stack),
+        }
+    }
+
+    fn explain(self, reason: &str) -> Refusal {
+        let (kind, name) = self.get_kind_and_name();
+        Refusal(format!("{kind} {name}: {reason}"))
+    }
+}
+
+/// Checks the objects that a container names. `stack` is its owner, and `name` its service.
+pub(super) fn check_references(
+    state: &State,
+    rights: &Rights,
+    stack: &str,
+    name: &ServiceName,
+    container: &ContainerSpec,
+) -> Result<(), Refusal> {
+    container.volume_names().try_for_each(|volume| check_volume_use(state, rights, stack, name, volume))?;
+    let networks = container.networks.keys().map(|network| Subject::Network(network));
+    let files = container.files.iter().map(|file| Subject::File(file.kind, &file.source));
+    networks.chain(files).try_for_each(|subject| subject.check_use(state, rights, stack))?;
+    // Processes in shared namespaces reach the other container's files and sockets.
+    for other in container.shared_namespaces.services().chain(container.exec_in.as_deref()) {
+        let other = ServiceName::new(&name.stack, other);
+        match state.service_named(&other) {
+            Some(service) => service
+                .templates
+                .values()
+                .try_for_each(|template| check_entry(state, rights, service, &template.spec.container))?,
+            // Another user could create a container of this name later.
+            None if container.is_standalone() => {
+                return Err(Refusal(format!("there is no container {other}")));
+            }
+            None => {}
+        }
+    }
+    Ok(())
+}
+
+/// Checks the use of a volume whose name may have placeholders. Their values are not known yet, so the text before the first one
+/// has to decide.
+fn check_volume_use(
+    state: &State,
+    rights: &Rights,
+    stack: &str,
+    service: &ServiceName,
+    name: &str,
+) -> Result<(), Refusal> {
+    if !has_placeholder(name) {
+        return Subject::Volume(name).check_use(state, rights, stack);
+    }
+    let name = name.replace("{{.Service.Name}}", &format!("{}_{}", service.stack, service.service));
+    let prefix = name.split("{{").next().unwrap_or_default();
+    if !prefix.starts_with(&format!("{stack}_")) {
+        return Err(
+            Subject::Volume(&name).explain(&format!("a name with placeholders must begin with {stack}_"))
+        );
+    }
+    let matching = state.volumes().filter(|volume| volume.name.starts_with(prefix));
+    matching
+        .map(|volume| Subject::Volume(&volume.name))
+        .try_for_each(|volume| volume.check_use(state, rights, stack))
+}
+
+/// Checks a volume that a user creates or declares in a stack.
+pub(super) fn check_volume(
+    state: &State,
+    rights: &Rights,
+    stack: &str,
+    name: &str,
+    spec: &VolumeSpec,
+) -> Result<(), Refusal> {
+    if spec.external {
+        return Subject::Volume(name).check_use(state, rights, stack);
+    }
+    Subject::Volume(name).check_creation(state, rights, stack)?;
+    check_privileges(state, stack, &format!("volume {name}"), &list_volume_privileges(spec))?;
+    let secrets = spec.csi.iter().flat_map(|csi| csi.secrets.values());
+    secrets
+        .map(|name| Subject::File(FileKind::Secret, name))
+        .try_for_each(|secret| secret.check_use(state, rights, stack))?;
+    spec.backup.as_ref().map_or(Ok(()), |policy| check_backup_policy(state, rights, stack, policy))
+}
+
+/// Checks that a user who is no admin may use a repository and its secrets for the volumes of a stack.
+///
+/// # Errors
+/// When a permit is missing.
+pub fn check_backup_policy(
+    state: &State,
+    rights: &Rights,
+    stack: &str,
+    policy: &BackupPolicy,
+) -> Result<(), Refusal> {
+    check_privileges(state, stack, "the backup", &[Privilege::new("backup", &policy.repository)])?;
+    policy
+        .secrets
+        .values()
+        .try_for_each(|name| Subject::File(FileKind::Secret, name).check_use(state, rights, stack))
+}
+
+/// Checks a network that a user creates or declares in a stack.
+pub(super) fn check_network(
+    state: &State,
+    rights: &Rights,
+    stack: &str,
+    name: &str,
+    spec: &NetworkSpec,
+) -> Result<(), Refusal> {
+    if spec.external {
+        return Subject::Network(name).check_use(state, rights, stack);
+    }
+    if name == crate::model::INGRESS_NETWORK {
+        return rights.check_anywhere(Action::Manage);
+    }
+    Subject::Network(name).check_creation(state, rights, stack)?;
+    check_privileges(state, stack, &format!("network {name}"), &list_network_privileges(name, spec))
+}

@@ -1,0 +1,74 @@
+//! Finds the stack whose roles apply to an object. Objects that no stack declares name it in a label. The rest belongs to
+//! [`RUN_STACK`].
+
+use super::{Action, Rights};
+use crate::{
+    local_name::creating_node,
+    model::{Network, RUN_STACK, ServiceName, ServiceSpec, StoredFile, Volume, is_declared},
+};
+use std::collections::BTreeMap;
+
+/// Label with the stack of an object that no stack declares.
+pub const STACK_LABEL: &str = "wharf.stack";
+/// Labels that name the stack, by priority. Docker Compose sets the second, and `docker stack` the third.
+const STACK_LABELS: [&str; 3] = [STACK_LABEL, "com.docker.compose.project", "com.docker.stack.namespace"];
+
+type Labels = BTreeMap<String, String>;
+
+/// Returns the stack that labels name.
+#[must_use]
+pub fn find_labelled_stack(labels: &Labels) -> Option<&str> {
+    STACK_LABELS.iter().find_map(|label| labels.get(*label)).map(String::as_str)
+}
+
+/// Returns the stack of an object with this name, declaring stack and labels.
+pub(super) fn find_owner<'a>(name: &str, stack: Option<&'a str>, labels: &'a Labels) -> &'a str {
+    match stack {
+        Some(declaring) if is_declared(stack) => declaring,
+        // Users of a node's socket have no roles, so their labels must not put objects into a stack.
+        _ if creating_node(name).is_some() => RUN_STACK,
+        _ => find_labelled_stack(labels).unwrap_or(RUN_STACK),
+    }
+}
+
+/// Returns the stack of a service, or of a container of `wharf run` or `docker run`.
+#[must_use]
+pub fn find_service_owner<'a>(name: &'a ServiceName, spec: &'a ServiceSpec) -> &'a str {
+    let has_own_label = find_labelled_stack(&spec.labels).is_some();
+    let labels = if has_own_label { &spec.labels } else { &spec.template.container.labels };
+    match spec.run {
+        Some(run) if run.created_by_node_user => RUN_STACK,
+        Some(_) => find_owner(&name.service, None, labels),
+        None => &name.stack,
+    }
+}
+
+/// Returns the stack of a volume.
+#[must_use]
+pub fn find_volume_owner(volume: &Volume) -> &str {
+    find_owner(&volume.name, volume.stack.as_deref(), &volume.spec.labels)
+}
+
+/// Returns the stack of a network.
+#[must_use]
+pub fn find_network_owner(network: &Network) -> &str {
+    find_owner(&network.name, network.stack.as_deref(), &network.spec.labels)
+}
+
+/// Returns the stack of a secret or config.
+#[must_use]
+pub fn find_file_owner(file: &StoredFile) -> &str {
+    find_owner(&file.name, file.stack.as_deref(), &file.labels)
+}
+
+/// Adds the label with a stack to a new object that names none, so that its creator may use it. The stack is the beginning
+/// of the object's name (`shop_data`) if the creator may deploy it, or else the first such stack. Admins get no label.
+pub fn label_with_stack(rights: &Rights, name: &str, labels: &mut Labels) {
+    if rights.is_admin() || find_labelled_stack(labels).is_some() {
+        return;
+    }
+    let mut prefixes = name.match_indices('_').map(|(end, _)| &name[..end]);
+    let named = prefixes.find(|stack| rights.allows(Action::Deploy, stack)).map(str::to_owned);
+    let first = || rights.list_patterns(Action::Deploy).next().map(crate::model::StackPattern::choose_stack);
+    labels.extend(named.or_else(first).map(|stack| (STACK_LABEL.to_owned(), stack)));
+}

@@ -1,0 +1,64 @@
+//! Checks privileges against the permits that admins have given to stacks.
+
+use super::{Action, Privilege, Refusal, Rights};
+use crate::{model::Permit, state::State};
+
+impl Permit {
+    fn allows(&self, privilege: &Privilege) -> bool {
+        self.allowed.iter().any(|entry| privilege.is_allowed_by(entry))
+    }
+}
+
+/// Returns whether an admin has allowed a privilege for a stack.
+pub(super) fn is_permitted(state: &State, stack: &str, privilege: &Privilege) -> bool {
+    state.permits().any(|permit| permit.stacks.matches(stack) && permit.allows(privilege))
+}
+
+/// Returns whether a privilege is allowed for any stack in which the caller may take an action. This is for what belongs to no
+/// single stack, such as a build.
+#[must_use]
+pub fn is_permitted_for(state: &State, rights: &Rights, action: Action, privilege: &Privilege) -> bool {
+    let applies =
+        |permit: &Permit| rights.list_patterns(action).any(|pattern| pattern.overlaps(&permit.stacks));
+    rights.is_admin() || state.permits().any(|permit| applies(permit) && permit.allows(privilege))
+}
+
+/// Checks that a user who is no admin may use a privilege in a stack. `user` names what needs it.
+///
+/// # Errors
+/// When no permit allows it.
+pub fn check_privilege(state: &State, stack: &str, user: &str, privilege: &Privilege) -> Result<(), Refusal> {
+    check_privileges(state, stack, user, std::slice::from_ref(privilege))
+}
+
+/// Checks several privileges. The error names all that are missing, so that an admin is asked only once.
+pub(super) fn check_privileges(
+    state: &State,
+    stack: &str,
+    user: &str,
+    privileges: &[Privilege],
+) -> Result<(), Refusal> {
+    /// Largest number of privileges in an error.
+    const MAX_NAMED: usize = 20;
+    let missing = privileges.iter().filter(|privilege| !is_permitted(state, stack, privilege));
+    let mut missing: Vec<String> =
+        missing.take(MAX_NAMED).map(|privilege| quote(&privilege.to_string())).collect();
+    missing.dedup();
+    if missing.is_empty() {
+        return Ok(());
+    }
+    Err(Refusal(format!(
+        "{user} needs {}, which stack {stack} may not use; an admin can allow it: wharf permit add {} {}",
+        missing.join(", "),
+        quote(stack),
+        missing.join(" ")
+    )))
+}
+
+/// Quotes a word for a shell, because admins copy the command in the error, and users choose its words.
+fn quote(word: &str) -> String {
+    if word.chars().all(|c| c.is_ascii_alphanumeric() || "-_.:/@".contains(c)) {
+        return word.to_owned();
+    }
+    format!("'{}'", word.replace(char::is_control, "?").replace('\'', r"'\''"))
+}

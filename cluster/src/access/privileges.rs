@@ -1,0 +1,333 @@
+//! Finds the settings that reach beyond a stack: most give root on a node. Users who are no admins need a permit for each.
+
+use crate::{
+    docker_socket::is_cluster_socket,
+    model::{
+        CgroupNamespace, ContainerSpec, Devices, IpcMode, Isolation, KernelSettings, LogConfig, Mount,
+        MountKind, NetworkDriver, NetworkMode, NetworkSpec, Port, SIZE_OPTION, Seccomp, Subnet, VolumeSpec,
+    },
+};
+use std::{fmt, net::Ipv4Addr, path::Path};
+
+/// All kinds of privileges: the word in a permit, the name of its value if it has one, and what it allows.
+pub const PRIVILEGE_KINDS: [(&str, &str, &str); 30] = [
+    ("all", "", "everything in this table, except the objects of other stacks"),
+    ("privileged", "", "privileged containers, commands and hooks"),
+    ("host-network", "", "the node's network, also in builds"),
+    ("host-namespaces", "", "the node's PID, IPC, UTS, user or cgroup namespace"),
+    ("unconfined", "", "another seccomp profile or none, and unmasked paths"),
+    ("capability", "NAME", "a capability beyond Docker's default"),
+    ("sysctl", "NAME", "a kernel parameter that may affect the node"),
+    ("bind", "PATH", "a bind mount of exactly this path"),
+    ("bind-ro", "PATH", "the same, read-only"),
+    ("mount-propagation", "", "mounts that propagate between container and node"),
+    ("tmpfs-option", "NAME", "an unusual mount option of a tmpfs, such as dev"),
+    ("device", "PATH", "a device of the node"),
+    ("device-rules", "", "rules for the devices cgroup"),
+    ("device-requests", "", "reserved devices, such as GPUs"),
+    ("priority", "", "real-time scheduling, and protection from the OOM killer"),
+    ("runtime", "NAME", "another OCI runtime"),
+    ("annotations", "", "annotations for the OCI runtime"),
+    ("log-driver", "NAME", "a log driver that sends to a server"),
+    ("port", "NUMBER", "a published port of Wharf, or below 1024 except 80 and 443"),
+    ("csi-driver", "NAME", "a container that is a CSI driver"),
+    ("volume-driver", "NAME", "volumes of a plugin or CSI driver"),
+    ("volume-type", "TYPE", "volumes that mount a file system, such as nfs"),
+    ("backup", "REPOSITORY", "backups in this repository"),
+    ("subnet", "CIDR", "a network outside of 10.64.0.0/10"),
+    ("cni", "NAME", "a network of CNI plugins"),
+    ("push", "REPOSITORY", "images of this name, which belongs to no stack of the user"),
+    ("network", "NAME", "a network of another stack"),
+    ("volume", "NAME", "a volume of another stack"),
+    ("secret", "NAME", "a secret of another stack"),
+    ("config", "NAME", "a config of another stack"),
+];
+
+/// Kinds that name objects of other stacks.
+const OBJECT_KINDS: [&str; 4] = ["network", "volume", "secret", "config"];
+/// Capabilities that containers have anyway.
+const DEFAULT_CAPABILITIES: [&str; 14] = [
+    "AUDIT_WRITE",
+    "CHOWN",
+    "DAC_OVERRIDE",
+    "FOWNER",
+    "FSETID",
+    "KILL",
+    "MKNOD",
+    "NET_BIND_SERVICE",
+    "NET_RAW",
+    "SETFCAP",
+    "SETGID",
+    "SETPCAP",
+    "SETUID",
+    "SYS_CHROOT",
+];
+/// Kernel parameters that only affect the container: those that Kubernetes calls safe, and the backlog of sockets.
+const SAFE_SYSCTLS: [&str; 13] = [
+    "kernel.shm_rmid_forced",
+    "net.core.somaxconn",
+    "net.ipv4.ip_local_port_range",
+    "net.ipv4.ip_local_reserved_ports",
+    "net.ipv4.ip_unprivileged_port_start",
+    "net.ipv4.ping_group_range",
+    "net.ipv4.tcp_fin_timeout",
+    "net.ipv4.tcp_keepalive_intvl",
+    "net.ipv4.tcp_keepalive_probes",
+    "net.ipv4.tcp_keepalive_time",
+    "net.ipv4.tcp_rmem",
+    "net.ipv4.tcp_syncookies",
+    "net.ipv4.tcp_wmem",
+];
+const SAFE_TMPFS_OPTIONS: [&str; 17] = [
+    "defaults",
+    "rw",
+    "ro",
+    "exec",
+    "noexec",
+    "suid",
+    "nosuid",
+    "nodev",
+    "size",
+    "mode",
+    "uid",
+    "gid",
+    "nr_inodes",
+    "noatime",
+    "nodiratime",
+    "relatime",
+    "strictatime",
+];
+/// Options of log drivers that name neither a server nor a file of the node.
+const SAFE_LOG_OPTIONS: [&str; 10] = [
+    "max-size",
+    "max-file",
+    "compress",
+    "mode",
+    "max-buffer-size",
+    "tag",
+    "labels",
+    "labels-regex",
+    "env",
+    "env-regex",
+];
+/// Default ports of Wharf's own programs and tunnels. A container that publishes one would get their traffic.
+const OWN_PORTS: [u16; 5] = [2376, 5000, 7400, 7481, 7482];
+
+/// Setting or object that needs a permit, written as `privileged` or `bind:/srv/data`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Privilege {
+    kind: &'static str,
+    value: String,
+}
+
+impl Privilege {
+    /// Creates a privilege of a kind in [`PRIVILEGE_KINDS`]. `value` is empty for kinds without one.
+    #[must_use]
+    pub fn new(kind: &'static str, value: impl Into<String>) -> Self {
+        Privilege { kind, value: value.into() }
+    }
+
+    /// Checks an entry of a permit.
+    ///
+    /// # Errors
+    /// When it could never allow anything.
+    pub fn check_entry(entry: &str) -> Result<(), String> {
+        let (kind, value) = entry.split_once(':').unwrap_or((entry, ""));
+        let Some((_, placeholder, _)) = PRIVILEGE_KINDS.iter().find(|(known, ..)| *known == kind) else {
+            return Err(format!(
+                "{kind:.80?} is nothing that a permit allows; for the list, run: wharf permit add --help"
+            ));
+        };
+        match (placeholder.is_empty(), value.is_empty()) {
+            (true, false) => Err(format!("{kind} has no value: write only {kind}")),
+            (false, true) => {
+                Err(format!("{kind} needs a value: write {kind}:{placeholder}, or {kind}:* for all"))
+            }
+            _ if is_path_kind(kind) && value != "*" && (value.ends_with('*') || !value.starts_with('/')) => {
+                Err(format!(
+                    "{kind} needs an absolute path without a star, because containers can create links that lead out of a directory"
+                ))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns whether an entry of a permit allows this privilege.
+    #[must_use]
+    pub fn is_allowed_by(&self, entry: &str) -> bool {
+        let (kind, value) = entry.split_once(':').unwrap_or((entry, ""));
+        if kind == "all" {
+            return !OBJECT_KINDS.contains(&self.kind);
+        }
+        if kind != self.kind && (kind, self.kind) != ("bind", "bind-ro") {
+            return false;
+        }
+        match value.strip_suffix('*') {
+            Some("") => true,
+            _ if is_path_kind(kind) => Path::new(value) == Path::new(&self.value),
+            Some(prefix) => self.value.starts_with(prefix) && !self.value.contains(".."),
+            None => value == self.value,
+        }
+    }
+}
+
+fn is_path_kind(kind: &str) -> bool {
+    matches!(kind, "bind" | "bind-ro" | "device")
+}
+
+impl fmt::Display for Privilege {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.value.is_empty() { f.write_str(self.kind) } else { write!(f, "{}:{}", self.kind, self.value) }
+    }
+}
+
+/// Returns the privileges of a container. All fields are listed, so that the compiler asks for a decision about each new one.
+pub(super) fn list_container_privileges(container: &ContainerSpec) -> Vec<Privilege> {
+    #[rustfmt::skip]
+    let ContainerSpec {
+        cap_add, ulimits, sysctls, mounts, ports, network_mode, logging, runtime, isolation, devices, kernel_settings,
+        annotations, hooks, csi_driver,
+        // These name other objects, which `objects` checks.
+        networks: _, files: _, shared_namespaces: _, exec_in: _, socket_account: _,
+        image: _, entrypoint: _, command: _, environment: _, labels: _, user: _, working_dir: _, hostname: _, stop_signal: _,
+        stop_grace_period: _, init: _, read_only: _, cap_drop: _, extra_hosts: _, healthcheck: _, block_io: _, dns: _,
+        terminal: _, group_add: _, domainname: _, mac_address: _, pull_policy: _, lifecycle: _,
+    } = container;
+    let Isolation {
+        privileged,
+        no_new_privileges: _,
+        seccomp,
+        has_unmasked_paths,
+        ipc,
+        host_pid,
+        host_uts,
+        host_users,
+        cgroup,
+    } = isolation;
+    let Devices { nodes, rules, requests } = devices;
+    let has_host_namespace =
+        *host_pid || *host_uts || *host_users || *ipc == IpcMode::Host || *cgroup == CgroupNamespace::Host;
+    let has_priority =
+        has_priority(kernel_settings) || ["rtprio", "nice"].iter().any(|name| ulimits.contains_key(*name));
+    let flags = [
+        (
+            *privileged || hooks.post_start.iter().chain(&hooks.pre_stop).any(|hook| hook.privileged),
+            "privileged",
+        ),
+        (*network_mode == NetworkMode::Host, "host-network"),
+        (has_host_namespace, "host-namespaces"),
+        (*seccomp != Seccomp::Default || *has_unmasked_paths, "unconfined"),
+        (!rules.is_empty(), "device-rules"),
+        (!requests.is_empty(), "device-requests"),
+        (has_priority, "priority"),
+        (!annotations.is_empty(), "annotations"),
+    ];
+    let mut found: Vec<Privilege> =
+        flags.iter().filter(|(is_set, _)| *is_set).map(|(_, kind)| Privilege::new(kind, "")).collect();
+    let capabilities =
+        cap_add.iter().map(|name| name.to_ascii_uppercase().trim_start_matches("CAP_").to_owned());
+    found.extend(
+        capabilities
+            .filter(|name| !DEFAULT_CAPABILITIES.contains(&name.as_str()))
+            .map(|name| Privilege::new("capability", name)),
+    );
+    // In the node's network, every parameter is the node's.
+    let is_safe =
+        |name: &&String| SAFE_SYSCTLS.contains(&name.as_str()) && *network_mode != NetworkMode::Host;
+    found.extend(sysctls.keys().filter(|name| !is_safe(name)).map(|name| Privilege::new("sysctl", name)));
+    found.extend(mounts.iter().flat_map(list_mount_privileges));
+    found.extend(nodes.iter().map(|device| Privilege::new("device", &device.source)));
+    found.extend(
+        ports.iter().flat_map(list_reserved_ports).map(|port| Privilege::new("port", port.to_string())),
+    );
+    found.extend(runtime.iter().map(|name| Privilege::new("runtime", name)));
+    found.extend(csi_driver.iter().map(|driver| Privilege::new("csi-driver", &driver.name)));
+    found.extend(find_log_privilege(logging));
+    found
+}
+
+/// Returns whether settings let a container take memory or CPU time before the programs of its node.
+pub(super) fn has_priority(settings: &KernelSettings) -> bool {
+    #[rustfmt::skip]
+    let KernelSettings {
+        oom_score_adj, oom_kill_disable, cpu_rt_period, cpu_rt_runtime,
+        memory_swap: _, memory_swappiness: _, cpu_shares: _, cpu_period: _, cpu_quota: _, cpuset: _, shm_size: _,
+    } = settings;
+    *oom_score_adj < 0 || *oom_kill_disable || *cpu_rt_period != 0 || *cpu_rt_runtime != 0
+}
+
+fn list_mount_privileges(mount: &Mount) -> Vec<Privilege> {
+    match &mount.kind {
+        // The container gets the rights of its creator there.
+        MountKind::Bind { source, .. } if is_cluster_socket(Path::new(source)) => Vec::new(),
+        MountKind::Bind { source, propagation, submounts, create_host_path: _ } => {
+            let is_read_only = mount.read_only && *submounts != crate::model::Submounts::Writable;
+            let propagates =
+                propagation.as_deref().is_some_and(|mode| !matches!(mode, "" | "private" | "rprivate"));
+            let path = Privilege::new(if is_read_only { "bind-ro" } else { "bind" }, source);
+            std::iter::once(path).chain(propagates.then(|| Privilege::new("mount-propagation", ""))).collect()
+        }
+        MountKind::Volume { name: _, nocopy: _, subpath: _ } => Vec::new(),
+        MountKind::Tmpfs { options, size: _, mode: _ } => {
+            let names = options
+                .iter()
+                .flat_map(|list| list.split(','))
+                .map(|option| option.split('=').next().unwrap_or_default());
+            names
+                .filter(|name| !SAFE_TMPFS_OPTIONS.contains(name))
+                .map(|name| Privilege::new("tmpfs-option", name))
+                .collect()
+        }
+    }
+}
+
+/// Returns the ports of the node's own services that a container may get.
+fn list_reserved_ports(port: &Port) -> impl Iterator<Item = u16> {
+    let range = port.published.map(Into::into).or(port.published_range);
+    let is_reserved = |number: &u16| {
+        (1..1024).contains(number) && ![80, 443].contains(number) || OWN_PORTS.contains(number)
+    };
+    range.into_iter().flat_map(crate::model::PortRange::numbers).filter(is_reserved)
+}
+
+/// The node opens the connections and the files of a log driver, so they could lead to its local services.
+fn find_log_privilege(logging: &LogConfig) -> Option<Privilege> {
+    let driver = logging.driver.as_deref().unwrap_or("default");
+    let has_safe_options = logging.options.keys().all(|name| SAFE_LOG_OPTIONS.contains(&name.as_str()));
+    let is_local = matches!(driver, "default" | "json-file" | "local" | "none" | "journald");
+    (!is_local || !has_safe_options).then(|| Privilege::new("log-driver", driver))
+}
+
+/// Returns the privileges of a volume, without those of its backups.
+pub(super) fn list_volume_privileges(spec: &VolumeSpec) -> Vec<Privilege> {
+    let VolumeSpec { options, driver, csi, labels: _, external: _, backup: _ } = spec;
+    if !driver.is_empty() || csi.is_some() {
+        return vec![Privilege::new("volume-driver", driver)];
+    }
+    if options.keys().all(|name| name == SIZE_OPTION) {
+        return Vec::new();
+    }
+    let option = |name: &str| options.get(name).map_or("", String::as_str);
+    // With these flags, the kernel ignores the type.
+    let ignores_type =
+        option("o").split(',').any(|flag| matches!(flag.trim(), "bind" | "rbind" | "move" | "remount"));
+    let propagates =
+        option("o").split(',').any(|flag| matches!(flag.trim(), "shared" | "rshared" | "slave" | "rslave"));
+    let source = match ignores_type {
+        true => Privilege::new("bind", option("device")),
+        false => Privilege::new("volume-type", option("type")),
+    };
+    std::iter::once(source).chain(propagates.then(|| Privilege::new("mount-propagation", ""))).collect()
+}
+
+/// Returns the privileges of a network. Nodes route its subnet to containers, which would get the traffic for machines with
+/// such addresses.
+pub(super) fn list_network_privileges(name: &str, spec: &NetworkSpec) -> Vec<Privilege> {
+    #[rustfmt::skip]
+    let NetworkSpec { driver, subnet, conf_list, internal: _, attachable: _, ipv6: _, encrypted: _, external: _, labels: _ } = spec;
+    let pool = Subnet::new(Ipv4Addr::new(10, 64, 0, 0), 10);
+    let foreign = subnet.filter(|subnet| subnet.prefix() < pool.prefix() || !pool.overlaps(*subnet));
+    let plugins = (*driver == NetworkDriver::Cni)
+        .then(|| Privilege::new("cni", if conf_list.is_empty() { name } else { conf_list }));
+    foreign.map(|subnet| Privilege::new("subnet", subnet.to_string())).into_iter().chain(plugins).collect()
+}

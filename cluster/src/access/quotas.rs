@@ -1,0 +1,296 @@
+//! Measures what the stacks of a quota use, and rejects changes that exceed it. The declared tasks count, whether or not they
+//! run.
+
+use super::{Privilege, Refusal, Rights, check_privilege, find_service_owner, privileges::has_priority};
+use crate::{
+    command::Command,
+    event::Event,
+    model::{
+        KernelSettings, Mode, PortMode, Quota, Reservation, Resources, Service, ServiceName, ServiceSpec,
+    },
+    state::{State, derive_events},
+};
+use std::{collections::BTreeMap, fmt::Write};
+
+/// Largest number of services that an error names.
+const MAX_NAMED: usize = 5;
+/// The kernel's default period of a CPU limit, in microseconds.
+const DEFAULT_CPU_PERIOD: u64 = 100_000;
+
+/// Amounts that services use.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Usage {
+    /// Sum of the CPU limits, in billionths of a CPU.
+    pub nano_cpus: u64,
+    /// Sum of the memory limits in bytes.
+    pub memory: u64,
+    /// Number of tasks.
+    pub tasks: u64,
+    /// Number of published ports.
+    pub ports: u64,
+}
+
+impl Usage {
+    /// Returns the sum of two usages.
+    #[must_use]
+    pub fn plus(self, other: Usage) -> Usage {
+        Usage {
+            nano_cpus: self.nano_cpus.saturating_add(other.nano_cpus),
+            memory: self.memory.saturating_add(other.memory),
+            tasks: self.tasks.saturating_add(other.tasks),
+            ports: self.ports.saturating_add(other.ports),
+        }
+    }
+}
+
+/// Amount that a quota limits.
+struct Resource {
+    name: &'static str,
+    limit: fn(&Quota) -> Option<u64>,
+    amount: fn(&Usage) -> u64,
+    format: fn(u64) -> String,
+}
+
+const RESOURCES: [Resource; 4] = [
+    Resource {
+        name: "CPUs",
+        limit: |quota| quota.nano_cpus,
+        amount: |usage| usage.nano_cpus,
+        format: format_cpus,
+    },
+    Resource {
+        name: "memory",
+        limit: |quota| quota.memory,
+        amount: |usage| usage.memory,
+        format: |bytes| format!("{} MiB", bytes.div_ceil(1 << 20)),
+    },
+    Resource {
+        name: "tasks",
+        limit: |quota| quota.tasks,
+        amount: |usage| usage.tasks,
+        format: |number| number.to_string(),
+    },
+    Resource {
+        name: "published ports",
+        limit: |quota| quota.ports,
+        amount: |usage| usage.ports,
+        format: |number| number.to_string(),
+    },
+];
+
+fn format_cpus(nano_cpus: u64) -> String {
+    let thousandths = nano_cpus.div_ceil(1_000_000);
+    format!("{}.{:03}", thousandths / 1000, thousandths % 1000)
+        .trim_end_matches('0')
+        .trim_end_matches('.')
+        .to_owned()
+}
+
+impl Quota {
+    fn applies_to(&self, name: &ServiceName, spec: &ServiceSpec) -> bool {
+        let stack = find_service_owner(name, spec);
+        self.stacks.iter().any(|pattern| pattern.matches(stack))
+    }
+}
+
+/// Returns the usage of each service to which a quota applies.
+#[must_use]
+pub fn measure_usage<'a>(state: &'a State, quota: &Quota) -> BTreeMap<&'a ServiceName, Usage> {
+    // A container of Docker's API can be started again.
+    let has_ended = |service: &Service| {
+        service.is_run() && !service.is_standalone() && state.tasks_of(service.id).all(|task| task.is_final())
+    };
+    let services = state
+        .services()
+        .filter(|service| !service.removing && quota.applies_to(&service.name, &service.spec));
+    services
+        .filter(|service| !has_ended(service))
+        .map(|service| (&service.name, measure_service(state, &service.spec)))
+        .collect()
+}
+
+fn measure_service(state: &State, spec: &ServiceSpec) -> Usage {
+    let tasks = match spec.mode {
+        Mode::Replicated { replicas: count } | Mode::ReplicatedJob { completions: count, concurrent: 0 } => {
+            count.into()
+        }
+        Mode::ReplicatedJob { completions, concurrent } => completions.min(concurrent).into(),
+        Mode::Global | Mode::GlobalJob => state.nodes().count() as u64,
+    };
+    let (template, ports) = (&spec.template, &spec.template.container.ports);
+    let (limits, reserved) = (
+        find_limits(&template.resources, &template.container.kernel_settings),
+        template.resources.reservations,
+    );
+    // Each task gets its own number for a port of its node without a fixed one.
+    let count_port = |port: &crate::model::Port| {
+        if port.mode == PortMode::Host && port.published.is_none() { tasks } else { 1 }
+    };
+    Usage {
+        nano_cpus: limits.nano_cpus.max(reserved.nano_cpus).saturating_mul(tasks),
+        memory: limits.memory.max(reserved.memory).saturating_mul(tasks),
+        tasks,
+        ports: ports.iter().map(count_port).sum(),
+    }
+}
+
+/// Returns the limits of a container. Both ways to limit its CPU time count, and 0 means unlimited.
+fn find_limits(resources: &Resources, settings: &KernelSettings) -> Reservation {
+    let period = if settings.cpu_period == 0 { DEFAULT_CPU_PERIOD } else { settings.cpu_period };
+    let nano_cpus = match u64::try_from(settings.cpu_quota) {
+        Ok(quota) => resources.limits.nano_cpus.max(quota.saturating_mul(1_000_000_000) / period),
+        Err(_) => 0,
+    };
+    Reservation { nano_cpus, memory: resources.limits.memory }
+}
+
+/// Checks a command against all quotas. A change that uses no more than before is allowed, also above a limit.
+///
+/// # Errors
+/// When it exceeds a quota, or has a service without a limit that the quota needs.
+pub fn check_quotas(state: &State, command: &Command) -> Result<(), Refusal> {
+    let may_use_more = matches!(
+        command,
+        Command::ApplyStack { .. }
+            | Command::ApplyService { .. }
+            | Command::Run { .. }
+            | Command::ScaleServices { .. }
+            | Command::UndoRollout { .. }
+    );
+    if !may_use_more || state.quotas().next().is_none() {
+        return Ok(());
+    }
+    // The state machine gives the reason for a rejected command.
+    let events = derive_events(state, command).unwrap_or_default();
+    let changed: Vec<(&ServiceName, &ServiceSpec)> = events
+        .iter()
+        .filter_map(|event| match event {
+            Event::ServiceCreated { name, spec, .. } => Some((name, &**spec)),
+            Event::ServiceUpdated { id, spec, .. } => Some((&state.service(*id)?.name, &**spec)),
+            _ => None,
+        })
+        .collect();
+    for (name, quota) in state.quotas() {
+        let mut affected =
+            changed.iter().filter(|(service, spec)| quota.applies_to(service, spec)).peekable();
+        if affected.peek().is_none() {
+            continue;
+        }
+        let before = measure_usage(state, quota);
+        let mut after = before.clone();
+        for event in &events {
+            if let Event::ServiceRemoving { id, .. } = event {
+                state.service(*id).map(|service| after.remove(&service.name));
+            }
+        }
+        for (service, spec) in affected {
+            let usage = measure_service(state, spec);
+            let is_reduced =
+                state.service_named(service).is_some_and(|known| known.spec.template == spec.template)
+                    && before.get(service).is_some_and(|known| usage.tasks <= known.tasks);
+            if !is_reduced && spec.template.container.exec_in.is_none() {
+                check_has_limits(
+                    name,
+                    quota,
+                    service,
+                    find_limits(&spec.template.resources, &spec.template.container.kernel_settings),
+                )?;
+            }
+            after.insert(service, usage);
+        }
+        RESOURCES.iter().try_for_each(|resource| resource.check(name, quota, &before, &after))?;
+    }
+    Ok(())
+}
+
+fn check_has_limits(
+    name: &str,
+    quota: &Quota,
+    service: &ServiceName,
+    limits: Reservation,
+) -> Result<(), Refusal> {
+    let (resource, key) = match (quota.nano_cpus, quota.memory) {
+        (Some(_), _) if limits.nano_cpus == 0 => ("CPUs", "cpus"),
+        (_, Some(_)) if limits.memory == 0 => ("memory", "memory"),
+        _ => return Ok(()),
+    };
+    Err(Refusal(format!(
+        "quota {name} limits {resource}, so {service} needs a limit: set deploy.resources.limits.{key}, or --{key} for a container"
+    )))
+}
+
+impl Resource {
+    fn check(
+        &self,
+        name: &str,
+        quota: &Quota,
+        before: &BTreeMap<&ServiceName, Usage>,
+        after: &BTreeMap<&ServiceName, Usage>,
+    ) -> Result<(), Refusal> {
+        let sum = |services: &BTreeMap<&ServiceName, Usage>| {
+            services.values().map(self.amount).fold(0, u64::saturating_add)
+        };
+        let Some(limit) = (self.limit)(quota).filter(|limit| sum(after) > sum(before).max(*limit)) else {
+            return Ok(());
+        };
+        let mut users: Vec<(u64, &ServiceName)> =
+            after.iter().map(|(service, usage)| ((self.amount)(usage), *service)).collect();
+        users.retain(|(amount, _)| *amount > 0);
+        users.sort_by_key(|(amount, _)| std::cmp::Reverse(*amount));
+        let named: Vec<String> = users
+            .iter()
+            .take(MAX_NAMED)
+            .map(|(amount, service)| format!("{service} {}", (self.format)(*amount)))
+            .collect();
+        let mut list = named.join(", ");
+        if users.len() > MAX_NAMED {
+            // Writing to a string cannot fail.
+            let _ = write!(list, " and {} more", users.len() - MAX_NAMED);
+        }
+        Err(Refusal(format!(
+            "quota {name} limits {} to {}, and this change needs {} ({list}); use less, or ask an admin to raise it",
+            self.name,
+            (self.format)(limit),
+            (self.format)(sum(after))
+        )))
+    }
+}
+
+/// Checks new limits for an existing container (`docker update`). Only its node stores them, so a quota allows none above those
+/// that it has counted.
+///
+/// # Errors
+/// When a limit rises under a quota, or the settings need a permit.
+pub fn check_new_limits(
+    state: &State,
+    rights: &Rights,
+    service: &Service,
+    resources: Option<&Resources>,
+    settings: Option<&KernelSettings>,
+) -> Result<(), Refusal> {
+    let (name, template) = (&service.name, &service.spec.template);
+    if !rights.is_admin() && settings.is_some_and(has_priority) {
+        check_privilege(
+            state,
+            find_service_owner(name, &service.spec),
+            &format!("container {name}"),
+            &Privilege::new("priority", ""),
+        )?;
+    }
+    let counted = find_limits(&template.resources, &template.container.kernel_settings);
+    let wanted = find_limits(
+        resources.unwrap_or(&template.resources),
+        settings.unwrap_or(&template.container.kernel_settings),
+    );
+    let rises = |wanted: u64, counted: u64| counted != 0 && (wanted == 0 || wanted > counted);
+    let is_exceeded = |quota: &Quota| {
+        quota.nano_cpus.is_some() && rises(wanted.nano_cpus, counted.nano_cpus)
+            || quota.memory.is_some() && rises(wanted.memory, counted.memory)
+    };
+    match state.quotas().find(|(_, quota)| quota.applies_to(name, &service.spec) && is_exceeded(quota)) {
+        Some((quota, _)) => Err(Refusal(format!(
+            "quota {quota} has counted the limits of {name}: create it again to raise them"
+        ))),
+        None => Ok(()),
+    }
+}

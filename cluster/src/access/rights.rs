@@ -1,0 +1,136 @@
+//! Roles of a caller, from its account and its groups.
+
+use super::Action;
+use crate::{
+    model::{AccessKind, AccessRole, AccessValue, Account, Grant, StackPattern},
+    state::State,
+};
+use std::{fmt, sync::Arc};
+use thiserror::Error;
+
+/// Reason why a caller may not do something, with the next step. It is a sentence to the caller.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[error("{0}")]
+pub struct Refusal(pub String);
+
+/// Roles of a caller. The default allows nothing.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Rights {
+    is_admin: bool,
+    /// `None` for an admin, whose requests should not allocate memory for this.
+    grants: Option<Arc<[Grant]>>,
+}
+
+impl Rights {
+    /// Rights of an admin.
+    pub const ADMIN: Rights = Rights { is_admin: true, grants: None };
+
+    /// Returns the roles of an account and of its groups.
+    #[must_use]
+    pub fn of_account(state: &State, account: &Account) -> Self {
+        let groups = account.groups.iter().filter_map(|name| {
+            match &state.access_record(AccessKind::Group, name)?.value {
+                AccessValue::Group(group) => Some(&group.grants),
+                _ => None,
+            }
+        });
+        account.grants.iter().chain(groups.flatten()).cloned().collect()
+    }
+
+    /// Returns whether the caller may do everything.
+    #[must_use]
+    pub fn is_admin(&self) -> bool {
+        self.is_admin
+    }
+
+    /// Returns the roles in stacks. An admin has none.
+    #[must_use]
+    pub fn grants(&self) -> &[Grant] {
+        self.grants.as_deref().unwrap_or_default()
+    }
+
+    /// Returns the stacks in which the caller may take an action. An admin has none.
+    pub fn list_patterns(&self, action: Action) -> impl Iterator<Item = &StackPattern> {
+        self.grants().iter().filter(move |grant| grant.role >= action.role()).map(|grant| &grant.stacks)
+    }
+
+    /// Returns whether the caller may take an action in a stack.
+    #[must_use]
+    pub fn allows(&self, action: Action, stack: &str) -> bool {
+        self.is_admin || self.list_patterns(action).any(|pattern| pattern.matches(stack))
+    }
+
+    /// Checks that the caller may take an action in a stack.
+    ///
+    /// # Errors
+    /// When no role allows it.
+    pub fn check(&self, action: Action, stack: &str) -> Result<(), Refusal> {
+        if self.allows(action, stack) {
+            return Ok(());
+        }
+        let (text, role) = (action.description(), action.role());
+        Err(self.refuse(&format!("you may not {text} in stack {stack}: that needs the role {role}:{stack}")))
+    }
+
+    /// Checks that the caller may take an action in at least one stack. This is for objects that all stacks share.
+    ///
+    /// # Errors
+    /// When no role allows it.
+    pub fn check_anywhere(&self, action: Action) -> Result<(), Refusal> {
+        if self.is_admin || self.list_patterns(action).next().is_some() {
+            return Ok(());
+        }
+        let place = if action == Action::Manage { "" } else { " in a stack" };
+        Err(self.refuse(&format!(
+            "you may not {}: that needs the role {}{place}",
+            action.description(),
+            action.role()
+        )))
+    }
+
+    fn refuse(&self, reason: &str) -> Refusal {
+        Refusal(format!("{reason}, and you have {self}; an admin can change your roles"))
+    }
+
+    /// Returns whether these rights allow everything that `other` allows.
+    #[must_use]
+    pub fn includes(&self, other: &Rights) -> bool {
+        let has = |wanted: &Grant| {
+            self.grants().iter().any(|own| own.role >= wanted.role && own.stacks.includes(&wanted.stacks))
+        };
+        self.is_admin || !other.is_admin && other.grants().iter().all(has)
+    }
+
+    /// Returns the rights with no role above `highest`.
+    #[must_use]
+    pub fn limit_to(&self, highest: AccessRole) -> Rights {
+        let everywhere =
+            self.is_admin.then(|| Grant { role: AccessRole::Admin, stacks: StackPattern::all() });
+        let grants = self.grants().iter().cloned().chain(everywhere);
+        grants.map(|grant| Grant { role: grant.role.min(highest), ..grant }).collect()
+    }
+}
+
+impl FromIterator<Grant> for Rights {
+    fn from_iter<T: IntoIterator<Item = Grant>>(grants: T) -> Self {
+        let mut distinct: Vec<Grant> = Vec::new();
+        for grant in grants {
+            if grant.role == AccessRole::Admin {
+                return Rights::ADMIN;
+            }
+            if !distinct.contains(&grant) {
+                distinct.push(grant);
+            }
+        }
+        Rights { is_admin: false, grants: (!distinct.is_empty()).then(|| distinct.into()) }
+    }
+}
+
+impl fmt::Display for Rights {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.grants() {
+            [] => f.write_str(if self.is_admin { "admin" } else { "no role" }),
+            grants => f.write_str(&grants.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")),
+        }
+    }
+}

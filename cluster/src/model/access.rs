@@ -1,0 +1,169 @@
+//! Records that decide who may do what: accounts, groups, permits, quotas and providers of logins. (Since feature level 5.)
+
+use super::{Provider, is_default};
+use crate::ids::Timestamp;
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeSet, fmt, sync::Arc};
+
+/// Role in a stack. Each role includes those before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum AccessRole {
+    /// Reads state and logs.
+    View,
+    /// Also restarts, scales and enters containers.
+    Operate,
+    /// Does everything in the stack.
+    Deploy,
+    /// Does everything in the cluster.
+    Admin,
+}
+
+/// Name of a stack (`shop`), the beginning of names (`team-a-*`), or `*` for all stacks.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct StackPattern(pub(crate) String);
+
+/// Role in some stacks, written as `deploy:shop`. An admin's pattern is `*`.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Grant {
+    /// Role.
+    pub role: AccessRole,
+    /// Stacks in which the role applies.
+    pub stacks: StackPattern,
+}
+
+/// Kind of a record. Names are unique within a kind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum AccessKind {
+    /// [`Account`]
+    Account,
+    /// [`Group`]
+    Group,
+    /// [`Permit`]
+    Permit,
+    /// [`Quota`]
+    Quota,
+    /// [`Provider`]
+    Provider,
+}
+
+/// Stored record.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AccessRecord {
+    /// Name.
+    pub name: Arc<str>,
+    /// Number of the last change. No number is used twice, also not after a removal.
+    pub version: u64,
+    /// Creation time.
+    pub created: Timestamp,
+    /// Time of the last change.
+    pub updated: Timestamp,
+    /// Content.
+    pub value: AccessValue,
+}
+
+/// Content of a record.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AccessValue {
+    /// Person or program.
+    Account(Account),
+    /// Roles that several accounts share.
+    Group(Group),
+    /// Exceptions for some stacks.
+    Permit(Permit),
+    /// Limits for some stacks.
+    Quota(Quota),
+    /// Issuer of identity tokens.
+    Provider(Provider),
+}
+
+impl AccessValue {
+    /// Returns the kind of the record.
+    #[must_use]
+    pub fn kind(&self) -> AccessKind {
+        match self {
+            AccessValue::Account(_) => AccessKind::Account,
+            AccessValue::Group(_) => AccessKind::Group,
+            AccessValue::Permit(_) => AccessKind::Permit,
+            AccessValue::Quota(_) => AccessKind::Quota,
+            AccessValue::Provider(_) => AccessKind::Provider,
+        }
+    }
+}
+
+/// Person or program with roles.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Account {
+    /// Random id in the account's certificates. A later account of the same name has another one, so it does not accept them.
+    pub id: Arc<str>,
+    /// Way in which the holder proves its identity.
+    pub kind: AccountKind,
+    /// Own roles.
+    pub grants: Vec<Grant>,
+    /// Names of the groups whose roles it also has.
+    pub groups: BTreeSet<String>,
+    /// End of its access; `None` if there is none.
+    pub expires: Option<Timestamp>,
+    /// Secret for which the holder gets a certificate: a user's one-time code, or the token.
+    pub secret: Option<AccountSecret>,
+    /// Name of the provider of a login; empty for other kinds.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub provider: String,
+}
+
+/// Way in which the holder of an account proves its identity.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AccountKind {
+    /// A certificate that renews itself.
+    User,
+    /// A secret text.
+    Token,
+    /// An identity token of a provider. The first login creates the account.
+    Login,
+}
+
+/// What the cluster stores of a secret. The secret is random, so its hash needs no salt.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AccountSecret {
+    /// SHA-256 of the secret, in hexadecimal digits.
+    pub hash: String,
+    /// Time after which the secret is refused; `None` if it lasts as long as its account.
+    pub expires: Option<Timestamp>,
+}
+
+impl fmt::Debug for AccountSecret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("AccountSecret").field("expires", &self.expires).finish_non_exhaustive()
+    }
+}
+
+/// Roles that several accounts share.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Group {
+    /// Roles of the members.
+    pub grants: Vec<Grant>,
+}
+
+/// Exceptions that an admin has made for some stacks.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Permit {
+    /// Stacks to which the exceptions apply.
+    pub stacks: StackPattern,
+    /// Settings and objects that users of these stacks may use ([`crate::access::Privilege`]).
+    pub allowed: BTreeSet<String>,
+}
+
+/// Limits for the sum of some stacks. `None` means unlimited.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Quota {
+    /// Stacks that share the limits.
+    pub stacks: Vec<StackPattern>,
+    /// CPUs, in billionths of a CPU.
+    pub nano_cpus: Option<u64>,
+    /// Memory in bytes.
+    pub memory: Option<u64>,
+    /// Number of tasks.
+    pub tasks: Option<u64>,
+    /// Number of published ports.
+    pub ports: Option<u64>,
+}

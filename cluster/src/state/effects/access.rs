@@ -1,0 +1,88 @@
+//! Commands about accounts, groups, permits, quotas and providers. The leader decides who may send them.
+
+use super::{EventsResult, Rejection};
+use crate::{
+    event::Event,
+    model::{AccessKind, AccessRecord, AccessValue},
+    state::State,
+};
+use std::sync::Arc;
+
+/// Creates or replaces a record. `expected_version` is 0 for a new one.
+pub(super) fn store(state: &State, name: &str, value: &AccessValue, expected_version: u64) -> EventsResult {
+    let kind = value.kind();
+    match (state.access_record(kind, name), expected_version) {
+        (None, 0) => {}
+        (None, _) => return Err(create_missing_error(kind, name)),
+        (Some(_), 0) => return Err(Rejection::Conflict(format!("{kind} {name} exists already"))),
+        (Some(known), expected) if known.version != expected => {
+            return Err(Rejection::Conflict(format!("{kind} {name} has changed in the meantime: try again")));
+        }
+        (Some(_), _) => {}
+    }
+    if let Some(group) =
+        list_groups(value).find(|group| state.access_record(AccessKind::Group, group).is_none())
+    {
+        return Err(Rejection::Precondition(format!(
+            "there is no group {group}; to create it: wharf group add {group}"
+        )));
+    }
+    if let AccessValue::Account(account) = value {
+        if let Some((other, _)) = state.account(&account.id).filter(|(other, _)| ***other != *name) {
+            return Err(Rejection::Conflict(format!("account {other} has the same id")));
+        }
+        let provider = &account.provider;
+        if !provider.is_empty() && state.access_record(AccessKind::Provider, provider).is_none() {
+            return Err(create_missing_error(AccessKind::Provider, provider));
+        }
+    }
+    Ok(vec![derive_record(state, name, value.clone())])
+}
+
+/// Removes a record, and what would give rights to a later one of the same name.
+pub(super) fn remove(state: &State, kind: AccessKind, name: &str) -> EventsResult {
+    let record = state.access_record(kind, name).ok_or_else(|| create_missing_error(kind, name))?;
+    let uses_group = |record: &&Arc<AccessRecord>| {
+        kind == AccessKind::Group && list_groups(&record.value).any(|group| group == name)
+    };
+    if let Some(provider) = state.access_records(AccessKind::Provider).find(uses_group) {
+        return Err(Rejection::Precondition(format!(
+            "a rule of provider {} uses group {name}: remove the rule first",
+            provider.name
+        )));
+    }
+    let mut events = vec![Event::AccessRemoved { kind, name: record.name.clone() }];
+    for member in state.access_records(AccessKind::Account) {
+        let AccessValue::Account(account) = &member.value else { continue };
+        if kind == AccessKind::Provider && account.provider == name {
+            events.push(Event::AccessRemoved { kind: AccessKind::Account, name: member.name.clone() });
+        } else if uses_group(&member) {
+            let mut account = account.clone();
+            account.groups.remove(name);
+            events.push(derive_record(state, &member.name, AccessValue::Account(account)));
+        }
+    }
+    Ok(events)
+}
+
+fn derive_record(state: &State, name: &str, value: AccessValue) -> Event {
+    let created = state.access_record(value.kind(), name).map_or(state.now, |known| known.created);
+    // The first id is 0, which stands for a missing record.
+    let version = state.next_id.max(1);
+    Event::AccessStored {
+        record: Arc::new(AccessRecord { name: name.into(), version, created, updated: state.now, value }),
+    }
+}
+
+/// Returns the groups that a record refers to.
+fn list_groups(value: &AccessValue) -> Box<dyn Iterator<Item = &String> + '_> {
+    match value {
+        AccessValue::Account(account) => Box::new(account.groups.iter()),
+        AccessValue::Provider(provider) => Box::new(provider.rules.iter().flat_map(|rule| &rule.groups)),
+        _ => Box::new(std::iter::empty()),
+    }
+}
+
+fn create_missing_error(kind: AccessKind, name: &str) -> Rejection {
+    Rejection::NotFound(format!("there is no {kind} {name}"))
+}

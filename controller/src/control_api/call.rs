@@ -1,0 +1,103 @@
+//! Call of a client. Every command that a client causes is checked here, in the form in which it is proposed.
+
+use std::{ops::Deref, sync::Arc};
+
+use tonic::{Request, Status};
+
+use crate::{
+    core::Core,
+    gate::Actor,
+    propose::{Committed, WriteError},
+};
+use wharf_cluster::{
+    access::{Refusal, Rights, SocketUpdate, assign_socket_account, check_command, check_quotas},
+    command::Command,
+    ids::RequestId,
+    model::{ServiceName, ServiceSpec},
+    state::State,
+};
+
+/// Returns the error for a request that the client's rights or a quota do not allow.
+#[must_use]
+pub fn refuse(refusal: Refusal) -> Status {
+    Status::permission_denied(refusal.0)
+}
+
+/// Controller, as a client with certain rights uses it.
+#[derive(Clone)]
+pub(crate) struct Call {
+    pub(crate) core: Arc<Core>,
+    pub(crate) actor: Actor,
+}
+
+impl Deref for Call {
+    type Target = Core;
+
+    fn deref(&self) -> &Core {
+        &self.core
+    }
+}
+
+impl Call {
+    /// Returns the call that the gate has admitted.
+    pub(crate) fn from_request<T>(core: &Arc<Core>, request: &Request<T>) -> Result<Self, Status> {
+        Ok(Call { core: core.clone(), actor: Actor::from_extensions(request)?.clone() })
+    }
+
+    /// Returns the roles of the client.
+    pub(crate) fn rights(&self) -> &Rights {
+        &self.actor.rights
+    }
+
+    /// Checks a command without proposing it.
+    pub(crate) fn check(&self, state: &State, command: &Command) -> Result<(), Status> {
+        check_command(state, self.rights(), command)
+            .and_then(|()| check_quotas(state, command))
+            .map_err(refuse)
+    }
+
+    /// Checks a command, proposes it, and waits until it is applied. A repeated request id returns the first result.
+    pub(crate) async fn propose(&self, request: RequestId, command: Command) -> Result<Committed, Status> {
+        if self.rights().is_admin() && self.published.state().quotas().next().is_none() {
+            return Ok(self.proposer.propose(Some(request), command).await?);
+        }
+        // Without the lock, two requests could both get the rest of a quota, or the same free name. It is held by a task of
+        // its own, because a client that disconnects does not take its proposal back.
+        let (lock, call) = (self.checked_writes.clone().lock_owned().await, self.clone());
+        let proposal = tokio::spawn(async move {
+            let result = call.check_and_propose(request, command).await;
+            drop(lock);
+            result
+        });
+        proposal.await.map_err(|error| Status::internal(format!("the request failed: {error}")))?
+    }
+
+    async fn check_and_propose(&self, request: RequestId, command: Command) -> Result<Committed, Status> {
+        let view = self.published.view();
+        // The first attempt may have changed what the check depends on.
+        if let Some(outcome) = view.state.request_outcome(request) {
+            return Ok(Committed { index: view.index, reply: outcome.clone().map_err(WriteError::from)? });
+        }
+        self.check(&view.state, &command)?;
+        Ok(self.proposer.propose(Some(request), command).await?)
+    }
+
+    /// Records in the new spec of a service whose rights its containers have through Docker's socket.
+    pub(super) fn assign_socket(
+        &self,
+        state: &State,
+        name: Option<&ServiceName>,
+        spec: &mut ServiceSpec,
+        update: SocketUpdate,
+    ) -> Result<(), Status> {
+        let previous = name.and_then(|name| state.service_named(name)).map(|service| &*service.spec);
+        let assigned = assign_socket_account(
+            state,
+            (self.actor.account.as_deref(), self.rights()),
+            previous,
+            spec,
+            update,
+        );
+        assigned.map_err(|refusal| Status::invalid_argument(refusal.0))
+    }
+}

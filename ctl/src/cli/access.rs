@@ -1,0 +1,179 @@
+//! Arguments of `wharf user`, `wharf group`, `wharf permit`, `wharf quota` and `wharf auth`.
+
+use super::Format;
+use clap::{
+    Args, Subcommand,
+    builder::{PossibleValue, PossibleValuesParser},
+};
+use std::fmt::Write;
+use wharf_cluster::{
+    access::{Action, PRIVILEGE_KINDS},
+    model::{Grant, StackPattern},
+};
+
+#[derive(Debug, Args)]
+pub struct ListAccess {
+    /// Output format
+    #[arg(short, long, default_value = "table", value_name = "FORMAT")]
+    pub output: Format,
+}
+
+#[derive(Debug, Args)]
+pub struct RoleChanges {
+    /// Role to add: view:STACKS, operate:STACKS, deploy:STACKS or admin; can be repeated
+    #[arg(long = "add-role", value_name = "ROLE")]
+    pub added: Vec<Grant>,
+    /// Role to take away; can be repeated
+    #[arg(long = "remove-role", value_name = "ROLE")]
+    pub removed: Vec<Grant>,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum UserCommand {
+    /// List users, including those who have logged in through a provider
+    Ls(ListAccess),
+    /// Change the roles or groups of a user
+    Set {
+        /// Name of the user
+        name: String,
+        #[command(flatten)]
+        roles: RoleChanges,
+        /// Group to join; can be repeated
+        #[arg(long, value_name = "GROUP")]
+        add_group: Vec<String>,
+        /// Group to leave; can be repeated
+        #[arg(long, value_name = "GROUP")]
+        remove_group: Vec<String>,
+    },
+    /// Remove users
+    ///
+    /// Their open shells, logs and watches end. Their stacks keep running, but containers that they have given Docker's
+    /// socket lose their access until somebody applies the stack again.
+    Rm {
+        /// Names of the users
+        #[arg(required = true, value_name = "NAME")]
+        names: Vec<String>,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub enum GroupCommand {
+    /// Create a group
+    Add {
+        /// Name of the group
+        name: String,
+        /// Role of its members: view:STACKS, operate:STACKS, deploy:STACKS or admin; can be repeated
+        #[arg(long = "role", value_name = "ROLE")]
+        roles: Vec<Grant>,
+    },
+    /// List groups
+    Ls(ListAccess),
+    /// Change the roles of a group
+    Set {
+        /// Name of the group
+        name: String,
+        #[command(flatten)]
+        roles: RoleChanges,
+    },
+    /// Remove groups; their members lose the groups' roles
+    Rm {
+        /// Names of the groups
+        #[arg(required = true, value_name = "NAME")]
+        names: Vec<String>,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub enum PermitCommand {
+    /// Allow settings or objects for some stacks
+    #[command(after_help = list_privileges())]
+    Add {
+        /// Stacks: a name, its beginning with a star, or *
+        stacks: StackPattern,
+        /// Settings or objects, from the list below
+        #[arg(required = true, value_name = "WHAT")]
+        allowed: Vec<String>,
+    },
+    /// List permits
+    Ls(ListAccess),
+    /// Take permits away; running containers keep their settings
+    Rm {
+        /// Stacks, as they were added
+        stacks: StackPattern,
+        /// Settings or objects [default: all]
+        #[arg(value_name = "WHAT")]
+        allowed: Vec<String>,
+    },
+}
+
+fn list_privileges() -> String {
+    let mut text = "WHAT is one of the following. A value may end with a star, except a path.".to_owned();
+    for (kind, value, meaning) in PRIVILEGE_KINDS {
+        let entry = if value.is_empty() { kind.to_owned() } else { format!("{kind}:{value}") };
+        // Writing to a string cannot fail.
+        let _ = write!(text, "\n  {entry:<20} {meaning}");
+    }
+    text
+}
+
+#[derive(Debug, Subcommand)]
+pub enum QuotaCommand {
+    /// Create a quota, or change its limits
+    ///
+    /// Options that are not given keep their values. A limit of "none" is removed.
+    Set(SetQuota),
+    /// List quotas with their usage
+    Ls(ListAccess),
+    /// Show what each service uses of a quota
+    Describe {
+        /// Name of the quota
+        name: String,
+    },
+    /// Remove quotas
+    Rm {
+        /// Names of the quotas
+        #[arg(required = true, value_name = "NAME")]
+        names: Vec<String>,
+    },
+}
+
+#[derive(Debug, Args)]
+pub struct SetQuota {
+    /// Name of the quota
+    pub name: String,
+    /// Stacks that share the limits, such as shop,team-a-*
+    #[arg(long, value_delimiter = ',', value_name = "STACKS")]
+    pub stacks: Vec<StackPattern>,
+    /// Sum of the CPU limits of all tasks, such as 2.5
+    #[arg(long, value_name = "NUMBER")]
+    pub cpus: Option<String>,
+    /// Sum of the memory limits of all tasks, such as 16g
+    #[arg(long, value_name = "SIZE")]
+    pub memory: Option<String>,
+    /// Number of tasks
+    #[arg(long, value_name = "NUMBER")]
+    pub tasks: Option<String>,
+    /// Number of published ports
+    #[arg(long, value_name = "NUMBER")]
+    pub ports: Option<String>,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum AuthCommand {
+    /// Print your name and roles
+    Whoami(ListAccess),
+    /// Show what you may do; with an action, exit with 1 if you may not
+    CanI(CanI),
+}
+
+#[derive(Debug, Args)]
+pub struct CanI {
+    /// Action [default: a table of all]
+    #[arg(value_parser = PossibleValuesParser::new(Action::ALL.map(|action| PossibleValue::new(action.name()).help(action.description()))))]
+    pub action: Option<String>,
+    /// Stack [default: any]
+    pub stack: Option<String>,
+    /// Answer for this user or token instead (admins only)
+    #[arg(long = "as", value_name = "NAME")]
+    pub account: Option<String>,
+}

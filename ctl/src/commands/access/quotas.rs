@@ -1,0 +1,123 @@
+//! `wharf quota`: limits for groups of stacks, and their usage.
+
+use super::records;
+use crate::{
+    cli::{QuotaCommand, SetQuota},
+    client::Client,
+    failure::{Failure, Result},
+    output::{Table, format_bytes, format_cpus, print_line},
+};
+use wharf_cluster::model::AccessKind;
+use wharf_compose::units;
+use wharf_proto::v1::{AccessRecord, Quota, QuotaUsage, access_record::Value};
+
+/// Limited amount: its limit, its usage, and its format.
+type Column = (fn(&Quota) -> Option<u64>, fn(&QuotaUsage) -> u64, fn(u64) -> String);
+
+const COLUMNS: [Column; 4] = [
+    (|quota| quota.nano_cpus, |usage| usage.nano_cpus, format_cpus),
+    (|quota| quota.memory, |usage| usage.memory, format_bytes),
+    (|quota| quota.tasks, |usage| usage.tasks, |number| number.to_string()),
+    (|quota| quota.ports, |usage| usage.ports, |number| number.to_string()),
+];
+
+pub(crate) async fn run(client: &Client, command: QuotaCommand) -> Result<()> {
+    match command {
+        QuotaCommand::Set(args) => set(client, args).await,
+        QuotaCommand::Ls(args) => {
+            let quotas = records::list(client, AccessKind::Quota).await?;
+            records::print(
+                &quotas,
+                args.output,
+                &["NAME", "STACKS", "CPUS", "MEMORY", "TASKS", "PORTS"],
+                |record| {
+                    let quota = get_quota(record);
+                    [vec![quota.stacks.join(",")], format_totals(&quota)].concat()
+                },
+            )
+        }
+        QuotaCommand::Describe { name } => {
+            let record = records::find(client, AccessKind::Quota, &name).await?;
+            let quota =
+                get_quota(&record.ok_or_else(|| Failure::not_found(format!("there is no quota {name}")))?);
+            let mut table = Table::new(&["SERVICE", "CPUS", "MEMORY", "TASKS", "PORTS"]);
+            for usage in &quota.usage {
+                let service = if usage.service.is_empty() { "(other stacks)" } else { &usage.service };
+                table.add_row(
+                    [service.to_owned()]
+                        .into_iter()
+                        .chain(COLUMNS.map(|(_, amount, format)| format(amount(usage))))
+                        .collect(),
+                );
+            }
+            table.add_row([vec!["total".to_owned()], format_totals(&quota)].concat());
+            print_line(table.render().trim_end())
+        }
+        QuotaCommand::Rm { names } => {
+            for name in names {
+                records::remove(client, AccessKind::Quota, &name).await?;
+                print_line(&format!("quota {name} removed"))?;
+            }
+            Ok(())
+        }
+    }
+}
+
+fn get_quota(record: &AccessRecord) -> Quota {
+    match &record.value {
+        Some(Value::Quota(quota)) => quota.clone(),
+        _ => Quota::default(),
+    }
+}
+
+/// Returns the used amounts with their limits, such as `3/10`.
+fn format_totals(quota: &Quota) -> Vec<String> {
+    let format = |(limit, amount, format): Column| {
+        let used = format(quota.usage.iter().map(amount).fold(0, u64::saturating_add));
+        limit(quota).map_or(used.clone(), |limit| format!("{used}/{}", format(limit)))
+    };
+    COLUMNS.map(format).into()
+}
+
+async fn set(client: &Client, args: SetQuota) -> Result<()> {
+    let SetQuota { name, stacks, cpus, memory, tasks, ports } = args;
+    let known = records::find(client, AccessKind::Quota, &name).await?;
+    let action = if known.is_some() { "updated" } else { "created" };
+    let record = known.unwrap_or(AccessRecord { name: name.clone(), ..AccessRecord::default() });
+    let mut quota = Quota { usage: Vec::new(), ..get_quota(&record) };
+    if !stacks.is_empty() {
+        quota.stacks = stacks.iter().map(ToString::to_string).collect();
+    }
+    if quota.stacks.is_empty() {
+        return Err(Failure::usage(format!(
+            "quota {name} is new, so it needs its stacks: add --stacks 'team-a-*'"
+        )));
+    }
+    let parse_number =
+        |text: &str| text.parse::<u64>().map_err(|_| format!("{text:?} is not a whole number"));
+    change_limit(&mut quota.nano_cpus, "cpus", cpus, |text| {
+        units::parse_cpus(text).map_err(|error| error.to_string())
+    })?;
+    change_limit(&mut quota.memory, "memory", memory, |text| {
+        units::parse_bytes(text).map_err(|error| error.to_string())
+    })?;
+    change_limit(&mut quota.tasks, "tasks", tasks, parse_number)?;
+    change_limit(&mut quota.ports, "ports", ports, parse_number)?;
+    records::store(client, AccessRecord { value: Some(Value::Quota(quota)), ..record }).await?;
+    print_line(&format!("quota {name} {action}"))
+}
+
+fn change_limit(
+    limit: &mut Option<u64>,
+    flag: &str,
+    text: Option<String>,
+    parse: impl Fn(&str) -> std::result::Result<u64, String>,
+) -> Result<()> {
+    if let Some(text) = text {
+        *limit = (text != "none")
+            .then(|| parse(&text))
+            .transpose()
+            .map_err(|reason| Failure::usage(format!("--{flag}: {reason}")))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,113 @@
+//! Reads, writes and prints the records behind users, groups, permits and quotas.
+
+use crate::{
+    cli::{Format, RoleChanges},
+    client::{Client, request_id},
+    failure::{Failure, NOT_FOUND, Result},
+    output::{Table, print_line, print_value},
+};
+use tonic::{Code, Status};
+use wharf_cluster::model::AccessKind;
+use wharf_proto::v1::{AccessRecord, ListAccessRequest, RemoveAccessRequest, StoreAccessRequest};
+
+/// Explains the answer of a controller that does not know these calls.
+pub(super) fn explain_old_version(status: Status) -> Status {
+    match status.code() {
+        Code::Unimplemented => {
+            Status::failed_precondition("this cluster has no users yet: upgrade all controllers first")
+        }
+        _ => status,
+    }
+}
+
+async fn request(client: &Client, kind: AccessKind, name: &str) -> Result<Vec<AccessRecord>> {
+    let request = &ListAccessRequest { kind: kind.to_string(), name: name.to_owned() };
+    let response = client
+        .call(|mut api| async move { api.list_access(request.clone()).await.map_err(explain_old_version) });
+    Ok(response.await?.records)
+}
+
+/// Returns all records of a kind that the user may see.
+pub(super) async fn list(client: &Client, kind: AccessKind) -> Result<Vec<AccessRecord>> {
+    request(client, kind, "").await
+}
+
+/// Returns a record, or `None` if it does not exist.
+pub(super) async fn find(client: &Client, kind: AccessKind, name: &str) -> Result<Option<AccessRecord>> {
+    match request(client, kind, name).await {
+        Err(failure) if failure.exit_code == NOT_FOUND => Ok(None),
+        records => Ok(records?.into_iter().find(|record| record.name == name)),
+    }
+}
+
+/// Creates a record with the version 0, or replaces the one with this version.
+pub(super) async fn store(client: &Client, record: AccessRecord) -> Result<()> {
+    let request = StoreAccessRequest { request_id: request_id(), record: Some(record) };
+    client
+        .write(request, |mut api, request| async move {
+            api.store_access(request).await.map_err(explain_old_version)
+        })
+        .await
+        .map(drop)
+}
+
+pub(super) async fn remove(client: &Client, kind: AccessKind, name: &str) -> Result<()> {
+    let request =
+        RemoveAccessRequest { request_id: request_id(), kind: kind.to_string(), name: name.to_owned() };
+    client
+        .write(request, |mut api, request| async move {
+            api.remove_access(request).await.map_err(explain_old_version)
+        })
+        .await
+        .map(drop)
+}
+
+/// Prints records. `create_row` returns the cells after the name.
+pub(super) fn print(
+    records: &[AccessRecord],
+    format: Format,
+    headers: &[&str],
+    create_row: impl Fn(&AccessRecord) -> Vec<String>,
+) -> Result<()> {
+    match format {
+        Format::Json | Format::Yaml => print_value(&records, format),
+        Format::Name => records.iter().try_for_each(|record| print_line(&record.name)),
+        Format::Table | Format::Wide => {
+            let mut table = Table::new(headers);
+            for record in records {
+                table.add_row([vec![record.name.clone()], create_row(record)].concat());
+            }
+            print_line(table.render().trim_end())
+        }
+    }
+}
+
+/// Adds entries to a list and removes others. Fails for one that is not in the list, because a misspelled one would stay.
+pub(super) fn change_list(
+    list: &mut Vec<String>,
+    noun: &str,
+    added: &[impl ToString],
+    removed: &[impl ToString],
+) -> Result<()> {
+    for entry in removed.iter().map(ToString::to_string) {
+        if !list.contains(&entry) {
+            let known = if list.is_empty() {
+                "there are none".to_owned()
+            } else {
+                format!("there are: {}", list.join(", "))
+            };
+            return Err(Failure::not_found(format!("cannot remove the {noun} {entry}; {known}")));
+        }
+        list.retain(|other| *other != entry);
+    }
+    for entry in added.iter().map(ToString::to_string) {
+        if !list.contains(&entry) {
+            list.push(entry);
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn change_roles(roles: &mut Vec<String>, changes: &RoleChanges) -> Result<()> {
+    change_list(roles, "role", &changes.added, &changes.removed)
+}

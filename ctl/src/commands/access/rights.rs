@@ -1,0 +1,76 @@
+//! `wharf auth whoami` and `wharf auth can-i`: the roles of a user, and what they allow.
+
+use super::records::explain_old_version;
+use crate::{
+    cli::{CanI, Format},
+    client::Client,
+    failure::{Failure, Result},
+    output::{Table, print_line, print_value, sanitize, time::format_timestamp},
+};
+use wharf_cluster::access::{Action, Rights};
+use wharf_proto::{
+    convert::parse_grants,
+    v1::{GetRightsRequest, GetRightsResponse},
+};
+
+async fn request_rights(client: &Client, account: &str) -> Result<(GetRightsResponse, Rights)> {
+    let request = &GetRightsRequest { account: account.to_owned() };
+    let response = client
+        .call(|mut api| async move { api.get_rights(request.clone()).await.map_err(explain_old_version) })
+        .await?;
+    let grants = parse_grants(&response.roles)
+        .map_err(|error| Failure::failed(format!("{error}; this wharf may be older than the cluster")))?;
+    Ok((response, grants.into_iter().collect()))
+}
+
+pub(super) async fn print_identity(client: &Client, format: Format) -> Result<()> {
+    let (identity, rights) = request_rights(client, "").await?;
+    match format {
+        Format::Json | Format::Yaml => print_value(&identity, format),
+        Format::Name => print_line(&sanitize(&identity.name)),
+        Format::Table | Format::Wide => {
+            let mut table = Table::without_headers();
+            let expires = identity.expires.map(format_timestamp).unwrap_or_default();
+            let rows = [
+                ("Name:", identity.name),
+                ("Roles:", rights.to_string()),
+                ("Groups:", identity.groups.join(", ")),
+                ("Expires:", expires),
+            ];
+            for (label, value) in rows.into_iter().filter(|(_, value)| !value.is_empty()) {
+                table.add_row(vec![label.to_owned(), value]);
+            }
+            print_line(table.render().trim_end())
+        }
+    }
+}
+
+pub(super) async fn print_abilities(client: &Client, args: CanI) -> Result<()> {
+    let (_, rights) = request_rights(client, &args.account.unwrap_or_default()).await?;
+    let Some(action) = Action::ALL.into_iter().find(|action| Some(action.name()) == args.action.as_deref())
+    else {
+        let mut table = Table::new(&["ACTION", "ROLE", "STACKS", "MEANING"]);
+        for action in Action::ALL {
+            let mut stacks: Vec<String> = rights.list_patterns(action).map(ToString::to_string).collect();
+            stacks.sort();
+            stacks.dedup();
+            let stacks = match stacks.is_empty() {
+                true => (if rights.is_admin() { "*" } else { "-" }).to_owned(),
+                false => stacks.join(", "),
+            };
+            table.add_row(vec![
+                action.name().to_owned(),
+                action.role().to_string(),
+                stacks,
+                action.description().to_owned(),
+            ]);
+        }
+        return print_line(table.render().trim_end());
+    };
+    let decision = match args.stack.filter(|_| action != Action::Manage) {
+        Some(stack) => rights.check(action, &stack),
+        None => rights.check_anywhere(action),
+    };
+    print_line(if decision.is_ok() { "yes" } else { "no" })?;
+    decision.map_err(|_| Failure::exit(1))
+}

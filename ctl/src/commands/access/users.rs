@@ -1,0 +1,80 @@
+//! `wharf user`: lists, changes and removes the accounts of people.
+
+use super::records;
+use crate::{
+    cli::UserCommand,
+    client::Client,
+    failure::{Failure, Result},
+    output::{print_line, time::format_timestamp},
+};
+use std::time::{Duration, UNIX_EPOCH};
+use wharf_cluster::model::AccessKind;
+use wharf_proto::v1::{AccessRecord, Account, access_record::Value};
+
+pub(crate) async fn run(client: &Client, command: UserCommand) -> Result<()> {
+    match command {
+        UserCommand::Ls(args) => {
+            let mut users = records::list(client, AccessKind::Account).await?;
+            users.retain(|record| get_user(record).is_some());
+            records::print(&users, args.output, &["NAME", "ROLES", "GROUPS", "STATE"], |record| {
+                get_user(record).map_or_else(Vec::new, |user| {
+                    vec![user.roles.join(", "), user.groups.join(", "), describe_state(user)]
+                })
+            })
+        }
+        UserCommand::Set { name, roles, add_group, remove_group } => {
+            let (record, mut user) = find_user(client, &name).await?;
+            if !user.provider.is_empty() {
+                return Err(Failure::failed(format!(
+                    "the rules of provider {} set the roles of {name} at each login: change them, or the roles of a group",
+                    user.provider
+                )));
+            }
+            records::change_roles(&mut user.roles, &roles)?;
+            records::change_list(&mut user.groups, "group", &add_group, &remove_group)?;
+            records::store(client, AccessRecord { value: Some(Value::Account(user)), ..record }).await?;
+            print_line(&format!("user {name} updated"))
+        }
+        UserCommand::Rm { names } => {
+            for name in names {
+                let (_, user) = find_user(client, &name).await?;
+                records::remove(client, AccessKind::Account, &name).await?;
+                print_line(&format!("user {name} removed"))?;
+                if !user.provider.is_empty() {
+                    eprintln!(
+                        "{name} can log in again while the rules of provider {} allow it",
+                        user.provider
+                    );
+                }
+            }
+            Ok(())
+        }
+    }
+}
+
+/// Returns the account of a record, unless it is a token.
+fn get_user(record: &AccessRecord) -> Option<&Account> {
+    match &record.value {
+        Some(Value::Account(account)) if account.kind != "token" => Some(account),
+        _ => None,
+    }
+}
+
+pub(super) async fn find_user(client: &Client, name: &str) -> Result<(AccessRecord, Account)> {
+    let record = records::find(client, AccessKind::Account, name).await?;
+    let found = record.and_then(|record| Some((record.clone(), get_user(&record)?.clone())));
+    found.ok_or_else(|| {
+        Failure::not_found(format!("there is no user {name}; to list the users: wharf user ls"))
+    })
+}
+
+fn describe_state(user: &Account) -> String {
+    let is_past = |millis: u64| (UNIX_EPOCH + Duration::from_millis(millis)).elapsed().is_ok();
+    match (user.expires, &user.secret) {
+        (Some(end), _) if is_past(end) => "expired".to_owned(),
+        (_, Some(code)) if code.expires.is_some_and(is_past) => "code expired".to_owned(),
+        (_, Some(_)) => "code not used yet".to_owned(),
+        (Some(end), None) => format!("active until {}", format_timestamp(end)),
+        (None, None) => "active".to_owned(),
+    }
+}

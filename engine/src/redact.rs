@@ -1,0 +1,55 @@
+//! Hides values in the stored requests of Docker's clients, for users who may not read them.
+
+use serde_json::Value;
+use wharf_cluster::model::MASK;
+
+/// Field with environment variables.
+const ENVIRONMENT: &str = "Env";
+/// Fields with options of drivers, which may contain passwords.
+const DRIVER_FIELDS: [&str; 3] = ["DriverConfig", "LogConfig", "LogDriver"];
+
+/// Returns the stored settings of a container without the values of its environment and the options of its drivers.
+#[must_use]
+pub fn redact_request(stored: &[u8]) -> Vec<u8> {
+    let Ok(mut settings) = serde_json::from_slice::<Value>(stored) else { return Vec::new() };
+    redact(&mut settings);
+    settings.to_string().into_bytes()
+}
+
+fn redact(value: &mut Value) {
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(redact),
+        Value::Object(fields) => {
+            for (name, field) in fields {
+                match field {
+                    Value::Array(variables) if name == ENVIRONMENT => {
+                        variables.iter_mut().for_each(redact_variable);
+                    }
+                    Value::Object(driver) if DRIVER_FIELDS.contains(&name.as_str()) => {
+                        driver.retain(|_, part| !part.is_object());
+                    }
+                    _ => redact(field),
+                }
+            }
+        }
+        _ => {}
+    }
+}
+
+fn redact_variable(variable: &mut Value) {
+    if let Some((name, _)) = variable.as_str().and_then(|text| text.split_once('=')) {
+        *variable = format!("{name}={MASK}").into();
+    }
+}
+
+/// Returns the settings of a service as a client wrote them, without those that contain such values. Clients then read these
+/// in Wharf's form.
+#[must_use]
+pub fn redact_written_settings(stored: &str) -> String {
+    let Ok(mut differences) = serde_json::from_str::<Vec<Value>>(stored) else { return String::new() };
+    differences.retain(|difference| {
+        let text = difference.to_string();
+        !DRIVER_FIELDS.iter().chain([&ENVIRONMENT]).any(|field| text.contains(&format!("\"{field}\"")))
+    });
+    Value::from(differences).to_string()
+}

@@ -1,0 +1,178 @@
+//! Conversion of accounts, groups, permits and quotas.
+
+use super::{Invalid, keywords::parse_keyword};
+use crate::{
+    limits,
+    v1::{self, access_record::Value},
+};
+use std::collections::BTreeSet;
+use wharf_cluster::{
+    access::Privilege,
+    ids::Timestamp,
+    model::{
+        AccessKind, AccessRecord, AccessValue, Account, AccountKind, AccountSecret, Grant, Group, Permit,
+        Quota,
+    },
+};
+
+/// Largest number of roles, groups or patterns in a record. Each request reads those of its account.
+const MAX_LIST_LENGTH: usize = 256;
+/// Longest name of an account in bytes. That of a login contains a claim.
+const MAX_ACCOUNT_NAME_LENGTH: usize = 320;
+
+/// Parses `account`, `group`, `permit`, `quota` or `provider`.
+///
+/// # Errors
+/// When the text is none of these.
+pub fn parse_access_kind(text: &str) -> Result<AccessKind, Invalid> {
+    parse_keyword("kind", text)
+}
+
+/// Parses roles such as `deploy:shop`.
+///
+/// # Errors
+/// When one is invalid, or there are too many.
+pub fn parse_grants(roles: &[String]) -> Result<Vec<Grant>, Invalid> {
+    parse_list("roles", roles, str::parse)
+}
+
+pub(super) fn parse_groups(groups: &[String]) -> Result<BTreeSet<String>, Invalid> {
+    groups.iter().try_for_each(|name| limits::check_name("groups", name))?;
+    Ok(parse_list("groups", groups, |name| Ok(name.to_owned()))?.into_iter().collect())
+}
+
+fn parse_list<T>(
+    field: &str,
+    texts: &[String],
+    parse: impl Fn(&str) -> Result<T, String>,
+) -> Result<Vec<T>, Invalid> {
+    if texts.len() > MAX_LIST_LENGTH {
+        return Err(Invalid::new(field, format!("has more than {MAX_LIST_LENGTH} entries")));
+    }
+    texts.iter().map(|text| parse(text).map_err(|reason| Invalid::new(field, reason))).collect()
+}
+
+pub(super) fn format_all<T: ToString>(items: impl IntoIterator<Item = T>) -> Vec<String> {
+    items.into_iter().map(|item| item.to_string()).collect()
+}
+
+/// Checks the name of a record, and returns its content. An account's secret has an empty hash if the stored one is to stay.
+///
+/// # Errors
+/// When a field is invalid.
+pub fn convert_access_record(record: &v1::AccessRecord) -> Result<AccessValue, Invalid> {
+    let name = &record.name;
+    let value = record
+        .value
+        .as_ref()
+        .ok_or_else(|| Invalid::new("value", "is missing, or not supported by this controller"))?;
+    if !matches!(value, Value::Account(_) | Value::Permit(_)) {
+        limits::check_name("name", name)?;
+    }
+    Ok(match value {
+        Value::Account(account) => AccessValue::Account(convert_account(name, account)?),
+        Value::Group(group) => AccessValue::Group(Group { grants: parse_grants(&group.roles)? }),
+        Value::Permit(permit) => {
+            limits::check_texts("allowed", permit.allowed.iter())?;
+            let allowed = parse_list("allowed", &permit.allowed, |entry| {
+                Privilege::check_entry(entry).map(|()| entry.to_owned())
+            })?;
+            let stacks = name.parse().map_err(|reason| Invalid::new("name", reason))?;
+            AccessValue::Permit(Permit { stacks, allowed: allowed.into_iter().collect() })
+        }
+        Value::Quota(v1::Quota { stacks, nano_cpus, memory, tasks, ports, usage: _ }) => {
+            if stacks.is_empty() {
+                return Err(Invalid::new("stacks", "must not be empty"));
+            }
+            let stacks = parse_list("stacks", stacks, str::parse)?;
+            AccessValue::Quota(Quota {
+                stacks,
+                nano_cpus: *nano_cpus,
+                memory: *memory,
+                tasks: *tasks,
+                ports: *ports,
+            })
+        }
+        Value::Provider(provider) => AccessValue::Provider(provider.try_into()?),
+    })
+}
+
+fn convert_account(name: &str, account: &v1::Account) -> Result<Account, Invalid> {
+    let is_hex = |text: &str, length: usize| {
+        text.len() == length && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+    };
+    if !is_hex(&account.id, 32) {
+        return Err(Invalid::new("id", "must be 32 hexadecimal digits"));
+    }
+    if account.secret.as_ref().is_some_and(|secret| !secret.hash.is_empty() && !is_hex(&secret.hash, 64)) {
+        return Err(Invalid::new("secret.hash", "must be 64 hexadecimal digits"));
+    }
+    let kind = parse_keyword("kind", &account.kind)?;
+    // Only the names of logins have a colon, so that no provider can name a user.
+    let is_valid = match kind {
+        AccountKind::Login => name.split_once(':').is_some_and(|(provider, _)| provider == account.provider),
+        AccountKind::User | AccountKind::Token => {
+            limits::check_name("name", &name.replace(['@', '+'], "-")).map_err(|_| {
+                Invalid::new("name", format!("{name:.80?} must have 1 to 63 letters, digits or the signs - _ . @ +, and start with a letter or digit"))
+            })?;
+            account.provider.is_empty()
+        }
+    };
+    if !is_valid || name.len() > MAX_ACCOUNT_NAME_LENGTH || name.contains(char::is_control) {
+        return Err(Invalid::new("name", "only logins have a provider, and their names are PROVIDER:NAME"));
+    }
+    let secret = account.secret.as_ref();
+    Ok(Account {
+        id: account.id.as_str().into(),
+        kind,
+        grants: parse_grants(&account.roles)?,
+        groups: parse_groups(&account.groups)?,
+        expires: account.expires.map(Timestamp),
+        secret: secret.map(|secret| AccountSecret {
+            hash: secret.hash.clone(),
+            expires: secret.expires.map(Timestamp),
+        }),
+        provider: account.provider.clone(),
+    })
+}
+
+/// Converts a record without the hash of its secret.
+impl From<&AccessRecord> for v1::AccessRecord {
+    fn from(record: &AccessRecord) -> Self {
+        let value = match &record.value {
+            AccessValue::Account(account) => Value::Account(v1::Account {
+                id: account.id.to_string(),
+                kind: account.kind.to_string(),
+                roles: format_all(&account.grants),
+                groups: format_all(&account.groups),
+                expires: account.expires.map(|time| time.0),
+                secret: account.secret.as_ref().map(|secret| v1::AccountSecret {
+                    hash: String::new(),
+                    expires: secret.expires.map(|time| time.0),
+                }),
+                provider: account.provider.clone(),
+            }),
+            AccessValue::Group(group) => Value::Group(v1::Group { roles: format_all(&group.grants) }),
+            AccessValue::Permit(permit) => Value::Permit(v1::Permit { allowed: format_all(&permit.allowed) }),
+            AccessValue::Quota(Quota { stacks, nano_cpus, memory, tasks, ports }) => {
+                Value::Quota(v1::Quota {
+                    stacks: format_all(stacks),
+                    nano_cpus: *nano_cpus,
+                    memory: *memory,
+                    tasks: *tasks,
+                    ports: *ports,
+                    usage: Vec::new(),
+                })
+            }
+            AccessValue::Provider(provider) => Value::Provider(provider.into()),
+        };
+        let (created, updated) = (record.created.0, record.updated.0);
+        v1::AccessRecord {
+            name: record.name.to_string(),
+            version: record.version,
+            created,
+            updated,
+            value: Some(value),
+        }
+    }
+}
