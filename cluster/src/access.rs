@@ -21,7 +21,7 @@ mod rights;
 mod sockets;
 
 pub use actions::Action;
-pub use commands::check_command;
+pub use commands::{check_command, find_operation};
 pub use containers::check_entry;
 pub use objects::{Subject, check_backup_policy};
 pub use owners::{

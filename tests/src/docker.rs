@@ -62,8 +62,21 @@ impl Cluster {
     /// If the clients are not installed, or the context cannot be created.
     #[must_use]
     pub fn docker(&self) -> Docker<'_> {
-        let config = self.docker_config("docker");
-        let mut create = self.client_command(&["context", "docker", "--as", "cluster"]);
+        self.create_docker_client("docker", &[])
+    }
+
+    /// Returns a client of the cluster's endpoint with the certificate of this context of `wharf`.
+    ///
+    /// # Panics
+    /// As [`Cluster::docker`].
+    #[must_use]
+    pub fn docker_as(&self, context: &str) -> Docker<'_> {
+        self.create_docker_client(&format!("docker-{context}"), &[context])
+    }
+
+    fn create_docker_client(&self, directory: &str, context: &[&str]) -> Docker<'_> {
+        let config = self.docker_config(directory);
+        let mut create = self.client_command(&[&["context", "docker", "--as", "cluster"], context].concat());
         let created = create.env("DOCKER_CONFIG", &config).output().expect("nsenter can be run");
         assert!(created.status.success(), "{}", text(&created.stderr));
         // `wharf` prints the variables for other clients.

@@ -12,7 +12,9 @@ use crate::{
     command::Command,
     event::Event,
     ids::TaskId,
-    model::{FileKind, RUN_STACK, Service, ServiceName, ServiceSpec, StackSpec},
+    model::{
+        FileKind, Mode, NetworkSpec, RUN_STACK, Service, ServiceName, ServiceSpec, StackSpec, VolumeSpec,
+    },
     state::{State, derive_events},
 };
 use std::{collections::BTreeMap, sync::Arc};
@@ -30,6 +32,9 @@ pub fn check_command(state: &State, rights: &Rights, command: &Command) -> Resul
         Command::ApplyStack { spec, expected_version: _ } => user.check_stack(spec),
         Command::RemoveStack { stack } => rights.check(Action::Deploy, stack),
         Command::ApplyService { service, spec, expected_version: _ } => {
+            if find_operation(state, service, spec).is_some_and(|operation| operation == **spec) {
+                return user.check_service(Action::Scale, service);
+            }
             user.check_service(Action::Deploy, service)?;
             user.check_spec(service, spec)
         }
@@ -59,14 +64,14 @@ pub fn check_command(state: &State, rights: &Rights, command: &Command) -> Resul
             if state.volume(name).is_some() {
                 return rights.check(Action::Deploy, stack);
             }
-            check_volume(state, rights, stack, name, &crate::model::VolumeSpec { external: false, ..spec.clone() })
+            check_volume(state, rights, stack, name, &VolumeSpec { external: false, ..spec.clone() })
         }
         Command::RemoveVolume { name, force: _ }
         | Command::RemoveVolumeCopy { name, node: _ }
         | Command::UseVolume { name, node: _ }
         | Command::MoveVolume { name, to: _ } => Subject::Volume(name).check_change(state, rights),
         Command::CreateNetwork { name, spec } => {
-            let spec = crate::model::NetworkSpec { external: false, ..spec.clone() };
+            let spec = NetworkSpec { external: false, ..spec.clone() };
             check_network(state, rights, find_owner(name, None, &spec.labels), name, &spec)
         }
         Command::RemoveNetwork { name } => Subject::Network(name).check_change(state, rights),
@@ -117,6 +122,20 @@ pub fn check_command(state: &State, rights: &Rights, command: &Command) -> Resul
         | Command::EndExecution { .. }
         | Command::ForgetService { .. } => rights.check_anywhere(Action::Manage),
     }
+}
+
+/// Returns the stored spec of a service with the number of replicas and restarts of `wanted`, if these are all that it changes.
+/// Docker's clients scale and restart a service by sending its whole spec.
+#[must_use]
+pub fn find_operation(state: &State, name: &ServiceName, wanted: &ServiceSpec) -> Option<ServiceSpec> {
+    let mut changed = ServiceSpec::clone(&state.service_named(name)?.spec);
+    if let (Mode::Replicated { .. }, Mode::Replicated { .. }) = (changed.mode, wanted.mode) {
+        changed.mode = wanted.mode;
+    }
+    changed.template.restarted = wanted.template.restarted;
+    let mut compared = ServiceSpec { docker_settings: changed.docker_settings.clone(), ..wanted.clone() };
+    compared.template.container.socket_account.clone_from(&changed.template.container.socket_account);
+    (compared == changed).then_some(changed)
 }
 
 /// Caller who is no admin.

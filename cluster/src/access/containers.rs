@@ -8,7 +8,7 @@ use crate::{
     model::{ContainerSpec, Service, ServiceName},
     state::State,
 };
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 /// Checks that a user may run commands in a container of a service, or reach its files. An admin may have given the container
 /// more than the stack's users may have.
@@ -31,7 +31,7 @@ pub fn check_entry(
         let others =
             others.filter_map(|other| state.service_named(&ServiceName::new(&service.name.stack, other)));
         // Namespaces are shared in both directions.
-        let uses_it = |other: &&std::sync::Arc<Service>| {
+        let uses_it = |other: &&Arc<Service>| {
             other
                 .spec
                 .template

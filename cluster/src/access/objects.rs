@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     expand::has_placeholder,
-    model::{BackupPolicy, ContainerSpec, FileKind, NetworkSpec, ServiceName, VolumeSpec},
+    model::{BackupPolicy, ContainerSpec, FileKind, INGRESS_NETWORK, NetworkSpec, ServiceName, VolumeSpec},
     state::State,
 };
 
@@ -69,7 +69,7 @@ impl<'a> Subject<'a> {
             return self.check_change(state, rights);
         }
         let name = self.get_kind_and_name().1;
-        let claimed = self.find_claimant(state).filter(|other| !rights.allows(Action::Deploy, other));
+        let claimed = self.find_claimant(state, rights).filter(|other| !rights.allows(Action::Deploy, other));
         if let Some(other) = claimed {
             return Err(self.explain(&format!("the name is reserved for stack {other}: choose another one")));
         }
@@ -83,10 +83,12 @@ impl<'a> Subject<'a> {
         )))
     }
 
-    /// Returns an existing stack that will get the missing object of this name.
-    fn find_claimant(self, state: &State) -> Option<&str> {
+    /// Returns the stack that is entitled to the missing object of this name.
+    fn find_claimant(self, state: &'a State, rights: &Rights) -> Option<&'a str> {
         let name = self.get_kind_and_name().1;
-        let by_name = name.rmatch_indices('_').find_map(|(end, _)| state.stack(&name[..end]));
+        let mut prefixes = name.rmatch_indices('_').map(|(end, _)| &name[..end]);
+        let by_name =
+            prefixes.find(|stack| state.stack(stack).is_some() || rights.allows(Action::Deploy, stack));
         // A node creates the volume of a service with its first task.
         let by_use = || {
             let Subject::Volume(_) = self else { return None };
@@ -99,7 +101,7 @@ impl<'a> Subject<'a> {
                 services.find(|service| service.spec.template.container.volume_names().any(may_be_named))?;
             Some(owners::find_service_owner(&user.name, &user.spec))
         };
-        by_use().or(by_name.map(|stack| stack.name.as_str()))
+        by_use().or(by_name)
     }
 
     /// Checks that a user may give the object to a container or volume of a stack.
@@ -221,7 +223,7 @@ pub(super) fn check_network(
     if spec.external {
         return Subject::Network(name).check_use(state, rights, stack);
     }
-    if name == crate::model::INGRESS_NETWORK {
+    if name == INGRESS_NETWORK {
         return rights.check_anywhere(Action::Manage);
     }
     Subject::Network(name).check_creation(state, rights, stack)?;

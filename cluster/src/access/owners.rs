@@ -4,7 +4,7 @@
 use super::{Action, Rights};
 use crate::{
     local_name::creating_node,
-    model::{Network, RUN_STACK, ServiceName, ServiceSpec, StoredFile, Volume, is_declared},
+    model::{Network, RUN_STACK, ServiceName, ServiceSpec, StackPattern, StoredFile, Volume, is_declared},
 };
 use std::collections::BTreeMap;
 
@@ -69,6 +69,6 @@ pub fn label_with_stack(rights: &Rights, name: &str, labels: &mut Labels) {
     }
     let mut prefixes = name.match_indices('_').map(|(end, _)| &name[..end]);
     let named = prefixes.find(|stack| rights.allows(Action::Deploy, stack)).map(str::to_owned);
-    let first = || rights.list_patterns(Action::Deploy).next().map(crate::model::StackPattern::choose_stack);
+    let first = || rights.list_patterns(Action::Deploy).next().map(StackPattern::choose_stack);
     labels.extend(named.or_else(first).map(|stack| (STACK_LABEL.to_owned(), stack)));
 }

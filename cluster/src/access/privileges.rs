@@ -2,15 +2,17 @@
 
 use crate::{
     docker_socket::is_cluster_socket,
+    expand::has_placeholder,
     model::{
         CgroupNamespace, ContainerSpec, Devices, IpcMode, Isolation, KernelSettings, LogConfig, Mount,
-        MountKind, NetworkDriver, NetworkMode, NetworkSpec, Port, SIZE_OPTION, Seccomp, Subnet, VolumeSpec,
+        MountKind, NetworkDriver, NetworkMode, NetworkSpec, Port, PortRange, SIZE_OPTION, Seccomp, Submounts,
+        Subnet, VolumeSpec,
     },
 };
 use std::{fmt, net::Ipv4Addr, path::Path};
 
 /// All kinds of privileges: the word in a permit, the name of its value if it has one, and what it allows.
-pub const PRIVILEGE_KINDS: [(&str, &str, &str); 30] = [
+pub const PRIVILEGE_KINDS: [(&str, &str, &str); 31] = [
     ("all", "", "everything in this table, except the objects of other stacks"),
     ("privileged", "", "privileged containers, commands and hooks"),
     ("host-network", "", "the node's network, also in builds"),
@@ -21,6 +23,7 @@ pub const PRIVILEGE_KINDS: [(&str, &str, &str); 30] = [
     ("bind", "PATH", "a bind mount of exactly this path"),
     ("bind-ro", "PATH", "the same, read-only"),
     ("mount-propagation", "", "mounts that propagate between container and node"),
+    ("volume-subpath", "", "a directory within a volume, which another container could replace with a link"),
     ("tmpfs-option", "NAME", "an unusual mount option of a tmpfs, such as dev"),
     ("device", "PATH", "a device of the node"),
     ("device-rules", "", "rules for the devices cgroup"),
@@ -258,16 +261,23 @@ pub(super) fn has_priority(settings: &KernelSettings) -> bool {
 
 fn list_mount_privileges(mount: &Mount) -> Vec<Privilege> {
     match &mount.kind {
-        // The container gets the rights of its creator there.
-        MountKind::Bind { source, .. } if is_cluster_socket(Path::new(source)) => Vec::new(),
+        // The container gets the rights of its creator there. A placeholder can lead anywhere, even before `..`.
+        MountKind::Bind { source, .. }
+            if is_cluster_socket(Path::new(source)) && !has_placeholder(source) =>
+        {
+            Vec::new()
+        }
         MountKind::Bind { source, propagation, submounts, create_host_path: _ } => {
-            let is_read_only = mount.read_only && *submounts != crate::model::Submounts::Writable;
+            let is_read_only = mount.read_only && *submounts != Submounts::Writable;
             let propagates =
                 propagation.as_deref().is_some_and(|mode| !matches!(mode, "" | "private" | "rprivate"));
             let path = Privilege::new(if is_read_only { "bind-ro" } else { "bind" }, source);
             std::iter::once(path).chain(propagates.then(|| Privilege::new("mount-propagation", ""))).collect()
         }
-        MountKind::Volume { name: _, nocopy: _, subpath: _ } => Vec::new(),
+        // The node checks the path before the runtime mounts it, and another container can change it in between.
+        MountKind::Volume { name: _, nocopy: _, subpath } => {
+            subpath.iter().map(|_| Privilege::new("volume-subpath", "")).collect()
+        }
         MountKind::Tmpfs { options, size: _, mode: _ } => {
             let names = options
                 .iter()
@@ -287,7 +297,7 @@ fn list_reserved_ports(port: &Port) -> impl Iterator<Item = u16> {
     let is_reserved = |number: &u16| {
         (1..1024).contains(number) && ![80, 443].contains(number) || OWN_PORTS.contains(number)
     };
-    range.into_iter().flat_map(crate::model::PortRange::numbers).filter(is_reserved)
+    range.into_iter().flat_map(PortRange::numbers).filter(is_reserved)
 }
 
 /// The node opens the connections and the files of a log driver, so they could lead to its local services.

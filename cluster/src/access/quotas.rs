@@ -6,7 +6,8 @@ use crate::{
     command::Command,
     event::Event,
     model::{
-        KernelSettings, Mode, PortMode, Quota, Reservation, Resources, Service, ServiceName, ServiceSpec,
+        KernelSettings, Mode, Port, PortMode, Quota, Reservation, Resources, Service, ServiceName,
+        ServiceSpec,
     },
     state::{State, derive_events},
 };
@@ -123,7 +124,7 @@ fn measure_service(state: &State, spec: &ServiceSpec) -> Usage {
         template.resources.reservations,
     );
     // Each task gets its own number for a port of its node without a fixed one.
-    let count_port = |port: &crate::model::Port| {
+    let count_port = |port: &Port| {
         if port.mode == PortMode::Host && port.published.is_none() { tasks } else { 1 }
     };
     Usage {

@@ -5,7 +5,7 @@ use tonic::Status;
 use super::{Call, stack_spec::check_local_volumes, stacks::parse_service_name};
 use crate::{propose::parse_request_id, views};
 use wharf_cluster::{
-    access::SocketUpdate,
+    access::{SocketUpdate, find_operation},
     command::Command,
     model::{ServiceName, ServiceSpec},
     state::{Reply, State},
@@ -25,11 +25,15 @@ pub(super) async fn apply(call: &Call, request: ApplyServiceRequest) -> Result<A
     let mut spec: ServiceSpec = spec.try_into()?;
     let state = call.published.state();
     spec.lower_to(state.level());
-    call.assign_socket(&state, Some(&service), &mut spec, SocketUpdate::Partial)?;
     check_dependencies(&state, &service, &spec)?;
     check_local_volumes(&state, &spec.template.container)?;
     // With the registry in the name, a later change of the default registry does not affect the service.
     state.qualify_image(&mut spec.template.container.image);
+    // The stored spec also keeps the settings as a client wrote them, which only those may change who may deploy.
+    match find_operation(&state, &service, &spec).filter(|_| !call.rights().is_admin()) {
+        Some(operation) => spec = operation,
+        None => call.assign_socket(&state, Some(&service), &mut spec, SocketUpdate::Partial)?,
+    }
     let command =
         Command::ApplyService { service, spec: spec.into(), expected_version: request.expected_version };
     let committed = call.propose(id, command).await?;

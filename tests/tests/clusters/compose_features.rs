@@ -174,7 +174,7 @@ services:
         ),
     );
     let plan = cluster.run_ok(&["apply", "--yes", "--detach", "-f", &file]);
-    assert!(plan.contains("an admin's rights") && plan.contains("done when the program ends"), "{plan}");
+    assert!(plan.contains("its creator's rights") && plan.contains("done when the program ends"), "{plan}");
     wait_until(
         "seed is done, and web runs",
         60,

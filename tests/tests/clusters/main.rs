@@ -1,6 +1,7 @@
 //! Tests on real clusters. Each program runs on its own host, which is a network namespace. `deploy/test` runs several of
 //! these modules in parallel.
 
+mod access;
 mod agent_store;
 mod agents;
 mod apply;

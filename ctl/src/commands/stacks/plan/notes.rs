@@ -1,7 +1,7 @@
 //! Notes in a plan about the meaning of a Compose file that its author may not expect.
 
 use std::path::Path;
-use wharf_cluster::docker_socket::is_cluster_socket;
+use wharf_cluster::{access::ROLE_LABEL, docker_socket::is_cluster_socket};
 use wharf_proto::v1::{PlanStackResponse, PlannedNote, ServiceSpec, StackSpec, mount};
 
 /// Adds notes about services that are created or updated. `completing_services` are the services that are done when their
@@ -14,14 +14,22 @@ pub fn add_notes(plan: &mut PlanStackResponse, spec: &StackSpec, completing_serv
         let Some(service) = spec.services.get(name) else { continue };
         let mut add_note =
             |text: &str| notes.push(PlannedNote { service: change.service.clone(), text: text.to_owned() });
-        if mounts_cluster_socket(service) {
-            add_note("it mounts Docker's socket, and so has an admin's rights on the whole cluster");
+        if mounts_cluster_socket(service) && !has_role_label(service) {
+            add_note(
+                "it mounts Docker's socket, and so has its creator's rights on the cluster (the label wharf.role: view reduces them)",
+            );
         }
         if completing_services.iter().any(|completing| completing == name) {
             add_note("done when the program ends with code 0 (restart: always runs it again)");
         }
     }
     plan.notes.extend(notes);
+}
+
+fn has_role_label(service: &ServiceSpec) -> bool {
+    let container = service.template.as_ref().and_then(|template| template.container.as_ref());
+    service.labels.contains_key(ROLE_LABEL)
+        || container.is_some_and(|container| container.labels.contains_key(ROLE_LABEL))
 }
 
 fn mounts_cluster_socket(service: &ServiceSpec) -> bool {
@@ -54,7 +62,7 @@ mod tests {
         add_notes(&mut plan, &spec, &completing);
         let notes: Vec<&str> = plan.notes.iter().map(|note| note.service.as_str()).collect();
         assert_eq!(notes, ["shop/proxy", "shop/seed"]);
-        assert!(plan.notes[0].text.contains("an admin's rights"));
+        assert!(plan.notes[0].text.contains("its creator's rights"));
         // Nothing is said about services that do not change.
         let mut unchanged =
             PlanStackResponse { changes: vec![change("seed", "unchanged")], ..PlanStackResponse::default() };

@@ -1,0 +1,543 @@
+//! Decisions about what users may do. Each known way to root on a node, or to the data of another stack, has a case.
+
+use crate::world::{
+    World,
+    spec::{host_port, modify, replicated, volume_mount},
+};
+use std::sync::Arc;
+use wharf_cluster::{
+    access::{
+        Action, Privilege, Rights, SocketUpdate, assign_socket_account, check_command, check_entry,
+        check_new_limits, check_quotas, find_socket_rights,
+    },
+    command::Command,
+    docker_socket::CLUSTER_SOCKET,
+    model::{
+        AccessKind, AccessValue, Account, AccountKind, BackupPolicy, CgroupNamespace, ContainerSpec,
+        CsiDriver, CsiRole, DeviceNode, FileKind, FileSpec, Group, Hook, IpcMode, Lifecycle, Mode, Mount,
+        MountKind, NetworkDriver, NetworkMode, NetworkSpec, NetworkUse, Permit, Quota, Run, Seccomp,
+        ServiceSpec, StackSpec, Submounts, VolumeSpec,
+    },
+    state::Rejection,
+};
+
+fn parse_rights(roles: &str) -> Rights {
+    roles.split_whitespace().map(|role| role.parse().unwrap()).collect()
+}
+
+fn store(world: &mut World, name: &str, value: AccessValue) {
+    let expected_version = world.state.access_record(value.kind(), name).map_or(0, |record| record.version);
+    world
+        .request(Command::StoreAccess { name: name.to_owned(), value: Box::new(value), expected_version })
+        .unwrap();
+}
+
+fn permit(world: &mut World, stacks: &str, allowed: &[&str]) {
+    allowed.iter().for_each(|entry| Privilege::check_entry(entry).unwrap());
+    let allowed = allowed.iter().map(ToString::to_string).collect();
+    store(world, stacks, AccessValue::Permit(Permit { stacks: stacks.parse().unwrap(), allowed }));
+}
+
+fn add_user(world: &mut World, name: &str, roles: &str, groups: &[&str]) {
+    let (grants, groups) =
+        (parse_rights(roles).grants().to_vec(), groups.iter().map(ToString::to_string).collect());
+    let account = Account {
+        id: name.into(),
+        kind: AccountKind::User,
+        grants,
+        groups,
+        expires: None,
+        secret: None,
+        provider: String::new(),
+    };
+    store(world, name, AccessValue::Account(account));
+}
+
+fn create_service(change: impl FnOnce(&mut ContainerSpec)) -> ServiceSpec {
+    modify(replicated("web:1", 1), |spec| change(&mut spec.template.container))
+}
+
+fn create_stack(name: &str, service: ServiceSpec) -> StackSpec {
+    StackSpec {
+        name: name.to_owned(),
+        services: [("web".to_owned(), service)].into(),
+        ..StackSpec::default()
+    }
+}
+
+fn apply(spec: StackSpec) -> Command {
+    Command::ApplyStack { spec, expected_version: None }
+}
+
+fn run(name: &str, stack: &str, service: ServiceSpec) -> Command {
+    let mut spec = ServiceSpec {
+        mode: Mode::ReplicatedJob { completions: 1, concurrent: 1 },
+        run: Some(Run::default()),
+        ..service
+    };
+    spec.template.container.labels.insert("com.docker.compose.project".to_owned(), stack.to_owned());
+    spec.template.container.lifecycle = Some(Lifecycle::default());
+    Command::Run { name: name.to_owned(), spec: spec.into(), node: None }
+}
+
+fn start(world: &mut World, command: Command) {
+    let Command::Run { name, spec, .. } = command else { panic!("no run") };
+    world.request(Command::Run { name, spec, node: Some(world.node(0)) }).unwrap();
+}
+
+/// Returns the refusal for a user who may deploy `shop`, or an empty text.
+fn refuse(world: &World, command: &Command) -> String {
+    check_command(&world.state, &parse_rights("deploy:shop"), command)
+        .err()
+        .map(|refusal| refusal.0)
+        .unwrap_or_default()
+}
+
+fn bind(source: &str, read_only: bool) -> Mount {
+    let kind = MountKind::Bind {
+        source: source.to_owned(),
+        create_host_path: false,
+        propagation: None,
+        submounts: Submounts::Included,
+    };
+    Mount { kind, target: "/mnt".to_owned(), read_only }
+}
+
+fn create_volume(options: &[(&str, &str)]) -> VolumeSpec {
+    VolumeSpec {
+        options: options.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect(),
+        ..VolumeSpec::default()
+    }
+}
+
+#[test]
+fn a_pattern_matches_whole_names_unless_it_ends_with_a_star() {
+    let rights = parse_rights("deploy:web operate:team-a-* view:r*");
+    assert!(rights.allows(Action::Deploy, "web") && !rights.allows(Action::Read, "web2"));
+    assert!(
+        rights.allows(Action::Exec, "team-a-x")
+            && !rights.allows(Action::Deploy, "team-a-x")
+            && !rights.allows(Action::Read, "team-a")
+    );
+    assert!(
+        rights.allows(Action::Read, "red") && !rights.allows(Action::Read, "run"),
+        "the stack run has the containers of admins"
+    );
+    assert!(rights.includes(&parse_rights("view:team-a-b* operate:web")));
+    for wider in ["view:team-*", "view:web*", "deploy:team-a-x", "view:*", "admin"] {
+        assert!(!rights.includes(&parse_rights(wider)), "{wider}");
+    }
+    assert!(!parse_rights("deploy:*").allows(Action::Manage, "web"));
+    for invalid in ["", "deploy", "deploy:", "admin:shop", "root:shop", "view:a*b", "view:a b", "view:**"] {
+        assert!(invalid.parse::<wharf_cluster::model::Grant>().is_err(), "{invalid}");
+    }
+}
+
+#[test]
+fn each_way_to_root_on_a_node_needs_its_own_permit() {
+    type Change = fn(&mut ContainerSpec);
+    let cases: [(&str, Change); 32] = [
+        ("privileged", |c| c.isolation.privileged = true),
+        ("privileged", |c| c.hooks.pre_stop.push(Hook { privileged: true, ..Hook::default() })),
+        ("host-network", |c| c.network_mode = NetworkMode::Host),
+        ("host-namespaces", |c| c.isolation.host_pid = true),
+        ("host-namespaces", |c| c.isolation.ipc = IpcMode::Host),
+        ("host-namespaces", |c| c.isolation.host_uts = true),
+        ("host-namespaces", |c| c.isolation.host_users = true),
+        ("host-namespaces", |c| c.isolation.cgroup = CgroupNamespace::Host),
+        ("unconfined", |c| c.isolation.seccomp = Seccomp::Unconfined),
+        ("unconfined", |c| c.isolation.seccomp = Seccomp::Profile("{}".to_owned())),
+        ("unconfined", |c| c.isolation.has_unmasked_paths = true),
+        ("capability:SYS_ADMIN", |c| c.cap_add.push("cap_sys_admin".to_owned())),
+        ("capability:ALL", |c| c.cap_add.push("all".to_owned())),
+        ("sysctl:kernel.shmmax", |c| drop(c.sysctls.insert("kernel.shmmax".to_owned(), "1".to_owned()))),
+        ("bind:/", |c| c.mounts.push(bind("/", false))),
+        ("bind-ro:/run", |c| c.mounts.push(bind("/run", true))),
+        ("bind-ro:/run/wharf", |c| c.mounts.push(bind("/run/wharf", true))),
+        ("bind-ro:/run/wharf/docker.sock", |c| c.mounts.push(bind("/run/wharf/docker.sock", true))),
+        ("bind:/var/run/docker.sock", |c| c.mounts.push(bind("/var/run/docker.sock", false))),
+        ("tmpfs-option:dev", |c| {
+            c.mounts.push(Mount {
+                kind: MountKind::Tmpfs { size: None, mode: None, options: vec!["exec,dev".to_owned()] },
+                ..bind("", false)
+            })
+        }),
+        ("device:/dev/sda", |c| {
+            c.devices.nodes.push(DeviceNode {
+                source: "/dev/sda".to_owned(),
+                target: "/d".to_owned(),
+                permissions: "r".to_owned(),
+            })
+        }),
+        ("volume-subpath", |c| {
+            c.mounts.push(Mount {
+                kind: MountKind::Volume {
+                    name: Some("shop_data".to_owned()),
+                    nocopy: false,
+                    subpath: Some("a".to_owned()),
+                },
+                ..bind("", false)
+            })
+        }),
+        ("device-rules", |c| c.devices.rules.push("b 8:* rmw".to_owned())),
+        ("priority", |c| c.kernel_settings.oom_score_adj = -1000),
+        ("priority", |c| c.kernel_settings.cpu_rt_runtime = 950_000),
+        ("runtime:runc", |c| c.runtime = Some("runc".to_owned())),
+        ("annotations", |c| {
+            drop(c.annotations.insert("org.systemd.property.ExecStopPost".to_owned(), "x".to_owned()))
+        }),
+        ("log-driver:syslog", |c| c.logging.driver = Some("syslog".to_owned())),
+        ("log-driver:default", |c| {
+            drop(c.logging.options.insert("syslog-address".to_owned(), "unix:///run/x".to_owned()))
+        }),
+        ("port:22", |c| c.ports.push(host_port(22))),
+        ("port:7400", |c| c.ports.push(host_port(7400))),
+        ("csi-driver:disks", |c| {
+            c.csi_driver = Some(CsiDriver { name: "disks".to_owned(), role: CsiRole::All })
+        }),
+    ];
+    for (needed, change) in cases {
+        let (mut world, service) = (World::at_newest_level(1), create_service(change));
+        let others: Vec<&str> =
+            cases.iter().map(|(other, _)| *other).filter(|other| *other != needed).collect();
+        permit(&mut world, "shop", &others);
+        permit(&mut world, "shop2", &["all"]);
+        let single = Command::ApplyService {
+            service: "shop/web".parse().unwrap(),
+            spec: service.clone().into(),
+            expected_version: 0,
+        };
+        let commands = [apply(create_stack("shop", service.clone())), single, run("one", "shop", service)];
+        for command in &commands {
+            assert!(
+                refuse(&world, command).ends_with(&format!("wharf permit add shop {needed}")),
+                "{needed}: {}",
+                refuse(&world, command)
+            );
+        }
+        permit(&mut world, "sh*", &[needed]);
+        assert_eq!(commands.map(|command| refuse(&world, &command)), ["", "", ""]);
+    }
+}
+
+#[test]
+fn ordinary_settings_need_no_permit() {
+    let service = create_service(|container| {
+        container.cap_add = vec!["NET_BIND_SERVICE".to_owned(), "CAP_CHOWN".to_owned()];
+        container.sysctls.insert("net.core.somaxconn".to_owned(), "1024".to_owned());
+        container.ports = [80, 443, 8080].map(host_port).into();
+        container.mounts =
+            ["shop_data", "cache", "shop_db-{{.Task.Slot}}", "{{.Service.Name}}-{{.Task.Slot}}"]
+                .map(volume_mount)
+                .into();
+        container.logging.options.insert("tag".to_owned(), "web".to_owned());
+    });
+    let mut stack = create_stack("shop", service);
+    stack.volumes.insert("shop_data".to_owned(), create_volume(&[("size", "1g")]));
+    stack.networks.insert(
+        "shop_default".to_owned(),
+        NetworkSpec { subnet: "10.70.0.0/16".parse().ok(), ..NetworkSpec::default() },
+    );
+    assert_eq!(refuse(&World::at_newest_level(1), &apply(stack)), "");
+}
+
+#[test]
+fn a_permit_for_a_path_does_not_include_what_links_in_it_lead_to() {
+    let mut world = World::at_newest_level(1);
+    permit(&mut world, "shop", &["bind:/srv/shop/", "bind-ro:/etc/localtime"]);
+    let is_allowed = |mount: Mount| {
+        refuse(&world, &apply(create_stack("shop", create_service(|c| c.mounts.push(mount))))).is_empty()
+    };
+    assert!(
+        is_allowed(bind("/srv/shop", false))
+            && is_allowed(bind("/srv/shop", true))
+            && is_allowed(bind("/etc/localtime", true))
+    );
+    for path in
+        ["/srv/shop/link", "/srv/shop2", "/srv/shop/..", "/srv/shop/link/..", "/srv", "/etc/localtime"]
+    {
+        assert!(!is_allowed(bind(path, false)), "{path}");
+    }
+    let disguised =
+        create_service(|c| c.mounts.push(bind("/{{.Service.Labels.path}}/../run/wharf/cluster.sock", false)));
+    assert!(refuse(&world, &apply(create_stack("shop", disguised))).contains("needs 'bind:"));
+    assert!(Privilege::check_entry("bind:/srv/shop/*").unwrap_err().contains("links"));
+    let refusal = refuse(
+        &world,
+        &apply(create_stack("shop", create_service(|c| c.mounts.push(bind("/x'; rm -r /", false))))),
+    );
+    assert!(refusal.ends_with(r"shop 'bind:/x'\''; rm -r /'"), "admins copy this command: {refusal}");
+}
+
+#[test]
+fn volumes_and_networks_that_reach_the_node_need_permits() {
+    let mut world = World::at_newest_level(1);
+    permit(&mut world, "shop", &["volume-type:nfs"]);
+    let backup = BackupPolicy { repository: "/etc".to_owned(), ..BackupPolicy::default() };
+    for (needed, spec) in [
+        ("bind:/", create_volume(&[("type", "none"), ("o", "bind"), ("device", "/")])),
+        ("bind:/", create_volume(&[("type", "nfs"), ("o", "ro,rbind"), ("device", "/")])),
+        ("volume-type:ext4", create_volume(&[("type", "ext4"), ("device", "/dev/sda1")])),
+        ("volume-driver:rclone", VolumeSpec { driver: "rclone".to_owned(), ..VolumeSpec::default() }),
+        ("backup:/etc", VolumeSpec { backup: Some(Arc::new(backup)), ..VolumeSpec::default() }),
+    ] {
+        let stack = StackSpec {
+            name: "shop".to_owned(),
+            volumes: [("shop_data".to_owned(), spec.clone())].into(),
+            ..StackSpec::default()
+        };
+        // A volume that is created directly gets its options even if it claims to be external.
+        let spec = VolumeSpec {
+            labels: [("wharf.stack".to_owned(), "shop".to_owned())].into(),
+            external: true,
+            ..spec
+        };
+        for command in [apply(stack), Command::CreateVolume { name: "data".to_owned(), spec, node: None }] {
+            assert!(refuse(&world, &command).ends_with(needed), "{needed}: {}", refuse(&world, &command));
+        }
+    }
+    for (needed, spec) in [
+        (
+            "subnet:192.168.0.0/16",
+            NetworkSpec { subnet: "192.168.0.0/16".parse().ok(), ..NetworkSpec::default() },
+        ),
+        ("cni:shop_lan", NetworkSpec { driver: NetworkDriver::Cni, ..NetworkSpec::default() }),
+    ] {
+        let stack = StackSpec {
+            name: "shop".to_owned(),
+            networks: [("shop_lan".to_owned(), spec)].into(),
+            ..StackSpec::default()
+        };
+        assert!(refuse(&world, &apply(stack)).ends_with(needed), "{needed}");
+    }
+}
+
+#[test]
+fn objects_of_other_stacks_cannot_be_used_taken_or_reserved() {
+    let mut world = World::at_newest_level(1);
+    let mut bank = create_stack("bank", create_service(|c| c.mounts.push(volume_mount("ledger"))));
+    bank.volumes.insert("bank_data".to_owned(), VolumeSpec::default());
+    bank.networks.insert("proxy".to_owned(), NetworkSpec::default());
+    bank.configs.insert(
+        "bank_key".to_owned(),
+        FileSpec { version: "1".to_owned(), data: Some(vec![1].into()), ..FileSpec::default() },
+    );
+    world.request(apply(bank)).unwrap();
+    world.request(apply(StackSpec { name: "shop_eu".to_owned(), ..StackSpec::default() })).unwrap();
+    start(&mut world, run("vault", "bank", replicated("web:1", 1)));
+    let shop = || StackSpec { name: "shop".to_owned(), ..StackSpec::default() };
+    let mount =
+        |name: &str| apply(create_stack("shop", create_service(|c| c.mounts.push(volume_mount(name)))));
+    let join = || {
+        apply(create_stack(
+            "shop",
+            create_service(|c| drop(c.networks.insert("proxy".to_owned(), NetworkUse::default()))),
+        ))
+    };
+    let own_labels = [("wharf.stack".to_owned(), "shop".to_owned())];
+    let commands = [
+        mount("bank_data"),
+        mount("ledger"),
+        mount("future_data"),
+        mount("shop_eu_data"),
+        mount("{{.Service.Labels.victim}}"),
+        join(),
+        apply(StackSpec { volumes: [("bank_data".to_owned(), VolumeSpec::default())].into(), ..shop() }),
+        apply(StackSpec {
+            configs: [("bank_key".to_owned(), FileSpec { external: true, ..FileSpec::default() })].into(),
+            ..shop()
+        }),
+        run("one", "bank", replicated("web:1", 1)),
+        run("one", "shop", create_service(|c| c.shared_namespaces.pid = Some("vault".to_owned()))),
+        run("one", "shop", create_service(|c| c.shared_namespaces.network = Some("later".to_owned()))),
+        Command::LabelFile { kind: FileKind::Config, name: "bank_key".to_owned(), labels: own_labels.into() },
+        Command::RemoveVolume { name: "bank_data".to_owned(), force: true },
+        Command::RemoveService { service: "run/vault".parse().unwrap(), volumes: true },
+        Command::ScaleServices {
+            replicas: ["shop/web", "bank/web"].map(|name| (name.parse().unwrap(), 0)).into(),
+        },
+    ];
+    for (index, command) in commands.iter().enumerate() {
+        assert_ne!(refuse(&world, command), "", "{index}");
+    }
+    let volumes = [("bank_eu_data".to_owned(), VolumeSpec::default())].into();
+    let longer = apply(StackSpec { name: "bank_eu".to_owned(), volumes, ..shop() });
+    assert_eq!(check_command(&world.state, &parse_rights("deploy:bank_eu"), &longer), Ok(()));
+    permit(&mut world, "shop", &["all"]);
+    assert!(refuse(&world, &join()).ends_with("network:proxy"));
+    permit(&mut world, "shop", &["network:proxy"]);
+    assert_eq!(refuse(&world, &join()), "");
+    assert_ne!(refuse(&world, &Command::RemoveNetwork { name: "proxy".to_owned() }), "");
+}
+
+#[test]
+fn a_privileged_service_of_an_admin_gives_nothing_to_the_users_of_its_stack() {
+    let mut world = World::at_newest_level(1);
+    let privileged = create_service(|c| c.isolation.privileged = true);
+    let beside = create_service(|c| c.shared_namespaces.pid = Some("plain".to_owned()));
+    let beside = modify(beside, |spec| spec.template.container.isolation.privileged = true);
+    world
+        .apply(
+            "shop",
+            vec![("web", privileged.clone()), ("plain", replicated("web:1", 1)), ("beside", beside)],
+        )
+        .unwrap();
+    let rights = parse_rights("deploy:shop");
+    for name in ["shop/web", "shop/plain"] {
+        let service = world.service(name);
+        assert!(
+            check_entry(&world.state, &rights, service, &service.spec.template.container).is_err(),
+            "{name}"
+        );
+    }
+    let change = |spec: ServiceSpec| Command::ApplyService {
+        service: "shop/web".parse().unwrap(),
+        spec: spec.into(),
+        expected_version: 1,
+    };
+    assert_eq!(
+        refuse(
+            &world,
+            &change(modify(privileged.clone(), |spec| spec.mode = Mode::Replicated { replicas: 3 }))
+        ),
+        ""
+    );
+    assert_ne!(
+        refuse(&world, &change(modify(privileged, |spec| spec.template.container.image = "mine".to_owned()))),
+        ""
+    );
+    assert_ne!(
+        refuse(
+            &world,
+            &apply(create_stack("shop", create_service(|c| c.exec_in = Some("beside".to_owned()))))
+        ),
+        ""
+    );
+    world.apply("shop", vec![("web", replicated("web:2", 1))]).unwrap();
+    assert!(
+        refuse(&world, &Command::UndoRollout { service: "shop/web".parse().unwrap(), to: None })
+            .ends_with("privileged")
+    );
+}
+
+#[test]
+fn a_socket_has_the_rights_of_its_creator() {
+    let mut world = World::at_newest_level(1);
+    for (name, roles) in [("ann", "deploy:shop"), ("bob", "deploy:shop"), ("eve", "deploy:shop deploy:bank")]
+    {
+        add_user(&mut world, name, roles, &[]);
+    }
+    let plain = create_service(|c| c.mounts.push(bind(CLUSTER_SOCKET, true)));
+    let write = |world: &World, user: Option<&str>, previous: Option<&ServiceSpec>, update| {
+        let rights = user
+            .map_or(Rights::ADMIN, |id| Rights::of_account(&world.state, world.state.account(id).unwrap().1));
+        let mut spec = plain.clone();
+        assign_socket_account(&world.state, (user, &rights), previous, &mut spec, update).unwrap();
+        spec
+    };
+    let describe = |world: &World, spec: &ServiceSpec| {
+        find_socket_rights(&world.state, spec, &spec.template.container).unwrap().to_string()
+    };
+    let [of_admin, of_ann, of_eve] =
+        [None, Some("ann"), Some("eve")].map(|user| write(&world, user, None, SocketUpdate::Whole));
+    assert_eq!(
+        (describe(&world, &of_admin), describe(&world, &of_ann)),
+        ("admin".to_owned(), "deploy:shop".to_owned())
+    );
+    assert!(refuse(&world, &apply(create_stack("shop", of_admin.clone()))).contains("would have admin"));
+    // Neither a colleague nor an admin replaces its tasks, or raises their rights.
+    for user in [Some("bob"), Some("eve"), None] {
+        assert_eq!(write(&world, user, Some(&of_ann), SocketUpdate::Whole), of_ann);
+    }
+    for stronger in [&of_admin, &of_eve] {
+        assert_eq!(write(&world, Some("ann"), Some(stronger), SocketUpdate::Partial), of_ann);
+    }
+    let label = |spec: &ServiceSpec, role: &str| {
+        modify(spec.clone(), |spec| drop(spec.labels.insert("wharf.role".to_owned(), role.to_owned())))
+    };
+    assert_eq!(describe(&world, &label(&of_admin, "view")), "view:*");
+    assert_eq!(describe(&world, &label(&of_ann, "admin")), "deploy:shop");
+    assert_eq!(describe(&world, &label(&of_admin, "veiw")), "no role");
+    world.request(Command::RemoveAccess { kind: AccessKind::Account, name: "ann".to_owned() }).unwrap();
+    assert_eq!(describe(&world, &write(&world, None, Some(&of_ann), SocketUpdate::Partial)), "no role");
+    assert_eq!(
+        describe(&world, &write(&world, Some("bob"), Some(&of_ann), SocketUpdate::Whole)),
+        "deploy:shop"
+    );
+}
+
+#[test]
+fn a_new_group_does_not_get_the_members_of_a_removed_one() {
+    let mut world = World::at_newest_level(1);
+    let group = |roles: &str| AccessValue::Group(Group { grants: parse_rights(roles).grants().to_vec() });
+    let describe =
+        |world: &World| Rights::of_account(&world.state, world.state.account("ann").unwrap().1).to_string();
+    store(&mut world, "team", group("deploy:shop"));
+    add_user(&mut world, "ann", "view:blog", &["team"]);
+    world.recreate_replica();
+    assert_eq!(describe(&world), "view:blog, deploy:shop");
+    let expected_version = world.state.access_record(AccessKind::Group, "team").unwrap().version;
+    world.request(Command::RemoveAccess { kind: AccessKind::Group, name: "team".to_owned() }).unwrap();
+    store(&mut world, "team", group("deploy:bank"));
+    assert_eq!(describe(&world), "view:blog");
+    let late = Command::StoreAccess { name: "team".to_owned(), value: Box::new(group("")), expected_version };
+    assert!(matches!(world.request(late), Err(Rejection::Conflict(_))));
+}
+
+#[test]
+fn a_quota_rejects_growth_and_names_what_uses_it() {
+    let mut world = World::at_newest_level(2);
+    let limited = |replicas: u32, mebibytes: u64| {
+        modify(replicated("web:1", replicas), |spec| spec.template.resources.limits.memory = mebibytes << 20)
+    };
+    world.apply("team-a", vec![("web", limited(2, 300))]).unwrap();
+    start(&mut world, run("one", "team-b", limited(1, 100)));
+    let quota = |memory: u64| {
+        AccessValue::Quota(Quota {
+            stacks: vec!["team-*".parse().unwrap()],
+            memory: Some(memory << 20),
+            ports: Some(1),
+            ..Quota::default()
+        })
+    };
+    store(&mut world, "teams", quota(1000));
+    let check = |world: &World, command: Command| {
+        check_quotas(&world.state, &command).err().map(|refusal| refusal.0).unwrap_or_default()
+    };
+    let scale =
+        |replicas: u32| Command::ScaleServices { replicas: vec![("team-a/web".parse().unwrap(), replicas)] };
+    assert_eq!(check(&world, scale(3)), "");
+    let expected = "quota teams limits memory to 1000 MiB, and this change needs 1300 MiB (team-a/web 1200 MiB, run/one 100 MiB)";
+    assert!(check(&world, scale(4)).starts_with(expected), "{}", check(&world, scale(4)));
+    assert!(check(&world, run("two", "team-c", limited(1, 301))).starts_with("quota teams limits memory"));
+    assert!(check(&world, run("two", "team-c", limited(1, 0))).contains("needs a limit"));
+    assert!(
+        check(
+            &world,
+            apply(create_stack("team-c", modify(limited(1, 200), |spec| spec.mode = Mode::Global)))
+        )
+        .contains("team-c/web 400 MiB")
+    );
+    let ports = modify(limited(1, 1), |spec| spec.template.container.ports = [80, 443].map(host_port).into());
+    assert!(check(&world, apply(create_stack("team-c", ports))).contains("published ports to 1"));
+    assert_eq!(check(&world, apply(create_stack("other", limited(9, 0)))), "");
+    // A service that replaces another one gets its share.
+    let replaced = StackSpec {
+        services: [("api".to_owned(), limited(3, 300))].into(),
+        name: "team-a".to_owned(),
+        ..StackSpec::default()
+    };
+    assert_eq!(check(&world, apply(replaced)), "");
+    let update = |mebibytes| {
+        check_new_limits(
+            &world.state,
+            &Rights::ADMIN,
+            world.service("run/one"),
+            Some(&limited(1, mebibytes).template.resources),
+            None,
+        )
+    };
+    assert!(update(50).is_ok() && update(101).is_err() && update(0).is_err());
+    store(&mut world, "teams", quota(100));
+    assert_eq!(check(&world, scale(1)), "", "stacks above their quota can shrink");
+}

@@ -1,0 +1,391 @@
+//! Makes every gRPC call with every role.
+
+use super::table::{Answer, Entry, read_column, read_project_file};
+use bytes::{Buf, BufMut};
+use prost::{
+    DecodeError, Message,
+    encoding::{DecodeContext, WireType, skip_field},
+};
+use std::{collections::BTreeMap, path::Path};
+use tonic::{Code, Request, Status, client::Grpc, transport::Channel};
+use wharf_identity::{ClientContext, CredentialsCell};
+use wharf_proto::v1::{self, image_action, interaction::What, node_images_request, volume_job_request};
+use wharf_tests::Cluster;
+
+/// Encoded message of any type.
+#[derive(Debug, Default)]
+struct Encoded(Vec<u8>);
+
+impl Message for Encoded {
+    fn encode_raw(&self, buffer: &mut impl BufMut) {
+        buffer.put_slice(&self.0);
+    }
+
+    fn merge_field(
+        &mut self,
+        tag: u32,
+        kind: WireType,
+        buffer: &mut impl Buf,
+        context: DecodeContext,
+    ) -> Result<(), DecodeError> {
+        skip_field(kind, tag, buffer, context)
+    }
+
+    fn encoded_len(&self) -> usize {
+        self.0.len()
+    }
+
+    fn clear(&mut self) {
+        self.0.clear();
+    }
+}
+
+/// Encodes a message with these fields. The others have their defaults.
+macro_rules! encode {
+    ($type:ident { $($field:ident: $value:expr),* }) => {{
+        #[allow(clippy::needless_update, reason = "some messages have no other fields")]
+        let message = v1::$type { $($field: $value.into(),)* ..Default::default() };
+        message.encode_to_vec()
+    }};
+}
+
+fn create_id() -> Vec<u8> {
+    fastrand::u128(..).to_be_bytes().to_vec()
+}
+
+/// Returns the names in a `oneof` of a message.
+fn list_variants(file: &str, message: &str) -> Vec<String> {
+    let text = read_project_file(&format!("proto/proto/wharf/v1/{file}.proto"));
+    let lines = text
+        .lines()
+        .skip_while(|line| *line != format!("message {message} {{"))
+        .skip_while(|line| !line.contains("oneof"));
+    let fields =
+        lines.skip(1).map(str::trim).take_while(|line| *line != "}").filter(|line| !line.starts_with("//"));
+    fields.map(|line| line.split(' ').nth(1).unwrap().to_owned()).collect()
+}
+
+/// Returns all methods as `Service.Method`.
+fn list_methods() -> Vec<String> {
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../proto/proto/wharf/v1");
+    let (mut methods, mut service) = (Vec::new(), String::new());
+    for file in std::fs::read_dir(directory).unwrap() {
+        for line in std::fs::read_to_string(file.unwrap().path()).unwrap().lines() {
+            match line.trim().split([' ', '(']).collect::<Vec<_>>()[..] {
+                ["service", name, ..] => name.clone_into(&mut service),
+                ["rpc", name, ..] => methods.push(format!("{service}.{name}")),
+                _ => {}
+            }
+        }
+    }
+    methods
+}
+
+/// Returns the table's entries with their services, and fails if a method or an interaction is missing.
+fn read_entries() -> Vec<Entry> {
+    let (methods, mut entries) = (list_methods(), Vec::new());
+    for Entry { name, needs } in read_column(1) {
+        let names = match name.strip_suffix('*') {
+            Some(service) => methods.iter().filter(|method| method.starts_with(service)).cloned().collect(),
+            None if name.contains('.') => vec![name],
+            None => vec![format!("ControlApi.{name}")],
+        };
+        entries.extend(names.into_iter().map(|name| Entry { name, needs: needs.clone() }));
+    }
+    let variants = [
+        ("interact", "Interaction", "Interact"),
+        ("images", "ImageAction", "Interact/image"),
+        ("control", "NodeImagesRequest", "NodeImages"),
+    ];
+    let kinds = variants.into_iter().flat_map(|(file, message, call)| {
+        list_variants(file, message).into_iter().map(move |kind| format!("ControlApi.{call}/{kind}"))
+    });
+    let is_listed = |name: &String| {
+        entries.iter().any(|entry| entry.name == *name || entry.name.starts_with(&format!("{name}/")))
+    };
+    let missing: Vec<String> = methods.into_iter().chain(kinds).filter(|name| !is_listed(name)).collect();
+    assert!(missing.is_empty(), "docs/roles.md does not say who may call {missing:?}");
+    entries
+}
+
+/// Objects of the stack `shop` that the requests name.
+struct Objects {
+    image: String,
+    task: String,
+    service: v1::Service,
+}
+
+impl Objects {
+    fn create_template(&self, lifecycle: Option<v1::Lifecycle>) -> v1::TaskTemplate {
+        let labels = [("wharf.stack".to_owned(), "shop".to_owned())].into();
+        let command = Some(v1::StringList { items: vec!["true".to_owned()] });
+        let container =
+            v1::ContainerSpec { image: self.image.clone(), command, labels, lifecycle, ..Default::default() };
+        v1::TaskTemplate { container: Some(container), ..Default::default() }
+    }
+
+    fn create_image_action(&self, kind: &str) -> image_action::What {
+        let (name, own) = (self.image.clone(), "shop/copy".to_owned());
+        match kind {
+            "list" => image_action::What::List(v1::ListImages {}),
+            "inspect" => image_action::What::Inspect(name),
+            "pull" => image_action::What::Pull(v1::PullImage { name, ..Default::default() }),
+            "find" => image_action::What::Find(v1::FindImage { name, ..Default::default() }),
+            "tag" => image_action::What::Tag(v1::TagImage { source: name, name: own }),
+            "remove" => image_action::What::Remove(v1::RemoveImages { images: vec![own] }),
+            "push" => image_action::What::Push(v1::PushImage {
+                name: format!("{}/{own}", name.split('/').next().unwrap()),
+                login: None,
+            }),
+            "load" => image_action::What::Load(v1::LoadImages {}),
+            "save" => image_action::What::Save(v1::SaveImages { images: vec![name] }),
+            "import" => image_action::What::Import(v1::ImportImage { name: own, ..Default::default() }),
+            "build" => image_action::What::Build(v1::BuildImage { names: vec![own], ..Default::default() }),
+            "check" => {
+                let registry = name.split('/').next().unwrap().to_owned();
+                image_action::What::Check(v1::RegistryLogin {
+                    registry,
+                    user: "ann".to_owned(),
+                    password: "x".into(),
+                })
+            }
+            "prune_builds" => image_action::What::PruneBuilds(v1::PruneBuilds {}),
+            _ => panic!("no request for the action {kind} on images"),
+        }
+    }
+
+    fn create_interaction(&self, kind: &str) -> v1::Interaction {
+        let path = || "/bin".into();
+        let what = match kind {
+            "exec" => What::Exec(v1::Exec { command: vec!["true".to_owned()], ..Default::default() }),
+            "attach" | "attach/output" => What::Attach(v1::Attach { input: kind == "attach", owner: false }),
+            "run" => What::Run(v1::Run {
+                request_id: create_id().into(),
+                name: format!("once{}", fastrand::u32(..)),
+                template: Some(self.create_template(None)),
+                detach: true,
+                remove: true,
+                ..Default::default()
+            }),
+            "kill" => What::Kill(v1::Kill { signal: 18, stop: None }),
+            "top" => What::Top(v1::Top {}),
+            "stats" => What::Stats(v1::Stats {}),
+            "copy_out" => What::CopyOut(v1::CopyOut { path: "/etc".into(), ..Default::default() }),
+            "copy_in" => What::CopyIn(v1::CopyIn { path: path(), ..Default::default() }),
+            "stat_path" => What::StatPath(v1::StatPath { path: path() }),
+            "pause" => What::Pause(v1::Pause { paused: false }),
+            "diff" => What::Diff(v1::Diff {}),
+            "inspect" => What::Inspect(v1::Inspect {}),
+            "export" => What::Export(v1::Export {}),
+            "commit" => {
+                What::Commit(v1::Commit { name: "shop/copy".to_owned(), local: true, ..Default::default() })
+            }
+            "build" => What::Build(v1::Build {
+                name: format!("{}/shop/copy", self.image.split('/').next().unwrap()),
+                ..Default::default()
+            }),
+            "start" => What::Start(v1::StartContainer::default()),
+            "stop" => What::Stop(v1::StopContainer { restart: true, ..Default::default() }),
+            "resize" => What::Resize(v1::ResizeTerminal {
+                size: Some(v1::WindowSize { rows: 9, columns: 9 }),
+                exec: String::new(),
+            }),
+            "update" => What::Update(v1::UpdateContainer::default()),
+            "wait" => What::Wait(v1::WaitContainer::default()),
+            "checkpoint" => What::Checkpoint(v1::CheckpointAction {
+                action: Some(v1::checkpoint_action::Action::Remove("none".to_owned())),
+                exit: false,
+            }),
+            "describe_node" => What::DescribeNode(v1::DescribeNode::default()),
+            _ => {
+                let store = self.image.split('/').next().unwrap().to_owned();
+                What::Image(v1::ImageAction {
+                    what: Some(self.create_image_action(kind.trim_start_matches("image/"))),
+                    store,
+                })
+            }
+        };
+        let is_for_node = matches!(what, What::Image(_) | What::Build(_) | What::DescribeNode(_));
+        v1::Interaction { target: if is_for_node { "a1" } else { "run/grpc" }.to_owned(), what: Some(what) }
+    }
+
+    fn create_service_change(&self, change: impl FnOnce(&mut v1::ServiceSpec)) -> Vec<u8> {
+        let mut spec = self.service.spec.clone().unwrap();
+        change(&mut spec);
+        encode!(ApplyServiceRequest {
+            request_id: create_id(),
+            service: "shop/web",
+            spec: spec,
+            expected_version: self.service.version
+        })
+    }
+
+    /// Returns a request that an allowed caller can send. The gate refuses the other methods before it reads their request.
+    fn create_request(&self, name: &str) -> Vec<u8> {
+        let (id, image) = (create_id(), self.image.clone());
+        let unchanged = v1::StackSpec { name: "shop".to_owned(), ..Default::default() };
+        let labels = BTreeMap::from([("wharf.stack".to_owned(), "shop".to_owned())]);
+        let volume_job =
+            |what| encode!(VolumeJobRequest { names: ["shop_grpc".to_owned()], what: Some(what) });
+        let node_images = |what| encode!(NodeImagesRequest { what: Some(what) });
+        match name.trim_start_matches("ControlApi.") {
+            "Get" | "Watch" => encode!(GetRequest { kind: v1::Kind::Service }),
+            "ListAccess" => encode!(ListAccessRequest { kind: "account" }),
+            "ListAccess/permit" => encode!(ListAccessRequest { kind: "permit" }),
+            "ListAccess/quota" => encode!(ListAccessRequest { kind: "quota" }),
+            "NodeImages/list" => node_images(node_images_request::What::List(v1::ListNodeImages {})),
+            "NodeImages/prune" => {
+                node_images(node_images_request::What::Prune(v1::PruneNodeImages::default()))
+            }
+            "NodeImages/pull" => {
+                node_images(node_images_request::What::Pull(v1::PullNodeImage { name: image }))
+            }
+            "NodeImages/resolve" => {
+                node_images(node_images_request::What::Resolve(v1::ResolveImage { name: image }))
+            }
+            "Logs" => encode!(LogsRequest { target: "shop/web" }),
+            "RunVolumeJob/list" => volume_job(volume_job_request::What::ListSnapshots(v1::NoArguments {})),
+            "RunVolumeJob" => volume_job(volume_job_request::What::RemoveSnapshot("none".to_owned())),
+            "ScaleServices" => {
+                encode!(ScaleServicesRequest { request_id: id, replicas: [("shop/web".to_owned(), 1)] })
+            }
+            "RestartService" => encode!(RestartServiceRequest { request_id: id, service: "shop/idle" }),
+            "RestartTasks" => {
+                encode!(RestartTasksRequest { request_id: id, tasks: ["shop/spare.1".to_owned()] })
+            }
+            "ApplyService/scale" => self.create_service_change(|spec| spec.posted = "[]".to_owned()),
+            "ApplyService" => self.create_service_change(|spec| spec.labels = labels),
+            "PlanStack" => encode!(PlanStackRequest { changes: unchanged }),
+            "ApplyStack" => encode!(ApplyStackRequest { request_id: id, changes: unchanged }),
+            "UndoRollout" => encode!(UndoRolloutRequest { request_id: id, service: "shop/idle" }),
+            "CreateContainer" => encode!(CreateContainerRequest {
+                request_id: id,
+                template: self.create_template(Some(v1::Lifecycle::default()))
+            }),
+            "RenameContainer" => {
+                encode!(RenameContainerRequest { request_id: id, service: "run/grpc", name: "grpc" })
+            }
+            "StoreFile" => encode!(StoreFileRequest {
+                request_id: id,
+                kind: "secret",
+                name: "shop_new",
+                labels: labels,
+                data: "x"
+            }),
+            "LabelFile" => encode!(LabelFileRequest { request_id: id, kind: "secret", name: "shop_new" }),
+            "RemoveFile" => encode!(RemoveFileRequest { request_id: id, kind: "secret", name: "shop_new" }),
+            "CreateVolume" => encode!(CreateVolumeRequest { request_id: id, name: "shop_new" }),
+            "UseVolume" => encode!(UseVolumeRequest { request_id: id, name: "shop_grpc", node: "a1" }),
+            "MoveVolume" => encode!(MoveVolumeRequest { request_id: id, name: "shop_grpc", to: "a1" }),
+            "RemoveVolume" => encode!(RemoveVolumeRequest { request_id: id, name: "shop_new" }),
+            "MoveTask" => encode!(MoveTaskRequest { request_id: id, task: &self.task, to: "a1" }),
+            "CreateNetwork" => encode!(CreateNetworkRequest { request_id: id, name: "shop_new" }),
+            "ConnectTask" => {
+                encode!(ConnectTaskRequest { request_id: id, network: "shop_default", task: "run/grpc.1" })
+            }
+            "DisconnectTask" => {
+                encode!(DisconnectTaskRequest { request_id: id, network: "shop_default", task: "run/grpc.1" })
+            }
+            "RemoveNetwork" => encode!(RemoveNetworkRequest { request_id: id, name: "shop_new" }),
+            "RemoveService" => encode!(RemoveServiceRequest { request_id: id, service: "run/grpc" }),
+            "RemoveStack" => encode!(RemoveStackRequest { request_id: id, stack: "shop" }),
+            other => other.strip_prefix("Interact/").map_or_else(Vec::new, |kind| {
+                encode!(ClientFrame { frame: v1::client_frame::Frame::Begin(self.create_interaction(kind)) })
+            }),
+        }
+    }
+}
+
+fn create_path(name: &str) -> String {
+    format!("/wharf.v1.{}", name.split('/').next().unwrap().replace('.', "/"))
+}
+
+/// Sends the frame in a file, and returns the status in the headers of the response.
+fn call_without_certificate(address: &str, name: &str, frame: &str) -> Status {
+    let (url, data) = (format!("https://{address}{}", create_path(name)), format!("@{frame}"));
+    let args = [
+        "-sik",
+        "--noproxy",
+        "*",
+        "--http2",
+        "-H",
+        "content-type: application/grpc",
+        "--data-binary",
+        &data,
+        &url,
+    ];
+    let output = std::process::Command::new("curl").args(args).output().unwrap();
+    let text = String::from_utf8_lossy(&output.stdout);
+    let code = text.lines().find_map(|line| line.strip_prefix("grpc-status: ")?.parse().ok());
+    Status::new(Code::from_i32(code.unwrap_or_else(|| panic!("{name}: {text}"))), "")
+}
+
+/// Sends one message, and returns the status with which the response begins.
+async fn call(channel: Channel, name: String, request: Vec<u8>) -> Status {
+    let path = create_path(&name);
+    let (mut client, codec) = (Grpc::new(channel), tonic_prost::ProstCodec::<Encoded, Encoded>::default());
+    client.ready().await.unwrap();
+    let response = client
+        .streaming(Request::new(tokio_stream::once(Encoded(request))), path.parse().unwrap(), codec)
+        .await;
+    response.map_or_else(|status| status, |_| Status::ok(""))
+}
+
+/// Returns the differences from the table. This removes the stack `shop`.
+pub fn compare_calls(cluster: &Cluster, image: &str) -> Vec<String> {
+    let (entries, address) = (read_entries(), cluster.controller_addresses().remove(0));
+    let load =
+        |caller: &str| ClientContext::load(Path::new(&cluster.path(&format!("{caller}.json")))).unwrap();
+    let contexts: Vec<(&str, ClientContext)> =
+        super::table::CALLERS[1..].iter().map(|caller| (*caller, load(caller))).collect();
+    let (image, task) = (image.to_owned(), cluster.running_tasks("shop/web").remove(0).id);
+    let empty = cluster.write_file("empty-frame", "\0\0\0\0\0");
+    let compare = async move {
+        let mut channels = BTreeMap::new();
+        for (caller, context) in contexts {
+            let credentials = CredentialsCell::new(context.credentials().unwrap());
+            channels.insert(caller, wharf_identity::connect(&address, &credentials).await.unwrap());
+        }
+        let mut admin = v1::control_api_client::ControlApiClient::new(channels["admin"].clone());
+        let mut differences = Vec::new();
+        for entry in entries {
+            let request = v1::GetRequest {
+                kind: v1::Kind::Service.into(),
+                names: vec!["shop/web".to_owned()],
+                ..Default::default()
+            };
+            let service = match admin
+                .get(request)
+                .await
+                .ok()
+                .and_then(|response| response.into_inner().objects.pop()?.object)
+            {
+                Some(v1::object::Object::Service(service)) => *service,
+                _ => v1::Service::default(),
+            };
+            let (objects, mut answers) =
+                (Objects { image: image.clone(), task: task.clone(), service }, BTreeMap::new());
+            answers.insert("stranger", call_without_certificate(&address, &entry.name, &empty));
+            for caller in super::table::CALLERS.into_iter().skip(1) {
+                answers.insert(
+                    caller,
+                    call(channels[caller].clone(), entry.name.clone(), objects.create_request(&entry.name))
+                        .await,
+                );
+            }
+            differences.extend(entry.compare(|caller| {
+                let status = &answers[caller];
+                // A wrong code or token is refused in the same way for everybody.
+                let is_like_admin = entry.needs == "nothing" && status.code() == answers["admin"].code();
+                Answer {
+                    is_refused: matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated)
+                        && !is_like_admin,
+                    is_missing: status.code() == Code::NotFound,
+                    text: format!("{:?} {}", status.code(), status.message()),
+                }
+            }));
+        }
+        differences
+    };
+    cluster.client_host().spawn(compare).join().unwrap()
+}
