@@ -25,7 +25,7 @@ pub use commands::{check_command, find_operation};
 pub use containers::check_entry;
 pub use objects::{Subject, check_backup_policy};
 pub use owners::{
-    STACK_LABEL, find_file_owner, find_labelled_stack, find_network_owner, find_service_owner,
+    STACK_LABEL, STACK_LABELS, find_file_owner, find_labelled_stack, find_network_owner, find_service_owner,
     find_volume_owner, label_with_stack,
 };
 pub use permits::{check_privilege, is_permitted_for};

@@ -3,7 +3,7 @@
 
 use super::{
     Action, Refusal, Rights, Subject, find_service_owner, find_socket_rights,
-    objects::{check_network, check_references, check_volume},
+    objects::{check_adopted_volumes, check_network, check_references, check_volume},
     owners::find_owner,
     permits::check_privileges,
     privileges::list_container_privileges,
@@ -25,15 +25,21 @@ use std::{collections::BTreeMap, sync::Arc};
 /// When the caller lacks a role, or its stack lacks a permit.
 pub fn check_command(state: &State, rights: &Rights, command: &Command) -> Result<(), Refusal> {
     if rights.is_admin() {
-        return Ok(());
+        return if let Command::ApplyStack { spec, .. } = command {
+            check_adopted_volumes(state, spec)
+        } else {
+            Ok(())
+        };
     }
     let user = User { state, rights };
     match command {
         Command::ApplyStack { spec, expected_version: _ } => user.check_stack(spec),
         Command::RemoveStack { stack } => rights.check(Action::Deploy, stack),
         Command::ApplyService { service, spec, expected_version: _ } => {
-            if find_operation(state, service, spec).is_some_and(|operation| operation == **spec) {
-                return user.check_service(Action::Scale, service);
+            // The comparison would confirm guessed values to those who may not read them.
+            let may_operate = user.check_service(Action::Scale, service).is_ok();
+            if may_operate && find_operation(state, service, spec).is_some_and(|operation| operation == **spec) {
+                return Ok(());
             }
             user.check_service(Action::Deploy, service)?;
             user.check_spec(service, spec)
@@ -172,9 +178,7 @@ impl<'a> User<'a> {
         rights.check(Action::Deploy, stack)?;
         let kind = if spec.run.is_some() { "container" } else { "service" };
         check_privileges(state, stack, &format!("{kind} {name}"), &list_container_privileges(container))?;
-        if let Some(gained) =
-            find_socket_rights(state, spec, container).filter(|gained| !rights.includes(gained))
-        {
+        if let Some(gained) = find_socket_rights(state, container).filter(|gained| !rights.includes(gained)) {
             return Err(Refusal(format!(
                 "{kind} {name} would have {gained} through Docker's socket, and you have {rights}"
             )));

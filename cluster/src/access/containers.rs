@@ -1,14 +1,14 @@
 //! Decides who may enter a container. Whoever runs a command in it has all its privileges.
 
 use super::{
-    Action, Refusal, Rights, find_service_owner, find_socket_rights, permits::check_privileges,
+    Action, Refusal, Rights, Subject, find_service_owner, find_socket_rights, permits::check_privileges,
     privileges::list_container_privileges,
 };
 use crate::{
     model::{ContainerSpec, Service, ServiceName},
     state::State,
 };
-use std::{collections::BTreeSet, sync::Arc};
+use std::{borrow::Cow, collections::BTreeSet, sync::Arc};
 
 /// Checks that a user may run commands in a container of a service, or reach its files. An admin may have given the container
 /// more than the stack's users may have.
@@ -56,8 +56,16 @@ fn check_one(
 ) -> Result<(), Refusal> {
     let (name, stack) = (&service.name, find_service_owner(&service.name, &service.spec));
     rights.check(Action::Exec, stack)?;
-    check_privileges(state, stack, &format!("entering {name}"), &list_container_privileges(container))?;
-    match find_socket_rights(state, &service.spec, container) {
+    let user = format!("entering {name}");
+    check_privileges(state, stack, &user, &list_container_privileges(container))?;
+    let declared = container.volume_names().map(Cow::Borrowed);
+    let volumes: BTreeSet<Cow<'_, str>> =
+        state.tasks_of(service.id).flat_map(|task| state.volumes_of(task)).chain(declared).collect();
+    let files = container.files.iter().map(|file| Subject::File(file.kind, &file.source));
+    let networks = container.networks.keys().map(|name| Subject::Network(name));
+    let mut subjects = volumes.iter().map(|name| Subject::Volume(name)).chain(files).chain(networks);
+    subjects.try_for_each(|subject| subject.check_access(state, rights, Action::Exec, stack, &user))?;
+    match find_socket_rights(state, container) {
         Some(gained) if !rights.includes(&gained) => Err(Refusal(format!(
             "you may not enter {name}: it has {gained} through Docker's socket, and you have {rights}"
         ))),

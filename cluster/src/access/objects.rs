@@ -9,7 +9,10 @@ use super::{
 };
 use crate::{
     expand::has_placeholder,
-    model::{BackupPolicy, ContainerSpec, FileKind, INGRESS_NETWORK, NetworkSpec, ServiceName, VolumeSpec},
+    model::{
+        AccessKind, AccessValue, BackupPolicy, ContainerSpec, FileKind, INGRESS_NETWORK, NetworkSpec,
+        ServiceName, StackSpec, VolumeSpec,
+    },
     state::State,
 };
 
@@ -107,11 +110,34 @@ impl<'a> Subject<'a> {
     /// Checks that a user may give the object to a container or volume of a stack.
     pub(super) fn check_use(self, state: &State, rights: &Rights, stack: &str) -> Result<(), Refusal> {
         match self.find_owner(state) {
-            Some(owner) if rights.allows(Action::Deploy, owner) => Ok(()),
-            Some(_) => check_privileges(state, stack, "the change", &[self.to_privilege()]),
+            Some(_) => self.check_access(state, rights, Action::Deploy, stack, "the change"),
             None if is_permitted(state, stack, &self.to_privilege()) => Ok(()),
             None => self.check_creation(state, rights, stack),
         }
+    }
+
+    /// Checks that a user may reach the object through a container of a stack. Without a permit for it, the user needs a role in
+    /// its stack, and an admin must not have given it more than the user could, such as a directory of the node.
+    pub(super) fn check_access(
+        self,
+        state: &State,
+        rights: &Rights,
+        action: Action,
+        stack: &str,
+        user: &str,
+    ) -> Result<(), Refusal> {
+        let privileges = match self {
+            Subject::Volume(name) => state.volume(name).map(|volume| list_volume_privileges(&volume.spec)),
+            Subject::Network(name) => {
+                state.network(name).map(|network| list_network_privileges(name, &network.spec))
+            }
+            Subject::File(..) => None,
+        };
+        let is_own = self.find_owner(state).is_none_or(|owner| rights.allows(action, owner));
+        if is_own && privileges.iter().flatten().all(|privilege| is_permitted(state, stack, privilege)) {
+            return Ok(());
+        }
+        check_privileges(state, stack, user, &[self.to_privilege()])
     }
 
     fn explain(self, reason: &str) -> Refusal {
@@ -161,6 +187,12 @@ fn check_volume_use(
 ) -> Result<(), Refusal> {
     if !has_placeholder(name) {
         return Subject::Volume(name).check_use(state, rights, stack);
+    }
+    // A placeholder without a value stays as it is, and the name becomes part of a path on the node.
+    if name.contains('/') {
+        return Err(
+            Subject::Volume(name).explain("a name must not contain a slash, also not in a placeholder")
+        );
     }
     let name = name.replace("{{.Service.Name}}", &format!("{}_{}", service.stack, service.service));
     let prefix = name.split("{{").next().unwrap_or_default();
@@ -228,4 +260,33 @@ pub(super) fn check_network(
     }
     Subject::Network(name).check_creation(state, rights, stack)?;
     check_privileges(state, stack, &format!("network {name}"), &list_network_privileges(name, spec))
+}
+
+/// Checks that an admin's stack does not get a volume by accident that the users of another stack can read. They may have created
+/// it for this purpose. Stacks without such users share a volume by declaring the same name.
+pub(super) fn check_adopted_volumes(state: &State, spec: &StackSpec) -> Result<(), Refusal> {
+    let has_other_users = |owner: &str| {
+        let records = state.access_records(AccessKind::Account);
+        let mut all_rights = records.filter_map(|record| match &record.value {
+            AccessValue::Account(account) => Some(Rights::of_account(state, account)),
+            _ => None,
+        });
+        all_rights
+            .any(|rights| rights.allows(Action::Deploy, owner) && !rights.allows(Action::Deploy, &spec.name))
+    };
+    let is_new =
+        |name: &&String| state.stack(&spec.name).is_none_or(|stack| !stack.volumes.contains_key(*name));
+    for name in
+        spec.volumes.iter().filter(|(_, volume)| !volume.external).map(|(name, _)| name).filter(is_new)
+    {
+        let volume = Subject::Volume(name);
+        if let Some(owner) =
+            volume.find_owner(state).filter(|owner| *owner != spec.name && has_other_users(owner))
+        {
+            return Err(volume.explain(&format!(
+                "it exists already, and the users of stack {owner} can read it: choose another name, or declare it with external: true"
+            )));
+        }
+    }
+    Ok(())
 }

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 /// Label with the stack of an object that no stack declares.
 pub const STACK_LABEL: &str = "wharf.stack";
 /// Labels that name the stack, by priority. Docker Compose sets the second, and `docker stack` the third.
-const STACK_LABELS: [&str; 3] = [STACK_LABEL, "com.docker.compose.project", "com.docker.stack.namespace"];
+pub const STACK_LABELS: [&str; 3] = [STACK_LABEL, "com.docker.compose.project", "com.docker.stack.namespace"];
 
 type Labels = BTreeMap<String, String>;
 

@@ -210,8 +210,10 @@ pub(super) fn list_container_privileges(container: &ContainerSpec) -> Vec<Privil
     let Devices { nodes, rules, requests } = devices;
     let has_host_namespace =
         *host_pid || *host_uts || *host_users || *ipc == IpcMode::Host || *cgroup == CgroupNamespace::Host;
-    let has_priority =
-        has_priority(kernel_settings) || ["rtprio", "nice"].iter().any(|name| ulimits.contains_key(*name));
+    let has_priority = has_priority(kernel_settings)
+        || ulimits
+            .keys()
+            .any(|name| ["rtprio", "nice"].iter().any(|limit| name.to_ascii_lowercase().contains(limit)));
     let flags = [
         (
             *privileged || hooks.post_start.iter().chain(&hooks.pre_stop).any(|hook| hook.privileged),

@@ -1,13 +1,13 @@
 //! Measures what the stacks of a quota use, and rejects changes that exceed it. The declared tasks count, whether or not they
-//! run.
+//! run. So do tasks beyond these that have not stopped yet.
 
 use super::{Privilege, Refusal, Rights, check_privilege, find_service_owner, privileges::has_priority};
 use crate::{
     command::Command,
     event::Event,
     model::{
-        KernelSettings, Mode, Port, PortMode, Quota, Reservation, Resources, Service, ServiceName,
-        ServiceSpec,
+        DesiredState, KernelSettings, Mode, Port, PortMode, Quota, Reservation, Resources, Service,
+        ServiceName, ServiceSpec, TaskTemplate,
     },
     state::{State, derive_events},
 };
@@ -35,11 +35,15 @@ impl Usage {
     /// Returns the sum of two usages.
     #[must_use]
     pub fn plus(self, other: Usage) -> Usage {
+        self.combine(other, u64::saturating_add)
+    }
+
+    fn combine(self, other: Usage, operation: fn(u64, u64) -> u64) -> Usage {
         Usage {
-            nano_cpus: self.nano_cpus.saturating_add(other.nano_cpus),
-            memory: self.memory.saturating_add(other.memory),
-            tasks: self.tasks.saturating_add(other.tasks),
-            ports: self.ports.saturating_add(other.ports),
+            nano_cpus: operation(self.nano_cpus, other.nano_cpus),
+            memory: operation(self.memory, other.memory),
+            tasks: operation(self.tasks, other.tasks),
+            ports: operation(self.ports, other.ports),
         }
     }
 }
@@ -97,41 +101,60 @@ impl Quota {
 /// Returns the usage of each service to which a quota applies.
 #[must_use]
 pub fn measure_usage<'a>(state: &'a State, quota: &Quota) -> BTreeMap<&'a ServiceName, Usage> {
-    // A container of Docker's API can be started again.
-    let has_ended = |service: &Service| {
-        service.is_run() && !service.is_standalone() && state.tasks_of(service.id).all(|task| task.is_final())
-    };
-    let services = state
-        .services()
-        .filter(|service| !service.removing && quota.applies_to(&service.name, &service.spec));
-    services
-        .filter(|service| !has_ended(service))
-        .map(|service| (&service.name, measure_service(state, &service.spec)))
-        .collect()
+    let mut usages: BTreeMap<&ServiceName, Usage> = BTreeMap::new();
+    for service in state.services().filter(|service| quota.applies_to(&service.name, &service.spec)) {
+        let live =
+            state.tasks_of(service.id).filter(|task| task.node.is_some() && !task.is_final() && !task.lost);
+        // A task that waits for its predecessor to stop uses nothing yet.
+        let live = live
+            .filter(|task| task.desired != DesiredState::Ready)
+            .filter_map(|task| state.template_of(task));
+        let running = live
+            .map(|template| Usage { ports: 0, ..measure_tasks(template, 1) })
+            .fold(Usage::default(), Usage::plus);
+        let usage = measure_declared(state, service).combine(running, u64::max);
+        if usage != Usage::default() {
+            // A removed service may still have the name of a new one.
+            let sum = usages.entry(&service.name).or_default();
+            *sum = sum.plus(usage);
+        }
+    }
+    usages
 }
 
-fn measure_service(state: &State, spec: &ServiceSpec) -> Usage {
+fn measure_declared(state: &State, service: &Service) -> Usage {
+    // A container of Docker's API can be started again.
+    let has_ended = service.is_run()
+        && !service.is_standalone()
+        && state.tasks_of(service.id).all(|task| task.is_final());
+    if service.removing || has_ended { Usage::default() } else { measure_spec(state, &service.spec) }
+}
+
+fn measure_spec(state: &State, spec: &ServiceSpec) -> Usage {
     let tasks = match spec.mode {
-        Mode::Replicated { replicas: count } | Mode::ReplicatedJob { completions: count, concurrent: 0 } => {
-            count.into()
+        // A job with a schedule starts all its tasks at once.
+        Mode::ReplicatedJob { completions, concurrent } if concurrent > 0 && spec.schedule.is_none() => {
+            completions.min(concurrent).into()
         }
-        Mode::ReplicatedJob { completions, concurrent } => completions.min(concurrent).into(),
+        Mode::Replicated { replicas: count } | Mode::ReplicatedJob { completions: count, .. } => count.into(),
         Mode::Global | Mode::GlobalJob => state.nodes().count() as u64,
     };
-    let (template, ports) = (&spec.template, &spec.template.container.ports);
+    measure_tasks(&spec.template, tasks)
+}
+
+fn measure_tasks(template: &TaskTemplate, tasks: u64) -> Usage {
     let (limits, reserved) = (
         find_limits(&template.resources, &template.container.kernel_settings),
         template.resources.reservations,
     );
     // Each task gets its own number for a port of its node without a fixed one.
-    let count_port = |port: &Port| {
-        if port.mode == PortMode::Host && port.published.is_none() { tasks } else { 1 }
-    };
+    let count_port =
+        |port: &Port| if port.mode == PortMode::Host && port.published.is_none() { tasks } else { 1 };
     Usage {
         nano_cpus: limits.nano_cpus.max(reserved.nano_cpus).saturating_mul(tasks),
         memory: limits.memory.max(reserved.memory).saturating_mul(tasks),
         tasks,
-        ports: ports.iter().map(count_port).sum(),
+        ports: template.container.ports.iter().map(count_port).sum(),
     }
 }
 
@@ -179,16 +202,20 @@ pub fn check_quotas(state: &State, command: &Command) -> Result<(), Refusal> {
         }
         let before = measure_usage(state, quota);
         let mut after = before.clone();
+        // The tasks that this command ends do not count, so that a stack at its limit can replace one service with another.
         for event in &events {
-            if let Event::ServiceRemoving { id, .. } = event {
-                state.service(*id).map(|service| after.remove(&service.name));
+            if let Event::ServiceRemoving { id, .. } | Event::ServiceUpdated { id, .. } = event
+                && let Some(service) = state.service(*id)
+                && let Some(usage) = after.get_mut(&service.name)
+            {
+                *usage = usage.combine(measure_declared(state, service), u64::saturating_sub);
             }
         }
         for (service, spec) in affected {
-            let usage = measure_service(state, spec);
+            let usage = measure_spec(state, spec);
             let is_reduced =
                 state.service_named(service).is_some_and(|known| known.spec.template == spec.template)
-                    && before.get(service).is_some_and(|known| usage.tasks <= known.tasks);
+                    && usage.tasks <= before.get(service).map_or(0, |known| known.tasks);
             if !is_reduced && spec.template.container.exec_in.is_none() {
                 check_has_limits(
                     name,
@@ -197,7 +224,8 @@ pub fn check_quotas(state: &State, command: &Command) -> Result<(), Refusal> {
                     find_limits(&spec.template.resources, &spec.template.container.kernel_settings),
                 )?;
             }
-            after.insert(service, usage);
+            let sum = after.entry(service).or_default();
+            *sum = sum.plus(usage);
         }
         RESOURCES.iter().try_for_each(|resource| resource.check(name, quota, &before, &after))?;
     }
@@ -283,9 +311,11 @@ pub fn check_new_limits(
         resources.unwrap_or(&template.resources),
         settings.unwrap_or(&template.container.kernel_settings),
     );
+    // The node keeps an earlier change of the missing part, which is unknown here.
+    let is_partial = resources.is_some() != settings.is_some();
     let rises = |wanted: u64, counted: u64| counted != 0 && (wanted == 0 || wanted > counted);
     let is_exceeded = |quota: &Quota| {
-        quota.nano_cpus.is_some() && rises(wanted.nano_cpus, counted.nano_cpus)
+        quota.nano_cpus.is_some() && (is_partial || rises(wanted.nano_cpus, counted.nano_cpus))
             || quota.memory.is_some() && rises(wanted.memory, counted.memory)
     };
     match state.quotas().find(|(_, quota)| quota.applies_to(name, &service.spec) && is_exceeded(quota)) {

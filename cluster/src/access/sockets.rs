@@ -7,7 +7,7 @@ use crate::{
     model::{AccessRole, ContainerSpec, MountKind, ServiceSpec},
     state::State,
 };
-use std::path::Path;
+use std::{collections::BTreeMap, path::Path};
 
 /// Label of a container or service with the highest role that it has through Docker's socket.
 pub const ROLE_LABEL: &str = "wharf.role";
@@ -19,28 +19,24 @@ pub fn mounts_socket(container: &ContainerSpec) -> bool {
     kinds.any(|kind| matches!(kind, MountKind::Bind { source, .. } if is_cluster_socket(Path::new(source))))
 }
 
-/// Returns the rights of a container of the service with this spec; `None` if it does not mount the socket. They last when
+/// Returns the rights of a container; `None` if it does not mount the socket. They last when
 /// the creator's account expires, because deployments outlive the logins that make them. They end when it is removed.
 #[must_use]
-pub fn find_socket_rights(state: &State, spec: &ServiceSpec, container: &ContainerSpec) -> Option<Rights> {
+pub fn find_socket_rights(state: &State, container: &ContainerSpec) -> Option<Rights> {
     mounts_socket(container).then(|| {
         let creator = match &container.socket_account {
             None => Some(Rights::ADMIN),
             Some(id) => state.account(id).map(|(_, account)| Rights::of_account(state, account)),
         };
-        let limited = creator.zip(find_highest_role(spec, container).ok());
+        let limited = creator.zip(find_highest_role(&container.labels).ok());
         limited.map(|(rights, highest)| rights.limit_to(highest)).unwrap_or_default()
     })
 }
 
-fn find_highest_role(spec: &ServiceSpec, container: &ContainerSpec) -> Result<AccessRole, Refusal> {
-    let mut values =
-        [&spec.labels, &container.labels].into_iter().filter_map(|labels| labels.get(ROLE_LABEL));
-    values.try_fold(AccessRole::Admin, |highest, text| match AccessRole::from_keyword(text) {
-        Some(role) => Ok(highest.min(role)),
-        None => {
-            Err(Refusal(format!("label {ROLE_LABEL}: {text:.80?} is no role: write view, operate or deploy")))
-        }
+fn find_highest_role(labels: &BTreeMap<String, String>) -> Result<AccessRole, Refusal> {
+    let Some(text) = labels.get(ROLE_LABEL) else { return Ok(AccessRole::Admin) };
+    AccessRole::from_keyword(text).ok_or_else(|| {
+        Refusal(format!("label {ROLE_LABEL}: {text:.80?} is no role: write view, operate or deploy"))
     })
 }
 
@@ -70,13 +66,17 @@ pub fn assign_socket_account(
     if !mounts_socket(&spec.template.container) {
         return Ok(());
     }
-    find_highest_role(spec, &spec.template.container)?;
+    // Only the template counts later. Otherwise, running tasks would gain rights when the service loses its label.
+    let of_service = find_highest_role(&spec.labels)?;
+    if of_service < find_highest_role(&spec.template.container.labels)? {
+        spec.template.container.labels.insert(ROLE_LABEL.to_owned(), of_service.to_string());
+    }
     if let Some(previous) =
         previous.map(|spec| &spec.template.container).filter(|container| mounts_socket(container))
     {
         let is_removed = previous.socket_account.as_ref().is_some_and(|id| state.account(id).is_none());
         spec.template.container.socket_account.clone_from(&previous.socket_account);
-        let kept = find_socket_rights(state, spec, &spec.template.container).unwrap_or_default();
+        let kept = find_socket_rights(state, &spec.template.container).unwrap_or_default();
         if rights.includes(&kept) && !(is_removed && update == SocketUpdate::Whole) {
             return Ok(());
         }

@@ -1,9 +1,12 @@
 //! Accounts, groups, permits, quotas and providers in the state, and queries for them.
 
 use super::State;
-use crate::model::{AccessKind, AccessRecord, AccessValue, Account, Permit, Quota};
+use crate::{
+    access::STACK_LABEL,
+    model::{AccessKind, AccessRecord, AccessValue, Account, Permit, Quota},
+};
 use imbl::OrdMap;
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 /// Records by kind and name, with an index.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -53,6 +56,17 @@ impl State {
             AccessValue::Account(account) => Some((&record.name, account)),
             _ => None,
         }
+    }
+
+    /// Returns the labels of an object that its stack declares as external from now on. In a cluster with users, they name the
+    /// stack, so that its users keep their access.
+    pub(super) fn label_released(
+        &self,
+        labels: &BTreeMap<String, String>,
+        stack: &str,
+    ) -> BTreeMap<String, String> {
+        let owner = (!self.access.accounts.is_empty()).then(|| (STACK_LABEL.to_owned(), stack.to_owned()));
+        labels.clone().into_iter().chain(owner).collect()
     }
 
     /// Returns all permits.

@@ -14,9 +14,9 @@ use wharf_cluster::{
     docker_socket::CLUSTER_SOCKET,
     model::{
         AccessKind, AccessValue, Account, AccountKind, BackupPolicy, CgroupNamespace, ContainerSpec,
-        CsiDriver, CsiRole, DeviceNode, FileKind, FileSpec, Group, Hook, IpcMode, Lifecycle, Mode, Mount,
-        MountKind, NetworkDriver, NetworkMode, NetworkSpec, NetworkUse, Permit, Quota, Run, Seccomp,
-        ServiceSpec, StackSpec, Submounts, VolumeSpec,
+        CsiDriver, CsiRole, DeviceNode, FileKind, FileSpec, Group, Hook, IpcMode, KernelSettings, Lifecycle,
+        Mode, Mount, MountKind, NetworkDriver, NetworkMode, NetworkSpec, NetworkUse, Permit, Quota, Run,
+        Seccomp, ServiceSpec, StackSpec, Submounts, Ulimit, VolumeSpec,
     },
     state::Rejection,
 };
@@ -136,7 +136,7 @@ fn a_pattern_matches_whole_names_unless_it_ends_with_a_star() {
 #[test]
 fn each_way_to_root_on_a_node_needs_its_own_permit() {
     type Change = fn(&mut ContainerSpec);
-    let cases: [(&str, Change); 32] = [
+    let cases: [(&str, Change); 33] = [
         ("privileged", |c| c.isolation.privileged = true),
         ("privileged", |c| c.hooks.pre_stop.push(Hook { privileged: true, ..Hook::default() })),
         ("host-network", |c| c.network_mode = NetworkMode::Host),
@@ -182,6 +182,7 @@ fn each_way_to_root_on_a_node_needs_its_own_permit() {
         ("device-rules", |c| c.devices.rules.push("b 8:* rmw".to_owned())),
         ("priority", |c| c.kernel_settings.oom_score_adj = -1000),
         ("priority", |c| c.kernel_settings.cpu_rt_runtime = 950_000),
+        ("priority", |c| drop(c.ulimits.insert("RTPRIO".to_owned(), Ulimit { soft: 99, hard: 99 }))),
         ("runtime:runc", |c| c.runtime = Some("runc".to_owned())),
         ("annotations", |c| {
             drop(c.annotations.insert("org.systemd.property.ExecStopPost".to_owned(), "x".to_owned()))
@@ -341,6 +342,7 @@ fn objects_of_other_stacks_cannot_be_used_taken_or_reserved() {
         mount("future_data"),
         mount("shop_eu_data"),
         mount("{{.Service.Labels.victim}}"),
+        mount(r#"shop_a{{index .Service.Labels "/../bank_data/_data/x"}}"#),
         join(),
         apply(StackSpec { volumes: [("bank_data".to_owned(), VolumeSpec::default())].into(), ..shop() }),
         apply(StackSpec {
@@ -436,7 +438,7 @@ fn a_socket_has_the_rights_of_its_creator() {
         spec
     };
     let describe = |world: &World, spec: &ServiceSpec| {
-        find_socket_rights(&world.state, spec, &spec.template.container).unwrap().to_string()
+        find_socket_rights(&world.state, &spec.template.container).unwrap().to_string()
     };
     let [of_admin, of_ann, of_eve] =
         [None, Some("ann"), Some("eve")].map(|user| write(&world, user, None, SocketUpdate::Whole));
@@ -452,12 +454,18 @@ fn a_socket_has_the_rights_of_its_creator() {
     for stronger in [&of_admin, &of_eve] {
         assert_eq!(write(&world, Some("ann"), Some(stronger), SocketUpdate::Partial), of_ann);
     }
-    let label = |spec: &ServiceSpec, role: &str| {
-        modify(spec.clone(), |spec| drop(spec.labels.insert("wharf.role".to_owned(), role.to_owned())))
+    let label = |account: Option<&str>, role: &str| {
+        let mut spec =
+            modify(plain.clone(), |spec| drop(spec.labels.insert("wharf.role".to_owned(), role.to_owned())));
+        assign_socket_account(&world.state, (account, &Rights::ADMIN), None, &mut spec, SocketUpdate::Whole)
+            .ok()?;
+        // Running tasks keep their limit when the service loses its label.
+        spec.labels.clear();
+        Some(describe(&world, &spec))
     };
-    assert_eq!(describe(&world, &label(&of_admin, "view")), "view:*");
-    assert_eq!(describe(&world, &label(&of_ann, "admin")), "deploy:shop");
-    assert_eq!(describe(&world, &label(&of_admin, "veiw")), "no role");
+    assert_eq!(label(None, "view").as_deref(), Some("view:*"));
+    assert_eq!(label(Some("ann"), "admin").as_deref(), Some("deploy:shop"));
+    assert_eq!(label(None, "veiw"), None);
     world.request(Command::RemoveAccess { kind: AccessKind::Account, name: "ann".to_owned() }).unwrap();
     assert_eq!(describe(&world, &write(&world, None, Some(&of_ann), SocketUpdate::Partial)), "no role");
     assert_eq!(
@@ -534,10 +542,72 @@ fn a_quota_rejects_growth_and_names_what_uses_it() {
             &Rights::ADMIN,
             world.service("run/one"),
             Some(&limited(1, mebibytes).template.resources),
-            None,
+            Some(&KernelSettings::default()),
         )
     };
     assert!(update(50).is_ok() && update(101).is_err() && update(0).is_err());
     store(&mut world, "teams", quota(100));
     assert_eq!(check(&world, scale(1)), "", "stacks above their quota can shrink");
+}
+
+#[test]
+fn tasks_that_do_not_stop_keep_their_share_of_a_quota() {
+    let mut world = World::at_newest_level(1);
+    store(
+        &mut world,
+        "shop",
+        AccessValue::Quota(Quota {
+            stacks: vec!["shop".parse().unwrap()],
+            tasks: Some(2),
+            ..Quota::default()
+        }),
+    );
+    world.apply("shop", vec![("old", replicated("web:1", 2))]).unwrap();
+    world.run_until_idle();
+    world.request(Command::RemoveStack { stack: "shop".to_owned() }).unwrap();
+    let next = apply(create_stack("shop", replicated("web:1", 1)));
+    assert!(check_quotas(&world.state, &next).unwrap_err().0.contains("shop/old 2"));
+    world.run_until_idle();
+    assert_eq!(check_quotas(&world.state, &next), Ok(()));
+}
+
+#[test]
+fn volumes_do_not_carry_rights_between_admins_and_users() {
+    let mut world = World::at_newest_level(1);
+    add_user(&mut world, "ann", "deploy:shop", &[]);
+    let mut shop = create_stack("shop", create_service(|c| c.mounts.push(volume_mount("shop_host"))));
+    shop.volumes.insert(
+        "shop_host".to_owned(),
+        create_volume(&[("type", "none"), ("o", "bind"), ("device", "/etc")]),
+    );
+    shop.volumes.insert("pgdata".to_owned(), VolumeSpec::default());
+    world.request(apply(shop)).unwrap();
+    let web = world.service("shop/web");
+    assert!(refuse(&world, &run("one", "shop", (*web.spec).clone())).ends_with("volume:shop_host"));
+    let entry = check_entry(&world.state, &parse_rights("operate:shop"), web, &web.spec.template.container);
+    assert!(entry.unwrap_err().0.ends_with("volume:shop_host"));
+    let declare = |external| {
+        let volumes = [("pgdata".to_owned(), VolumeSpec { external, ..VolumeSpec::default() })].into();
+        check_command(
+            &world.state,
+            &Rights::ADMIN,
+            &apply(StackSpec { name: "bank".to_owned(), volumes, ..StackSpec::default() }),
+        )
+    };
+    assert!(
+        declare(false).unwrap_err().0.contains("the users of stack shop can read it")
+            && declare(true).is_ok()
+    );
+}
+
+#[test]
+fn a_network_that_becomes_external_stays_with_its_users() {
+    let mut world = World::at_newest_level(1);
+    add_user(&mut world, "ann", "deploy:shop", &[]);
+    for external in [false, true, true] {
+        let networks = [("lan".to_owned(), NetworkSpec { external, ..NetworkSpec::default() })].into();
+        let command = apply(StackSpec { name: "shop".to_owned(), networks, ..StackSpec::default() });
+        assert_eq!(refuse(&world, &command), "");
+        world.request(command).unwrap();
+    }
 }

@@ -58,7 +58,12 @@ impl Call {
 
     /// Checks a command, proposes it, and waits until it is applied. A repeated request id returns the first result.
     pub(crate) async fn propose(&self, request: RequestId, command: Command) -> Result<Committed, Status> {
-        if self.rights().is_admin() && self.published.state().quotas().next().is_none() {
+        let state = self.published.state();
+        if self.rights().is_admin()
+            && state.quotas().next().is_none()
+            && check_command(&state, self.rights(), &command).is_ok()
+        {
+            drop(state);
             return Ok(self.proposer.propose(Some(request), command).await?);
         }
         // Without the lock, two requests could both get the rest of a quota, or the same free name. It is held by a task of

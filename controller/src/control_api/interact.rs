@@ -21,11 +21,11 @@ use tokio::sync::mpsc;
 use tokio_stream::{StreamExt, wrappers::ReceiverStream};
 use tonic::{Request, Status, Streaming};
 
-use super::{Call, ResponseStream, agent_errors};
+use super::{Call, ResponseStream, agent_errors, service_or_task::ServiceOrTask};
 use crate::{core::Core, gate::Caller};
 use relay::{Attachment, Relay};
 use target::InteractionTarget;
-use wharf_cluster::state::State;
+use wharf_cluster::{access::Action, state::State};
 use wharf_proto::{
     interact,
     v1::{
@@ -70,10 +70,18 @@ pub(super) async fn start_interaction(
     let stream_request = What::Interaction(TaskInteraction { task, interaction: Some(interaction) });
     let agent_stream = relay::open_stream(&sessions, &target, stream_request).await?;
     let (client, frames) = mpsc::channel(QUEUE_CAPACITY);
-    let relay = Relay { core: core.clone(), target, client, attachment };
+    let lacks = |action| {
+        target
+            .task
+            .is_some_and(|task| ServiceOrTask::Task(task).check(&state, call.rights(), action).is_err())
+    };
+    let (is_read_only, hides_values) = (lacks(Action::Restart), lacks(Action::ReadValues));
+    let relay = Relay { core: core.clone(), target, client, attachment, is_read_only };
     tokio::spawn(async move { relay.run(inbound, agent_stream).await });
     let frames = ReceiverStream::new(frames);
-    Ok(Box::pin(frames.map(move |frame| frame.map(|frame| decision::restrict_frame(&call, frame)))))
+    Ok(Box::pin(
+        frames.map(move |frame| frame.map(|frame| decision::restrict_frame(&call, hides_values, frame))),
+    ))
 }
 
 /// Returns the task or the node that handles the interaction.

@@ -60,19 +60,22 @@ impl EngineApi for EngineService {
     ) -> Result<Response<Self::TunnelStream>, Status> {
         let agent = Caller::from_extensions(&request)?;
         let node = agent.identity().and_then(|identity| identity.id.parse::<NodeId>().ok());
-        let named = request.metadata().get(TASK_HEADER).map(|value| value.to_str().unwrap_or_default());
+        let named =
+            request.metadata().get(TASK_HEADER).map(|value| value.to_str().unwrap_or_default().to_owned());
         let state = self.core.read_latest().await?.state;
-        let (endpoint, address) = (self.endpoint.clone(), agent.remote_address());
-        let found = find_container(&state, node, named);
+        let endpoint = self.endpoint.clone();
+        let found = find_container(&state, node, named.as_deref()).map(|(task, rights)| match named {
+            Some(_) => Caller::from_container(
+                endpoint.choose_container_identity(&rights),
+                task,
+                agent.remote_address(),
+            ),
+            None => endpoint.local_admin(),
+        });
         let (client, server) = tokio::io::duplex(BUFFER_BYTES);
-        let task = found.as_ref().ok().map(|(task, _)| *task);
         tokio::spawn(async move {
             match found {
-                Ok((task, rights)) => {
-                    let caller =
-                        Caller::from_container(endpoint.choose_container_identity(&rights), task, address);
-                    endpoint.serve(caller, server).await;
-                }
+                Ok(caller) => endpoint.serve(caller, server).await,
                 // The refusal is an HTTP response. If this call failed instead, the agent would tell the container that it cannot
                 // reach the cluster.
                 Err(message) => refuse_connection(server, StatusCode::FORBIDDEN, message).await,
@@ -82,19 +85,18 @@ impl EngineApi for EngineService {
         tokio::spawn(copy_requests(request.into_inner(), to_engine));
         let chunks = ReaderStream::with_capacity(from_engine, CHUNK_BYTES);
         let responses = chunks.map(|chunk| Ok(EngineData { data: chunk? }));
-        let responses = responses.take_until(wait_for_departure(self.core.clone(), node, task));
+        let responses = responses.take_until(wait_for_departure(self.core.clone(), node, named));
         Ok(Response::new(Box::pin(responses)))
     }
 }
 
 /// Waits until the container is no longer on the node, because it was moved or the node was removed from the cluster.
-async fn wait_for_departure(core: Arc<Core>, node: Option<NodeId>, task: Option<TaskId>) {
+async fn wait_for_departure(core: Arc<Core>, node: Option<NodeId>, named: Option<String>) {
     // Refused connections end by themselves, after the client has received the reason.
     let mut checks = tokio::time::interval_at(Instant::now() + CHECK_INTERVAL, CHECK_INTERVAL);
     loop {
         checks.tick().await;
-        let state = core.published.state();
-        if task.and_then(|id| state.task(id)).is_none_or(|task| task.node != node || task.is_final()) {
+        if find_container(&core.published.state(), node, named.as_deref()).is_err() {
             return;
         }
     }
@@ -121,14 +123,7 @@ fn find_container(
     let mut containers =
         tasks.filter(|id| named.is_none_or(|named| named.parse() == Ok(**id))).filter_map(|id| {
             let task = state.task(*id)?;
-            Some((
-                *id,
-                find_socket_rights(
-                    state,
-                    &state.service(task.service)?.spec,
-                    &state.template_of(task)?.container,
-                )?,
-            ))
+            Some((*id, find_socket_rights(state, &state.template_of(task)?.container)?))
         });
     let first = containers
         .next()

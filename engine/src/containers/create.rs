@@ -8,7 +8,7 @@ use std::{
 use http::StatusCode;
 use serde::Deserialize;
 use serde_json::json;
-use wharf_cluster::access::find_labelled_stack;
+use wharf_cluster::access::{STACK_LABELS, find_labelled_stack};
 use wharf_proto::v1::{CreateContainerRequest, ImageDetails, Platform};
 
 use super::{
@@ -36,7 +36,12 @@ pub(super) async fn create(engine: &Arc<Engine>, mut call: Call) -> Reply {
     }
     let image = images::find(engine, &config.image).await?;
     check_platform(&config.image, &image, call.param("platform"))?;
-    add_image_settings(&mut config, read_image_config(&image));
+    let mut defaults = read_image_config(&image);
+    if engine.scope == Scope::Cluster {
+        // These labels decide who may enter the container, which must not be the choice of the image's author.
+        defaults.labels.retain(|label, _| !STACK_LABELS.contains(&label.as_str()));
+    }
+    add_image_settings(&mut config, defaults);
     let created = create_from_image(engine, name, config, request, image).await;
     let (container, warnings) = created.map_err(|error| match error.status {
         // Clients pull the image after each 404, also if a network or another container is missing.

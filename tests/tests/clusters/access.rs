@@ -77,6 +77,8 @@ fn each_user_has_exactly_the_rights_of_the_roles() {
     cluster.wait_for_running("shop/docker", 1, 60);
 
     check_visibility(&cluster);
+    grpc::send_signal_as_viewer(&cluster);
+    docker.run_ok(&split("exec grpc true"));
     check_sockets(&cluster, &docker, &image);
     check_quota(&cluster);
     check_removal(&cluster);
@@ -86,6 +88,8 @@ fn each_user_has_exactly_the_rights_of_the_roles() {
 }
 
 fn check_visibility(cluster: &Cluster) {
+    // The node then has its own copy of the settings.
+    cluster.docker_as("deploy").run_ok(&split("update --cpu-shares 256 docker"));
     let read_all = |user: &str| {
         let kinds = ["stacks", "services", "tasks", "events", "secrets", "configs", "volumes", "networks"];
         kinds.map(|kind| run_as(cluster, user, &["get", kind, "-o", "json"])).concat()

@@ -186,7 +186,7 @@ pub(super) fn apply_stack(state: &State, spec: &StackSpec) -> EventsResult {
         // A file that the stack now declares as external stays, and belongs to no stack any more. Below feature level 4, some
         // controllers may have a version that treats all of these files as undeclared.
         if spec.files(file.kind).contains_key(&*file.name) && state.level() >= Level::FOURTH {
-            events.push(derive_undeclared_file(state, file, &file.labels));
+            events.push(derive_undeclared_file(state, file, &state.label_released(&file.labels, &stack)));
             continue;
         }
         // A rollback to an older template may need the file.

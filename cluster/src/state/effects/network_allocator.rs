@@ -76,7 +76,10 @@ impl<'a> NetworkAllocator<'a> {
             // Below feature level 4, some controllers may have a version that treats all of these networks as undeclared.
             if spec.networks.contains_key(&*network.name) && self.state.level() >= Level::FOURTH {
                 let Network { name, spec, vni, subnet, .. } = &**network;
-                let (name, spec) = (name.clone(), spec.clone());
+                let (name, spec) = (
+                    name.clone(),
+                    NetworkSpec { labels: self.state.label_released(&spec.labels, &stack), ..spec.clone() },
+                );
                 self.add_event(Event::NetworkRecorded {
                     name,
                     stack: None,

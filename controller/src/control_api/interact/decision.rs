@@ -88,8 +88,14 @@ pub(super) fn check_interaction(
     decision.map_err(refuse)
 }
 
-/// Removes the volumes and tasks of other stacks from the description of a node.
-pub(super) fn restrict_frame(call: &Call, mut frame: ServerFrame) -> ServerFrame {
+/// Removes the volumes and tasks of other stacks from the description of a node, and environment values from that of a container.
+pub(super) fn restrict_frame(call: &Call, hides_values: bool, mut frame: ServerFrame) -> ServerFrame {
+    if let Some(Frame::Live(live)) = &mut frame.frame
+        && let Some(lifecycle) = live.changed.as_mut().and_then(|changed| changed.lifecycle.as_mut())
+        && hides_values
+    {
+        lifecycle.request = wharf_engine::redact_request(&lifecycle.request).into();
+    }
     if let Some(Frame::NodeDetails(details)) = &mut frame.frame
         && !call.rights().is_admin()
     {

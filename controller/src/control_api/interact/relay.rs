@@ -20,7 +20,10 @@ use crate::{
 };
 use wharf_proto::{
     interact,
-    v1::{ClientFrame, Refusal, ServerFrame, StreamData, open_stream::What, server_frame, stream_data::Data},
+    v1::{
+        ClientFrame, Refusal, ServerFrame, StreamData, client_frame, open_stream::What, server_frame,
+        stream_data::Data,
+    },
 };
 
 /// Longest time to wait for an agent that has no session. After a change of the leader, the agent may still be
@@ -58,6 +61,8 @@ pub(super) struct Relay {
     pub(super) client: mpsc::Sender<Result<ServerFrame, Status>>,
     /// `None` if the interaction ends with the connection.
     pub(super) attachment: Option<Attachment>,
+    /// True if the client may only watch the task, so that its signals and the size of its window are dropped.
+    pub(super) is_read_only: bool,
 }
 
 /// Connection of the client to the input and output of a task, which continues when the connection ends.
@@ -99,7 +104,7 @@ impl Relay {
             agent_stream;
         let error = tokio::select! {
             error = self.relay_to_client(from_agent, &started) => error,
-            error = relay_to_agent(inbound, &to_agent) => error,
+            error = relay_to_agent(inbound, &to_agent, self.is_read_only) => error,
             () = self.client.closed() => None,
             _ = leadership.wait_for(|current| !current.leading) => Some(self.describe_leader_loss("the leader changed", &started)),
             () = self.core.stopping.cancelled() => Some(self.describe_leader_loss("this controller is stopping", &started)),
@@ -190,9 +195,12 @@ impl Relay {
 async fn relay_to_agent(
     mut inbound: Streaming<ClientFrame>,
     to_agent: &mpsc::Sender<Result<StreamData, Status>>,
+    is_read_only: bool,
 ) -> Option<Status> {
     loop {
         match inbound.message().await {
+            Ok(Some(frame))
+                if is_read_only && !matches!(frame.frame, Some(client_frame::Frame::Leave(_))) => {}
             Ok(Some(frame)) => {
                 if let Err(invalid) = interact::check_client_frame(&frame) {
                     return Some(invalid.into());

@@ -162,8 +162,13 @@ impl Owner {
         match relay::open_stream(&sessions, &target, what).await {
             Ok(agent_stream) => {
                 let (core, client) = (self.core.clone(), self.client.clone());
-                let relay =
-                    Relay { core, target, client, attachment: Some(Attachment { task, starts_task: true }) };
+                let relay = Relay {
+                    core,
+                    target,
+                    client,
+                    attachment: Some(Attachment { task, starts_task: true }),
+                    is_read_only: false,
+                };
                 match relay.relay_frames(inbound, agent_stream).await {
                     RelayEnd { started: false, error } => self.abandon(error).await,
                     RelayEnd { error: Some(status), .. } => self.send_error(status).await,

@@ -389,3 +389,27 @@ pub fn compare_calls(cluster: &Cluster, image: &str) -> Vec<String> {
     };
     cluster.client_host().spawn(compare).join().unwrap()
 }
+
+/// Attaches to the container `run/grpc` as a user with the role view, sends SIGKILL, and detaches.
+pub fn send_signal_as_viewer(cluster: &Cluster) {
+    use v1::client_frame::Frame;
+    let (context, address) = (
+        ClientContext::load(Path::new(&cluster.path("view.json"))).unwrap(),
+        cluster.controller_addresses().remove(0),
+    );
+    let attach =
+        v1::Interaction { target: "run/grpc".to_owned(), what: Some(What::Attach(v1::Attach::default())) };
+    let frames = [Frame::Begin(attach), Frame::Signal(9), Frame::Leave(v1::Leave {})]
+        .map(|frame| v1::ClientFrame { frame: Some(frame) });
+    let send = async move {
+        let channel =
+            wharf_identity::connect(&address, &CredentialsCell::new(context.credentials().unwrap()))
+                .await
+                .unwrap();
+        let response =
+            v1::control_api_client::ControlApiClient::new(channel).interact(tokio_stream::iter(frames)).await;
+        let mut frames = response.unwrap().into_inner();
+        while let Ok(Some(_)) = frames.message().await {}
+    };
+    cluster.client_host().spawn(send).join().unwrap();
+}
