@@ -69,7 +69,7 @@ fn apply(spec: StackSpec) -> Command {
     Command::ApplyStack { spec, expected_version: None }
 }
 
-fn run(name: &str, stack: &str, service: ServiceSpec) -> Command {
+fn run(world: &World, name: &str, stack: &str, service: ServiceSpec) -> Command {
     let mut spec = ServiceSpec {
         mode: Mode::ReplicatedJob { completions: 1, concurrent: 1 },
         run: Some(Run::default()),
@@ -77,12 +77,7 @@ fn run(name: &str, stack: &str, service: ServiceSpec) -> Command {
     };
     spec.template.container.labels.insert("com.docker.compose.project".to_owned(), stack.to_owned());
     spec.template.container.lifecycle = Some(Lifecycle::default());
-    Command::Run { name: name.to_owned(), spec: spec.into(), node: None }
-}
-
-fn start(world: &mut World, command: Command) {
-    let Command::Run { name, spec, .. } = command else { panic!("no run") };
-    world.request(Command::Run { name, spec, node: Some(world.node(0)) }).unwrap();
+    Command::Run { name: name.to_owned(), spec: spec.into(), node: Some(world.node(0)) }
 }
 
 /// Returns the refusal for a user who may deploy `shop`, or an empty text.
@@ -182,7 +177,7 @@ fn each_way_to_root_on_a_node_needs_its_own_permit() {
         ("device-rules", |c| c.devices.rules.push("b 8:* rmw".to_owned())),
         ("priority", |c| c.kernel_settings.oom_score_adj = -1000),
         ("priority", |c| c.kernel_settings.cpu_rt_runtime = 950_000),
-        ("priority", |c| drop(c.ulimits.insert("RTPRIO".to_owned(), Ulimit { soft: 99, hard: 99 }))),
+        ("priority", |c| _ = c.ulimits.insert("RTPRIO".to_owned(), Ulimit { soft: 99, hard: 99 })),
         ("runtime:runc", |c| c.runtime = Some("runc".to_owned())),
         ("annotations", |c| {
             drop(c.annotations.insert("org.systemd.property.ExecStopPost".to_owned(), "x".to_owned()))
@@ -208,7 +203,8 @@ fn each_way_to_root_on_a_node_needs_its_own_permit() {
             spec: service.clone().into(),
             expected_version: 0,
         };
-        let commands = [apply(create_stack("shop", service.clone())), single, run("one", "shop", service)];
+        let commands =
+            [apply(create_stack("shop", service.clone())), single, run(&world, "one", "shop", service)];
         for command in &commands {
             assert!(
                 refuse(&world, command).ends_with(&format!("wharf permit add shop {needed}")),
@@ -325,7 +321,7 @@ fn objects_of_other_stacks_cannot_be_used_taken_or_reserved() {
     );
     world.request(apply(bank)).unwrap();
     world.request(apply(StackSpec { name: "shop_eu".to_owned(), ..StackSpec::default() })).unwrap();
-    start(&mut world, run("vault", "bank", replicated("web:1", 1)));
+    world.request(run(&world, "vault", "bank", replicated("web:1", 1))).unwrap();
     let shop = || StackSpec { name: "shop".to_owned(), ..StackSpec::default() };
     let mount =
         |name: &str| apply(create_stack("shop", create_service(|c| c.mounts.push(volume_mount(name)))));
@@ -349,9 +345,14 @@ fn objects_of_other_stacks_cannot_be_used_taken_or_reserved() {
             configs: [("bank_key".to_owned(), FileSpec { external: true, ..FileSpec::default() })].into(),
             ..shop()
         }),
-        run("one", "bank", replicated("web:1", 1)),
-        run("one", "shop", create_service(|c| c.shared_namespaces.pid = Some("vault".to_owned()))),
-        run("one", "shop", create_service(|c| c.shared_namespaces.network = Some("later".to_owned()))),
+        run(&world, "one", "bank", replicated("web:1", 1)),
+        run(&world, "one", "shop", create_service(|c| c.shared_namespaces.pid = Some("vault".to_owned()))),
+        run(
+            &world,
+            "one",
+            "shop",
+            create_service(|c| c.shared_namespaces.network = Some("later".to_owned())),
+        ),
         Command::LabelFile { kind: FileKind::Config, name: "bank_key".to_owned(), labels: own_labels.into() },
         Command::RemoveVolume { name: "bank_data".to_owned(), force: true },
         Command::RemoveService { service: "run/vault".parse().unwrap(), volumes: true },
@@ -499,7 +500,7 @@ fn a_quota_rejects_growth_and_names_what_uses_it() {
         modify(replicated("web:1", replicas), |spec| spec.template.resources.limits.memory = mebibytes << 20)
     };
     world.apply("team-a", vec![("web", limited(2, 300))]).unwrap();
-    start(&mut world, run("one", "team-b", limited(1, 100)));
+    world.request(run(&world, "one", "team-b", limited(1, 100))).unwrap();
     let quota = |memory: u64| {
         AccessValue::Quota(Quota {
             stacks: vec!["team-*".parse().unwrap()],
@@ -517,8 +518,10 @@ fn a_quota_rejects_growth_and_names_what_uses_it() {
     assert_eq!(check(&world, scale(3)), "");
     let expected = "quota teams limits memory to 1000 MiB, and this change needs 1300 MiB (team-a/web 1200 MiB, run/one 100 MiB)";
     assert!(check(&world, scale(4)).starts_with(expected), "{}", check(&world, scale(4)));
-    assert!(check(&world, run("two", "team-c", limited(1, 301))).starts_with("quota teams limits memory"));
-    assert!(check(&world, run("two", "team-c", limited(1, 0))).contains("needs a limit"));
+    assert!(
+        check(&world, run(&world, "two", "team-c", limited(1, 301))).starts_with("quota teams limits memory")
+    );
+    assert!(check(&world, run(&world, "two", "team-c", limited(1, 0))).contains("needs a limit"));
     assert!(
         check(
             &world,
@@ -583,7 +586,7 @@ fn volumes_do_not_carry_rights_between_admins_and_users() {
     shop.volumes.insert("pgdata".to_owned(), VolumeSpec::default());
     world.request(apply(shop)).unwrap();
     let web = world.service("shop/web");
-    assert!(refuse(&world, &run("one", "shop", (*web.spec).clone())).ends_with("volume:shop_host"));
+    assert!(refuse(&world, &run(&world, "one", "shop", (*web.spec).clone())).ends_with("volume:shop_host"));
     let entry = check_entry(&world.state, &parse_rights("operate:shop"), web, &web.spec.template.container);
     assert!(entry.unwrap_err().0.ends_with("volume:shop_host"));
     let declare = |external| {

@@ -14,7 +14,7 @@ use wharf_cluster::{
     command::Command,
     ids::RequestId,
     model::{ServiceName, ServiceSpec},
-    state::State,
+    state::{State, derive_events},
 };
 
 /// Returns the error for a request that the client's rights or a quota do not allow.
@@ -84,6 +84,8 @@ impl Call {
             return Ok(Committed { index: view.index, reply: outcome.clone().map_err(WriteError::from)? });
         }
         self.check(&view.state, &command)?;
+        // The checks pass a command that would be rejected. It must not succeed unchecked in a later state.
+        derive_events(&view.state, &command).map_err(WriteError::Rejected)?;
         Ok(self.proposer.propose(Some(request), command).await?)
     }
 
