@@ -28,9 +28,9 @@ impl Criu {
             (directory.path().join("criu"), directory.path().display(), program.display());
         let text = format!(
             r#"#!/bin/sh
-[ ! -e "{flags}/fail-$1" ] || exit 1
-"{program}" "$@" || exit
+if [ -e "{flags}/fail-$1" ]; then status=1; else "{program}" "$@" || exit; fi
 while [ -e "{flags}/hold-$1" ]; do touch "{flags}/held"; sleep 0.05; done
+exit ${{status:-0}}
 "#
         );
         fs::write(&script, text).expect("a file can be written");
@@ -54,7 +54,7 @@ while [ -e "{flags}/hold-$1" ]; do touch "{flags}/held"; sleep 0.05; done
         self.set_flag(&format!("hold-{action}"));
     }
 
-    /// Waits until a run has done its work and is held.
+    /// Waits until a run is held. It has done its work, unless it is to fail.
     pub fn wait_until_held(&self) {
         wait_for("CRIU has run", 120, || self.directory.path().join("held").exists().then_some(()));
     }

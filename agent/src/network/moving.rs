@@ -9,7 +9,7 @@ use wharf_cluster::ids::TaskId;
 
 use super::NetworkError;
 
-/// Keeps the connections of a container alive during its move. All calls do nothing for a task that is not attached.
+/// Keeps the connections of a container alive during its move. Calls do nothing for a task that is not attached.
 #[async_trait]
 pub trait MovingNetwork: Send + Sync {
     /// Keeps all packets from entering or leaving a container, or lets them pass again. The kernel of a paused container would
@@ -19,12 +19,20 @@ pub trait MovingNetwork: Send + Sync {
     /// Returns the connections of a container to virtual IPs. Only its node knows which task each of them leads to.
     async fn list_connections(&self, task: TaskId) -> Result<Vec<ServiceConnection>, NetworkError>;
 
-    /// Makes the node forget the connections that a blocked container has opened, and then translate those in `connections`.
-    async fn replace_connections(
+    /// Makes the node forget these connections of a blocked container. It keeps the others, such as those to the outside.
+    async fn forget_connections(&self, connections: &[ServiceConnection]) -> Result<(), NetworkError>;
+
+    /// Makes the node translate these connections of a container, unless it does so already. Only the node on which the container
+    /// continues may do that: on any other one, the entries would spoil the packets between the container and a server there.
+    async fn add_connections(
         &self,
         task: TaskId,
         connections: &[ServiceConnection],
     ) -> Result<(), NetworkError>;
+
+    /// Routes the addresses of a container that has arrived to it. An agent that starts during the move routes them to the old
+    /// node.
+    async fn claim_routes(&self, task: TaskId) -> Result<(), NetworkError>;
 
     /// Gives a container those of `addresses` that it lacks, without routes, or takes them away again. A socket can be restored
     /// only while its address exists.

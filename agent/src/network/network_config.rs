@@ -129,6 +129,15 @@ pub(super) enum Step {
     AddAddress(u32, NetworkConfig, PeerNode, Ipv4Addr),
 }
 
+impl Step {
+    /// Returns whether this step removes the route to an address that gets another route in `desired`.
+    pub(super) fn is_replaced_in(&self, desired: &NetworkConfigs) -> bool {
+        let Step::RemoveAddress(vni, _, _, address) = self else { return false };
+        let mut peers = desired.get(vni).into_iter().flat_map(|network| network.peers.values());
+        peers.any(|peer| peer.fixed_addresses.contains(address))
+    }
+}
+
 /// Returns the steps from the observed to the desired configuration, in the order in which they must run.
 pub(super) fn list_steps(desired: &NetworkConfigs, observed: &NetworkConfigs) -> Vec<Step> {
     let mut steps = Vec::new();

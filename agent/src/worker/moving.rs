@@ -2,7 +2,7 @@
 //! `agent.proto` has the rule by which only one node lets a moved container run.
 //!
 //! * `job`: takes the steps that the leader requests; `parts`: the files that it copies; `pages`, `page_stream`: omit unchanged
-//!   memory
+//!   memory; `warm_memory`: shortens the pauses
 //! * `departure`: holds and saves a container on its old node; `arrival`: restores and releases it on its new node
 //! * `checkpoints`: `docker checkpoint`
 
@@ -13,6 +13,7 @@ mod job;
 mod page_stream;
 mod pages;
 mod parts;
+mod warm_memory;
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -2,6 +2,7 @@
 
 mod encrypted;
 mod ipv6;
+mod moving;
 mod refusals;
 mod udp;
 

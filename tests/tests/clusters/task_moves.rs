@@ -12,7 +12,8 @@ fn start_cluster(agents: u8) -> (Cluster, Criu) {
     (Cluster::start_with(options), criu)
 }
 
-/// Returns a stack with Redis, and a client that counts there through a single connection to the service's virtual IP.
+/// Returns a stack with Redis, and a client that counts there through a single connection to the service's virtual IP. The client
+/// sends its requests faster than they are answered, so each side keeps sending while the other one is paused.
 fn create_stack(image: &str) -> String {
     format!(
         r#"name: shop
@@ -25,7 +26,7 @@ services:
     volumes: ["data:/data"]
   client:
     image: {image}
-    command: [sh, -c, "while echo INCR orders; do usleep 50000; done | nc db 6379"]
+    command: [sh, -c, "while echo BLPOP none 0.1; echo INCR orders; do usleep 40000; done | nc db 6379"]
     depends_on: {{db: {{condition: service_healthy}}}}
     restart: "no"
     stop_signal: SIGKILL
@@ -42,6 +43,8 @@ fn wait_for_numbers(read: impl Fn() -> String) -> usize {
     let parse = || -> Vec<String> {
         read()
             .lines()
+            // This is the answer of Redis to BLPOP.
+            .filter(|line| !line.contains("*-1"))
             .map(|line| line.trim_end().rsplit([' ', ':']).next().unwrap_or_default().to_owned())
             .collect()
     };
@@ -83,12 +86,25 @@ fn a_database_and_its_client_keep_their_connection_through_moves_and_failures() 
     ]);
     assert!(names.contains("Name:"), "{names}");
 
-    // The task stays if its restore fails, or if one of the three programs is killed while the task exists twice.
-    criu.fail("restore");
-    let (_, error) = cluster.run_err(&["move", "shop/client", "--to", third]);
-    assert!(error.contains(&format!("stays on {}", client.node)) && error.contains("CRIU failed"), "{error}");
-    criu.reset();
-    wait_for_answers(&cluster);
+    // The client stays if its restore fails. The answers to it meanwhile reach its old node, or stay on the new one.
+    for to in [&*db.node, third] {
+        criu.fail("restore");
+        criu.hold("restore");
+        let mut command = cluster.client_command(&["move", "shop/client", "--to", to]);
+        let moving = command.stderr(Stdio::piped()).spawn().unwrap();
+        criu.wait_until_held();
+        let count_answers = || redis(&cluster, "-n 0 get orders").trim().parse::<u32>().unwrap();
+        let before = count_answers();
+        wait_until("Redis answers the paused client", 60, count_answers, |count| *count > before + 2);
+        criu.reset();
+        let error = String::from_utf8(moving.wait_with_output().unwrap().stderr).unwrap();
+        let is_expected =
+            error.contains(&format!("stays on {}", client.node)) && error.contains("CRIU failed");
+        assert!(is_expected, "{error}");
+        wait_for_answers(&cluster);
+    }
+
+    // The database stays if one of the three programs is killed while the task exists twice.
     let index = |node: &str| usize::from(node.as_bytes()[1] - b'1');
     for killed in [None, Some(index(third)), Some(index(&client.node))] {
         criu.hold("restore");

@@ -73,8 +73,14 @@ impl Router {
     /// because they may still be in use, and the next call tries again.
     pub(super) async fn detach_task(&self, task: TaskId) -> Result<(), NetworkError> {
         let Some(attached) = self.state.lock().begin_removal(task, self.node) else { return Ok(()) };
-        self.disconnect_task(task, &attached).await?;
+        // This comes first, so that packets to a task on another node are never rejected for lack of a route.
         self.restore_peer_routes(&attached).await;
+        if self.state.lock().view().tasks.contains_key(&task) {
+            // The task runs on another node. Its closed sockets here keep the namespace alive for a while, and with it the routes
+            // to its link.
+            self.netlink.delete_link(&format!("{LINK_PREFIX}{task}")).await?;
+        }
+        self.disconnect_task(task, &attached).await?;
         self.state.lock().release(task);
         self.released.notify_waiters();
         Ok(())

@@ -93,7 +93,7 @@ impl Router {
     }
 
     /// Changes a container's addresses and routes, and removes addresses that are no longer used.
-    async fn update_addresses(
+    pub(super) async fn update_addresses(
         &self,
         task: TaskId,
         attached: &Attachment,

@@ -8,6 +8,7 @@ use std::path::Path;
 use std::process::Output;
 
 use async_trait::async_trait;
+use futures::{StreamExt, stream};
 use nix::sched::{CloneFlags, setns};
 use tokio::process::Command;
 use wharf_cluster::ids::TaskId;
@@ -42,7 +43,9 @@ const DEFAULT_ICMP_INTERVAL: &str = "1000";
 /// Seconds for which the kernel remembers an idle connection by default.
 const CONNECTION_TIMEOUT: &str = "432000";
 /// Number of attempts to add a connection. Each packet of its server creates an entry that is in the way.
-const INSERT_ATTEMPTS: usize = 20;
+const INSERT_ATTEMPTS: usize = 50;
+/// Number of connections that are added at the same time.
+const PARALLEL_INSERTS: usize = 8;
 
 #[async_trait]
 impl MovingNetwork for Router {
@@ -52,12 +55,7 @@ impl MovingNetwork for Router {
     }
 
     async fn list_connections(&self, task: TaskId) -> Result<Vec<ServiceConnection>, NetworkError> {
-        let mut connections = Vec::new();
-        for address in self.list_addresses(task) {
-            let listed = run_conntrack(&format!("-L -p tcp -s {address}")).await?;
-            check_conntrack(&listed)?;
-            connections.extend(String::from_utf8_lossy(&listed.stdout).lines().filter_map(parse_connection));
-        }
+        let mut connections = list_translated(&self.list_addresses(task)).await?;
         // Others are connections to published ports, or to a network that the container has left.
         let state = self.state.lock();
         let is_virtual_ip = |address: IpAddr| {
@@ -70,21 +68,37 @@ impl MovingNetwork for Router {
         Ok(connections)
     }
 
-    async fn replace_connections(
+    async fn forget_connections(&self, connections: &[ServiceConnection]) -> Result<(), NetworkError> {
+        let paths: BTreeSet<_> = connections
+            .iter()
+            .map(|connection| (connection.client.ip(), connection.service.ip(), connection.task))
+            .collect();
+        for (client, service, task) in paths {
+            // This fails if there are no entries.
+            run_conntrack(&format!("-D -p tcp -s {client} -d {service} --reply-src {task}")).await?;
+        }
+        Ok(())
+    }
+
+    async fn add_connections(
         &self,
         task: TaskId,
         connections: &[ServiceConnection],
     ) -> Result<(), NetworkError> {
-        let addresses = self.list_addresses(task);
-        for address in &addresses {
-            // This fails if there are no entries.
-            run_conntrack(&format!("-D -p tcp -s {address}")).await?;
-        }
-        for connection in connections.iter().filter(|connection| addresses.contains(&connection.client.ip()))
-        {
-            add_connection(connection).await?;
-        }
-        Ok(())
+        let mut addresses = self.list_addresses(task);
+        addresses.retain(|address| connections.iter().any(|connection| connection.client.ip() == *address));
+        let mut missing = connections.to_vec();
+        let known = list_translated(&addresses).await?;
+        missing
+            .retain(|connection| addresses.contains(&connection.client.ip()) && !known.contains(connection));
+        // The failure of one connection does not end the others.
+        let added = stream::iter(missing).map(add_connection).buffer_unordered(PARALLEL_INSERTS);
+        added.collect::<Vec<_>>().await.into_iter().collect()
+    }
+
+    async fn claim_routes(&self, task: TaskId) -> Result<(), NetworkError> {
+        let Some(attached) = self.find_attachment(task) else { return Ok(()) };
+        self.update_addresses(task, &attached, &[]).await
     }
 
     async fn lend_addresses(
@@ -128,22 +142,39 @@ pub(super) async fn set_blocked(namespace: &Path, is_blocked: bool) -> Result<()
     }
 }
 
+/// Returns the open connections from these addresses whose destination is translated.
+async fn list_translated(addresses: &BTreeSet<IpAddr>) -> Result<Vec<ServiceConnection>, NetworkError> {
+    let mut connections = Vec::new();
+    for address in addresses {
+        let listed = run_conntrack(&format!("-L -p tcp -s {address}")).await?;
+        check_conntrack(&listed)?;
+        connections.extend(String::from_utf8_lossy(&listed.stdout).lines().filter_map(parse_connection));
+    }
+    Ok(connections)
+}
+
 async fn add_connection(
-    ServiceConnection { client, service, task }: &ServiceConnection,
+    ServiceConnection { client, service, task }: ServiceConnection,
 ) -> Result<(), NetworkError> {
-    let (address, port, service_port) = (client.ip(), client.port(), service.port());
+    let server = SocketAddr::new(task, service.port());
+    let select = |from: SocketAddr, to: SocketAddr| {
+        format!("-p tcp -s {} -d {} --sport {} --dport {}", from.ip(), to.ip(), from.port(), to.port())
+    };
+    // If another entry is in the way, the kernel gives the client another port, and the server resets the connection. With
+    // `--src-nat`, the insertion fails instead.
     let insert = format!(
-        "-I -p tcp -s {address} -d {} --sport {port} --dport {service_port} --dst-nat {task} --state ESTABLISHED \
-         -u SEEN_REPLY,ASSURED -t {CONNECTION_TIMEOUT}",
-        service.ip()
+        "-I {} --dst-nat {task} --src-nat {client} --state ESTABLISHED -u SEEN_REPLY,ASSURED -t {CONNECTION_TIMEOUT}",
+        select(client, service)
     );
     let mut inserted = run_conntrack(&insert).await?;
-    for _ in 0..INSERT_ATTEMPTS {
+    // The server creates its entry again with each packet. The other two are left from earlier times, and are rare.
+    let obstacles = [(server, client), (client, server), (client, service)].into_iter();
+    for (from, to) in obstacles.chain(std::iter::repeat_n((server, client), INSERT_ATTEMPTS)) {
         if inserted.status.success() {
             break;
         }
-        run_conntrack(&format!("-D -p tcp -s {task} -d {address} --sport {service_port} --dport {port}"))
-            .await?;
+        // This fails if there is no such entry.
+        run_conntrack(&format!("-D {}", select(from, to))).await?;
         inserted = run_conntrack(&insert).await?;
     }
     check_conntrack(&inserted)

@@ -111,7 +111,7 @@ impl Router {
         self.reconcile_networks().await
     }
 
-    /// Routes the addresses of a detached task to the other nodes that have them. If the task has failed to move here, the routes
+    /// Routes the addresses of a task that is being detached to the other nodes that have them. If the task has failed to move here, the routes
     /// to its link have replaced those.
     pub(super) async fn restore_peer_routes(&self, attached: &Attachment) {
         let mut is_replaced = false;
@@ -167,7 +167,9 @@ impl Router {
             Err(error) => failure = Some(error),
         }
         for step in list_steps(&desired, &current) {
-            match self.run_step(&step).await {
+            // The route of an address that moves is replaced. Without one, its packets would be rejected for a moment.
+            let result = if step.is_replaced_in(&desired) { Ok(()) } else { self.run_step(&step).await };
+            match result {
                 Ok(()) => record_step(&mut current, &desired, step),
                 Err(error) => {
                     // A partly configured device is not recorded, so nothing would remove it later.

@@ -155,8 +155,10 @@ table inet {name} {{
     ip6 daddr ::1 tcp dport @idle_ports ct state new reject with tcp reset
   }}
   # The kernel limits the number of ICMP messages, but not that of TCP resets. A client that gets neither waits for a
-  # timeout.
+  # timeout. A connection also counts as new if only this node does not know it, as after the move of a container. It must
+  # survive a route that is late.
   chain reject_connection {{
+    tcp flags & syn == 0 drop
     meta l4proto tcp reject with tcp reset
     reject
   }}

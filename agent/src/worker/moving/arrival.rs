@@ -101,10 +101,6 @@ impl Runner {
             stored = worker.components.secrets.wait_for_files(&spec.files) => stored.map_err(to_text)?,
             () = Self::wait_until_stopping(&mut assignment) => return Err(ended()),
         }
-        // After a power failure, this node would otherwise start the program from its beginning.
-        if !self.record_single_start(task).await {
-            return Err("the node cannot write to its database".to_owned());
-        }
         self.claim_slot(task).await.then_some(()).ok_or_else(ended)
     }
 
@@ -141,15 +137,22 @@ impl Runner {
         let (network, checkpoints) = (worker.moving_network()?, worker.checkpoints()?);
         self.should_run().then_some(()).ok_or(ENDED)?;
         network.lend_addresses(id, &saved.addresses, true).await.map_err(to_text)?;
-        let (started, translated) = tokio::join!(
+        // Connections are added only when the move is complete. A node that cannot do that has to refuse it now.
+        let check_tracking = async {
+            match saved.connections.is_empty() {
+                true => Ok(()),
+                false => network.list_connections(id).await.map(drop),
+            }
+        };
+        let (started, checked) = tokio::join!(
             checkpoints
                 .restore(prepared.create_request(), Restore { directory, moved: Some(saved.started_at) }),
-            network.replace_connections(id, &saved.connections)
+            check_tracking
         );
         (self.started, self.prepared) = (Some(started.map_err(to_text)?), Some(prepared));
         (self.observed.container, self.observed.is_prepared) = (ObservedContainer::Running, true);
         self.never_started = false;
-        translated.and(network.lend_addresses(id, &saved.addresses, false).await).map_err(to_text)?;
+        checked.and(network.lend_addresses(id, &saved.addresses, false).await).map_err(to_text)?;
         // Should the machine restart, the next agent must know that the program has run. The controllers ignore this status
         // until the move is complete.
         self.report_arrival(saved);
@@ -173,9 +176,16 @@ impl Runner {
     async fn release_arrived(&mut self) {
         let (worker, id) = (self.worker.clone(), self.id);
         let release = async {
-            worker.moving_network()?.set_blocked(id, false).await.map_err(to_text)?;
+            let (network, saved) = (worker.moving_network()?, read_json::<SavedTask>(&self.arrival_file())?);
+            let (routed, translated) =
+                tokio::join!(network.claim_routes(id), network.add_connections(id, &saved.connections));
+            // There is no way back, so the container has to run even without them.
+            if let Err(error) = routed.and(translated) {
+                tracing::warn!(task = %id, %error, "a container that was moved here may lose connections");
+            }
+            network.set_blocked(id, false).await.map_err(to_text)?;
             worker.checkpoints()?.release(&id.to_string()).await.map_err(to_text)?;
-            read_json::<SavedTask>(&self.arrival_file())
+            Ok::<_, String>(saved)
         };
         let saved = match release.await {
             Ok(saved) => saved,

@@ -135,7 +135,7 @@ impl Worker {
         if hold.number.is_some() {
             // If a server is on this node, these entries would translate its answers a second time.
             write_json(&self.hold_file(task), &hold)?;
-            network.replace_connections(task, &[]).await.map_err(to_text)?;
+            network.forget_connections(&hold.connections).await.map_err(to_text)?;
         }
         let container = self.components.runtime.inspect(&task.to_string()).await.map_err(to_text)?;
         Ok(SavedTask {
@@ -191,10 +191,7 @@ impl Worker {
             resumed => resumed.map_err(to_text),
         };
         let network = self.moving_network()?;
-        let translated = match hold.connections.is_empty() {
-            true => Ok(()),
-            false => network.replace_connections(task, &hold.connections).await,
-        };
+        let translated = network.add_connections(task, &hold.connections).await;
         resumed.and(network.set_blocked(task, false).await.and(translated).map_err(to_text))
     }
 

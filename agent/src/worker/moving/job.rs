@@ -18,6 +18,7 @@ use wharf_proto::v1::{OpenTaskMove, StreamData, TaskPart, VolumeReply};
 
 use super::page_stream::FirstPages;
 use super::parts::{FULL_CHECKPOINT, Parts, create_private_dir, sync_file_system};
+use super::warm_memory::WarmMemory;
 use super::{ArrivalStep, CLEANUP_TIMEOUT, MoveClaim, pages, run_blocking, to_text};
 use crate::worker::standalone::requests::ContainerRequest;
 use crate::worker::steps::cleanup::remove_dir;
@@ -33,6 +34,8 @@ struct Job {
     parts: Arc<Mutex<Parts>>,
     /// On the old node: the memory of the first checkpoint.
     first: Option<Arc<FirstPages>>,
+    /// On the new node: memory that is freed just before the restore.
+    warm_memory: Option<WarmMemory>,
     /// Set once this node may get the task.
     is_restored: bool,
 }
@@ -56,6 +59,7 @@ impl Worker {
             sender,
             parts,
             first: None,
+            warm_memory: None,
             is_restored: false,
         };
         let result = job.run(stream).await;
@@ -118,7 +122,7 @@ impl Job {
             }
             Some(Step::StartCopy(bytes)) => self.use_parts(move |parts| parts.start_copy(bytes)).await?,
             Some(Step::Updates(updates)) => self.use_parts(|parts| parts.apply_updates(updates)).await?,
-            Some(Step::Sync(_)) => self.use_parts(|parts| parts.sync()).await?,
+            Some(Step::Sync(_)) => self.sync_part().await?,
             Some(Step::AcceptMove(accept)) => {
                 self.use_parts(move |parts| parts.finish_copy(&accept.digest)).await?;
             }
@@ -151,6 +155,9 @@ impl Job {
             }
             MoveStep::SaveFirst(_) => {
                 let directory = self.find_part(TaskPart::FirstCheckpoint);
+                // The file needs this memory in the kernel's cache. Without it, the pause only takes longer.
+                let size = worker.components.runtime.stats(&task.to_string()).await.map_err(to_text)?.memory;
+                let _ = run_blocking(move || WarmMemory::allocate(size).map(drop)).await;
                 worker.hold(task, None).await?;
                 worker.save_for_move(task, &directory).await?;
                 worker.end_hold(task).await;
@@ -164,6 +171,8 @@ impl Job {
             MoveStep::SaveLast(_) => self.save_last().await?,
             MoveStep::CheckFrozen(_) => worker.check_still_held(task).await?,
             MoveStep::Restore(_) => {
+                let memory = self.warm_memory.take();
+                tokio::task::spawn_blocking(move || drop(memory));
                 self.arrive(ArrivalStep::Restore(self.find_part(TaskPart::LastCheckpoint))).await?;
                 // The old node deletes its files as soon as the move is complete.
                 self.sync().await?;
@@ -172,6 +181,16 @@ impl Job {
         }
         tracing::debug!(%task, step = name, duration = ?start.elapsed(), "took a step of a move");
         Ok(0)
+    }
+
+    /// Writes the selected part to the disk. For the first checkpoint, this is the last step before the pause.
+    async fn sync_part(&mut self) -> Result<(), String> {
+        let size = self.parts.lock().first_checkpoint_size.take();
+        let warm = run_blocking(move || size.map(WarmMemory::allocate).transpose());
+        let (synced, warm) = tokio::join!(self.use_parts(|parts| parts.sync()), warm);
+        // Without this memory, the restore only takes longer.
+        self.warm_memory = warm.ok().flatten().or(self.warm_memory.take());
+        synced
     }
 
     async fn save_last(&mut self) -> Result<(), String> {

@@ -30,6 +30,8 @@ pub(super) struct Parts {
     directory: PathBuf,
     scanners: BTreeMap<TaskPart, Scanner>,
     replicas: BTreeMap<TaskPart, Replica>,
+    /// On the new node: the size of the first checkpoint in bytes, from the start of its copy until it is taken.
+    pub(super) first_checkpoint_size: Option<u64>,
 }
 
 impl Worker {
@@ -76,6 +78,9 @@ impl Parts {
         let parent = self.directory.parent().ok_or_else(wrong_order_error)?;
         create_private_dir(parent)?;
         check_free_space(parent, bytes)?;
+        if self.selected == TaskPart::FirstCheckpoint {
+            self.first_checkpoint_size = Some(bytes);
+        }
         self.replicas.insert(self.selected, Replica::create(self.directory.clone())?);
         Ok(())
     }

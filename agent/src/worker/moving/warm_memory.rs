@@ -1,0 +1,56 @@
+//! Prepares memory for a checkpoint or a restore while the container still runs. The host of a virtual machine supplies each page
+//! at its first use, which takes longer than CRIU's own work. The kernel hands out first those pages that were freed last.
+
+use std::io;
+
+use super::page_stream::page_size;
+
+/// Number of bytes that are prepared at a time. The kernel can take all others back, so they cause no lack of memory.
+const CHUNK_SIZE: usize = 16 << 20;
+
+/// Pages that were used once. They are freed when this is dropped.
+pub(super) struct WarmMemory {
+    address: usize,
+    length: usize,
+}
+
+impl WarmMemory {
+    /// Uses at least this number of bytes. Blocks.
+    pub(super) fn allocate(bytes: u64) -> io::Result<Self> {
+        let length =
+            usize::try_from(bytes.max(1)).ok().and_then(|bytes| bytes.checked_next_multiple_of(CHUNK_SIZE));
+        let length = length.ok_or(io::ErrorKind::OutOfMemory)?;
+        let (access, flags) = (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_PRIVATE | libc::MAP_ANONYMOUS);
+        // SAFETY: the kernel chooses an unused address.
+        let start = unsafe { libc::mmap(std::ptr::null_mut(), length, access, flags, -1, 0) };
+        if start == libc::MAP_FAILED {
+            return Err(io::Error::last_os_error());
+        }
+        let memory = WarmMemory { address: start as usize, length };
+        // Huge pages are freed much faster. A kernel without them uses small ones.
+        let _ = memory.advise(0, length, libc::MADV_HUGEPAGE);
+        // The agent starts programs meanwhile.
+        memory.advise(0, length, libc::MADV_DONTFORK)?;
+        for chunk in (0..length).step_by(CHUNK_SIZE) {
+            for page in (chunk..chunk + CHUNK_SIZE).step_by(page_size()) {
+                // SAFETY: the byte is in the writable range that was mapped above.
+                unsafe { start.cast::<u8>().add(page).write_volatile(1) };
+            }
+            memory.advise(chunk, CHUNK_SIZE, libc::MADV_FREE)?;
+        }
+        Ok(memory)
+    }
+
+    fn advise(&self, offset: usize, length: usize, advice: i32) -> io::Result<()> {
+        // SAFETY: all callers name a part of this range, whose content nobody reads.
+        let result = unsafe { libc::madvise((self.address + offset) as *mut libc::c_void, length, advice) };
+        if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+    }
+}
+
+impl Drop for WarmMemory {
+    fn drop(&mut self) {
+        // SAFETY: this is the range that `allocate` has got, and nothing refers to it.
+        unsafe { libc::munmap(self.address as *mut libc::c_void, self.length) };
+    }
+}
