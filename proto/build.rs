@@ -14,6 +14,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".wharf.v1.Task.listed")
         // These messages contain passwords. src/convert implements `Debug` without them.
         .skip_debug([".wharf.v1.RegistryLogin", ".wharf.v1.OpenRepository", ".wharf.v1.CsiCall"])
+        .skip_debug([".wharf.v1.AuthenticateRequest", ".wharf.v1.IdentityToken"])
         // `wharf` can print messages as JSON.
         .type_attribute(".wharf.v1", "#[derive(serde::Serialize)] #[serde(rename_all = \"snake_case\")]")
         // Users' scripts read the field under this name.

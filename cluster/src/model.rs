@@ -70,7 +70,7 @@ pub use network::{
 };
 pub use node::{Availability, CgroupMode, Node, NodeDescription, NodeState, NodeStatus, Platform};
 pub use placement::{Comparison, Constraint, NodeProperty, Placement, Preference, Strategy};
-pub use provider::{LoginRule, Provider};
+pub use provider::{GITHUB_ISSUER, JOB_OWNER_CLAIMS, LoginRule, Provider};
 pub use published_port::{PortBinding, PublishedPort};
 pub use registry::{
     DOCKER_HUB, Registry, RegistryLogin, explicit_registry, image_registry, qualify_image_name,

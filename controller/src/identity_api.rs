@@ -1,4 +1,5 @@
-//! Issues certificates: with a join token for a new member, with the current certificate for a renewal.
+//! Issues certificates: with a join token for a new member, with the current certificate for a renewal. [`login`] handles
+//! those of accounts.
 
 use std::{sync::Arc, time::SystemTime};
 
@@ -11,6 +12,7 @@ use crate::{
         convert_role, derive_join_request_id, list_tokens, load_authority, renew_certificate,
         sign_certificate,
     },
+    login::{self, ProviderKeys},
     propose::{Committed, WriteError},
 };
 use wharf_cluster::{
@@ -24,7 +26,8 @@ use wharf_identity::{Identity, Leaf, Role, SubjectName, VaultKey as Key, check_t
 use wharf_proto::{
     convert::parse_join_role,
     v1::{
-        JoinRequest, JoinResponse, RenewRequest, RenewResponse, VaultKey,
+        AuthenticateRequest, AuthenticateResponse, JoinRequest, JoinResponse, ListProvidersRequest,
+        ListProvidersResponse, RenewRequest, RenewResponse, VaultKey,
         identity_api_server::{IdentityApi, IdentityApiServer},
     },
 };
@@ -34,16 +37,17 @@ const MAX_NAME: usize = 253;
 /// Largest number of names in a registry's certificate.
 const MAX_NAMES: usize = 32;
 
-/// Handles join and renewal requests.
+/// Handles joins, logins and renewals.
 pub struct IdentityService {
     core: Arc<Core>,
+    provider_keys: ProviderKeys,
 }
 
 impl IdentityService {
     /// Creates the gRPC service.
     #[must_use]
     pub fn server(core: Arc<Core>) -> IdentityApiServer<Self> {
-        IdentityApiServer::new(IdentityService { core })
+        IdentityApiServer::new(IdentityService { core, provider_keys: ProviderKeys::default() })
     }
 
     /// Adds a member to the cluster, and signs its certificate.
@@ -225,6 +229,15 @@ impl IdentityApi for IdentityService {
             .cloned()
             .ok_or_else(|| Status::unauthenticated("only the holder of a certificate can renew it"))?;
         let state = self.core.read_latest().await?.state;
+        if leaf.identity.role == Role::User {
+            return login::renew_certificate(
+                &self.core,
+                &state,
+                &leaf.identity.id,
+                &request.get_ref().csr_pem,
+            )
+            .map(Response::new);
+        }
         if let Err(rejection) = check_member(&state, &leaf) {
             tracing::warn!(remote = %caller.remote_address(), identity = %leaf.identity, "rejected the renewal of a removed member's certificate");
             return Err(rejection);
@@ -233,6 +246,24 @@ impl IdentityApi for IdentityService {
         let cert_pem = renew_certificate(&authority, &self.core.timings, &request.get_ref().csr_pem, &leaf)?;
         tracing::info!(identity = %leaf.identity, "renewed a certificate");
         Ok(Response::new(RenewResponse { cert_pem, ca_pem: authority.certificate_pem().to_owned() }))
+    }
+
+    async fn authenticate(
+        &self,
+        request: Request<AuthenticateRequest>,
+    ) -> Result<Response<AuthenticateResponse>, Status> {
+        let address = Caller::from_extensions(&request)?.remote_address();
+        login::authenticate(&self.core, &self.provider_keys, address, request.get_ref())
+            .await
+            .map(Response::new)
+    }
+
+    async fn list_providers(
+        &self,
+        _: Request<ListProvidersRequest>,
+    ) -> Result<Response<ListProvidersResponse>, Status> {
+        let state = self.core.read_latest().await?.state;
+        Ok(Response::new(ListProvidersResponse { providers: login::list_providers(&state) }))
     }
 
     /// Saves the key that encrypts secrets if the leader sends one, and returns this controller's copy. Any key

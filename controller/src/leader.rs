@@ -49,6 +49,7 @@ pub(crate) async fn run(core: Arc<Core>, stop: CancellationToken) {
         let sessions = core.dispatcher.start_term(&core, current.term, &mut loops);
         loops.spawn(backups::run(core.clone(), sessions.clone()));
         loops.spawn(crate::csi::run(core.clone(), sessions.clone()));
+        loops.spawn(crate::login::cleanup::run(core.clone()));
         loops.spawn(members::run(core.clone()));
         loops.spawn(orchestrate::run(core.clone()));
         loops.spawn(reachability::run(core.clone(), sessions.clone()));

@@ -3,6 +3,7 @@
 //! * [`raft`]: the replicated log; [`replica`]: the state machine on it; [`propose`]: writes
 //! * [`gate`]: access control, and forwarding of calls to the leader; `control_api`, `agent_api`, `identity_api`,
 //!   `registry_api`: gRPC services
+//! * `login`: certificates for codes, tokens and identity tokens
 //! * [`transport`]: connections between controllers
 //! * [`leader`]: tasks of the leader: orchestrators, scheduler, membership, agent sessions
 //! * `volume_jobs`: moves, snapshots, backups and restores of volumes, which the leader has agents do
@@ -23,6 +24,7 @@ mod identity_api;
 pub mod keys;
 pub mod leader;
 pub mod leadership;
+mod login;
 pub mod peer_status;
 pub mod program;
 pub mod propose;

@@ -1,6 +1,7 @@
 //! Command line of `wharf`: commands, options and their help texts.
 
 mod access;
+mod auth;
 mod backup;
 mod cluster;
 mod command;
@@ -21,6 +22,10 @@ mod volume;
 
 pub use access::{
     AuthCommand, CanI, GroupCommand, PermitCommand, QuotaCommand, RoleChanges, SetQuota, UserCommand,
+};
+pub use auth::{
+    AccessTokenCommand, AuthLogin, Expiry, GivenRoles, Invitation, ProviderCommand, ProviderSettings,
+    RuleCommand,
 };
 pub use backup::{Backup, InspectFormat, Restore};
 pub use cluster::{ContextCommand, ControllerCommand, NodeCommand, TokenCommand, TokenRole};

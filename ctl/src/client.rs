@@ -2,9 +2,10 @@
 
 use crate::{
     certificate_renewal::CertificateRenewal,
-    contexts::Contexts,
+    contexts::{Contexts, DEFAULT_CONTEXT},
     controller_addresses::AddressUpdate,
     failure::{FAILED, Failure, Result, UNREACHABLE, format_error},
+    login::{EnvironmentLogin, GlobalOptions, list_addresses},
 };
 use std::{
     error::Error as _,
@@ -18,7 +19,7 @@ use tokio::{
     time::{Instant, sleep, timeout, timeout_at},
 };
 use tonic::{Code, Response, Status, transport::Channel};
-use wharf_identity::{Connected, Credentials, CredentialsCell, DialError, Dialer};
+use wharf_identity::{ClientContext, Connected, CredentialsCell, DialError, Dialer, Role};
 use wharf_proto::v1::{GetRequest, Kind, Object, control_api_client::ControlApiClient, object};
 
 /// Delay before the first retry. It doubles with each retry, up to [`MAX_RETRY_DELAY`].
@@ -45,15 +46,27 @@ pub struct Client {
     dialer: Dialer,
     state: Mutex<ConnectionState>,
     /// Timeout of a call, including its retries.
-    timeout: Duration,
-    /// Name of the context.
+    pub timeout: Duration,
+    origin: Origin,
+    /// Name of the context, or of the variable that replaces it.
     pub context: String,
-    /// Credentials of the context.
-    pub credentials: Credentials,
+    /// Current credentials.
+    pub credentials: CredentialsCell,
     /// Registry of the context.
     pub registry: Option<String>,
 }
 
+/// Origin of a client's certificate.
+enum Origin {
+    /// Context whose certificate renews itself.
+    Context,
+    /// Context that `wharf auth login` has saved for some hours.
+    SavedLogin,
+    /// Login that the client repeats when necessary.
+    Environment(EnvironmentLogin),
+}
+
+#[derive(Default)]
 struct ConnectionState {
     /// Connection in use, unless it is known to be broken.
     connection: Option<Connected>,
@@ -87,9 +100,11 @@ impl Client {
         let name = contexts.select(context)?;
         let context = contexts.load(&name)?;
         let credentials = context.credentials().map_err(|error| Failure::failed(format_error(&error)))?;
-        // Only removes the entry from the loaded copy of the settings, and not from the file.
-        let registry = contexts.settings()?.registries.remove(&name);
-        let pending_renewal = credentials.is_past_half_life(SystemTime::now()).then(|| CertificateRenewal {
+        let settings = contexts.settings()?;
+        let registry = settings.registries.get(&name).cloned();
+        let origin = settings.find_login(&name, &credentials).map_or(Origin::Context, |_| Origin::SavedLogin);
+        let is_due = matches!(origin, Origin::Context) && credentials.is_past_half_life(SystemTime::now());
+        let pending_renewal = is_due.then(|| CertificateRenewal {
             contexts: contexts.clone(),
             context: name.clone(),
             credentials: credentials.clone(),
@@ -100,14 +115,75 @@ impl Client {
         } else {
             (controllers.to_vec(), None)
         };
-        let dialer = Dialer::new(addresses, CredentialsCell::new(credentials.clone()));
+        let credentials = CredentialsCell::new(credentials);
+        let dialer = Dialer::new(addresses, credentials.clone());
         let state = Mutex::new(ConnectionState {
             connection: None,
             pending_address_update,
             pending_renewal,
             running_updates: JoinSet::new(),
         });
-        Ok(Client { dialer, state, timeout, context: name, credentials, registry })
+        Ok(Client { dialer, state, timeout, origin, context: name, credentials, registry })
+    }
+
+    /// Returns a client with the login that the environment requests. It reads and writes no file.
+    ///
+    /// # Errors
+    /// If the variables are invalid, or the login fails.
+    pub async fn log_in(options: GlobalOptions<'_>) -> Result<Self> {
+        let login = EnvironmentLogin::read(options)?;
+        let logged_in = login.log_in().await?;
+        let addresses = if options.controllers.is_empty() {
+            list_addresses(&login.client, &logged_in)
+        } else {
+            options.controllers.to_vec()
+        };
+        let credentials = CredentialsCell::new(logged_in.credentials);
+        Ok(Client {
+            dialer: Dialer::new(addresses, credentials.clone()),
+            state: Mutex::default(),
+            timeout: options.timeout,
+            context: login.variable.to_owned(),
+            credentials,
+            registry: login.client.cluster.registry.clone(),
+            origin: Origin::Environment(login),
+        })
+    }
+
+    /// Returns the addresses and credentials of this client as a context.
+    pub fn to_context(&self) -> ClientContext {
+        let name =
+            if matches!(self.origin, Origin::Environment(_)) { DEFAULT_CONTEXT } else { &self.context };
+        ClientContext::new(name, self.addresses(), &self.credentials.get())
+    }
+
+    /// Repeats a login of the environment after half of its time. Fails if the certificate of an account has expired.
+    async fn keep_logged_in(&self) -> Result<()> {
+        // The lock lets parallel calls share one login.
+        let mut state = self.state.lock().await;
+        let (current, now) = (self.credentials.get(), SystemTime::now());
+        let advice = match &self.origin {
+            Origin::Environment(login) if current.is_past_half_life(now) => {
+                match login.log_in().await {
+                    Ok(logged_in) => {
+                        self.credentials.set(logged_in.credentials);
+                        // A connection keeps the certificate with which it was opened. Its streams continue.
+                        state.connection = None;
+                    }
+                    Err(failure) if current.is_expired(now) => return Err(failure),
+                    // The current certificate still serves, and the next call tries again.
+                    Err(_) => {}
+                }
+                return Ok(());
+            }
+            _ if current.identity().role != Role::User || !current.is_expired(now) => return Ok(()),
+            Origin::Context => "ask an admin for a new code (wharf user reset), and run",
+            Origin::SavedLogin | Origin::Environment(_) => "run",
+        };
+        let (context, end) = (&self.context, humantime::format_rfc3339_seconds(current.not_after()));
+        Err(Failure::failed(format!(
+            "the login of context {context} expired at {end}; {advice}: wharf auth login --context {context}"
+        )))
     }
 
     /// Sends a write. The request must contain an id from [`request_id`], so that the cluster applies the write only
@@ -180,6 +256,9 @@ impl Client {
     where
         F: Future<Output = std::result::Result<Response<T>, Status>>,
     {
+        let logged_in = self.keep_logged_in().await;
+        logged_in
+            .map_err(|failure| AttemptError { is_retryable: failure.exit_code == UNREACHABLE, failure })?;
         let connection = self.connect().await.map_err(|error| {
             // Another attempt would have the same expired certificate, or still no address.
             let is_retryable = !matches!(error, DialError::Expired { .. } | DialError::NoAddress);

@@ -22,10 +22,11 @@ pub use image::{build::ProgressMode, parse_target};
 pub use queries::get::proto_kind;
 
 use crate::{
-    cli::{Cli, Command, Config, ImageCommand},
+    cli::{AuthCommand, Cli, Command, Config, ContextCommand, ImageCommand},
     client::Client,
     completion,
     failure::Result,
+    login::{EnvironmentLogin, GlobalOptions},
     output, suggestions,
 };
 use confirm::confirm;
@@ -38,16 +39,27 @@ use wharf_cluster::model::FileKind;
 /// If the command fails.
 pub(crate) async fn run(cli: Cli) -> Result<()> {
     let (call_timeout, wait_timeout, given_timeout) = (cli.call_timeout(), cli.wait_timeout(), cli.timeout);
+    let options = GlobalOptions {
+        context: cli.context.as_deref(),
+        controllers: &cli.controller,
+        timeout: call_timeout,
+    };
     let client = OnceCell::new();
+    // Some commands continue without a cluster, so the failure of a login waits until they need the client.
+    let mut login_failure = None;
+    if options.context.is_none() && EnvironmentLogin::is_requested() && may_use_cluster(&cli.command) {
+        login_failure = Client::log_in(options).await.map(|opened| client.get_or_init(|| opened)).err();
+    }
     // The client is created when a command first needs it, because some commands also work without a cluster.
     let open_client = || match client.get() {
         Some(client) => Ok(client),
         None => {
+            login_failure.clone().map_or(Ok(()), Err)?;
             let opened = Client::open(cli.context.as_deref(), &cli.controller, call_timeout)?;
             Ok(client.get_or_init(|| opened))
         }
     };
-    let result = execute(cli.command, &open_client, wait_timeout, given_timeout).await;
+    let result = execute(cli.command, &open_client, options, wait_timeout, given_timeout).await;
     let Some(client) = client.get() else { return result };
     let result = match result {
         Err(failure) => Err(suggestions::add_suggestion(client, failure).await),
@@ -57,11 +69,25 @@ pub(crate) async fn run(cli: Cli) -> Result<()> {
     result
 }
 
+/// Returns whether a command may need the client. The others do not wait for a login that the environment requests.
+fn may_use_cluster(command: &Command) -> bool {
+    match command {
+        Command::Context(command) => matches!(command, ContextCommand::Docker { name: None, .. }),
+        Command::Config(Config { stored: None, .. })
+        | Command::Auth(AuthCommand::Login(_))
+        | Command::Completion { .. }
+        | Command::Complete { .. }
+        | Command::Version => false,
+        _ => true,
+    }
+}
+
 /// Runs a command. `open_client` returns the client and creates it if necessary. `given_timeout` is the value of
 /// `--timeout`, and `wait_timeout` the time for which commands wait for tasks: the same value, or a default.
 async fn execute<'a>(
     command: Command,
     open_client: impl Fn() -> Result<&'a Client> + Copy,
+    options: GlobalOptions<'_>,
     wait_timeout: Duration,
     given_timeout: Option<Duration>,
 ) -> Result<()> {
@@ -115,14 +141,14 @@ async fn execute<'a>(
         Command::Group(command) => access::groups::run(open_client()?, command).await,
         Command::Permit(command) => access::permits::run(open_client()?, command).await,
         Command::Quota(command) => access::quotas::run(open_client()?, command).await,
-        Command::Auth(command) => access::run_auth(open_client, command).await,
-        Command::Context(command) => cluster::context::run(command).await,
+        Command::Auth(command) => access::run_auth(open_client, options, command).await,
+        Command::Context(command) => cluster::context::run(open_client, command).await,
         Command::Events(args) => queries::events::print_events(open_client()?, args).await,
         Command::Completion { shell } => completion::print_script(shell),
         Command::Complete { words } => completion::complete(words).await,
         Command::Shortcut(shortcut) => {
             // An async function can only call itself through a box.
-            Box::pin(execute(shortcut.expand(), open_client, wait_timeout, given_timeout)).await
+            Box::pin(execute(shortcut.expand(), open_client, options, wait_timeout, given_timeout)).await
         }
         Command::Version => output::print_line(concat!("wharf ", env!("CARGO_PKG_VERSION"))),
     }

@@ -1,5 +1,5 @@
 //! Contexts: the clusters that the user can connect to. The configuration directory has a file for each context in
-//! `contexts/`, and `settings.json` with the current context and the registry of each context.
+//! `contexts/`, and `settings.json` with the current context, and the registry and the login of each context.
 
 use crate::failure::{Failure, Result, format_error};
 use serde::{Deserialize, Serialize};
@@ -10,10 +10,10 @@ use std::{
 };
 use wharf_compose::find_similar;
 use wharf_files::{Durability, write_atomically};
-use wharf_identity::ClientContext;
+use wharf_identity::{ClientContext, Credentials};
 
 /// Name of the context that is used if none is selected.
-const DEFAULT_CONTEXT: &str = "default";
+pub const DEFAULT_CONTEXT: &str = "default";
 
 /// Content of `settings.json`.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -23,6 +23,25 @@ pub struct Settings {
     pub current: Option<String>,
     /// Registry of each context, as HOST:PORT. Images whose names contain no registry are pushed there.
     pub registries: BTreeMap<String, String>,
+    /// Logins of the contexts whose certificates do not renew themselves.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub logins: BTreeMap<String, SavedLogin>,
+}
+
+/// Origin of a certificate that lasts some hours.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct SavedLogin {
+    /// Id in the certificate. The context may have got another certificate since.
+    pub account: String,
+    /// Name of the provider; `None` for a token.
+    pub provider: Option<String>,
+}
+
+impl Settings {
+    /// Returns the login from which a context has these credentials.
+    pub fn find_login(&self, context: &str, credentials: &Credentials) -> Option<&SavedLogin> {
+        self.logins.get(context).filter(|login| login.account == credentials.identity().id)
+    }
 }
 
 /// Contexts in the configuration directory.
@@ -85,6 +104,14 @@ impl Contexts {
         Ok(names)
     }
 
+    /// Returns whether a context exists.
+    ///
+    /// # Errors
+    /// If the name is invalid.
+    pub fn contains(&self, name: &str) -> Result<bool> {
+        Ok(self.path(name)?.exists())
+    }
+
     /// Reads a context.
     ///
     /// # Errors
@@ -131,6 +158,7 @@ impl Contexts {
                 other?;
                 self.update_settings(|settings| {
                     settings.registries.remove(name);
+                    settings.logins.remove(name);
                     if settings.current.as_deref() == Some(name) {
                         settings.current = None;
                     }
@@ -157,7 +185,7 @@ impl Contexts {
         }
         match names.len() {
             0 => Err(Failure::usage(
-                "no context exists; add the file that wharf-controller --bootstrap created: wharf context add FILE",
+                "no context exists; log in with wharf auth login, or add the file that wharf-controller --bootstrap created: wharf context add FILE",
             )),
             1 => Ok(names.remove(0)),
             _ => Err(Failure::usage(format!(

@@ -21,7 +21,7 @@ const INTERRUPTED: u8 = 130;
 pub type Result<T> = std::result::Result<T, Failure>;
 
 /// Reason why a command exits without success.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Failure {
     /// Error message; nothing is printed if it is empty.
     pub message: String,

@@ -11,6 +11,7 @@ mod convert;
 mod docker_contexts;
 mod failure;
 mod interact;
+mod login;
 mod names;
 mod output;
 mod registries;

@@ -53,6 +53,19 @@ install_docker_clients() {
     touch "$docker_clients/complete"
 }
 
+# Provider of OpenID Connect for the tests of logins.
+login_provider=$root_dir/target/login-provider
+
+# Installs oidc-provider-mock from PyPI. Later versions need a newer Python than that of Debian 12.
+install_login_provider() {
+    [ ! -e "$login_provider/complete" ] || return 0
+    print_step "Installing oidc-provider-mock in $login_provider"
+    rm -rf "$login_provider"
+    python3 -m venv "$login_provider" && "$login_provider/bin/pip" install -q --disable-pip-version-check --no-compile \
+        oidc-provider-mock==0.3.4 authlib==1.10.0 || die "cannot install oidc-provider-mock; see the messages of pip above"
+    touch "$login_provider/complete"
+}
+
 # Files of the images for the stack of real servers in tests/servers: one directory for each image.
 test_servers=$root_dir/target/servers
 

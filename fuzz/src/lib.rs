@@ -12,6 +12,7 @@ pub mod dockerfile;
 pub mod documents;
 pub mod entries;
 pub mod layer;
+pub mod logins;
 pub mod messages;
 pub mod names;
 pub mod requests;
@@ -38,6 +39,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "documents", check: documents::check, seeds: documents::seeds },
     Target { name: "entries", check: entries::check, seeds: entries::seeds },
     Target { name: "layer", check: layer::check, seeds: layer::seeds },
+    Target { name: "logins", check: logins::check, seeds: logins::seeds },
     Target { name: "messages", check: messages::check, seeds: messages::seeds },
     Target { name: "names", check: names::check, seeds: names::seeds },
     Target { name: "requests", check: requests::check, seeds: requests::seeds },

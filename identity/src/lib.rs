@@ -4,9 +4,11 @@
 //! A certificate contains an [`Identity`]: the cluster, a [`Role`] and an id. Only these identify a peer. Addresses and
 //! host names are not checked, because every role has a fixed server name (see [`Role::server_name`]).
 
+mod access_token;
 mod authority;
 mod certificate;
 mod client_stream;
+mod cluster_url;
 mod context;
 mod credentials;
 mod dial;
@@ -16,7 +18,9 @@ pub mod file;
 mod issued_token;
 mod join;
 mod keys;
+mod login;
 mod names;
+pub mod oidc;
 mod peer;
 mod pin;
 mod renew;
@@ -28,8 +32,10 @@ mod tls;
 mod token;
 mod vault;
 
+pub use access_token::{AccessTextError, AccessToken, OneTimeCode, generate_account_id};
 pub use authority::{Authority, AuthorityError, CA_LIFETIME, CERTIFICATE_LIFETIME, hash_request_key};
 pub use certificate::{CertificateError, Leaf};
+pub use cluster_url::{ClusterUrl, InvalidClusterUrl};
 pub use context::ClientContext;
 pub use credentials::{Credentials, CredentialsCell, CredentialsError};
 pub use dial::{DialError, channel, connect};
@@ -38,6 +44,7 @@ pub use explain::explain;
 pub use issued_token::{IssuedToken, TokenRejection, check_token};
 pub use join::{InvalidResponse, JoinDetails, JoinError, JoinResult, join};
 pub use keys::{KeyAndRequest, KeyError};
+pub use login::{LoggedIn, LoginClient, LoginError};
 pub use names::{SubjectName, SubjectNameError};
 pub use peer::{Peer, require_role};
 pub use renew::{RenewError, renew, spawn_renewal};

@@ -42,7 +42,10 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 16] = [
     ),
     // `wharf-testkit` is only for tests: other crates may use it as a dev-dependency.
     ("wharf-testkit", &["wharf-controller"]),
-    ("wharf-fuzz", &["wharf-build", "wharf-compose", "wharf-engine", "wharf-image", "wharf-proto"]),
+    (
+        "wharf-fuzz",
+        &["wharf-build", "wharf-compose", "wharf-engine", "wharf-identity", "wharf-image", "wharf-proto"],
+    ),
     ("xtask", &[]),
 ];
 

@@ -104,7 +104,8 @@ pub struct Account {
     pub groups: BTreeSet<String>,
     /// End of its access; `None` if there is none.
     pub expires: Option<Timestamp>,
-    /// Secret for which the holder gets a certificate: a user's one-time code, or the token.
+    /// Secret for which the holder gets a certificate: a user's one-time code, or the token. A login has the hash of
+    /// the subject that its identity tokens must name.
     pub secret: Option<AccountSecret>,
     /// Name of the provider of a login; empty for other kinds.
     #[serde(default, skip_serializing_if = "is_default")]

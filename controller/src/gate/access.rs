@@ -70,7 +70,7 @@ pub struct AccessRule {
 pub fn find_access_rule(path: &str) -> AccessRule {
     let (service, method) = path.trim_start_matches('/').split_once('/').unwrap_or((path, ""));
     match (service, method) {
-        ("wharf.v1.IdentityApi", "Join") => {
+        ("wharf.v1.IdentityApi", "Join" | "Authenticate" | "ListProviders") => {
             AccessRule { callers: Callers::Everybody, handler: Handler::Leader }
         }
         ("wharf.v1.IdentityApi", "ShareVault") => AccessRule {
@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_leader_handles_writes_and_only_joining_needs_no_certificate() {
+    fn the_leader_handles_writes_and_joining_needs_no_certificate() {
         assert_eq!(find_access_rule("/wharf.v1.ControlApi/ApplyStack").handler, Handler::Leader);
         assert_eq!(find_access_rule("/wharf.v1.ControlApi/Get").handler, Handler::ThisController);
         assert_eq!(

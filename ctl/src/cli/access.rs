@@ -1,6 +1,6 @@
 //! Arguments of `wharf user`, `wharf group`, `wharf permit`, `wharf quota` and `wharf auth`.
 
-use super::Format;
+use super::{AccessTokenCommand, AuthLogin, Format, GivenRoles, Invitation, ProviderCommand, RuleCommand};
 use clap::{
     Args, Subcommand,
     builder::{PossibleValue, PossibleValuesParser},
@@ -30,6 +30,18 @@ pub struct RoleChanges {
 
 #[derive(Debug, Subcommand)]
 pub enum UserCommand {
+    /// Create a user, and print a one-time code for wharf auth login
+    Add {
+        #[command(flatten)]
+        invitation: Invitation,
+        #[command(flatten)]
+        roles: GivenRoles,
+    },
+    /// End all certificates of a user, and print a new one-time code
+    ///
+    /// The roles stay. Containers that the user has given Docker's socket lose their access until somebody applies their stack
+    /// again.
+    Reset(Invitation),
     /// List users, including those who have logged in through a provider
     Ls(ListAccess),
     /// Change the roles or groups of a user
@@ -164,6 +176,40 @@ pub enum AuthCommand {
     Whoami(ListAccess),
     /// Show what you may do; with an action, exit with 1 if you may not
     CanI(CanI),
+    /// Log in with a one-time code or through a provider, and save a context
+    ///
+    /// Without arguments, it repeats the current context's login through a provider. If there is none, it asks for a one-time
+    /// code. The private key is created on this machine.
+    Login(AuthLogin),
+    /// Print the public URL with which people and jobs log in through a provider
+    Url,
+    /// Manage tokens, with which programs use the cluster
+    #[command(
+        subcommand,
+        after_help = "\
+Example:
+  export WHARF_TOKEN=$(wharf auth token add ci --role deploy:shop --expires 30d)"
+    )]
+    Token(AccessTokenCommand),
+    /// Manage the providers of OpenID Connect through which people and CI jobs log in
+    #[command(
+        subcommand,
+        after_help = "\
+Examples:
+  wharf auth provider add corp --issuer https://id.example.com --client-id wharf
+  wharf auth provider add github --github
+  wharf auth provider add gitlab --issuer https://gitlab.com --jobs"
+    )]
+    Provider(ProviderCommand),
+    /// Manage the rules that give roles to the logins of a provider
+    #[command(
+        subcommand,
+        after_help = "\
+Examples:
+  wharf auth rule add corp --claim groups=shop-team --role deploy:shop
+  wharf auth rule add github --claim repository_id=4711 --claim ref=refs/heads/main --role deploy:shop"
+    )]
+    Rule(RuleCommand),
 }
 
 #[derive(Debug, Args)]

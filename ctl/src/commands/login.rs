@@ -152,13 +152,13 @@ async fn check_credentials(
 
 /// Echo mode of the terminal.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Echo {
+pub(super) enum Echo {
     Shown,
     Hidden,
 }
 
 /// Reads a line from the terminal.
-async fn prompt(question: &str, echo: Echo) -> Result<String> {
+pub(super) async fn prompt(question: &str, echo: Echo) -> Result<String> {
     if !stdin().is_terminal() {
         return Err(Failure::usage("standard input is not a terminal: use -u USER and --password-stdin"));
     }

@@ -5,6 +5,7 @@ use crate::{
     client::{Client, list_request},
     commands::proto_kind,
     contexts::Contexts,
+    login::{EnvironmentLogin, GlobalOptions},
     output,
 };
 use std::time::Duration;
@@ -24,9 +25,13 @@ pub(super) async fn find(wanted: &Names, context: Option<String>, controllers: V
     let context = context.or_else(|| variable("WHARF_CONTEXT"));
     let listed = || variable("WHARF_CONTROLLERS").map(|all| all.split(',').map(str::to_owned).collect());
     let controllers = if controllers.is_empty() { listed().unwrap_or_default() } else { controllers };
-    let Ok(client) = Client::open(context.as_deref(), &controllers, LOOKUP_TIMEOUT) else {
-        return Vec::new();
+    let client = if context.is_none() && EnvironmentLogin::is_requested() {
+        Client::log_in(GlobalOptions { context: None, controllers: &controllers, timeout: LOOKUP_TIMEOUT })
+            .await
+    } else {
+        Client::open(context.as_deref(), &controllers, LOOKUP_TIMEOUT)
     };
+    let Ok(client) = client else { return Vec::new() };
     let mut names = Vec::new();
     for kind in kinds.iter().filter_map(|kind| proto_kind(*kind)) {
         // A stale list is acceptable, and does not need a leader.

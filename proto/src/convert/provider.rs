@@ -6,6 +6,7 @@ use super::{
     check_labels,
 };
 use crate::{limits, v1};
+use std::fmt;
 use wharf_cluster::model::{LoginRule, Provider};
 
 impl TryFrom<&v1::Provider> for Provider {
@@ -43,7 +44,7 @@ impl TryFrom<&v1::Provider> for Provider {
             .collect::<Result<_, Invalid>>()
             .map_err(|error| error.within("rules"))?;
         let lifetime = limits::check_duration("lifetime", lifetime)?;
-        Ok(Provider {
+        let provider = Provider {
             issuer,
             client_id,
             client_secret,
@@ -53,7 +54,9 @@ impl TryFrom<&v1::Provider> for Provider {
             lifetime,
             is_for_jobs: for_jobs,
             rules,
-        })
+        };
+        provider.check().map_err(|reason| Invalid::new("provider", reason))?;
+        Ok(provider)
     }
 }
 
@@ -87,5 +90,19 @@ impl From<&Provider> for v1::Provider {
             for_jobs: is_for_jobs,
             rules,
         }
+    }
+}
+
+/// Shows the request without its secret.
+impl fmt::Debug for v1::AuthenticateRequest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("AuthenticateRequest").finish_non_exhaustive()
+    }
+}
+
+/// Shows the provider without the token.
+impl fmt::Debug for v1::IdentityToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("IdentityToken").field("provider", &self.provider).finish_non_exhaustive()
     }
 }

@@ -31,6 +31,7 @@ mod heartbeats;
 mod images;
 mod interactive;
 mod linearizability;
+mod logins;
 mod mass_loss;
 mod network_faults;
 mod networks;

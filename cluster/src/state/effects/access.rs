@@ -36,7 +36,23 @@ pub(super) fn store(state: &State, name: &str, value: &AccessValue, expected_ver
             return Err(create_missing_error(AccessKind::Provider, provider));
         }
     }
-    Ok(vec![derive_record(state, name, value.clone())])
+    let mut events = vec![derive_record(state, name, value.clone())];
+    events.extend(end_logins(state, name, value));
+    Ok(events)
+}
+
+/// Removes the logins that the new settings of a provider may no longer admit.
+fn end_logins(state: &State, name: &str, value: &AccessValue) -> Vec<Event> {
+    let known = state.access_record(value.kind(), name).map(|record| &record.value);
+    let (Some(AccessValue::Provider(known)), AccessValue::Provider(next)) = (known, value) else {
+        return Vec::new();
+    };
+    let ended = state.access_records(AccessKind::Account).filter(|record| {
+        matches!(&record.value, AccessValue::Account(login) if login.provider == name && known.ends_login(next, login))
+    });
+    ended
+        .map(|record| Event::AccessRemoved { kind: AccessKind::Account, name: record.name.clone() })
+        .collect()
 }
 
 /// Removes a record, and what would give rights to a later one of the same name.

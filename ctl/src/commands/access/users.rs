@@ -1,6 +1,6 @@
 //! `wharf user`: lists, changes and removes the accounts of people.
 
-use super::records;
+use super::{invitations, records};
 use crate::{
     cli::UserCommand,
     client::Client,
@@ -13,6 +13,8 @@ use wharf_proto::v1::{AccessRecord, Account, access_record::Value};
 
 pub(crate) async fn run(client: &Client, command: UserCommand) -> Result<()> {
     match command {
+        UserCommand::Add { invitation, roles } => invitations::add_user(client, invitation, roles).await,
+        UserCommand::Reset(invitation) => invitations::reset_user(client, invitation).await,
         UserCommand::Ls(args) => {
             let mut users = records::list(client, AccessKind::Account).await?;
             users.retain(|record| get_user(record).is_some());
@@ -70,7 +72,8 @@ pub(super) async fn find_user(client: &Client, name: &str) -> Result<(AccessReco
 
 fn describe_state(user: &Account) -> String {
     let is_past = |millis: u64| (UNIX_EPOCH + Duration::from_millis(millis)).elapsed().is_ok();
-    match (user.expires, &user.secret) {
+    // The secret of a login is its subject, and no code.
+    match (user.expires, user.secret.as_ref().filter(|_| user.provider.is_empty())) {
         (Some(end), _) if is_past(end) => "expired".to_owned(),
         (_, Some(code)) if code.expires.is_some_and(is_past) => "code expired".to_owned(),
         (_, Some(_)) => "code not used yet".to_owned(),

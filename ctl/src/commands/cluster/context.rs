@@ -5,8 +5,10 @@ mod docker;
 use crate::commands::confirm;
 use crate::{
     cli::{ContextCommand, Format},
+    client::Client,
     contexts::Contexts,
     failure::{Failure, Result, format_error},
+    login::EnvironmentLogin,
     output::{self, Table, print_line},
 };
 use serde::Serialize;
@@ -20,7 +22,15 @@ use wharf_identity::ClientContext;
 ///
 /// # Errors
 /// If files cannot be read or written.
-pub(crate) async fn run(command: ContextCommand) -> Result<()> {
+pub(crate) async fn run<'a>(
+    open_client: impl Fn() -> Result<&'a Client>,
+    command: ContextCommand,
+) -> Result<()> {
+    if let ContextCommand::Docker { name: None, docker_name, host } = &command
+        && EnvironmentLogin::is_requested()
+    {
+        return docker::create(&open_client()?.to_context(), docker_name.clone(), host.clone()).await;
+    }
     let contexts = Contexts::open()?;
     match command {
         ContextCommand::Ls { output } => list(&contexts, output),

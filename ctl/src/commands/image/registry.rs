@@ -22,11 +22,12 @@ const PASSWORD_VARIABLE: &str = "WHARF_REGISTRY_PASSWORD";
 pub fn registry_options(client: Option<&Client>, plain_http: Option<&str>) -> RegistryOptions {
     let mut options = RegistryOptions::default();
     if let Some(client) = client {
-        options.extra_roots.push(client.credentials.ca_pem().as_bytes().to_vec());
+        let own = client.credentials.get();
+        options.extra_roots.push(own.ca_pem().as_bytes().to_vec());
         options.identity = Some(ClientIdentity {
-            authority: client.credentials.ca_pem().as_bytes().to_vec(),
-            chain: client.credentials.cert_pem().as_bytes().to_vec(),
-            key: client.credentials.key_pem().as_bytes().to_vec(),
+            authority: own.ca_pem().as_bytes().to_vec(),
+            chain: own.cert_pem().as_bytes().to_vec(),
+            key: own.key_pem().as_bytes().to_vec(),
         });
     }
     options.plain_http.extend(plain_http.map(str::to_owned));

@@ -91,6 +91,20 @@ impl IdentityApi for Service {
     async fn share_vault(&self, _: Request<VaultKey>) -> Result<Response<VaultKey>, Status> {
         Err(Status::unimplemented("no vault here"))
     }
+
+    async fn authenticate(
+        &self,
+        _: Request<wharf_proto::v1::AuthenticateRequest>,
+    ) -> Result<Response<wharf_proto::v1::AuthenticateResponse>, Status> {
+        Err(Status::unimplemented("this controller has no accounts"))
+    }
+
+    async fn list_providers(
+        &self,
+        _: Request<wharf_proto::v1::ListProvidersRequest>,
+    ) -> Result<Response<wharf_proto::v1::ListProvidersResponse>, Status> {
+        Err(Status::unimplemented("this controller has no accounts"))
+    }
 }
 
 /// Running controller, which is stopped when dropped.

@@ -1,0 +1,137 @@
+//! Logins with the identity token of a provider: checks the token, and creates or updates its account.
+
+use std::time::SystemTime;
+
+use tonic::Status;
+
+use super::{Attempt, ProvenId, ProviderKeys, claims::Applicant};
+use crate::{clock, core::Core, propose::WriteError};
+use wharf_cluster::{
+    command::Command,
+    model::{AccessKind, AccessValue, Account, AccountKind, AccountSecret, Provider},
+    state::{Rejection, State},
+};
+use wharf_identity::{
+    generate_account_id,
+    oidc::{IdToken, IdTokenError},
+};
+use wharf_proto::v1::{IdentityToken, PublicProvider};
+
+/// Time by which a login may be shorter than its provider allows, in milliseconds. Each command of a job logs in, and this
+/// saves most of them a write.
+const EXPIRY_TOLERANCE: u64 = 60_000;
+
+/// Returns the settings that clients need to get an identity token. The rules are not public.
+pub(crate) fn list_providers(state: &State) -> Vec<PublicProvider> {
+    let providers = state.access_records(AccessKind::Provider).filter_map(|record| {
+        let (_, provider) = find_provider(state, &record.name)?;
+        Some(PublicProvider {
+            name: record.name.to_string(),
+            issuer: provider.issuer.clone(),
+            client_id: provider.client_id.clone(),
+            client_secret: provider.client_secret.clone(),
+            scopes: provider.scopes.clone(),
+            ca_pem: provider.ca_pem.clone(),
+            for_jobs: provider.is_for_jobs,
+        })
+    });
+    providers.collect()
+}
+
+/// Returns a provider with the version of its record.
+fn find_provider<'a>(state: &'a State, name: &str) -> Option<(u64, &'a Provider)> {
+    let record = state.access_record(AccessKind::Provider, name)?;
+    match &record.value {
+        AccessValue::Provider(provider) => Some((record.version, provider)),
+        _ => None,
+    }
+}
+
+pub(super) async fn log_in(
+    core: &Core,
+    keys: &ProviderKeys,
+    proof: &IdentityToken,
+    attempt: &mut Attempt,
+) -> Result<ProvenId, Status> {
+    "provider".clone_into(&mut attempt.method);
+    let state = core.read_latest().await?.state;
+    let name = proof.provider.as_str();
+    let (version, provider) = find_provider(&state, name)
+        .ok_or_else(|| Status::unauthenticated(format!("there is no provider {name:.80?}")))?;
+    attempt.method = format!("provider {name}");
+    let refuse = |error: IdTokenError| Status::unauthenticated(error.to_string());
+    let token: IdToken = proof.token.parse().map_err(refuse)?;
+    // This comes first, so that stray tokens cause no requests to the provider.
+    token.check_claims(&provider.issuer, &provider.client_id, SystemTime::now()).map_err(refuse)?;
+    keys.check_signature(name, provider, &token).await?;
+    let applicant =
+        Applicant::from_claims(name, provider, token.claims).map_err(Status::permission_denied)?;
+
+    let state = core.published.state();
+    let (account_name, known) = applicant.find_account(&state);
+    attempt.account = Some(account_name.clone());
+    if !applicant.is_admitted() {
+        // The provider has taken the groups away, so earlier certificates end, too.
+        if known.is_some() {
+            remove_account(core, &account_name).await?;
+        }
+        return Err(Status::permission_denied(format!(
+            "no rule of provider {name} gives {account_name} a role; an admin lists the rules with: wharf auth rule ls {name}"
+        )));
+    }
+    let id = store_account(core, &state, (name, provider), &applicant).await?;
+    // A change of the provider has ended the accounts that existed then. It has missed one that was stored afterwards.
+    if find_provider(&core.published.state(), name).is_none_or(|(current, _)| current != version) {
+        remove_account(core, &account_name).await?;
+        return Err(Status::unavailable(format!("provider {name} has just been changed; try again")));
+    }
+    Ok(id)
+}
+
+async fn store_account(
+    core: &Core,
+    state: &State,
+    (provider_name, provider): (&str, &Provider),
+    applicant: &Applicant,
+) -> Result<ProvenId, Status> {
+    let (name, known) = applicant.find_account(state);
+    let id = match known {
+        Some((_, account)) => account.id.clone(),
+        None => generate_account_id().map_err(|error| Status::internal(error.to_string()))?.into(),
+    };
+    let end = clock::now().plus(provider.lifetime);
+    let tolerance = EXPIRY_TOLERANCE.min(provider.lifetime / 10);
+    let known_end = known.and_then(|(_, account)| account.expires);
+    let account = Account {
+        id: id.clone(),
+        kind: AccountKind::Login,
+        grants: applicant.grants.clone(),
+        groups: applicant.groups.clone(),
+        expires: known_end.filter(|known| *known <= end && end <= known.plus(tolerance)).or(Some(end)),
+        secret: Some(AccountSecret { hash: applicant.subject.clone(), expires: None }),
+        provider: provider_name.to_owned(),
+    };
+    if known.is_some_and(|(_, known)| *known == account) {
+        return Ok(id);
+    }
+    let expected_version = known.map_or(0, |(record, _)| record.version);
+    let command =
+        Command::StoreAccess { name, value: Box::new(AccessValue::Account(account)), expected_version };
+    match core.proposer.propose(None, command).await {
+        Ok(_) => Ok(id),
+        // Another login of the same holder was faster. The gate repeats calls with this status.
+        Err(WriteError::Rejected(rejection)) => Err(Status::unavailable(rejection.to_string())),
+        Err(error) => Err(error.into()),
+    }
+}
+
+async fn remove_account(core: &Core, name: &str) -> Result<(), Status> {
+    match core
+        .proposer
+        .propose(None, Command::RemoveAccess { kind: AccessKind::Account, name: name.to_owned() })
+        .await
+    {
+        Ok(_) | Err(WriteError::Rejected(Rejection::NotFound(_))) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
+}

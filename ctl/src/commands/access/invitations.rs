@@ -1,0 +1,148 @@
+//! `wharf user add`, `wharf user reset` and `wharf auth url`: what people need for their first login. This program chooses the
+//! secrets, and the cluster gets only their hashes.
+
+use super::{records, users::find_user};
+use crate::{
+    cli::{Expiry, GivenRoles, Invitation},
+    client::{Client, into_controllers, list_request},
+    failure::{Failure, Result, format_error},
+    output::{print_line, time::format_timestamp},
+};
+use std::{
+    net::SocketAddr,
+    path::Path,
+    time::{Duration, UNIX_EPOCH},
+};
+use wharf_cluster::model::AccountKind;
+use wharf_identity::{AccessToken, ClientContext, ClusterUrl, LoginClient, OneTimeCode};
+use wharf_proto::v1::{
+    AccessRecord, Account, AccountSecret, Kind, access_record::Value, authenticate_request::Proof,
+};
+
+pub(super) async fn add_user(client: &Client, invitation: Invitation, roles: GivenRoles) -> Result<()> {
+    let record = AccessRecord { name: invitation.name.clone(), ..AccessRecord::default() };
+    invite(client, record, create_account(AccountKind::User, roles), invitation).await
+}
+
+pub(super) async fn reset_user(client: &Client, invitation: Invitation) -> Result<()> {
+    let name = &invitation.name;
+    let (record, user) = find_user(client, name).await?;
+    if !user.provider.is_empty() {
+        return Err(Failure::failed(format!(
+            "{name} logs in at provider {}; to end the certificates: wharf user rm {name}",
+            user.provider
+        )));
+    }
+    if invitation.expires.is_none() && user.expires.is_some_and(|end| end <= time_after(Duration::ZERO)) {
+        return Err(Failure::usage(format!("user {name} has expired; give a new end with --expires")));
+    }
+    invite(client, record, user, invitation).await
+}
+
+/// Stores a user with a new id and a new code, and hands the code on.
+async fn invite(
+    client: &Client,
+    record: AccessRecord,
+    mut user: Account,
+    invitation: Invitation,
+) -> Result<()> {
+    let Invitation { name, expires, code_ttl, context_file } = invitation;
+    if let Some(file) = context_file.as_deref().filter(|file| file.exists()) {
+        return Err(Failure::conflict(format!("{} exists already; name a new file", file.display())));
+    }
+    if let Some(Expiry(duration)) = expires {
+        user.expires = duration.map(time_after);
+    }
+    let code_end = time_after(code_ttl).min(user.expires.unwrap_or(u64::MAX));
+    let code = OneTimeCode(store_with_secret(client, record, user, Some(code_end)).await?);
+    let Some(file) = context_file else {
+        eprintln!(
+            "{name} logs in with this code by: wharf auth login\nIt works once, until {}.",
+            format_timestamp(code_end)
+        );
+        return print_line(&code.to_string());
+    };
+    write_context(client, &name, code, &file).await.map_err(|failure| Failure {
+        message: format!(
+            "user {name} is stored, but has no context: {}; to try again: wharf user reset {name}",
+            failure.message
+        ),
+        ..failure
+    })?;
+    print_line(&format!(
+        "wrote the context of {name} to {}; it contains a private key, and is for: wharf context add",
+        file.display()
+    ))
+}
+
+async fn write_context(client: &Client, name: &str, code: OneTimeCode, file: &Path) -> Result<()> {
+    let cluster = ClusterUrl { addresses: client.addresses(), ..code.0.cluster.clone() };
+    let logged_in =
+        LoginClient { cluster, timeout: client.timeout }.authenticate(Proof::Code(code.to_string())).await?;
+    let context = ClientContext::new(
+        super::login::name_context(name),
+        code.0.cluster.addresses,
+        &logged_in.credentials,
+    );
+    context.save(file).map_err(|error| Failure::failed(format_error(&error)))
+}
+
+/// Returns an account without id, secret and end.
+pub(super) fn create_account(kind: AccountKind, given: GivenRoles) -> Account {
+    let roles = given.roles.iter().map(ToString::to_string).collect();
+    Account { kind: kind.to_string(), roles, groups: given.groups, ..Account::default() }
+}
+
+/// Stores an account with a new id and a new secret, and returns both. `expires` is the end of the secret.
+pub(super) async fn store_with_secret(
+    client: &Client,
+    record: AccessRecord,
+    account: Account,
+    expires: Option<u64>,
+) -> Result<AccessToken> {
+    let token =
+        AccessToken::generate(find_url(client).await?).map_err(|error| Failure::failed(error.to_string()))?;
+    let account = Account {
+        id: token.account.clone(),
+        secret: Some(AccountSecret { hash: token.hash_secret(), expires }),
+        ..account
+    };
+    records::store(client, AccessRecord { value: Some(Value::Account(account)), ..record }).await?;
+    Ok(token)
+}
+
+/// Returns the URL with which others reach this cluster: through the addresses of this context, or those of the controllers.
+pub(super) async fn find_url(client: &Client) -> Result<ClusterUrl> {
+    let controllers = into_controllers(client.get(&list_request(Kind::Controller)).await?);
+    let advertised: Vec<String> = controllers
+        .into_iter()
+        .map(|controller| controller.address)
+        .filter(|address| !address.is_empty())
+        .collect();
+    let is_loopback = |address: &str| {
+        address.starts_with("localhost:")
+            || address.parse().is_ok_and(|address: SocketAddr| address.ip().is_loopback())
+    };
+    let mut addresses = client.addresses();
+    addresses
+        .retain(|address| !advertised.contains(address) && (advertised.is_empty() || !is_loopback(address)));
+    addresses.extend(advertised);
+    let url = ClusterUrl {
+        addresses,
+        ca_hash: client.credentials.get().ca_hash(),
+        registry: client.registry.clone(),
+    };
+    // A token with such an address could not be parsed.
+    url.to_string().parse().map_err(|_| {
+        Failure::failed(format!(
+            "an address in {url} is not HOST:PORT; correct it with: wharf context set {}",
+            client.context
+        ))
+    })
+}
+
+/// Returns the time after a duration from now, in milliseconds since the epoch.
+pub(super) fn time_after(duration: Duration) -> u64 {
+    u64::try_from(UNIX_EPOCH.elapsed().unwrap_or_default().saturating_add(duration).as_millis())
+        .unwrap_or(u64::MAX)
+}

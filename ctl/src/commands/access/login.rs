@@ -1,0 +1,216 @@
+//! `wharf auth login`: gets a certificate for a new key, and saves both as a context.
+
+use crate::{
+    cli::AuthLogin,
+    commands::login::{Echo, prompt},
+    contexts::{Contexts, SavedLogin},
+    docker_contexts,
+    failure::{Failure, Result},
+    login::{
+        CLUSTER_VARIABLE, Flow, GlobalOptions, JobTokens, ask_person, find_providers, list_addresses,
+        read_variable,
+    },
+    output::print_line,
+};
+use std::{
+    fs::File,
+    io::{IsTerminal, Read, stdin},
+    path::Path,
+};
+use wharf_identity::{
+    AccessTextError, AccessToken, CaHash, ClientContext, ClusterUrl, LoggedIn, LoginClient, OneTimeCode, Role,
+};
+use wharf_proto::v1::authenticate_request::Proof;
+
+/// Longest input in bytes. Codes and tokens are much shorter.
+const MAX_INPUT_SIZE: u64 = 16 << 10;
+/// Longest name of a context that comes from the name of an account.
+const MAX_NAME_LENGTH: usize = 64;
+
+/// Login that the user has asked for.
+struct Request {
+    cluster: ClusterUrl,
+    /// Code or token; `None` for a login through a provider.
+    secret: Option<Proof>,
+    provider: Option<String>,
+    /// Context whose login is repeated.
+    repeated: Option<String>,
+}
+
+pub(super) async fn log_in(options: GlobalOptions<'_>, args: AuthLogin) -> Result<()> {
+    let contexts = Contexts::open()?;
+    let Request { cluster, secret, provider, repeated } =
+        read_request(&contexts, options.context, &args).await?;
+    let name = args.name.clone().or(repeated.clone()).or(options.context.map(str::to_owned));
+    // These checks come first, because a code works only once.
+    if let Some(name) = name.as_deref()
+        && !can_save(&contexts, name, cluster.ca_hash)?
+    {
+        return Err(Failure::conflict(format!(
+            "context {name} belongs to another cluster or to an admin; choose a name with --as"
+        )));
+    }
+    contexts.update_settings(|_| ())?;
+
+    let client = options.create_login_client(cluster);
+    let proof = match secret {
+        Some(proof) => proof,
+        None => {
+            fetch_identity_token(&client, args.provider.as_deref().or(provider.as_deref()), &args).await?
+        }
+    };
+    let logged_in = client.authenticate(proof.clone()).await?;
+    let name = match name {
+        Some(name) => name,
+        None => choose_name(&contexts, &logged_in)?,
+    };
+    save(&contexts, &ClientContext::new(&name, list_addresses(&client, &logged_in), &logged_in.credentials))?;
+    let account = logged_in.credentials.identity().id.clone();
+    let saved = match proof {
+        Proof::Code(_) => None,
+        Proof::Token(_) => Some(SavedLogin { account, provider: None }),
+        Proof::IdentityToken(token) => Some(SavedLogin { account, provider: Some(token.provider) }),
+    };
+    let end = saved
+        .as_ref()
+        .map(|_| format!(" until {}", humantime::format_rfc3339_seconds(logged_in.credentials.not_after())));
+    contexts.update_settings(|settings| {
+        settings.logins.remove(&name);
+        settings.logins.extend(saved.map(|saved| (name.clone(), saved)));
+        if let Some(registry) = client.cluster.registry {
+            settings.registries.entry(name.clone()).or_insert(registry);
+        }
+        if repeated.as_ref() != Some(&name) {
+            settings.current = Some(name.clone());
+        }
+    })?;
+    print_line(&format!(
+        "logged in as {} ({}){}, in context {name}",
+        logged_in.account,
+        logged_in.roles,
+        end.unwrap_or_default()
+    ))
+}
+
+async fn read_request(contexts: &Contexts, context: Option<&str>, args: &AuthLogin) -> Result<Request> {
+    if let Some(file) = &args.code_file {
+        return parse_input(&read_input(file).await?);
+    }
+    if let Some(text) = args.url.clone().or_else(|| read_variable(CLUSTER_VARIABLE)) {
+        if text.parse::<OneTimeCode>().is_ok() || text.parse::<AccessToken>().is_ok() {
+            return Err(Failure::usage(
+                "other users of this machine can see arguments: run wharf auth login without the secret, which then asks for it",
+            ));
+        }
+        let cluster = text.parse().map_err(|error| Failure::usage(format!("{error}")))?;
+        return Ok(Request { cluster, secret: None, provider: None, repeated: None });
+    }
+    let wants_provider = args.provider.is_some() || args.device || args.browser;
+    match find_current(contexts, context) {
+        Some(request) if request.repeated.is_some() || wants_provider => Ok(request),
+        _ => parse_input(&read_input(Path::new("-")).await?),
+    }
+}
+
+/// Returns a login through a provider at the cluster of the current context. A first login has no context.
+fn find_current(contexts: &Contexts, given: Option<&str>) -> Option<Request> {
+    let context = contexts.load(&contexts.select(given).ok()?).ok()?;
+    let (credentials, settings) = (context.credentials().ok()?, contexts.settings().ok()?);
+    let provider = settings.find_login(&context.name, &credentials).and_then(|login| login.provider.clone());
+    let registry = settings.registries.get(&context.name).cloned();
+    let cluster = ClusterUrl { addresses: context.addresses, ca_hash: credentials.ca_hash(), registry };
+    Some(Request { cluster, secret: None, repeated: provider.is_some().then_some(context.name), provider })
+}
+
+async fn read_input(file: &Path) -> Result<String> {
+    let input: Box<dyn Read + Send> = match file.to_str() {
+        Some("-") if stdin().is_terminal() => {
+            return prompt("One-time code, or URL of the cluster: ", Echo::Hidden).await;
+        }
+        Some("-") => Box::new(stdin()),
+        _ => Box::new(
+            File::open(file)
+                .map_err(|error| Failure::failed(format!("cannot read {}: {error}", file.display())))?,
+        ),
+    };
+    // A separate thread reads, so that Ctrl+C is handled.
+    let text = tokio::task::spawn_blocking(|| std::io::read_to_string(input.take(MAX_INPUT_SIZE))).await;
+    text.map_err(|error| Failure::failed(error.to_string()))?
+        .map_err(|error| Failure::failed(format!("cannot read the code: {error}")))
+}
+
+fn parse_input(text: &str) -> Result<Request> {
+    let (cluster, secret) =
+        match (text.parse::<OneTimeCode>(), text.parse::<AccessToken>(), text.parse::<ClusterUrl>()) {
+            (Ok(code), ..) => (code.0.cluster, Some(Proof::Code(text.to_owned()))),
+            (_, Ok(token), _) => (token.cluster, Some(Proof::Token(text.to_owned()))),
+            (.., Ok(cluster)) => (cluster, None),
+            (_, Err(error @ AccessTextError::Damaged), _) | (Err(error), ..) => {
+                return Err(Failure::usage(error.to_string()));
+            }
+        };
+    Ok(Request { cluster, secret, provider: None, repeated: None })
+}
+
+async fn fetch_identity_token(
+    client: &LoginClient,
+    provider: Option<&str>,
+    args: &AuthLogin,
+) -> Result<Proof> {
+    let flow = args.device.then_some(Flow::Device).or(args.browser.then_some(Flow::Browser));
+    if let (None, Some(tokens)) = (flow, JobTokens::find()) {
+        return Ok(Proof::IdentityToken(tokens.fetch(client, provider).await?));
+    }
+    match find_providers(client, false, provider).await?.as_slice() {
+        [provider] => Ok(Proof::IdentityToken(ask_person(provider, flow).await?)),
+        providers => {
+            let names: Vec<&str> = providers.iter().map(|provider| provider.name.as_str()).collect();
+            Err(Failure::usage(format!(
+                "the cluster has several providers ({}); choose one with --provider",
+                names.join(", ")
+            )))
+        }
+    }
+}
+
+/// Returns whether a login to a cluster may use this name: it is free, or belongs to a user's context for the same cluster.
+fn can_save(contexts: &Contexts, name: &str, cluster: CaHash) -> Result<bool> {
+    let known = || contexts.load(name).ok()?.credentials().ok();
+    Ok(!contexts.contains(name)?
+        || known().is_some_and(|known| known.identity().role == Role::User && known.ca_hash() == cluster))
+}
+
+/// Returns the account's name, with a number if another context has it.
+fn choose_name(contexts: &Contexts, logged_in: &LoggedIn) -> Result<String> {
+    let base = name_context(&logged_in.account);
+    let (mut name, mut number) = (base.clone(), 1);
+    while !can_save(contexts, &name, logged_in.credentials.ca_hash())? {
+        number += 1;
+        name = format!("{base}-{number}");
+    }
+    Ok(name)
+}
+
+/// Returns the name of the context for an account.
+pub(super) fn name_context(account: &str) -> String {
+    account
+        .chars()
+        .take(MAX_NAME_LENGTH)
+        .map(|c| if c.is_ascii_alphanumeric() || c == '_' { c } else { '-' })
+        .collect()
+}
+
+/// Saves a context, and gives its certificate to the Docker contexts that have the previous one.
+fn save(contexts: &Contexts, context: &ClientContext) -> Result<()> {
+    let previous = contexts.load(&context.name).ok();
+    contexts.save(context)?;
+    if let Some(Err(failure)) =
+        previous.map(|previous| docker_contexts::replace_certificates(&previous.cert_pem, context))
+    {
+        eprintln!(
+            "warning: docker still has the previous login: {}; to copy the new one: wharf context docker",
+            failure.message
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,199 @@
+//! `wharf auth provider` and `wharf auth rule`: issuers of identity tokens, and the roles for their claims.
+
+use super::{invitations::find_url, records};
+use crate::{
+    cli::{Format, ProviderCommand, ProviderSettings, RuleCommand},
+    client::Client,
+    failure::{Failure, Result},
+    output::{Table, print_line, print_value},
+};
+use std::{collections::BTreeMap, time::Duration};
+use wharf_cluster::model::{AccessKind, GITHUB_ISSUER};
+use wharf_identity::oidc::ProviderClient;
+use wharf_proto::v1::{AccessRecord, LoginRule, Provider, access_record::Value};
+
+/// Duration of a person's login in milliseconds: a working day.
+const PERSON_LIFETIME: u64 = 8 * 3600 * 1000;
+/// Duration of a job's login in milliseconds.
+const JOB_LIFETIME: u64 = 3600 * 1000;
+
+pub(super) async fn run(client: &Client, command: ProviderCommand) -> Result<()> {
+    match command {
+        ProviderCommand::Add { settings, jobs, github } => add(client, settings, jobs || github).await,
+        ProviderCommand::Set(settings) => {
+            let (record, provider) = find(client, &settings.name).await?;
+            let name = settings.name.clone();
+            store(client, record, apply_settings(provider, settings)?).await?;
+            print_line(&format!("provider {name} updated"))
+        }
+        ProviderCommand::Ls(args) => {
+            let providers = records::list(client, AccessKind::Provider).await?;
+            records::print(
+                &providers,
+                args.output,
+                &["NAME", "FOR", "ISSUER", "CLIENT ID", "LIFETIME", "RULES"],
+                |record| {
+                    let Some(Value::Provider(provider)) = &record.value else { return Vec::new() };
+                    let users = if provider.for_jobs { "jobs" } else { "people" };
+                    let lifetime =
+                        humantime::format_duration(Duration::from_millis(provider.lifetime)).to_string();
+                    vec![
+                        users.to_owned(),
+                        provider.issuer.clone(),
+                        provider.client_id.clone(),
+                        lifetime,
+                        provider.rules.len().to_string(),
+                    ]
+                },
+            )
+        }
+        ProviderCommand::Rm { names } => {
+            for name in names {
+                records::remove(client, AccessKind::Provider, &name).await?;
+                print_line(&format!("provider {name} removed"))?;
+            }
+            Ok(())
+        }
+    }
+}
+
+async fn add(client: &Client, settings: ProviderSettings, for_jobs: bool) -> Result<()> {
+    let defaults = if for_jobs {
+        // A token for this audience is of no use in other clusters.
+        let client_id = format!("wharf-{}", client.credentials.get().identity().cluster);
+        // Without --issuer, the command has --github.
+        Provider {
+            issuer: GITHUB_ISSUER.to_owned(),
+            client_id,
+            lifetime: JOB_LIFETIME,
+            for_jobs,
+            ..Provider::default()
+        }
+    } else if settings.client_id.is_none() {
+        return Err(Failure::usage(
+            "a provider for people needs --client-id; for the tokens of CI jobs, add --jobs",
+        ));
+    } else {
+        Provider {
+            scopes: vec!["profile".to_owned(), "email".to_owned()],
+            lifetime: PERSON_LIFETIME,
+            ..Provider::default()
+        }
+    };
+    let name = settings.name.clone();
+    let provider = apply_settings(defaults, settings)?;
+    let (url, audience) = (find_url(client).await?, provider.client_id.clone());
+    store(client, AccessRecord { name: name.clone(), ..AccessRecord::default() }, provider).await?;
+    print_line(&format!("provider {name} added; next, give roles with: wharf auth rule add {name}"))?;
+    if for_jobs {
+        print_line(&format!(
+            "jobs need a token for the audience {audience}, and the variable WHARF_CLUSTER={url}"
+        ))
+    } else {
+        print_line(&format!("people log in with: wharf auth login '{url}'"))
+    }
+}
+
+fn apply_settings(known: Provider, settings: ProviderSettings) -> Result<Provider> {
+    let ca_pem = match settings.ca_file {
+        None => known.ca_pem,
+        Some(file) => {
+            let pem = std::fs::read_to_string(&file)
+                .map_err(|error| Failure::failed(format!("cannot read {}: {error}", file.display())))?;
+            if pem.contains("PRIVATE KEY") {
+                return Err(Failure::usage(format!(
+                    "{} contains a private key, and would become public; give only certificates",
+                    file.display()
+                )));
+            }
+            ProviderClient::new("", &pem)
+                .map_err(|cause| Failure::usage(format!("{}: {cause}", file.display())))?;
+            pem
+        }
+    };
+    Ok(Provider {
+        issuer: settings.issuer.unwrap_or(known.issuer),
+        client_id: settings.client_id.unwrap_or(known.client_id),
+        client_secret: settings.client_secret.unwrap_or(known.client_secret),
+        scopes: settings.scopes.unwrap_or(known.scopes),
+        name_claim: settings.name_claim.unwrap_or(known.name_claim),
+        lifetime: settings
+            .lifetime
+            .map_or(known.lifetime, |lifetime| u64::try_from(lifetime.as_millis()).unwrap_or(u64::MAX)),
+        ca_pem,
+        ..known
+    })
+}
+
+pub(super) async fn run_rule(client: &Client, command: RuleCommand) -> Result<()> {
+    match command {
+        RuleCommand::Add { provider: name, claims: given, roles } => {
+            let claims: BTreeMap<String, String> = given.iter().cloned().collect();
+            if claims.len() < given.len() {
+                return Err(Failure::usage("a rule has one value for each claim; add a rule for each value"));
+            }
+            let (record, mut provider) = find(client, &name).await?;
+            let rule = LoginRule {
+                claims,
+                roles: roles.roles.iter().map(ToString::to_string).collect(),
+                groups: roles.groups,
+            };
+            if !provider.rules.contains(&rule) {
+                provider.rules.push(rule);
+            }
+            store(client, record, provider).await?;
+            print_line(&format!("rule added to provider {name}"))
+        }
+        RuleCommand::Ls { provider, list } => {
+            print_rules(&find(client, &provider).await?.1.rules, list.output)
+        }
+        RuleCommand::Rm { provider: name, number } => {
+            let (record, mut provider) = find(client, &name).await?;
+            if !(1..=provider.rules.len()).contains(&number) {
+                return Err(Failure::not_found(format!(
+                    "provider {name} has no rule {number}; to list its rules: wharf auth rule ls {name}"
+                )));
+            }
+            let rule = provider.rules.remove(number - 1);
+            store(client, record, provider).await?;
+            print_line(&format!("rule for {} removed from provider {name}", format_claims(&rule)))
+        }
+    }
+}
+
+fn print_rules(rules: &[LoginRule], format: Format) -> Result<()> {
+    match format {
+        Format::Json | Format::Yaml => print_value(&rules, format),
+        Format::Name => (1..=rules.len()).try_for_each(|number| print_line(&number.to_string())),
+        Format::Table | Format::Wide => {
+            let mut table = Table::new(&["NUMBER", "CLAIMS", "ROLES", "GROUPS"]);
+            for (index, rule) in rules.iter().enumerate() {
+                table.add_row(vec![
+                    (index + 1).to_string(),
+                    format_claims(rule),
+                    rule.roles.join(", "),
+                    rule.groups.join(", "),
+                ]);
+            }
+            print_line(table.render().trim_end())
+        }
+    }
+}
+
+fn format_claims(rule: &LoginRule) -> String {
+    rule.claims.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join(", ")
+}
+
+async fn find(client: &Client, name: &str) -> Result<(AccessRecord, Provider)> {
+    let mut record = records::find(client, AccessKind::Provider, name).await?.unwrap_or_default();
+    match record.value.take() {
+        Some(Value::Provider(provider)) => Ok((record, provider)),
+        _ => Err(Failure::not_found(format!(
+            "there is no provider {name}; to list the providers: wharf auth provider ls"
+        ))),
+    }
+}
+
+async fn store(client: &Client, record: AccessRecord, provider: Provider) -> Result<()> {
+    records::store(client, AccessRecord { value: Some(Value::Provider(provider)), ..record }).await
+}

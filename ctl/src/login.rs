@@ -1,0 +1,83 @@
+//! Ways in which `wharf` gets a certificate without having one.
+//!
+//! * `environment`: logins of programs, which need no file; `jobs`: identity tokens of CI systems
+//! * `provider`: what the logins of people share; `browser` and `device`: their two flows
+
+mod browser;
+mod device;
+mod environment;
+mod jobs;
+mod provider;
+
+pub use environment::{CLUSTER_VARIABLE, EnvironmentLogin, read_variable};
+pub use jobs::JobTokens;
+pub use provider::{Flow, ask_person};
+
+use crate::failure::{Failure, Result};
+use std::time::Duration;
+use wharf_identity::{ClusterUrl, LoggedIn, LoginClient, LoginError};
+use wharf_proto::v1::PublicProvider;
+
+impl From<LoginError> for Failure {
+    fn from(error: LoginError) -> Self {
+        match error {
+            LoginError::Unavailable(message) => Failure::unreachable(message),
+            other => Failure::failed(other.to_string()),
+        }
+    }
+}
+
+/// Values of the options that all commands have.
+#[derive(Clone, Copy)]
+pub struct GlobalOptions<'a> {
+    /// Context that the user has named.
+    pub context: Option<&'a str>,
+    /// Addresses that replace the known ones, unless there are none.
+    pub controllers: &'a [String],
+    /// Timeout of a call.
+    pub timeout: Duration,
+}
+
+impl GlobalOptions<'_> {
+    /// Returns a client for logins to a cluster.
+    pub fn create_login_client(&self, mut cluster: ClusterUrl) -> LoginClient {
+        if !self.controllers.is_empty() {
+            cluster.addresses = self.controllers.to_vec();
+        }
+        LoginClient { cluster, timeout: self.timeout }
+    }
+}
+
+/// Returns the addresses through which a login went, and then those of the other controllers.
+pub fn list_addresses(client: &LoginClient, logged_in: &LoggedIn) -> Vec<String> {
+    let known = &client.cluster.addresses;
+    known
+        .iter()
+        .chain(logged_in.controllers.iter().filter(|address| !known.contains(address)))
+        .cloned()
+        .collect()
+}
+
+/// Returns the cluster's providers for jobs or for people: the named one, or all. There is at least one.
+///
+/// # Errors
+/// If there is none, or the cluster does not respond.
+pub async fn find_providers(
+    client: &LoginClient,
+    for_jobs: bool,
+    name: Option<&str>,
+) -> Result<Vec<PublicProvider>> {
+    let mut providers = client.list_providers().await?;
+    providers
+        .retain(|provider| provider.for_jobs == for_jobs && name.is_none_or(|name| name == provider.name));
+    if providers.is_empty() {
+        let (name, users) = (
+            name.map(|name| format!(" {name}")).unwrap_or_default(),
+            if for_jobs { "jobs" } else { "people" },
+        );
+        return Err(Failure::not_found(format!(
+            "the cluster has no provider{name} for {users}; an admin adds one with: wharf auth provider add"
+        )));
+    }
+    Ok(providers)
+}

@@ -1,0 +1,155 @@
+//! Login in a browser on this machine (RFC 8252): the provider redirects it to a port of this program, with a code.
+
+use super::{
+    provider::{Session, describe_refusal, extract_token, generate_secret},
+    read_variable,
+};
+use futures::{StreamExt, stream::FuturesUnordered};
+use serde_json::Value;
+use std::{net::Ipv4Addr, process::Stdio, time::Duration};
+use tokio::{
+    io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
+    net::{TcpListener, TcpStream},
+    time::timeout,
+};
+use wharf_identity::oidc::{IdToken, Url};
+
+/// Ports for the redirect, in the order in which they are tried. Many providers accept only URLs that they know.
+const PORTS: [u16; 2] = [8000, 18000];
+const PATH: &str = "/callback";
+/// Time that a person has for the login.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(5 * 60);
+/// Largest request of the browser in bytes. It includes the cookies of all other programs on this machine.
+const MAX_REQUEST_SIZE: u64 = 256 << 10;
+
+/// Returns the identity token of the person who logs in at `page`.
+pub(super) async fn log_in(
+    session: &Session<'_>,
+    mut page: Url,
+    has_display: bool,
+) -> Result<String, String> {
+    let (listener, port) = listen().await?;
+    let redirect = format!("http://127.0.0.1:{port}{PATH}");
+    let (state, nonce) = (generate_secret()?, generate_secret()?);
+    page.query_pairs_mut()
+        .extend_pairs([
+            ("response_type", "code"),
+            ("client_id", &session.provider.client_id),
+            ("redirect_uri", &redirect),
+        ])
+        .extend_pairs([("state", &state), ("nonce", &nonce)])
+        .extend_pairs(session.list_start_parameters());
+    eprintln!("Log in with a browser on this machine, at:\n  {page}");
+    if has_display {
+        open_browser(&page);
+    }
+    let fields = timeout(LOGIN_TIMEOUT, wait_for_redirect(&listener, &state)).await;
+    let fields = fields
+        .map_err(|_| "the browser has not returned in time; if it runs on another machine, use --device")??;
+    // Another provider of the same person could otherwise get this one's code (RFC 9207).
+    if fields["iss"].as_str().is_some_and(|issuer| issuer != session.provider.issuer) {
+        return Err("the browser has returned from another issuer".to_owned());
+    }
+    let code = fields["code"].as_str().ok_or_else(|| describe_refusal(&fields))?;
+    let reply = session
+        .request_tokens(&[("grant_type", "authorization_code"), ("code", code), ("redirect_uri", &redirect)])
+        .await?;
+    let text = extract_token(&reply)?;
+    if text.parse::<IdToken>().map_err(|error| error.to_string())?.find_text("nonce") != Some(&nonce) {
+        return Err("its identity token belongs to another login (claim nonce)".to_owned());
+    }
+    Ok(text)
+}
+
+async fn listen() -> Result<(TcpListener, u16), String> {
+    let mut causes = Vec::new();
+    for port in PORTS {
+        match TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await {
+            Ok(listener) => return Ok((listener, port)),
+            Err(error) => causes.push(format!("port {port}: {error}")),
+        }
+    }
+    Err(format!(
+        "cannot wait for the browser ({}); free one of these ports, or use --device",
+        causes.join(", ")
+    ))
+}
+
+fn open_browser(page: &Url) {
+    let program = read_variable("BROWSER")
+        .unwrap_or_else(|| if cfg!(target_os = "macos") { "open" } else { "xdg-open" }.to_owned());
+    let mut command = tokio::process::Command::new(&program);
+    if let Err(error) =
+        command.arg(page.as_str()).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()
+    {
+        eprintln!("cannot start {program}: {error}; open the page yourself");
+    }
+}
+
+/// Returns the parameters of the redirect. Browsers also open connections that stay silent, so all are served at once.
+async fn wait_for_redirect(listener: &TcpListener, state: &str) -> Result<Value, String> {
+    let mut connections = FuturesUnordered::new();
+    loop {
+        tokio::select! {
+            accepted = listener.accept() => {
+                connections.push(serve(accepted.map_err(|error| format!("cannot wait for the browser: {error}"))?.0, state));
+            }
+            Some(served) = connections.next() => {
+                if let Some(fields) = served {
+                    return Ok(fields);
+                }
+            }
+        }
+    }
+}
+
+/// Answers one request. Returns its parameters if it is the redirect of this login.
+async fn serve(mut stream: TcpStream, state: &str) -> Option<Value> {
+    let mut lines = BufReader::new((&mut stream).take(MAX_REQUEST_SIZE)).lines();
+    let first = lines.next_line().await.ok()??;
+    // A connection that is closed with unread headers is reset, and the browser then shows an error.
+    while !lines.next_line().await.ok()??.is_empty() {}
+    let fields = parse_redirect(&first, state);
+    let (status, text) = match &fields {
+        Some(_) => ("200 OK", "You can close this page. The terminal shows the result of the login.\n"),
+        None => ("400 Bad Request", "This is not the login for which wharf waits.\n"),
+    };
+    let response = format!(
+        "HTTP/1.1 {status}\r\ncontent-type: text/plain\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{text}",
+        text.len()
+    );
+    // The login works without the page.
+    let _ = stream.write_all(response.as_bytes()).await;
+    fields
+}
+
+fn parse_redirect(request_line: &str, state: &str) -> Option<Value> {
+    let target = request_line.strip_prefix("GET ")?.split(' ').next()?;
+    let url = Url::parse(&format!("http://127.0.0.1{target}")).ok().filter(|url| url.path() == PATH)?;
+    let fields: Value =
+        url.query_pairs().map(|(name, value)| (name.into_owned(), value.into_owned())).collect();
+    // Some providers report errors without the state. Any page can send a code, so a code needs it.
+    let is_bare_error = fields["state"].is_null() && fields["code"].is_null() && fields["error"].is_string();
+    (fields["state"] == state || is_bare_error).then_some(fields)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_code_counts_only_with_the_state_of_this_login() {
+        let parse = |target: &str| parse_redirect(&format!("GET {target} HTTP/1.1"), "s");
+        assert_eq!(parse("/callback?code=a%2Fb&state=s").unwrap()["code"], "a/b");
+        assert_eq!(parse("/callback?error=access_denied").unwrap()["error"], "access_denied");
+        for target in [
+            "/callback?code=a",
+            "/callback?code=a&state=t",
+            "/callback?code=a&error=e",
+            "/favicon.ico?state=s",
+            "",
+        ] {
+            assert_eq!(parse(target), None, "{target}");
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! Identity tokens that CI systems give their jobs.
+
+use super::{find_providers, read_variable};
+use crate::{
+    failure::{Failure, Result},
+    output::sanitize,
+};
+use wharf_identity::{
+    LoginClient,
+    oidc::{IdToken, ProviderClient},
+};
+use wharf_proto::v1::{IdentityToken, PublicProvider};
+
+/// Source of a job's identity tokens.
+pub enum JobTokens {
+    /// Token in a variable, as on GitLab. The job's definition has chosen its audience.
+    Given(String),
+    /// Service of GitHub Actions, which issues a token for any audience.
+    Requested { url: String, bearer: String },
+}
+
+impl JobTokens {
+    /// Returns the source that the environment has.
+    pub fn find() -> Option<Self> {
+        read_variable("WHARF_ID_TOKEN").map(Self::Given).or_else(|| {
+            let (url, bearer) = read_variable("ACTIONS_ID_TOKEN_REQUEST_URL")
+                .zip(read_variable("ACTIONS_ID_TOKEN_REQUEST_TOKEN"))?;
+            Some(Self::Requested { url, bearer })
+        })
+    }
+
+    /// Returns a token for the first of the cluster's providers that has its issuer and audience. `name` selects a provider.
+    ///
+    /// # Errors
+    /// If no provider fits, or the token cannot be fetched.
+    pub async fn fetch(&self, client: &LoginClient, name: Option<&str>) -> Result<IdentityToken> {
+        let providers = find_providers(client, true, name).await?;
+        let mut offered = String::new();
+        for provider in &providers {
+            let text = self
+                .fetch_for(provider)
+                .await
+                .map_err(|cause| Failure::failed(format!("cannot get the job's identity token: {cause}")))?;
+            let token: IdToken = text.parse().map_err(|error| Failure::failed(format!("{error}")))?;
+            if token.is_from(&provider.issuer) && token.is_for(&provider.client_id) {
+                return Ok(IdentityToken { provider: provider.name.clone(), token: text });
+            }
+            let [issuer, audience] =
+                ["iss", "aud"].map(|claim| token.claims.get(claim).cloned().unwrap_or_default());
+            offered = sanitize(&format!("issuer {issuer} and audience {audience}"));
+        }
+        let accepted: Vec<String> = providers
+            .iter()
+            .map(|provider| format!("issuer {:?} with audience {:?}", provider.issuer, provider.client_id))
+            .collect();
+        Err(Failure::failed(format!(
+            "the job's identity token has {offered}, but the cluster accepts only {}",
+            accepted.join(", or ")
+        )))
+    }
+
+    async fn fetch_for(&self, provider: &PublicProvider) -> std::result::Result<String, String> {
+        let (url, bearer) = match self {
+            Self::Given(token) => return Ok(token.trim().to_owned()),
+            Self::Requested { url, bearer } => (url, bearer),
+        };
+        // The runner has named this server, so its machine decides which authorities to trust, and not the cluster.
+        let http = ProviderClient::new(url, "")?;
+        let mut url = http.parse_url(url)?;
+        url.query_pairs_mut().append_pair("audience", &provider.client_id);
+        let response = http.get(&url, Some(bearer)).await?;
+        response["value"].as_str().map(str::to_owned).ok_or_else(|| "the response has no token".to_owned())
+    }
+}

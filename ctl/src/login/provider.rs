@@ -1,0 +1,128 @@
+//! Gets a person's identity token from a provider: chooses the flow, and makes the requests that both flows have.
+
+use super::{browser, device, read_variable};
+use crate::{
+    failure::{Failure, Result},
+    output::sanitize,
+};
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+use ring::digest::{SHA256, digest};
+use serde_json::Value;
+use wharf_identity::{
+    TokenSecret,
+    oidc::{ProviderClient, Reply, Url},
+};
+use wharf_proto::v1::{IdentityToken, PublicProvider};
+
+/// Way in which a person reaches the provider's page.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Flow {
+    /// A browser on this machine returns the result.
+    Browser,
+    /// The person enters a code on any device.
+    Device,
+}
+
+/// One login at a provider.
+pub(super) struct Session<'a> {
+    pub(super) provider: &'a PublicProvider,
+    http: ProviderClient,
+    token_url: Url,
+    /// Secret of PKCE (RFC 7636). Without it, the provider exchanges no code of this login.
+    verifier: String,
+}
+
+/// Has a person log in at a provider. Without a `flow`, it uses the browser if this machine can show one.
+///
+/// # Errors
+/// If the provider is unreachable or refuses, or the person does not log in in time.
+pub async fn ask_person(provider: &PublicProvider, flow: Option<Flow>) -> Result<IdentityToken> {
+    let token = run_flow(provider, flow).await;
+    let token = token.map_err(|cause| {
+        Failure::failed(format!("cannot log in at provider {}: {}", provider.name, sanitize(&cause)))
+    })?;
+    Ok(IdentityToken { provider: provider.name.clone(), token })
+}
+
+async fn run_flow(provider: &PublicProvider, flow: Option<Flow>) -> std::result::Result<String, String> {
+    let http = ProviderClient::new(&provider.issuer, &provider.ca_pem)?;
+    let endpoints = http.discover(&provider.issuer).await?;
+    let token_url = endpoints.token.ok_or("it has no token_endpoint, so only jobs can use it")?;
+    let session = Session { provider, http, token_url, verifier: generate_secret()? };
+    let has_display = cfg!(target_os = "macos")
+        || ["BROWSER", "DISPLAY", "WAYLAND_DISPLAY"].into_iter().any(|name| read_variable(name).is_some());
+    let usual =
+        if has_display || endpoints.device_authorization.is_none() { Flow::Browser } else { Flow::Device };
+    match flow.unwrap_or(usual) {
+        Flow::Browser => {
+            browser::log_in(
+                &session,
+                endpoints.authorization.ok_or("it has no authorization_endpoint")?,
+                has_display,
+            )
+            .await
+        }
+        Flow::Device => {
+            device::log_in(
+                &session,
+                &endpoints.device_authorization.ok_or("it has no device flow; leave out --device")?,
+            )
+            .await
+        }
+    }
+}
+
+impl Session<'_> {
+    /// Returns the parameters with which both flows begin, except the client's id.
+    pub(super) fn list_start_parameters(&self) -> [(&'static str, String); 3] {
+        let scopes = self.provider.scopes.iter().filter(|scope| *scope != "openid");
+        [
+            ("scope", scopes.fold("openid".to_owned(), |all, scope| format!("{all} {scope}"))),
+            ("code_challenge", URL_SAFE_NO_PAD.encode(digest(&SHA256, self.verifier.as_bytes()))),
+            ("code_challenge_method", "S256".to_owned()),
+        ]
+    }
+
+    /// Sends a form in the name of the client.
+    pub(super) async fn post(
+        &self,
+        url: &Url,
+        fields: &[(&str, &str)],
+    ) -> std::result::Result<Reply, String> {
+        let mut fields = fields.to_vec();
+        fields.push(("client_id", &self.provider.client_id));
+        fields.extend(
+            Some(("client_secret", self.provider.client_secret.as_str()))
+                .filter(|(_, secret)| !secret.is_empty()),
+        );
+        self.http.post(url, &fields).await
+    }
+
+    /// Asks for the tokens of this login.
+    pub(super) async fn request_tokens(&self, grant: &[(&str, &str)]) -> std::result::Result<Reply, String> {
+        self.post(&self.token_url, &[grant, &[("code_verifier", &self.verifier)]].concat()).await
+    }
+}
+
+/// Returns a text that nobody can guess.
+pub(super) fn generate_secret() -> std::result::Result<String, String> {
+    TokenSecret::generate().map(|secret| secret.reveal()).map_err(|error| error.to_string())
+}
+
+/// Returns the identity token in the provider's last reply.
+pub(super) fn extract_token(reply: &Reply) -> std::result::Result<String, String> {
+    match reply.body["id_token"].as_str() {
+        Some(token) if reply.is_success => Ok(token.to_owned()),
+        _ if reply.is_success && reply.body["error"].is_null() => {
+            Err("it has sent no identity token; allow the scope openid for the client".to_owned())
+        }
+        _ => Err(describe_refusal(&reply.body)),
+    }
+}
+
+/// Describes an error of OAuth.
+pub(super) fn describe_refusal(fields: &Value) -> String {
+    let description =
+        fields["error_description"].as_str().map(|text| format!(" ({text:.300})")).unwrap_or_default();
+    format!("it refuses: {:.80}{description}", fields["error"].as_str().unwrap_or("unknown error"))
+}

@@ -1,0 +1,322 @@
+//! Logins with codes, tokens and identity tokens. The clients and the providers run on the controller's host, so all of them
+//! reach the providers at a loopback address.
+
+use serde_json::{Value, json};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::{Command, Output, Stdio},
+};
+use wharf_tests::{Cluster, Options, Process, wait_for};
+
+/// Issuer of `logins/provider.py`.
+const STRICT_ISSUER: &str = "https://127.0.0.1:9443";
+
+#[test]
+fn people_and_programs_log_in() {
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 0, ..Options::default() });
+    let alice = json!({"sub": "alice", "preferred_username": "alice", "groups": ["dev"]}).to_string();
+    let mut real = start_provider(&cluster, "real", &["-m", "oidc_provider_mock", "--user-claims", &alice]);
+    let mut strict = start_provider(&cluster, "strict", &[&find_script("provider.py"), &cluster.path("")]);
+    a_code_works_once(&cluster);
+    a_token_needs_no_file(&cluster);
+    for provider in [&mut real, &mut strict] {
+        wait_for("the provider listens", 120, || {
+            assert!(!provider.has_exited(), "{}", provider.output());
+            provider.output().contains("running on").then_some(())
+        });
+    }
+    a_person_logs_in_at_a_real_provider(&cluster);
+    logins_follow_the_provider(&cluster, &strict);
+    jobs_need_no_secret(&cluster);
+    let log = cluster.read_log("c1");
+    assert!(log.contains("refused a login"), "{log}");
+    // JSON Web Tokens begin with eyJ.
+    assert!(["wharf-code-", "wharf-token-", "eyJ"].iter().all(|secret| !log.contains(secret)), "{log}");
+}
+
+fn a_code_works_once(cluster: &Cluster) {
+    let code = cluster.write_file("code", &admin(cluster, "user add ann --role deploy:shop --expires 10d"));
+    let machines = ["laptop", "desktop"].map(|name| Machine::new(cluster, name));
+    let started = machines.each_ref().map(|machine| {
+        machine
+            .command("auth login")
+            .stdin(fs::File::open(&code).expect("the code was written"))
+            .spawn()
+            .expect("nsenter can be run")
+    });
+    let outputs = started.map(|child| child.wait_with_output().expect("its output can be read"));
+    let winner = usize::from(outputs[1].status.success());
+    assert!(combine(&outputs[winner]).contains("logged in as ann (deploy:shop)"), "{outputs:?}");
+    assert!(
+        combine(&outputs[1 - winner]).contains("the code is wrong, was used or has expired"),
+        "{outputs:?}"
+    );
+    let ann = &machines[winner];
+    ann.expect("auth can-i deploy shop", "yes");
+    let credentials = ann.load_context("ann").credentials().expect("the context is valid");
+    let remaining = credentials
+        .not_after()
+        .duration_since(std::time::SystemTime::now())
+        .expect("the certificate is valid");
+    assert!(remaining.as_secs() <= 10 * 24 * 3600, "the certificate outlives its account");
+    assert_eq!(ann.renew("ann"), Ok(()));
+
+    let file = cluster.path("ann.json");
+    admin(cluster, &format!("user reset ann --context-file {file}"));
+    ann.expect_failure("get stacks", "removed or reset");
+    assert!(ann.renew("ann").is_err());
+    ann.expect(&format!("context add {file}"), "added");
+    ann.expect("auth whoami", "deploy:shop");
+}
+
+fn a_token_needs_no_file(cluster: &Cluster) {
+    let token = admin(cluster, "auth token add ci --role deploy:shop");
+    let job = Machine::new(cluster, "ci").with("WHARF_TOKEN", &token);
+    job.expect("auth whoami", "deploy:shop");
+    // The token names the registry, which accepts its certificate.
+    job.expect("image ls", "");
+    job.expect("context docker", "created the Docker context wharf");
+    assert!(!job.directory.join("contexts").exists());
+    // The token replaces a context, unless it is a join token.
+    let whoami = |token: &str| {
+        combine(
+            &cluster
+                .client_command(&["auth", "whoami"])
+                .env("WHARF_TOKEN", token)
+                .output()
+                .expect("nsenter can be run"),
+        )
+    };
+    assert!(whoami(&token).contains("deploy:shop"));
+    assert!(whoami(&admin(cluster, "token show --role agent")).contains("admin"));
+    assert!(whoami(&token[..token.len() - 2]).contains("incomplete"));
+
+    let saved = Machine::new(cluster, "saved");
+    saved.expect(
+        &format!("auth login --code-file {}", cluster.write_file("token", &token)),
+        "logged in as ci",
+    );
+    assert!(saved.renew("ci").is_err_and(|error| error.contains("cannot be renewed")));
+    assert_eq!(admin(cluster, "auth token ls -o name"), "ci");
+    admin(cluster, "auth token rm ci");
+    job.expect_failure("get stacks", "the token is wrong, was removed or has expired");
+}
+
+fn a_person_logs_in_at_a_real_provider(cluster: &Cluster) {
+    admin(
+        cluster,
+        "auth provider add real --issuer http://127.0.0.1:9400 --client-id wharf --client-secret public",
+    );
+    admin(cluster, "auth rule add real --claim groups=dev --role operate:shop");
+    let alice = Machine::new(cluster, "alice").with("BROWSER", &find_script("browser.py"));
+    alice.expect(
+        &format!("auth login {}", admin(cluster, "auth url")),
+        "logged in as real:alice (operate:shop) until",
+    );
+    alice.expect("auth can-i exec shop", "yes");
+    alice.expect("context docker", "real-alice");
+
+    // The next login is short. It also goes to the copy for docker.
+    admin(cluster, "auth provider set real --lifetime 5s");
+    alice.expect("auth login", "in context real-alice");
+    let copy = fs::read_dir(alice.directory.join("docker/contexts/tls"))
+        .expect("docker has contexts")
+        .next()
+        .expect("there is one")
+        .expect("the directory can be read")
+        .path();
+    assert_eq!(
+        fs::read_to_string(copy.join("docker/cert.pem")).expect("it has a certificate"),
+        alice.load_context("real-alice").cert_pem
+    );
+}
+
+fn logins_follow_the_provider(cluster: &Cluster, provider: &Process) {
+    let ca = cluster.path("ca.pem");
+    admin(
+        cluster,
+        &format!("auth provider add corp --issuer {STRICT_ISSUER} --client-id wharf --ca-file {ca}"),
+    );
+    admin(cluster, "auth rule add corp --claim groups=dev --role deploy:shop");
+    admin(cluster, "auth rule add corp --claim groups=support --role view:shop");
+    let login = format!("auth login {} --provider corp", admin(cluster, "auth url"));
+    let claims = |group: &str| json!({"sub": "1", "preferred_username": "bob", "groups": [group]});
+    let count_fetches = || provider.output().matches("GET /keys").count();
+
+    set_next_token(cluster, "RS256", &claims("dev"));
+    let server = Machine::new(cluster, "server");
+    assert!(server.expect(&login, "corp:bob (deploy:shop)").contains("confirm the code ABCD-EFGH"));
+    set_next_token(cluster, "RS256", &claims("support"));
+    let laptop =
+        Machine::new(cluster, "bob").with("BROWSER", &find_script("browser.py")).with("SSL_CERT_FILE", &ca);
+    laptop.expect(&login, "corp:bob (view:shop)");
+    server.expect_failure("auth can-i deploy shop", "no");
+    assert_eq!(count_fetches(), 1);
+
+    set_next_token(cluster, "ES256", &claims("support"));
+    laptop.expect("auth login", "corp:bob");
+    assert_eq!(count_fetches(), 2);
+    cluster.write_file(
+        "next.json",
+        &json!({"key": "RS256", "published": "ES256", "claims": claims("dev")}).to_string(),
+    );
+    laptop.expect_failure("auth login", "no key of provider corp");
+    assert_eq!(count_fetches(), 3);
+    set_next_token(cluster, "ES256", &json!({"nonce": "old"}));
+    laptop.expect_failure("auth login", "claim nonce");
+
+    server.expect("auth whoami", "corp:bob");
+    set_next_token(cluster, "ES256", &claims("former"));
+    laptop.expect_failure("auth login", "no rule of provider corp");
+    server.expect_failure("auth whoami", "removed");
+
+    let alice = Machine::new(cluster, "alice");
+    let advice = "run: wharf auth login --context real-alice";
+    wait_for("the short login expires", 60, || {
+        combine(&alice.run("get stacks")).contains(advice).then_some(())
+    });
+}
+
+fn jobs_need_no_secret(cluster: &Cluster) {
+    let ca = cluster.path("ca.pem");
+    admin(
+        cluster,
+        &format!("auth provider add ci --jobs --issuer {STRICT_ISSUER} --client-id mine --ca-file {ca}"),
+    );
+    let (_, refusal) =
+        cluster.run_err(&["auth", "rule", "add", "ci", "--claim", "ref=main", "--role", "admin"]);
+    assert!(refusal.contains("would let in strangers"), "{refusal}");
+    admin(cluster, "auth rule add ci --claim repository_id=7 --claim ref=main --role deploy:shop");
+    let url = admin(cluster, "auth url");
+    let request_url = format!("{STRICT_ISSUER}/job?api-version=2");
+    let github = Machine::new(cluster, "github")
+        .with("WHARF_CLUSTER", &url)
+        .with("SSL_CERT_FILE", &ca)
+        .with("ACTIONS_ID_TOKEN_REQUEST_URL", &request_url)
+        .with("ACTIONS_ID_TOKEN_REQUEST_TOKEN", "of-the-runner");
+    set_next_token(cluster, "ES256", &json!({"sub": "repo:a/b", "repository_id": "8", "ref": "main"}));
+    github.expect_failure("get stacks", "no rule of provider ci");
+    set_next_token(cluster, "ES256", &json!({"sub": "repo:a/b", "repository_id": "7", "ref": "main"}));
+    github.expect("auth whoami", "ci:repo:a/b#");
+
+    // GitLab puts the token into a variable.
+    let fetch = "import sys, urllib.request as r; \
+                 print(r.urlopen(r.Request(sys.argv[1], headers={'authorization': 'Bearer of-the-runner'})).read().decode())";
+    let mut runner = cluster.controller_host(0).command("python3");
+    runner
+        .args(["-c", fetch, &format!("{request_url}&audience=mine")])
+        .env("SSL_CERT_FILE", &ca)
+        .env("no_proxy", "*");
+    let response: Value =
+        serde_json::from_slice(&runner.stderr(Stdio::inherit()).output().expect("nsenter can be run").stdout)
+            .expect("the response is JSON");
+    let gitlab = Machine::new(cluster, "gitlab")
+        .with("WHARF_CLUSTER", &url)
+        .with("WHARF_ID_TOKEN", response["value"].as_str().expect("it has a token"));
+    gitlab.expect("auth login --as job", "(deploy:shop)");
+    gitlab.expect("--context job auth can-i deploy shop", "yes");
+    admin(cluster, "auth rule rm ci 1");
+    gitlab.expect_failure("--context job get stacks", "removed");
+}
+
+/// Runs `wharf` as the admin. Spaces separate the arguments.
+fn admin(cluster: &Cluster, line: &str) -> String {
+    cluster.run_ok(&line.split(' ').collect::<Vec<_>>()).trim().to_owned()
+}
+
+fn find_script(name: &str) -> String {
+    format!("{}/tests/clusters/logins/{name}", env!("CARGO_MANIFEST_DIR"))
+}
+
+fn start_provider(cluster: &Cluster, name: &str, args: &[&str]) -> Process {
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/login-provider");
+    assert!(
+        directory.join("complete").exists(),
+        "oidc-provider-mock is missing: run `deploy/test cluster logins`, which installs it"
+    );
+    let mut command =
+        cluster.controller_host(0).command(directory.join("bin/python").to_str().expect("the path is UTF-8"));
+    command.args(args);
+    Process::spawn(command, Path::new(&cluster.path(&format!("{name}-provider.log"))))
+}
+
+fn set_next_token(cluster: &Cluster, key: &str, claims: &Value) {
+    cluster.write_file("next.json", &json!({"key": key, "claims": claims}).to_string());
+}
+
+fn combine(output: &Output) -> String {
+    format!("{}{}", String::from_utf8_lossy(&output.stderr), String::from_utf8_lossy(&output.stdout))
+}
+
+/// Machine of a user: its own files and variables.
+struct Machine<'a> {
+    cluster: &'a Cluster,
+    directory: PathBuf,
+    variables: Vec<(&'static str, String)>,
+}
+
+impl<'a> Machine<'a> {
+    fn new(cluster: &'a Cluster, name: &str) -> Self {
+        Machine { cluster, directory: cluster.path(&format!("machine-{name}")).into(), variables: Vec::new() }
+    }
+
+    fn with(mut self, variable: &'static str, value: &str) -> Self {
+        self.variables.push((variable, value.to_owned()));
+        self
+    }
+
+    fn command(&self, line: &str) -> Command {
+        let mut command = self
+            .cluster
+            .controller_host(0)
+            .command(self.cluster.program_path("wharf").to_str().expect("the path is UTF-8"));
+        // The variables of a desktop or of a real job would change the way of the login.
+        command
+            .env_clear()
+            .envs(std::env::var_os("PATH").map(|path| ("PATH", path)))
+            .envs(self.variables.clone());
+        command.env("WHARF_CONFIG_DIR", &self.directory).env("DOCKER_CONFIG", self.directory.join("docker"));
+        command.args(line.split(' ')).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        command
+    }
+
+    fn run(&self, line: &str) -> Output {
+        self.command(line).output().expect("nsenter can be run")
+    }
+
+    fn expect(&self, line: &str, expected: &str) -> String {
+        let output = self.run(line);
+        let text = combine(&output);
+        assert!(output.status.success() && text.contains(expected), "wharf {line}: {text}");
+        text
+    }
+
+    fn expect_failure(&self, line: &str, expected: &str) {
+        let output = self.run(line);
+        assert!(
+            !output.status.success() && combine(&output).contains(expected),
+            "wharf {line}: {}",
+            combine(&output)
+        );
+    }
+
+    fn load_context(&self, name: &str) -> wharf_identity::ClientContext {
+        wharf_identity::ClientContext::load(&self.directory.join(format!("contexts/{name}.json")))
+            .expect("the context exists")
+    }
+
+    /// Asks for the next certificate of a context, as `wharf` does after half of its lifetime.
+    fn renew(&self, name: &str) -> Result<(), String> {
+        let context = self.load_context(name);
+        let renewal = self.cluster.client_host().spawn(async move {
+            let credentials = context.credentials().expect("the context is valid");
+            let cell = wharf_identity::CredentialsCell::new(credentials.clone());
+            let channel = wharf_identity::connect(&context.addresses[0], &cell)
+                .await
+                .expect("the controller is reachable");
+            wharf_identity::renew(&credentials, channel).await.map(drop).map_err(|error| error.to_string())
+        });
+        renewal.join().expect("the thread does not panic")
+    }
+}
