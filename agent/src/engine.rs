@@ -2,6 +2,7 @@
 //! to the endpoint of the cluster, which controllers serve: it is for containers that were created there and have
 //! mounted Docker's socket.
 
+mod peer;
 mod sockets;
 mod tunnel;
 
@@ -42,8 +43,9 @@ pub(crate) fn serve(
         tokio::spawn(serve_socket(listener, move |stream| serve_connection(engine.clone(), stream)));
     }
     if let Some(listener) = sockets.cluster {
-        let dialer = dialer.clone();
-        tokio::spawn(serve_socket(listener, move |stream| tunnel::forward(dialer.clone(), stream)));
+        let (worker, dialer) = (worker.clone(), dialer.clone());
+        let forward = move |stream| tunnel::forward(worker.clone(), dialer.clone(), stream);
+        tokio::spawn(serve_socket(listener, forward));
     }
 }
 

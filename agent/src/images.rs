@@ -32,7 +32,7 @@ pub(crate) use serve::serve;
 
 pub(crate) use error::{ImageResult, UserImageError};
 pub(crate) use remote::find_remote;
-pub(crate) use user_images::{TransferOptions, UserImages};
+pub(crate) use user_images::{ExistingImage, TransferOptions, UserImages};
 pub(crate) use wharf_image::create_temporary_name;
 
 /// Reason why an image cannot be used.

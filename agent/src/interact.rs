@@ -5,7 +5,7 @@
 //! * `containers`: starts and stops standalone containers; `layers`: lists, commits and exports changed files
 //! * `build`: builds for `wharf build`; `images`: images and builds for Docker's API; `build_progress`: the
 //!   exchange with the client of both kinds of builds
-//! * `node_details`: properties of the node
+//! * `limits`: what users who are no admins may do with images; `node_details`: properties of the node
 //! * the other modules are named after the actions of users
 
 mod attach;
@@ -18,6 +18,7 @@ mod frames;
 mod images;
 mod inspect;
 mod layers;
+mod limits;
 mod node_details;
 mod processes;
 mod signals;
@@ -43,6 +44,7 @@ use wharf_runtime::api::RuntimeError;
 
 use crate::worker::{MOVED_AWAY, Worker};
 use frames::{ClientFrames, FrameSender};
+use limits::Limits;
 
 /// Time for the task to be assigned. The leader may request the stream a moment before it sends the assignment.
 const ASSIGNMENT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -103,14 +105,17 @@ async fn run(
 ) -> InteractionResult {
     let interaction = request.interaction.unwrap_or_default();
     interact::check_interaction(&interaction).map_err(|error| invalid_frame(&error))?;
+    let limits = Limits(request.limits.as_ref());
     let what = match interaction.what {
         // These interactions are with the node.
         Some(What::Build(_)) => {
             let builder =
                 builder.ok_or_else(|| refusal(Code::Unimplemented, "this node builds no images"))?;
-            return build::build(builder, client, sender).boxed().await;
+            return build::build(builder, limits, client, sender).boxed().await;
         }
-        Some(What::Image(action)) => return images::run(builder, action, client, sender).boxed().await,
+        Some(What::Image(action)) => {
+            return images::run(builder, action, limits, client, sender).boxed().await;
+        }
         Some(What::DescribeNode(request)) => {
             return node_details::describe(worker, builder, request, sender).boxed().await;
         }

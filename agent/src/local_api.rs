@@ -50,7 +50,7 @@ impl LocalApi {
         dialer: Dialer,
         local_objects: LocalObjects,
     ) -> Arc<Self> {
-        // Users of the node's own socket have no rights on the cluster's registry.
+        // Users of the node's own socket may neither push to the cluster's registry nor use the cluster's logins.
         let builder = builder.for_machine_users();
         Arc::new(LocalApi { worker, builder, controllers: Controllers::new(dialer), local_objects })
     }

@@ -9,11 +9,13 @@ mod events;
 mod fetch;
 mod git;
 mod job;
+mod limits;
 mod locks;
 mod mount_points;
 mod owners;
 mod platforms;
 mod remote;
+mod remote_only;
 mod run_mounts;
 mod run_step;
 mod stage;
@@ -38,6 +40,7 @@ use crate::ssh::node::SshAgents;
 use cache::Cache;
 pub use error::BuildError;
 pub use events::{Event, EventHandler};
+pub use limits::UserLimits;
 use locks::NamedLocks;
 pub use remote::{CacheExport, CacheMode};
 use temporary_rootfs::TemporaryRootFs;
@@ -76,6 +79,9 @@ pub struct Container {
 pub struct CommandSettings {
     /// Network for `RUN` instructions that do not set one.
     pub network: RunNetwork,
+    /// Let instructions choose the node's network, as BuildKit's entitlement `network.host` does. They also may if `network` is
+    /// that network.
+    pub allow_host_network: bool,
     /// Additional entries of `/etc/hosts`. The address `host-gateway` means the node.
     pub hosts: Vec<(String, String)>,
     /// Size of `/dev/shm` in bytes.
@@ -150,6 +156,8 @@ pub struct BuildSpec {
     pub cache_from: Vec<ImageName>,
     /// Export of the cache.
     pub cache_to: Option<CacheExport>,
+    /// Limits of the user; `None` for admins and for users of the node itself.
+    pub limits: Option<UserLimits>,
 }
 
 impl std::fmt::Debug for BuildSpec {
@@ -179,7 +187,7 @@ pub struct BuiltImage {
 #[derive(Clone)]
 pub struct Builder {
     inner: Arc<Inner>,
-    /// The images of `inner`, with the registry client for pushes.
+    /// The images of `inner`, with the registry clients of the builder's users.
     images: Images,
 }
 
@@ -199,6 +207,8 @@ struct Inner {
     /// Locks by name of the cache in `--mount=type=cache`.
     cache_mount_locks: NamedLocks,
     fetcher: fetch::Fetcher,
+    /// Fetcher for users who may not use the node's network.
+    remote_fetcher: fetch::Fetcher,
 }
 
 impl Builder {
@@ -243,6 +253,7 @@ impl Builder {
                 step_locks: NamedLocks::default(),
                 cache_mount_locks: NamedLocks::default(),
                 fetcher: fetch::Fetcher::default(),
+                remote_fetcher: fetch::Fetcher::without_local_addresses(),
             }),
         })
     }
@@ -257,7 +268,7 @@ impl Builder {
         &self.images
     }
 
-    /// Returns the same builder, for users who may push only with credentials of their own.
+    /// Returns the same builder, for users who may not use the cluster's logins.
     #[must_use]
     pub fn for_machine_users(self) -> Self {
         Builder { images: self.images.for_machine_users(), inner: self.inner }
@@ -285,7 +296,7 @@ impl Builder {
     ) -> remote::RemoteRecords {
         let mut remote_records = remote::RemoteRecords::new();
         for name in &spec.cache_from {
-            match remote::read_cache(&self.inner.images, name, &spec.credentials, pins).await {
+            match remote::read_cache(&self.images, name, &spec.credentials, pins).await {
                 Ok(records) => {
                     let records = records.into_iter().map(|(key, record)| (key, (record, name.clone())));
                     remote_records.extend(records);
@@ -303,7 +314,7 @@ impl Builder {
     /// # Errors
     /// If a blob cannot be downloaded.
     pub async fn fetch_missing_blobs(&self, built: &BuiltImage) -> Result<(), BuildError> {
-        let images = &self.inner.images;
+        let images = &self.images;
         for (name, blob) in &built.remote_blobs {
             if built.layers.iter().any(|layer| layer.digest == blob.digest)
                 && !images.content().contains(&blob.digest)

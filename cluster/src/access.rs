@@ -6,12 +6,14 @@
 //! * `privileges`: settings that reach beyond a stack; `permits`: checks them against the exceptions that admins have made
 //! * `commands`: the decision for each command; `objects`: its part about volumes, networks, secrets and configs
 //! * `sockets`: rights of containers that mount Docker's socket; `containers`: who may enter a container
+//! * `images`: who may write an image
 //! * `quotas`: limits and usage
 
 mod actions;
 mod commands;
 mod containers;
 mod grants;
+mod images;
 mod objects;
 mod owners;
 mod permits;
@@ -23,6 +25,7 @@ mod sockets;
 pub use actions::Action;
 pub use commands::{check_command, find_operation};
 pub use containers::check_entry;
+pub use images::{ImageWrite, check_image_write, find_image_store, may_refresh_image};
 pub use objects::{Subject, check_backup_policy};
 pub use owners::{
     STACK_LABEL, STACK_LABELS, find_file_owner, find_labelled_stack, find_network_owner, find_service_owner,

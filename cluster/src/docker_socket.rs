@@ -7,6 +7,9 @@ use std::path::{Component, Path, PathBuf};
 /// agent.
 pub const CLUSTER_SOCKET: &str = "/run/wharf/cluster.sock";
 
+/// Name and value of the label with which an admin chooses the nodes for containers that mount [`CLUSTER_SOCKET`].
+pub const SOCKET_NODE_LABEL: (&str, &str) = ("wharf.cluster-socket", "allow");
+
 /// Path at which programs look for the socket of a Docker daemon.
 const DOCKER_SOCKET: &str = "/run/docker.sock";
 

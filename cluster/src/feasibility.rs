@@ -2,6 +2,7 @@
 //! neither accepts a placement that the other rejects.
 
 use crate::{
+    docker_socket::SOCKET_NODE_LABEL,
     ids::ServiceId,
     model::{
         Allocation, Availability, Comparison, Constraint, DeviceRequest, NetworkMode, Node, NodeProperty,
@@ -49,6 +50,8 @@ pub enum Reason {
     NamespaceUser(String, Box<Reason>),
     /// Devices are missing or in use.
     Devices(String),
+    /// The task mounts the socket of the cluster's endpoint, which an admin allows only on other nodes.
+    ClusterSocket,
 }
 
 impl fmt::Display for Reason {
@@ -66,6 +69,10 @@ impl fmt::Display for Reason {
             Reason::HostPort(port, Protocol::Tcp) => write!(f, "port {port}/tcp is taken"),
             Reason::HostPort(port, Protocol::Udp) => write!(f, "port {port}/udp is taken"),
             Reason::MaxReplicas => f.write_str("max_replicas_per_node reached"),
+            Reason::ClusterSocket => {
+                let (name, value) = SOCKET_NODE_LABEL;
+                write!(f, "no label {name}={value} for Docker's socket")
+            }
             Reason::Directory(elsewhere) => elsewhere.fmt(f),
             Reason::Volume(text)
             | Reason::Network(text)
@@ -136,7 +143,7 @@ pub fn compute_allocation(
     load: &NodeLoad,
     locations: &Locations<'_>,
 ) -> Result<Option<Arc<Allocation>>, Reason> {
-    check_eligibility(candidate, node)?;
+    check_eligibility(locations.state, candidate, node)?;
     let namespace_owners = locations.find_namespace_owners(candidate, node)?;
     locations.check(candidate, node, load)?;
     // Tasks that will share the namespaces of this one have to run on the same node.
@@ -208,7 +215,7 @@ fn assign_devices(
 ///
 /// # Errors
 /// Returns the reason of the first filter that rejects the node.
-pub fn check_eligibility(candidate: Candidate<'_>, node: &Node) -> Result<(), Reason> {
+pub fn check_eligibility(state: &State, candidate: Candidate<'_>, node: &Node) -> Result<(), Reason> {
     if node.status.state != NodeState::Ready {
         return Err(Reason::NotReady);
     }
@@ -222,7 +229,9 @@ pub fn check_eligibility(candidate: Candidate<'_>, node: &Node) -> Result<(), Re
     if !node.description.trouble.is_empty() {
         return Err(Reason::Trouble(node.description.trouble.clone()));
     }
-    check_placement_rules(candidate, node)
+    check_placement_rules(candidate, node)?;
+    // This is no placement rule, because those also stop tasks that run.
+    state.check_socket_node(candidate, node)
 }
 
 /// Checks the placement rules of `candidate`: platform, runtime, network mode and constraints. Unlike [`check_eligibility`], this
@@ -297,6 +306,6 @@ pub fn find_eligible_slots<'a>(state: &'a State, service: &'a Service) -> impl I
     state.nodes().filter_map(move |node| {
         let slot = Slot::Node(node.id);
         let candidate = Candidate { template: &service.spec.template, service: service.id, slot };
-        check_eligibility(candidate, node).is_ok().then_some(slot)
+        check_eligibility(state, candidate, node).is_ok().then_some(slot)
     })
 }

@@ -30,6 +30,7 @@ mod registries;
 mod requests;
 mod slot_claims;
 mod snapshot;
+mod socket_nodes;
 mod stop_reason;
 mod volumes;
 
@@ -92,6 +93,8 @@ pub struct State {
 
     // The indexes.
     node_names: OrdMap<Arc<str>, NodeId>,
+    /// Nodes on which an admin allows the socket of the cluster's endpoint.
+    socket_nodes: OrdSet<NodeId>,
     service_names: OrdMap<ServiceName, ServiceId>,
     /// Services that are being removed. New services may already have their names.
     removing_services: OrdSet<(ServiceName, ServiceId)>,

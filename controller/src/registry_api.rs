@@ -1,14 +1,22 @@
 //! The gRPC service for registries that are members of the cluster: the images to keep, the settings of other registries
-//! for the cache, and the members of the cluster with the images that they push.
+//! for the cache, the members of the cluster with the images that they push, and the rights of users.
 
 use std::sync::Arc;
 
 use tonic::{Request, Response, Status};
 
-use crate::{core::Core, leader::decide::dispatcher::create_registry_settings};
+use crate::{
+    clock, core::Core, leader::decide::dispatcher::create_registry_settings,,
+};
+use wharf_cluster::{
+    access::{Action, ImageWrite, Rights, check_image_write},
+    ids::Timestamp,
+    state::State,
+};
 use wharf_proto::v1::{
-    GetImagesInUseRequest, GetMembersRequest, GetRegistriesRequest, ImagesInUse, MemberNode, Members,
-    Registries,
+    CheckUserRequest, GetImagesInUseRequest, GetMembersRequest, GetRegistriesRequest, ImagesInUse,
+    MemberNode, Members, Registries, RegistryRights,
+    check_user_request::User,
     registry_api_server::{RegistryApi, RegistryApiServer},
 };
 
@@ -54,6 +62,52 @@ impl RegistryApi for RegistryService {
             pushes: pushes.remove(&node.id).unwrap_or_default(),
         });
         let controllers = state.controllers().map(|controller| controller.id.to_string());
-        Ok(Response::new(Members { controllers: controllers.collect(), nodes: nodes.collect() }))
+        Ok(Response::new(Members {
+            controllers: controllers.collect(),
+            nodes: nodes.collect(),
+            ..Members::default()
+        }))
     }
+
+    async fn check_user(
+        &self,
+        request: Request<CheckUserRequest>,
+    ) -> Result<Response<RegistryRights>, Status> {
+        let CheckUserRequest { user, repository } = request.into_inner();
+        let user = user.ok_or_else(|| Status::invalid_argument("user: is missing"))?;
+        let state = self.core.read_latest().await?.state;
+        let rights = find_rights(&state, &user, &repository, clock::now());
+        Ok(Response::new(
+            rights.unwrap_or_else(|refusal| RegistryRights { refusal, ..RegistryRights::default() }),
+        ))
+    }
+}
+
+/// Returns what a user may do in a repository, or why the user has no access at all.
+fn find_rights(
+    state: &State,
+    user: &User,
+    repository: &str,
+    now: Timestamp,
+) -> Result<RegistryRights, String> {
+    let found = match user {
+        User::Account(id) => {
+            state.account(id).filter(|(_, account)| account.expires.is_none_or(|end| now < end))
+        }
+        User::Token(_) => None,
+    };
+    let (name, account) =
+        found.ok_or("this user or token was removed, has expired, or belongs to another cluster")?;
+    let rights = Rights::of_account(state, account);
+    rights.check_anywhere(Action::Read).map_err(|refusal| refusal.0)?;
+    let refusal = match repository {
+        "" => None,
+        repository => check_image_write(state, &rights, ImageWrite::Repository(repository)).err(),
+    };
+    Ok(RegistryRights {
+        account: account.id.to_string(),
+        name: name.to_string(),
+        is_admin: rights.is_admin(),
+        refusal: refusal.map(|refusal| refusal.0).unwrap_or_default(),
+    })
 }

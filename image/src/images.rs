@@ -105,8 +105,15 @@ impl std::ops::AddAssign for GarbageStats {
 #[derive(Clone)]
 pub struct Images {
     pub(crate) inner: Arc<Inner>,
-    /// Client for pushes, if it is not the usual one.
-    push_client: Option<RegistryClient>,
+    /// Present for the users of this machine, who have no rights on the cluster.
+    user_clients: Option<UserClients>,
+}
+
+/// Registry clients without the cluster's logins.
+#[derive(Clone)]
+struct UserClients {
+    pull: RegistryClient,
+    push: RegistryClient,
 }
 
 /// State that all clones of [`Images`] share.
@@ -148,7 +155,7 @@ impl Images {
         let snapshots =
             options.unpack.then(|| Snapshots::open(&root.join("snapshots"), options.mounter)).transpose()?;
         Ok(Images {
-            push_client: None,
+            user_clients: None,
             inner: Arc::new(Inner {
                 content: ContentStore::open(&root.join("content"))?,
                 records: ImageStore::open(&root.join("images"))?,
@@ -176,19 +183,28 @@ impl Images {
 
     /// Returns the registry client.
     pub fn registry(&self) -> &RegistryClient {
-        &self.inner.registry
+        self.user_clients.as_ref().map_or(&self.inner.registry, |clients| &clients.pull)
     }
 
     /// Returns the registry client for pushes.
     pub fn push_client(&self) -> &RegistryClient {
-        self.push_client.as_ref().unwrap_or(&self.inner.registry)
+        self.user_clients.as_ref().map_or(&self.inner.registry, |clients| &clients.push)
     }
 
-    /// Returns the same images, for users who may push only with credentials of their own.
+    /// Returns the same images, for users who may push, and pull private images, only with credentials of their own.
     #[must_use]
     pub fn for_machine_users(&self) -> Self {
-        let push_client = Some(self.inner.registry.without_cluster_identity());
-        Images { inner: self.inner.clone(), push_client }
+        let registry = &self.inner.registry;
+        let clients = UserClients {
+            pull: registry.without_cluster_logins(),
+            push: registry.without_cluster_identity(),
+        };
+        Images { inner: self.inner.clone(), user_clients: Some(clients) }
+    }
+
+    /// Returns whether this value comes from [`Images::for_machine_users`].
+    pub(crate) fn is_for_machine_users(&self) -> bool {
+        self.user_clients.is_some()
     }
 
     /// Returns the image with exactly this name. Reads only memory.

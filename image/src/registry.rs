@@ -11,6 +11,7 @@ mod extension;
 mod http;
 mod inspect;
 mod mirrors;
+mod node_rights;
 mod settings;
 mod stream;
 mod tls;
@@ -31,6 +32,7 @@ pub use crate::registry::auth::Credentials;
 pub use crate::registry::error::RegistryError;
 pub use crate::registry::inspect::ImageDetails;
 pub use crate::registry::mirrors::Source;
+pub use crate::registry::node_rights::{LOGIN_PROOF_HEADER, NODE_USER_HEADER};
 pub use crate::registry::settings::RegistrySettings;
 pub use crate::registry::stream::BlobStream;
 pub use crate::registry::tls::ClientIdentity;
@@ -109,6 +111,12 @@ impl RegistryClient {
     #[must_use]
     pub fn without_cluster_identity(&self) -> Self {
         RegistryClient { http: Arc::new(self.http.without_cluster_identity()) }
+    }
+
+    /// Returns a client for pulls of this machine's users. It uses the client certificate, but not the logins of the cluster.
+    #[must_use]
+    pub fn without_cluster_logins(&self) -> Self {
+        RegistryClient { http: Arc::new(self.http.without_cluster_logins()) }
     }
 
     /// Replaces the client certificate, which is necessary after its renewal. New connections use it.

@@ -1,7 +1,8 @@
 //! Access control: identifies the sender of a request, and decides what it may do.
 //!
 //! The sender is a member of the cluster (by its client certificate), an account (by its password, or by a token that
-//! it got for the password), or a client without an identity. `rules` decides what each of them may do.
+//! it got for the password), a user of the cluster (in any of these ways), or a client without an identity. `rules` decides what
+//! each of them may do.
 
 mod accounts;
 mod members;
@@ -9,16 +10,20 @@ mod password;
 mod rules;
 mod scope;
 mod token;
+mod users;
 
+use std::borrow::Cow;
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
 use ring::digest::{SHA256, digest};
-use wharf_identity::{Dialer, Identity};
+use wharf_identity::{Dialer, Leaf, Role};
+use wharf_proto::v1::RegistryRights;
+use wharf_proto::v1::check_user_request::User;
 
 use accounts::Account;
 pub use accounts::{AccountChange, AccountError, AccountName, Accounts, NewPassword};
@@ -29,7 +34,8 @@ pub(crate) use rules::{ALL_REPOSITORIES, Action, Decision, Permission, Sender, d
 pub use rules::{AnonymousAccess, Grants};
 pub(crate) use scope::Scope;
 pub(crate) use token::TOKEN_LIFETIME;
-use token::{Claims, TokenAccount, Tokens};
+use token::{Claims, ClusterUser, TokenAccount, Tokens};
+use users::Users;
 
 use crate::storage::{Storage, StorageError};
 
@@ -38,14 +44,27 @@ use crate::storage::{Storage, StorageError};
 pub(crate) enum LoginError {
     /// The password is wrong, or the token is invalid.
     #[error("{0}")]
-    Rejected(&'static str),
+    Rejected(Cow<'static, str>),
+    /// The controllers have not said who the sender is.
+    #[error("cannot ask the cluster's controllers about this user: {0}")]
+    Unavailable(String),
     /// The accounts cannot be read.
     #[error(transparent)]
     Storage(#[from] StorageError),
 }
 
-const LOGIN_NEEDED: &str = "this registry needs a login: use an account (see wharf registry user --help), or a \
-                            certificate of its cluster";
+/// Start of the passwords that holders of certificates get. A token follows.
+const PASSWORD_PREFIX: &str = "wharf-password-";
+/// Longest time for which such a password is valid.
+const PASSWORD_LIFETIME: Duration = Duration::from_secs(8 * 60 * 60);
+
+const LOGIN_NEEDED: &str = "this registry needs a login: use a token or a certificate of its cluster, the password that \
+                            `wharf registry password` prints, or an account (see wharf registry user --help)";
+const REVOKED: &str = "the certificate was revoked: ask an admin for a new one";
+const EXPIRED_PASSWORD: &str =
+    "the password is invalid or has expired: get a new one with `wharf registry password`";
+const PASSWORD_NEEDS_CERTIFICATE: &str =
+    "only users and admins of the cluster get a password, for their certificate";
 const REMOVED_MEMBER: &str =
     "this machine was removed from the cluster: empty its data directory and join again with a token";
 const MEMBER_NEEDS_LOGIN: &str = "nodes push only what users of the cluster build: log in with an account that may push (see wharf registry user \
@@ -71,6 +90,7 @@ enum Authorization<'a> {
 pub(crate) struct Access {
     anonymous: AnonymousAccess,
     members: Members,
+    users: Users,
     accounts: Accounts,
     passwords: PasswordChecker,
     tokens: Tokens,
@@ -85,7 +105,8 @@ impl Access {
     ) -> Self {
         Access {
             anonymous,
-            members: Members::new(controllers),
+            members: Members::new(controllers.clone()),
+            users: Users::new(controllers),
             accounts: Accounts::new(Arc::clone(storage)),
             passwords: PasswordChecker::new(),
             tokens: Tokens::new(Arc::clone(storage)),
@@ -110,78 +131,138 @@ impl Access {
     /// cluster.
     pub(crate) async fn identify(
         &self,
-        member: Option<&Arc<Identity>>,
+        certificate: Option<&Leaf>,
         headers: &HeaderMap,
         needed: Permission<'_>,
     ) -> Result<Sender, LoginError> {
         let sender = match parse_authorization(headers) {
-            None => None,
-            Some(Authorization::Basic(credentials)) => Some(self.check_password(&credentials).await),
-            Some(Authorization::Bearer(token)) => Some(self.check_token(token).await),
-            Some(Authorization::Unknown) => Some(Err(LoginError::Rejected(
-                "the Authorization header must contain Basic or Bearer credentials",
-            ))),
+            None => match certificate {
+                Some(certificate) => return self.identify_by_certificate(certificate, needed).await,
+                None => return Ok(Sender::Anonymous { has_token: false }),
+            },
+            Some(Authorization::Basic(credentials)) => self.check_password(&credentials, needed).await,
+            Some(Authorization::Bearer(token)) => self.check_token(token, needed).await,
+            Some(Authorization::Unknown) => {
+                Err(reject("the Authorization header must contain Basic or Bearer credentials"))
+            }
         };
-        match (sender, member) {
-            (Some(Ok(sender)), _) => Ok(sender),
+        match sender {
             // If everyone is admitted, wrong credentials do not matter. The client may have stored them for another
             // registry that had this address before.
-            (Some(Err(LoginError::Rejected(_))), _) if self.anonymous == AnonymousAccess::Everything => {
+            Err(LoginError::Rejected(_)) if self.anonymous == AnonymousAccess::Everything => {
                 Ok(Sender::Anonymous { has_token: false })
             }
-            (Some(Err(error)), _) => Err(error),
-            (None, Some(identity)) => self.find_member(identity, needed).await,
-            (None, None) => Ok(Sender::Anonymous { has_token: false }),
+            sender => sender,
         }
     }
 
-    /// Returns the sender with this identity in its client certificate.
-    async fn find_member(
+    async fn identify_by_certificate(
         &self,
-        identity: &Arc<Identity>,
+        certificate: &Leaf,
         needed: Permission<'_>,
     ) -> Result<Sender, LoginError> {
-        let wanted = match needed {
-            Permission::Use(action @ (Action::Push | Action::DeleteTag), repository) => {
-                Some((action, repository))
+        match self.check_certificate(certificate, needed).await {
+            // The holder still has the access that everyone has.
+            Err(LoginError::Rejected(_)) if self.anonymous != AnonymousAccess::None => {
+                Ok(Sender::Anonymous { has_token: false })
             }
-            _ => None,
-        };
-        match self.members.find(identity, wanted).await {
-            Some(pushes) => Ok(Sender::Member { identity: Arc::clone(identity), pushes }),
-            None if self.anonymous == AnonymousAccess::None => Err(LoginError::Rejected(REMOVED_MEMBER)),
-            // The machine still has the access that everyone has.
-            None => Ok(Sender::Anonymous { has_token: false }),
+            sender => sender,
         }
     }
 
-    /// Returns a token for these scopes. Clients without credentials get one if they have any access. `member` is the
-    /// identity in the client's certificate.
+    /// Returns the holder of a client certificate, if it still belongs to the cluster.
+    async fn check_certificate(
+        &self,
+        certificate: &Leaf,
+        needed: Permission<'_>,
+    ) -> Result<Sender, LoginError> {
+        let identity = &certificate.identity;
+        if identity.role == Role::User {
+            return self.check_user(&describe_holder(certificate), needed, None).await;
+        }
+        let reason = if identity.role == Role::Admin { REVOKED } else { REMOVED_MEMBER };
+        let pushes = self
+            .members
+            .find(identity.role, &identity.id, find_change(needed))
+            .await
+            .ok_or(reject(reason))?;
+        Ok(Sender::Member { identity: Arc::new(identity.clone()), pushes })
+    }
+
+    /// Returns a user of the cluster with the rights that the user has now. `scopes` are those of a token.
+    async fn check_user(
+        &self,
+        user: &ClusterUser,
+        needed: Permission<'_>,
+        scopes: Option<Vec<Scope>>,
+    ) -> Result<Sender, LoginError> {
+        let checked = find_change(needed).map(|(_, repository)| repository.to_owned());
+        let rights = if user.has_admin_certificate {
+            self.members.find(Role::Admin, &user.id, None).await.ok_or(reject(REVOKED))?;
+            Arc::new(RegistryRights { name: user.id.clone(), is_admin: true, ..RegistryRights::default() })
+        } else {
+            self.users.check(User::Account(user.id.clone()), checked.as_deref().unwrap_or_default()).await?
+        };
+        Ok(Sender::User { rights, checked, scopes })
+    }
+
+    /// Returns a password for the holder of a certificate, and the end of its validity. Clients such as `docker` log in with it.
+    pub(crate) async fn issue_password(
+        &self,
+        certificate: Option<&Leaf>,
+    ) -> Result<(String, SystemTime), LoginError> {
+        let is_person = |certificate: &&Leaf| matches!(certificate.identity.role, Role::User | Role::Admin);
+        let certificate = certificate.filter(is_person).ok_or(reject(PASSWORD_NEEDS_CERTIFICATE))?;
+        self.check_certificate(certificate, Permission::LogIn).await?;
+        let expires = certificate.not_after.min(SystemTime::now() + PASSWORD_LIFETIME);
+        let token = self.tokens.issue(&Claims::for_password(describe_holder(certificate), expires)).await?;
+        Ok((format!("{PASSWORD_PREFIX}{token}"), expires))
+    }
+
+    /// Returns a token for these scopes. Clients without credentials get one if they have any access.
     pub(crate) async fn issue_token(
         &self,
-        member: Option<&Arc<Identity>>,
+        certificate: Option<&Leaf>,
         credentials: Option<&Credentials>,
         scopes: &str,
     ) -> Result<String, LoginError> {
-        let account = match credentials {
-            Some(credentials) => {
-                let (name, account) = self.find_account(credentials).await?;
-                Some(TokenAccount { name, password: password_id(&account) })
-            }
+        let create_claims = |account| Claims::new(account, Scope::parse_list(scopes), SystemTime::now());
+        let claims = match credentials {
+            Some(credentials) => match self.find_cluster_user(&credentials.password).await? {
+                Some(user) => {
+                    self.check_user(&user, Permission::LogIn, None).await?;
+                    create_claims(None).with_user(user)
+                }
+                None => {
+                    let (name, account) = self.find_account(credentials).await?;
+                    create_claims(Some(TokenAccount { name, password: password_id(&account) }))
+                }
+            },
             None if self.anonymous == AnonymousAccess::None => {
-                return Err(match member {
-                    // Fails if the member was removed.
-                    Some(member) => match self.find_member(member, Permission::LogIn).await {
-                        Ok(_) => LoginError::Rejected(MEMBER_NEEDS_LOGIN),
-                        Err(error) => error,
-                    },
-                    None => LoginError::Rejected(LOGIN_NEEDED),
-                });
+                let Some(certificate) = certificate else { return Err(reject(LOGIN_NEEDED)) };
+                // Fails if the member was removed.
+                self.check_certificate(certificate, Permission::LogIn).await?;
+                let is_user = certificate.identity.role == Role::User;
+                return Err(reject(if is_user { LOGIN_NEEDED } else { MEMBER_NEEDS_LOGIN }));
             }
-            None => None,
+            None => create_claims(None),
         };
-        let claims = Claims::new(account, Scope::parse_list(scopes), SystemTime::now());
         Ok(self.tokens.issue(&claims).await?)
+    }
+
+    /// Returns the user whose password is a token of the cluster, or comes from [`Self::issue_password`]. Returns `None` for all
+    /// other passwords. The user name does not matter, because both kinds identify their holder.
+    async fn find_cluster_user(&self, password: &str) -> Result<Option<ClusterUser>, LoginError> {
+        if let Some(token) = password.strip_prefix(PASSWORD_PREFIX) {
+            let claims =
+                self.tokens.check(token, SystemTime::now()).await?.filter(|claims| claims.is_password);
+            return claims.and_then(|claims| claims.user).map(Some).ok_or(reject(EXPIRED_PASSWORD));
+        }
+        if !password.starts_with("wharf-token-") {
+            return Ok(None);
+        }
+        let rights = self.users.check(User::Token(password.to_owned()), "").await?;
+        Ok(Some(ClusterUser { id: rights.account.clone(), has_admin_certificate: false }))
     }
 
     /// Returns the account with these credentials.
@@ -197,17 +278,27 @@ impl Access {
         let hash = account.as_ref().map(|account| account.password_hash.as_str());
         // Without an account, the check takes as long as with one. So the time does not reveal which accounts exist.
         let is_correct = self.passwords.check(hash, &credentials.password).await;
-        name.zip(account).filter(|_| is_correct).ok_or(LoginError::Rejected(WRONG_PASSWORD))
+        name.zip(account).filter(|_| is_correct).ok_or(reject(WRONG_PASSWORD))
     }
 
-    async fn check_password(&self, credentials: &Credentials) -> Result<Sender, LoginError> {
+    async fn check_password(
+        &self,
+        credentials: &Credentials,
+        needed: Permission<'_>,
+    ) -> Result<Sender, LoginError> {
+        if let Some(user) = self.find_cluster_user(&credentials.password).await? {
+            return self.check_user(&user, needed, None).await;
+        }
         let (name, account) = self.find_account(credentials).await?;
         Ok(Sender::Account { name, grants: account.grants.clone(), scopes: None })
     }
 
-    async fn check_token(&self, token: &str) -> Result<Sender, LoginError> {
-        let rejected = || LoginError::Rejected(INVALID_TOKEN);
+    async fn check_token(&self, token: &str, needed: Permission<'_>) -> Result<Sender, LoginError> {
+        let rejected = || reject(INVALID_TOKEN);
         let claims = self.tokens.check(token, SystemTime::now()).await?.ok_or_else(rejected)?;
+        if let Some(user) = &claims.user {
+            return self.check_user(user, needed, Some(claims.scopes.clone())).await;
+        }
         // A client without an account has requested this token (see `issue_token`).
         let Some(TokenAccount { name, password }) = claims.account else {
             return Ok(Sender::Anonymous { has_token: true });
@@ -219,6 +310,23 @@ impl Access {
             _ => Err(rejected()),
         }
     }
+}
+
+fn reject(reason: &'static str) -> LoginError {
+    LoginError::Rejected(reason.into())
+}
+
+/// Returns the change that a permission is for, with its repository.
+fn find_change(needed: Permission<'_>) -> Option<(Action, &str)> {
+    match needed {
+        Permission::Use(action, repository) if action != Action::Pull => Some((action, repository)),
+        _ => None,
+    }
+}
+
+fn describe_holder(certificate: &Leaf) -> ClusterUser {
+    let has_admin_certificate = certificate.identity.role == Role::Admin;
+    ClusterUser { id: certificate.identity.id.clone(), has_admin_certificate }
 }
 
 /// Returns an identifier of an account's password, which changes with it and does not reveal its hash.

@@ -24,13 +24,14 @@ use http::{Method, Request, StatusCode};
 use http_body::Body as _;
 use hyper::body::Incoming;
 use serde::de::DeserializeOwned;
-use wharf_identity::Identity;
+use wharf_identity::Leaf;
 use wharf_image::is_shared_repository;
+use wharf_image::registry::{LOGIN_PROOF_HEADER, NODE_USER_HEADER};
 
 use crate::access::{
     ALL_REPOSITORIES, Access, Action, AnonymousAccess, Decision, Permission, Sender, decide,
 };
-use crate::cache::{self, Answer, ImageCache};
+use crate::cache::{self, Answer, ImageCache, RemoteContent};
 use crate::error::{ApiError, Code};
 use crate::metrics::{Measurement, Metrics};
 use crate::name::RepoName;
@@ -54,8 +55,8 @@ pub struct Client {
     pub addr: SocketAddr,
     /// Set if the connection uses TLS.
     pub has_tls: bool,
-    /// Identity in the client's certificate, if it is a member of the cluster.
-    pub member: Option<Arc<Identity>>,
+    /// Certificate of the client, if it has one of the cluster.
+    pub certificate: Option<Leaf>,
 }
 
 /// API of a registry.
@@ -128,7 +129,7 @@ impl Api {
         let challenge = |error: ApiError, needed: Permission<'_>| {
             token::add_challenge(error, self.external_url.as_deref(), client, parts, needed, source.as_ref())
         };
-        let sender = match self.access.identify(client.member.as_ref(), &parts.headers, needed).await {
+        let sender = match self.access.identify(client.certificate.as_ref(), &parts.headers, needed).await {
             Ok(sender) => sender,
             Err(error) => return Err(challenge(token::convert_login_error(error), needed)),
         };
@@ -146,8 +147,11 @@ impl Api {
                 return Err(challenge(error, needed));
             }
             Decision::Denied => {
-                return Err(ApiError::new(Code::Denied, format!("{sender} may not {needed}")));
+                return Err(ApiError::new(Code::Denied, sender.explain_denial(needed)));
             }
+        }
+        if let Permission::Use(Action::Pull, repository) = needed {
+            self.check_private_images(&sender, repository, cached.as_ref(), parts).await?;
         }
         // Copies cannot be changed. An upload is recognized by the name of its repository, because `find` only
         // recognizes manifests and blobs.
@@ -197,6 +201,25 @@ impl Api {
         Ok(if may_be_private { identified } else { decide(anonymous, sender, needed) })
     }
 
+    /// Checks that a node gets no images that need the cluster's logins for the users of its Docker socket.
+    async fn check_private_images(
+        &self,
+        sender: &Sender,
+        repository: &str,
+        content: Option<&RemoteContent>,
+        parts: &Parts,
+    ) -> Result<(), ApiError> {
+        if !sender.is_node() {
+            return Ok(());
+        }
+        if is_shared_repository(repository) && parts.headers.contains_key(NODE_USER_HEADER) {
+            let message = "the images of the cluster's endpoint are not for users of a node's socket: use that endpoint";
+            return Err(ApiError::new(Code::Denied, message));
+        }
+        let proof = parts.headers.get(LOGIN_PROOF_HEADER).and_then(|proof| proof.to_str().ok());
+        self.cache.check_node_access(repository, content, proof).await
+    }
+
     /// Returns the repositories with cached images if the catalog has to hide them. This is the case if the sender can
     /// list repositories only because everyone can. Returns `None` if nothing is hidden.
     async fn find_hidden_copies(&self, sender: &Sender) -> Result<Option<HashSet<String>>, StorageError> {
@@ -226,6 +249,8 @@ impl Api {
             (Route::Health | Route::Ready | Route::Metrics, _) => Err(method_not_allowed("GET, HEAD")),
 
             (Route::Token, _) => token::issue(&self.access, client, parts, body).await,
+            (Route::Password, &Method::POST) => token::issue_password(&self.access, client).await,
+            (Route::Password, _) => Err(method_not_allowed("POST")),
             (Route::Version, &Method::GET | &Method::HEAD) => Ok(json_response(&serde_json::json!({}))),
             (Route::Version, _) => Err(method_not_allowed("GET, HEAD")),
 
@@ -286,8 +311,9 @@ impl Api {
                 let is_cache_request = false;
                 // Without access to the other repository, the client uploads the blob instead of mounting it.
                 if let Some(from) = &query.from
-                    && self.decide(sender, Permission::Use(Action::Pull, from), is_cache_request).await?
+                    && (self.decide(sender, Permission::Use(Action::Pull, from), is_cache_request).await?
                         != Decision::Allowed
+                        || self.check_private_images(sender, from, None, parts).await.is_err())
                 {
                     query.from = None;
                 }

@@ -8,6 +8,7 @@
 mod download;
 mod manifests;
 mod name;
+mod private;
 mod records;
 mod spool;
 mod upstreams;
@@ -122,6 +123,8 @@ pub struct ImageCache {
     upstreams: Arc<Upstreams>,
     manifests: Arc<ManifestCopies>,
     downloads: Arc<Downloads>,
+    /// Time after which another registry is asked again whether a repository is public.
+    tag_lifetime: Duration,
 }
 
 /// Parameter of a request's URL.
@@ -144,6 +147,7 @@ impl ImageCache {
             upstreams: Arc::new(upstreams),
             manifests: Arc::new(manifests),
             downloads: Arc::new(downloads),
+            tag_lifetime: settings.tag_lifetime,
         }
     }
 

@@ -5,7 +5,10 @@ use std::time::Duration;
 use tonic::{Code, Status};
 use wharf_identity::{Connected, CredentialsCell, DialError, Dialer, explain};
 use wharf_proto::v1::registry_api_client::RegistryApiClient;
-use wharf_proto::v1::{GetImagesInUseRequest, GetMembersRequest, GetRegistriesRequest, Members, Registries};
+use wharf_proto::v1::{
+    CheckUserRequest, GetImagesInUseRequest, GetMembersRequest, GetRegistriesRequest, Members, Registries,
+    RegistryRights,
+};
 
 /// Timeout for the response to a request.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -71,6 +74,16 @@ pub(crate) async fn fetch_members(dialer: &Dialer) -> Result<Members, Controller
     let mut client = RegistryApiClient::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES);
     let response = client.get_members(GetMembersRequest {});
     Ok(receive(dialer, address, response).await?.into_inner())
+}
+
+/// Returns what a user of the cluster may do.
+pub(crate) async fn check_user(
+    dialer: &Dialer,
+    request: CheckUserRequest,
+) -> Result<RegistryRights, ControllerError> {
+    let Connected { address, channel } = dialer.connect().await?;
+    let mut client = RegistryApiClient::new(channel);
+    Ok(receive(dialer, address, client.check_user(request)).await?.into_inner())
 }
 
 /// Waits for the response of the controller `address`. After an error, the next request goes to another controller.

@@ -21,6 +21,8 @@ pub enum Route {
     Metrics,
     /// `/v2/token`
     Token,
+    /// `/wharf/v1/password`: a password for the holder of a certificate
+    Password,
     /// `/wharf/v1/accounts`
     Accounts,
     /// `/wharf/v1/accounts/NAME`. The name is not checked yet.
@@ -55,7 +57,7 @@ impl Route {
             _ => Action::Push,
         };
         Some(match self {
-            Route::Health | Route::Ready | Route::Metrics | Route::Token => return None,
+            Route::Health | Route::Ready | Route::Metrics | Route::Token | Route::Password => return None,
             Route::Version => Permission::LogIn,
             Route::Accounts | Route::Account(_) => Permission::ManageAccounts,
             Route::Catalog => Permission::Use(Action::Pull, ALL_REPOSITORIES),
@@ -75,7 +77,7 @@ impl Route {
     pub(crate) fn kind(&self) -> &'static str {
         match self {
             Route::Health | Route::Ready | Route::Metrics => "operation",
-            Route::Token => "token",
+            Route::Token | Route::Password => "token",
             Route::Accounts | Route::Account(_) => "account",
             Route::Version => "version",
             Route::Catalog => "catalog",
@@ -115,6 +117,7 @@ pub fn parse(path: &str) -> Result<Route, RouteError> {
         ACCOUNTS => return Ok(Route::Accounts),
         "/v2" | "/v2/" => return Ok(Route::Version),
         "/v2/token" => return Ok(Route::Token),
+        "/wharf/v1/password" => return Ok(Route::Password),
         "/v2/_catalog" => return Ok(Route::Catalog),
         path => path.strip_prefix("/v2/").ok_or(RouteError::Unknown)?,
     };

@@ -196,15 +196,15 @@ impl Listener {
             Listener::Plain(listener) => {
                 let (stream, addr) = listener.accept().await?;
                 stream.set_nodelay(true)?;
-                Ok((Stream::Plain(stream), Client { addr, has_tls: false, member: None }))
+                Ok((Stream::Plain(stream), Client { addr, has_tls: false, certificate: None }))
             }
             Listener::Tls(incoming) => {
                 // The stream ends only if the task that accepts connections has ended.
                 let stream =
                     incoming.next().await.unwrap_or_else(|| Err(io::ErrorKind::BrokenPipe.into()))?;
                 let peer = stream.peer();
-                let member = peer.identity().cloned().map(Arc::new);
-                let client = Client { addr: peer.remote_addr(), has_tls: true, member };
+                let certificate = peer.leaf().cloned();
+                let client = Client { addr: peer.remote_addr(), has_tls: true, certificate };
                 Ok((Stream::Tls(Box::new(stream)), client))
             }
         }

@@ -89,6 +89,11 @@ pub trait ContainerRuntime: Send + Sync + 'static {
     /// Lists the processes of a running container, as the node sees them.
     async fn processes(&self, id: &str) -> Result<Vec<ProcessInfo>, RuntimeError>;
 
+    /// Returns whether a process of the node belongs to a running container. This includes the commands in it.
+    async fn has_process(&self, id: &str, pid: i32) -> bool {
+        self.processes(id).await.is_ok_and(|processes| processes.iter().any(|process| process.pid == pid))
+    }
+
     /// Returns the current resource usage of a running container.
     async fn stats(&self, id: &str) -> Result<Stats, RuntimeError>;
 

@@ -405,6 +405,12 @@ impl ContainerRuntime for Shims {
         Ok(pids.into_iter().filter_map(process_info::read).collect())
     }
 
+    async fn has_process(&self, id: &str, pid: i32) -> bool {
+        let Ok(config) = self.inner.shim_config(id) else { return false };
+        self.run_blocking(move |inner: &Inner| processes::list(&inner.config.host, &config).contains(&pid))
+            .await
+    }
+
     async fn stats(&self, id: &str) -> Result<Stats, RuntimeError> {
         if self.recorded_exit(id)?.is_some() {
             return Err(RuntimeError::NotRunning(id.to_owned()));

@@ -88,7 +88,7 @@ impl Streams {
                     () = wait_until_closed(&mut stream) => return,
                 }
             }
-            Some(What::Interaction(request)) => {
+            Some(What::Interaction(request) | What::LimitedInteraction(request)) => {
                 return interact::serve(self.worker.clone(), self.builder.clone(), request, stream, sender)
                     .await;
             }

@@ -2,6 +2,7 @@
 //! controller serves.
 
 use std::future::pending;
+use std::sync::Arc;
 
 use futures::StreamExt;
 use http::StatusCode;
@@ -10,22 +11,33 @@ use tokio::net::UnixStream;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::io::ReaderStream;
-use tonic::Streaming;
+use tonic::{Request, Streaming};
+use wharf_cluster::ids::TaskId;
 use wharf_engine::refuse_connection;
 use wharf_identity::Dialer;
 use wharf_proto::v1::EngineData;
 use wharf_proto::v1::engine_api_client::EngineApiClient;
 
+use super::peer;
+use crate::worker::Worker;
+
+/// Metadata with the id of the task that has connected.
+const TASK_HEADER: &str = "wharf-task";
 /// Largest number of bytes in a message.
 const CHUNK_BYTES: usize = 32 << 10;
 /// Largest number of messages that wait to be sent to the controller.
 const MAX_WAITING: usize = 4;
 
-/// Forwards a connection in both directions until the controller closes it. Controllers accept it only if a container
-/// on this node has mounted the socket of this endpoint.
-pub(super) async fn forward(dialer: Dialer, stream: UnixStream) {
+/// Forwards a connection in both directions until the controller closes it. Only containers that mount the socket of
+/// this endpoint may connect.
+pub(super) async fn forward(worker: Arc<Worker>, dialer: Dialer, stream: UnixStream) {
+    let Some(task) = peer::find_task(&worker, &stream).await else {
+        let message = "this socket is only for containers that were created at the cluster's endpoint with a mount of \
+                       /var/run/docker.sock; from elsewhere, use the context that `wharf context docker` creates";
+        return refuse_connection(stream, StatusCode::FORBIDDEN, message).await;
+    };
     let (sender, requests) = mpsc::channel(MAX_WAITING);
-    let mut responses = match open_stream(&dialer, requests).await {
+    let mut responses = match open_stream(&dialer, task, requests).await {
         Ok(responses) => responses,
         Err(reason) => {
             tracing::warn!(reason, "cannot connect a container to the endpoint of the cluster");
@@ -64,9 +76,13 @@ pub(super) async fn forward(dialer: Dialer, stream: UnixStream) {
 /// Opens a stream to a controller. Returns the reason if that is not possible.
 async fn open_stream(
     dialer: &Dialer,
+    task: TaskId,
     requests: mpsc::Receiver<EngineData>,
 ) -> Result<Streaming<EngineData>, String> {
     let connected = dialer.connect().await.map_err(|error| error.to_string())?;
-    let response = EngineApiClient::new(connected.channel).tunnel(ReceiverStream::new(requests)).await;
+    let mut request = Request::new(ReceiverStream::new(requests));
+    let id = task.to_string().parse().expect("a task's id consists of letters and digits");
+    request.metadata_mut().insert(TASK_HEADER, id);
+    let response = EngineApiClient::new(connected.channel).tunnel(request).await;
     response.map(tonic::Response::into_inner).map_err(|status| status.message().to_owned())
 }

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures::{StreamExt, TryStreamExt};
+use tonic::Code;
 use wharf_image::registry::RegistryError;
 use wharf_image::storage::content::ContentStore;
 use wharf_image::{
@@ -234,8 +235,6 @@ impl<'a> SharedImages<'a> {
     /// content as long as containers use it.
     pub(super) async fn remove(&self, texts: &[String]) -> ImageResult<RemovedImages> {
         let mut names = self.list_names().await?;
-        let credentials = self.credentials().await;
-        let registry = self.images.registry();
         let mut removed = RemovedImages::default();
         for text in texts {
             let (image, name) = self.find_without_names(text).await?;
@@ -251,20 +250,50 @@ impl<'a> SharedImages<'a> {
             let is_removed = |name: &NamedManifest| {
                 has_its_manifest(name) && single.as_ref().is_none_or(|single| *single == name.0)
             };
-            for (name, _) in names.iter().filter(|name| is_removed(name)) {
-                let stored = build_shared_name(self.registry, name)?;
-                ignore_missing(registry.delete(&stored, credentials.as_ref()).await)?;
-                removed.untagged.push(name.familiar());
-            }
-            if single.is_none() {
-                let id: Digest = image.id.parse().map_err(UserImageError::internal)?;
-                let stored = build_shared_name_from_id(self.registry, &id)?;
-                ignore_missing(registry.delete(&stored, credentials.as_ref()).await)?;
-                removed.deleted.push(image.id.clone());
-            }
-            names.retain(|name| !is_removed(name));
+            let gone = names.extract_if(.., |name| is_removed(name)).map(|(name, _)| name).collect();
+            self.delete(gone, single.is_none().then_some(&image), &mut removed).await?;
         }
         Ok(removed)
+    }
+
+    /// Removes names, and leaves those in other repositories, which may belong to other stacks. An image is removed if it has no
+    /// name any more.
+    pub(super) async fn remove_only_names(&self, texts: &[String]) -> ImageResult<RemovedImages> {
+        let mut names = self.list_names().await?;
+        let mut removed = RemovedImages::default();
+        for text in texts {
+            let (image, Some(name)) = self.find_without_names(text).await? else {
+                let message =
+                    format!("{text} is the id of an image, which only admins remove: give its name instead");
+                return Err(UserImageError::new(Code::PermissionDenied, message));
+            };
+            let gone = take_name(&mut names, &name, &image.manifest);
+            let is_unnamed = names.iter().all(|(_, manifest)| *manifest != image.manifest);
+            self.delete(gone, is_unnamed.then_some(&image), &mut removed).await?;
+        }
+        Ok(removed)
+    }
+
+    /// Deletes the tags for names and for the id of an image, and adds them to `removed`.
+    async fn delete(
+        &self,
+        names: Vec<ImageName>,
+        image: Option<&ImageDetails>,
+        removed: &mut RemovedImages,
+    ) -> ImageResult {
+        let (registry, credentials) = (self.images.registry(), self.credentials().await);
+        for name in names {
+            let stored = build_shared_name(self.registry, &name)?;
+            ignore_missing(registry.delete(&stored, credentials.as_ref()).await)?;
+            removed.untagged.push(name.familiar());
+        }
+        if let Some(image) = image {
+            let id: Digest = image.id.parse().map_err(UserImageError::internal)?;
+            let stored = build_shared_name_from_id(self.registry, &id)?;
+            ignore_missing(registry.delete(&stored, credentials.as_ref()).await)?;
+            removed.deleted.push(image.id.clone());
+        }
+        Ok(())
     }
 
     /// Returns the stored names of the images to save, each with the name for the archive. A name without a tag means
@@ -291,6 +320,17 @@ impl<'a> SharedImages<'a> {
     }
 }
 
+/// Takes a name of the image with this manifest out of `names`. With the last tag in its repository, this includes the names with a
+/// digest that pulls have added.
+fn take_name(names: &mut Vec<NamedManifest>, name: &ImageName, manifest: &str) -> Vec<ImageName> {
+    let is_related =
+        |(other, its_manifest): &NamedManifest| its_manifest == manifest && other.is_same_repository(name);
+    let has_other_tag =
+        names.iter().any(|other| is_related(other) && other.0 != *name && other.0.tag().is_some());
+    let is_taken = |other: &mut NamedManifest| is_related(other) && (!has_other_tag || other.0 == *name);
+    names.extract_if(.., is_taken).map(|(name, _)| name).collect()
+}
+
 /// Returns whether an image name contains a tag or a digest.
 pub(super) fn has_reference(name: &str) -> bool {
     name.contains('@') || name.rsplit('/').next().is_some_and(|last| last.contains(':'))
@@ -314,5 +354,24 @@ fn ignore_missing(result: Result<(), RegistryError>) -> Result<(), RegistryError
     match result {
         Err(RegistryError::NotFound { .. }) => Ok(()),
         result => result,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_takes_nothing_of_other_repositories_with_it() {
+        let digest = Digest::of(b"image");
+        let texts = ["shop-web:1", "shop-web:2", &format!("shop-web@{digest}"), &format!("base@{digest}")];
+        let mut names: Vec<NamedManifest> =
+            texts.iter().map(|text| (text.parse().unwrap(), "m".to_owned())).collect();
+        let mut take = |text: &str| -> Vec<String> {
+            take_name(&mut names, &text.parse().unwrap(), "m").iter().map(ImageName::familiar).collect()
+        };
+        assert_eq!(take("shop-web:1"), texts[..1]);
+        assert_eq!(take("shop-web:2"), texts[1..3]);
+        assert_eq!(names.len(), 1);
     }
 }

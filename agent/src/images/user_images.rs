@@ -29,6 +29,14 @@ pub(crate) struct TransferOptions {
     pub(crate) progress: Arc<dyn Progress>,
 }
 
+/// Effect of a pull on another image that has the name at the cluster's endpoint.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ExistingImage {
+    Replace,
+    /// The pull fails.
+    Keep,
+}
+
 impl<'a> UserImages<'a> {
     /// Returns the images of the endpoint that stores them in the registry `store`, or those of the node if it is
     /// empty.
@@ -128,6 +136,14 @@ impl<'a> UserImages<'a> {
         Ok(removed)
     }
 
+    /// Removes names at the cluster's endpoint, but no others of the same images.
+    pub(crate) async fn remove_only_names(&self, texts: &[String]) -> ImageResult<RemovedImages> {
+        let shared = self.shared.as_ref();
+        let shared =
+            shared.ok_or_else(|| UserImageError::invalid("only admins remove the images of a node"))?;
+        shared.remove_only_names(texts).await
+    }
+
     async fn remove_names(&self, names: &[ImageName]) -> ImageResult {
         for name in names {
             self.images.remove(name).await?;
@@ -140,6 +156,7 @@ impl<'a> UserImages<'a> {
         &self,
         name: &ImageName,
         platform: &Platform,
+        existing: ExistingImage,
         options: TransferOptions,
     ) -> ImageResult<ImageDetails> {
         let TransferOptions { credentials, progress } = options;
@@ -148,7 +165,8 @@ impl<'a> UserImages<'a> {
         match &self.shared {
             None => self.pull_to_node(name, platform, &options).await?,
             Some(shared) => {
-                self.pull_to_cluster(shared, name, platform, &options, previous_id.as_deref()).await?;
+                self.pull_to_cluster(shared, name, platform, &options, previous_id.as_deref(), existing)
+                    .await?;
             }
         }
         let pulled = self.find(&name.to_string()).await?;
@@ -182,6 +200,7 @@ impl<'a> UserImages<'a> {
         platform: &Platform,
         options: &PullOptions,
         previous_id: Option<&str>,
+        existing: ExistingImage,
     ) -> ImageResult {
         // The pull must not change names of the node's own images, so it uses the digest.
         let digest = self.images.registry().resolve_digest(name, options.credentials.as_ref()).await?;
@@ -189,13 +208,23 @@ impl<'a> UserImages<'a> {
         let was_present = self.images.get(&exact).is_some();
         let pulled = self.images.pull(&exact, platform, options).await?;
         // If the id is the same, the cluster already has the image under this name.
-        if previous_id != Some(pulled.config_digest.to_string().as_str()) {
+        let is_new = previous_id != Some(pulled.config_digest.to_string().as_str());
+        let is_refused = is_new && previous_id.is_some() && existing == ExistingImage::Keep;
+        if is_new && !is_refused {
             let names = if name.digest().is_some() { vec![exact] } else { vec![name.clone(), exact] };
             shared.add(&pulled, &names).await?;
         }
         // This node keeps the image only if it had the image before.
         if !was_present {
             self.images.remove(&pulled.name).await?;
+        }
+        if is_refused {
+            let message = format!(
+                "you may not replace the cluster's image {}: its name belongs to another stack, or the new image is for another \
+                 platform; ask an admin to pull it",
+                name.familiar()
+            );
+            return Err(UserImageError::new(Code::PermissionDenied, message));
         }
         Ok(())
     }

@@ -15,13 +15,14 @@ use wharf_build::graph::{BuildGraph, GraphOptions};
 use wharf_build::ssh::node::SshAgents;
 use wharf_build::wire::{self, BATCH_SIZE, BuildRequest, Decoder, Message};
 use wharf_image::rootfs::file_copy::chunk_writer;
-use wharf_image::{Credentials, Digest, ImageName, Platform};
+use wharf_image::{Credentials, Digest, ImageName, Platform, create_temporary_name};
 use wharf_proto::interact::FRAME_DATA_SIZE;
 use wharf_proto::v1::server_frame::Frame;
 use wharf_proto::v1::{Ended, Refusal, client_frame};
 
 use super::build_progress::{BuildClient, run_build};
 use super::frames::{ClientFrames, FrameSender};
+use super::limits::Limits;
 use super::{InteractionResult, invalid_frame, refusal, run_blocking};
 
 /// Largest number of platforms of an image. They are built in parallel.
@@ -30,6 +31,7 @@ const MAX_PLATFORMS: usize = 16;
 /// Builds an image for a client.
 pub(super) async fn build(
     builder: &Builder,
+    limits: Limits<'_>,
     client: &mut ClientFrames,
     sender: &FrameSender,
 ) -> InteractionResult {
@@ -45,6 +47,12 @@ pub(super) async fn build(
     let [name, ..] = names.as_slice() else {
         return Err(refusal(Code::InvalidArgument, "the image has no name"));
     };
+    let cache_to = parse_names(request.cache_to.as_slice())?.pop();
+    let pushed = names.iter().filter(|_| request.output == wire::ImageOutput::Push);
+    pushed.chain(&cache_to).try_for_each(|name| limits.check_write(name))?;
+    // Tasks on this node would run the image instead of the one in the name's registry, even if it is not pushed.
+    let keeps_names = names.iter().all(|name| limits.may_write(name));
+    let stored_name = if keeps_names { name.clone() } else { create_temporary_name() };
     // Commands of the build can use SSH agents of the client. `messages` are those that the client gets for this.
     let (ssh, messages) = SshAgents::new(request.ssh.iter().cloned());
     let (context, contexts) = connection.receive_contexts(builder, request.contexts.keys()).await?;
@@ -52,7 +60,7 @@ pub(super) async fn build(
         graph,
         context,
         contexts,
-        name: name.clone(),
+        name: stored_name.clone(),
         labels: request.labels.clone(),
         secrets: request.secrets.clone(),
         ssh,
@@ -63,11 +71,18 @@ pub(super) async fn build(
         credentials: convert_credentials(&request.credentials),
         created: request.created.clone(),
         cache_from: parse_names(&request.cache_from)?,
-        cache_to: parse_names(request.cache_to.as_slice())?
-            .pop()
-            .map(|name| CacheExport { name, mode: request.cache_mode }),
+        cache_to: cache_to.map(|name| CacheExport { name, mode: request.cache_mode }),
+        limits: limits.for_build(),
     };
     let built = run_build(builder, spec, others, messages, &mut connection).await?;
+    if keeps_names {
+        for other in &names[1..] {
+            builder.images().tag(name, other).await.map_err(precondition_failed)?;
+        }
+    } else {
+        // `built` keeps the content.
+        builder.images().remove(&stored_name).await.map_err(precondition_failed)?;
+    }
     let export = Export { builder, request: &request, names: &names, built: &built };
     export.run(&mut connection).await?;
     let size = built.layers.iter().map(|layer| layer.size).sum();
@@ -271,7 +286,7 @@ impl BuildClient for BuildConnection<'_> {
     }
 }
 
-/// Tags an image that was built, and pushes it or sends it to the client.
+/// Pushes an image that was built, or sends it to the client.
 struct Export<'a> {
     builder: &'a Builder,
     request: &'a BuildRequest,
@@ -280,12 +295,9 @@ struct Export<'a> {
 }
 
 impl Export<'_> {
-    /// Gives the image its other names, and delivers it as the client has requested.
+    /// Delivers the image as the client has requested.
     async fn run(&self, connection: &mut BuildConnection<'_>) -> Result<(), Refusal> {
         let images = self.builder.images();
-        for other in &self.names[1..] {
-            images.tag(&self.names[0], other).await.map_err(precondition_failed)?;
-        }
         match self.request.output {
             wire::ImageOutput::Push => self.push(connection).await,
             wire::ImageOutput::Files => {

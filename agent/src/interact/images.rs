@@ -17,13 +17,15 @@ use wharf_proto::v1::{
 };
 
 use super::frames::{ClientFrames, FrameSender};
+use super::limits::Limits;
 use super::{InteractionResult, refusal};
-use crate::images::{ImageResult, TransferOptions, UserImageError, UserImages, find_remote};
+use crate::images::{ExistingImage, ImageResult, TransferOptions, UserImageError, UserImages, find_remote};
 
 /// Carries out an action. `client` receives data from the client, such as an archive to load, and `sender` responds.
 pub(super) async fn run(
     builder: Option<&Builder>,
     action: ImageAction,
+    limits: Limits<'_>,
     client: &mut ClientFrames,
     sender: &FrameSender,
 ) -> InteractionResult {
@@ -31,7 +33,7 @@ pub(super) async fn run(
     // `store` names the registry with the images of the whole cluster. It is empty for the images of this node.
     let ImageAction { what, store } = action;
     let what = what.ok_or_else(|| refusal(Code::InvalidArgument, "the request contains no action"))?;
-    let action = Action { builder, images: UserImages::new(builder.images(), &store), sender };
+    let action = Action { builder, images: UserImages::new(builder.images(), &store), limits, sender };
     match action.run(what, client).await {
         Ok(()) => Ok(Ended::default()),
         Err(error) => Err(refusal(error.code, error.message)),
@@ -42,6 +44,7 @@ pub(super) async fn run(
 struct Action<'a> {
     builder: &'a Builder,
     images: UserImages<'a>,
+    limits: Limits<'a>,
     sender: &'a FrameSender,
 }
 
@@ -51,6 +54,9 @@ impl Action<'_> {
         let reply = match what {
             What::Inspect(text) => Reply::Details(self.images.find(&text).await?),
             What::Tag(request) => Reply::Details(self.images.tag(&request.source, &request.name).await?),
+            What::Remove(request) if self.limits.apply() => {
+                Reply::Removed(self.images.remove_only_names(&request.images).await?)
+            }
             What::Remove(request) => Reply::Removed(self.images.remove(&request.images).await?),
             What::List(_) => {
                 for details in self.images.list().await? {
@@ -91,6 +97,13 @@ impl Action<'_> {
         let platform = parse_platform(&request.platform)?;
         let credentials = request.login.map(to_credentials);
         let registry = self.builder.images().registry();
+        // An image for another platform would break the containers of all who use the name.
+        let is_refresh = self.limits.may_refresh() && platform == Platform::host();
+        let existing = if is_refresh || self.limits.may_write(&name) {
+            ExistingImage::Replace
+        } else {
+            ExistingImage::Keep
+        };
         let names = if request.all_tags {
             let tags = registry.find_tags(&name, credentials.as_ref()).await?;
             tags.iter().map(|tag| name.with_tag(tag)).collect::<Result<Vec<_>, _>>()?
@@ -100,7 +113,8 @@ impl Action<'_> {
         for name in names {
             let progress = progress::LayerStates::new();
             let options = TransferOptions { credentials: credentials.clone(), progress: progress.clone() };
-            let pulled = progress.report(self.sender, self.images.pull(&name, &platform, options)).await?;
+            let pulling = self.images.pull(&name, &platform, existing, options);
+            let pulled = progress.report(self.sender, pulling).await?;
             self.reply(Reply::Details(pulled)).await;
         }
         Ok(())

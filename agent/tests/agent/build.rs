@@ -210,6 +210,7 @@ fn commands_have_the_requested_hosts_and_limits() {
         let hosts = [("registry", "10.0.0.5"), ("node", "host-gateway")];
         test.command_settings = CommandSettings {
             network: RunNetwork::None,
+            allow_host_network: false,
             hosts: hosts.map(|(name, address)| (name.to_owned(), address.to_owned())).into(),
             shm_size: Some(1 << 20),
             ulimits: [("nofile".to_owned(), (77, 99))].into(),

@@ -360,7 +360,11 @@ async fn tasks_can_be_controlled_while_many_clients_read_logs() {
         ..Default::default()
     };
     session
-        .send(open_stream(What::Interaction(TaskInteraction { task: "1".into(), interaction: Some(kill) })))
+        .send(open_stream(What::Interaction(TaskInteraction {
+            task: "1".into(),
+            interaction: Some(kill),
+            limits: None,
+        })))
         .await;
     let mut answer = controller.next_stream().await;
     answer.inbound.message().await.unwrap();

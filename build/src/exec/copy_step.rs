@@ -150,7 +150,9 @@ async fn fetch_urls(state: &BuildState, copy: &CopyStep) -> Result<BTreeMap<Stri
     for source in &copy.sources {
         let CopySource::Url(url) = source else { continue };
         let store = &state.inner.files;
-        let fetched = state.inner.fetcher.fetch(url, copy.checksum.as_deref(), store).await?;
+        let inner = &state.inner;
+        let fetcher = if state.spec.may_use_host_network() { &inner.fetcher } else { &inner.remote_fetcher };
+        let fetched = fetcher.fetch(url, copy.checksum.as_deref(), store).await?;
         let content = Content::File(store.path(&fetched.digest), Some(fetched.digest));
         // Without `--chmod`, only the owner can read a downloaded file, as in Docker.
         let kind = NodeKind::File(content);

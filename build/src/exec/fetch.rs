@@ -7,6 +7,7 @@ use futures::StreamExt;
 use parking_lot::Mutex;
 use wharf_image::Digest;
 
+use super::remote_only;
 use super::stage::run_blocking;
 use crate::context::store::FileStore;
 
@@ -23,17 +24,27 @@ pub(super) struct FetchedFile {
 
 /// Downloads files.
 #[derive(Default)]
-pub(super) struct Fetcher(Mutex<Option<reqwest::Client>>);
+pub(super) struct Fetcher {
+    client: Mutex<Option<reqwest::Client>>,
+    is_remote_only: bool,
+}
 
 impl Fetcher {
+    /// Returns a fetcher that does not connect to the local services of this machine.
+    pub(super) fn without_local_addresses() -> Self {
+        Fetcher { is_remote_only: true, ..Fetcher::default() }
+    }
+
     fn client(&self) -> Result<reqwest::Client, String> {
-        let mut client = self.0.lock();
+        let mut client = self.client.lock();
         if let Some(client) = &*client {
             return Ok(client.clone());
         }
         // reqwest uses the default provider of the process. An error means that it is already set.
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let new_client = reqwest::Client::builder()
+        let builder = reqwest::Client::builder();
+        let builder = if self.is_remote_only { remote_only::restrict(builder) } else { builder };
+        let new_client = builder
             // The read timeout applies to each read, and not to the whole download, so that large files can take
             // longer.
             .connect_timeout(std::time::Duration::from_secs(30))
@@ -50,6 +61,10 @@ impl Fetcher {
         checksum: Option<&str>,
         store: &FileStore,
     ) -> Result<FetchedFile, String> {
+        // The request reports an invalid URL.
+        if let Some(parsed) = url.parse().ok().filter(|_| self.is_remote_only) {
+            remote_only::check_url(&parsed).map_err(|refusal| format!("{url}: {refusal}"))?;
+        }
         let expected: Option<Digest> = checksum
             .map(|text| text.parse().map_err(|e| format!("--checksum={text:.80}: {e}")))
             .transpose()?;

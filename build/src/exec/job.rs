@@ -11,14 +11,15 @@ use parking_lot::Mutex;
 use wharf_image::formats::config::{ConfigFile, History};
 use wharf_image::formats::manifest::{Descriptor, MAX_DOCUMENT_SIZE};
 use wharf_image::{
-    CreatedLayer, Digest, ImageConfig, ImageName, ImageRecord, Pins, Platform, PullOptions, PullPolicy,
+    CreatedLayer, Digest, ImageConfig, ImageName, ImageRecord, Images, Pins, Platform, PullOptions,
+    PullPolicy,
 };
 
 use super::cache::Record;
 use super::error::BuildError;
 use super::events::{Event, EventHandler};
 use super::remote::RemoteRecords;
-use super::{BuildSpec, Inner, stage};
+use super::{BuildSpec, Builder, Inner, stage};
 use crate::graph::Origin;
 use crate::tree::FileTree;
 
@@ -46,6 +47,8 @@ pub(super) type StageFuture = Shared<BoxFuture<'static, Result<Arc<StageResult>,
 /// State that all stages of a build share.
 pub(super) struct BuildState {
     pub inner: Arc<Inner>,
+    /// The images of `inner`, with the registry clients of the build's user.
+    pub images: Images,
     pub spec: BuildSpec,
     pub events: Arc<dyn EventHandler>,
     /// Content that garbage collection must keep while the build or its result is in use.
@@ -112,7 +115,7 @@ impl BuildState {
     }
 
     async fn pull_image(&self, name: &str, platform: &Platform) -> Result<StageResult, String> {
-        let images = &self.inner.images;
+        let images = &self.images;
         let image_name: ImageName =
             images.registry().parse_name(name).map_err(|e| format!("{name:.200}: {e}"))?;
         let options = PullOptions {
@@ -153,7 +156,7 @@ impl BuildState {
         if name.digest().is_some() || Platform::host().match_score(platform).is_some() {
             return Ok(name);
         }
-        let images = &self.inner.images;
+        let images = &self.images;
         let is_suitable = |image: &Arc<ImageRecord>| {
             image.name.without_digest() == name && platform.match_score(&image.platform).is_some()
         };
@@ -174,7 +177,7 @@ pub(super) struct Job {
 
 impl Job {
     pub(super) fn new(
-        inner: Arc<Inner>,
+        builder: &Builder,
         spec: BuildSpec,
         events: Arc<dyn EventHandler>,
         pins: Pins,
@@ -182,7 +185,8 @@ impl Job {
     ) -> Self {
         let count = spec.graph.stages.len();
         let state = Arc::new(BuildState {
-            inner,
+            inner: builder.inner.clone(),
+            images: builder.images.clone(),
             spec,
             events,
             pins,

@@ -102,7 +102,7 @@ impl Builder {
         shared: &SharedValues,
     ) -> Result<PlatformImage, BuildError> {
         let (images, pins) = (&self.inner.images, &shared.pins);
-        let job = job::Job::new(self.inner.clone(), spec, events, pins.clone(), shared.remote.clone());
+        let job = job::Job::new(self, spec, events, pins.clone(), shared.remote.clone());
         let stage_result = job.run().await?;
         let spec = job.spec();
         let created = match (spec.epoch, &stage_result.created) {

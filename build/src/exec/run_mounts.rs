@@ -198,7 +198,8 @@ impl PreparedMounts {
             return Err("this mount is not a cache".into());
         };
         let inner = &stage.state.inner;
-        let name = Digest::of(id.as_deref().unwrap_or(target).as_bytes()).hex();
+        let id = Digest::of(id.as_deref().unwrap_or(target).as_bytes());
+        let name = stage.state.spec.apply_cache_scope(&id).hex();
         let name = match sharing {
             Sharing::Shared => name,
             Sharing::Locked => {

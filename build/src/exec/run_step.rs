@@ -24,6 +24,9 @@ pub(super) async fn execute_run(
     let mut key = stage.new_key("run", EarlierLayers::Used);
     key.add_texts(&step.args).add_text(step.script.as_deref().unwrap_or_default());
     let network = select_network(stage, step);
+    // Checked before the cache is read, so that a build does not depend on what was built before.
+    stage.state.spec.check_network(network)?;
+    stage.state.spec.check_ulimits()?;
     let hosts = stage.state.spec.command_settings.hosts.iter();
     let hosts: Vec<&String> = hosts.flat_map(|(name, address)| [name, address]).collect();
     // `step.proxies` is not part of the key, so a step stays cached when only the proxies change.

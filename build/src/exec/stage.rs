@@ -180,11 +180,12 @@ impl StageBuild {
         if self.state.spec.no_cache {
             return None;
         }
-        if let Some(record) = inner.cache.get(key) {
+        let stored_key = self.state.spec.apply_cache_scope(key);
+        if let Some(record) = inner.cache.get(&stored_key) {
             if let Some(step_result) = self.restore_record(key, &record, None).await {
                 return Some(step_result);
             }
-            inner.cache.remove(key);
+            inner.cache.remove(&stored_key);
         }
         let (record, name) = self.state.remote_records.get(key)?;
         self.restore_record(key, record, Some(name)).await
@@ -198,7 +199,7 @@ impl StageBuild {
         record: &Record,
         from: Option<&ImageName>,
     ) -> Option<StepResult> {
-        let (images, pins) = (&self.state.inner.images, &self.state.pins);
+        let (images, pins) = (&self.state.images, &self.state.pins);
         let layer = record.layer();
         if let Some(layer) = &layer {
             // Garbage collection keeps pinned content while the build or its result is in use.
@@ -231,7 +232,7 @@ impl StageBuild {
         let last = keys.last().ok_or("the step has no cache key")?;
         // Equal steps of parallel builds run only once. They always have the last key in common. The others can differ,
         // for example if equal files come from different layers.
-        let _lock = inner.step_locks.lock(&last.to_string()).await;
+        let _lock = inner.step_locks.lock(&self.state.spec.apply_cache_scope(last).to_string()).await;
         for key in keys {
             if let Some(step_result) = self.find_cached(key).await {
                 self.store_record(keys, &step_result);
@@ -264,7 +265,8 @@ impl StageBuild {
         let record = Record::new(step_result.layer.as_ref(), &step_result.created);
         for key in keys {
             self.state.records.lock().insert(*key, record.clone());
-            if let Err(error) = self.state.inner.cache.insert(*key, record.clone()) {
+            let stored_key = self.state.spec.apply_cache_scope(key);
+            if let Err(error) = self.state.inner.cache.insert(stored_key, record.clone()) {
                 tracing::warn!(%error, "cannot store the result of a step in the build cache");
             }
         }

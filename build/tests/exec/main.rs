@@ -8,6 +8,7 @@ mod caches;
 mod copies;
 mod git;
 mod git_server;
+mod limits;
 mod mounts;
 mod platforms;
 mod registry;

@@ -136,6 +136,7 @@ pub fn new_spec(dockerfile: &str) -> BuildSpec {
         created: "2026-01-01T00:00:00Z".into(),
         cache_from: Vec::new(),
         cache_to: None,
+        limits: None,
     }
 }
 

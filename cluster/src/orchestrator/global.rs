@@ -56,7 +56,8 @@ pub(super) fn reconcile(context: &Context<'_>, changes: &mut ReconciliationBuild
 pub(super) fn can_get_task(context: &Context<'_>, node: &Node) -> bool {
     let slot = Slot::Node(node.id);
     context.template(context.service.template_version).is_some_and(|template| {
-        check_eligibility(Candidate { template, service: context.service.id, slot }, node).is_ok()
+        check_eligibility(context.state, Candidate { template, service: context.service.id, slot }, node)
+            .is_ok()
     })
 }
 

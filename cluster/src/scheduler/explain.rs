@@ -106,12 +106,15 @@ pub fn explain_no_eligible_node(state: &State, service: &Service) -> Option<NoEl
     let mut reasons = Vec::new();
     for node in state.nodes() {
         // `None` ends the function: this node can get a task.
-        reasons.push(check_eligibility(candidate(node.id), node).err()?);
+        reasons.push(check_eligibility(state, candidate(node.id), node).err()?);
     }
     // If every node has a permanent reason, only these are shown: they are more useful than that a node is
     // not ready.
-    let permanent: Vec<Reason> =
-        state.nodes().filter_map(|node| check_placement_rules(candidate(node.id), node).err()).collect();
+    let permanent = state.nodes().filter_map(|node| {
+        let candidate = candidate(node.id);
+        check_placement_rules(candidate, node).and_then(|()| state.check_socket_node(candidate, node)).err()
+    });
+    let permanent: Vec<Reason> = permanent.collect();
     let (nodes, is_temporary) = (reasons.len(), permanent.len() < reasons.len() || reasons.is_empty());
     let reason = format_reasons(if is_temporary { reasons } else { permanent }.into_iter(), nodes);
     Some(NoEligibleNode { reason, is_temporary })

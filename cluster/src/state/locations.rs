@@ -24,7 +24,7 @@ pub(super) const MAX_NAMED_NODES: usize = 3;
 /// Nodes of named volumes and networks.
 #[derive(Clone, Debug)]
 pub struct Locations<'a> {
-    pub(super) state: &'a State,
+    pub(crate) state: &'a State,
     /// Nodes that placements add to each volume.
     added_nodes: BTreeMap<Arc<str>, BTreeSet<NodeId>>,
     /// Nodes that may have volumes which the state does not contain, because they have not reported their

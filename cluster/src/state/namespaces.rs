@@ -121,7 +121,9 @@ impl Locations<'_> {
         for user in users {
             let template = &user.spec.template;
             let other = Candidate { template, service: user.id, slot: candidate.slot };
-            let checked = check_placement_rules(other, node).and_then(|()| self.check_volumes(other, node));
+            let checked = check_placement_rules(other, node)
+                .and_then(|()| self.state.check_socket_node(other, node))
+                .and_then(|()| self.check_volumes(other, node));
             checked.map_err(|reason| Reason::NamespaceUser(user.name.to_string(), Box::new(reason)))?;
             for _ in slots.iter().filter(|slot| self.lacks_task(user, **slot, load)) {
                 let wanted = template.resources.reservations;

@@ -131,6 +131,7 @@ impl State {
                 self.node_names.insert(node.name.as_str().into(), node.id);
                 let held = node.volumes.held.iter().flat_map(|held| held.iter());
                 held.for_each(|name| drop(self.volume_holders.insert((name.clone(), node.id))));
+                self.index_socket_node(node.id, &node.labels);
                 self.nodes.insert(node.id, node);
             }
             SnapshotItem::Stack(stack) => drop(self.stacks.insert(stack.name.as_str().into(), stack)),

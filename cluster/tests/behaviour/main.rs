@@ -21,6 +21,7 @@ mod drain;
 mod feasibility;
 mod files;
 mod ids;
+mod image_rights;
 mod jobs;
 mod levels;
 mod namespaces;

@@ -36,6 +36,8 @@ pub struct Build {
     pub platforms: Vec<String>,
     /// Network of `RUN` commands that do not set one.
     pub network: BuildNetwork,
+    /// Let `RUN` commands choose the network of the node: the entitlement [`Build::HOST_NETWORK`].
+    pub allow_host_network: bool,
     /// Additional entries of `/etc/hosts` for commands: name and address.
     pub extra_hosts: Vec<(String, String)>,
     /// Size of `/dev/shm` in bytes for commands.
@@ -46,6 +48,11 @@ pub struct Build {
     pub no_cache: bool,
     /// Check registries for newer base images.
     pub pull: bool,
+}
+
+impl Build {
+    /// Name of BuildKit's entitlement for the network of the node.
+    pub const HOST_NETWORK: &str = "network.host";
 }
 
 /// Additional context of a build.

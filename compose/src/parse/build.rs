@@ -70,6 +70,9 @@ pub(super) fn parse_build(
                 field.parse_choice(report, &all.map(|network| (network.as_str(), network)))
             })
             .unwrap_or_default(),
+        allow_host_network: object
+            .field("entitlements")
+            .is_some_and(|field| parse_entitlements(&field, report)),
         extra_hosts: object
             .field("extra_hosts")
             .map(|field| parse_extra_hosts(&field, report))
@@ -117,6 +120,22 @@ fn parse_contexts(field: &Field<'_>, report: &mut Report) -> BTreeMap<String, Bu
         }
     }
     contexts
+}
+
+/// Parses `entitlements`. Returns whether they include the network of the node, which is the only supported one.
+fn parse_entitlements(field: &Field<'_>, report: &mut Report) -> bool {
+    let mut has_host_network = false;
+    for item in field.parse_items(report) {
+        match item.parse_non_empty_text(report) {
+            Some(name) if name == Build::HOST_NETWORK => has_host_network = true,
+            Some(name) => {
+                let hint = "build commands are never privileged: a step that needs more privileges fails";
+                item.warn(report, &format!("{name} is ignored"), hint);
+            }
+            None => {}
+        }
+    }
+    has_host_network
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]

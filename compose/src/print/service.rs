@@ -145,6 +145,7 @@ impl Print for Port {
 impl Print for Build {
     fn print(&self) -> Value {
         let network = (self.network != BuildNetwork::Default).then(|| self.network.as_str());
+        let entitlements = Vec::from_iter(self.allow_host_network.then(|| Build::HOST_NETWORK.to_owned()));
         Mapping::default()
             .with("context", &self.context)
             .with_set("additional_contexts", &self.additional_contexts)
@@ -159,6 +160,7 @@ impl Print for Build {
             .with_set("cache_to", &self.cache_to)
             .with_set("platforms", &self.platforms)
             .with_text("network", network)
+            .with_set("entitlements", &entitlements)
             .with_set("extra_hosts", &format_hosts(&self.extra_hosts))
             .with("shm_size", &self.shm_size)
             .with_set("ulimits", &self.ulimits)

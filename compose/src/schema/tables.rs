@@ -327,6 +327,7 @@ static BUILD: Shape = Shape {
         key("context", Value, Replace),
         key("dockerfile", Value, Replace),
         key("dockerfile_inline", Value, Replace),
+        key("entitlements", Value, Unique),
         key("extra_hosts", Free, Unique),
         key("labels", Free, Keyed),
         key("network", Value, Replace),
@@ -340,7 +341,6 @@ static BUILD: Shape = Shape {
         key("ulimits", Named(&ULIMIT), Deep),
     ],
     unsupported: &[
-        ignored("entitlements", "build commands always have the same privileges"),
         ignored("isolation", "it applies only to Windows"),
         ignored("no_cache_filter", "use no_cache to run all steps again"),
         ignored("privileged", "build commands are never privileged: a step that needs more privileges fails"),

@@ -28,9 +28,7 @@ use target::InteractionTarget;
 use wharf_cluster::{access::Action, state::State};
 use wharf_proto::{
     interact,
-    v1::{
-        ClientFrame, Interaction, ServerFrame, TaskInteraction, client_frame, interaction, open_stream::What,
-    },
+    v1::{ClientFrame, Interaction, ServerFrame, client_frame, interaction},
 };
 
 /// Capacity of the queue of frames to the client.
@@ -67,7 +65,7 @@ pub(super) async fn start_interaction(
     // The task of an attached client continues when the connection ends.
     let is_attachment = matches!(interaction.what, Some(interaction::What::Attach(_)));
     let attachment = task_name.filter(|_| is_attachment).map(|task| Attachment { task, starts_task: false });
-    let stream_request = What::Interaction(TaskInteraction { task, interaction: Some(interaction) });
+    let stream_request = images::create_request(&state, call.rights(), task, interaction);
     let agent_stream = relay::open_stream(&sessions, &target, stream_request).await?;
     let (client, frames) = mpsc::channel(QUEUE_CAPACITY);
     let lacks = |action| {

@@ -262,6 +262,9 @@ pub struct BuildImage {
     /// Network of RUN instructions without --network: default, host or none
     #[arg(long, value_name = "NETWORK")]
     pub network: Option<String>,
+    /// Let the Dockerfile use the node's network with RUN --network=host
+    #[arg(long, value_name = "ENTITLEMENT", value_parser = [wharf_compose::Build::HOST_NETWORK])]
+    pub allow: Vec<String>,
     /// Additional entry in /etc/hosts of RUN instructions; can be repeated
     #[arg(long, value_name = "NAME:ADDRESS")]
     pub add_host: Vec<String>,

@@ -33,6 +33,17 @@ pub enum RegistryCommand {
         #[arg(required = true, value_name = "REGISTRY")]
         registries: Vec<String>,
     },
+    /// Print a password for docker login at the cluster's registry
+    ///
+    /// The password has your roles. It ends after 8 hours, or earlier with your login or access. Any user name works with it.
+    #[command(after_help = "\
+Example:
+  wharf registry password | docker login 192.0.2.1:5000 -u ann --password-stdin")]
+    Password {
+        /// Registry [default: the registry of the context]
+        #[arg(long, value_name = "HOST:PORT")]
+        registry: Option<String>,
+    },
     /// Manage accounts in a registry of the cluster
     ///
     /// Users and machines without a certificate of the cluster log in with an account, for example with docker login.

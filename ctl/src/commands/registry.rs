@@ -20,6 +20,7 @@ pub(crate) async fn run(client: &Client, command: RegistryCommand) -> Result<()>
         RegistryCommand::Ls { output } => get::list(client, &list_request(Kind::Registry), output).await,
         RegistryCommand::Set(args) => set(client, args).await,
         RegistryCommand::User(command) => user::run(client, command).await,
+        RegistryCommand::Password { registry } => user::print_own_password(client, registry).await,
         RegistryCommand::Rm { registries } => {
             for registry in registries {
                 let host = parse_host(&registry)?;

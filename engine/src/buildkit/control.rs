@@ -25,6 +25,8 @@ use crate::{engine::Engine, error::ApiError, images, system};
 
 /// The only supported frontend. BuildKit's frontends convert a file, here a Dockerfile, into the steps of a build.
 pub(super) const FRONTEND: &str = "dockerfile.v0";
+/// Entitlement that lets a Dockerfile use the node's network.
+const HOST_NETWORK: &str = "network.host";
 /// Version of BuildKit that this API corresponds to.
 const VERSION: &str = "v0.25.1+wharf";
 /// Label from which clients conclude that the builder can push images, and send them as archives.
@@ -93,7 +95,8 @@ impl ControlService {
         }
         let output = Output::parse(&exporters)?;
         let cache = CacheExport::parse(&request.cache.unwrap_or_default().exports)?;
-        let definition = options::parse(&call.attributes)?;
+        let mut definition = options::parse(&call.attributes)?;
+        definition.image.allow_host_network = request.entitlements.iter().any(|name| name == HOST_NETWORK);
         let run = |output, cache| {
             let (definition, inputs) = (definition.clone(), call.inputs.clone());
             let build = Build { definition, inputs, output, cache, upload: None };

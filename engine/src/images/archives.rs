@@ -10,24 +10,50 @@ use wharf_proto::v1::{
     LoadImages, SaveImages, image_action::What, image_reply::Reply as ImageReply, server_frame::Frame,
 };
 
-use super::{progress, start_action};
-use crate::{call::Call, containers, engine::Engine, error::ApiError, reply::Reply};
+use super::{ask_node, next_reply, progress, start_action};
+use crate::{
+    call::Call,
+    containers,
+    engine::Engine,
+    error::ApiError,
+    reply::{self, Reply},
+    session::Session,
+};
 
 pub(super) async fn load(engine: &Arc<Engine>, mut call: Call) -> Reply {
     let session = start_action(engine, What::Load(LoadImages {})).await?;
     session.send_body(call.take_body()).await?;
-    let engine = engine.clone();
-    let loaded = progress::respond(session, move |reply| match reply {
-        Some(ImageReply::Loaded(name)) => {
-            engine.events.publish_image("load", &name, &name);
-            let label = if name.starts_with("sha256:") { "Loaded image ID" } else { "Loaded image" };
-            vec![json!({ "stream": format!("{label}: {name}\n") })]
-        }
-        _ => Vec::new(),
-    })
-    .await;
+    let mut messages = Vec::new();
+    let loaded = receive_loaded(engine, session, |name| {
+        engine.events.publish_image("load", name, name);
+        let label = if name.starts_with("sha256:") { "Loaded image ID" } else { "Loaded image" };
+        messages.push(json!({ "stream": format!("{label}: {name}\n") }));
+    });
     // Clients expect an error, such as an invalid archive, in a message and not as an HTTP status.
-    loaded.or_else(|error| progress::respond_with_error(&error))
+    let error = loaded.await.err();
+    messages.extend(error.as_ref().map(progress::error_message));
+    Ok(reply::json_stream(stream::iter(messages)))
+}
+
+/// Passes the name of each loaded image to `report`, or its id if it has no name.
+async fn receive_loaded(
+    engine: &Engine,
+    mut session: Session,
+    mut report: impl FnMut(&str),
+) -> Result<(), ApiError> {
+    while let Some(reply) = next_reply(&mut session).await? {
+        match reply {
+            ImageReply::Loaded(name) => report(&name),
+            // The controllers have not seen the names in the archive of a user who is no admin. They check each one here.
+            ImageReply::Untagged(request) => {
+                let name = request.name.clone();
+                ask_node(engine, What::Tag(request)).await?;
+                report(&name);
+            }
+            _ => {}
+        }
+    }
+    Ok(())
 }
 
 /// Responds with an archive of images. The response starts after the first part of the archive has arrived, so that an

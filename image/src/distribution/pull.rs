@@ -186,14 +186,14 @@ impl Pull {
     async fn run(mut self, check_tag: bool) -> PullResult {
         let images = self.images.clone();
         let _permit = images.inner.pull_permits.acquire().await.map_err(|_| PullError::Stopped)?;
-        let mut sources = images.inner.registry.list_sources(&self.name).into_iter().peekable();
+        let mut sources = images.registry().list_sources(&self.name).into_iter().peekable();
         let credentials = self.credentials.take();
         while let Some(source) = sources.next() {
             let is_mirror = source.registry() != self.name.registry();
             // The caller's credentials are only for the registry itself, not for its mirrors.
             self.credentials = match &credentials {
                 Some(credentials) if !is_mirror => Some(credentials.clone()),
-                _ => images.inner.registry.stored_credentials(source.registry()).await,
+                _ => images.registry().stored_credentials(source.registry()).await,
             };
             self.source = source;
             match self.pull_from_source(check_tag).await {
@@ -219,7 +219,7 @@ impl Pull {
             // Resolving a tag is cheaper than downloading the manifest, and does not count towards the rate limits of
             // some registries.
             if let Some(digest) =
-                self.inner().registry.resolve(&self.source, self.credentials.as_ref()).await?
+                self.images.registry().resolve(&self.source, self.credentials.as_ref()).await?
             {
                 if let Some(image) = self.store_existing(&digest, &digest).await? {
                     return Ok(image);
@@ -227,7 +227,7 @@ impl Pull {
                 name = name.with_digest(digest);
             }
         }
-        let top = self.inner().registry.fetch_manifest(&name, self.credentials.as_ref()).await?;
+        let top = self.images.registry().fetch_manifest(&name, self.credentials.as_ref()).await?;
         let mut pinned = self.inner().pins.new_guard();
         pinned.add([top.descriptor.digest]);
         self.store_manifest(&top).await?;
@@ -251,7 +251,7 @@ impl Pull {
                 return Ok(image);
             }
             let entry_name = self.source.with_digest(entry.digest);
-            fetched = self.inner().registry.fetch_manifest(&entry_name, self.credentials.as_ref()).await?;
+            fetched = self.images.registry().fetch_manifest(&entry_name, self.credentials.as_ref()).await?;
             pinned.add([fetched.descriptor.digest]);
             self.store_manifest(&fetched).await?;
         };
@@ -308,8 +308,8 @@ impl Pull {
             None => {
                 let credentials = self.credentials.as_ref();
                 let bytes = self
-                    .inner()
-                    .registry
+                    .images
+                    .registry()
                     .fetch_small_blob(&self.source, &manifest.config, credentials)
                     .await?;
                 let content = bytes.clone();

@@ -82,6 +82,17 @@ impl Http {
         Http { settings, ignores_logins: true, ..Http::new(options, Tokens::default()) }
     }
 
+    /// Returns a sender that uses the client certificate, also after its renewal, but not the logins of the cluster.
+    pub(super) fn without_cluster_logins(&self) -> Self {
+        let (settings, certificate) = (self.settings.clone(), self.certificate.clone());
+        Http {
+            settings,
+            certificate,
+            ignores_logins: true,
+            ..Http::new(self.options.clone(), Tokens::default())
+        }
+    }
+
     /// Returns `https://HOST/v2/REPOSITORY/REST`, or the same with `http` if the registry is accessed over plain HTTP.
     /// If the registry is a cache of another one, the parameter `ns` names the other one, as containerd sends it to
     /// mirrors.
@@ -205,7 +216,7 @@ impl Http {
     ) -> Result<Response, Failure> {
         let client = self.client().await?;
         let cached = self.tokens.get(name, &spec.access, credentials);
-        let response = self.transmit(spec, cached.as_ref()).await?;
+        let response = self.transmit(spec, Some(name), cached.as_ref()).await?;
         let response = if response.status() == StatusCode::UNAUTHORIZED {
             // If a registry is configured as plain HTTP, this includes its token server.
             let uses_plain_http = self.base_url(name.registry()).await.starts_with("http:");
@@ -220,7 +231,7 @@ impl Http {
             let authorization = authorization.await?;
             match authorization {
                 Some(authorization) if cached.as_ref() != Some(&authorization) => {
-                    self.transmit(spec, Some(&authorization)).await?
+                    self.transmit(spec, Some(name), Some(&authorization)).await?
                 }
                 _ => response,
             }
@@ -232,20 +243,25 @@ impl Http {
 
     /// Sends a request to another server than the registry, and checks the response.
     pub(super) async fn send_without_credentials(&self, spec: &RequestSpec) -> Result<Response, Failure> {
-        let response = self.transmit(spec, None).await?;
+        let response = self.transmit(spec, None, None).await?;
         self.check(response, false).await
     }
 
-    /// Sends a request with the given authorization, and returns any response.
+    /// Sends a request with the given authorization, and returns any response. `image` is absent for other servers than its
+    /// registry.
     async fn transmit(
         &self,
         spec: &RequestSpec,
+        image: Option<&ImageName>,
         authorization: Option<&Authorization>,
     ) -> Result<Response, Failure> {
         let clients = self.clients().await?;
         let client = if spec.body.is_some() { &clients.upload } else { &clients.default };
         let mut request = client.request(spec.method.clone(), &spec.url);
         for (key, value) in &spec.headers {
+            request = request.header(key, value);
+        }
+        if let Some((key, value)) = image.and_then(|name| self.find_rights_header(name, &spec.url)) {
             request = request.header(key, value);
         }
         if let Some(authorization) = authorization {

@@ -1,6 +1,7 @@
 //! Members of the cluster. Certificates stay valid after a machine was removed, so the registry asks the controllers
 //! for the current members. With them, it gets the images that each node pushes now, because a node may change nothing
-//! else (ADR 22). While no controller responds, the last known members keep their access.
+//! else (ADR 22). They also list the revoked certificates. While no controller responds, the last known members keep their
+//! access.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -9,7 +10,7 @@ use std::time::Duration;
 use parking_lot::RwLock;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-use wharf_identity::{Dialer, Identity, Role};
+use wharf_identity::{Dialer, Role};
 use wharf_image::{Digest, ImageName, build_shared_name, build_shared_name_from_id, is_shared_repository};
 use wharf_proto::v1::{self, StoreAccess};
 
@@ -105,25 +106,28 @@ enum Known {
     Members {
         controllers: HashSet<String>,
         nodes: HashMap<String, Arc<PushRights>>,
+        revoked_admins: HashSet<String>,
+        revoked_registries: HashSet<String>,
         received: Instant,
     },
 }
 
 impl Known {
     /// Returns the rights of a member, or `None` if it was removed.
-    fn find(&self, identity: &Identity) -> Option<Arc<PushRights>> {
-        match (self, identity.role) {
+    fn find(&self, role: Role, id: &str) -> Option<Arc<PushRights>> {
+        match (self, role) {
             (_, Role::User) => None,
             (Known::Unsupported, _) => Some(Arc::new(PushRights::Unknown)),
-            // The controllers have no list of admins and registries.
-            (Known::Nothing | Known::Unreachable, _) | (_, Role::Admin | Role::Registry) => {
-                Some(Arc::default())
+            (Known::Nothing | Known::Unreachable, _) => Some(Arc::default()),
+            (Known::Members { revoked_admins: revoked, .. }, Role::Admin)
+            | (Known::Members { revoked_registries: revoked, .. }, Role::Registry) => {
+                (!revoked.contains(id)).then(Arc::default)
             }
             (Known::Members { controllers, .. }, Role::Controller) => {
-                controllers.contains(&identity.id).then(Arc::default)
+                controllers.contains(id).then(Arc::default)
             }
             (Known::Members { nodes, received, .. }, Role::Agent) => {
-                let rights = nodes.get(&identity.id)?;
+                let rights = nodes.get(id)?;
                 Some(if received.elapsed() < PUSH_LIFETIME { rights.clone() } else { Arc::default() })
             }
         }
@@ -136,6 +140,8 @@ impl From<v1::Members> for Known {
         Known::Members {
             controllers: members.controllers.into_iter().collect(),
             nodes: nodes.map(|node| (node.id, Arc::new(PushRights::from_requests(&node.pushes)))).collect(),
+            revoked_admins: members.revoked_admins.into_iter().collect(),
+            revoked_registries: members.revoked_registries.into_iter().collect(),
             received: Instant::now(),
         }
     }
@@ -175,16 +181,19 @@ impl Members {
     /// the change that it requests, if any.
     pub(super) async fn find(
         &self,
-        identity: &Identity,
+        role: Role,
+        id: &str,
         wanted: Option<(Action, &str)>,
     ) -> Option<Arc<PushRights>> {
         let requested = Instant::now();
         let is_sufficient = |rights: &Arc<PushRights>| {
-            wanted.is_none_or(|(action, repository)| rights.allows(action, repository))
+            let may_get_right =
+                |(action, _): &(Action, &str)| role == Role::Agent && *action != Action::Delete;
+            wanted.filter(may_get_right).is_none_or(|(action, repository)| rights.allows(action, repository))
         };
         {
             let known = self.known.read();
-            let found = known.find(identity);
+            let found = known.find(role, id);
             let is_known = !matches!(*known, Known::Nothing);
             if is_known && found.as_ref().is_some_and(is_sufficient) {
                 return found;
@@ -192,7 +201,7 @@ impl Members {
         }
         // The machine may have joined, or the leader may have requested the push, since the last update.
         self.update(requested).await;
-        self.known.read().find(identity)
+        self.known.read().find(role, id)
     }
 
     /// Requests the members, unless another caller has done this since `needed_since`.

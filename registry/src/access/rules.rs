@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use wharf_identity::{Identity, Role};
+use wharf_proto::v1::RegistryRights;
 
 use super::accounts::AccountName;
 use super::members::PushRights;
@@ -103,6 +104,25 @@ pub(crate) enum Sender {
     Member { identity: Arc<Identity>, pushes: Arc<PushRights> },
     /// Account, identified by its password or by a token. A token is limited to `scopes`.
     Account { name: AccountName, grants: Grants, scopes: Option<Vec<Scope>> },
+    /// User of the cluster. `rights` is the controllers' answer about changing the repository `checked`, if there is one.
+    User { rights: Arc<RegistryRights>, checked: Option<String>, scopes: Option<Vec<Scope>> },
+}
+
+impl Sender {
+    /// Returns the reason why the sender does not have a permission.
+    pub(crate) fn explain_denial(&self, needed: Permission<'_>) -> String {
+        match self {
+            Sender::User { rights, checked: Some(_), .. } if !rights.refusal.is_empty() => {
+                rights.refusal.clone()
+            }
+            _ => format!("{self} may not {needed}"),
+        }
+    }
+
+    /// Returns whether the sender is a node of the cluster.
+    pub(crate) fn is_node(&self) -> bool {
+        matches!(self, Sender::Member { identity, .. } if identity.role == Role::Agent)
+    }
 }
 
 impl fmt::Display for Sender {
@@ -111,6 +131,7 @@ impl fmt::Display for Sender {
             Sender::Anonymous { .. } => f.write_str("anonymous"),
             Sender::Member { identity, .. } => identity.fmt(f),
             Sender::Account { name, .. } => write!(f, "account {name}"),
+            Sender::User { rights, .. } => write!(f, "user {}", rights.name),
         }
     }
 }
@@ -158,19 +179,40 @@ pub(crate) fn decide(anonymous: AnonymousAccess, sender: &Sender, needed: Permis
             Permission::LogIn => true,
             Permission::ManageAccounts => false,
             Permission::Use(action, repository) => {
-                let is_granted = grants.allows(action, repository);
-                let is_in_scope = scopes
-                    .as_ref()
-                    .is_none_or(|scopes| scopes.iter().any(|scope| scope.allows(action, repository)));
-                // The account has the permission, so the client only needs another token.
-                if is_granted && !is_in_scope {
-                    return Decision::Unauthenticated;
-                }
-                is_granted
+                return apply_scopes(
+                    grants.allows(action, repository),
+                    scopes.as_deref(),
+                    action,
+                    repository,
+                );
+            }
+        },
+        Sender::User { rights, checked, scopes } => match needed {
+            Permission::LogIn => true,
+            Permission::ManageAccounts => rights.is_admin && scopes.is_none(),
+            Permission::Use(action, repository) => {
+                let may_change = checked.as_deref() == Some(repository) && rights.refusal.is_empty();
+                return apply_scopes(
+                    action == Action::Pull || may_change,
+                    scopes.as_deref(),
+                    action,
+                    repository,
+                );
             }
         },
     };
     if is_allowed { Decision::Allowed } else { Decision::Denied }
+}
+
+/// Decides on an action of a sender with the `scopes` of a token, or without a token.
+fn apply_scopes(is_granted: bool, scopes: Option<&[Scope]>, action: Action, repository: &str) -> Decision {
+    let is_in_scope = scopes.is_none_or(|scopes| scopes.iter().any(|scope| scope.allows(action, repository)));
+    match (is_granted, is_in_scope) {
+        (true, true) => Decision::Allowed,
+        // The sender has the permission, so the client only needs another token.
+        (true, false) => Decision::Unauthenticated,
+        (false, _) => Decision::Denied,
+    }
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! Tokens: short-lived proofs that the registry has checked a password. They are signed with a key that all replicas
-//! share.
+//! Tokens: short-lived proofs that the registry has checked a password or a certificate. They are signed with a key that all
+//! replicas share.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -27,9 +27,24 @@ pub(crate) const TOKEN_LIFETIME: Duration = Duration::from_secs(5 * 60);
 pub(super) struct Claims {
     /// Account, or none for a client without an identity.
     pub(super) account: Option<TokenAccount>,
+    /// User of the cluster, instead of an account of the registry.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) user: Option<ClusterUser>,
+    /// Set if the client uses the token as its password, to get the tokens with scopes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_password: bool,
     pub(super) scopes: Vec<Scope>,
     /// Time of expiry, in seconds since the epoch.
     expires: u64,
+}
+
+/// User of the cluster whom the registry has identified. It does not contain the roles, which can change at any time.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct ClusterUser {
+    /// Id of the account, or of the admin.
+    pub(super) id: String,
+    /// Set for the holder of an admin's certificate, who has no account.
+    pub(super) has_admin_certificate: bool,
 }
 
 /// Account of a token.
@@ -43,7 +58,23 @@ pub(super) struct TokenAccount {
 impl Claims {
     /// Returns claims that expire [`TOKEN_LIFETIME`] after `now`.
     pub(super) fn new(account: Option<TokenAccount>, scopes: Vec<Scope>, now: SystemTime) -> Self {
-        Claims { account, scopes, expires: to_seconds(now + TOKEN_LIFETIME) }
+        Claims { account, user: None, is_password: false, scopes, expires: to_seconds(now + TOKEN_LIFETIME) }
+    }
+
+    /// Returns the claims of a password.
+    pub(super) fn for_password(user: ClusterUser, expires: SystemTime) -> Self {
+        Claims {
+            account: None,
+            user: Some(user),
+            is_password: true,
+            scopes: Vec::new(),
+            expires: to_seconds(expires),
+        }
+    }
+
+    /// Returns these claims for a user of the cluster.
+    pub(super) fn with_user(self, user: ClusterUser) -> Self {
+        Claims { user: Some(user), ..self }
     }
 }
 

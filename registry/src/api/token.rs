@@ -2,7 +2,7 @@
 //! challenge: the address of the token service, and the needed scope. The client gets a token there for its password,
 //! and repeats the request with the token.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use axum::body::Body;
 use http::header::{CACHE_CONTROL, HOST, HeaderValue, WWW_AUTHENTICATE};
@@ -51,7 +51,8 @@ pub(super) async fn issue(access: &Access, client: &Client, parts: &Parts, body:
     // A request with several scopes repeats the field, or separates them by spaces.
     let scopes: Vec<&str> =
         fields.iter().filter(|(name, _)| name == "scope").map(|(_, value)| value.as_str()).collect();
-    let issued = access.issue_token(client.member.as_ref(), credentials.as_ref(), &scopes.join(" ")).await;
+    let issued =
+        access.issue_token(client.certificate.as_ref(), credentials.as_ref(), &scopes.join(" ")).await;
     let token = issued.map_err(|error| {
         if let (LoginError::Rejected(_), Some(Credentials { user, .. })) = (&error, &credentials) {
             tracing::warn!(client = %client.addr, user, "rejected a login");
@@ -64,6 +65,16 @@ pub(super) async fn issue(access: &Access, client: &Client, parts: &Parts, body:
         "access_token": token,
         "expires_in": TOKEN_LIFETIME.as_secs(),
     }));
+    response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    Ok(response)
+}
+
+/// Issues a password for the client's certificate. A password or token does not get one, because it could then renew itself.
+pub(super) async fn issue_password(access: &Access, client: &Client) -> ApiResult {
+    let issued = access.issue_password(client.certificate.as_ref()).await;
+    let (password, expires) = issued.map_err(convert_login_error)?;
+    let lifetime = expires.duration_since(SystemTime::now()).unwrap_or_default();
+    let mut response = json_response(&json!({ "password": password, "expires_in": lifetime.as_secs() }));
     response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     Ok(response)
 }
@@ -87,6 +98,9 @@ fn read_form_credentials(fields: &[(String, String)]) -> Result<Credentials, Api
 pub(super) fn convert_login_error(error: LoginError) -> ApiError {
     match error {
         LoginError::Rejected(reason) => ApiError::new(Code::Unauthorized, reason),
+        LoginError::Unavailable(_) => {
+            ApiError::new(Code::Unknown, error.to_string()).with_status(StatusCode::SERVICE_UNAVAILABLE)
+        }
         LoginError::Storage(error) => error.into(),
     }
 }

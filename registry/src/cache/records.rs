@@ -10,9 +10,10 @@ use wharf_image::formats::digest::Digest;
 use crate::name::{Reference, RepoName};
 use crate::storage::{ImageInUse, Storage, StorageError};
 
-/// Kinds of the records: cached images, and the repositories that contain them.
+/// Kinds of the records: cached images, the repositories that contain them, and those of them that are public.
 const IMAGES: &str = "cached-images";
 const REPOSITORIES: &str = "cached-repositories";
+const PUBLIC: &str = "public-repositories";
 /// Maximum difference between the recorded and the actual time of the last use. It limits the number of writes.
 const USE_PRECISION: Duration = Duration::from_secs(60 * 60);
 
@@ -107,6 +108,29 @@ pub(super) async fn list_repositories(storage: &Storage) -> Result<HashSet<Strin
 /// Returns whether a repository contains, or has contained, cached images.
 pub(super) async fn has_repository(storage: &Storage, repository: &RepoName) -> Result<bool, StorageError> {
     Ok(storage.record(REPOSITORIES, &record_name(&[repository.as_str()])).await?.is_some())
+}
+
+/// Returns the last time at which a repository was found to need no login, or `None` if it may be private.
+pub(super) async fn find_public(
+    storage: &Storage,
+    repository: &RepoName,
+) -> Result<Option<SystemTime>, StorageError> {
+    let record = storage.record(PUBLIC, &record_name(&[repository.as_str()])).await?;
+    let seconds = record.and_then(|text| serde_json::from_slice(&text).ok());
+    Ok(seconds.and_then(|seconds| SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(seconds))))
+}
+
+/// Sets the result of [`find_public`].
+pub(super) async fn set_public(
+    storage: &Storage,
+    repository: &RepoName,
+    checked: Option<SystemTime>,
+) -> Result<(), StorageError> {
+    let name = record_name(&[repository.as_str()]);
+    match checked {
+        Some(checked) => storage.put_record(PUBLIC, &name, to_seconds(checked).to_string().into()).await,
+        None => storage.remove_record(PUBLIC, &name).await.map(drop),
+    }
 }
 
 /// Returns the cached images that were used within the time `unused_for`. Garbage collection keeps them.

@@ -5,7 +5,7 @@
 //! cluster has settings for, because they could otherwise make this registry connect to any machine. The cluster's logins
 //! are only kept in memory.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -16,7 +16,7 @@ use wharf_image::{RegistryOptions, RegistrySettings};
 use wharf_proto::v1::Registries;
 
 use super::CacheSettings;
-use super::name::is_remote;
+use super::name::{is_remote, local_prefix};
 use crate::cluster::{Cluster, fetch_registries};
 
 /// Time for which the cluster's settings are used before they are requested again.
@@ -39,7 +39,17 @@ pub(super) struct ClusterState {
     has_cache: bool,
     /// Registries that the cluster has settings for.
     configured: HashSet<String>,
+    /// Logins by the first component of the repositories for their registries; `None` until a controller has responded.
+    logins: Option<HashMap<String, wharf_image::Credentials>>,
     requested_at: Option<Instant>,
+}
+
+/// Login of the cluster for another registry.
+pub(super) enum ClusterLogin {
+    Absent,
+    Present(wharf_image::Credentials),
+    /// No controller has responded since this registry was started. Its store may contain private images.
+    Unknown,
 }
 
 impl Upstreams {
@@ -80,6 +90,13 @@ impl Upstreams {
         state.has_cache && (state.configured.contains(host) || (is_member && is_remote(host)))
     }
 
+    /// Returns the cluster's login for the registry whose copies are in the repositories below `prefix`.
+    pub(super) async fn find_cluster_login(&self, prefix: &str) -> ClusterLogin {
+        let Some(state) = self.refresh().await else { return ClusterLogin::Absent };
+        let Some(logins) = &state.logins else { return ClusterLogin::Unknown };
+        logins.get(prefix).cloned().map_or(ClusterLogin::Absent, ClusterLogin::Present)
+    }
+
     /// Returns the cluster's settings, after requesting them again if they are outdated. Returns `None` for a registry
     /// outside a cluster.
     pub(super) async fn refresh(&self) -> Option<MutexGuard<'_, ClusterState>> {
@@ -100,7 +117,10 @@ impl Upstreams {
                 let configured = settings.reaches.iter().map(|registry| &registry.host);
                 let logins = settings.logins.iter().map(|login| &login.registry);
                 state.configured = configured.chain(logins).chain([&settings.default]).cloned().collect();
-                self.client.update_settings(convert_settings(settings, self.docker_config.clone()));
+                let settings = convert_settings(settings, self.docker_config.clone());
+                let logins = settings.logins.iter().map(|(host, login)| (local_prefix(host), login.clone()));
+                state.logins = Some(logins.collect());
+                self.client.update_settings(settings);
             }
             Ok(Err(error)) => tracing::warn!(%error, "cannot update the settings for other registries"),
             Err(_) => tracing::warn!("cannot update the settings for other registries: timed out"),

@@ -50,7 +50,7 @@ fn issue_credentials_at(
 }
 
 /// Creates a client that only trusts the cluster, optionally with a client certificate.
-fn cluster_client(authority: &Authority, credentials: Option<&Credentials>) -> Client {
+pub fn cluster_client(authority: &Authority, credentials: Option<&Credentials>) -> Client {
     client_that_trusts(authority.certificate_pem(), credentials)
 }
 
@@ -69,6 +69,21 @@ async fn push(client: &Client, registry: &str) -> reqwest::Response {
     let digest = sha256(b"content");
     let url = format!("{registry}/v2/app/blobs/uploads/?digest={digest}");
     client.post(url).body("content").send().await.unwrap()
+}
+
+/// Starts a controller, and a registry of its cluster that needs an identity for every request.
+pub async fn start_with_controller(authority: &Authority, controller: controller::Controller) -> Registry {
+    let cell = CredentialsCell::new(issue_credentials(authority, Role::Registry, "r1", &["127.0.0.1"]));
+    let cluster = Some(controller.start(authority).await);
+    let dir = TempDir::new().unwrap();
+    let settings = Settings {
+        tls: Some(server_config(&cell, Protocols::Http2AndHttp1).unwrap()),
+        anonymous: AnonymousAccess::None,
+        // Other registries are asked again for each request.
+        cache: CacheSettings { cluster, tag_lifetime: Duration::ZERO, ..CacheSettings::default() },
+        ..settings(dir.path())
+    };
+    Registry::start_with(dir, settings).await
 }
 
 /// Starts a registry with a certificate of the cluster.
@@ -117,8 +132,9 @@ async fn the_controllers_decide_who_is_a_member_and_what_nodes_push() {
         MemberNode { id: id.to_owned(), pushes }
     };
     let controllers = vec!["1".to_owned()];
-    let members =
-        |nodes: &[MemberNode]| Some(Members { controllers: controllers.clone(), nodes: nodes.to_vec() });
+    let members = |nodes: &[MemberNode]| {
+        Some(Members { controllers: controllers.clone(), nodes: nodes.to_vec(), ..Members::default() })
+    };
     let controller = controller::Controller {
         members: Arc::new(parking_lot::Mutex::new(members(&[node("n1", &[])]))),
         ..controller::Controller::default()

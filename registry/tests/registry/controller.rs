@@ -1,5 +1,6 @@
 //! Controller that only answers registries.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -8,9 +9,11 @@ use tonic::{Request, Response, Status};
 use wharf_identity::{
     Authority, CredentialsCell, Dialer, Protocols, Role, grpc_server, server_config, tls_incoming,
 };
+use wharf_proto::v1::check_user_request::User;
 use wharf_proto::v1::registry_api_server::{RegistryApi, RegistryApiServer};
 use wharf_proto::v1::{
-    GetImagesInUseRequest, GetMembersRequest, GetRegistriesRequest, ImagesInUse, Members, Registries,
+    CheckUserRequest, GetImagesInUseRequest, GetMembersRequest, GetRegistriesRequest, ImagesInUse, Members,
+    Registries, RegistryRights,
 };
 use wharf_registry::Cluster;
 
@@ -23,6 +26,8 @@ pub struct Controller {
     pub images: Vec<String>,
     /// `None` while the controller does not respond.
     pub members: Arc<Mutex<Option<Members>>>,
+    /// Ids of the accounts by the id itself and by their tokens. An account may write the repository whose name is its id.
+    pub users: Arc<Mutex<HashMap<String, String>>>,
 }
 
 impl Controller {
@@ -51,6 +56,24 @@ impl RegistryApi for Controller {
 
     async fn get_registries(&self, _: Request<GetRegistriesRequest>) -> Result<Response<Registries>, Status> {
         Ok(Response::new(self.settings.clone()))
+    }
+
+    async fn check_user(
+        &self,
+        request: Request<CheckUserRequest>,
+    ) -> Result<Response<RegistryRights>, Status> {
+        self.members.lock().as_ref().ok_or_else(|| Status::unavailable("no leader"))?;
+        let CheckUserRequest { user, repository } = request.into_inner();
+        let (User::Account(key) | User::Token(key)) = user.unwrap();
+        let account = self.users.lock().get(&key).cloned().unwrap_or_default();
+        let refusal = match &*account {
+            "" => "no such user",
+            own if repository.is_empty() || repository == own => "",
+            _ => "not your stack",
+        };
+        let rights =
+            RegistryRights { name: account.clone(), account, is_admin: false, refusal: refusal.to_owned() };
+        Ok(Response::new(rights))
     }
 
     async fn get_members(&self, _: Request<GetMembersRequest>) -> Result<Response<Members>, Status> {

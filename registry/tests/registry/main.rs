@@ -21,3 +21,4 @@ mod s3;
 mod skopeo;
 mod stored;
 mod support;
+mod users;

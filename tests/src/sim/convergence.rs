@@ -243,7 +243,7 @@ fn find_eligible_nodes(state: &State, service: &Service) -> Vec<NodeId> {
     let Some(template) = service.templates.get(&service.template_version) else { return Vec::new() };
     let is_eligible = |id: NodeId, node| {
         let candidate = Candidate { template: &template.spec, service: service.id, slot: Slot::Node(id) };
-        check_eligibility(candidate, node).is_ok()
+        check_eligibility(state, candidate, node).is_ok()
     };
     state.nodes().filter(|node| is_eligible(node.id, node)).map(|node| node.id).collect()
 }

@@ -476,5 +476,5 @@ fn the_socket_is_private_and_gives_no_rights_on_the_cluster() {
         .arg("http://docker/info")
         .output();
     let answer = text(&asked.expect("curl can be run").stdout);
-    assert!(answer.contains("no container on this node has mounted"), "{answer}");
+    assert!(answer.contains("this socket is only for containers"), "{answer}");
 }

@@ -24,6 +24,7 @@ mod docker_published_projects;
 mod docker_sdk;
 mod docker_services;
 mod docker_tools;
+mod docker_user_images;
 mod durable_writes;
 mod failing_disks;
 mod full_disk;

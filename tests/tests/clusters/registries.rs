@@ -124,6 +124,9 @@ fn images_stay_available_without_their_registry() {
 
     let name = format!("{host}/team/app:1");
     cluster.run_ok(&["image", "pull", &name, "--node", "a1"]);
+    // The users of a node's socket get neither the cluster's login nor the copy in the cache.
+    let (_, refused) = cluster.docker_on_node(1).run_err(&["pull", &name]);
+    assert!(refused.contains(&host), "{refused}");
     drop(registry);
     cluster.run_ok(&["image", "pull", &name, "--node", "a2"]);
     let (_, error) = cluster.run_err(&["image", "pull", &format!("{host}/team/other:1"), "--node", "a2"]);

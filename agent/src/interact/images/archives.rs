@@ -11,7 +11,7 @@ use wharf_image::rootfs::file_copy::chunk_writer;
 use wharf_image::{BundleError, ImageConfig, ImageName, ImportSource, ImportSpec, bundle};
 use wharf_proto::interact::FRAME_DATA_SIZE;
 use wharf_proto::v1::image_reply::Reply;
-use wharf_proto::v1::{ImageDetails, ImportImage};
+use wharf_proto::v1::{ImageDetails, ImportImage, TagImage};
 
 use super::super::frames::ClientFrames;
 use super::{Action, parse_platform};
@@ -21,13 +21,21 @@ impl Action<'_> {
     /// Loads the images of an archive.
     pub(super) async fn load(&self, client: &mut ClientFrames) -> ImageResult {
         let images = self.builder.images();
-        for (image, names) in client.receive_input(|archive| images.load(archive)).await?? {
-            self.images.add(&image, &names).await?;
+        for (image, mut names) in client.receive_input(|archive| images.load(archive)).await?? {
+            let id = image.config_digest.to_string();
+            // No controller has checked these names. The client has to request each one, which is impossible with a digest.
+            let is_limited = self.limits.apply();
+            names.retain(|name| !is_limited || name.digest().is_none());
+            self.images.add(&image, if is_limited { &[] } else { &names }).await?;
             if names.is_empty() {
-                self.reply(Reply::Loaded(image.config_digest.to_string())).await;
+                self.reply(Reply::Loaded(id.clone())).await;
             }
-            for name in names {
-                self.reply(Reply::Loaded(name.familiar())).await;
+            for name in names.iter().map(ImageName::familiar) {
+                let reply = match is_limited {
+                    true => Reply::Untagged(TagImage { source: id.clone(), name }),
+                    false => Reply::Loaded(name),
+                };
+                self.reply(reply).await;
             }
         }
         Ok(())

@@ -49,7 +49,8 @@ impl Action<'_> {
         };
         let (output, epoch, is_interactive) = (request.output(), request.epoch, request.interactive);
         let (ssh, messages) = SshAgents::new(answers.agents.clone());
-        let spec = BuildSpec { contexts, ssh, ..create_build_spec(request, answers, graph, context.files)? };
+        let spec = create_build_spec(request, answers, graph, context.files)?;
+        let spec = BuildSpec { contexts, ssh, limits: self.limits.for_build(), ..spec };
         let mut client = DockerClient { action: self, frames: is_interactive.then_some(client) };
         let built = run_build(self.builder, spec, Vec::new(), messages, &mut client).await?;
         self.deliver(&built, &names, output, epoch).await
@@ -152,6 +153,7 @@ fn create_build_spec(
         ssh: SshAgents::default(),
         command_settings: CommandSettings {
             network,
+            allow_host_network: request.allow_host_network,
             hosts: request.extra_hosts.into_iter().map(|host| (host.name, host.address)).collect(),
             shm_size: Some(request.shm_size).filter(|size| *size > 0),
             ulimits: request
@@ -167,5 +169,6 @@ fn create_build_spec(
         created: Timestamp::now().to_string(),
         cache_from: parse_names(&request.cache_from)?,
         cache_to: cache_to.map(|name| CacheExport { name, mode: cache_mode }),
+        limits: None,
     })
 }

@@ -75,6 +75,7 @@ impl BuildTest {
             contexts: BTreeMap::new(),
             cache_from: Vec::new(),
             cache_to: None,
+            limits: None,
         };
         self.log.lock().clear();
         let log = self.log.clone();

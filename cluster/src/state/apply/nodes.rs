@@ -10,6 +10,7 @@ pub(super) fn apply(state: &mut State, event: &Event) {
         Event::NodeRegistered { node } => {
             advance_next_id(state, node.id.0);
             state.node_names.insert(node.name.as_str().into(), node.id);
+            state.index_socket_node(node.id, &node.labels);
             state.nodes.insert(node.id, Arc::new(node.clone()));
         }
         Event::NodeRemoved { node } => {
@@ -17,6 +18,7 @@ pub(super) fn apply(state: &mut State, event: &Event) {
             volumes::set_reported_volumes(state, *node, None);
             if let Some(node) = state.nodes.remove(node) {
                 state.node_names.remove(node.name.as_str());
+                state.socket_nodes.remove(&node.id);
             }
         }
         Event::NodeRenamed { node: id, name } => {
@@ -42,9 +44,10 @@ pub(super) fn apply(state: &mut State, event: &Event) {
                 node.availability = *availability;
             }
         }
-        Event::NodeLabelled { node, labels } => {
-            if let Some(node) = get_mut(&mut state.nodes, node) {
+        Event::NodeLabelled { node: id, labels } => {
+            if let Some(node) = get_mut(&mut state.nodes, id) {
                 node.labels = labels.clone();
+                state.index_socket_node(*id, labels);
             }
         }
         _ => {}

@@ -133,7 +133,9 @@ fn check_users(state: &State, volume: &Volume, to: &Node) -> Result<(), Rejectio
         let template = &service.spec.template;
         // The number of the slot does not matter for this check.
         let candidate = Candidate { template, service: service.id, slot: Slot::Replica(1) };
-        if let Err(reason) = check_placement_rules(candidate, to) {
+        let checked =
+            check_placement_rules(candidate, to).and_then(|()| state.check_socket_node(candidate, to));
+        if let Err(reason) = checked {
             return Err(Rejection::Precondition(format!(
                 "service {name} uses volume {} and cannot run on {}: {reason}",
                 volume.name, to.name

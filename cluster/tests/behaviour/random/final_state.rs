@@ -141,7 +141,8 @@ fn check_service(state: &State, service: &Service) {
 fn find_eligible_nodes(state: &State, service: &Service) -> Vec<NodeId> {
     let template = &service.templates[&service.template_version].spec;
     let is_eligible = |id: NodeId, node| {
-        check_eligibility(Candidate { template, service: service.id, slot: Slot::Node(id) }, node).is_ok()
+        check_eligibility(state, Candidate { template, service: service.id, slot: Slot::Node(id) }, node)
+            .is_ok()
     };
     state.nodes().filter(|node| is_eligible(node.id, node)).map(|node| node.id).collect()
 }

@@ -281,7 +281,7 @@ fn check_placement(state: &State, id: TaskId, node: NodeId, later: &BTreeSet<Tas
     let task = state.task(id).expect("a placed task exists");
     let template = state.template_of(task).expect("templates in use are kept");
     let candidate = Candidate { template, service: task.service, slot: task.slot };
-    assert_eq!(check_eligibility(candidate, state.node(node).expect("the node exists")), Ok(()));
+    assert_eq!(check_eligibility(state, candidate, state.node(node).expect("the node exists")), Ok(()));
     let max = template.placement.max_replicas_per_node as usize;
     let tasks = state
         .tasks_of(task.service)

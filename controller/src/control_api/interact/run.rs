@@ -156,6 +156,7 @@ impl Owner {
         let attach = interaction::What::Attach(Attach { input, owner: true });
         let interaction = Interaction { target: task.clone(), what: Some(attach) };
         let what = What::Interaction(TaskInteraction {
+            limits: None,
             task: target.task.map(|task| task.to_string()).unwrap_or_default(),
             interaction: Some(interaction),
         });

@@ -114,7 +114,8 @@ fn build_definition(args: &BuildImage) -> Result<Build> {
         args.ulimit.iter().map(|limit| parse_ulimit(limit)).collect::<Result<serde_json::Map<_, _>>>()?;
     let contexts = args.build_context.as_slice();
     let mut build = json!({
-        "context": ".", "additional_contexts": contexts, "extra_hosts": args.add_host, "ulimits": ulimits
+        "context": ".", "additional_contexts": contexts, "extra_hosts": args.add_host, "ulimits": ulimits,
+        "entitlements": args.allow
     });
     for (key, value) in [("network", &args.network), ("shm_size", &args.shm_size)] {
         if let Some(value) = value {

@@ -1,4 +1,4 @@
-//! `wharf registry user`: accounts in a registry of the cluster.
+//! `wharf registry user` and `password`: accounts in a registry of the cluster, and passwords for the cluster's users.
 
 use crate::{
     cli::{Format, GrantArgs, RegistryUserCommand},
@@ -18,6 +18,8 @@ use wharf_image::registry::{Method, RegistryClient, StatusCode};
 
 /// Path of the accounts in a registry.
 const ACCOUNTS_PATH: &str = "/wharf/v1/accounts";
+/// Path at which the holder of a certificate gets a password.
+const PASSWORD_PATH: &str = "/wharf/v1/password";
 
 /// List of accounts in a response.
 #[derive(Deserialize)]
@@ -105,6 +107,27 @@ pub(crate) async fn run(client: &Client, command: RegistryUserCommand) -> Result
     }
 }
 
+/// Prints a password with which the user of the context can log in to a registry.
+///
+/// # Errors
+/// If the registry rejects the request or is unreachable.
+pub(crate) async fn print_own_password(client: &Client, registry: Option<String>) -> Result<()> {
+    #[derive(Deserialize)]
+    struct Issued {
+        password: String,
+    }
+    let Registry { client, host } = Registry::connect(client, registry).await?;
+    let (status, body) = client.send_json(&host, Method::POST, PASSWORD_PATH, None).await?;
+    if status.is_success() {
+        return print_line(&parse_response::<Issued>(&body)?.password);
+    }
+    let reason = match parse_error(&body).filter(|_| status != StatusCode::NOT_FOUND) {
+        Some(error) => error.message,
+        None => "it is another product, or an older version".to_owned(),
+    };
+    Err(Failure::failed(format!("registry {host} issues no password: {reason}")))
+}
+
 /// Accounts of a registry, which are managed with the certificate of the user's context.
 struct Registry {
     client: RegistryClient,
@@ -140,8 +163,7 @@ impl Registry {
 
     fn explain(&self, status: StatusCode, body: &[u8]) -> Failure {
         let host = &self.host;
-        let errors = serde_json::from_slice::<ErrorList>(body).map(|list| list.errors).unwrap_or_default();
-        let Some(ErrorEntry { code, message }) = errors.into_iter().next() else {
+        let Some(ErrorEntry { code, message }) = parse_error(body) else {
             return Failure::failed(format!("registry {host} returned status {}", status.as_u16()));
         };
         match code.as_str() {
@@ -158,6 +180,10 @@ impl Registry {
             _ => Failure::failed(format!("registry {host}: {message}")),
         }
     }
+}
+
+fn parse_error(body: &[u8]) -> Option<ErrorEntry> {
+    serde_json::from_slice::<ErrorList>(body).ok()?.errors.into_iter().next()
 }
 
 fn parse_response<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T> {

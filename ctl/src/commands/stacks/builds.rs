@@ -197,6 +197,7 @@ pub(in crate::commands) fn command_settings(build: &Build) -> CommandSettings {
             BuildNetwork::Host => RunNetwork::Host,
             BuildNetwork::None => RunNetwork::None,
         },
+        allow_host_network: build.allow_host_network,
         hosts: build.extra_hosts.clone(),
         shm_size: build.shm_size,
         ulimits: build.ulimits.iter().map(limit).collect(),

@@ -25,6 +25,8 @@ struct PullKey {
     policy: PullPolicy,
     /// Fingerprint of the credentials, so that the key contains no password.
     credentials: Option<Digest>,
+    /// Such a pull does not use the cluster's logins.
+    is_for_machine_users: bool,
 }
 
 /// Running pulls. They are driven by their callers, and are cancelled when no caller is left.
@@ -44,6 +46,7 @@ impl Images {
             platform: platform.clone(),
             policy: options.policy,
             credentials: options.credentials.as_ref().map(Credentials::fingerprint),
+            is_for_machine_users: self.is_for_machine_users(),
         };
         let mut active_pulls = self.inner.active_pulls.0.lock();
         active_pulls.retain(|_, (shared, _)| shared.upgrade().is_some());

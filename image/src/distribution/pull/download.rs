@@ -67,7 +67,7 @@ impl Download {
     async fn fetch(&self, ingest: Ingest) -> PullResult<()> {
         let Descriptor { digest, size, .. } = self.layer;
         let on_progress = |done| self.listeners.layer(digest, LayerPhase::Downloading, done, size);
-        let (registry, credentials) = (&self.images.inner.registry, self.credentials.as_ref());
+        let (registry, credentials) = (self.images.registry(), self.credentials.as_ref());
         let downloaded =
             registry.download_blob(&self.name, &self.layer, credentials, ingest, on_progress).await;
         downloaded.map_err(|e| match e {

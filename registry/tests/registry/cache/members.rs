@@ -6,15 +6,18 @@ use std::time::{Duration, Instant, SystemTime};
 use reqwest::StatusCode;
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use wharf_identity::Authority;
+use wharf_identity::{Authority, Role};
+use wharf_image::Credentials;
+use wharf_image::registry::{LOGIN_PROOF_HEADER, NODE_USER_HEADER};
 use wharf_proto::v1::{Registries, RegistryLogin, RegistryReach};
 use wharf_registry::{
     Accounts, AnonymousAccess, CacheSettings, Cluster, Grants, ImageInUse, Limits, Location, NewPassword,
     Settings, Storage, fetch_images_in_use,
 };
 
-use super::upstream::Upstream;
+use super::upstream::{Fault, Upstream};
 use super::{REPOSITORY, start_cache_in};
+use crate::cluster::{cluster_client, issue_credentials, start_with_controller};
 use crate::controller::Controller;
 use crate::support::{DEADLINE, Registry, settings};
 
@@ -118,4 +121,59 @@ async fn the_cluster_reports_which_images_are_in_use() {
         let image = ImageInUse { repository: repository.clone(), reference: reference.to_owned() };
         assert!(in_use.contains(&image), "{reference}");
     }
+}
+
+#[tokio::test]
+async fn nodes_get_private_images_only_if_they_have_the_login() {
+    let upstream = Upstream::start().await;
+    let (public, private) = (upstream.publish("public", "1", 1), upstream.publish("private", "1", 2));
+    let host = upstream.addr.to_string();
+    let login =
+        RegistryLogin { registry: host.clone(), user: "ann".to_owned(), password: b"secret".to_vec().into() };
+    let settings = Registries { logins: vec![login], cache: "own:5000".to_owned(), ..Registries::default() };
+    let authority = Authority::create("c1", SystemTime::now()).unwrap();
+    let registry = start_with_controller(&authority, Controller { settings, ..Controller::default() }).await;
+    let node = cluster_client(&authority, Some(&issue_credentials(&authority, Role::Agent, "n1", &[])));
+    let get = async |path: &str, header: Option<(&str, &str)>| {
+        let request = node.get(format!("{}/v2/{path}", registry.url));
+        let request = header.into_iter().fold(request, |request, (name, value)| request.header(name, value));
+        request.send().await.unwrap().status()
+    };
+    let paths = |repository: &str, layer: &str| {
+        ["manifests/1".to_owned(), format!("blobs/{layer}")]
+            .map(|item| format!("{repository}/{item}?ns={host}"))
+    };
+    let (public_paths, private_paths) = (paths("public", &public.layer), paths("private", &private.layer));
+    for path in &public_paths {
+        assert_eq!(get(path, None).await, StatusCode::OK, "{path}");
+    }
+    // The copy of a public image also answers during an outage.
+    upstream.set_fault(Some(Fault::Status(StatusCode::BAD_GATEWAY)));
+    assert_eq!(get(&public_paths[0], None).await, StatusCode::OK);
+    upstream.set_fault(None);
+
+    upstream.require_password("ann", "secret");
+    let prove = |password: &str| {
+        Credentials { username: "ann".to_owned(), password: password.to_owned() }.prove("private")
+    };
+    let copy = format!("{}/private/manifests/{}", host.replace(':', "_"), private.index);
+    for path in private_paths.iter().chain([&copy]) {
+        assert_eq!(get(path, None).await, StatusCode::FORBIDDEN, "{path}");
+        assert_eq!(get(path, Some((LOGIN_PROOF_HEADER, &prove("secret")))).await, StatusCode::OK, "{path}");
+        assert_eq!(
+            get(path, Some((LOGIN_PROOF_HEADER, &prove("guess")))).await,
+            StatusCode::FORBIDDEN,
+            "{path}"
+        );
+    }
+    // The other repository has become private, too.
+    for path in &public_paths {
+        assert_eq!(get(path, None).await, StatusCode::FORBIDDEN, "{path}");
+    }
+    upstream.set_fault(Some(Fault::Status(StatusCode::BAD_GATEWAY)));
+    assert_eq!(get(&private_paths[0], None).await, StatusCode::FORBIDDEN);
+
+    let stored = "docker/images/manifests/1";
+    assert_eq!(get(stored, None).await, StatusCode::NOT_FOUND);
+    assert_eq!(get(stored, Some((NODE_USER_HEADER, "true"))).await, StatusCode::FORBIDDEN);
 }

@@ -43,5 +43,5 @@ fn was_stopped_too_early(state: &State, id: TaskId) -> bool {
     let is_replaced = others.any(|other| {
         other.template_version != task.template_version || other.status.state >= TaskState::Starting
     });
-    check_eligibility(candidate, node).is_ok() && !is_replaced
+    check_eligibility(state, candidate, node).is_ok() && !is_replaced
 }

@@ -125,7 +125,7 @@ fn check_placement(state: &State, id: TaskId, node: NodeId, later: &BTreeSet<Tas
         return violation("its template does not exist".to_owned());
     };
     let candidate = Candidate { template, service: task.service, slot: task.slot };
-    if let Err(reason) = check_eligibility(candidate, target) {
+    if let Err(reason) = check_eligibility(state, candidate, target) {
         return violation(reason.to_string());
     }
     let max_replicas = template.placement.max_replicas_per_node as usize;

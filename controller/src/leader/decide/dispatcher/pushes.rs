@@ -7,11 +7,14 @@ use wharf_proto::v1::{
 /// Returns the images that an agent pushes to handle a request, or `None` if it pushes nothing.
 #[must_use]
 pub fn find_pushes(request: &open_stream::What) -> Option<PushRequest> {
-    let open_stream::What::Interaction(request) = request else { return None };
+    let (open_stream::What::Interaction(request) | open_stream::What::LimitedInteraction(request)) = request
+    else {
+        return None;
+    };
     match request.interaction.as_ref()?.what.as_ref()? {
         interaction::What::Build(build) => push(list_build_pushes(build)),
         interaction::What::Commit(commit) => find_commit_pushes(commit),
-        interaction::What::Image(action) => find_action_pushes(action),
+        interaction::What::Image(action) => find_action_pushes(action, request.limits.is_some()),
         _ => None,
     }
 }
@@ -33,7 +36,8 @@ fn find_commit_pushes(commit: &Commit) -> Option<PushRequest> {
     }
 }
 
-fn find_action_pushes(action: &ImageAction) -> Option<PushRequest> {
+/// `is_limited` is true if the client is no admin.
+fn find_action_pushes(action: &ImageAction, is_limited: bool) -> Option<PushRequest> {
     use image_action::What;
     let is_shared = !action.store.is_empty();
     match action.what.as_ref()? {
@@ -46,6 +50,7 @@ fn find_action_pushes(action: &ImageAction) -> Option<PushRequest> {
         What::Tag(request) if is_shared => store(vec![request.name.clone()]),
         What::Pull(request) if is_shared => store(vec![request.name.clone()]),
         What::Import(request) if is_shared => store(vec![request.name.clone()]),
+        What::Load(_) if is_shared && is_limited => store(Vec::new()),
         // Only the node finds out the names of these images.
         What::Load(_) | What::Remove(_) if is_shared => {
             Some(PushRequest { store_access: StoreAccess::Manage.into(), ..PushRequest::default() })

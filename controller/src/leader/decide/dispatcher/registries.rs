@@ -90,7 +90,7 @@ pub fn select_stream_logins(state: &State, stream: &OpenStream) -> Vec<RegistryL
             Some(Images::Resolve(resolve)) => vec![image_registry(&resolve.name)],
             Some(Images::List(_) | Images::Prune(_)) | None => Vec::new(),
         },
-        Some(open_stream::What::Interaction(request)) => {
+        Some(open_stream::What::Interaction(request) | open_stream::What::LimitedInteraction(request)) => {
             match request.interaction.as_ref().and_then(|interaction| interaction.what.as_ref()) {
                 // Here the client has read the Dockerfile, and names the registries.
                 Some(interaction::What::Build(build)) => {

@@ -1,0 +1,77 @@
+//! Tests of the limits of builds: the node's network, and separate caches for users.
+
+use std::fs;
+
+use wharf_build::dockerfile::RunNetwork;
+use wharf_build::exec::{BuildSpec, Container, MountSource, UserLimits};
+
+use super::git_server::GitServer;
+use super::support::{BuildTest, new_spec, text};
+
+fn limit(spec: BuildSpec, cache_scope: &str, host_network: bool) -> BuildSpec {
+    BuildSpec { limits: Some(UserLimits { cache_scope: cache_scope.to_owned(), host_network }), ..spec }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_network_of_the_node_needs_the_flag_and_a_permit() {
+    let test = BuildTest::new(|container| i32::from(container.network != RunNetwork::Host));
+    let build = async |spec: BuildSpec| test.build(spec).await.map(drop);
+    let plain = new_spec("FROM scratch\nRUN --network=host x\n");
+    let mut allowed = plain.clone();
+    allowed.command_settings.allow_host_network = true;
+    build(allowed.clone()).await.unwrap();
+    // The step is in the cache now.
+    assert!(build(plain.clone()).await.unwrap_err().contains("--allow network.host"));
+    assert!(build(limit(plain, "a", true)).await.unwrap_err().contains("--allow network.host"));
+    let mut for_all_commands = new_spec("FROM scratch\nRUN y\nRUN --network=host z\n");
+    for_all_commands.command_settings.network = RunNetwork::Host;
+    build(for_all_commands.clone()).await.unwrap();
+    for spec in [allowed, for_all_commands] {
+        let refused = build(limit(spec.clone(), "a", false)).await.unwrap_err();
+        assert!(refused.contains("wharf permit add STACK host-network"), "{refused}");
+        build(limit(spec, "a", true)).await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn users_get_neither_local_downloads_nor_a_higher_priority() {
+    let test = BuildTest::new(|_| 0);
+    let server = GitServer::start(true).await;
+    server.create("app", &[("README", "1")]);
+    let download = new_spec(&format!("FROM scratch\nADD {}/info/refs /file\n", server.url("app")));
+    test.build(limit(download.clone(), "a", true)).await.unwrap();
+    let refused = test.build(limit(download, "a", false)).await.map(drop).unwrap_err();
+    assert!(refused.contains("host-network"), "{refused}");
+
+    let mut urgent = new_spec("FROM scratch\nRUN x\n");
+    urgent.command_settings.ulimits.insert("rtprio".to_owned(), (99, 99));
+    test.build(urgent.clone()).await.unwrap();
+    assert!(test.build(limit(urgent, "a", true)).await.map(drop).unwrap_err().contains("rtprio"));
+}
+
+/// Adds the text of the command to a file in the cache mount, and copies this file into the image.
+fn append_to_cache(container: &Container) -> i32 {
+    let MountSource::Path(cache) = &container.mounts[0].source else { return 1 };
+    let content = fs::read_to_string(cache.join("file")).unwrap_or_default() + text(container);
+    for directory in [cache, &container.rootfs] {
+        fs::write(directory.join("file"), &content).unwrap();
+    }
+    0
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn teams_share_neither_cache_mounts_nor_results_of_steps() {
+    let test = BuildTest::new(append_to_cache);
+    let build = async |scope: Option<&str>, command: &str| {
+        let spec = new_spec(&format!("FROM scratch\nRUN --mount=type=cache,target=/c {command}\n"));
+        let spec = scope.map_or(spec.clone(), |scope| limit(spec, scope, false));
+        let built = test.build(spec).await.unwrap();
+        test.inspect(&built, |root| fs::read_to_string(root.join("file")).unwrap()).await
+    };
+    assert_eq!(build(Some("shop"), "a").await, "a");
+    assert_eq!(build(Some("shop"), "b").await, "ab");
+    assert_eq!(build(Some("blog"), "b").await, "b");
+    assert_eq!(build(None, "b").await, "b");
+    // If the step ran again, it would add another letter.
+    assert_eq!(build(Some("shop"), "b").await, "ab");
+}

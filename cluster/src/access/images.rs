@@ -1,0 +1,140 @@
+//! Decides who may write images. Everybody with a role may pull them. A repository belongs to the stack at the beginning of its
+//! name.
+
+use super::{Action, Privilege, Refusal, Rights, find_service_owner, is_permitted_for};
+use crate::{
+    model::{DOCKER_HUB, RUN_STACK, explicit_registry, image_registry},
+    state::State,
+};
+
+/// Change of a repository: a push, a new tag, a removal, or the export of a build cache.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ImageWrite<'a> {
+    /// A node pushes to the registry in this image name, with its certificate or with the cluster's login.
+    Push(&'a str),
+    /// A node adds or removes this image name at the cluster's endpoint of Docker's API.
+    Store(&'a str),
+    /// A client changes this repository in the cluster's registry.
+    Repository(&'a str),
+}
+
+/// Checks that a caller may write an image.
+///
+/// # Errors
+/// When the image belongs to no stack that the caller may deploy, and no permit allows it.
+pub fn check_image_write(state: &State, rights: &Rights, write: ImageWrite<'_>) -> Result<(), Refusal> {
+    if rights.is_admin() {
+        return Ok(());
+    }
+    rights.check_anywhere(Action::Deploy)?;
+    let (ImageWrite::Push(name) | ImageWrite::Store(name) | ImageWrite::Repository(name)) = write;
+    // Errors contain the name in a command that admins copy.
+    if !name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.:/@".contains(c)) {
+        return Err(Refusal(format!("{name:.200?} is no name of an image that you may write")));
+    }
+    let (host, repository) = split_name(name);
+    match write {
+        ImageWrite::Repository(repository) => check_repository(state, rights, repository),
+        _ if is_own_registry(state, host) => check_repository(state, rights, repository),
+        ImageWrite::Push(_) => check_permit(state, rights, &format!("{host}/{repository}")).map_err(|advice| {
+            Refusal(format!(
+                "you may not push {name}: {host} is not the cluster's own registry (see: wharf registry ls); {advice}"
+            ))
+        }),
+        // Docker's clients mean Docker Hub by every name without a registry, also by those of their own builds.
+        ImageWrite::Store(_) if host == DOCKER_HUB => check_repository(state, rights, shorten(repository)),
+        ImageWrite::Store(_) => Err(Refusal(format!(
+            "you may not give or remove the name {name}: only admins change names of other registries, because all stacks \
+             rely on them; to push there, run: wharf image build -t {name}"
+        ))),
+    }
+}
+
+/// Returns whether a pull may replace an image at the cluster's endpoint of Docker's API, although the caller may not write its
+/// name. Anybody can register `shop` at Docker Hub, so its `shop/web` must not replace the image that the stack `shop` has built.
+#[must_use]
+pub fn may_refresh_image(state: &State, name: &str) -> bool {
+    let (host, repository) = split_name(name);
+    host != DOCKER_HUB
+        || shorten(repository).split_once('/').is_none_or(|(stack, _)| !is_in_use(state, stack))
+}
+
+/// Returns the registry that stores the images of the cluster's endpoint of Docker's API, if there is one.
+#[must_use]
+pub fn find_image_store(state: &State) -> Option<&str> {
+    state.cache_registry().or_else(|| Some(&state.registries().find(|registry| registry.default)?.host))
+}
+
+/// Returns the registry and the repository in the name of an image.
+fn split_name(name: &str) -> (&str, &str) {
+    let path = explicit_registry(name).map_or(name, |host| &name[host.len() + 1..]);
+    (image_registry(name), path.split([':', '@']).next().unwrap_or(path))
+}
+
+/// Returns a repository of Docker Hub as users write it: `nginx` for `library/nginx`.
+fn shorten(repository: &str) -> &str {
+    repository.strip_prefix("library/").filter(|rest| !rest.contains('/')).unwrap_or(repository)
+}
+
+/// Returns whether a registry belongs to the cluster. Nodes need no login for such a registry.
+fn is_own_registry(state: &State, host: &str) -> bool {
+    host != DOCKER_HUB
+        && state
+            .registry(host)
+            .is_some_and(|registry| registry.cache || registry.default && registry.login.is_none())
+}
+
+fn check_repository(state: &State, rights: &Rights, repository: &str) -> Result<(), Refusal> {
+    let cause = match repository.split_once('/') {
+        Some((first, _)) if is_reserved(first) => {
+            return Err(Refusal(format!(
+                "you may not write {repository}: only admins change the images of Docker's endpoint and of other registries \
+                 there; use a name such as STACK/NAME"
+            )));
+        }
+        Some((stack, _)) if rights.allows(Action::Deploy, stack) => return Ok(()),
+        Some((stack, _)) => format!("that needs the role deploy:{stack}"),
+        None => match find_flat_owner(state, rights, repository) {
+            Some(stack) if rights.allows(Action::Deploy, stack) => return Ok(()),
+            Some(stack) => format!("that needs the role deploy:{stack}"),
+            None => "its name must begin with a stack that you may deploy, as in STACK/NAME or STACK-NAME"
+                .to_owned(),
+        },
+    };
+    check_permit(state, rights, repository).map_err(|advice| {
+        Refusal(format!("you may not write {repository}: {cause}, and you have {rights}; {advice}"))
+    })
+}
+
+/// Returns whether the repositories below this first component are those of the cluster's endpoint of Docker's API, or copies
+/// from another registry (`docker.io`, or `reg_5000` with a port).
+fn is_reserved(first: &str) -> bool {
+    let is_port = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
+    matches!(first, "docker" | "localhost")
+        || first.contains('.')
+        || first.split_once('_').is_some_and(|(_, port)| is_port(port))
+}
+
+/// Returns the stack of a name without a slash: its longest beginning that exists or that the caller may deploy. So `shop-eu-web`
+/// belongs to `shop`, unless there is a stack `shop-eu`.
+fn find_flat_owner<'a>(state: &State, rights: &Rights, name: &'a str) -> Option<&'a str> {
+    let parts = name.rmatch_indices(['-', '_']).map(|(end, _)| &name[..end]);
+    std::iter::once(name)
+        .chain(parts)
+        .find(|stack| rights.allows(Action::Deploy, stack) || is_in_use(state, stack))
+}
+
+/// Returns whether there is a stack of this name, or a container of such a project of Compose.
+fn is_in_use(state: &State, stack: &str) -> bool {
+    state.stack(stack).is_some()
+        || state.services_of(RUN_STACK).any(|run| find_service_owner(&run.name, &run.spec) == stack)
+}
+
+/// Checks that a permit allows a repository. The error says how to get one.
+fn check_permit(state: &State, rights: &Rights, repository: &str) -> Result<(), String> {
+    let privilege = Privilege::new("push", repository);
+    if is_permitted_for(state, rights, Action::Deploy, &privilege) {
+        return Ok(());
+    }
+    Err(format!("an admin can allow it: wharf permit add STACK {privilege}"))
+}

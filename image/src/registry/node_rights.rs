@@ -1,0 +1,65 @@
+//! Headers with which a node tells the cluster's registry what it may get for a request.
+//!
+//! The registry's cache pulls private images with the cluster's logins. A node gets these images only if it proves that it has the
+//! same login. Controllers give it to a node only for the cluster's tasks and requests, and not for users of its socket.
+
+use crate::formats::digest::Digest;
+use crate::formats::reference::ImageName;
+use crate::formats::shared_name::is_shared_repository;
+use crate::registry::Credentials;
+use crate::registry::http::Http;
+
+/// Header with the result of [`Credentials::prove`].
+pub const LOGIN_PROOF_HEADER: &str = "wharf-login-proof";
+/// Header of requests for users of a node's socket. They do not get the images of the cluster's endpoint of Docker's API, which may
+/// have been pulled with a login.
+pub const NODE_USER_HEADER: &str = "wharf-node-user";
+
+impl Credentials {
+    /// Returns a text that proves the knowledge of these credentials for one repository, and does not contain them.
+    #[must_use]
+    pub fn prove(&self, repository: &str) -> String {
+        Digest::of(
+            format!("{LOGIN_PROOF_HEADER}\0{repository}\0{}\0{}", self.username, self.password).as_bytes(),
+        )
+        .hex()
+    }
+}
+
+impl Http {
+    /// Returns the header for a request to `url` about an image, if it needs one.
+    pub(super) fn find_rights_header(&self, name: &ImageName, url: &str) -> Option<(&'static str, String)> {
+        if self.ignores_logins {
+            return is_shared_repository(name.repository()).then(|| (NODE_USER_HEADER, "true".to_owned()));
+        }
+        // Without TLS, the cache does not know that the client is a node, and others could try passwords against the proof.
+        let upstream = name.upstream().filter(|_| url.starts_with("https:"))?;
+        Some((LOGIN_PROOF_HEADER, self.settings.read().logins.get(upstream)?.prove(name.repository())))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::registry::{RegistryClient, RegistryOptions, RegistrySettings};
+
+    #[tokio::test]
+    async fn users_of_the_machine_get_neither_a_login_nor_its_proof() {
+        let login = Credentials { username: "ann".to_owned(), password: "secret".to_owned() };
+        let for_tasks = RegistryClient::new(RegistryOptions::default());
+        let for_users = for_tasks.without_cluster_logins();
+        let logins = [("r.test".to_owned(), login.clone())].into();
+        for_tasks.update_settings(RegistrySettings { logins, ..RegistrySettings::default() });
+        assert!(for_users.stored_credentials("r.test").await.is_none());
+
+        let direct: ImageName = "r.test/app".parse().unwrap();
+        let cached = direct.through_cache("cache.test").unwrap();
+        let header = |client: &RegistryClient, name, url| client.http.find_rights_header(name, url);
+        assert_eq!(header(&for_tasks, &cached, "https://"), Some((LOGIN_PROOF_HEADER, login.prove("app"))));
+        assert_eq!(header(&for_tasks, &cached, "http://"), None);
+        assert_eq!(header(&for_tasks, &direct, "https://"), None);
+        assert_eq!(header(&for_users, &cached, "https://"), None);
+        let stored: ImageName = "cache.test/docker/images".parse().unwrap();
+        assert_eq!(header(&for_users, &stored, "https://").unwrap().0, NODE_USER_HEADER);
+    }
+}

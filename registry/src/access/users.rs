@@ -1,0 +1,91 @@
+//! Users of the cluster. Only the controllers know their roles, so the registry asks them about each request. It keeps an answer
+//! for a moment, because a push consists of many requests.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use wharf_identity::Dialer;
+use wharf_image::{Digest, KeyedLocks};
+use wharf_proto::v1::check_user_request::User;
+use wharf_proto::v1::{CheckUserRequest, RegistryRights};
+
+use super::LoginError;
+use crate::cluster::check_user;
+
+/// Time for which an answer is used, and so the time until a removed user is refused.
+const CACHE_TIME: Duration = Duration::from_secs(1);
+/// Maximum number of cached answers.
+const MAX_CACHED: usize = 1024;
+/// Maximum time for an answer.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Asks the controllers about users.
+pub(super) struct Users {
+    /// `None` if the registry is not a member of a cluster.
+    dialer: Option<Dialer>,
+    /// Answers with the times of their requests, by a digest of the request, which may contain a token.
+    answers: Mutex<HashMap<Digest, (Arc<RegistryRights>, Instant)>>,
+    /// Parallel uploads of a client cause one request.
+    locks: KeyedLocks<Digest>,
+}
+
+impl Users {
+    pub(super) fn new(dialer: Option<Dialer>) -> Self {
+        Users { dialer, answers: Mutex::default(), locks: KeyedLocks::default() }
+    }
+
+    /// Returns the rights of a user who has access. `repository` is the one that the user wants to change, or empty.
+    pub(super) async fn check(
+        &self,
+        user: User,
+        repository: &str,
+    ) -> Result<Arc<RegistryRights>, LoginError> {
+        let dialer = self.dialer.as_ref().ok_or(LoginError::Rejected(NO_CLUSTER.into()))?;
+        let request = CheckUserRequest { user: Some(user), repository: repository.to_owned() };
+        let answer = tokio::time::timeout(TIMEOUT, self.find_answer(dialer, request)).await;
+        let rights = answer.unwrap_or_else(|_| Err(format!("none responded within {} s", TIMEOUT.as_secs())));
+        match rights.map_err(LoginError::Unavailable)? {
+            rights if rights.account.is_empty() => Err(LoginError::Rejected(rights.refusal.clone().into())),
+            rights => Ok(rights),
+        }
+    }
+
+    async fn find_answer(
+        &self,
+        dialer: &Dialer,
+        request: CheckUserRequest,
+    ) -> Result<Arc<RegistryRights>, String> {
+        let key = create_key(&request);
+        let _lock = self.locks.lock(key).await;
+        if let Some((rights, requested)) = self.answers.lock().get(&key)
+            && requested.elapsed() < CACHE_TIME
+        {
+            return Ok(rights.clone());
+        }
+        // The time starts before the request, because the user may be removed while the answer is on its way.
+        let requested = Instant::now();
+        let rights = Arc::new(check_user(dialer, request).await.map_err(|error| error.to_string())?);
+        let mut answers = self.answers.lock();
+        if answers.len() >= MAX_CACHED {
+            answers.retain(|_, (_, requested)| requested.elapsed() < CACHE_TIME);
+        }
+        if answers.len() < MAX_CACHED {
+            answers.insert(key, (rights.clone(), requested));
+        }
+        Ok(rights)
+    }
+}
+
+const NO_CLUSTER: &str = "this registry is not a member of a cluster, so it knows only its own accounts";
+
+fn create_key(request: &CheckUserRequest) -> Digest {
+    let (kind, text) = match &request.user {
+        Some(User::Account(id)) => ("account", id.as_str()),
+        Some(User::Token(token)) => ("token", token.as_str()),
+        None => ("", ""),
+    };
+    // Only the last part can contain spaces.
+    Digest::of(format!("{kind} {} {text}", request.repository).as_bytes())
+}
