@@ -65,7 +65,8 @@ fn measure<T>(total: &mut Duration, operation: impl FnOnce() -> T) -> T {
 }
 
 fn execute(state: &mut State, queue: &mut ReconcileQueue, command: Command) {
-    let (outcome, events): (_, Vec<Event>) = state.execute(&Envelope { at: NOW, request: None, command });
+    let (outcome, events): (_, Vec<Event>) =
+        state.execute(&Envelope { at: NOW, request: None, command, audit: None });
     outcome.expect("the command is accepted");
     events.iter().for_each(|event| queue.add_event(state, event));
 }

@@ -28,8 +28,8 @@ pub use containers::check_entry;
 pub use images::{ImageWrite, check_image_write, find_image_store, may_refresh_image};
 pub use objects::{Subject, check_backup_policy};
 pub use owners::{
-    STACK_LABEL, STACK_LABELS, find_file_owner, find_labelled_stack, find_network_owner, find_service_owner,
-    find_volume_owner, label_with_stack,
+    STACK_LABEL, STACK_LABELS, find_file_owner, find_labelled_stack, find_network_owner, find_owner,
+    find_service_owner, find_volume_owner, label_with_stack,
 };
 pub use permits::{check_privilege, is_permitted_for};
 pub use privileges::{PRIVILEGE_KINDS, Privilege};

@@ -8,10 +8,10 @@ use crate::{
     ids::{ControllerId, NodeId, RequestId, ServiceId, TaskId, Timestamp},
     level::Level,
     model::{
-        AccessKind, AccessValue, Availability, BackupResult, Blob, ContainerState, CsiVolume, DesiredState,
-        ExecutionState, Exit, FileKind, JoinRole, NetworkSpec, NodeDescription, NodeState, PublishedPort,
-        RegistryLogin, RolloutState, ServiceName, ServiceSpec, Slot, StackSpec, TaskState, VolumeSpec,
-        is_default,
+        AccessKind, AccessValue, AuditEntry, AuditServer, Availability, BackupResult, Blob, ContainerState,
+        CsiVolume, DesiredState, ExecutionState, Exit, FileKind, HolderRole, JoinRole, NetworkSpec,
+        NewAuthority, NodeDescription, NodeState, PublishedPort, RegistryLogin, RolloutState, ServiceName,
+        ServiceSpec, Slot, StackSpec, TaskState, VolumeSpec, is_default,
     },
 };
 use serde::{Deserialize, Serialize};
@@ -26,6 +26,9 @@ pub struct Envelope {
     pub request: Option<RequestId>,
     /// Change of the state.
     pub command: Command,
+    /// Entry for the audit log, which is recorded with the command's result. (Since feature level 5.)
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub audit: Option<Box<AuditEntry>>,
 }
 
 /// Change that the state machine accepts or rejects. A command that is marked with a feature level is only
@@ -107,6 +110,54 @@ pub enum Command {
         kind: AccessKind,
         /// Name of the record.
         name: String,
+    },
+
+    /// Adds entries to the audit log that belong to no command. (Since feature level 5.)
+    RecordAudit {
+        /// Entries.
+        entries: Vec<AuditEntry>,
+    },
+    /// Sets the server that gets the entries of the audit log. (Since feature level 5.)
+    SetAuditServer {
+        /// New settings; `None` ends the sending.
+        server: Option<AuditServer>,
+    },
+    /// Records up to which entry a server has accepted the audit log. (Since feature level 5.)
+    ConfirmAuditDelivery {
+        /// URL of the server. The command is ignored if the cluster has another one now.
+        url: String,
+        /// Number of the entry.
+        sequence: u64,
+    },
+    /// Records that an identity has a certificate. (Since feature level 5.)
+    RecordCertificate {
+        /// Role of the identity.
+        role: HolderRole,
+        /// Id of the identity.
+        id: String,
+        /// Address from which it was used; `None` if it was only issued.
+        address: Option<String>,
+        /// Hash of the newest authority that the holder has stored, if it has named one.
+        authority: Option<String>,
+    },
+    /// Refuses all certificates of an admin's or a registry's identity from now on. (Since feature level 5.)
+    RevokeCertificate {
+        /// Role of the identity.
+        role: HolderRole,
+        /// Id of the identity.
+        id: String,
+    },
+    /// Starts a rotation of the certificate authority, and replaces the join tokens. (Since feature level 5.)
+    StartRotation {
+        /// New authority.
+        authority: NewAuthority,
+        /// New secrets of the join tokens.
+        tokens: BTreeMap<JoinRole, String>,
+    },
+    /// Ends the trust in the old authority. (Since feature level 5.)
+    FinishRotation {
+        /// True if it ends although some holders have no certificate of the new authority.
+        force: bool,
     },
 
     /// Creates or updates a stack from a spec: creates, updates and removes its services.

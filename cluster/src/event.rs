@@ -5,10 +5,10 @@ use crate::{
     ids::{ControllerId, NodeId, ServiceId, TaskId, Timestamp},
     level::Level,
     model::{
-        AccessKind, AccessRecord, Allocation, Availability, BackupResult, Blob, ClusterInfo, Controller,
-        CsiVolume, DesiredState, DirectoryEvidence, DirectoryKey, Execution, FileKind, JoinRole, NetworkSpec,
-        Node, NodeDescription, NodeState, Registry, Rollout, ServiceName, ServiceSpec, Slot, Subnet,
-        TaskMove, Token, VolumeMove, VolumeSpec,
+        AccessKind, AccessRecord, Allocation, AuditEntry, AuditServer, Availability, BackupResult, Blob,
+        CertificateHolder, ClusterInfo, Controller, CsiVolume, DesiredState, DirectoryEvidence, DirectoryKey,
+        Execution, FileKind, JoinRole, NetworkSpec, Node, NodeDescription, NodeState, Registry, Rollout,
+        Rotation, ServiceName, ServiceSpec, Slot, Subnet, TaskMove, Token, VolumeMove, VolumeSpec,
     },
 };
 use std::{
@@ -37,6 +37,17 @@ pub enum Event {
     AccessStored { record: Arc<AccessRecord> },
     /// Such a record was removed.
     AccessRemoved { kind: AccessKind, name: Arc<str> },
+
+    /// An entry that belongs to no command was added to the audit log.
+    AuditRecorded { entry: Box<AuditEntry> },
+    /// The server for the audit log was changed, or has accepted more entries.
+    AuditServerSet { server: Option<Arc<AuditServer>> },
+    /// The record of an identity was created or changed.
+    HolderRecorded { holder: Arc<CertificateHolder> },
+    /// A rotation of the certificate authority began.
+    RotationStarted { rotation: Box<Rotation> },
+    /// The new authority has replaced the old one.
+    RotationFinished,
 
     /// A stack was created or changed.
     StackUpdated { stack: Arc<str>, volumes: BTreeMap<String, VolumeSpec> },

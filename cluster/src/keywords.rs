@@ -1,11 +1,11 @@
 //! Keywords that stand for the values of enums in messages, in Compose files and in output.
 
 use crate::model::{
-    AccessKind, AccessRole, AccountKind, Availability, CgroupMode, CgroupNamespace, Condition,
+    AccessKind, AccessRole, AccountKind, AuditResult, Availability, CgroupMode, CgroupNamespace, Condition,
     ContainerHealth, ContainerPhase, ContainerRestart, CopyMode, CsiRole, CsiScope, CsiSharing, DesiredState,
-    EndpointMode, ExecutionState, FailureAction, FileKind, IpcMode, JoinRole, NetworkDriver, NetworkMode,
-    NodeState, Order, Overlap, PluginScope, PortMode, Propagation, Protocol, PullPolicy, RestartCondition,
-    RolloutState, Strategy, Submounts,
+    EndpointMode, ExecutionState, FailureAction, FileKind, HolderRole, IpcMode, JoinRole, NetworkDriver,
+    NetworkMode, NodeState, Order, Overlap, PluginScope, PortMode, Propagation, Protocol, PullPolicy,
+    RestartCondition, RolloutState, Strategy, Submounts,
 };
 use std::fmt;
 
@@ -46,6 +46,16 @@ macro_rules! keywords {
     };
 }
 
+keywords!(
+    AuditResult, None,
+    AuditResult::Done => "done", AuditResult::Allowed => "allowed", AuditResult::Refused => "refused",
+    AuditResult::NotFound => "not-found", AuditResult::Conflict => "conflict", AuditResult::Failed => "failed",
+);
+keywords!(
+    HolderRole, None,
+    HolderRole::Controller => "controller", HolderRole::Agent => "agent", HolderRole::Registry => "registry",
+    HolderRole::Admin => "admin", HolderRole::User => "user",
+);
 keywords!(Protocol, Some(Protocol::Tcp), Protocol::Tcp => "tcp", Protocol::Udp => "udp");
 keywords!(
     NetworkMode, Some(NetworkMode::Bridge),

@@ -112,6 +112,13 @@ impl Command {
             }
             Command::StoreAccess { name: _, value: _, expected_version: _ }
             | Command::RemoveAccess { kind: _, name: _ }
+            | Command::RecordAudit { entries: _ }
+            | Command::SetAuditServer { server: _ }
+            | Command::ConfirmAuditDelivery { url: _, sequence: _ }
+            | Command::RecordCertificate { role: _, id: _, address: _, authority: _ }
+            | Command::RevokeCertificate { role: _, id: _ }
+            | Command::StartRotation { authority: _, tokens: _ }
+            | Command::FinishRotation { force: _ }
             | Command::StartExecution { service: _, due: _ }
             | Command::SkipExecution { service: _, due: _, message: _ }
             | Command::EndExecution { service: _, number: _, state: _, message: _ }

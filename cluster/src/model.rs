@@ -9,7 +9,9 @@
 
 mod access;
 mod allocation;
+mod audit;
 mod backup;
+mod certificate;
 mod container;
 mod controller;
 mod csi;
@@ -45,7 +47,9 @@ pub use access::{
     Permit, Quota, StackPattern,
 };
 pub use allocation::Allocation;
+pub use audit::{AuditEntry, AuditRecord, AuditResult, AuditServer};
 pub use backup::{BackupHistory, BackupPolicy, BackupResult, CopyMode, REPOSITORY_SECRETS, RETENTION_RULES};
+pub use certificate::{CertificateHolder, HolderRole, NewAuthority, Rotation};
 pub use container::{
     ContainerSpec, Dns, HealthCheck, HealthTest, LogConfig, Mount, MountKind, NetworkMode, Port, PortMode,
     PortRange, Propagation, Protocol, PullPolicy, Submounts, Ulimit, choose_hostname,

@@ -9,10 +9,13 @@
 //! * `namespaces`: tasks that share namespaces; `slot_claims`: tasks of a slot that must not run at the same time
 //! * `directories`: nodes with the data of bind mounts; `csi`: nodes that can reach the volumes of CSI drivers
 //! * `access`: accounts, groups, permits, quotas and providers
+//! * `audit`: the audit log; `certificates`: holders of certificates
 //! * `queries`, `dependencies`, `files`, `networks`, `registries`, `volumes`: queries
 
 mod access;
 mod apply;
+mod audit;
+mod certificates;
 mod csi;
 mod dependencies;
 mod directories;
@@ -35,6 +38,8 @@ mod stop_reason;
 mod volumes;
 
 pub use apply::apply;
+pub use audit::MAX_AUDIT_BYTES;
+pub use certificates::KnownIdentity;
 pub use csi::CsiUsers;
 pub use effects::{Rejection, derive_events};
 pub use history::Record;
@@ -51,12 +56,14 @@ use crate::{
     ids::{ControllerId, NodeId, ServiceId, TaskId, Timestamp},
     level::Level,
     model::{
-        ClusterInfo, Controller, DirectoryKey, FileKind, FileVersion, JoinRole, Network, Node, Protocol,
-        Registry, Service, ServiceName, Slot, SlotDirectory, Stack, StoredFile, Task, Token, Volume,
+        CertificateHolder, ClusterInfo, Controller, DirectoryKey, FileKind, FileVersion, HolderRole,
+        JoinRole, Network, Node, Protocol, Registry, Service, ServiceName, Slot, SlotDirectory, Stack,
+        StoredFile, Task, Token, Volume,
     },
     planted_bugs::{self, Bug},
 };
 use access::AccessRecords;
+use audit::AuditLog;
 use history::History;
 use imbl::{OrdMap, OrdSet};
 use requests::StoredResponses;
@@ -84,6 +91,9 @@ pub struct State {
     networks: OrdMap<Arc<str>, Arc<Network>>,
     registries: OrdMap<Arc<str>, Arc<Registry>>,
     access: AccessRecords,
+    audit: AuditLog,
+    /// Holders of certificates by role and id.
+    holders: OrdMap<HolderRole, OrdMap<String, Arc<CertificateHolder>>>,
     history: History,
     responses: StoredResponses,
     /// Next id. Ids are never reused.
@@ -137,6 +147,9 @@ impl State {
             }
             Err(rejected) => (Err(rejected), Vec::new()),
         };
+        if let Some(entry) = &envelope.audit {
+            self.audit.push_outcome(self.now, entry, &outcome);
+        }
         if let Some(request) = envelope.request {
             self.responses.record(request, self.now, outcome.clone(), self.level);
         }

@@ -34,7 +34,7 @@ struct Leader {
 
 impl Leader {
     fn execute(&mut self, command: Command) -> Result<Reply, Failure> {
-        let envelope = Envelope { at: Timestamp(1), request: None, command };
+        let envelope = Envelope { at: Timestamp(1), request: None, command, audit: None };
         let (outcome, events) = self.state.execute(&envelope);
         for event in &events {
             self.dispatcher.observe(&self.state, event);

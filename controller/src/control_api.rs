@@ -54,9 +54,9 @@ use std::{pin::Pin, sync::Arc};
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::core::Core;
+use crate::{audit, core::Core};
 use containers::Creator;
-use wharf_proto::convert::{check_network_name, check_volume_name};
+use wharf_proto::convert::{check_network_name, check_volume_name, parse_join_role};
 use wharf_proto::v1::{
     ApplyServiceRequest, ApplyServiceResponse, ApplyStackRequest, BackupChunk, BackupRequest, ClientFrame,
     ConnectTaskRequest, CreateContainerRequest, CreateContainerResponse, CreateNetworkRequest,
@@ -163,14 +163,14 @@ impl ControlApi for ControlService {
     }
 
     async fn move_task(&self, request: Request<MoveTaskRequest>) -> ApiResult<Self::MoveTaskStream> {
-        volume_jobs::move_task(&self.begin(&request)?, request.get_ref()).map(Response::new)
+        volume_jobs::move_task(&self.begin(&request)?, request.get_ref()).await.map(Response::new)
     }
 
     async fn run_volume_job(
         &self,
         request: Request<VolumeJobRequest>,
     ) -> ApiResult<Self::RunVolumeJobStream> {
-        volume_jobs::start_job(&self.begin(&request)?, request.into_inner()).map(Response::new)
+        volume_jobs::start_job(&self.begin(&request)?, request.into_inner()).await.map(Response::new)
     }
 
     async fn create_network(&self, request: Request<CreateNetworkRequest>) -> ApiResult<WriteResponse> {
@@ -248,6 +248,9 @@ impl ControlApi for ControlService {
     }
 
     async fn show_token(&self, request: Request<ShowTokenRequest>) -> ApiResult<TokenResponse> {
+        // The role is parsed first, so that the entry has no text of the client.
+        let role = parse_join_role(&request.get_ref().role)?.to_string();
+        self.begin(&request)?.record_decision(audit::describe("join-token.show", role), Ok(())).await?;
         tokens::show(&self.core, &request.into_inner()).await.map(Response::new)
     }
 
@@ -272,10 +275,11 @@ impl ControlApi for ControlService {
     }
 
     async fn node_images(&self, request: Request<NodeImagesRequest>) -> ApiResult<Self::NodeImagesStream> {
-        node_images::send_to_nodes(&self.begin(&request)?, &request.into_inner()).map(Response::new)
+        node_images::send_to_nodes(&self.begin(&request)?, &request.into_inner()).await.map(Response::new)
     }
 
-    async fn backup(&self, _request: Request<BackupRequest>) -> ApiResult<Self::BackupStream> {
+    async fn backup(&self, request: Request<BackupRequest>) -> ApiResult<Self::BackupStream> {
+        self.begin(&request)?.record_decision(audit::describe("cluster.backup", ""), Ok(())).await?;
         backup::send_backup(&self.core).await.map(Response::new)
     }
 

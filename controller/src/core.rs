@@ -7,6 +7,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use crate::{
+    audit::AuditQueue,
     disaster::replacement::ClusterReplacement,
     keys::vault::Vault,
     leader::dispatcher::Dispatcher,
@@ -76,6 +77,8 @@ pub struct CoreFields {
     pub vault: Vault,
     /// Replacement of this cluster with one from a backup.
     pub replacement: ClusterReplacement,
+    /// Entries of the audit log that are not committed yet.
+    pub(crate) audit: AuditQueue,
     /// Volumes and repositories that jobs of this controller use.
     pub(crate) volume_turns: Turns,
     /// Held from the check of a client's command until it is applied, if the check depends on the state.

@@ -15,9 +15,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{gate::Caller, program::data_dir::DataDir};
 use wharf_engine::{bind_socket, serve_socket};
-use wharf_identity::{CredentialsCell, Protocols, TlsError, server_config, tls_incoming};
+use wharf_identity::{CredentialsCell, Protocols, TlsError, server_config, tls_incoming_of_member};
 
-pub(crate) use endpoint::Endpoint;
+pub(crate) use endpoint::{ADMIN_ID, Endpoint};
 pub(crate) use tunnel::EngineService;
 
 /// Name of the socket in the data directory.
@@ -93,7 +93,8 @@ async fn serve_tcp(
     cell: &CredentialsCell,
     stopping: &CancellationToken,
 ) -> Result<(), TlsError> {
-    let mut connections = tls_incoming(listener, server_config(cell, Protocols::Http1)?);
+    let mut connections =
+        tls_incoming_of_member(listener, server_config(cell, Protocols::Http1)?, Some(cell.clone()));
     // Failed handshakes do not appear in `connections`, so the loop ends only when the controller stops.
     while let Some(Some(Ok(stream))) = stopping.run_until_cancelled(connections.next()).await {
         let (endpoint, stopping) = (endpoint.clone(), stopping.clone());

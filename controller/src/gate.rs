@@ -26,7 +26,12 @@ use std::{
 use tonic::{Status, body::Body};
 use tower::Service;
 
-use crate::{clock, control_api::refuse, core::Core};
+use crate::{
+    audit, clock,
+    control_api::refuse,
+    core::Core,
+    keys::holders::{check_not_revoked, note_use},
+};
 use actor::find_actor;
 use revocation::{CheckedBody, Direction};
 use wharf_cluster::access::Action;
@@ -93,6 +98,9 @@ impl<S: LocalServices> Service<http::Request<Body>> for Gate<S> {
             {
                 request = request.map(|body| CheckedBody::wrap(body, Direction::Request, check));
             }
+            // The controller that a client calls records its refusal. Handlers for callers without a certificate do it themselves.
+            let origin = (!caller.is_forwarded() && rule.callers != Callers::Everybody)
+                .then(|| (caller.clone(), actor.clone(), request.uri().clone()));
             request.extensions_mut().insert(caller);
             actor.map(|actor| request.extensions_mut().insert(actor));
             let response = match rule.handler {
@@ -101,6 +109,11 @@ impl<S: LocalServices> Service<http::Request<Body>> for Gate<S> {
                 // Unlike a single request, a stream cannot be repeated after a change of the leader.
                 Handler::LeaderStream => forwarder.forward_stream(services, request).await,
             };
+            if let (Some(status), Some((caller, actor, uri))) =
+                (audit::find_unrecorded_refusal(response.headers()), origin)
+            {
+                audit::record_refused_call(&core, &caller, actor.as_ref(), uri.path(), status);
+            }
             Ok(match check {
                 Some(check) => response.map(|body| CheckedBody::wrap(body, Direction::Response, check)),
                 None => response,
@@ -118,17 +131,27 @@ async fn admit(
     let caller = Caller::identify(request, |id| core.published.state().controller(id).is_some())?;
     let admitted = match callers {
         Callers::Everybody => Ok(None),
-        Callers::Certificates(roles) => caller.require(roles).map(|()| None),
+        Callers::Certificates(roles) => caller
+            .require(roles)
+            .and_then(|()| {
+                caller
+                    .identity()
+                    .map_or(Ok(()), |identity| check_not_revoked(&core.published.state(), identity))
+            })
+            .map(|()| None),
         Callers::Users => identify_client(core, &caller).await.map(Some),
         Callers::Admins => identify_client(core, &caller).await.and_then(|actor| {
             actor.rights.check_anywhere(Action::Manage).map_err(refuse)?;
             Ok(Some(actor))
         }),
     };
-    if let Err(status) = &admitted {
+    let actor = admitted.map_err(|status| {
         tracing::warn!(path = request.uri().path(), remote = %caller.remote_address(), reason = status.message(), "refused a call");
-    }
-    Ok((caller, admitted?))
+        let actor = find_actor(&core.published.state(), &caller, clock::now()).ok();
+        audit::record_refused_call(core, &caller, actor.as_ref(), request.uri().path(), status)
+    })?;
+    note_use(core, &caller);
+    Ok((caller, actor))
 }
 
 /// Returns who a client is, and what it may do.

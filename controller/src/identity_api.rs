@@ -1,11 +1,16 @@
 //! Issues certificates: with a join token for a new member, with the current certificate for a renewal. [`login`] handles
 //! those of accounts.
 
-use std::{sync::Arc, time::SystemTime};
+use std::{
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+    time::SystemTime,
+};
 
 use tonic::{Request, Response, Status};
 
 use crate::{
+    audit,
     core::Core,
     gate::Caller,
     keys::authority::{
@@ -19,7 +24,7 @@ use wharf_cluster::{
     command::Command,
     ids::{ControllerId, NodeId, RequestId},
     level::Level,
-    model::{JoinRole, NodeDescription},
+    model::{AuditEntry, HolderRole, JoinRole, NodeDescription},
     state::{Rejection, Reply, State},
 };
 use wharf_identity::{Identity, Leaf, Role, SubjectName, VaultKey as Key, check_token};
@@ -51,7 +56,12 @@ impl IdentityService {
     }
 
     /// Adds a member to the cluster, and signs its certificate.
-    async fn admit_member(&self, role: JoinRole, request: JoinRequest) -> Result<JoinResponse, Status> {
+    async fn admit_member(
+        &self,
+        role: JoinRole,
+        request: JoinRequest,
+        remote: IpAddr,
+    ) -> Result<JoinResponse, Status> {
         for name in [&request.name, &request.advertise_address].into_iter().chain(&request.names) {
             if name.len() > MAX_NAME || name.chars().any(char::is_control) {
                 return Err(Status::invalid_argument(format!(
@@ -63,12 +73,17 @@ impl IdentityService {
         let mut member = match role {
             JoinRole::Agent => self.admit_agent(&request, request_id).await?,
             JoinRole::Controller => self.admit_controller(&request, request_id).await?,
-            JoinRole::Registry => admit_registry(&request)?,
+            JoinRole::Registry => admit_registry(&self.core.published.state(), &request)?,
         };
         if let Ok(name) = SubjectName::from_address(&request.advertise_address) {
             member.names.push(name);
         }
         let state = self.core.published.state();
+        if role == JoinRole::Registry {
+            let controllers: Vec<String> =
+                state.controllers().map(|controller| controller.address.clone()).collect();
+            check_registry_names(&controllers, &member.names, remote).await?;
+        }
         let authority = load_authority(&state)?;
         let identity = Identity::new(authority.cluster(), convert_role(role), &member.id)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
@@ -82,6 +97,20 @@ impl IdentityService {
             raft_id: member.raft_id,
             controllers: state.controllers().map(|controller| controller.address.clone()).collect(),
         })
+    }
+
+    /// Records that an identity has got a certificate.
+    async fn record_certificate(&self, entry: AuditEntry, identity: &Identity, remote: IpAddr) {
+        let state = self.core.published.state();
+        let entry = audit::attribute(entry, &audit::name_identity(&state, identity), remote);
+        if identity.role == Role::Registry && audit::is_enabled(&state) {
+            self.core.audit.add_certificate(HolderRole::Registry, &identity.id, Some(entry.address.clone()));
+        }
+        match identity.role {
+            // Thousands of nodes can join or renew at once. And a new voter cannot help to commit before it has its response.
+            Role::Agent | Role::Controller => audit::record_later(&self.core, entry),
+            Role::Registry | Role::Admin | Role::User => audit::record_or_queue(&self.core, entry).await,
+        }
     }
 
     /// Registers a node. All attempts of an agent have the same request id, so that each returns the same node.
@@ -151,8 +180,31 @@ struct Member {
     names: Vec<SubjectName>,
 }
 
-/// Validates the names of a registry. The cluster's state has no list of registries that are members.
-fn admit_registry(request: &JoinRequest) -> Result<Member, Status> {
+/// Refuses the host name or address of a controller, unless the registry runs on that machine. `docker` knows the controllers only by
+/// these names, so it would take the registry for one of them.
+async fn check_registry_names(
+    controllers: &[String],
+    names: &[SubjectName],
+    remote: IpAddr,
+) -> Result<(), Status> {
+    let remote = remote.to_canonical();
+    for address in controllers.iter().filter(|_| !remote.is_loopback()) {
+        let Some(name) = SubjectName::from_address(address).ok().filter(|name| names.contains(name)) else {
+            continue;
+        };
+        let is_same_machine = |own: SocketAddr| own.ip().to_canonical() == remote;
+        if !tokio::net::lookup_host(address).await.is_ok_and(|mut found| found.any(is_same_machine)) {
+            return Err(Status::permission_denied(format!(
+                "{name} is the address of a controller, and this request comes from {remote}; if the registry runs on that \
+                 controller's machine, use --join with 127.0.0.1 and the controller's port"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Validates the names of a registry, and chooses its id.
+fn admit_registry(state: &State, request: &JoinRequest) -> Result<Member, Status> {
     if request.names.len() > MAX_NAMES {
         return Err(Status::invalid_argument(format!("names: a registry has at most {MAX_NAMES} names")));
     }
@@ -162,7 +214,13 @@ fn admit_registry(request: &JoinRequest) -> Result<Member, Status> {
         .map(|name| SubjectName::from_address(name))
         .collect::<Result<_, _>>()
         .map_err(|error| Status::invalid_argument(format!("names: {error}")))?;
-    Ok(Member { id: request.name.clone(), raft_id: 0, names })
+    // A revoked identity must not come back to life when its machine joins again.
+    let (mut id, mut number) = (request.name.clone(), 1);
+    while state.is_revoked(HolderRole::Registry, &id) {
+        number += 1;
+        id = format!("{:.56}-{number}", request.name);
+    }
+    Ok(Member { id, raft_id: 0, names })
 }
 
 fn unexpected_reply(reply: &Reply) -> Status {
@@ -182,7 +240,7 @@ fn check_member(state: &State, leaf: &Leaf) -> Result<(), Status> {
     let is_member = match identity.role {
         Role::Agent => identity.id.parse().is_ok_and(|id: NodeId| state.node(id).is_some()),
         Role::Controller => identity.id.parse().is_ok_and(|id: ControllerId| state.controller(id).is_some()),
-        // The state has no list of these members.
+        // The gate has refused those that are revoked.
         Role::Registry | Role::Admin => true,
         Role::User => false,
     };
@@ -209,16 +267,27 @@ impl IdentityApi for IdentityService {
             check_token(&request.token_secret, convert_role(role), &list_tokens(&state), SystemTime::now())
         {
             tracing::warn!(%remote, %role, name, reason = %rejection, "rejected a join request");
-            return Err(rejection.into());
+            return Err(audit::record_failure(
+                &self.core,
+                audit::describe("join", role.to_string()),
+                ("", remote.ip()),
+                rejection.into(),
+            ));
         }
-        let joined = self.admit_member(role, request).await;
+        let joined = self.admit_member(role, request, remote.ip()).await;
         match &joined {
             Ok(joined) => tracing::info!(%remote, %role, name, id = joined.id, "joined"),
             Err(status) => {
                 tracing::warn!(%remote, %role, name, reason = status.message(), "a join request failed");
             }
         }
-        joined.map(Response::new)
+        let entry = audit::describe("join", role.to_string());
+        let joined = joined
+            .map_err(|status| audit::record_failure(&self.core, entry.clone(), ("", remote.ip()), status))?;
+        if let Ok(identity) = Identity::new(&joined.cluster_id, convert_role(role), &joined.id) {
+            self.record_certificate(entry, &identity, remote.ip()).await;
+        }
+        Ok(Response::new(joined))
     }
 
     async fn renew(&self, request: Request<RenewRequest>) -> Result<Response<RenewResponse>, Status> {
@@ -245,6 +314,15 @@ impl IdentityApi for IdentityService {
         let authority = load_authority(&state)?;
         let cert_pem = renew_certificate(&authority, &self.core.timings, &request.get_ref().csr_pem, &leaf)?;
         tracing::info!(identity = %leaf.identity, "renewed a certificate");
+        // In a rotation, this shows an admin who has got a certificate of the new authority.
+        if state.rotation().is_some() || !matches!(leaf.identity.role, Role::Agent | Role::Controller) {
+            self.record_certificate(
+                audit::describe("certificate.renew", ""),
+                &leaf.identity,
+                caller.remote_address().ip(),
+            )
+            .await;
+        }
         Ok(Response::new(RenewResponse { cert_pem, ca_pem: authority.certificate_pem().to_owned() }))
     }
 
@@ -303,5 +381,22 @@ mod tests {
         for bad in ["", "a", ":1", "a:", "a:0", "a:65536"] {
             assert!(!is_address(bad), "{bad}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_registry_gets_the_address_of_a_controller_only_on_its_machine() {
+        let check = async |name: &str, remote: &str| {
+            check_registry_names(
+                &["192.0.2.1:7400".to_owned()],
+                &[name.parse().unwrap()],
+                remote.parse().unwrap(),
+            )
+            .await
+            .is_ok()
+        };
+        assert!(!check("192.0.2.1", "192.0.2.9").await);
+        assert!(check("192.0.2.9", "192.0.2.9").await);
+        assert!(check("192.0.2.1", "::ffff:192.0.2.1").await);
+        assert!(check("192.0.2.1", "127.0.0.1").await);
     }
 }

@@ -47,6 +47,7 @@ pub(crate) async fn run(core: Arc<Core>, stop: CancellationToken) {
         core.proposer.start_term();
         let mut loops = JoinSet::new();
         let sessions = core.dispatcher.start_term(&core, current.term, &mut loops);
+        loops.spawn(crate::audit::delivery::run(core.clone()));
         loops.spawn(backups::run(core.clone(), sessions.clone()));
         loops.spawn(crate::csi::run(core.clone(), sessions.clone()));
         loops.spawn(crate::login::cleanup::run(core.clone()));

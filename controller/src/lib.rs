@@ -7,12 +7,14 @@
 //! * [`transport`]: connections between controllers
 //! * [`leader`]: tasks of the leader: orchestrators, scheduler, membership, agent sessions
 //! * `volume_jobs`: moves, snapshots, backups and restores of volumes, which the leader has agents do
+//! * `audit`: the audit log
 //! * `csi`: calls to CSI drivers, which the leader has agents make
 //! * `engine`: the cluster's endpoint of the Docker Engine API
 //! * [`program`]: starts and stops all parts, which share the state in `core`
 //! * [`keys`]: certificates, and the key that encrypts secrets; [`disaster`]: restores and recovers a cluster
 
 mod agent_api;
+mod audit;
 pub mod clock;
 mod control_api;
 pub mod core;

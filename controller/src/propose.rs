@@ -21,6 +21,7 @@ use wharf_cluster::{
     command::{Command, Envelope},
     ids::{RequestId, Timestamp},
     level::Level,
+    model::AuditEntry,
     state::{Outcome, Rejection, Reply},
 };
 use wharf_proto::codec::encode_command;
@@ -136,12 +137,25 @@ impl Proposer {
         request: Option<RequestId>,
         command: Command,
     ) -> Result<Committed, WriteError> {
+        self.propose_audited(request, command, None).await
+    }
+
+    /// Proposes a command together with its entry for the audit log, which needs feature level 5.
+    ///
+    /// # Errors
+    /// When the command is rejected or cannot be committed.
+    pub async fn propose_audited(
+        &self,
+        request: Option<RequestId>,
+        command: Command,
+        audit: Option<Box<AuditEntry>>,
+    ) -> Result<Committed, WriteError> {
         // The level never falls, so a command that is allowed now stays allowed.
         let cluster_level = self.published.state().level();
         if !command.is_allowed_at(cluster_level) {
             return Err(WriteError::Level { needed: command.level(), cluster: cluster_level });
         }
-        let envelope = Envelope { at: self.now(), request, command };
+        let envelope = Envelope { at: self.now(), request, command, audit };
         let applied = self.raft.propose(encode_command(&envelope)).await?;
         Ok(Committed { index: applied.index, reply: applied.output? })
     }

@@ -211,7 +211,7 @@ mod tests {
     fn register(hostname: &str) -> Vec<u8> {
         let description = NodeDescription { hostname: hostname.to_owned(), ..NodeDescription::default() };
         let command = Command::RegisterNode { description };
-        encode_command(&Envelope { at: Timestamp(1), request: None, command })
+        encode_command(&Envelope { at: Timestamp(1), request: None, command, audit: None })
     }
 
     #[tokio::test]
@@ -256,7 +256,8 @@ mod tests {
     #[test]
     fn data_of_a_higher_level_is_rejected_before_anything_is_applied() {
         let raise = Command::RaiseLevel { to: Level(2) };
-        let raise = encode_command(&Envelope { at: Timestamp(1), request: None, command: raise });
+        let raise =
+            encode_command(&Envelope { at: Timestamp(1), request: None, command: raise, audit: None });
         let (mut old_replica, published) = Replica::new(Level::FIRST);
         let refused = old_replica.apply(1, 1, &raise).unwrap_err().to_string();
         assert!(refused.contains("level 2") && refused.contains("upgrade"), "{refused}");

@@ -8,16 +8,18 @@ use tonic::service::Routes;
 
 use crate::{
     agent_api::AgentService,
+    audit::AuditService,
     control_api::{ControlService, NodeService},
     core::Core,
     engine::{self, EngineService},
     gate::Gate,
     identity_api::IdentityService,
+    keys::api::CertificateService,
     registry_api::RegistryService,
     transport::RaftService,
 };
 use wharf_identity::{
-    CredentialsCell, IdentityError, Protocols, TlsError, grpc_server, server_config, tls_incoming,
+    CredentialsCell, IdentityError, Protocols, TlsError, grpc_server, server_config, tls_incoming_of_member,
 };
 
 /// Serves until the controller stops and all connections are closed. `docker` are the listeners of the Docker
@@ -35,6 +37,8 @@ pub(crate) async fn serve(
     let engine = Arc::new(engine::Endpoint::new(core.clone(), &credentials)?);
     let routes = Routes::new(IdentityService::server(core.clone()))
         .add_service(ControlService::server(core.clone()))
+        .add_service(AuditService::server(core.clone()))
+        .add_service(CertificateService::server(core.clone()))
         .add_service(AgentService::server(core.clone()))
         .add_service(NodeService::server(core.clone()))
         .add_service(RaftService::server(core.clone()))
@@ -44,7 +48,7 @@ pub(crate) async fn serve(
     let stopping = core.stopping.clone();
     let served = grpc_server().serve_with_incoming_shutdown(
         Gate::new(routes, core.clone()),
-        tls_incoming(listener, config),
+        tls_incoming_of_member(listener, config, Some(credentials.clone())),
         stopping.clone().cancelled_owned(),
     );
     let grpc = async { served.await.map_err(ServeError::from) };

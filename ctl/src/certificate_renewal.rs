@@ -1,5 +1,6 @@
 //! Renews the certificate of a context (the stored access to a cluster) while a command uses it. `Client` starts this once
-//! half of the certificate's lifetime is over. Copies of the context on other machines renew their own certificate.
+//! half of the certificate's lifetime is over, and when a rotation of the cluster's authority begins or ends.
+//! Copies of the context on other machines renew their own certificate.
 
 use crate::{
     contexts::Contexts,
@@ -8,7 +9,7 @@ use crate::{
 };
 use std::time::{Duration, SystemTime};
 use tonic::transport::Channel;
-use wharf_identity::{ClientContext, Credentials, renew};
+use wharf_identity::{ClientContext, Credentials, CredentialsCell, confirm_authority, renew};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// Remaining lifetime below which a failed renewal is reported to the user. Above it, the next command just tries again.
@@ -20,22 +21,43 @@ pub struct CertificateRenewal {
     pub contexts: Contexts,
     /// Name of the context.
     pub context: String,
-    /// Current credentials in the context.
-    pub credentials: Credentials,
+    /// Credentials of the context, which the client uses for new connections.
+    pub cell: CredentialsCell,
 }
 
 impl CertificateRenewal {
+    fn needs_certificate(&self) -> bool {
+        self.cell.is_outdated() || self.cell.get().is_past_half_life(SystemTime::now())
+    }
+
+    /// Returns whether [`Self::run`] has something to do. A connection must have been opened before.
+    pub fn is_due(&self) -> bool {
+        self.needs_certificate() || self.cell.get().is_ready_for_new_authority()
+    }
+
+    /// Renews the certificate if necessary. Else confirms it again, because an earlier command may have ended before it could.
+    pub async fn run(self, channel: Channel) {
+        if self.needs_certificate() {
+            self.renew(channel).await;
+        } else {
+            confirm(&self.cell.get(), channel).await;
+        }
+    }
+
     /// Renews the certificate through a controller, and stores it in the context and in the Docker contexts with
     /// the same certificate.
-    pub async fn run(self, channel: Channel) {
-        let name = &self.context;
-        let renewed = match renew(&self.credentials, channel).await {
-            Ok(renewed) => self.store(&renewed),
+    pub async fn renew(self, channel: Channel) {
+        let (name, current) = (&self.context, self.cell.get());
+        let renewed = match renew(&current, channel.clone()).await {
+            Ok(renewed) => {
+                self.cell.set(renewed.clone());
+                self.store(&current, &renewed)
+            }
             Err(error) => Err(Failure::failed(error.to_string())),
         };
         match renewed {
             Ok(Some(context)) => {
-                let replaced = docker_contexts::replace_certificates(self.credentials.cert_pem(), &context);
+                let replaced = docker_contexts::replace_certificates(current.cert_pem(), &context);
                 if let Err(failure) = replaced {
                     eprintln!(
                         "the certificate of the context {name} was renewed, but not its copy for docker: {}; to copy \
@@ -43,12 +65,17 @@ impl CertificateRenewal {
                         failure.message
                     );
                 }
+                confirm(&self.cell.get(), channel).await;
             }
             Ok(None) => {}
             Err(failure) => {
-                let remaining =
-                    self.credentials.not_after().duration_since(SystemTime::now()).unwrap_or_default();
-                if remaining < NOTICE_PERIOD {
+                let remaining = current.not_after().duration_since(SystemTime::now()).unwrap_or_default();
+                if self.cell.is_outdated() || self.cell.get().ca_hashes() != current.ca_hashes() {
+                    eprintln!(
+                        "the context {name} needs a certificate of the cluster's new authority, and cannot be renewed: {}",
+                        failure.message
+                    );
+                } else if remaining < NOTICE_PERIOD {
                     eprintln!(
                         "the certificate of the context {name} expires in {} days, and cannot be renewed: {}",
                         remaining.as_secs() / DAY.as_secs(),
@@ -61,13 +88,21 @@ impl CertificateRenewal {
 
     /// Stores the renewed credentials in the context. Returns the changed context, or `None` if another command has
     /// replaced the credentials in the meantime.
-    fn store(&self, renewed: &Credentials) -> Result<Option<ClientContext>> {
+    fn store(&self, current: &Credentials, renewed: &Credentials) -> Result<Option<ClientContext>> {
         let context = self.contexts.load(&self.context)?;
-        if context.cert_pem != self.credentials.cert_pem() {
+        if context.cert_pem != current.cert_pem() {
             return Ok(None);
         }
         let context = ClientContext::new(context.name, context.addresses, renewed);
         self.contexts.save(&context)?;
         Ok(Some(context))
+    }
+}
+
+/// Tells the cluster that a rotation of its authority need not wait for these stored credentials.
+async fn confirm(stored: &Credentials, channel: Channel) {
+    if stored.is_ready_for_new_authority() {
+        // After a failure, the next command confirms them.
+        let _ = confirm_authority(stored, channel).await;
     }
 }

@@ -1,6 +1,7 @@
 //! Command line of `wharf`: commands, options and their help texts.
 
 mod access;
+mod audit;
 mod auth;
 mod backup;
 mod cluster;
@@ -23,6 +24,7 @@ mod volume;
 pub use access::{
     AuthCommand, CanI, GroupCommand, PermitCommand, QuotaCommand, RoleChanges, SetQuota, UserCommand,
 };
+pub use audit::{Audit, AuditCommand, AuditFormat, AuditServer, CertificateCommand, RevocableRole};
 pub use auth::{
     AccessTokenCommand, AuthLogin, Expiry, GivenRoles, Invitation, ProviderCommand, ProviderSettings,
     RuleCommand,

@@ -73,8 +73,8 @@ struct ConnectionState {
     /// Update of the context's addresses that starts with the first connection. `None` once it has started, and if the
     /// user named the controllers.
     pending_address_update: Option<AddressUpdate>,
-    /// Renewal of the context's certificate that starts with the first connection. `None` once it has started, and if
-    /// it is not due.
+    /// Renewal of the context's certificate that starts with the first connection at which it is due. `None` once it
+    /// has started.
     pending_renewal: Option<CertificateRenewal>,
     /// Updates of the context that have started.
     running_updates: JoinSet<()>,
@@ -82,6 +82,10 @@ struct ConnectionState {
 
 /// Generated client of the control API.
 pub type Api = ControlApiClient<Channel>;
+
+fn create_api(channel: Channel) -> Api {
+    ControlApiClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES)
+}
 
 /// Failure of one attempt of a call.
 struct AttemptError {
@@ -103,11 +107,11 @@ impl Client {
         let settings = contexts.settings()?;
         let registry = settings.registries.get(&name).cloned();
         let origin = settings.find_login(&name, &credentials).map_or(Origin::Context, |_| Origin::SavedLogin);
-        let is_due = matches!(origin, Origin::Context) && credentials.is_past_half_life(SystemTime::now());
-        let pending_renewal = is_due.then(|| CertificateRenewal {
+        let credentials = CredentialsCell::new(credentials);
+        let pending_renewal = matches!(origin, Origin::Context).then(|| CertificateRenewal {
             contexts: contexts.clone(),
             context: name.clone(),
-            credentials: credentials.clone(),
+            cell: credentials.clone(),
         });
         let (addresses, pending_address_update) = if controllers.is_empty() {
             let addresses = context.addresses;
@@ -115,7 +119,6 @@ impl Client {
         } else {
             (controllers.to_vec(), None)
         };
-        let credentials = CredentialsCell::new(credentials);
         let dialer = Dialer::new(addresses, credentials.clone());
         let state = Mutex::new(ConnectionState {
             connection: None,
@@ -207,6 +210,17 @@ impl Client {
     where
         F: Future<Output = std::result::Result<Response<T>, Status>>,
     {
+        self.call_service(|channel| call(create_api(channel))).await
+    }
+
+    /// Makes a call of another service than the control API.
+    ///
+    /// # Errors
+    /// As [`Client::call`].
+    pub async fn call_service<T, F>(&self, call: impl Fn(Channel) -> F) -> Result<T>
+    where
+        F: Future<Output = std::result::Result<Response<T>, Status>>,
+    {
         let started = Instant::now();
         let deadline = started + self.timeout;
         let mut delay = RETRY_DELAY;
@@ -245,14 +259,14 @@ impl Client {
         F: Future<Output = std::result::Result<Response<T>, Status>>,
     {
         HAS_WRITTEN.store(true, Ordering::Relaxed);
-        match timeout(max_duration, self.attempt(&write)).await {
+        match timeout(max_duration, self.attempt(&|channel| write(create_api(channel)))).await {
             Ok(result) => result.map_err(|error| error.failure),
             Err(_) => Err(Failure::unreachable(format!("no controller responded within {max_duration:?}"))),
         }
     }
 
     /// Makes a call once, at the current controller or at the next one that accepts a connection.
-    async fn attempt<T, F>(&self, call: &impl Fn(Api) -> F) -> std::result::Result<T, AttemptError>
+    async fn attempt<T, F>(&self, call: &impl Fn(Channel) -> F) -> std::result::Result<T, AttemptError>
     where
         F: Future<Output = std::result::Result<Response<T>, Status>>,
     {
@@ -264,8 +278,7 @@ impl Client {
             let is_retryable = !matches!(error, DialError::Expired { .. } | DialError::NoAddress);
             AttemptError { failure: Failure::from(error), is_retryable }
         })?;
-        let api = ControlApiClient::new(connection.channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
-        match call(api).await {
+        match call(connection.channel).await {
             Ok(response) => Ok(response.into_inner()),
             Err(status) => {
                 let is_retryable = is_transient(&status);
@@ -294,13 +307,30 @@ impl Client {
         }
         let connection = self.dialer.connect().await?;
         state.connection = Some(connection.clone());
-        if let Some(renewal) = state.pending_renewal.take() {
+        if let Some(renewal) = state.pending_renewal.take_if(|renewal| renewal.is_due()) {
             state.running_updates.spawn(renewal.run(connection.channel.clone()));
         }
         if let Some(update) = state.pending_address_update.take() {
             state.running_updates.spawn(update.run(connection.clone(), self.dialer.clone()));
         }
         Ok(connection)
+    }
+
+    /// Renews the certificate of the context now, or waits for the renewal that has started.
+    ///
+    /// # Errors
+    /// If no controller can be reached.
+    pub async fn renew_certificate(&self) -> Result<()> {
+        let connection = self.connect().await?;
+        let mut state = self.state.lock().await;
+        let (renewal, mut updates) =
+            (state.pending_renewal.take(), std::mem::take(&mut state.running_updates));
+        drop(state);
+        if let Some(renewal) = renewal {
+            renewal.renew(connection.channel).await;
+        }
+        while updates.join_next().await.is_some() {}
+        Ok(())
     }
 
     /// Waits briefly for updates of the context.

@@ -128,6 +128,8 @@ async fn execute<'a>(
         Command::Controller(command) => cluster::controller::run(open_client()?, command).await,
         Command::Backup(args) => cluster::backup::backup(open_client, args).await,
         Command::Restore(args) => cluster::restore::restore(open_client()?, args, given_timeout).await,
+        Command::Audit(args) => cluster::audit::run(open_client()?, args).await,
+        Command::Certificate(command) => cluster::certificate::run(open_client()?, command).await,
         Command::Token(command) => cluster::token::run(open_client()?, command).await,
         Command::Image(command) => image::run(open_client, command).await,
         Command::Secret(command) => store::run(open_client()?, FileKind::Secret, command).await,

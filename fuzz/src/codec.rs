@@ -69,8 +69,12 @@ pub fn seeds() -> Vec<Vec<u8>> {
         seeds.push([vec![0], entry].concat());
     }
     for to in [Level::FIRST, Level::NEWEST] {
-        let _ =
-            state.execute(&Envelope { at: Timestamp(1), request: None, command: Command::RaiseLevel { to } });
+        let _ = state.execute(&Envelope {
+            at: Timestamp(1),
+            request: None,
+            command: Command::RaiseLevel { to },
+            audit: None,
+        });
         let snapshot = encode(&state);
         // The seed contains the format, the feature level and the uncompressed data: see `check`.
         let mut seed = vec![1, snapshot[0]];

@@ -1,5 +1,7 @@
 //! Certificate authority of a cluster. It signs the certificates of all members: controllers, agents, registries and
 //! admins. The controllers hold its private key as part of their replicated state.
+//!
+//! During a rotation, the authority has a successor, and both sign each certificate (see `trust.rs`).
 
 use std::fmt;
 use std::time::{Duration, SystemTime};
@@ -38,6 +40,8 @@ pub struct Authority {
     certificate_der: CertificateDer<'static>,
     certificate_pem: String,
     issuer: Issuer<'static, KeyPair>,
+    /// Authority that replaces this one when a rotation ends.
+    successor: Option<Box<Authority>>,
 }
 
 impl Authority {
@@ -60,6 +64,7 @@ impl Authority {
             certificate_der: certificate.der().clone(),
             certificate_pem: certificate.pem(),
             issuer: Issuer::new(params, key),
+            successor: None,
         })
     }
 
@@ -81,14 +86,23 @@ impl Authority {
             certificate_pem: certificate_pem.to_owned(),
             issuer: Issuer::from_ca_cert_der(&der, key).map_err(AuthorityError::Sign)?,
             certificate_der: der.clone(),
+            successor: None,
         })
+    }
+
+    /// Returns the authority of a rotation from this one to `successor`.
+    #[must_use]
+    pub fn with_successor(mut self, successor: Self) -> Self {
+        self.certificate_pem = format!("{}\n{}", self.certificate_pem.trim_end(), successor.certificate_pem);
+        self.successor = Some(Box::new(successor));
+        self
     }
 
     /// Signs a certificate for the key in a signing request.
     ///
     /// Only two parts of the request are used: the key, and the signature, which proves that the requester has the
     /// private key. The caller decides on the content of the certificate. The fixed name of a server's role
-    /// ([`Role::server_name`]) is added to `names`. The certificate is valid from shortly before `now` (see
+    /// ([`Role::server_name`]) is added to `names`. Other roles get no names. The certificate is valid from shortly before `now` (see
     /// [`choose_clock_allowance`]) until `lifetime` after `now`.
     pub fn issue(
         &self,
@@ -120,9 +134,9 @@ impl Authority {
         params.use_authority_key_identifier_extension = true;
         params.serial_number = Some(generate_serial_number()?);
         (params.not_before, params.not_after) = choose_validity_period(now, lifetime)?;
-        let certificate =
-            params.signed_by(&request.public_key, &self.issuer).map_err(AuthorityError::Sign)?;
-        Ok(certificate.pem())
+        let signers = std::iter::once(self).chain(self.successor.as_deref());
+        let signed = signers.map(|signer| Ok(params.signed_by(&request.public_key, &signer.issuer)?.pem()));
+        signed.collect::<Result<_, _>>().map_err(AuthorityError::Sign)
     }
 
     /// Signs a certificate with the identity and names of an earlier one.
@@ -141,7 +155,7 @@ impl Authority {
         &self.cluster
     }
 
-    /// Returns the authority's certificate.
+    /// Returns the authority's certificate, followed by that of its successor.
     pub fn certificate_pem(&self) -> &str {
         &self.certificate_pem
     }
@@ -151,9 +165,15 @@ impl Authority {
         self.issuer.key().serialize_pem()
     }
 
-    /// Returns the hash that join tokens contain.
+    /// Returns the hash that join tokens contain. It is that of the successor, so that new tokens outlast the rotation.
     pub fn hash(&self) -> CaHash {
-        CaHash::of_der(&self.certificate_der)
+        CaHash::of_der(&self.successor.as_deref().unwrap_or(self).certificate_der)
+    }
+
+    /// Returns the hashes of this authority and its successor.
+    pub fn hashes(&self) -> Vec<CaHash> {
+        let signers = std::iter::once(self).chain(self.successor.as_deref());
+        signers.map(|signer| CaHash::of_der(&signer.certificate_der)).collect()
     }
 }
 
@@ -201,8 +221,9 @@ fn create_alternative_names(role: Role, names: &[SubjectName]) -> Result<Vec<San
             name.parse::<SubjectName>()?;
         }
     }
-    let role_name = role.server_name().map(|name| SubjectName::Dns(name.to_owned()));
-    role_name
+    // Certificates of agents from below feature level 5 can have names. A renewal drops them.
+    let Some(role_name) = role.server_name() else { return Ok(Vec::new()) };
+    [SubjectName::Dns(role_name.to_owned())]
         .iter()
         .chain(names)
         .map(|name| match name {

@@ -98,6 +98,13 @@ pub(crate) fn parse_first_pem(pem: &str) -> Result<CertificateDer<'static>, Cert
         .map_err(|error| CertificateError::Malformed { reason: error.to_string() })
 }
 
+/// Returns the certificates in a PEM text, which are at least one.
+pub(crate) fn parse_all_pem(pem: &str) -> Result<Vec<CertificateDer<'static>>, CertificateError> {
+    parse_first_pem(pem)?;
+    let certificates = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<_, _>>();
+    certificates.map_err(|error| CertificateError::Malformed { reason: error.to_string() })
+}
+
 /// Returns the cluster id in an authority's certificate.
 pub(crate) fn read_cluster_id<'a>(x509: &'a X509Certificate<'_>) -> Result<&'a str, CertificateError> {
     read_single_value("organization (O)", x509.subject().iter_organization())

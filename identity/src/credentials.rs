@@ -12,10 +12,11 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::sync::watch;
 
 use crate::authority::remove_clock_allowance;
-use crate::certificate::{CertificateError, Leaf, parse_certificate, parse_first_pem, read_cluster_id};
+use crate::certificate::{CertificateError, Leaf, parse_all_pem, parse_certificate, read_cluster_id};
 use crate::role::Identity;
 use crate::tls::new_crypto_provider;
 use crate::token::CaHash;
+use crate::trust::find_twin;
 
 /// Private key with its certificate and the certificate of the authority.
 #[derive(Clone)]
@@ -23,7 +24,12 @@ pub struct Credentials {
     ca_pem: String,
     cert_pem: String,
     key_pem: String,
-    ca_der: CertificateDer<'static>,
+    /// Trusted authorities: one, or during a rotation the old one and the new one.
+    authorities: Vec<CertificateDer<'static>>,
+    /// Hashes of these authorities.
+    ca_hashes: Vec<CaHash>,
+    /// False if a crash has interrupted the saving of a renewal, so that the certificates are those of other authorities.
+    is_consistent: bool,
     leaf: Leaf,
     certified_key: Arc<CertifiedKey>,
 }
@@ -33,23 +39,32 @@ impl Credentials {
     /// this key and for a member of the authority's cluster. An expired certificate is accepted, see
     /// [`Credentials::is_expired`].
     pub fn from_pem(ca_pem: &str, cert_pem: &str, key_pem: &str) -> Result<Self, CredentialsError> {
-        let ca_der = parse_first_pem(ca_pem).map_err(CredentialsError::Authority)?;
-        let cert_der = parse_first_pem(cert_pem)?;
-        let leaf = Leaf::from_der(&cert_der)?;
-        {
-            let ca = parse_certificate(&ca_der).map_err(CredentialsError::Authority)?;
-            let cert = parse_certificate(&cert_der)?;
+        let authorities = parse_all_pem(ca_pem).map_err(CredentialsError::Authority)?;
+        let certificates = parse_all_pem(cert_pem)?;
+        let leaf = Leaf::from_der(&certificates[0])?;
+        let mut signers = Vec::new();
+        for authority in &authorities {
+            let ca = parse_certificate(authority).map_err(CredentialsError::Authority)?;
             let cluster = read_cluster_id(&ca).map_err(CredentialsError::Authority)?;
-            if !ca.is_ca()
-                || cluster != leaf.identity.cluster
-                || cert.verify_signature(Some(ca.public_key())).is_err()
-            {
+            if !ca.is_ca() || cluster != leaf.identity.cluster {
                 return Err(CredentialsError::NotSigned);
             }
+            let is_signed = |der: &CertificateDer<'_>| {
+                parse_certificate(der).is_ok_and(|cert| cert.verify_signature(Some(ca.public_key())).is_ok())
+            };
+            if is_signed(&certificates[0])
+                || find_twin(&certificates[0], &certificates[1..]).is_some_and(is_signed)
+            {
+                signers.push(CaHash::of_der(authority));
+            }
         }
+        if signers.is_empty() {
+            return Err(CredentialsError::NotSigned);
+        }
+        let is_consistent = signers.len() == authorities.len() && signers.len() == certificates.len();
         let key = PrivateKeyDer::from_pem_slice(key_pem.as_bytes()).map_err(|_| CredentialsError::Key)?;
         // The chain includes the authority, so that a joining member can compare it with the hash in its token.
-        let chain = vec![cert_der, ca_der.clone()];
+        let chain = [certificates, authorities.clone()].concat();
         let certified_key =
             CertifiedKey::from_der(chain, key, &new_crypto_provider()).map_err(|error| match error {
                 rustls::Error::InconsistentKeys(_) => CredentialsError::KeyMismatch,
@@ -59,7 +74,9 @@ impl Credentials {
             ca_pem: ca_pem.to_owned(),
             cert_pem: cert_pem.to_owned(),
             key_pem: key_pem.to_owned(),
-            ca_der,
+            ca_hashes: authorities.iter().map(|der| CaHash::of_der(der)).collect(),
+            authorities,
+            is_consistent,
             leaf,
             certified_key: Arc::new(certified_key),
         })
@@ -96,12 +113,32 @@ impl Credentials {
         remove_clock_allowance(self.leaf.not_after.duration_since(self.leaf.not_before).unwrap_or_default())
     }
 
-    /// Returns the hash of the authority's certificate, as in join tokens.
+    /// Returns the hash of the authority's certificate, as in join tokens. During a rotation, it is that of the new one.
     pub fn ca_hash(&self) -> CaHash {
-        CaHash::of_der(&self.ca_der)
+        self.ca_hashes[self.ca_hashes.len() - 1]
     }
 
-    /// Returns the authority's certificate.
+    /// Returns the hashes of the trusted authorities, the oldest first.
+    pub fn ca_hashes(&self) -> &[CaHash] {
+        &self.ca_hashes
+    }
+
+    /// Returns `true` if the authority with this hash is trusted.
+    pub fn trusts(&self, authority: CaHash) -> bool {
+        self.ca_hashes.contains(&authority)
+    }
+
+    /// Returns `true` if exactly these authorities are trusted, and each of them has signed the certificate.
+    pub fn is_issued_by(&self, authorities: &[CaHash]) -> bool {
+        self.is_consistent && self.ca_hashes == authorities
+    }
+
+    /// Returns `true` if both the old and the new authority of a rotation have signed the certificate.
+    pub fn is_ready_for_new_authority(&self) -> bool {
+        self.is_consistent && self.ca_hashes.len() > 1
+    }
+
+    /// Returns the certificates of the trusted authorities.
     pub fn ca_pem(&self) -> &str {
         &self.ca_pem
     }
@@ -116,9 +153,9 @@ impl Credentials {
         &self.key_pem
     }
 
-    /// Returns the authority's certificate in DER form.
-    pub fn ca_der(&self) -> &CertificateDer<'static> {
-        &self.ca_der
+    /// Returns the certificates of the trusted authorities in DER form, the oldest first.
+    pub fn authorities(&self) -> &[CertificateDer<'static>] {
+        &self.authorities
     }
 
     /// Returns the certificate in DER form.
@@ -140,27 +177,51 @@ impl fmt::Debug for Credentials {
 
 /// Shared credentials that can be replaced while servers and channels use them. New connections use the current ones.
 #[derive(Clone)]
-pub struct CredentialsCell(Arc<watch::Sender<Arc<Credentials>>>);
+pub struct CredentialsCell {
+    current: watch::Sender<Arc<Credentials>>,
+    /// True if a controller has shown other authorities than those of the credentials.
+    is_outdated: watch::Sender<bool>,
+}
 
 impl CredentialsCell {
     /// Returns a cell with these credentials.
     pub fn new(credentials: Credentials) -> Self {
-        Self(Arc::new(watch::Sender::new(Arc::new(credentials))))
+        Self { current: watch::Sender::new(Arc::new(credentials)), is_outdated: watch::Sender::new(false) }
     }
 
     /// Returns the current credentials.
     pub fn get(&self) -> Arc<Credentials> {
-        Arc::clone(&self.0.borrow())
+        Arc::clone(&self.current.borrow())
     }
 
     /// Replaces the credentials.
     pub fn set(&self, credentials: Credentials) {
-        self.0.send_replace(Arc::new(credentials));
+        self.current.send_replace(Arc::new(credentials));
+        self.is_outdated.send_replace(false);
     }
 
     /// Returns a receiver that is notified of every replacement.
     pub fn subscribe(&self) -> watch::Receiver<Arc<Credentials>> {
-        self.0.subscribe()
+        self.current.subscribe()
+    }
+
+    /// Returns `true` if a connection has shown that a rotation of the authority has begun or ended. The credentials
+    /// should then be renewed.
+    pub fn is_outdated(&self) -> bool {
+        *self.is_outdated.borrow()
+    }
+
+    /// Waits until [`Self::is_outdated`] is true.
+    pub(crate) async fn wait_until_outdated(&self) {
+        // This cannot fail, because the cell has the sender.
+        let _ = self.is_outdated.subscribe().wait_for(|is_outdated| *is_outdated).await;
+    }
+
+    /// Compares the credentials with the authorities that a controller has shown in a handshake.
+    pub(crate) fn compare_authorities(&self, shown: &[CaHash]) {
+        if !shown.is_empty() && !self.get().is_issued_by(shown) {
+            self.is_outdated.send_replace(true);
+        }
     }
 }
 

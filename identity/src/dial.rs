@@ -186,8 +186,8 @@ pub enum DialError {
     },
     /// The controller belongs to another cluster than the token.
     #[error(
-        "the controller at {address} does not belong to this token's cluster; check the address, or get a token from \
-         that cluster with `wharf token show`"
+        "the controller at {address} does not belong to this token's cluster, or its authority was rotated; check the \
+         address, or get a token from that cluster with `wharf token show`"
     )]
     OtherCluster {
         /// Address.

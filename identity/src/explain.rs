@@ -51,7 +51,7 @@ pub(crate) fn describe_tls_error(error: &Error) -> String {
             }
             // Servers send `DecryptError` if the signature does not match an authority with the same name.
             AlertDescription::UnknownCA | AlertDescription::DecryptError => {
-                "it does not know the authority of this machine's certificate: it belongs to another cluster".to_owned()
+                "it does not know the authority of this machine's certificate: this machine has missed a rotation of the authority, or it belongs to another cluster".to_owned()
             }
             AlertDescription::BadCertificate
             | AlertDescription::CertificateUnknown
@@ -84,10 +84,10 @@ fn describe_certificate_error(error: &CertificateError) -> String {
             format!("its certificate is not valid before {}: compare the clocks", format(not_before))
         }
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-            "its certificate was signed by an unknown authority: it belongs to another cluster".to_owned()
+            "its certificate was signed by an unknown authority: this machine has missed a rotation of the authority, or it belongs to another cluster".to_owned()
         }
         // Each role has a fixed DNS name, see `Role::server_name`.
-        CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
+        CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } | CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
             "its certificate is for another role".to_owned()
         }
         other => format!("its certificate is not valid ({other})"),

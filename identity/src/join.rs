@@ -140,7 +140,7 @@ fn check_response(
 ) -> Result<Credentials, InvalidResponse> {
     let credentials = Credentials::from_pem(&response.ca_pem, &response.cert_pem, key_pem)?;
     let identity = credentials.identity();
-    if credentials.ca_hash() != token.ca_hash {
+    if !credentials.trusts(token.ca_hash) {
         return Err(InvalidResponse::Authority);
     }
     if identity.role != token.role || identity.id != response.id || identity.cluster != response.cluster_id {

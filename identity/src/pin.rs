@@ -4,16 +4,14 @@
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
-use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, Error, OtherError, SignatureScheme};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
 use crate::certificate::Leaf;
 use crate::role::Role;
-use crate::tls::build_root_store;
 use crate::token::CaHash;
+use crate::trust::verify_server;
 
 /// Accepts certificates of controllers that were signed by the CA whose certificate has this hash.
 #[derive(Debug)]
@@ -42,16 +40,8 @@ impl ServerCertVerifier for PinnedVerifier {
             .iter()
             .find(|certificate| CaHash::of_der(certificate) == self.ca_hash)
             .ok_or_else(|| to_tls_error(PinError::OtherCluster))?;
-        let certificate = ParsedCertificate::try_from(end_entity)?;
-        // The CA signs the certificates of members directly, so the list of intermediate certificates is empty.
-        verify_server_cert_signed_by_trust_anchor(
-            &certificate,
-            &build_root_store(ca)?,
-            &[],
-            now,
-            self.provider.signature_verification_algorithms.all,
-        )?;
-        verify_server_name(&certificate, server_name)?;
+        let algorithms = &self.provider.signature_verification_algorithms;
+        verify_server(std::slice::from_ref(ca), (end_entity, intermediates), server_name, now, algorithms)?;
         match Leaf::from_der(end_entity) {
             Ok(leaf) if leaf.identity.role == Role::Controller => Ok(ServerCertVerified::assertion()),
             _ => Err(to_tls_error(PinError::NotAController)),

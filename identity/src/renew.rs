@@ -1,14 +1,16 @@
-//! Renews the certificate of a member before it expires. A background task of each agent, controller and registry does
-//! this.
+//! Renews the certificate of a member before it expires, and when a rotation of the authority begins or ends. A background
+//! task of each agent, controller and registry does this.
 
 use std::time::{Duration, SystemTime};
 
 use ring::digest::{SHA256, digest};
 use tokio::task::JoinHandle;
 use tonic::transport::Channel;
+use tonic::{Response, Status};
 use tracing::{info, warn};
-use wharf_proto::v1::RenewRequest;
+use wharf_proto::v1::certificate_api_client::CertificateApiClient;
 use wharf_proto::v1::identity_api_client::IdentityApiClient;
+use wharf_proto::v1::{ConfirmAuthorityRequest, RenewRequest};
 
 use crate::certificate::format_time;
 use crate::credentials::{Credentials, CredentialsCell};
@@ -17,10 +19,13 @@ use crate::dialer::Dialer;
 use crate::explain::explain;
 use crate::join::InvalidResponse;
 use crate::keys::{KeyAndRequest, KeyError};
-use crate::store::IdentityDirectory;
+use crate::role::Role;
+use crate::store::{IdentityDirectory, StoreError};
 
 /// Timeout for the response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Interval at which a registry looks for a rotation of the authority, and at which failed steps of one are repeated.
+const ROTATION_INTERVAL: Duration = Duration::from_secs(3);
 /// Longest sleep between checks of the clock. A single long sleep could end too late if the clock is set or the machine
 /// is suspended.
 const MAX_SLEEP: Duration = Duration::from_secs(10 * 60);
@@ -48,28 +53,106 @@ fn calculate_retry_delay(lifetime: Duration, failures: u32) -> Duration {
 /// Renews the certificate in the cell and in the directory whenever necessary, until the task is aborted.
 pub fn spawn_renewal(cell: CredentialsCell, directory: IdentityDirectory, dialer: Dialer) -> JoinHandle<()> {
     tokio::spawn(async move {
-        let mut failures = 0;
-        loop {
-            let current = cell.get();
-            sleep_until(choose_renewal_time(&current)).await;
-            match renew_through(&dialer, &current).await {
-                Ok(renewed) => {
-                    failures = 0;
-                    info!(identity = %renewed.identity(), until = format_time(renewed.not_after()), "renewed the certificate");
-                    // The new certificate is used even if it cannot be saved, because the old one will expire anyway.
-                    cell.set(renewed.clone());
-                    if let Err(error) = directory.save(&renewed) {
-                        warn!(%error, "the renewed certificate is in use, but cannot be saved");
-                    }
-                }
-                Err(error) => {
-                    failures += 1;
-                    let until = format_time(current.not_after());
-                    warn!(identity = %current.identity(), %error, until, failures, "cannot renew the certificate; retrying");
-                    tokio::time::sleep(calculate_retry_delay(current.lifetime(), failures)).await;
+        tokio::join!(keep_renewing(&cell, &directory, &dialer), keep_confirming(&cell, &directory, &dialer));
+    })
+}
+
+async fn keep_renewing(cell: &CredentialsCell, directory: &IdentityDirectory, dialer: &Dialer) {
+    let mut failures = 0;
+    let mut replacements = cell.subscribe();
+    loop {
+        let current = replacements.borrow_and_update().clone();
+        tokio::select! {
+            () = sleep_until(choose_renewal_time(&current)) => {}
+            () = wait_for_rotation(cell, dialer) => {}
+            _ = replacements.changed() => continue,
+        }
+        match renew_through(dialer, &current).await {
+            Ok(renewed) => {
+                failures = 0;
+                info!(identity = %renewed.identity(), until = format_time(renewed.not_after()), "renewed the certificate");
+                // The new certificate is used even if it cannot be saved, because the old one will expire anyway.
+                cell.set(renewed.clone());
+                if let Err(error) = directory.save(&renewed) {
+                    warn!(%error, "the renewed certificate is in use, but cannot be saved");
                 }
             }
+            Err(error) => {
+                failures += 1;
+                let until = format_time(current.not_after());
+                warn!(identity = %current.identity(), %error, until, failures, "cannot renew the certificate; retrying");
+                let delay = calculate_retry_delay(current.lifetime(), failures);
+                tokio::time::sleep(if cell.is_outdated() { delay.min(ROTATION_INTERVAL) } else { delay })
+                    .await;
+            }
         }
+    }
+}
+
+/// Waits until a handshake shows that a rotation of the authority has begun or ended.
+async fn wait_for_rotation(cell: &CredentialsCell, dialer: &Dialer) {
+    let role = cell.get().identity().role;
+    match role {
+        // A controller reads the authorities in its own state.
+        Role::Controller => std::future::pending().await,
+        // A registry has no permanent connection that controllers could end.
+        Role::Registry => {
+            while !cell.is_outdated() {
+                tokio::time::sleep(ROTATION_INTERVAL).await;
+                // Only the handshake matters. After a failure, the next round tries again.
+                let _ = dialer.connect().await;
+            }
+        }
+        // A controller that is behind the others causes needless renewals. The delay limits their rate.
+        Role::Agent | Role::Admin | Role::User => {
+            cell.wait_until_outdated().await;
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+    }
+}
+
+/// Tells the cluster whenever this member is ready for the end of a rotation.
+async fn keep_confirming(cell: &CredentialsCell, directory: &IdentityDirectory, dialer: &Dialer) {
+    let mut replacements = cell.subscribe();
+    loop {
+        let current = replacements.borrow_and_update().clone();
+        if current.is_ready_for_new_authority()
+            && let Err(error) = save_and_confirm(&current, directory, dialer).await
+        {
+            warn!(%error, "cannot confirm the new certificate authority; retrying");
+            tokio::time::sleep(ROTATION_INTERVAL).await;
+            continue;
+        }
+        // This cannot fail, because the cell has the sender.
+        let _ = replacements.changed().await;
+    }
+}
+
+async fn save_and_confirm(
+    current: &Credentials,
+    directory: &IdentityDirectory,
+    dialer: &Dialer,
+) -> Result<(), RenewError> {
+    // The member is only ready if it still has the new certificate after a restart.
+    if !directory.load()?.is_some_and(|stored| stored.is_issued_by(current.ca_hashes())) {
+        directory.save(current)?;
+    }
+    confirm_authority(current, dialer.connect().await?.channel).await
+}
+
+/// Tells the cluster that these credentials are stored, so that a rotation need not wait for their holder any longer.
+pub async fn confirm_authority(stored: &Credentials, channel: Channel) -> Result<(), RenewError> {
+    let mut client = CertificateApiClient::new(channel);
+    let request = ConfirmAuthorityRequest { authority: stored.ca_hash().to_string() };
+    wait_for_response(client.confirm_authority(request)).await.map(drop)
+}
+
+async fn wait_for_response<T>(
+    call: impl Future<Output = Result<Response<T>, Status>>,
+) -> Result<T, RenewError> {
+    let response = tokio::time::timeout(RESPONSE_TIMEOUT, call).await.map_err(|_| RenewError::TimedOut)?;
+    response.map(Response::into_inner).map_err(|status| RenewError::Refused {
+        message: explain(&status).unwrap_or_else(|| status.message().to_owned()),
     })
 }
 
@@ -88,17 +171,11 @@ async fn renew_through(dialer: &Dialer, current: &Credentials) -> Result<Credent
 pub async fn renew(current: &Credentials, channel: Channel) -> Result<Credentials, RenewError> {
     let key = KeyAndRequest::generate()?;
     let mut client = IdentityApiClient::new(channel);
-    let call = client.renew(RenewRequest { csr_pem: key.csr_pem });
-    let response = tokio::time::timeout(RESPONSE_TIMEOUT, call)
-        .await
-        .map_err(|_| RenewError::TimedOut)?
-        .map_err(|status| RenewError::Refused {
-            message: explain(&status).unwrap_or_else(|| status.message().to_owned()),
-        })?
-        .into_inner();
+    let response = wait_for_response(client.renew(RenewRequest { csr_pem: key.csr_pem })).await?;
     let renewed = Credentials::from_pem(&response.ca_pem, &response.cert_pem, &key.key_pem)
         .map_err(InvalidResponse::Credentials)?;
-    if renewed.ca_hash() != current.ca_hash() {
+    // Each step of a rotation keeps one authority.
+    if !current.ca_hashes().iter().any(|hash| renewed.trusts(*hash)) {
         return Err(InvalidResponse::Authority.into());
     }
     if renewed.identity() != current.identity() {
@@ -137,12 +214,15 @@ pub enum RenewError {
     /// The certificate in the response cannot be used.
     #[error("the new certificate cannot be used: {0}")]
     Response(#[from] InvalidResponse),
+    /// The certificate cannot be saved.
+    #[error(transparent)]
+    Store(#[from] StoreError),
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Authority, Identity, Role};
+    use crate::{Authority, Identity};
 
     #[test]
     fn renewal_is_due_between_three_fifths_and_two_thirds_of_the_lifetime() {

@@ -39,14 +39,13 @@ impl Role {
         }
     }
 
-    /// Returns the fixed name in the certificates of all servers with this role. Admins have none, because they do not
-    /// run servers.
+    /// Returns the fixed name in the certificates of all servers with this role. Other roles run no servers, and get
+    /// certificates only for clients.
     pub fn server_name(self) -> Option<&'static str> {
         match self {
             Self::Controller => Some("controller.wharf.internal"),
-            Self::Agent => Some("agent.wharf.internal"),
             Self::Registry => Some("registry.wharf.internal"),
-            Self::Admin | Self::User => None,
+            Self::Agent | Self::Admin | Self::User => None,
         }
     }
 

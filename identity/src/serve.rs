@@ -17,6 +17,7 @@ use tokio_stream::Stream;
 use tonic::transport::Server;
 use tracing::{debug, warn};
 
+use crate::credentials::CredentialsCell;
 use crate::dial::{CONNECTION_WINDOW, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, STREAM_WINDOW};
 use crate::explain::{describe_tls_error, find_cause};
 use crate::server_stream::ServerStream;
@@ -44,9 +45,19 @@ impl Stream for TlsIncoming {
 /// Accepts connections until the returned stream is dropped. Handshakes run concurrently, so a slow client does not
 /// delay others. Failed handshakes are logged and do not appear in the stream.
 pub fn tls_incoming(listener: TcpListener, config: Arc<ServerConfig>) -> TlsIncoming {
+    tls_incoming_of_member(listener, config, None)
+}
+
+/// Accepts connections like [`tls_incoming`]. `cell` has the credentials of a server that is a member of a cluster. Its
+/// connections then follow rotations of the authority, see [`ServerStream`].
+pub fn tls_incoming_of_member(
+    listener: TcpListener,
+    config: Arc<ServerConfig>,
+    cell: Option<CredentialsCell>,
+) -> TlsIncoming {
     // If the server is slow, further connections wait in the tasks of their handshakes.
     let (ready, accepted) = mpsc::channel(64);
-    tokio::spawn(accept_all(listener, TlsAcceptor::from(config), ready));
+    tokio::spawn(accept_all(listener, TlsAcceptor::from(config), cell, ready));
     TlsIncoming { accepted }
 }
 
@@ -60,7 +71,12 @@ pub fn grpc_server() -> Server {
 }
 
 /// Accepts connections and sends them to `ready` after their handshakes, until its receiver is dropped.
-async fn accept_all(listener: TcpListener, acceptor: TlsAcceptor, ready: mpsc::Sender<ServerStream>) {
+async fn accept_all(
+    listener: TcpListener,
+    acceptor: TlsAcceptor,
+    cell: Option<CredentialsCell>,
+    ready: mpsc::Sender<ServerStream>,
+) {
     let permits = Arc::new(Semaphore::new(MAX_HANDSHAKES));
     // Dropping this set aborts all running handshakes.
     let mut handshakes = JoinSet::new();
@@ -73,8 +89,13 @@ async fn accept_all(listener: TcpListener, acceptor: TlsAcceptor, ready: mpsc::S
         match accepted {
             Ok((tcp, remote)) => {
                 let (acceptor, ready) = (acceptor.clone(), ready.clone());
+                // Read before the handshake, so that no change during it is missed.
+                let own = cell.as_ref().map(|cell| (cell.get(), cell.subscribe()));
                 handshakes.spawn(async move {
-                    let stream = perform_handshake(acceptor, tcp, remote).await;
+                    let mut stream = perform_handshake(acceptor, tcp, remote).await;
+                    if let (Some(stream), Some((credentials, replacements))) = (&mut stream, own) {
+                        stream.follow_rotations(credentials, replacements);
+                    }
                     drop(permit);
                     if let Some(stream) = stream {
                         // Fails if the server is stopping.

@@ -4,17 +4,22 @@
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, SystemTime};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, Sleep, sleep_until};
 use tokio_rustls::server::TlsStream;
 use tonic::transport::server::Connected;
 
 use crate::certificate::{CertificateError, Leaf};
+use crate::credentials::Credentials;
 use crate::peer::Peer;
+use crate::role::Role;
 
 /// Longest lifetime of a connection with a client certificate, even if the certificate expires later. The limit avoids
 /// an overflow in the timer.
@@ -22,12 +27,23 @@ const MAX_CONNECTION_LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// TLS connection of a server. It ends when the client certificate that it was opened with expires. A client with a
 /// renewed certificate can reconnect.
+///
+/// It also ends when the server stops trusting an authority, which may have signed that certificate. A controller ends the
+/// connections of agents at each change of the authorities, because an agent learns of them in a handshake.
 #[derive(Debug)]
 pub struct ServerStream {
     inner: TlsStream<TcpStream>,
     peer: Peer,
     /// Timer that ends the connection when the client certificate expires. None without a client certificate.
     expiry: Option<Pin<Box<Sleep>>>,
+    /// Task that finishes when a rotation ends the connection. Polling it is cheaper than polling a channel.
+    rotation: Option<JoinHandle<()>>,
+}
+
+impl Drop for ServerStream {
+    fn drop(&mut self) {
+        self.rotation.iter().for_each(JoinHandle::abort);
+    }
 }
 
 impl ServerStream {
@@ -45,7 +61,28 @@ impl ServerStream {
                 leaf.not_after.duration_since(now).unwrap_or_default().min(MAX_CONNECTION_LIFETIME);
             Box::pin(sleep_until(Instant::now() + remaining))
         });
-        Ok(Self { inner, peer: Peer::new(leaf, remote_addr), expiry })
+        Ok(Self { inner, peer: Peer::new(leaf, remote_addr), expiry, rotation: None })
+    }
+
+    /// Lets the connection end with rotations. `own` are the server's credentials from before the handshake.
+    pub(crate) fn follow_rotations(
+        &mut self,
+        own: Arc<Credentials>,
+        mut replacements: watch::Receiver<Arc<Credentials>>,
+    ) {
+        let Some(client) = self.peer.identity() else { return };
+        let needs_notice = client.role == Role::Agent && own.identity().role == Role::Controller;
+        self.rotation = Some(tokio::spawn(async move {
+            let mut trusted = own.ca_hashes().to_vec();
+            let ends_connection = |next: &Arc<Credentials>| {
+                let previous = std::mem::replace(&mut trusted, next.ca_hashes().to_vec());
+                previous.iter().any(|hash| !next.trusts(*hash)) || (needs_notice && previous != trusted)
+            };
+            if replacements.wait_for(ends_connection).await.is_err() {
+                // The credentials cannot change any more.
+                std::future::pending::<()>().await;
+            }
+        }));
     }
 
     /// Returns the identity of the client.
@@ -78,6 +115,13 @@ impl AsyncRead for ServerStream {
             && expiry.as_mut().poll(cx).is_ready()
         {
             let reason = "the certificate that the connection was opened with has expired";
+            return Poll::Ready(Err(io::Error::new(io::ErrorKind::ConnectionAborted, reason)));
+        }
+        // A finished task must not be polled again.
+        if let Some(rotation) = &mut self.rotation
+            && (rotation.is_finished() || Pin::new(rotation).poll(cx).is_ready())
+        {
+            let reason = "the cluster's certificate authority has changed";
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::ConnectionAborted, reason)));
         }
         Pin::new(&mut self.inner).poll_read(cx, buf)

@@ -4,19 +4,27 @@
 //! A renewal replaces the certificate and the key, which are separate files. It first writes the new key to another
 //! file, then the certificate, and then renames the key. After a crash at any point, one of the two keys matches the
 //! certificate.
+//!
+//! `former-authorities` has the hashes of the authorities that rotations have replaced, one in each line.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
+use crate::certificate::parse_all_pem;
 use crate::credentials::{Credentials, CredentialsError};
 use crate::file::{read_text, rename, write_private};
 use crate::keys::KeyAndRequest;
+use crate::token::CaHash;
 
 const CA_FILE: &str = "ca.pem";
 const CERTIFICATE_FILE: &str = "cert.pem";
 const KEY_FILE: &str = "key.pem";
 const NEXT_KEY_FILE: &str = "next-key.pem";
 const JOIN_FILE: &str = "joining.pem";
+const FORMER_AUTHORITIES_FILE: &str = "former-authorities";
+
+/// Held while credentials are saved. A controller can renew its certificate for two reasons at once.
+static SAVING: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
 
 /// Identity directory.
 #[derive(Debug, Clone)]
@@ -56,10 +64,33 @@ impl IdentityDirectory {
 
     /// Saves credentials in private files.
     pub fn save(&self, credentials: &Credentials) -> Result<(), StoreError> {
+        let _saving = SAVING.lock();
+        self.record_former_authorities(credentials)?;
         self.write(CA_FILE, credentials.ca_pem())?;
         self.write(NEXT_KEY_FILE, credentials.key_pem())?;
         self.write(CERTIFICATE_FILE, credentials.cert_pem())?;
         self.promote_key()
+    }
+
+    /// Returns `true` if the cluster of the stored credentials has this authority, or had it before a rotation. A member
+    /// keeps the token with which it has joined in its configuration.
+    pub fn has_known_authority(&self, stored: &Credentials, authority: CaHash) -> Result<bool, StoreError> {
+        let former = self.read(FORMER_AUTHORITIES_FILE)?.unwrap_or_default();
+        Ok(stored.trusts(authority) || former.contains(&authority.to_string()))
+    }
+
+    /// Records the stored authorities that `next` no longer trusts, if it continues their rotation.
+    fn record_former_authorities(&self, next: &Credentials) -> Result<(), StoreError> {
+        // A file that is missing or damaged names no authority.
+        let stored = self.read(CA_FILE)?.and_then(|pem| parse_all_pem(&pem).ok()).unwrap_or_default();
+        let (kept, dropped): (Vec<_>, Vec<_>) =
+            stored.iter().map(|der| CaHash::of_der(der)).partition(|hash| next.trusts(*hash));
+        if kept.is_empty() || dropped.is_empty() {
+            return Ok(());
+        }
+        let mut former = self.read(FORMER_AUTHORITIES_FILE)?.unwrap_or_default();
+        former.extend(dropped.iter().map(|hash| format!("{hash}\n")));
+        self.write(FORMER_AUTHORITIES_FILE, &former)
     }
 
     /// Returns the key and the request of an unfinished join. Returns `None` if there is none or it is invalid.

@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use rustls::client::{ResolvesClientCert, Resumption};
 use rustls::crypto::CryptoProvider;
-use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert, WebPkiClientVerifier};
+use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
-use rustls::{ClientConfig, RootCertStore, ServerConfig, SignatureScheme};
-use rustls_pki_types::CertificateDer;
+use rustls::{ClientConfig, ServerConfig, SignatureScheme};
 
 use crate::credentials::CredentialsCell;
 use crate::pin::PinnedVerifier;
 use crate::token::CaHash;
+use crate::trust::{ServerVerifier, client_verifier};
 
 /// Protocols that a server supports inside TLS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,18 +43,11 @@ pub(crate) fn new_crypto_provider() -> Arc<CryptoProvider> {
 
 /// Returns the settings of a server that uses the credentials in the cell. Clients need no certificate, as joining
 /// members and `docker` have none. A client certificate must belong to the cell's cluster.
-///
-/// The authority is read from the cell once, because it does not change during a process's lifetime.
 pub fn server_config(cell: &CredentialsCell, protocols: Protocols) -> Result<Arc<ServerConfig>, TlsError> {
     let provider = new_crypto_provider();
-    let roots = Arc::new(build_root_store(cell.get().ca_der())?);
-    let verifier = WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(&provider))
-        .allow_unauthenticated()
-        .build()
-        .map_err(|error| TlsError::Setup { reason: error.to_string() })?;
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
-        .with_client_cert_verifier(verifier)
+        .with_client_cert_verifier(client_verifier(cell)?)
         .with_cert_resolver(Arc::new(CurrentCredentials(cell.clone())));
     config.alpn_protocols = protocols.alpn_names();
     // A resumed TLS session would keep the identity of the original session and skip the check of the certificate's
@@ -68,7 +61,8 @@ pub fn server_config(cell: &CredentialsCell, protocols: Protocols) -> Result<Arc
 pub fn client_config(cell: &CredentialsCell) -> Result<Arc<ClientConfig>, TlsError> {
     let mut config = ClientConfig::builder_with_provider(new_crypto_provider())
         .with_safe_default_protocol_versions()?
-        .with_root_certificates(build_root_store(cell.get().ca_der())?)
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(ServerVerifier::new(cell.clone())))
         .with_client_cert_resolver(Arc::new(CurrentCredentials(cell.clone())));
     config.alpn_protocols = Protocols::Http2.alpn_names();
     config.resumption = Resumption::disabled();
@@ -88,12 +82,6 @@ pub(crate) fn build_pinned_config(ca_hash: CaHash) -> Result<Arc<ClientConfig>, 
     config.alpn_protocols = Protocols::Http2.alpn_names();
     config.resumption = Resumption::disabled();
     Ok(Arc::new(config))
-}
-
-pub(crate) fn build_root_store(ca_der: &CertificateDer<'_>) -> Result<RootCertStore, rustls::Error> {
-    let mut roots = RootCertStore::empty();
-    roots.add(ca_der.clone().into_owned())?;
-    Ok(roots)
 }
 
 /// Returns the cell's current credentials for each handshake.
@@ -122,10 +110,4 @@ pub enum TlsError {
     /// The authority or the algorithms cannot be used.
     #[error("cannot set up TLS: {0}")]
     Rustls(#[from] rustls::Error),
-    /// The verifier cannot be created.
-    #[error("cannot set up TLS: {reason}")]
-    Setup {
-        /// Cause.
-        reason: String,
-    },
 }

@@ -39,8 +39,9 @@ pub enum CodecError {
 /// Encodes a command for Raft's log, for readers that support its level.
 #[must_use]
 pub fn encode_command(envelope: &Envelope) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(128);
-    bytes.push(envelope.command.level().0);
+    let mut bytes = Vec::with_capacity(256);
+    let audit_level = if envelope.audit.is_some() { Level::FIFTH } else { Level::FIRST };
+    bytes.push(envelope.command.level().max(audit_level).0);
     write(&mut bytes, envelope);
     bytes
 }

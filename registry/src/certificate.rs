@@ -8,13 +8,13 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, bail};
 use parking_lot::RwLock;
+use rustls::ServerConfig;
 use rustls::crypto::ring::default_provider;
 use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
-use rustls::{RootCertStore, ServerConfig};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
-use wharf_identity::CredentialsCell;
+use wharf_identity::{CredentialsCell, client_verifier};
 
 /// Interval between checks whether the files have changed.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -33,12 +33,7 @@ pub(crate) fn load_server_config(
     let provider = Arc::new(default_provider());
     let verifier = match cluster {
         Some(credentials) => {
-            let mut roots = RootCertStore::empty();
-            roots.add(credentials.get().ca_der().clone())?;
-            WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider))
-                .allow_unauthenticated()
-                .build()
-                .context("cannot use the certificate authority of the cluster")?
+            client_verifier(credentials).context("cannot use the certificate authority of the cluster")?
         }
         None => WebPkiClientVerifier::no_client_auth(),
     };

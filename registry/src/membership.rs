@@ -29,7 +29,7 @@ pub(crate) async fn join_or_load(args: &ServeArgs) -> Result<Option<Cluster>> {
     let token = args.token.as_deref().map(str::parse::<JoinToken>).transpose().context("invalid --token")?;
     let stored = directory.load()?;
     if let (Some(stored), Some(token)) = (&stored, &token)
-        && stored.ca_hash() != token.ca_hash
+        && !directory.has_known_authority(stored, token.ca_hash)?
     {
         bail!(
             "{} contains the identity of another cluster than the token: remove that directory to join the new cluster",

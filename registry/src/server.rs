@@ -19,7 +19,7 @@ use nix::sys::socket::{setsockopt, sockopt};
 use rustls::ServerConfig;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use wharf_identity::{ServerStream, TlsIncoming, tls_incoming};
+use wharf_identity::{CredentialsCell, ServerStream, TlsIncoming, tls_incoming_of_member};
 
 use crate::access::{Access, AnonymousAccess};
 use crate::api::{Api, Client};
@@ -91,6 +91,8 @@ pub struct Server {
     listener: TcpListener,
     addr: SocketAddr,
     tls: Option<Arc<ServerConfig>>,
+    /// Credentials of a registry that is a member of a cluster.
+    credentials: Option<CredentialsCell>,
     api: Arc<Api>,
 }
 
@@ -121,7 +123,8 @@ impl Server {
             external_url: settings.external_url,
             storage,
         };
-        Ok(Server { listener, addr, tls: settings.tls, api: Arc::new(api) })
+        let credentials = settings.cache.cluster.map(|cluster| cluster.credentials);
+        Ok(Server { listener, addr, tls: settings.tls, credentials, api: Arc::new(api) })
     }
 
     /// Returns the address that the server listens on.
@@ -141,7 +144,7 @@ impl Server {
         let watch = tokio::spawn(async move { api.access.members().watch().await });
         let connections = Connections::new(MAX_CONNECTIONS, self.api.metrics.connections.clone());
         let mut listener = match self.tls {
-            Some(config) => Listener::Tls(tls_incoming(self.listener, config)),
+            Some(config) => Listener::Tls(tls_incoming_of_member(self.listener, config, self.credentials)),
             None => Listener::Plain(self.listener),
         };
         let mut stop = pin!(stop);

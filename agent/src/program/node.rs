@@ -184,7 +184,7 @@ impl Node {
 
 /// Opens the node's images, and configures the access to registries.
 async fn open_images(settings: &Settings, data_dir: &Path, credentials: &Credentials) -> Result<Images> {
-    let mut extra_roots = vec![credentials.ca_pem().as_bytes().to_vec()];
+    let mut extra_roots = Vec::new();
     for path in &settings.registry_cas {
         extra_roots.push(std::fs::read(path).with_context(|| format!("--registry-ca {}", path.display()))?);
     }

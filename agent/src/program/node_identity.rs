@@ -43,11 +43,11 @@ pub(crate) async fn load_or_join(
     let mut reason = "this node has not joined a cluster yet".to_owned();
     if let Some(stored) = directory.load()? {
         if let Some(token) = token
-            && stored.ca_hash() != token.ca_hash
+            && !directory.has_known_authority(&stored, token.ca_hash)?
         {
             bail!(
                 "{} holds an identity of another cluster than the join token: empty the data directory to join the \
-                 token's cluster",
+                 token's cluster; if this node has missed a rotation of the certificate authority, remove only that directory",
                 directory.path().display()
             );
         }

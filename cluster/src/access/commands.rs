@@ -84,6 +84,10 @@ pub fn check_command(state: &State, rights: &Rights, command: &Command) -> Resul
 
         // Settings of the whole cluster.
         Command::RotateToken { .. }
+        | Command::SetAuditServer { .. }
+        | Command::RevokeCertificate { .. }
+        | Command::StartRotation { .. }
+        | Command::FinishRotation { .. }
         | Command::RemoveController { .. }
         | Command::SetControllerVotes { .. }
         | Command::StoreAccess { .. }
@@ -104,6 +108,9 @@ pub fn check_command(state: &State, rights: &Rights, command: &Command) -> Resul
         | Command::SetControllerAddress { .. }
         | Command::RaiseLevel { .. }
         | Command::SetVault { .. }
+        | Command::RecordAudit { .. }
+        | Command::ConfirmAuditDelivery { .. }
+        | Command::RecordCertificate { .. }
         | Command::EndVolumeMove { .. }
         | Command::EndTaskMove { .. }
         | Command::HoldVolumes { .. }

@@ -22,7 +22,8 @@ pub fn find_labelled_stack(labels: &Labels) -> Option<&str> {
 }
 
 /// Returns the stack of an object with this name, declaring stack and labels.
-pub(super) fn find_owner<'a>(name: &str, stack: Option<&'a str>, labels: &'a Labels) -> &'a str {
+#[must_use]
+pub fn find_owner<'a>(name: &str, stack: Option<&'a str>, labels: &'a Labels) -> &'a str {
     match stack {
         Some(declaring) if is_declared(stack) => declaring,
         // Users of a node's socket have no roles, so their labels must not put objects into a stack.

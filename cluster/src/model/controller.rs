@@ -1,6 +1,6 @@
 //! Controllers of a cluster, and the cluster's own data: its id, certificate authority and encryption key.
 
-use super::is_default;
+use super::{Rotation, is_default};
 use crate::ids::{ControllerId, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -46,6 +46,9 @@ pub struct ClusterInfo {
     /// has no key yet.
     #[serde(default, skip_serializing_if = "is_default")]
     pub vault: String,
+    /// Running rotation of the authority. (Since feature level 5.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub rotation: Option<Box<Rotation>>,
 }
 
 impl std::fmt::Debug for ClusterInfo {

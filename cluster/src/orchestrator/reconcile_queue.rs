@@ -130,6 +130,11 @@ impl ReconcileQueue {
             | Event::ControllerRemoved { .. }
             | Event::StackUpdated { .. }
             | Event::StackRemoved { .. }
+            | Event::AuditRecorded { .. }
+            | Event::AuditServerSet { .. }
+            | Event::HolderRecorded { .. }
+            | Event::RotationStarted { .. }
+            | Event::RotationFinished
             | Event::VaultSet { .. }
             | Event::FileStored { .. }
             | Event::FilePruned { .. }

@@ -33,7 +33,7 @@ pub fn preview_drain(state: &State, node: NodeId) -> Result<Vec<DrainImpact>, Re
     let services: BTreeSet<ServiceId> = wanted.map(|task| task.service).collect();
     let mut after = state.clone();
     let command = Command::SetAvailability { node, availability: Availability::Drained };
-    after.execute(&Envelope { at: state.now(), request: None, command }).0?;
+    after.execute(&Envelope { at: state.now(), request: None, command, audit: None }).0?;
     run_until_stable(&mut after, SimulatedServices { reconciled: &services, awaited: &services })?;
     let impacts = services.iter().filter_map(|id| {
         // A run is a service whose only task is never replaced. It may have been removed after the end of this task.

@@ -93,7 +93,7 @@ pub(super) fn run_until_stable(copy: &mut State, services: SimulatedServices<'_>
 }
 
 fn execute(state: &mut State, at: Timestamp, command: Command) -> Result<(), Rejection> {
-    state.execute(&Envelope { at, request: None, command }).0.map(|_| ())
+    state.execute(&Envelope { at, request: None, command, audit: None }).0.map(|_| ())
 }
 
 /// Returns `spec` with update settings that need at most [`MAX_BATCHES`] batches.

@@ -74,6 +74,15 @@ pub fn apply(state: &mut State, event: &Event) {
         | Event::TaskConnected { .. }
         | Event::TaskDisconnected { .. }
         | Event::TaskRemoved { .. } => tasks::apply(state, event),
+        Event::AuditRecorded { entry } => state.audit.push(state.now, (**entry).clone()),
+        Event::AuditServerSet { server } => state.audit.server.clone_from(server),
+        Event::HolderRecorded { holder } => state.insert_holder(holder.clone()),
+        Event::RotationStarted { rotation } => {
+            if let Some(info) = &mut state.cluster {
+                info.rotation = Some(rotation.clone());
+            }
+        }
+        Event::RotationFinished => state.finish_rotation(),
         Event::VaultSet { id } => {
             if let Some(info) = &mut state.cluster {
                 info.vault = id.to_string();

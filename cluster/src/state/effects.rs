@@ -6,7 +6,9 @@
 //! `ports` assign addresses and port numbers.
 
 mod access;
+mod audit;
 mod backups;
+mod certificates;
 mod cluster;
 mod connections;
 mod containers;
@@ -95,6 +97,18 @@ pub fn derive_events(state: &State, command: &Command) -> EventsResult {
             access::store(state, name, value, *expected_version)
         }
         Command::RemoveAccess { kind, name } => access::remove(state, *kind, name),
+
+        Command::RecordAudit { entries } => Ok(audit::record(entries)),
+        Command::SetAuditServer { server } => Ok(audit::set_server(state, server.as_ref())),
+        Command::ConfirmAuditDelivery { url, sequence } => Ok(audit::confirm_delivery(state, url, *sequence)),
+        Command::RecordCertificate { role, id, address, authority } => {
+            Ok(certificates::record(state, *role, id, address.as_deref(), authority.as_deref()))
+        }
+        Command::RevokeCertificate { role, id } => certificates::revoke(state, *role, id),
+        Command::StartRotation { authority, tokens } => {
+            certificates::start_rotation(state, authority, tokens)
+        }
+        Command::FinishRotation { force } => certificates::finish_rotation(state, *force),
 
         Command::ApplyStack { spec, expected_version } => stacks::apply(state, spec, *expected_version),
         Command::RemoveStack { stack } => stacks::remove(state, stack),

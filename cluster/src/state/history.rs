@@ -322,6 +322,11 @@ pub(super) fn describe(state: &State, event: &Event) -> Option<Content> {
         | Event::UnplacedExplained { reason: None, .. }
         // The audit log has these, because all users read the history.
         | Event::AccessStored { .. }
+        | Event::AuditRecorded { .. }
+        | Event::AuditServerSet { .. }
+        | Event::HolderRecorded { .. }
+        | Event::RotationStarted { .. }
+        | Event::RotationFinished
         | Event::AccessRemoved { .. }
         | Event::TaskCreated { .. }
         | Event::TaskPending { .. }

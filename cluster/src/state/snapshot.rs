@@ -6,8 +6,9 @@ use crate::{
     ids::{RequestId, Timestamp},
     level::Level,
     model::{
-        AccessRecord, ClusterInfo, Controller, DesiredState, FileKind, FileVersion, JoinRole, Network, Node,
-        Registry, Service, SlotDirectory, Stack, StoredFile, Task, Token, Volume,
+        AccessRecord, AuditRecord, AuditServer, CertificateHolder, ClusterInfo, Controller, DesiredState,
+        FileKind, FileVersion, JoinRole, Network, Node, Registry, Service, SlotDirectory, Stack, StoredFile,
+        Task, Token, Volume,
     },
     planted_bugs::{self, Bug},
 };
@@ -59,6 +60,12 @@ pub enum SnapshotItem {
     Registry(Arc<Registry>),
     /// Account, group, permit, quota or provider. (Since feature level 5.)
     Access(Arc<AccessRecord>),
+    /// Entry of the audit log. (Since feature level 5.)
+    Audit(Arc<AuditRecord>),
+    /// Server for the audit log. (Since feature level 5.)
+    AuditServer(Arc<AuditServer>),
+    /// Holder of certificates. (Since feature level 5.)
+    Holder(Arc<CertificateHolder>),
     /// History record.
     Record(Record),
     /// Response to a client's request.
@@ -88,6 +95,9 @@ impl State {
             .chain(self.networks.values().cloned().map(SnapshotItem::Network))
             .chain(self.registries.values().cloned().map(SnapshotItem::Registry))
             .chain(self.access.records.values().cloned().map(SnapshotItem::Access))
+            .chain(self.audit.records.iter().cloned().map(SnapshotItem::Audit))
+            .chain(self.audit.server.clone().map(SnapshotItem::AuditServer))
+            .chain(self.certificate_holders().cloned().map(SnapshotItem::Holder))
             .chain(self.history.records().iter().cloned().map(SnapshotItem::Record))
             .chain(
                 self.responses
@@ -113,6 +123,9 @@ impl State {
             + self.networks.len()
             + self.registries.len()
             + self.access.records.len()
+            + self.audit.records.len()
+            + usize::from(self.audit.server.is_some())
+            + self.certificate_holders().count()
             + self.history.records().len()
             + self.responses.len()
     }
@@ -156,6 +169,9 @@ impl State {
             SnapshotItem::Network(network) => drop(self.networks.insert(network.name.clone(), network)),
             SnapshotItem::Registry(registry) => drop(self.registries.insert(registry.host.clone(), registry)),
             SnapshotItem::Access(record) => self.access.insert(record),
+            SnapshotItem::Audit(record) => self.audit.restore(record),
+            SnapshotItem::AuditServer(server) => self.audit.server = Some(server),
+            SnapshotItem::Holder(holder) => self.insert_holder(holder),
             SnapshotItem::Record(record) => self.history.restore(record),
             // Deliberate bug, which only tests activate.
             SnapshotItem::Response(..) if planted_bugs::is_active(Bug::SnapshotWithoutRequests) => {}

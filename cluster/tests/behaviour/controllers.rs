@@ -9,7 +9,8 @@ use wharf_cluster::{
 
 /// Executes a command and returns the number of its events; 0 means that nothing has changed.
 fn execute(state: &mut State, command: Command) -> Result<usize, Rejection> {
-    let (outcome, events) = state.execute(&Envelope { at: Timestamp(1), request: None, command });
+    let (outcome, events) =
+        state.execute(&Envelope { at: Timestamp(1), request: None, command, audit: None });
     outcome.map(|_| events.len())
 }
 

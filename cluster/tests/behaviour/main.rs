@@ -8,6 +8,7 @@
 #![allow(clippy::unwrap_used, reason = "the whole crate is a test; clippy only sees that of test functions")]
 
 mod access;
+mod audit;
 mod containers;
 mod controllers;
 mod convergence;

@@ -16,7 +16,7 @@ const ID_TIME_ORIGIN: u64 = 1_767_225_600_000;
 const DAY: u64 = 24 * 3600 * 1000;
 
 fn execute(state: &mut State, command: Command) -> Reply {
-    state.execute(&Envelope { at: Timestamp(1), request: None, command }).0.unwrap()
+    state.execute(&Envelope { at: Timestamp(1), request: None, command, audit: None }).0.unwrap()
 }
 
 fn create_cluster() -> State {

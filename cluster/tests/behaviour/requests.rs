@@ -20,7 +20,7 @@ const AFTER_JUMP: Timestamp = Timestamp(15 * 60 * 1000 + 2);
 fn execute_requests(level: Level, old: usize) -> State {
     let mut state = State::default();
     let mut execute = |at, request, to| {
-        let envelope = Envelope { at, request, command: Command::RaiseLevel { to } };
+        let envelope = Envelope { at, request, command: Command::RaiseLevel { to }, audit: None };
         state.execute(&envelope).0.unwrap();
     };
     execute(START, None, level);

@@ -92,6 +92,6 @@ impl Member {
 }
 
 pub async fn propose(handle: &RaftHandle<Outcome>, command: Command) -> Result<Reply, Failure> {
-    let envelope = Envelope { at: clock::now(), request: None, command };
+    let envelope = Envelope { at: clock::now(), request: None, command, audit: None };
     Ok(handle.propose(encode_command(&envelope)).await?.output?)
 }

@@ -5,6 +5,7 @@ use std::{ops::Deref, sync::Arc};
 use tonic::{Request, Status};
 
 use crate::{
+    audit,
     core::Core,
     gate::Actor,
     propose::{Committed, WriteError},
@@ -13,7 +14,7 @@ use wharf_cluster::{
     access::{Refusal, Rights, SocketUpdate, assign_socket_account, check_command, check_quotas},
     command::Command,
     ids::RequestId,
-    model::{ServiceName, ServiceSpec},
+    model::{AuditEntry, ServiceName, ServiceSpec},
     state::{State, derive_events},
 };
 
@@ -64,7 +65,7 @@ impl Call {
             && check_command(&state, self.rights(), &command).is_ok()
         {
             drop(state);
-            return Ok(self.proposer.propose(Some(request), command).await?);
+            return self.propose_audited(request, command).await;
         }
         // Without the lock, two requests could both get the rest of a quota, or the same free name. It is held by a task of
         // its own, because a client that disconnects does not take its proposal back.
@@ -83,10 +84,44 @@ impl Call {
         if let Some(outcome) = view.state.request_outcome(request) {
             return Ok(Committed { index: view.index, reply: outcome.clone().map_err(WriteError::from)? });
         }
-        self.check(&view.state, &command)?;
         // The checks pass a command that would be rejected. It must not succeed unchecked in a later state.
-        derive_events(&view.state, &command).map_err(WriteError::Rejected)?;
-        Ok(self.proposer.propose(Some(request), command).await?)
+        let checked = self.check(&view.state, &command).and_then(|()| {
+            derive_events(&view.state, &command).map(drop).map_err(|error| WriteError::Rejected(error).into())
+        });
+        checked
+            .map_err(|status| self.record_failure(audit::describe_command(&view.state, &command), status))?;
+        self.propose_audited(request, command).await
+    }
+
+    async fn propose_audited(&self, request: RequestId, command: Command) -> Result<Committed, Status> {
+        let describe = |state: &State| {
+            audit::is_enabled(state)
+                .then(|| Box::new(self.attribute(audit::describe_command(state, &command))))
+        };
+        let entry = describe(&self.published.state());
+        Ok(self.proposer.propose_audited(Some(request), command, entry).await?)
+    }
+
+    /// Adds the client to an entry of the audit log.
+    pub(crate) fn attribute(&self, entry: AuditEntry) -> AuditEntry {
+        audit::attribute(entry, &self.actor.name, self.actor.address)
+    }
+
+    /// Records a request that has failed, and returns its error.
+    pub(crate) fn record_failure(&self, entry: AuditEntry, status: Status) -> Status {
+        audit::record_failure(self, entry, (&self.actor.name, self.actor.address), status)
+    }
+
+    /// Records the decision about an action that is no command, and returns it. An allowed action begins after its entry is committed.
+    pub(crate) async fn record_decision(
+        &self,
+        entry: AuditEntry,
+        decision: Result<(), Status>,
+    ) -> Result<(), Status> {
+        if let Err(status) = decision {
+            return Err(self.record_failure(entry, status));
+        }
+        audit::record_allowed(self, self.attribute(entry)).await
     }
 
     /// Records in the new spec of a service whose rights its containers have through Docker's socket.

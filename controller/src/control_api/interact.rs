@@ -22,7 +22,7 @@ use tokio_stream::{StreamExt, wrappers::ReceiverStream};
 use tonic::{Request, Status, Streaming};
 
 use super::{Call, ResponseStream, agent_errors, service_or_task::ServiceOrTask};
-use crate::{core::Core, gate::Caller};
+use crate::{audit::describe_interaction, core::Core, gate::Caller};
 use relay::{Attachment, Relay};
 use target::InteractionTarget;
 use wharf_cluster::{access::Action, state::State};
@@ -49,14 +49,22 @@ pub(super) async fn start_interaction(
     if let Some(interaction::What::Run(run)) = interaction.what {
         return run::run(&call, caller, run, inbound).await;
     }
-    decision::check_visibility(&core.published.state(), call.rights(), &interaction)?;
+    let visibility = decision::check_visibility(&core.published.state(), call.rights(), &interaction);
+    visibility.map_err(|status| match describe_interaction(&core.published.state(), None, &interaction) {
+        Some(entry) => call.record_failure(entry, status),
+        None => status,
+    })?;
     if interaction.what.as_ref().is_some_and(target::waits_for_start) {
         target::wait_for_start(core, &interaction.target).await;
     }
     let sessions = core.dispatcher.current_sessions().ok_or_else(agent_errors::not_leader_error)?;
     let state = core.published.state();
     let target = choose_target(&state, &interaction)?;
-    decision::check_interaction(&state, call.rights(), &target, &interaction)?;
+    let decision = decision::check_interaction(&state, call.rights(), &target, &interaction);
+    match describe_interaction(&state, target.task, &interaction) {
+        Some(entry) => call.record_decision(entry, decision).await?,
+        None => decision?,
+    }
     if interaction.what.as_ref().is_some_and(target::starts_container) {
         target::check_start(&state, &target)?;
     }

@@ -143,13 +143,15 @@ async fn wait_for_group(
 
 /// Transfers leadership to a controller.
 pub(super) async fn transfer_leadership(
-    core: &Core,
+    call: &Call,
     request: TransferLeadershipRequest,
 ) -> Result<WriteResponse, Status> {
     // A repeated request finds this controller to be the leader already, so the id is only validated.
     parse_request_id(&request.request_id)?;
-    let id = find_controller(&core.published.state(), &request.controller)?.id;
+    let core = &call.core;
+    let Controller { id, name, .. } = find_controller(&core.published.state(), &request.controller)?;
     if id != core.id {
+        call.record_decision(crate::audit::describe("controller.transfer-leadership", name), Ok(())).await?;
         core.raft.transfer_leader(id.0).await.map_err(|error| {
             let message = error.to_string();
             match error {

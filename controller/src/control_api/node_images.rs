@@ -24,7 +24,7 @@ const QUEUE_CAPACITY: usize = 64;
 type Client = mpsc::Sender<Result<NodeImagesReply, Status>>;
 
 /// Sends the request to the selected nodes. The returned stream contains the replies of all of them.
-pub(super) fn send_to_nodes(
+pub(super) async fn send_to_nodes(
     call: &Call,
     request: &NodeImagesRequest,
 ) -> Result<ResponseStream<NodeImagesReply>, Status> {
@@ -36,7 +36,11 @@ pub(super) fn send_to_nodes(
             return Err(Status::invalid_argument("what: is missing, or not supported by this controller"));
         }
     };
-    call.rights().check_anywhere(action).map_err(refuse)?;
+    let decision = call.rights().check_anywhere(action).map_err(refuse);
+    match crate::audit::describe_node_images(request) {
+        Some(entry) => call.record_decision(entry, decision).await?,
+        None => decision?,
+    }
     let core = &call.core;
     let sessions = core.dispatcher.current_sessions().ok_or_else(agent_errors::not_leader_error)?;
     let mut nodes = select_nodes(core, &request.nodes)?;

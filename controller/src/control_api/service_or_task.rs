@@ -80,7 +80,7 @@ pub(super) mod tests {
     };
 
     fn execute(state: &mut State, command: Command) {
-        state.execute(&Envelope { at: Timestamp(1), request: None, command }).0.unwrap();
+        state.execute(&Envelope { at: Timestamp(1), request: None, command, audit: None }).0.unwrap();
     }
 
     fn report(state: &mut State, task: TaskId, reached: TaskState) {

@@ -8,6 +8,7 @@ use tonic::Status;
 
 use super::{Call, ResponseStream, agent_errors, nodes, refuse};
 use crate::{
+    audit::{describe_command, describe_volume_job},
     core::Core,
     propose::parse_request_id,
     volume_jobs::{self, Job, JobVolume, MoveClient, TaskMover, VolumeMover},
@@ -33,7 +34,8 @@ pub(super) async fn move_volume(
     let core = &call.core;
     let sessions = core.dispatcher.current_sessions().ok_or_else(agent_errors::not_leader_error)?;
     let (to, request_id) = (nodes::find_node(core, &request.to)?, parse_request_id(&request.request_id)?);
-    call.check(&core.published.state(), &Command::MoveVolume { name: request.name.clone(), to })?;
+    let (state, command) = (core.published.state(), Command::MoveVolume { name: request.name.clone(), to });
+    call.record_decision(describe_command(&state, &command), call.check(&state, &command)).await?;
     let (client, stream) = mpsc::unbounded_channel();
     let client = MoveClient(client);
     VolumeMover { core: core.clone(), sessions, name: request.name, to, request_id, client }.start().await?;
@@ -41,7 +43,7 @@ pub(super) async fn move_volume(
 }
 
 /// Starts the move of a running task to another node. The returned stream shows the progress.
-pub(super) fn move_task(
+pub(super) async fn move_task(
     call: &Call,
     request: &MoveTaskRequest,
 ) -> Result<ResponseStream<MoveVolumeProgress>, Status> {
@@ -53,7 +55,13 @@ pub(super) fn move_task(
     let found = task.and_then(|task| Some((task, task.node?)));
     let (task, from) =
         found.ok_or_else(|| Status::not_found(format!("no node has a task with the id {}", request.task)))?;
-    call.check(&state, &Command::MoveTask { task: task.id, to: to.unwrap_or(from) })?;
+    let command = Command::MoveTask { task: task.id, to: to.unwrap_or(from) };
+    let mut entry = describe_command(&state, &command);
+    if to.is_none() {
+        // The new node is chosen later.
+        entry.detail.clear();
+    }
+    call.record_decision(entry, call.check(&state, &command)).await?;
     let (client, stream) = mpsc::unbounded_channel();
     let (name, client) = (state.task_name(task), MoveClient(client));
     let mover = TaskMover { core: core.clone(), sessions, task: task.id, name, from, request_id, client };
@@ -66,13 +74,18 @@ pub(super) fn move_task(
 }
 
 /// Starts a job with snapshots or backups. The returned stream shows the progress.
-pub(super) fn start_job(
+pub(super) async fn start_job(
     call: &Call,
     request: VolumeJobRequest,
 ) -> Result<ResponseStream<VolumeJobProgress>, Status> {
     let core = &call.core;
     let sessions = core.dispatcher.current_sessions().ok_or_else(agent_errors::not_leader_error)?;
-    check_job(call, &request)?;
+    let decision = check_job(call, &request);
+    let entry = describe_volume_job(&core.published.state(), &request);
+    match entry {
+        Some(entry) => call.record_decision(entry, decision).await?,
+        None => decision?,
+    }
     let volumes = find_volumes(core, &request)?;
     let what = request
         .what

@@ -139,6 +139,9 @@ fn name_kind_of_data(item: &SnapshotItem) -> Option<&'static str> {
         | SnapshotItem::Task(_)
         | SnapshotItem::Directory(_)
         | SnapshotItem::FileVersion(..)
+        | SnapshotItem::Audit(_)
+        | SnapshotItem::AuditServer(_)
+        | SnapshotItem::Holder(_)
         | SnapshotItem::Record(_)
         | SnapshotItem::Response(..) => return None,
     })
@@ -183,7 +186,7 @@ mod tests {
 
     fn create_network(state: &mut State, name: &str, spec: NetworkSpec) {
         let command = Command::CreateNetwork { name: name.to_owned(), spec };
-        state.execute(&Envelope { at: Timestamp(2), request: None, command }).0.unwrap();
+        state.execute(&Envelope { at: Timestamp(2), request: None, command, audit: None }).0.unwrap();
     }
 
     #[test]

@@ -22,7 +22,7 @@ use wharf_engine::{Engine, Scope, local_channel, refuse_connection, serve_connec
 use wharf_identity::{CredentialsCell, Identity, IdentityError, Peer, Role};
 
 /// Id of the admin that the users of the controller's own socket are.
-const ADMIN_ID: &str = "docker";
+pub(crate) const ADMIN_ID: &str = "docker";
 /// Time without a connection after which the commands and events of a client are forgotten.
 const IDLE_TIME: Duration = Duration::from_secs(10 * 60);
 
@@ -82,7 +82,10 @@ impl Endpoint {
         caller: Caller,
         stream: S,
     ) {
-        let actor = match identify_client(&self.core, &caller).await {
+        let identified = identify_client(&self.core, &caller).await;
+        let actor = match identified
+            .map_err(|status| crate::audit::record_refused_call(&self.core, &caller, None, "Docker", status))
+        {
             Ok(actor) => actor,
             Err(status) if status.code() == Code::Unavailable => {
                 return refuse_connection(stream, StatusCode::SERVICE_UNAVAILABLE, status.message()).await;

@@ -80,6 +80,16 @@ pub fn find_access_rule(path: &str) -> AccessRule {
         ("wharf.v1.IdentityApi", _) => {
             AccessRule { callers: Callers::Certificates(&Role::ALL), handler: Handler::ThisController }
         }
+        ("wharf.v1.CertificateApi", "ConfirmAuthority") => {
+            AccessRule { callers: Callers::Certificates(&Role::ALL), handler: Handler::Leader }
+        }
+        ("wharf.v1.AuditApi", "CommitRecord") => AccessRule {
+            callers: Callers::Certificates(&[Role::Controller]),
+            handler: Handler::ThisController,
+        },
+        ("wharf.v1.AuditApi", "ReadAudit") => {
+            AccessRule { callers: Callers::Admins, handler: Handler::ThisController }
+        }
         // Sessions are not forwarded: the service redirects an agent to the leader.
         ("wharf.v1.AgentApi", _) => {
             AccessRule { callers: Callers::Certificates(&[Role::Agent]), handler: Handler::ThisController }

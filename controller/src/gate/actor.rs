@@ -5,6 +5,7 @@ use std::{net::IpAddr, sync::Arc};
 use tonic::{Request, Status};
 
 use super::Caller;
+use crate::keys::holders::check_not_revoked;
 use wharf_cluster::{
     access::{Rights, find_socket_rights},
     ids::{TaskId, Timestamp},
@@ -50,6 +51,7 @@ pub fn find_actor(state: &State, caller: &Caller, now: Timestamp) -> Result<Acto
         .ok_or_else(|| Status::unauthenticated("this call needs a certificate of this cluster"))?;
     match identity.role {
         Role::Admin => {
+            check_not_revoked(state, identity)?;
             Ok(Actor { name: identity.to_string().into(), account: None, rights: Rights::ADMIN, address })
         }
         Role::User => {

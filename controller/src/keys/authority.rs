@@ -1,6 +1,6 @@
 //! Signs certificates and reads join tokens from the replicated state. Any controller can do this.
 
-use std::time::SystemTime;
+use std::{collections::BTreeMap, time::SystemTime};
 
 use ring::digest::{Context, SHA256};
 use tonic::Status;
@@ -11,12 +11,12 @@ use crate::{
 };
 use wharf_cluster::{
     ids::RequestId,
-    model::{JoinRole, Token},
+    model::{ClusterInfo, JoinRole, Token},
     state::State,
 };
 use wharf_identity::{
-    Authority, AuthorityError, Identity, IssuedToken, JoinToken, Leaf, Role, SubjectName, TokenSecret,
-    hash_request_key,
+    Authority, AuthorityError, Identity, IssuedToken, JoinToken, KeyError, Leaf, Role, SubjectName,
+    TokenSecret, hash_request_key,
 };
 
 /// Returns the cluster's certificate authority.
@@ -27,10 +27,23 @@ pub fn load_authority(state: &State) -> Result<Authority, Status> {
     let info = state
         .cluster()
         .ok_or_else(|| Status::unavailable("the cluster is being created; try again in a moment"))?;
-    Authority::from_pem(&info.ca_cert, &info.ca_key).map_err(|error| {
+    parse_authority(info).map_err(|error| {
         tracing::error!(%error, "cannot use the cluster's certificate authority");
         Status::internal(format!("cannot use the cluster's certificate authority: {error}"))
     })
+}
+
+/// Returns the authority of a cluster, together with the new one during a rotation.
+pub(crate) fn parse_authority(info: &ClusterInfo) -> Result<Authority, AuthorityError> {
+    let authority = Authority::from_pem(&info.ca_cert, &info.ca_key)?;
+    let Some(rotation) = &info.rotation else { return Ok(authority) };
+    Ok(authority
+        .with_successor(Authority::from_pem(&rotation.authority.ca_cert, &rotation.authority.ca_key)?))
+}
+
+/// Generates the secrets of all join tokens.
+pub(crate) fn generate_token_secrets() -> Result<BTreeMap<JoinRole, String>, KeyError> {
+    JOIN_ROLES.into_iter().map(|role| Ok((role, TokenSecret::generate()?.reveal()))).collect()
 }
 
 /// Returns the request id of a joining member. All attempts of a member have the same id, because the member

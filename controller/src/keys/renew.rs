@@ -1,6 +1,6 @@
 //! Renews this controller's certificate, and the one in the admin's context in its data directory. Each controller has such
 //! a context, so that an admin whose own certificate has expired finds another one. If a certificate expired while the
-//! controller was off, the controller signs a new one with the cluster's certificate authority.
+//! controller was off, or the cluster's certificate authority changes, the controller signs a new one itself.
 
 use std::{
     path::Path,
@@ -11,25 +11,29 @@ use std::{
 use thiserror::Error;
 
 use crate::{
+    audit,
     core::Core,
-    keys::authority::{load_authority, renew_certificate},
+    keys::{
+        authority::{load_authority, renew_certificate},
+        holders::check_not_revoked,
+    },
     program::{
-        bootstrap::{CONTEXT_NAME, issue_admin_credentials},
+        bootstrap::{CONTEXT_NAME, SHARED_ADMIN_ID, issue_admin_credentials},
         data_dir::DataDir,
     },
     replica::Change,
 };
-use wharf_cluster::{event::Event, state::State};
+use wharf_cluster::{event::Event, model::HolderRole, state::State};
 use wharf_identity::{
-    AuthorityError, ClientContext, Credentials, CredentialsCell, CredentialsError, Dialer, IdentityDirectory,
-    KeyAndRequest, KeyError, Leaf, StoreError, spawn_renewal,
+    AuthorityError, CaHash, ClientContext, Credentials, CredentialsCell, CredentialsError, Dialer,
+    IdentityDirectory, KeyAndRequest, KeyError, Leaf, StoreError, spawn_renewal,
 };
 
 /// Interval at which the controller checks whether the admin's context has to be renewed.
 const CONTEXT_CHECK_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
-/// Renews the certificates before they expire, for ever.
-pub(crate) async fn run(core: Arc<Core>, credentials: CredentialsCell, data_dir: DataDir) {
+/// Renews the certificates whenever necessary, for ever. `name` is that of this controller.
+pub(crate) async fn run(core: Arc<Core>, credentials: CredentialsCell, data_dir: DataDir, name: String) {
     let mut changes = core.published.subscribe();
     // After a start, the certificate authority is unknown until the replica has applied its log.
     while core.published.state().cluster().is_none() {
@@ -37,32 +41,41 @@ pub(crate) async fn run(core: Arc<Core>, credentials: CredentialsCell, data_dir:
             return;
         }
     }
-    renew_if_expired(&core, &credentials, &data_dir.identity());
+    update_own_certificate(&core, &credentials, &data_dir.identity());
     let dialer = Dialer::new(list_controller_addresses(&core), credentials.clone());
-    let renewal = spawn_renewal(credentials, data_dir.identity(), dialer.clone());
-    let _renewal = AbortOnDrop(renewal);
+    let _renewal = AbortOnDrop(spawn_renewal(credentials.clone(), data_dir.identity(), dialer.clone()));
     let mut context_check = tokio::time::interval(CONTEXT_CHECK_INTERVAL);
+    let mut renewals = credentials.subscribe();
     loop {
-        let change = tokio::select! {
-            change = changes.next() => change,
-            _ = context_check.tick() => {
-                let path = data_dir.admin_context();
-                if let Err(error) = update_admin_context(&core, &path) {
-                    tracing::warn!(%error, path = %path.display(), "cannot write the admin's context");
-                }
-                continue;
-            }
-        };
-        let have_controllers_changed = match change {
-            None => return,
-            Some(Change::Resync) => true,
-            Some(Change::Batch(batch)) => batch.events.iter().any(|event| {
-                matches!(event, Event::ControllerRecorded { .. } | Event::ControllerRemoved { .. })
-            }),
-        };
-        if have_controllers_changed {
-            dialer.set_addresses(list_controller_addresses(&core));
+        tokio::select! {
+            change = changes.next() => match change {
+                None => return,
+                Some(Change::Batch(batch)) if !batch.events.iter().any(concerns_certificates) => continue,
+                Some(_) => dialer.set_addresses(list_controller_addresses(&core)),
+            },
+            _ = context_check.tick() => {}
+            // The response to a renewal can be older than the latest step of a rotation.
+            _ = renewals.changed() => {}
         }
+        update_own_certificate(&core, &credentials, &data_dir.identity());
+        let path = data_dir.admin_context();
+        if let Err(error) = update_admin_context(&core, &credentials.get(), &path, &name) {
+            tracing::warn!(%error, path = %path.display(), "cannot write the admin's context");
+        }
+    }
+}
+
+fn concerns_certificates(event: &Event) -> bool {
+    match event {
+        Event::HolderRecorded { holder } => holder.revoked.is_some(),
+        event => matches!(
+            event,
+            Event::ControllerRecorded { .. }
+                | Event::ControllerRemoved { .. }
+                | Event::LevelRaised { .. }
+                | Event::RotationStarted { .. }
+                | Event::RotationFinished
+        ),
     }
 }
 
@@ -84,47 +97,74 @@ fn list_controller_addresses(core: &Core) -> Vec<String> {
         .collect()
 }
 
-/// Signs a new certificate for this controller if its own has expired. Other members reject an expired one,
-/// and this controller has the certificate authority's key.
-fn renew_if_expired(core: &Core, credentials: &CredentialsCell, directory: &IdentityDirectory) {
-    let current = credentials.get();
-    if !current.is_expired(SystemTime::now()) {
+/// Signs a new certificate for this controller if a rotation has begun or ended, or its own has expired. Other members reject an
+/// expired one, and this controller has the certificate authority's key.
+fn update_own_certificate(core: &Core, credentials: &CredentialsCell, directory: &IdentityDirectory) {
+    let (current, state) = (credentials.get(), core.published.state());
+    // `load_authority` has logged the cause.
+    let Ok(authorities) = load_authority(&state).map(|authority| authority.hashes()) else { return };
+    let is_outdated = !current.is_issued_by(&authorities) || current.is_expired(SystemTime::now());
+    if !is_outdated || is_state_behind(&authorities, current.ca_hashes()) {
         return;
     }
-    match issue_certificate(core, &core.published.state(), &current) {
+    match issue_certificate(core, &state, &current) {
         Ok(renewed) => {
-            tracing::warn!("this controller's certificate had expired; signed a new one");
+            tracing::info!(authority = %renewed.ca_hash(), "signed a new certificate for this controller");
             if let Err(error) = directory.save(&renewed) {
                 tracing::warn!(%error, "cannot save the new certificate; using it without saving");
             }
             credentials.set(renewed);
         }
-        Err(error) => {
-            tracing::error!(%error, "this controller's certificate has expired, and a new one cannot be signed");
-        }
+        Err(error) => tracing::error!(%error, "this controller needs a new certificate, and cannot sign it"),
     }
 }
 
-/// Renews the admin's context if more than half of its lifetime has passed. Users copy this file to new machines, also
-/// after years, or when their own certificate has expired. Creates the file if it is missing, or belongs to a cluster that
-/// this one has replaced.
-fn update_admin_context(core: &Core, path: &Path) -> Result<(), RenewError> {
+/// Returns whether the state's authorities are older than those of the credentials. That is so while a controller applies its log
+/// after a start, and it must not return to a replaced authority then. Both lists begin with their oldest authority.
+fn is_state_behind(in_state: &[CaHash], in_credentials: &[CaHash]) -> bool {
+    in_state != in_credentials && in_state.first() != in_credentials.last()
+}
+
+/// Renews the admin's context if more than half of its lifetime has passed, and in a rotation. Users copy this file to new machines,
+/// also after years, or when their own certificate has expired. Writes one with a new identity if the file is missing, belongs to a
+/// cluster that this one has replaced, shares its identity with those of other controllers, or is revoked. So root on a controller
+/// can always become an admin.
+fn update_admin_context(
+    core: &Core,
+    own: &Credentials,
+    path: &Path,
+    controller: &str,
+) -> Result<(), RenewError> {
     let state = core.published.state();
     let authority = load_authority(&state).map_err(RenewError::Sign)?;
+    if !own.is_issued_by(&authority.hashes()) {
+        return Ok(());
+    }
     let stored = if path.exists() { Some(ClientContext::load(path)?) } else { None };
-    let stored = stored.filter(|context| context.ca_pem == authority.certificate_pem());
-    let (name, credentials) = match stored {
-        Some(context) => {
-            let current = context.credentials()?;
-            if !current.is_past_half_life(SystemTime::now()) {
-                return Ok(());
-            }
-            (context.name, issue_certificate(core, &state, &current)?)
+    let usable = stored.as_ref().map(ClientContext::credentials).transpose()?.filter(|current| {
+        let identity = current.identity();
+        identity.cluster == authority.cluster()
+            && identity.id != SHARED_ADMIN_ID
+            && check_not_revoked(&state, identity).is_ok()
+    });
+    let (credentials, is_new) = match usable {
+        Some(current)
+            if current.is_past_half_life(SystemTime::now()) || !current.is_issued_by(&authority.hashes()) =>
+        {
+            (issue_certificate(core, &state, &current)?, true)
         }
-        None => (CONTEXT_NAME.to_owned(), issue_admin_credentials::<RenewError>(&authority)?),
+        Some(current) => (current, false),
+        None => (issue_admin_credentials::<RenewError>(&authority, controller)?, true),
     };
-    ClientContext::new(name, list_controller_addresses(core), &credentials).save(path)?;
-    tracing::info!(path = %path.display(), "wrote the admin's context");
+    let id = &credentials.identity().id;
+    if is_new {
+        let name = stored.map_or_else(|| CONTEXT_NAME.to_owned(), |context| context.name);
+        ClientContext::new(name, list_controller_addresses(core), &credentials).save(path)?;
+        tracing::info!(path = %path.display(), admin = id, "wrote the admin's context");
+    }
+    if audit::is_enabled(&state) && state.certificate_holder(HolderRole::Admin, id).is_none() {
+        core.audit.add_certificate(HolderRole::Admin, id, None);
+    }
     Ok(())
 }
 
@@ -150,4 +190,21 @@ fn issue_certificate(core: &Core, state: &State, current: &Credentials) -> Resul
     let certificate =
         renew_certificate(&authority, &core.timings, &key.csr_pem, leaf).map_err(RenewError::Sign)?;
     Ok(Credentials::from_pem(authority.certificate_pem(), &certificate, &key.key_pem)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_controller_follows_rotations_only_forward() {
+        let [a, b, c] = [1, 2, 3].map(|byte| CaHash([byte; 32]));
+        let steps: [&[CaHash]; 5] = [&[a], &[a, b], &[b], &[b, c], &[c]];
+        for (own, credentials) in steps.iter().enumerate() {
+            assert!(steps[..own].iter().all(|earlier| is_state_behind(earlier, credentials)), "{own}");
+            assert!(steps[own..].iter().take(2).all(|later| !is_state_behind(later, credentials)), "{own}");
+        }
+        // The end of one rotation and the start of the next can be in one batch.
+        assert!(!is_state_behind(&[b, c], &[a, b]));
+    }
 }

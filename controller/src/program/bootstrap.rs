@@ -4,7 +4,6 @@
 //! cluster's first command. After a crash, the next start continues from that file, until the command is committed.
 
 use std::{
-    collections::BTreeMap,
     path::{Path, PathBuf},
     time::{Duration, SystemTime},
 };
@@ -15,7 +14,7 @@ use thiserror::Error;
 use crate::{
     clock,
     core::Core,
-    keys::authority::JOIN_ROLES,
+    keys::authority::generate_token_secrets,
     program::{
         data_dir::{DataDir, DataDirError},
         settings::Settings,
@@ -37,8 +36,8 @@ use wharf_proto::codec::{CodecError, decode_command, encode_command};
 
 /// Id of a cluster's first controller.
 pub const FIRST_CONTROLLER: ControllerId = ControllerId(1);
-/// Id of the first admin.
-const ADMIN_ID: &str = "admin";
+/// Id of all admins whose contexts were written by versions below feature level 5.
+pub(crate) const SHARED_ADMIN_ID: &str = "admin";
 /// Name of the first admin's context. A context is a configuration of the `wharf` command: addresses,
 /// certificate and key.
 pub(crate) const CONTEXT_NAME: &str = "default";
@@ -106,17 +105,14 @@ pub fn create_init_command(data_dir: &DataDir) -> Result<(), BootstrapError> {
     SystemRandom::new().fill(&mut random).map_err(|_| BootstrapError::Random)?;
     let id = format!("{:016x}", u64::from_be_bytes(random));
     let authority = Authority::create(&id, SystemTime::now())?;
-    let tokens = JOIN_ROLES
-        .into_iter()
-        .map(|role| Ok((role, TokenSecret::generate()?.reveal())))
-        .collect::<Result<BTreeMap<_, _>, KeyError>>()?;
+    let tokens = generate_token_secrets()?;
     let command = Command::InitCluster {
         id,
         ca_cert: authority.certificate_pem().to_owned(),
         ca_key: authority.key_pem(),
         tokens,
     };
-    let envelope = Envelope { at: clock::now(), request: None, command };
+    let envelope = Envelope { at: clock::now(), request: None, command, audit: None };
     Ok(data_dir.init_command_file().write(&encode_command(&envelope))?)
 }
 
@@ -164,7 +160,7 @@ pub fn prepare_data_dir(
     }
     let missing: Vec<&Path> = contexts.iter().map(PathBuf::as_path).filter(|path| !path.exists()).collect();
     if !missing.is_empty() {
-        let credentials = issue_admin_credentials::<BootstrapError>(&authority)?;
+        let credentials = issue_admin_credentials::<BootstrapError>(&authority, &settings.name)?;
         let context = ClientContext::new(CONTEXT_NAME, vec![settings.advertise.clone()], &credentials);
         for path in missing {
             context.save(path)?;
@@ -196,15 +192,22 @@ where
     Ok(Credentials::from_pem(authority.certificate_pem(), &certificate, &key.key_pem)?)
 }
 
-/// Generates a key and signs an admin's certificate for it.
+/// Generates a key and signs a certificate for it, for a new admin who is named after a controller.
 ///
 /// # Errors
 /// When the key or the certificate cannot be created.
-pub(crate) fn issue_admin_credentials<E>(authority: &Authority) -> Result<Credentials, E>
+pub(crate) fn issue_admin_credentials<E>(authority: &Authority, controller: &str) -> Result<Credentials, E>
 where
     E: From<KeyError> + From<AuthorityError> + From<CredentialsError>,
 {
-    let identity = Identity::new(authority.cluster(), Role::Admin, ADMIN_ID).map_err(AuthorityError::from)?;
+    let name: String =
+        controller.chars().take_while(|c| c.is_ascii_alphanumeric() || *c == '-').take(32).collect();
+    let id = format!(
+        "{}-{}",
+        if name.is_empty() { "admin" } else { &name },
+        &TokenSecret::generate()?.reveal()[..8]
+    );
+    let identity = Identity::new(authority.cluster(), Role::Admin, &id).map_err(AuthorityError::from)?;
     // `&[]`: an admin's certificate contains no host names.
     issue_credentials(authority, &identity, &[], ADMIN_LIFETIME)
 }

@@ -7,6 +7,7 @@ use tokio::{net::TcpListener, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
+    audit,
     core::{Core, CoreFields},
     disaster::{
         replacement::ClusterReplacement,
@@ -181,7 +182,13 @@ impl Controller {
         let server = tokio::spawn(server::serve(core.clone(), listener, docker, credentials.clone()));
         let background_tasks = vec![
             tokio::spawn(leader::run(core.clone(), stopping)),
-            tokio::spawn(renew::run(core.clone(), credentials.clone(), data_dir.clone())),
+            tokio::spawn(renew::run(
+                core.clone(),
+                credentials.clone(),
+                data_dir.clone(),
+                settings.name.clone(),
+            )),
+            tokio::spawn(audit::commit_queued(core.clone())),
             tokio::spawn(peer_status::request_reports(core.clone())),
         ];
         let controller = Controller { core, address, credentials, server, background_tasks, raft };
@@ -366,6 +373,7 @@ async fn start_replica(
         stopping: CancellationToken::new(),
         vault,
         replacement,
+        audit: Default::default(),
         volume_turns: Default::default(),
         checked_writes: Arc::default(),
     };

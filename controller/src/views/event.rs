@@ -71,7 +71,7 @@ mod tests {
     fn the_service_of_a_task_is_found_although_names_contain_dots() {
         let mut state = State::default();
         let mut execute = |command| {
-            state.execute(&Envelope { at: Timestamp(1), request: None, command }).0.unwrap();
+            state.execute(&Envelope { at: Timestamp(1), request: None, command, audit: None }).0.unwrap();
         };
         let description =
             NodeDescription { hostname: "a1.example.com".to_owned(), ..NodeDescription::default() };

@@ -4,7 +4,9 @@
 #![allow(clippy::unwrap_used, reason = "an unexpected error fails the test")]
 
 mod agent;
+mod audit;
 mod background_writer;
+mod certificates;
 mod containers;
 mod disaster;
 mod harness;

@@ -6,6 +6,7 @@ use super::{
     NodeCommand, Pause, Plan, RegistryCommand, Restart, Restore, Rm, RolloutCommand, Run, Scale, Shortcut,
     Stats, StoredFileCommand, TokenCommand, Top, Update, VolumeCommand, Wait,
 };
+use super::{Audit, CertificateCommand};
 use clap::Subcommand;
 
 #[derive(Debug, Subcommand)]
@@ -323,6 +324,23 @@ Examples:
   wharf token rotate --role controller --ttl 1h"
     )]
     Token(TokenCommand),
+    /// Show who has done what in the cluster
+    #[command(after_help = "\
+Examples:
+  wharf audit
+  wharf audit --user alice --stack shop --since 24h
+  wharf audit -f -o json")]
+    Audit(Audit),
+    /// Revoke certificates, and replace the certificate authority
+    #[command(
+        subcommand,
+        after_help = "\
+Examples:
+  wharf certificate ls
+  wharf certificate revoke admin c1-0a1b2c3d
+  wharf certificate rotate-authority"
+    )]
+    Certificate(CertificateCommand),
     /// Manage images
     #[command(
         subcommand,

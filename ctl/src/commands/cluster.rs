@@ -1,6 +1,8 @@
 //! Commands about the cluster itself: access to it, its machines, and its backups.
 
+pub(super) mod audit;
 pub(super) mod backup;
+pub(super) mod certificate;
 pub(super) mod context;
 pub(super) mod controller;
 pub(super) mod node;

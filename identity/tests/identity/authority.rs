@@ -78,6 +78,19 @@ fn an_authority_can_be_loaded_from_its_certificate_and_key() {
 }
 
 #[test]
+fn an_agent_gets_a_certificate_only_for_clients() {
+    let (authority, key, now) = (authority("c1"), KeyAndRequest::generate().unwrap(), SystemTime::now());
+    let (identity, names) =
+        (Identity::new("c1", Role::Agent, "n1").unwrap(), vec!["10.0.0.5".parse().unwrap()]);
+    let earlier = wharf_identity::Leaf { identity, names, not_before: now, not_after: now };
+    let der = der(&authority.reissue(&key.csr_pem, &earlier, now, HOUR).unwrap());
+    let (_, x509) = X509Certificate::from_der(&der).unwrap();
+    let usage = x509.extended_key_usage().unwrap().unwrap().value;
+    assert!(usage.client_auth && !usage.server_auth);
+    assert!(x509.subject_alternative_name().unwrap().is_none());
+}
+
+#[test]
 fn invalid_requests_are_rejected_with_a_reason() {
     let authority = authority("c1");
     let identity = Identity::new("c1", Role::Agent, "n1").unwrap();

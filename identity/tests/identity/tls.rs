@@ -22,7 +22,7 @@ use wharf_proto::v1::{RenewRequest, RenewResponse};
 /// Returns the settings of a client that trusts the controller's cluster and uses any certificate.
 fn raw_config(controller: &Controller, presented: Option<&Credentials>) -> Arc<rustls::ClientConfig> {
     let mut roots = rustls::RootCertStore::empty();
-    roots.add(controller.cell.get().ca_der().clone()).expect("a root");
+    roots.add(controller.cell.get().authorities()[0].clone()).expect("a root");
     let builder =
         rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
             .with_safe_default_protocol_versions()
@@ -149,7 +149,7 @@ async fn a_server_uses_its_renewed_certificate_for_new_connections() {
     let presented = async || {
         let stream = raw_stream(&controller, None).await;
         let chain = stream.get_ref().1.peer_certificates().expect("a chain").to_vec();
-        assert_eq!(chain[1], *controller.cell.get().ca_der(), "the chain includes the authority");
+        assert_eq!(chain[1], controller.cell.get().authorities()[0], "the chain includes the authority");
         Leaf::from_der(&chain[0]).expect("a certificate").identity.id
     };
     // `Controller::start` uses a certificate with the id `k1`.

@@ -4,17 +4,23 @@ use std::fmt;
 use std::sync::Arc;
 
 use parking_lot::RwLock;
-use rustls::client::ResolvesClientCert;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{ResolvesClientCert, verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::ring::default_provider;
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
 use rustls::sign::CertifiedKey;
-use rustls::{ClientConfig, DistinguishedName, RootCertStore, SignatureScheme};
+use rustls::{
+    CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, RootCertStore,
+    SignatureScheme,
+};
 
 /// Client certificate with its private key and its authority, all in PEM.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ClientIdentity {
-    /// Certificate of the authority that has signed the client certificate.
+    /// Certificates of the authorities that have signed the client certificate. Servers of these authorities are trusted.
     pub authority: Vec<u8>,
     /// Certificate chain.
     pub chain: Vec<u8>,
@@ -38,6 +44,7 @@ struct IssuedKey {
     key: Arc<CertifiedKey>,
     /// Names of the authority.
     issuers: Vec<DistinguishedName>,
+    authorities: RootCertStore,
 }
 
 impl ClientCertificate {
@@ -68,6 +75,7 @@ fn parse_identity(identity: &ClientIdentity) -> Result<IssuedKey, String> {
     Ok(IssuedKey {
         key: Arc::new(certificate.map_err(|e| certificate_error(&e))?),
         issuers: authority.subjects(),
+        authorities: authority,
     })
 }
 
@@ -93,12 +101,76 @@ pub(super) fn build_client_config(
     if ignored > 0 {
         tracing::debug!(ignored, "ignoring unusable root certificates of the system");
     }
+    let algorithms = default_provider().signature_verification_algorithms;
+    let verifier = ServerVerifier { roots, certificate: certificate.clone(), algorithms };
     let config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
         .with_safe_default_protocol_versions()
         .map_err(|e| e.to_string())?
-        .with_root_certificates(roots)
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(verifier))
         .with_client_cert_resolver(Arc::new(CertificateResolver(certificate)));
     Ok(config)
+}
+
+/// Trusts fixed authorities, and those of the current client certificate, which change when a cluster rotates its authority.
+#[derive(Debug)]
+struct ServerVerifier {
+    roots: RootCertStore,
+    certificate: Arc<ClientCertificate>,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl ServerCertVerifier for ServerVerifier {
+    fn verify_server_cert(
+        &self,
+        first: &CertificateDer<'_>,
+        others: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        _: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let verify = |certificate: &ParsedCertificate<'_>, roots| {
+            verify_server_cert_signed_by_trust_anchor(certificate, roots, others, now, self.algorithms.all)?;
+            verify_server_name(certificate, name).map(|()| ServerCertVerified::assertion())
+        };
+        let first = ParsedCertificate::try_from(first)?;
+        let own = self.certificate.0.read();
+        let Some(own) = own.as_ref() else { return verify(&first, &self.roots) };
+        // During a rotation, the server's second certificate is that of the new authority for the same key.
+        let second = others.first().and_then(|der| ParsedCertificate::try_from(der).ok());
+        let twin =
+            second.filter(|second| second.subject_public_key_info() == first.subject_public_key_info());
+        let result = verify(&first, &own.authorities)
+            .or_else(|error| twin.map_or(Err(error), |twin| verify(&twin, &own.authorities)));
+        match result {
+            Err(Error::InvalidCertificate(
+                CertificateError::UnknownIssuer | CertificateError::BadSignature,
+            )) => verify(&first, &self.roots),
+            result => result,
+        }
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        dss: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls12_signature(message, cert, dss, &self.algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        dss: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature(message, cert, dss, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
 }
 
 /// Chooses the client certificate for a connection. Only servers that request a certificate of its authority get it. The

@@ -17,7 +17,7 @@ use wharf_proto::{
 fn create_state() -> State {
     let mut state = State::default();
     let command = Command::RegisterNode { description: NodeDescription::default() };
-    state.execute(&Envelope { at: Timestamp(1), request: None, command }).0.unwrap();
+    state.execute(&Envelope { at: Timestamp(1), request: None, command, audit: None }).0.unwrap();
     state
 }
 
@@ -97,7 +97,7 @@ fn states_with_a_large_decompressed_size_are_rejected() {
     for level in [Level::FIRST, Level::SECOND] {
         let mut state = State::default();
         let mut execute = |command| {
-            state.execute(&Envelope { at: Timestamp(1), request: None, command }).0.unwrap();
+            state.execute(&Envelope { at: Timestamp(1), request: None, command, audit: None }).0.unwrap();
         };
         execute(Command::RaiseLevel { to: level });
         // Three secrets of 25 MiB are more than the limit.

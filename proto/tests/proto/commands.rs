@@ -9,7 +9,7 @@ use wharf_cluster::{
 use wharf_proto::codec::{CodecError, decode_command, encode_command};
 
 fn create_envelope(request: u128, command: Command) -> Envelope {
-    Envelope { at: Timestamp(7), request: Some(RequestId(request)), command }
+    Envelope { at: Timestamp(7), request: Some(RequestId(request)), command, audit: None }
 }
 
 #[test]

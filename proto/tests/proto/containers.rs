@@ -55,7 +55,7 @@ fn reports_about_containers_are_converted_and_stored() {
     let report = create_report();
     assert_eq!(v1::TaskReport::from(&report).into_report(report.node).unwrap(), report);
     let command = Command::ReportTasks { reports: vec![report.clone()] };
-    let envelope = Envelope { at: Timestamp(9), request: None, command };
+    let envelope = Envelope { at: Timestamp(9), request: None, command, audit: None };
     assert_eq!(decode_command(&encode_command(&envelope), Level::FIFTH).unwrap(), envelope);
 
     // Below feature level 5, controllers do not know trouble of nodes. Below level 4, they do not know standalone containers, and read each port as a list of two numbers.

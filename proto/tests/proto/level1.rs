@@ -95,7 +95,7 @@ const COMMANDS: [&str; 26] = [
 fn a_state_of_level_1_can_be_raised_to_level_2() {
     let mut state = decode_snapshot(SNAPSHOT, Level::NEWEST).unwrap();
     let mut execute = |command| {
-        let envelope = Envelope { at: Timestamp(1), request: None, command };
+        let envelope = Envelope { at: Timestamp(1), request: None, command, audit: None };
         state.execute(&decode_command(&encode_command(&envelope), Level::NEWEST).unwrap()).0.unwrap();
     };
     execute(Command::RaiseLevel { to: Level::SECOND });

@@ -16,7 +16,7 @@ fn create_state() -> State {
     let mut request = 0;
     let mut run = |command| {
         request += 1;
-        let envelope = Envelope { at: Timestamp(7), request: Some(RequestId(request)), command };
+        let envelope = Envelope { at: Timestamp(7), request: Some(RequestId(request)), command, audit: None };
         state.execute(&envelope).0.unwrap();
     };
     let tokens = [(JoinRole::Agent, "secret".to_owned())].into();
@@ -43,7 +43,8 @@ const LEVELS: [Level; 2] = [Level::FIRST, Level::SECOND];
 
 /// Returns `state` after the cluster was raised to `level`.
 fn raise_level(level: Level, mut state: State) -> State {
-    let raise = Envelope { at: Timestamp(7), request: None, command: Command::RaiseLevel { to: level } };
+    let raise =
+        Envelope { at: Timestamp(7), request: None, command: Command::RaiseLevel { to: level }, audit: None };
     state.execute(&raise).0.unwrap();
     state
 }

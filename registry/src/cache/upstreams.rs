@@ -56,7 +56,6 @@ impl Upstreams {
     pub(super) fn new(settings: &CacheSettings) -> Self {
         let credentials = settings.cluster.as_ref().map(|cluster| cluster.credentials.get());
         let client = RegistryClient::new(RegistryOptions {
-            extra_roots: credentials.iter().map(|credentials| credentials.ca_pem().into()).collect(),
             identity: credentials.as_deref().map(client_identity),
             // The clients of this registry repeat their requests.
             attempts: 1,

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 impl Cluster {
     /// Starts an agent. `token` is its join token, or empty if it has joined before.
-    pub(super) fn start_agent_with_token(&mut self, index: usize, token: &str) {
+    pub fn start_agent_with_token(&mut self, index: usize, token: &str) {
         self.spawn_agent(index, token, &self.controller_addresses());
     }
 

@@ -125,7 +125,7 @@ impl World {
                     return self.schedule_operation(client);
                 };
                 // The leader sets the time.
-                let envelope = Envelope { at: Timestamp(0), request: Some(request_id), command };
+                let envelope = Envelope { at: Timestamp(0), request: Some(request_id), command, audit: None };
                 Call::Write(encode_command(&envelope).into())
             }
         };

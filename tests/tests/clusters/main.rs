@@ -8,6 +8,7 @@ mod apply;
 mod bad_input;
 mod bind_mounts;
 mod builds;
+mod certificates;
 mod cleanup;
 mod client;
 mod compose_features;

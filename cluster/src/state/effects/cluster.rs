@@ -28,6 +28,7 @@ pub(super) fn init(
         created: state.now(),
         // Set by `set_vault`.
         vault: String::new(),
+        rotation: None,
     };
     let mut events = vec![Event::ClusterInitialized { info }];
     for (role, secret) in tokens {

@@ -122,14 +122,14 @@ impl World {
 
     /// Executes a command on both states and checks the invariants.
     pub fn propose(&mut self, command: Command) -> Outcome {
-        self.execute(Envelope { at: self.now, request: None, command })
+        self.execute(Envelope { at: self.now, request: None, command, audit: None })
     }
 
     /// Executes a client's command and its retry, which must not change the state.
     pub fn request(&mut self, command: Command) -> Outcome {
         self.requests += 1;
         let request = Some(RequestId(self.requests));
-        let envelope = Envelope { at: self.now, request, command };
+        let envelope = Envelope { at: self.now, request, command, audit: None };
         let first = self.execute(envelope.clone());
         let events = self.state.clone().execute(&envelope).1;
         assert_eq!(events, [], "the retry has no effect");

@@ -120,7 +120,9 @@ mod tests {
             let platform = Platform { os: "linux".to_owned(), architecture: (*architecture).to_owned() };
             let hostname = format!("node-{number}");
             let description = NodeDescription { hostname, platform, ..NodeDescription::default() };
-            let mut run = |command| state.execute(&Envelope { at: Timestamp(1), request: None, command }).0;
+            let mut run = |command| {
+                state.execute(&Envelope { at: Timestamp(1), request: None, command, audit: None }).0
+            };
             let Ok(Reply::Node(id)) = run(Command::RegisterNode { description }) else {
                 panic!("the node cannot join")
             };

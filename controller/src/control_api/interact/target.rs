@@ -147,7 +147,7 @@ mod tests {
         assert!(find(&state, &failed.to_string()).is_err());
         // This also holds while it stops, for example to kill it.
         let command = Command::SetDesired { tasks: vec![(running, DesiredState::Shutdown)] };
-        state.execute(&Envelope { at: Timestamp(1), request: None, command }).0.unwrap();
+        state.execute(&Envelope { at: Timestamp(1), request: None, command, audit: None }).0.unwrap();
         for name in ["shop/web.1", "shop/web"] {
             assert_eq!(find(&state, name).unwrap(), Some(running));
         }
@@ -157,7 +157,10 @@ mod tests {
     fn the_container_of_a_removed_node_is_lost() {
         let mut state = State::default();
         let mut execute = |command| {
-            state.execute(&Envelope { at: Timestamp(1), request: None, command }).0.expect("it is accepted")
+            state
+                .execute(&Envelope { at: Timestamp(1), request: None, command, audit: None })
+                .0
+                .expect("it is accepted")
         };
         execute(Command::RaiseLevel { to: Level::NEWEST });
         let description = NodeDescription { hostname: "a1".to_owned(), ..NodeDescription::default() };

@@ -94,7 +94,7 @@ mod tests {
     };
 
     fn execute(state: &mut State, command: Command) {
-        state.execute(&Envelope { at: Timestamp(1), request: None, command }).0.unwrap();
+        state.execute(&Envelope { at: Timestamp(1), request: None, command, audit: None }).0.unwrap();
     }
 
     fn create_volume(state: &mut State, name: &str, node: Option<NodeId>, kind: &str) {

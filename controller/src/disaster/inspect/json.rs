@@ -34,6 +34,9 @@ struct EntryRecord {
     request: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     command: Option<Command>,
+    /// Name of the client.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    user: Option<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     members: Vec<MemberRecord>,
 }
@@ -89,13 +92,22 @@ fn write_json(out: &mut dyn Write, value: &impl Serialize) -> Result<(), Inspect
 impl From<Entry> for EntryRecord {
     fn from(entry: Entry) -> Self {
         let Entry { index, term, committed, content } = entry;
-        let record =
-            Self { index, term, committed, time: None, request: None, command: None, members: Vec::new() };
+        let record = Self {
+            index,
+            term,
+            committed,
+            time: None,
+            request: None,
+            command: None,
+            user: None,
+            members: Vec::new(),
+        };
         match content {
             Content::Command(envelope) => Self {
                 time: Some(format_time(envelope.at)),
                 request: envelope.request.map(|request| format!("{:032x}", request.0)),
                 command: Some(envelope.command),
+                user: envelope.audit.map(|entry| entry.user),
                 ..record
             },
             Content::Members(changes) => {

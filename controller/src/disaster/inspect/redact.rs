@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use wharf_cluster::{
     command::Command,
-    model::{Blob, FileKind, VolumeSpec, mask_mount_flags, mask_volume_options},
+    model::{AccessValue, AuditServer, Blob, FileKind, VolumeSpec, mask_mount_flags, mask_volume_options},
     state::SnapshotItem,
 };
 
@@ -19,6 +19,13 @@ pub(super) fn remove_secrets_from_command(command: &mut Command) {
             REDACTED.clone_into(ca_key);
             tokens.values_mut().for_each(|secret| REDACTED.clone_into(secret));
         }
+        Command::StartRotation { authority, tokens } => {
+            REDACTED.clone_into(&mut authority.ca_key);
+            tokens.values_mut().for_each(|secret| REDACTED.clone_into(secret));
+        }
+        Command::StoreAccess { value, .. } => redact_access(value),
+        Command::SetAuditServer { server: Some(server) } => redact_audit_server(server),
+        Command::ConfirmAuditDelivery { url, .. } => REDACTED.clone_into(url),
         Command::RotateToken { secret, .. } => REDACTED.clone_into(secret),
         Command::ApplyStack { spec, .. } => {
             for kind in [FileKind::Secret, FileKind::Config] {
@@ -36,7 +43,15 @@ pub(super) fn remove_secrets_from_command(command: &mut Command) {
 /// Removes the secrets from an item of the state.
 pub(super) fn remove_secrets_from_item(item: &mut SnapshotItem) {
     match item {
-        SnapshotItem::Cluster(cluster) => REDACTED.clone_into(&mut cluster.ca_key),
+        SnapshotItem::Cluster(cluster) => {
+            REDACTED.clone_into(&mut cluster.ca_key);
+            cluster
+                .rotation
+                .iter_mut()
+                .for_each(|rotation| REDACTED.clone_into(&mut rotation.authority.ca_key));
+        }
+        SnapshotItem::Access(record) => redact_access(&mut Arc::make_mut(record).value),
+        SnapshotItem::AuditServer(server) => redact_audit_server(Arc::make_mut(server)),
         SnapshotItem::Token(_, token) => {
             REDACTED.clone_into(&mut token.secret);
             token.replaced = None;
@@ -53,6 +68,24 @@ pub(super) fn remove_secrets_from_item(item: &mut SnapshotItem) {
     }
 }
 
+fn redact_access(value: &mut AccessValue) {
+    match value {
+        AccessValue::Account(account) => {
+            account.secret.iter_mut().for_each(|secret| REDACTED.clone_into(&mut secret.hash))
+        }
+        AccessValue::Provider(provider) if !provider.client_secret.is_empty() => {
+            REDACTED.clone_into(&mut provider.client_secret)
+        }
+        _ => {}
+    }
+}
+
+fn redact_audit_server(server: &mut AuditServer) {
+    // Some servers expect a key in the URL.
+    REDACTED.clone_into(&mut server.url);
+    server.authorization = None;
+}
+
 fn mask_volumes<'a>(volumes: impl IntoIterator<Item = &'a mut VolumeSpec>) {
     for volume in volumes {
         mask_volume_options(&mut volume.options);
@@ -62,4 +95,68 @@ fn mask_volumes<'a>(volumes: impl IntoIterator<Item = &'a mut VolumeSpec>) {
 
 fn no_content() -> Blob {
     Blob::from(Vec::new())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::{BTreeMap, BTreeSet};
+    use wharf_cluster::{
+        command::Envelope,
+        ids::Timestamp,
+        model::{Account, AccountKind, AccountSecret, JoinRole, NewAuthority},
+        state::State,
+    };
+
+    #[test]
+    fn secrets_of_accounts_rotations_and_the_audit_server_are_removed() {
+        let secret = || "hunter2".to_owned();
+        let account = Account {
+            id: "a1".into(),
+            kind: AccountKind::Token,
+            grants: Vec::new(),
+            groups: BTreeSet::new(),
+            expires: None,
+            secret: Some(AccountSecret { hash: secret(), expires: None }),
+            provider: String::new(),
+        };
+        let commands = [
+            Command::InitCluster {
+                id: "c".to_owned(),
+                ca_cert: String::new(),
+                ca_key: secret(),
+                tokens: BTreeMap::new(),
+            },
+            Command::StoreAccess {
+                name: "ci".to_owned(),
+                value: Box::new(AccessValue::Account(account)),
+                expected_version: 0,
+            },
+            Command::StartRotation {
+                authority: NewAuthority { ca_cert: String::new(), ca_key: secret(), hash: String::new() },
+                tokens: [(JoinRole::Agent, secret())].into(),
+            },
+            Command::SetAuditServer {
+                server: Some(AuditServer {
+                    url: secret(),
+                    ca_pem: String::new(),
+                    authorization: None,
+                    delivered: 0,
+                }),
+            },
+        ];
+        let mut state = State::default();
+        for mut command in commands {
+            state
+                .execute(&Envelope { at: Timestamp(1), request: None, command: command.clone(), audit: None })
+                .0
+                .unwrap();
+            remove_secrets_from_command(&mut command);
+            assert!(!serde_json::to_string(&command).unwrap().contains("hunter2"), "{command:?}");
+        }
+        for mut item in state.snapshot_items() {
+            remove_secrets_from_item(&mut item);
+            assert!(!serde_json::to_string(&item).unwrap().contains("hunter2"), "{item:?}");
+        }
+    }
 }

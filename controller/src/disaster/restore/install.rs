@@ -4,7 +4,8 @@ use std::path::{Path, PathBuf};
 
 use super::{RestoreError, VerifiedBackup};
 use crate::{
-    clock,
+    audit, clock,
+    keys::authority::parse_authority,
     program::{
         bootstrap::{self, CONTEXT_NAME},
         data_dir::DataDir,
@@ -30,7 +31,7 @@ pub(super) fn install(
     let VerifiedBackup { backup, mut state } = staged;
     let no_cluster = || RestoreError::NoCluster(data_dir.staged_backup().path().to_owned());
     let info = state.cluster().ok_or_else(no_cluster)?;
-    let authority = Authority::from_pem(&info.ca_cert, &info.ca_key)?;
+    let authority = parse_authority(info)?;
     // Before the credentials are replaced: they show to which cluster the existing contexts belong.
     write_contexts(settings, data_dir, &authority)?;
 
@@ -40,7 +41,12 @@ pub(super) fn install(
     // before they get tasks. Otherwise a task could start with an empty volume although its data exists.
     let raise = Command::RaiseLevel { to: settings.max_feature_level };
     // The command is rejected if the cluster already has this level.
-    let _ = state.execute(&Envelope { at: now, request: None, command: raise });
+    let _ = state.execute(&Envelope { at: now, request: None, command: raise, audit: None });
+    if audit::is_enabled(&state) {
+        let command = Command::RecordAudit { entries: vec![audit::describe("cluster.restore", "")] };
+        // This command is never rejected.
+        let _ = state.execute(&Envelope { at: now, request: None, command, audit: None });
+    }
     let recovery_controller =
         RecoveryController::New { name: settings.name.clone(), address: settings.advertise.clone() };
     let id = state.recover_with(&recovery_controller, now).ok_or_else(no_cluster)?;
@@ -100,12 +106,14 @@ fn write_contexts(
     let is_replaceable = |path: &Path| {
         // A file that is not a readable context is kept.
         let Ok(existing) = ClientContext::load(path) else { return !path.exists() };
-        existing.ca_pem == authority.certificate_pem()
-            || previous_credentials
-                .as_ref()
-                .is_some_and(|previous_credentials| previous_credentials.ca_pem() == existing.ca_pem)
+        let previous_cluster =
+            previous_credentials.as_ref().map(|previous| previous.identity().cluster.as_str());
+        existing.credentials().is_ok_and(|existing| {
+            let cluster = existing.identity().cluster.as_str();
+            cluster == authority.cluster() || Some(cluster) == previous_cluster
+        })
     };
-    let credentials = bootstrap::issue_admin_credentials::<RestoreError>(authority)?;
+    let credentials = bootstrap::issue_admin_credentials::<RestoreError>(authority, &settings.name)?;
     let context = ClientContext::new(CONTEXT_NAME, vec![settings.advertise.clone()], &credentials);
     let path_count = paths.len();
     paths.retain(|path| *path == default_path || is_replaceable(path));

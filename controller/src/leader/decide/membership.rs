@@ -176,7 +176,7 @@ mod tests {
     };
 
     fn execute(state: &mut State, command: Command) {
-        state.execute(&Envelope { at: Timestamp(1), request: None, command }).0.unwrap();
+        state.execute(&Envelope { at: Timestamp(1), request: None, command, audit: None }).0.unwrap();
     }
 
     /// Creates a table of these controllers; those in `learners` do not vote.

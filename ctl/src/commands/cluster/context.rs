@@ -82,8 +82,12 @@ fn add(
     if let Some(name) = name {
         added.name = name;
     }
-    // Each cluster has its own certificate authority.
-    let belongs_to_other = contexts.load(&added.name).is_ok_and(|known| known.ca_pem != added.ca_pem);
+    // The authority does not identify a cluster, because it can be rotated.
+    let find_cluster = |context: &ClientContext| {
+        context.credentials().ok().map(|credentials| credentials.identity().cluster.clone())
+    };
+    let belongs_to_other =
+        contexts.load(&added.name).is_ok_and(|known| find_cluster(&known) != find_cluster(&added));
     if belongs_to_other && !force {
         return Err(Failure::conflict(format!(
             "context {} already exists for another cluster; use --name to choose another name, or --force to replace it",

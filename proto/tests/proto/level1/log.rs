@@ -29,6 +29,7 @@ pub fn entries() -> Vec<Envelope> {
         at: Timestamp(1_700_000_000_000 + number * 1000),
         request: number.is_multiple_of(3).then(|| RequestId(u128::from(number) << 64 | 7)),
         command,
+        audit: None,
     };
     (1..).zip(list_commands()).map(envelope).collect()
 }

@@ -25,7 +25,7 @@ impl World {
         }
         let Some(process) = self.controllers[controller].process.as_mut() else { return };
         let proposals = commands.into_iter().map(|command| {
-            let envelope = Envelope { at, request: None, command };
+            let envelope = Envelope { at, request: None, command, audit: None };
             let results = process.results.clone();
             let bytes = encode_command(&envelope);
             let reply: ProposeReply<Outcome> = Box::new(move |result| {

@@ -57,7 +57,7 @@ impl Fixture {
     }
 
     pub(super) fn execute(&mut self, command: Command) -> Reply {
-        self.state.execute(&Envelope { at: Timestamp(1), request: None, command }).0.unwrap()
+        self.state.execute(&Envelope { at: Timestamp(1), request: None, command, audit: None }).0.unwrap()
     }
 
     /// Creates a task and places it on the node.

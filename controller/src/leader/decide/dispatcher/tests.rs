@@ -66,7 +66,7 @@ impl TestCluster {
     /// Applies a command, and passes its events to the dispatcher.
     pub(super) fn execute(&mut self, command: Command) -> Reply {
         let at = Timestamp(1 + u64::try_from(self.now.as_millis()).unwrap());
-        let (outcome, events) = self.state.execute(&Envelope { at, request: None, command });
+        let (outcome, events) = self.state.execute(&Envelope { at, request: None, command, audit: None });
         for event in &events {
             self.dispatcher.observe(&self.state, event);
         }

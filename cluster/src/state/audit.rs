@@ -1,0 +1,128 @@
+//! Audit log in the state. It is bounded in bytes, and no caller's entries can push out all others.
+
+use super::{Outcome, Rejection, State};
+use crate::{
+    ids::Timestamp,
+    model::{AuditEntry, AuditRecord, AuditResult, AuditServer},
+};
+use imbl::Vector;
+use std::{collections::BTreeMap, sync::Arc};
+
+/// Largest size of the log in bytes, by [`measure`].
+pub const MAX_AUDIT_BYTES: usize = 4 << 20;
+/// Size to which a full log is reduced. Dropping many entries at once keeps the work for each entry small.
+const REDUCED_BYTES: usize = MAX_AUDIT_BYTES / 8 * 7;
+/// Sizes above which entries are dropped before older ones of others: the successes of one caller, the failures of one caller,
+/// and all failures. All callers without a name count as one.
+const SUCCESS_SHARE: usize = MAX_AUDIT_BYTES / 2;
+const FAILURE_SHARE: usize = MAX_AUDIT_BYTES / 32;
+const ALL_FAILURES_SHARE: usize = MAX_AUDIT_BYTES / 4;
+/// Size that is counted for the numbers and field names of an entry.
+const ENTRY_OVERHEAD: usize = 48;
+
+/// Entries, the oldest first, and their server.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct AuditLog {
+    pub(super) records: Vector<Arc<AuditRecord>>,
+    bytes: usize,
+    pub(super) server: Option<Arc<AuditServer>>,
+}
+
+fn measure(entry: &AuditEntry) -> usize {
+    let texts = [&entry.user, &entry.address, &entry.action, &entry.stack, &entry.object, &entry.detail];
+    ENTRY_OVERHEAD + texts.iter().map(|text| text.len()).sum::<usize>()
+}
+
+impl AuditLog {
+    /// Adds the entry of a command with its outcome.
+    pub(super) fn push_outcome(&mut self, at: Timestamp, entry: &AuditEntry, outcome: &Outcome) {
+        let result = match outcome {
+            Ok(_) => AuditResult::Done,
+            Err(Rejection::NotFound(_)) => AuditResult::NotFound,
+            Err(Rejection::Conflict(_)) => AuditResult::Conflict,
+            Err(Rejection::Invalid(_) | Rejection::Precondition(_)) => AuditResult::Failed,
+        };
+        self.push(at, AuditEntry { result, ..entry.clone() });
+    }
+
+    pub(super) fn push(&mut self, at: Timestamp, entry: AuditEntry) {
+        // The newest entry always stays, so that no number is used twice.
+        let sequence = self.records.last().map_or(0, |last| last.sequence) + 1;
+        if self.bytes + measure(&entry) > MAX_AUDIT_BYTES {
+            self.reduce();
+        }
+        self.restore(Arc::new(AuditRecord { sequence, at, entry }));
+    }
+
+    pub(super) fn restore(&mut self, record: Arc<AuditRecord>) {
+        self.bytes += measure(&record.entry);
+        self.records.push_back(record);
+    }
+
+    /// Drops the oldest entries that exceed a share, and then the oldest of all.
+    fn reduce(&mut self) {
+        // Sizes of each caller's failures and successes.
+        let mut sizes: BTreeMap<&str, [usize; 2]> = BTreeMap::new();
+        for AuditRecord { entry, .. } in self.records.iter().map(Arc::as_ref) {
+            sizes.entry(&entry.user).or_default()[usize::from(entry.result.is_success())] += measure(entry);
+        }
+        let mut failures: usize = sizes.values().map(|[failures, _]| failures).sum();
+        let mut kept: Vec<&Arc<AuditRecord>> = self.records.iter().collect();
+        let mut bytes = self.bytes;
+        let mut drop_oldest = |is_dropped: &mut dyn FnMut(&AuditEntry) -> bool| {
+            kept.retain(|record| {
+                let is_kept = bytes <= REDUCED_BYTES || !is_dropped(&record.entry);
+                bytes -= if is_kept { 0 } else { measure(&record.entry) };
+                is_kept
+            });
+        };
+        let own_share =
+            |entry: &AuditEntry| if entry.result.is_success() { SUCCESS_SHARE } else { FAILURE_SHARE };
+        // Failures first, because anybody can cause them.
+        for is_success in [false, true] {
+            drop_oldest(&mut |entry| {
+                let size =
+                    sizes.get_mut(entry.user.as_str()).map(|sizes| &mut sizes[usize::from(is_success)]);
+                let Some(size) =
+                    size.filter(|size| entry.result.is_success() == is_success && **size > own_share(entry))
+                else {
+                    return false;
+                };
+                *size -= measure(entry);
+                failures -= if is_success { 0 } else { measure(entry) };
+                true
+            });
+        }
+        drop_oldest(&mut |entry| {
+            let is_dropped = !entry.result.is_success() && failures > ALL_FAILURES_SHARE;
+            failures -= if is_dropped { measure(entry) } else { 0 };
+            is_dropped
+        });
+        drop_oldest(&mut |_| true);
+        self.records = kept.into_iter().cloned().collect();
+        self.bytes = bytes;
+    }
+}
+
+impl State {
+    /// Returns the entries of the audit log with a number above `sequence`, the oldest first.
+    pub fn audit_records_after(
+        &self,
+        sequence: u64,
+    ) -> impl DoubleEndedIterator<Item = Arc<AuditRecord>> + use<> {
+        let position = self.audit.records.binary_search_by(|record| record.sequence.cmp(&sequence));
+        self.audit.records.skip(position.map_or_else(|missing| missing, |found| found + 1)).into_iter()
+    }
+
+    /// Returns the number of the newest entry of the audit log; 0 if there is none.
+    #[must_use]
+    pub fn last_audit_sequence(&self) -> u64 {
+        self.audit.records.last().map_or(0, |last| last.sequence)
+    }
+
+    /// Returns the server that gets the entries of the audit log.
+    #[must_use]
+    pub fn audit_server(&self) -> Option<&Arc<AuditServer>> {
+        self.audit.server.as_ref()
+    }
+}

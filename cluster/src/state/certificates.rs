@@ -1,0 +1,116 @@
+//! Holders of certificates in the state: who has one, which are revoked, and who still needs the new authority of a rotation.
+
+use super::State;
+use crate::{
+    ids::Timestamp,
+    model::{AccessKind, AccessValue, AccountKind, CertificateHolder, HolderRole, Rotation},
+};
+use std::sync::Arc;
+
+/// Identity that can have a certificate.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KnownIdentity<'a> {
+    /// Role.
+    pub role: HolderRole,
+    /// Name for users: that of the controller, node or account, or else the id.
+    pub name: &'a str,
+    /// Time since which the cluster knows it.
+    pub created: Timestamp,
+    /// Its record, if it has one.
+    pub holder: Option<&'a CertificateHolder>,
+    /// True if the end of the running rotation would lock it out.
+    pub needs_new_authority: bool,
+}
+
+impl State {
+    /// Returns the record of an identity.
+    #[must_use]
+    pub fn certificate_holder(&self, role: HolderRole, id: &str) -> Option<&Arc<CertificateHolder>> {
+        self.holders.get(&role)?.get(id)
+    }
+
+    /// Returns the records of all identities, sorted by role and id.
+    pub fn certificate_holders(&self) -> impl Iterator<Item = &Arc<CertificateHolder>> {
+        self.holders.values().flat_map(imbl::OrdMap::values)
+    }
+
+    /// Returns whether the certificates of an identity are revoked.
+    #[must_use]
+    pub fn is_revoked(&self, role: HolderRole, id: &str) -> bool {
+        self.certificate_holder(role, id).is_some_and(|holder| holder.revoked.is_some())
+    }
+
+    /// Returns the ids of the revoked identities of a role.
+    pub fn revoked_ids(&self, role: HolderRole) -> impl Iterator<Item = &str> {
+        let holders = self.holders.get(&role).into_iter().flat_map(imbl::OrdMap::values);
+        holders.filter(|holder| holder.revoked.is_some()).map(|holder| holder.id.as_str())
+    }
+
+    /// Returns the running rotation of the authority.
+    #[must_use]
+    pub fn rotation(&self) -> Option<&Rotation> {
+        self.cluster.as_ref()?.rotation.as_deref()
+    }
+
+    /// Returns the controllers, nodes, registries, admins and accounts.
+    #[must_use]
+    pub fn list_identities(&self) -> Vec<KnownIdentity<'_>> {
+        let describe = |role, id: &str, name, created| {
+            let holder = self.certificate_holder(role, id).map(Arc::as_ref);
+            let needs_new_authority =
+                self.rotation().is_some() && holder.is_none_or(|holder| !holder.has_new_authority);
+            KnownIdentity { role, name, created, holder, needs_new_authority }
+        };
+        let mut identities = Vec::new();
+        for controller in self.controllers() {
+            identities.push(describe(
+                HolderRole::Controller,
+                &controller.id.to_string(),
+                &controller.name,
+                controller.joined,
+            ));
+        }
+        for node in self.nodes() {
+            identities.push(describe(HolderRole::Agent, &node.id.to_string(), &node.name, node.joined));
+        }
+        for holder in self.certificate_holders().filter(|holder| holder.role.is_revocable()) {
+            let mut known = describe(holder.role, &holder.id, &holder.id, holder.created);
+            // A controller renews an `admin.json` that nobody has used yet.
+            known.needs_new_authority &= holder.revoked.is_none() && holder.used.is_some();
+            identities.push(known);
+        }
+        for record in self.access_records(AccessKind::Account) {
+            let AccessValue::Account(account) = &record.value else { continue };
+            let mut known = describe(HolderRole::User, &account.id, &record.name, record.created);
+            let is_older = self.rotation().is_some_and(|rotation| record.created < rotation.started);
+            // The text of a token names its authority, so a new certificate does not help it.
+            known.needs_new_authority |= account.kind == AccountKind::Token;
+            known.needs_new_authority &= is_older && account.expires.is_none_or(|expires| expires > self.now);
+            identities.push(known);
+        }
+        identities
+    }
+
+    pub(super) fn insert_holder(&mut self, holder: Arc<CertificateHolder>) {
+        self.holders.entry(holder.role).or_default().insert(holder.id.clone(), holder);
+    }
+
+    /// Replaces the authority, and deletes what only the rotation needed.
+    pub(super) fn finish_rotation(&mut self) {
+        let Some(info) = &mut self.cluster else { return };
+        let Some(rotation) = info.rotation.take() else { return };
+        (info.ca_cert, info.ca_key) = (rotation.authority.ca_cert, rotation.authority.ca_key);
+        let holders = std::mem::take(&mut self.holders);
+        for holder in
+            holders.values().flat_map(imbl::OrdMap::values).filter(|holder| holder.role.is_revocable())
+        {
+            // Whoever has missed the rotation is locked out, so the next one need not wait for it.
+            let used = holder.used.clone().filter(|_| holder.has_new_authority);
+            self.insert_holder(Arc::new(CertificateHolder {
+                has_new_authority: false,
+                used,
+                ..(**holder).clone()
+            }));
+        }
+    }
+}

@@ -1,0 +1,71 @@
+//! Commits what this controller has observed. A follower has the leader do it.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::time::{Instant, sleep, timeout};
+use tonic::{Code, Status};
+
+use crate::{clock, core::Core};
+use wharf_cluster::command::{Command, Envelope};
+use wharf_proto::{
+    codec::encode_command,
+    v1::{CommitRecordRequest, audit_api_client::AuditApiClient},
+};
+
+/// Shortest time between two writes of the queue.
+const QUEUE_INTERVAL: Duration = Duration::from_secs(1);
+/// Longest wait for the leader's response.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Delay before another attempt while there is no leader.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// Commits `RecordAudit` or `RecordCertificate`. If the leader changes meanwhile, the command can be committed twice.
+///
+/// # Errors
+/// When no leader commits it in time.
+pub(super) async fn commit(core: &Core, command: Command) -> Result<(), Status> {
+    let deadline = core.leader_timeout.deadline();
+    loop {
+        let attempt = timeout(ATTEMPT_TIMEOUT, commit_once(core, command.clone())).await;
+        match attempt.unwrap_or_else(|_| Err(Status::unavailable("the leader does not respond"))) {
+            Err(status) if status.code() == Code::Unavailable && Instant::now() + RETRY_DELAY < deadline => {
+                sleep(RETRY_DELAY).await
+            }
+            result => return result,
+        }
+    }
+}
+
+async fn commit_once(core: &Core, command: Command) -> Result<(), Status> {
+    let current = *core.leadership.borrow();
+    if current.leading {
+        return Ok(core.proposer.propose(None, command).await.map(drop)?);
+    }
+    let leader = current
+        .leader
+        .filter(|leader| *leader != core.id.0)
+        .ok_or_else(|| Status::unavailable("no leader is known"))?;
+    let channel = core.peers.channel(leader).map_err(|error| Status::unavailable(error.to_string()))?;
+    let command = encode_command(&Envelope { at: clock::now(), request: None, command, audit: None }).into();
+    match AuditApiClient::new(channel).commit_record(CommitRecordRequest { command }).await {
+        Ok(_) => Ok(()),
+        Err(status) if status.code() == Code::ResourceExhausted => Err(status),
+        Err(status) => {
+            Err(Status::unavailable(format!("the leader has not confirmed it: {}", status.message())))
+        }
+    }
+}
+
+/// Commits the queue for ever.
+pub(crate) async fn commit_queued(core: Arc<Core>) {
+    loop {
+        core.audit.added.notified().await;
+        for command in core.audit.take_commands() {
+            if let Err(status) = commit(&core, command.clone()).await {
+                tracing::debug!(reason = status.message(), "cannot write the audit log; retrying");
+                core.audit.put_back(command);
+            }
+        }
+        sleep(QUEUE_INTERVAL).await;
+    }
+}

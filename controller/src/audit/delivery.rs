@@ -1,0 +1,154 @@
+//! Loop of the leader that sends the audit log to an HTTP server, as lines of JSON. The state has the number of the last accepted
+//! entry, so each entry arrives at least once, also after a change of the leader. Writes never wait for the server.
+
+use std::{sync::Arc, time::Duration};
+
+use reqwest::{
+    Client, Url,
+    header::{self, HeaderValue},
+    redirect,
+};
+use rustls::{
+    ClientConfig, RootCertStore,
+    pki_types::{CertificateDer, pem::PemObject},
+};
+
+use super::api::convert_record;
+use crate::{core::Core, propose::WriteError};
+use wharf_cluster::{command::Command, model::AuditServer, state::State};
+
+/// Interval at which the leader looks for new entries.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Longest delay after failures.
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(15);
+/// Longest duration of a request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+/// Size at which a request gets no further entries. Many servers refuse more than 1 MiB.
+const BATCH_BYTES: usize = 512 << 10;
+/// Binds the encrypted value of the header `Authorization` to its purpose.
+pub(super) const ENCRYPTION_CONTEXT: &str = "audit/authorization";
+
+/// Sends entries while this controller leads.
+pub(crate) async fn run(core: Arc<Core>) -> Result<(), WriteError> {
+    let (mut client, mut delay) = (None, POLL_INTERVAL);
+    core.audit.delivery_problem.lock().clear();
+    loop {
+        let state = core.published.state();
+        let server =
+            state.audit_server().filter(|server| server.delivered < state.last_audit_sequence()).cloned();
+        let batch = server.map(|server| (create_batch(&state, server.delivered), server));
+        // An old state must not be kept during a slow request.
+        drop(state);
+        let Some(((body, sequence), server)) = batch else {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            continue;
+        };
+        let is_full = body.len() >= BATCH_BYTES;
+        match send(&core, &mut client, &server, body).await {
+            Ok(()) => {
+                core.audit.delivery_problem.lock().clear();
+                core.proposer
+                    .propose_all(vec![Command::ConfirmAuditDelivery { url: server.url.clone(), sequence }])
+                    .await?;
+                delay = if is_full { Duration::ZERO } else { POLL_INTERVAL };
+            }
+            Err(problem) => {
+                if std::mem::replace(&mut *core.audit.delivery_problem.lock(), problem.clone()) != problem {
+                    tracing::warn!(problem, "cannot send the audit log to its server; retrying");
+                }
+                delay = (delay * 2).clamp(POLL_INTERVAL, MAX_RETRY_DELAY);
+            }
+        }
+        tokio::time::sleep(delay).await;
+    }
+}
+
+/// Returns the lines of the next entries, and the number of the last of them.
+fn create_batch(state: &State, delivered: u64) -> (Vec<u8>, u64) {
+    let (mut body, mut sequence) = (Vec::new(), delivered);
+    for record in state.audit_records_after(delivered) {
+        // Texts and numbers can always be written to memory.
+        let _ = serde_json::to_writer(&mut body, &convert_record(state, &record));
+        body.push(b'\n');
+        sequence = record.sequence;
+        if body.len() >= BATCH_BYTES {
+            break;
+        }
+    }
+    (body, sequence)
+}
+
+/// Sends one request. `cached` is the client of earlier requests, with the authorities that it trusts.
+async fn send(
+    core: &Core,
+    cached: &mut Option<(String, Client)>,
+    server: &AuditServer,
+    body: Vec<u8>,
+) -> Result<(), String> {
+    let client = match cached.take().filter(|(ca_pem, _)| *ca_pem == server.ca_pem) {
+        Some((_, client)) => client,
+        None => {
+            let ca_pem = server.ca_pem.clone();
+            tokio::task::spawn_blocking(move || create_client(&ca_pem))
+                .await
+                .map_err(|error| error.to_string())??
+        }
+    };
+    let mut request =
+        client.post(&server.url).header(header::CONTENT_TYPE, "application/x-ndjson").body(body);
+    *cached = Some((server.ca_pem.clone(), client));
+    if let Some(encrypted) = &server.authorization {
+        let key = core
+            .vault
+            .key_for_stored_data(&core.published.state())
+            .map_err(|status| status.message().to_owned())?;
+        let plain = key.decrypt(ENCRYPTION_CONTEXT, encrypted.bytes()).map_err(|error| error.to_string())?;
+        request = request.header(header::AUTHORIZATION, plain);
+    }
+    let response = request.send().await.map_err(|error| {
+        // The outer errors only say that a request has failed, and name the URL, which can contain a key.
+        let error = error.without_url();
+        let causes = std::iter::successors(Some(&error as &dyn std::error::Error), |cause| (*cause).source());
+        causes.last().map(ToString::to_string).unwrap_or_default()
+    })?;
+    if response.status().is_success() {
+        Ok(())
+    } else {
+        Err(format!("the server responds with {}", response.status()))
+    }
+}
+
+fn create_client(ca_pem: &str) -> Result<Client, String> {
+    let mut roots = parse_authorities(ca_pem)?;
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    let builder = builder.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
+    let tls = builder.with_root_certificates(roots).with_no_client_auth();
+    // A redirect would turn the request into one without a body, whose success would lose the entries.
+    let client =
+        Client::builder().no_proxy().tls_backend_preconfigured(tls).redirect(redirect::Policy::none());
+    client.timeout(REQUEST_TIMEOUT).build().map_err(|error| error.to_string())
+}
+
+fn parse_authorities(ca_pem: &str) -> Result<RootCertStore, String> {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(CertificateDer::pem_slice_iter(ca_pem.as_bytes()).map_while(Result::ok));
+    if roots.is_empty() && !ca_pem.is_empty() {
+        return Err("ca_pem: contains no certificate in PEM form".to_owned());
+    }
+    Ok(roots)
+}
+
+/// Checks the settings of a server.
+pub(super) fn check_settings(url: &str, ca_pem: &str, authorization: &str) -> Result<(), String> {
+    if url.len() > 2048 || ca_pem.len() > 256 << 10 || authorization.len() > 8192 {
+        return Err("the URL, the authorities or the authorization are too long".to_owned());
+    }
+    let url = Url::parse(url).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
+    let url = url.ok_or("url: must be a URL that begins with https:// or http://")?;
+    if !url.username().is_empty() || url.password().is_some() {
+        return Err("url: must have no user and no password, because it is stored unencrypted; use --authorization-file".to_owned());
+    }
+    HeaderValue::from_str(authorization).map_err(|_| "authorization: must be one line")?;
+    parse_authorities(ca_pem).map(drop)
+}

@@ -1,0 +1,138 @@
+//! Describes interactions with containers, volumes and nodes for the audit log.
+
+use super::{
+    commands::{describe_task, describe_volumes, with_detail},
+    describe,
+};
+use wharf_cluster::{ids::TaskId, model::AuditEntry, state::State};
+use wharf_proto::v1::{
+    Interaction, NodeImagesRequest, VolumeJobRequest, image_action, interaction::What, node_images_request,
+    volume_job_request,
+};
+
+/// Returns the entry for an interaction with this task, or `None` if it changes nothing and shows no data of a container.
+pub(crate) fn describe_interaction(
+    state: &State,
+    task: Option<TaskId>,
+    interaction: &Interaction,
+) -> Option<AuditEntry> {
+    let path = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    let (action, detail) = match interaction.what.as_ref()? {
+        What::Exec(exec) => ("task.exec", name_program(&exec.command, exec.privileged)),
+        What::Attach(attach) => ("task.attach", if attach.input { "with input" } else { "" }.to_owned()),
+        What::CopyOut(copy) => ("task.copy-out", path(&copy.path)),
+        What::CopyIn(copy) => ("task.copy-in", path(&copy.path)),
+        What::Export(_) => ("task.export", String::new()),
+        What::Commit(commit) => ("task.commit", commit.name.clone()),
+        What::Start(_) => ("task.start", String::new()),
+        What::Stop(_) => ("task.stop", String::new()),
+        What::Kill(kill) if kill.stop.is_some() => ("task.stop", String::new()),
+        What::Kill(kill) => ("task.kill", format!("signal {}", kill.signal)),
+        What::Pause(pause) => (if pause.paused { "task.pause" } else { "task.unpause" }, String::new()),
+        What::Update(_) => ("task.update", String::new()),
+        What::Checkpoint(checkpoint) => {
+            checkpoint.action.as_ref().map(|_| ("task.checkpoint", String::new()))?
+        }
+        What::Build(build) => return Some(describe("image.build", &build.name)),
+        What::Image(image) => return describe_image_action(image.what.as_ref()?),
+        // The command of a run has its own entry.
+        What::Run(_)
+        | What::Top(_)
+        | What::Stats(_)
+        | What::Diff(_)
+        | What::Inspect(_)
+        | What::Resize(_)
+        | What::StatPath(_)
+        | What::Wait(_)
+        | What::DescribeNode(_) => return None,
+    };
+    let entry =
+        task.map_or_else(|| describe(action, &interaction.target), |task| describe_task(state, action, task));
+    Some(with_detail(entry, detail))
+}
+
+fn describe_image_action(what: &image_action::What) -> Option<AuditEntry> {
+    use image_action::What;
+    Some(match what {
+        What::Tag(tag) => describe("image.tag", &tag.name),
+        What::Remove(remove) => describe("image.remove", remove.images.join(",")),
+        What::Pull(pull) => describe("image.pull", &pull.name),
+        What::Push(push) => describe("image.push", &push.name),
+        What::Save(save) => describe("image.save", save.images.join(",")),
+        What::Load(_) => describe("image.load", ""),
+        What::Import(import) => describe("image.import", &import.name),
+        What::Build(build) => describe("image.build", build.names.join(",")),
+        What::PruneBuilds(_) => describe("image.prune-builds", ""),
+        What::Inspect(_) | What::List(_) | What::Find(_) | What::Check(_) => return None,
+    })
+}
+
+/// Returns the entry for a request about the images of nodes, or `None` if it only reads.
+pub(crate) fn describe_node_images(request: &NodeImagesRequest) -> Option<AuditEntry> {
+    use node_images_request::What;
+    let entry = match request.what.as_ref()? {
+        What::Pull(pull) => describe("image.pull", &pull.name),
+        What::Prune(_) => describe("image.prune", ""),
+        What::List(_) | What::Resolve(_) => return None,
+    };
+    Some(with_detail(entry, request.nodes.join(",")))
+}
+
+/// Returns the entry for a job with snapshots or backups, or `None` if it only lists them.
+pub(crate) fn describe_volume_job(state: &State, request: &VolumeJobRequest) -> Option<AuditEntry> {
+    use volume_job_request::What;
+    let (action, copy) = match request.what.as_ref()? {
+        What::CreateSnapshot(name) => ("volume.snapshot", name.as_str()),
+        What::RemoveSnapshot(name) => ("volume.remove-snapshot", name.as_str()),
+        What::RestoreSnapshot(name) => ("volume.restore-snapshot", name.as_str()),
+        What::CreateBackup(_) => ("volume.backup", ""),
+        What::RestoreBackup(id) => ("volume.restore-backup", id.as_str()),
+        What::ListSnapshots(_) | What::ListBackups(_) => return None,
+    };
+    let detail =
+        if request.source.is_empty() { copy.to_owned() } else { format!("{copy} of {}", request.source) };
+    Some(with_detail(describe_volumes(state, action, &request.names), detail))
+}
+
+/// Returns the name of a command's program. Its arguments can be secret. A client can also put a whole command line, or
+/// `NAME=value`, into the place of the program, so the name ends at the first character that paths seldom have.
+fn name_program(command: &[String], is_privileged: bool) -> String {
+    let program = command.first().map_or("", String::as_str);
+    let end =
+        program.find(|c: char| !c.is_ascii_alphanumeric() && !"/._-+".contains(c)).unwrap_or(program.len());
+    format!("{}{}", &program[..end], if is_privileged { " (privileged)" } else { "" })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use wharf_proto::v1::{Exec, Top};
+
+    #[test]
+    fn an_exec_is_recorded_without_its_arguments_and_environment() {
+        let describe = |what| {
+            describe_interaction(
+                &State::default(),
+                None,
+                &Interaction { target: "shop/web".to_owned(), what: Some(what) },
+            )
+        };
+        for (command, program) in [
+            (&["/bin/mysql", "-phunter2"][..], "/bin/mysql"),
+            (&["mysql -phunter2"], "mysql"),
+            (&["KEY=hunter2", "sh"], "KEY"),
+            (&[], ""),
+        ] {
+            let command = command.iter().map(ToString::to_string).collect();
+            let entry = describe(What::Exec(Exec {
+                command,
+                env: vec!["KEY=hunter2".to_owned()],
+                ..Exec::default()
+            }))
+            .unwrap();
+            assert_eq!((&*entry.action, &*entry.object, &*entry.detail), ("task.exec", "shop/web", program));
+            assert!(!format!("{entry:?}").contains("hunter2"));
+        }
+        assert_eq!(describe(What::Top(Top {})), None);
+    }
+}

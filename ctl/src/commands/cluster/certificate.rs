@@ -1,0 +1,114 @@
+//! `wharf certificate`: lists and revokes certificates, and rotates the certificate authority.
+
+use crate::{
+    cli::{CertificateCommand, Format, RevocableRole},
+    client::{Client, request_id},
+    commands::confirm,
+    failure::Result,
+    output::{Table, print_line, print_value, time::format_age},
+};
+use wharf_proto::v1::{
+    CertificateIdentity, Certificates, FinishRotationRequest, ListCertificatesRequest,
+    RevokeCertificateRequest, StartRotationRequest, certificate_api_client::CertificateApiClient,
+};
+
+/// Runs a subcommand.
+///
+/// # Errors
+/// If the user declines, or a request fails.
+pub(crate) async fn run(client: &Client, command: CertificateCommand) -> Result<()> {
+    match command {
+        CertificateCommand::Ls { output } => print_certificates(client, &list(client).await?, output),
+        CertificateCommand::Revoke { role, name, force, yes } => {
+            let role = if role == RevocableRole::Admin { "admin" } else { "registry" };
+            confirm(&format!("Refuse all certificates of {role} {name} for ever?"), yes).await?;
+            let request = &RevokeCertificateRequest {
+                request_id: request_id(),
+                role: role.to_owned(),
+                id: name,
+                force,
+            };
+            client
+                .call_service(|channel| async move {
+                    CertificateApiClient::new(channel).revoke_certificate(request.clone()).await
+                })
+                .await?;
+            print_line(&format!("{role} {} revoked", request.id))
+        }
+        CertificateCommand::RotateAuthority { yes } => {
+            confirm("Create a new certificate authority, and replace the join tokens?", yes).await?;
+            let request = &StartRotationRequest { request_id: request_id() };
+            client
+                .call_service(|channel| async move {
+                    CertificateApiClient::new(channel).start_rotation(request.clone()).await
+                })
+                .await?;
+            client.renew_certificate().await?;
+            print_line(
+                "both authorities are trusted now; when `wharf certificate ls` shows no old certificate, run: wharf certificate finish-rotation",
+            )
+        }
+        CertificateCommand::FinishRotation { force } => {
+            // This context must not be among those that are locked out.
+            client.renew_certificate().await?;
+            let request = &FinishRotationRequest { request_id: request_id(), force };
+            client
+                .call_service(|channel| async move {
+                    CertificateApiClient::new(channel).finish_rotation(request.clone()).await
+                })
+                .await?;
+            print_line(
+                "the old authority is no longer trusted; older backups contain it, so make a new one: wharf backup",
+            )
+        }
+    }
+}
+
+async fn list(client: &Client) -> Result<Certificates> {
+    client
+        .call_service(|channel| async move {
+            CertificateApiClient::new(channel).list_certificates(ListCertificatesRequest {}).await
+        })
+        .await
+}
+
+fn print_certificates(client: &Client, certificates: &Certificates, format: Format) -> Result<()> {
+    let identities = &certificates.identities;
+    match format {
+        Format::Json | Format::Yaml => return print_value(certificates, format),
+        Format::Name => {
+            return identities
+                .iter()
+                .try_for_each(|known| print_line(&format!("{}/{}", known.role, known.name)));
+        }
+        Format::Table | Format::Wide => {}
+    }
+    let own = client.credentials.identity();
+    let mut table = Table::new(&["ROLE", "NAME", "STATE", "AGE", "LAST USED", "FROM"]);
+    for CertificateIdentity { role, name, created, used, address, revoked, needs_new_authority } in identities
+    {
+        let state = match (revoked, needs_new_authority) {
+            (Some(_), _) => "revoked",
+            (None, true) => "old",
+            (None, false) => "valid",
+        };
+        let name =
+            if role == own.role.as_str() && *name == own.id { format!("{name} (you)") } else { name.clone() };
+        table.add_row(vec![
+            role.clone(),
+            name,
+            state.to_owned(),
+            format_age(*created),
+            format_age(used.unwrap_or(0)),
+            address.clone(),
+        ]);
+    }
+    print_line(table.render().trim_end())?;
+    let Some(started) = certificates.rotation_started else { return Ok(()) };
+    let next = match identities.iter().filter(|known| known.needs_new_authority).count() {
+        0 => "all have the new one; next: wharf certificate finish-rotation".to_owned(),
+        1 => "1 identity has only the old one".to_owned(),
+        count => format!("{count} identities have only the old one"),
+    };
+    print_line(&format!("\na rotation of the authority began {} ago; {next}", format_age(started)))
+}

@@ -1,0 +1,201 @@
+//! Verifies the certificates of other members with the authorities that are trusted at the moment of the handshake.
+//!
+//! During a rotation of the authority, each member has two certificates with the same key and content: one of the old
+//! authority, and its *twin* of the new one. It sends both, the old one first. Programs that know nothing of twins, such as
+//! `docker`, verify the first. The verifiers here accept either, so members that are at different steps of the rotation can
+//! connect. A certificate of the old authority for the new one would not do: `docker` refuses it, because the old authority
+//! may not sign further authorities.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use rustls::{DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme};
+use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+
+use crate::certificate::{Leaf, parse_certificate};
+use crate::credentials::CredentialsCell;
+use crate::tls::new_crypto_provider;
+use crate::token::CaHash;
+
+/// Returns the certificate in `others` that has the key and the content of `first`. The handshake proves that the peer has
+/// the key of `first`, and servers read the identity there, so a certificate with any difference must not vouch for it.
+pub(crate) fn find_twin<'a, 'der>(
+    first: &CertificateDer<'_>,
+    others: &'a [CertificateDer<'der>],
+) -> Option<&'a CertificateDer<'der>> {
+    let read = |der: &[u8]| {
+        Some((Leaf::from_der(der).ok()?, parse_certificate(der).ok()?.public_key().raw.to_vec()))
+    };
+    let content = read(first)?;
+    others.first().filter(|other| read(other).as_ref() == Some(&content))
+}
+
+/// Runs `verify` for the first certificate, and for its twin if that fails.
+fn verify_either(
+    first: &CertificateDer<'_>,
+    others: &[CertificateDer<'_>],
+    verify: impl Fn(&CertificateDer<'_>) -> Result<(), Error>,
+) -> Result<(), Error> {
+    verify(first).or_else(|error| find_twin(first, others).map_or(Err(error), verify))
+}
+
+fn build_root_store(authorities: &[CertificateDer<'_>]) -> Result<RootCertStore, Error> {
+    let mut roots = RootCertStore::empty();
+    authorities.iter().try_for_each(|authority| roots.add(authority.clone()))?;
+    Ok(roots)
+}
+
+/// Checks that one of the authorities has signed a server's certificate for this name.
+pub(crate) fn verify_server(
+    authorities: &[CertificateDer<'_>],
+    (first, others): (&CertificateDer<'_>, &[CertificateDer<'_>]),
+    name: &ServerName<'_>,
+    now: UnixTime,
+    algorithms: &WebPkiSupportedAlgorithms,
+) -> Result<(), Error> {
+    let roots = build_root_store(authorities)?;
+    verify_either(first, others, |der| {
+        let certificate = ParsedCertificate::try_from(der)?;
+        // Authorities sign the certificates of members directly, so the list of intermediate certificates is empty.
+        verify_server_cert_signed_by_trust_anchor(&certificate, &roots, &[], now, algorithms.all)?;
+        verify_server_name(&certificate, name)
+    })
+}
+
+/// Verifies servers with the current authorities of a cell, and tells the cell which authorities the server has.
+#[derive(Debug)]
+pub(crate) struct ServerVerifier {
+    cell: CredentialsCell,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl ServerVerifier {
+    pub(crate) fn new(cell: CredentialsCell) -> Self {
+        Self { cell, algorithms: new_crypto_provider().signature_verification_algorithms }
+    }
+}
+
+impl ServerCertVerifier for ServerVerifier {
+    fn verify_server_cert(
+        &self,
+        first: &CertificateDer<'_>,
+        others: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        _ocsp_response: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        verify_server(self.cell.get().authorities(), (first, others), name, now, &self.algorithms)?;
+        // Nothing here is trusted: the comparison only causes a renewal.
+        let shown = others.iter().filter(|der| parse_certificate(der).is_ok_and(|x509| x509.is_ca()));
+        self.cell.compare_authorities(&shown.map(|der| CaHash::of_der(der)).collect::<Vec<_>>());
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        dss: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls12_signature(message, cert, dss, &self.algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        dss: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature(message, cert, dss, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}
+
+/// Returns a verifier for servers that accepts clients without a certificate, and those with a certificate of the cell's
+/// current authorities.
+pub fn client_verifier(cell: &CredentialsCell) -> Result<Arc<dyn ClientCertVerifier>, Error> {
+    Ok(Arc::new(ClientVerifier {
+        // All authorities of a cluster have the same name.
+        names: build_root_store(&cell.get().authorities()[..1])?.subjects(),
+        cell: cell.clone(),
+        cached: Mutex::default(),
+        algorithms: new_crypto_provider().signature_verification_algorithms,
+    }))
+}
+
+#[derive(Debug)]
+struct ClientVerifier {
+    cell: CredentialsCell,
+    names: Vec<DistinguishedName>,
+    cached: Mutex<Option<FixedVerifier>>,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+/// Verifier for the authorities with these hashes.
+type FixedVerifier = (Vec<CaHash>, Arc<dyn ClientCertVerifier>);
+
+impl ClientVerifier {
+    fn load_current(&self) -> Result<Arc<dyn ClientCertVerifier>, Error> {
+        let credentials = self.cell.get();
+        let mut cached = self.cached.lock();
+        if let Some((_, verifier)) = cached.as_ref().filter(|(hashes, _)| hashes == credentials.ca_hashes()) {
+            return Ok(verifier.clone());
+        }
+        let roots = Arc::new(build_root_store(credentials.authorities())?);
+        let built = WebPkiClientVerifier::builder_with_provider(roots, new_crypto_provider()).build();
+        let verifier = built.map_err(|error| Error::General(error.to_string()))?;
+        *cached = Some((credentials.ca_hashes().to_vec(), verifier.clone()));
+        Ok(verifier)
+    }
+}
+
+impl ClientCertVerifier for ClientVerifier {
+    fn client_auth_mandatory(&self) -> bool {
+        false
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &self.names
+    }
+
+    fn verify_client_cert(
+        &self,
+        first: &CertificateDer<'_>,
+        others: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        let verifier = self.load_current()?;
+        verify_either(first, others, |der| verifier.verify_client_cert(der, &[], now).map(drop))?;
+        Ok(ClientCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        dss: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls12_signature(message, cert, dss, &self.algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        dss: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature(message, cert, dss, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}

@@ -1,0 +1,73 @@
+//! Tests the rotation of the certificate authority and the audit log with real programs: an agent, a registry, `wharf` and `docker`.
+
+use wharf_tests::{Cluster, Options, import_busybox, stack::sleeper, wait_for, wait_until};
+
+#[test]
+fn the_authority_is_replaced_while_containers_run_and_shells_are_recorded() {
+    let mut cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
+    let image = import_busybox(&cluster, "1");
+    cluster.apply(&sleeper(&image, 1));
+    let list_tasks = |cluster: &Cluster| cluster.run_ok(&["get", "tasks", "-o", "name"]);
+    let (tasks, old_token) = (list_tasks(&cluster), cluster.run_ok(&["token", "show", "--role", "agent"]));
+    let task = tasks.trim().trim_start_matches("task/");
+    let pid = cluster.run_ok(&["exec", task, "readlink", "/proc/1/ns/pid"]);
+
+    let docker = cluster.docker();
+    cluster.run_ok(&["certificate", "rotate-authority", "--yes"]);
+    wait_until(
+        "all have the new authority",
+        60,
+        || cluster.run_ok(&["certificate", "ls"]),
+        |list| list.contains("all have the new one"),
+    );
+    // This context has only the old certificate, and the next one has both.
+    docker.run_ok(&["ps"]);
+    let docker = cluster.docker();
+    cluster.run_ok(&["certificate", "finish-rotation"]);
+    docker.run_ok(&["ps"]);
+    let certificates = |cluster: &Cluster, member: &str| {
+        let authorities = std::fs::read_to_string(cluster.path(&format!("{member}/identity/ca.pem")))
+            .expect("a member has authorities");
+        authorities.matches("BEGIN CERTIFICATE").count()
+    };
+    wait_until(
+        "the old authority is gone",
+        60,
+        || ["c1", "a1", "registry"].map(|member| certificates(&cluster, member)),
+        |counts| *counts == [1; 3],
+    );
+
+    // The agent has not restarted, and pulls from a registry that has only the new authority.
+    cluster.wait_until_nodes_are_ready();
+    let image = import_busybox(&cluster, "2");
+    cluster.run_ok(&["run", "--rm", "--pull", "always", &image, "true"]);
+    // Its configuration still has the token with which it has joined.
+    cluster.kill_agent(0);
+    cluster.start_agent_with_token(0, old_token.trim());
+    let exec = ["exec", "-e", "KEY=hunter2", task, "sh", "-c", "readlink /proc/1/ns/pid # hunter2"];
+    let output = wait_for("the agent is back", 60, || {
+        Some(cluster.run(&exec)).filter(|output| output.status.success())
+    });
+    assert_eq!(String::from_utf8_lossy(&output.stdout), pid);
+
+    let log = cluster.run_ok(&["audit", "--since", "1h", "-o", "json"]);
+    for action in [
+        "stack.apply",
+        "join-token.show",
+        "authority.rotate",
+        "certificate.renew",
+        "container.run",
+        "task.exec",
+    ] {
+        assert!(log.contains(&format!("\"action\":\"{action}\"")), "{action}: {log}");
+    }
+    assert!(!log.contains("hunter2"), "{log}");
+    let table =
+        cluster.run_ok(&["audit", "-n", "1", "--stack", task.split('/').next().expect("a task has a stack")]);
+    let row: Vec<&str> = table.lines().skip(1).flat_map(str::split_whitespace).collect();
+    assert_eq!(
+        (row[3], row[4], &row[6..]),
+        ("10.88.0.2", "task.exec", &[task, "allowed", "sh"][..]),
+        "{table}"
+    );
+}
