@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tonic::{Request, Response, Status};
 
 use crate::{
-    clock, core::Core, leader::decide::dispatcher::create_registry_settings,,
+    clock, core::Core, leader::decide::dispatcher::create_registry_settings, login::find_token_account,
 };
 use wharf_cluster::{
     access::{Action, ImageWrite, Rights, check_image_write},
@@ -94,7 +94,7 @@ fn find_rights(
         User::Account(id) => {
             state.account(id).filter(|(_, account)| account.expires.is_none_or(|end| now < end))
         }
-        User::Token(_) => None,
+        User::Token(text) => find_token_account(state, text, now),
     };
     let (name, account) =
         found.ok_or("this user or token was removed, has expired, or belongs to another cluster")?;

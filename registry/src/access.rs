@@ -21,7 +21,7 @@ use base64::engine::general_purpose::STANDARD;
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
 use ring::digest::{SHA256, digest};
-use wharf_identity::{Dialer, Leaf, Role};
+use wharf_identity::{AccessToken, Dialer, Leaf, Role};
 use wharf_proto::v1::RegistryRights;
 use wharf_proto::v1::check_user_request::User;
 
@@ -258,7 +258,7 @@ impl Access {
                 self.tokens.check(token, SystemTime::now()).await?.filter(|claims| claims.is_password);
             return claims.and_then(|claims| claims.user).map(Some).ok_or(reject(EXPIRED_PASSWORD));
         }
-        if !password.starts_with("wharf-token-") {
+        if password.parse::<AccessToken>().is_err() {
             return Ok(None);
         }
         let rights = self.users.check(User::Token(password.to_owned()), "").await?;

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use reqwest::{Client, RequestBuilder, StatusCode};
 use serde_json::Value;
-use wharf_identity::{Authority, Role};
+use wharf_identity::{AccessToken, Authority, Role};
 use wharf_proto::v1::Members;
 
 use crate::cluster::{cluster_client, issue_credentials, start_with_controller};
@@ -92,11 +92,8 @@ impl Setup {
 #[tokio::test]
 async fn the_controllers_decide_what_users_may_do_until_they_are_removed() {
     let setup = Setup::start().await;
-    let mut number = 0;
-    let mut generate = || {
-        number += 1;
-        format!("wharf-token-{number}")
-    };
+    let cluster = format!("wharf://127.0.0.1:1/{}", "0".repeat(64));
+    let generate = || AccessToken::generate(cluster.parse().unwrap()).unwrap().to_string();
     let token = generate();
     setup.controller.users.lock().insert(token.clone(), "shop".to_owned());
     let mut logins = Vec::from(setup.log_in(Role::User, "shop").await);
