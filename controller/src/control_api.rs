@@ -244,7 +244,7 @@ impl ControlApi for ControlService {
         &self,
         request: Request<TransferLeadershipRequest>,
     ) -> ApiResult<WriteResponse> {
-        members::transfer_leadership(&self.core, request.into_inner()).await.map(Response::new)
+        members::transfer_leadership(&self.begin(&request)?, request.into_inner()).await.map(Response::new)
     }
 
     async fn show_token(&self, request: Request<ShowTokenRequest>) -> ApiResult<TokenResponse> {

@@ -298,21 +298,18 @@ impl IdentityApi for IdentityService {
             .cloned()
             .ok_or_else(|| Status::unauthenticated("only the holder of a certificate can renew it"))?;
         let state = self.core.read_latest().await?.state;
-        if leaf.identity.role == Role::User {
-            return login::renew_certificate(
-                &self.core,
-                &state,
-                &leaf.identity.id,
-                &request.get_ref().csr_pem,
-            )
-            .map(Response::new);
-        }
-        if let Err(rejection) = check_member(&state, &leaf) {
-            tracing::warn!(remote = %caller.remote_address(), identity = %leaf.identity, "rejected the renewal of a removed member's certificate");
-            return Err(rejection);
-        }
-        let authority = load_authority(&state)?;
-        let cert_pem = renew_certificate(&authority, &self.core.timings, &request.get_ref().csr_pem, &leaf)?;
+        let csr = &request.get_ref().csr_pem;
+        let renewed = if leaf.identity.role == Role::User {
+            login::renew_certificate(&self.core, &state, &leaf.identity.id, csr)?
+        } else {
+            if let Err(rejection) = check_member(&state, &leaf) {
+                tracing::warn!(remote = %caller.remote_address(), identity = %leaf.identity, "rejected the renewal of a removed member's certificate");
+                return Err(rejection);
+            }
+            let authority = load_authority(&state)?;
+            let cert_pem = renew_certificate(&authority, &self.core.timings, csr, &leaf)?;
+            RenewResponse { cert_pem, ca_pem: authority.certificate_pem().to_owned() }
+        };
         tracing::info!(identity = %leaf.identity, "renewed a certificate");
         // In a rotation, this shows an admin who has got a certificate of the new authority.
         if state.rotation().is_some() || !matches!(leaf.identity.role, Role::Agent | Role::Controller) {
@@ -323,7 +320,7 @@ impl IdentityApi for IdentityService {
             )
             .await;
         }
-        Ok(Response::new(RenewResponse { cert_pem, ca_pem: authority.certificate_pem().to_owned() }))
+        Ok(Response::new(renewed))
     }
 
     async fn authenticate(

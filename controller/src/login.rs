@@ -1,5 +1,5 @@
 //! Logins: the leader exchanges a one-time code, a token or an identity token for the certificate of an account.
-//! [`authenticate`] handles all of them, and [`report_login`] learns the result of each.
+//! [`authenticate`] handles all of them, and records each in the audit log.
 //!
 //! * `secrets`: checks codes and tokens
 //! * `providers`: checks identity tokens and stores their accounts; `provider_keys`: caches the keys of providers
@@ -22,7 +22,7 @@ use std::{
 
 use tonic::Status;
 
-use crate::{clock, core::Core, keys::authority::load_authority};
+use crate::{audit, clock, core::Core, keys::authority::load_authority};
 use wharf_cluster::{
     access::Rights,
     ids::Timestamp,
@@ -60,12 +60,13 @@ pub(crate) async fn authenticate(
 ) -> Result<AuthenticateResponse, Status> {
     let mut attempt = Attempt { method: "unknown".to_owned(), account: None, address };
     let result = exchange_proof(core, keys, request, &mut attempt).await;
-    report_login(&attempt, result.as_ref().err());
+    log_login(&attempt, result.as_ref().err());
+    let outcome = result.as_ref().map(|response| response.account.as_str());
+    audit::record_login(core, address.ip(), &attempt.method, outcome).await;
     result
 }
 
-/// Reports a login. Every successful and every refused one passes this function.
-fn report_login(attempt: &Attempt, refusal: Option<&Status>) {
+fn log_login(attempt: &Attempt, refusal: Option<&Status>) {
     let Attempt { method, account, address } = attempt;
     match refusal {
         None => tracing::info!(%address, method, account, "logged in"),

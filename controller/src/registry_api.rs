@@ -11,6 +11,7 @@ use crate::{
 use wharf_cluster::{
     access::{Action, ImageWrite, Rights, check_image_write},
     ids::Timestamp,
+    model::HolderRole,
     state::State,
 };
 use wharf_proto::v1::{
@@ -62,10 +63,12 @@ impl RegistryApi for RegistryService {
             pushes: pushes.remove(&node.id).unwrap_or_default(),
         });
         let controllers = state.controllers().map(|controller| controller.id.to_string());
+        let list_revoked = |role| state.revoked_ids(role).map(str::to_owned).collect();
         Ok(Response::new(Members {
             controllers: controllers.collect(),
             nodes: nodes.collect(),
-            ..Members::default()
+            revoked_admins: list_revoked(HolderRole::Admin),
+            revoked_registries: list_revoked(HolderRole::Registry),
         }))
     }
 

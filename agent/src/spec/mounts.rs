@@ -91,6 +91,10 @@ pub fn list_mount_requests(
             },
             MountKind::Volume { name, nocopy, subpath } => MountSource::Volume {
                 directory: match name {
+                    // Placeholders are filled in after the controller has checked the name.
+                    Some(name) if name.contains('/') || name.starts_with('.') => {
+                        return Err(SpecError::new("volumes", format!("{name:?} is not a name of a volume")));
+                    }
                     Some(name) => volume_data_dir(volumes, name),
                     None => next_anonymous(),
                 },

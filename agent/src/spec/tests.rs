@@ -239,6 +239,18 @@ fn image_volumes_that_no_mount_covers_are_anonymous() {
 }
 
 #[test]
+fn the_name_of_a_volume_cannot_leave_the_directory_of_volumes() {
+    for name in ["shop_a/../../etc", "..", ".anonymous"] {
+        let kind = MountKind::Volume { name: Some(name.into()), nocopy: false, subpath: None };
+        let spec = ContainerSpec {
+            mounts: vec![Mount { kind, target: "/data".into(), read_only: false }],
+            ..ContainerSpec::default()
+        };
+        assert!(list_mount_requests(TaskId(1), &spec, &image(), Path::new("/v")).is_err(), "{name}");
+    }
+}
+
+#[test]
 fn unsafe_mount_targets_are_rejected() {
     for target in ["/a/../..", "a", "/"] {
         let kind = MountKind::Tmpfs { size: None, mode: None, options: Vec::new() };

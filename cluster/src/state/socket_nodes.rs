@@ -36,11 +36,7 @@ impl State {
         {
             return Ok(());
         }
-        let limits_to_view = |labels: &Labels| {
-            labels.get(ROLE_LABEL).and_then(|role| AccessRole::from_keyword(role)) == Some(AccessRole::View)
-        };
-        let only_views = limits_to_view(&container.labels)
-            || self.service(candidate.service).is_some_and(|service| limits_to_view(&service.spec.labels));
-        if only_views { Ok(()) } else { Err(Reason::ClusterSocket) }
+        let role = container.labels.get(ROLE_LABEL).and_then(|role| AccessRole::from_keyword(role));
+        if role == Some(AccessRole::View) { Ok(()) } else { Err(Reason::ClusterSocket) }
     }
 }

@@ -155,14 +155,14 @@ fn each_way_to_root_on_a_node_needs_its_own_permit() {
             c.mounts.push(Mount {
                 kind: MountKind::Tmpfs { size: None, mode: None, options: vec!["exec,dev".to_owned()] },
                 ..bind("", false)
-            })
+            });
         }),
         ("device:/dev/sda", |c| {
             c.devices.nodes.push(DeviceNode {
                 source: "/dev/sda".to_owned(),
                 target: "/d".to_owned(),
                 permissions: "r".to_owned(),
-            })
+            });
         }),
         ("volume-subpath", |c| {
             c.mounts.push(Mount {
@@ -172,7 +172,7 @@ fn each_way_to_root_on_a_node_needs_its_own_permit() {
                     subpath: Some("a".to_owned()),
                 },
                 ..bind("", false)
-            })
+            });
         }),
         ("device-rules", |c| c.devices.rules.push("b 8:* rmw".to_owned())),
         ("priority", |c| c.kernel_settings.oom_score_adj = -1000),
@@ -180,16 +180,16 @@ fn each_way_to_root_on_a_node_needs_its_own_permit() {
         ("priority", |c| _ = c.ulimits.insert("RTPRIO".to_owned(), Ulimit { soft: 99, hard: 99 })),
         ("runtime:runc", |c| c.runtime = Some("runc".to_owned())),
         ("annotations", |c| {
-            drop(c.annotations.insert("org.systemd.property.ExecStopPost".to_owned(), "x".to_owned()))
+            drop(c.annotations.insert("org.systemd.property.ExecStopPost".to_owned(), "x".to_owned()));
         }),
         ("log-driver:syslog", |c| c.logging.driver = Some("syslog".to_owned())),
         ("log-driver:default", |c| {
-            drop(c.logging.options.insert("syslog-address".to_owned(), "unix:///run/x".to_owned()))
+            drop(c.logging.options.insert("syslog-address".to_owned(), "unix:///run/x".to_owned()));
         }),
         ("port:22", |c| c.ports.push(host_port(22))),
         ("port:7400", |c| c.ports.push(host_port(7400))),
         ("csi-driver:disks", |c| {
-            c.csi_driver = Some(CsiDriver { name: "disks".to_owned(), role: CsiRole::All })
+            c.csi_driver = Some(CsiDriver { name: "disks".to_owned(), role: CsiRole::All });
         }),
     ];
     for (needed, change) in cases {

@@ -1,10 +1,10 @@
 //! Describes commands for the audit log. Every command is listed, so that a new one does not compile without a description.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::describe;
 use wharf_cluster::{
-    access::{Subject, find_service_owner},
+    access::{Subject, find_owner, find_service_owner},
     command::Command,
     ids::{ControllerId, TaskId},
     model::{AccessValue, AuditEntry, FileKind, Grant, RUN_STACK, ServiceName, ServiceSpec},

@@ -29,7 +29,7 @@ pub(super) async fn commit(core: &Core, command: Command) -> Result<(), Status> 
         let attempt = timeout(ATTEMPT_TIMEOUT, commit_once(core, command.clone())).await;
         match attempt.unwrap_or_else(|_| Err(Status::unavailable("the leader does not respond"))) {
             Err(status) if status.code() == Code::Unavailable && Instant::now() + RETRY_DELAY < deadline => {
-                sleep(RETRY_DELAY).await
+                sleep(RETRY_DELAY).await;
             }
             result => return result,
         }

@@ -52,7 +52,7 @@ impl Waiting {
         }
         match find(self, &entry) {
             Some(position) => {
-                self.entries[position].repeated = self.entries[position].repeated.saturating_add(count)
+                self.entries[position].repeated = self.entries[position].repeated.saturating_add(count);
             }
             None => {
                 self.positions.entry(entry.user.clone()).or_default().push(self.entries.len());

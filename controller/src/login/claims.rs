@@ -156,7 +156,7 @@ pub(super) mod tests {
         let expected_version = state.access_record(value.kind(), name).map_or(0, |record| record.version);
         let command =
             Command::StoreAccess { name: name.to_owned(), value: Box::new(value), expected_version };
-        state.execute(&Envelope { at: Timestamp(1), request: None, command }).0.unwrap();
+        state.execute(&Envelope { at: Timestamp(1), request: None, command, audit: None }).0.unwrap();
     }
 
     /// Returns a provider whose rules have the form `CLAIM=VALUE ROLE`.

@@ -66,7 +66,7 @@ mod tests {
             ..StackSpec::default()
         };
         let command = Command::ApplyStack { spec, expected_version: None };
-        state.execute(&Envelope { at: Timestamp(1), request: None, command }).0.unwrap();
+        state.execute(&Envelope { at: Timestamp(1), request: None, command, audit: None }).0.unwrap();
         assert_eq!(plan_removals(&state, Timestamp(100 + RETENTION)), []);
         let expected = Command::RemoveAccess { kind: AccessKind::Account, name: unused };
         assert_eq!(plan_removals(&state, Timestamp(101 + RETENTION)), [expected]);

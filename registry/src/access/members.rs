@@ -106,8 +106,8 @@ enum Known {
     Members {
         controllers: HashSet<String>,
         nodes: HashMap<String, Arc<PushRights>>,
-        revoked_admins: HashSet<String>,
-        revoked_registries: HashSet<String>,
+        /// Admins and registries whose certificates are revoked.
+        revoked: Vec<(Role, String)>,
         received: Instant,
     },
 }
@@ -119,9 +119,8 @@ impl Known {
             (_, Role::User) => None,
             (Known::Unsupported, _) => Some(Arc::new(PushRights::Unknown)),
             (Known::Nothing | Known::Unreachable, _) => Some(Arc::default()),
-            (Known::Members { revoked_admins: revoked, .. }, Role::Admin)
-            | (Known::Members { revoked_registries: revoked, .. }, Role::Registry) => {
-                (!revoked.contains(id)).then(Arc::default)
+            (Known::Members { revoked, .. }, Role::Admin | Role::Registry) => {
+                revoked.iter().all(|revoked| revoked.0 != role || revoked.1 != id).then(Arc::default)
             }
             (Known::Members { controllers, .. }, Role::Controller) => {
                 controllers.contains(id).then(Arc::default)
@@ -137,11 +136,12 @@ impl Known {
 impl From<v1::Members> for Known {
     fn from(members: v1::Members) -> Self {
         let nodes = members.nodes.into_iter();
+        let admins = members.revoked_admins.into_iter().map(|id| (Role::Admin, id));
+        let registries = members.revoked_registries.into_iter().map(|id| (Role::Registry, id));
         Known::Members {
             controllers: members.controllers.into_iter().collect(),
             nodes: nodes.map(|node| (node.id, Arc::new(PushRights::from_requests(&node.pushes)))).collect(),
-            revoked_admins: members.revoked_admins.into_iter().collect(),
-            revoked_registries: members.revoked_registries.into_iter().collect(),
+            revoked: admins.chain(registries).collect(),
             received: Instant::now(),
         }
     }

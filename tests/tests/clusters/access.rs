@@ -1,5 +1,7 @@
 //! Users with roles on a real cluster: every call with every role, what they see, their containers' sockets, and their removal.
 
+#![allow(clippy::unwrap_used, reason = "the whole file is a test; clippy only sees that of test functions")]
+
 mod docker;
 mod grpc;
 mod table;

@@ -147,7 +147,7 @@ impl Job {
                 }
             }
             MoveStep::SaveRequirements(_) => {
-                worker.save_requirements(task, &self.find_part(TaskPart::Requirements)).await?
+                worker.save_requirements(task, &self.find_part(TaskPart::Requirements)).await?;
             }
             MoveStep::Prepare(_) => {
                 self.wait_for_move(None).await?;

@@ -158,7 +158,7 @@ impl FirstPages {
                 expected = found.unwrap_or(expected) + pages.len();
                 match runs.last_mut() {
                     Some((is_old, run)) if *is_old == found.is_some() && run.end == start => {
-                        run.end += pages.len()
+                        run.end += pages.len();
                     }
                     _ => runs.push((found.is_some(), start..start + pages.len())),
                 }

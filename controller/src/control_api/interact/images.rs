@@ -163,7 +163,7 @@ mod tests {
         let set =
             Command::SetRegistry { host, mirrors: None, plain_http: None, default: None, cache: Some(true) };
         for command in [Command::RaiseLevel { to: Level::NEWEST }, set] {
-            state.execute(&Envelope { at: Timestamp(1), request: None, command }).0.unwrap();
+            state.execute(&Envelope { at: Timestamp(1), request: None, command, audit: None }).0.unwrap();
         }
         state
     }

@@ -71,10 +71,10 @@ pub(super) fn remove_secrets_from_item(item: &mut SnapshotItem) {
 fn redact_access(value: &mut AccessValue) {
     match value {
         AccessValue::Account(account) => {
-            account.secret.iter_mut().for_each(|secret| REDACTED.clone_into(&mut secret.hash))
+            account.secret.iter_mut().for_each(|secret| REDACTED.clone_into(&mut secret.hash));
         }
         AccessValue::Provider(provider) if !provider.client_secret.is_empty() => {
-            REDACTED.clone_into(&mut provider.client_secret)
+            REDACTED.clone_into(&mut provider.client_secret);
         }
         _ => {}
     }

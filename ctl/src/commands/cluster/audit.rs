@@ -55,9 +55,9 @@ pub(crate) async fn run(client: &Client, args: Audit) -> Result<()> {
                 Ok(Some(message)) => {
                     (request.after, request.tail) = (message.position, None);
                     if is_table {
-                        print_table(message.entries, &mut widths)?
+                        print_table(message.entries, &mut widths)?;
                     } else {
-                        print_lines(&message.entries)?
+                        print_lines(&message.entries)?;
                     }
                 }
                 Ok(None) => return Ok(()),

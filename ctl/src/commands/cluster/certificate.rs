@@ -83,7 +83,7 @@ fn print_certificates(client: &Client, certificates: &Certificates, format: Form
         }
         Format::Table | Format::Wide => {}
     }
-    let own = client.credentials.identity();
+    let own = client.credentials.get().identity().clone();
     let mut table = Table::new(&["ROLE", "NAME", "STATE", "AGE", "LAST USED", "FROM"]);
     for CertificateIdentity { role, name, created, used, address, revoked, needs_new_authority } in identities
     {

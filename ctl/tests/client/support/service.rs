@@ -9,8 +9,8 @@ use tokio::sync::{mpsc, watch};
 use tokio_stream::{Stream, StreamExt, wrappers::ReceiverStream};
 use tonic::{Request, Response, Status, Streaming};
 use wharf_proto::v1::{
-    ApplyServiceRequest, ApplyServiceResponse, ApplyStackRequest, BackupChunk, BackupRequest, ClientFrame,
-    ConnectTaskRequest, CreateContainerRequest, CreateContainerResponse, CreateNetworkRequest,
+    self, ApplyServiceRequest, ApplyServiceResponse, ApplyStackRequest, BackupChunk, BackupRequest,
+    ClientFrame, ConnectTaskRequest, CreateContainerRequest, CreateContainerResponse, CreateNetworkRequest,
     CreateVolumeRequest, DeclareNodesDownRequest, DisconnectTaskRequest, Ended, GetRequest, GetResponse,
     Interaction, Kind, LabelFileRequest, LogEntry, LogInRequest, LogOutRequest, LogsRequest,
     MoveVolumeProgress, MoveVolumeRequest, NodeImagesReply, NodeImagesRequest, Object, PlanStackRequest,
@@ -438,6 +438,22 @@ impl ControlApi for FakeControl {
     }
 
     async fn label_file(&self, _: Request<LabelFileRequest>) -> Reply<WriteResponse> {
+        Err(Status::unimplemented("not supported by the fake controller"))
+    }
+
+    async fn list_access(&self, _: Request<v1::ListAccessRequest>) -> Reply<v1::ListAccessResponse> {
+        Err(Status::unimplemented("not supported by the fake controller"))
+    }
+
+    async fn store_access(&self, _: Request<v1::StoreAccessRequest>) -> Reply<WriteResponse> {
+        Err(Status::unimplemented("not supported by the fake controller"))
+    }
+
+    async fn remove_access(&self, _: Request<v1::RemoveAccessRequest>) -> Reply<WriteResponse> {
+        Err(Status::unimplemented("not supported by the fake controller"))
+    }
+
+    async fn get_rights(&self, _: Request<v1::GetRightsRequest>) -> Reply<v1::GetRightsResponse> {
         Err(Status::unimplemented("not supported by the fake controller"))
     }
 }
