@@ -16,7 +16,7 @@ mod queue;
 
 pub(crate) use api::AuditService;
 pub(crate) use commands::describe_command;
-pub(crate) use commit::commit_queued;
+pub(crate) use commit::{commit_before_stop, commit_queued};
 pub(crate) use interactions::{describe_interaction, describe_node_images, describe_volume_job};
 pub(crate) use queue::AuditQueue;
 

@@ -85,7 +85,7 @@ impl<S: LocalServices> Service<http::Request<Body>> for Gate<S> {
         let (core, forwarder) = (self.core.clone(), self.forwarder.clone());
         Box::pin(async move {
             let rule = find_access_rule(request.uri().path());
-            let (caller, actor) = match admit(&core, &mut request, rule.callers).await {
+            let (caller, actor) = match admit(&core, &mut request, rule).await {
                 Ok(admitted) => admitted,
                 Err(status) => return Ok(status.into_http()),
             };
@@ -101,11 +101,18 @@ impl<S: LocalServices> Service<http::Request<Body>> for Gate<S> {
             // The controller that a client calls records its refusal. Handlers for callers without a certificate do it themselves.
             let origin = (!caller.is_forwarded() && rule.callers != Callers::Everybody)
                 .then(|| (caller.clone(), actor.clone(), request.uri().clone()));
+            let certificate =
+                caller.identity().filter(|_| matches!(rule.callers, Callers::Certificates(_))).cloned();
+            let check_again = || match (&check, &certificate) {
+                (Some(check), _) => check.check(),
+                (None, Some(identity)) => check_not_revoked(&core.published.state(), identity),
+                (None, None) => Ok(()),
+            };
             request.extensions_mut().insert(caller);
             actor.map(|actor| request.extensions_mut().insert(actor));
             let response = match rule.handler {
                 Handler::ThisController => services.call(request).await?,
-                Handler::Leader => forwarder.forward(services, request).await,
+                Handler::Leader => forwarder.forward(services, request, check_again).await,
                 // Unlike a single request, a stream cannot be repeated after a change of the leader.
                 Handler::LeaderStream => forwarder.forward_stream(services, request).await,
             };
@@ -126,10 +133,16 @@ impl<S: LocalServices> Service<http::Request<Body>> for Gate<S> {
 async fn admit(
     core: &Core,
     request: &mut http::Request<Body>,
-    callers: Callers,
+    rule: AccessRule,
 ) -> Result<(Caller, Option<Actor>), Status> {
     let caller = Caller::identify(request, |id| core.published.state().controller(id).is_some())?;
-    let admitted = match callers {
+    if rule == (AccessRule { callers: Callers::Admins, handler: Handler::ThisController })
+        && caller.identity().is_some()
+    {
+        // These calls hand out keys. A controller that has just started may not have applied the caller's revocation yet.
+        Box::pin(core.read_latest()).await?;
+    }
+    let admitted = match rule.callers {
         Callers::Everybody => Ok(None),
         Callers::Certificates(roles) => caller
             .require(roles)

@@ -241,7 +241,9 @@ fn check_member(state: &State, leaf: &Leaf) -> Result<(), Status> {
         Role::Agent => identity.id.parse().is_ok_and(|id: NodeId| state.node(id).is_some()),
         Role::Controller => identity.id.parse().is_ok_and(|id: ControllerId| state.controller(id).is_some()),
         // The gate has refused those that are revoked.
-        Role::Registry | Role::Admin => true,
+        Role::Registry => true,
+        // This identity has no certificate and cannot be revoked, so a forged one must end with its authority.
+        Role::Admin => identity.id != crate::engine::ADMIN_ID,
         Role::User => false,
     };
     if is_member {

@@ -22,11 +22,15 @@ use std::{
 
 use tonic::Status;
 
-use crate::{audit, clock, core::Core, keys::authority::load_authority};
+use crate::{
+    audit, clock,
+    core::Core,
+    keys::{authority::load_authority, holders::record_new_authority},
+};
 use wharf_cluster::{
     access::Rights,
     ids::Timestamp,
-    model::{Account, AccountKind},
+    model::{Account, AccountKind, HolderRole},
     state::State,
 };
 use wharf_identity::{Identity, Role, hash_request_key};
@@ -98,6 +102,10 @@ async fn exchange_proof(
         .account(&id)
         .ok_or_else(|| Status::aborted("the account has just been changed; log in again"))?;
     let RenewResponse { cert_pem, ca_pem, .. } = sign_certificate(core, &state, account, &request.csr_pem)?;
+    // Clients of providers never renew or confirm their certificates. They log in again.
+    if let Some(rotation) = state.rotation().filter(|_| account.kind == AccountKind::Login) {
+        record_new_authority(core, HolderRole::User, &id, &rotation.authority.hash).await?;
+    }
     Ok(AuthenticateResponse {
         cert_pem,
         ca_pem,

@@ -56,13 +56,14 @@ install_docker_clients() {
 # Provider of OpenID Connect for the tests of logins.
 login_provider=$root_dir/target/login-provider
 
-# Installs oidc-provider-mock from PyPI. Later versions need a newer Python than that of Debian 12.
+# Installs oidc-provider-mock from PyPI. Later versions need a newer Python than that of Debian 12, and this one fails with
+# authlib 1.10.
 install_login_provider() {
     [ ! -e "$login_provider/complete" ] || return 0
     print_step "Installing oidc-provider-mock in $login_provider"
     rm -rf "$login_provider"
     python3 -m venv "$login_provider" && "$login_provider/bin/pip" install -q --disable-pip-version-check --no-compile \
-        oidc-provider-mock==0.3.4 authlib==1.10.0 || die "cannot install oidc-provider-mock; see the messages of pip above"
+        oidc-provider-mock==0.3.4 authlib==1.6.5 || die "cannot install oidc-provider-mock; see the messages of pip above"
     touch "$login_provider/complete"
 }
 

@@ -26,6 +26,8 @@ pub(super) struct SharedImages<'a> {
     images: &'a Images,
     /// `HOST` or `HOST:PORT`.
     registry: &'a str,
+    /// True if an id that the registry has keeps its layers. They can differ, and other stacks may rely on them.
+    pub(super) keeps_ids: bool,
 }
 
 /// Name that a user gave an image, with the digest of the image's manifest.
@@ -33,7 +35,7 @@ type NamedManifest = (ImageName, String);
 
 impl<'a> SharedImages<'a> {
     pub(super) fn new(images: &'a Images, registry: &'a str) -> Self {
-        SharedImages { images, registry }
+        SharedImages { images, registry, keeps_ids: false }
     }
 
     /// Returns the stored credentials for the registry, if there are any.
@@ -180,12 +182,14 @@ impl<'a> SharedImages<'a> {
 
     /// Stores an image of this node in the registry, under its id and these names.
     pub(super) async fn add(&self, image: &Arc<ImageRecord>, names: &[ImageName]) -> ImageResult {
-        let pins = self.images.new_pins();
-        // A pull does not download compressed layers that are unpacked already, but the push needs them.
-        self.images.download_missing_blobs(image, &pins).await?;
         let stored = build_shared_name_from_id(self.registry, &image.config_digest)?;
-        self.images.tag(&image.name, &stored).await?;
-        self.images.push(&stored, &PushOptions::default()).await?;
+        if !self.keeps_ids || self.describe(&stored).await?.is_none() {
+            let pins = self.images.new_pins();
+            // A pull does not download compressed layers that are unpacked already, but the push needs them.
+            self.images.download_missing_blobs(image, &pins).await?;
+            self.images.tag(&image.name, &stored).await?;
+            self.images.push(&stored, &PushOptions::default()).await?;
+        }
         for name in names {
             self.copy(&stored, &build_shared_name(self.registry, name)?).await?;
         }

@@ -29,7 +29,7 @@ pub(crate) struct TransferOptions {
     pub(crate) progress: Arc<dyn Progress>,
 }
 
-/// Effect of a pull on another image that has the name at the cluster's endpoint.
+/// Effect of a pull on the name at the cluster's endpoint, if it refers to another image or to none.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ExistingImage {
     Replace,
@@ -42,6 +42,11 @@ impl<'a> UserImages<'a> {
     /// empty.
     pub(crate) fn new(images: &'a Images, store: &'a str) -> Self {
         UserImages { images, shared: (!store.is_empty()).then(|| SharedImages::new(images, store)) }
+    }
+
+    /// Makes new images leave those with the same id at the cluster's endpoint unchanged.
+    pub(crate) fn keep_ids(&mut self) {
+        self.shared.iter_mut().for_each(|shared| shared.keeps_ids = true);
     }
 
     /// Returns the image with this name or id (a prefix is enough), and with its configuration.
@@ -209,7 +214,7 @@ impl<'a> UserImages<'a> {
         let pulled = self.images.pull(&exact, platform, options).await?;
         // If the id is the same, the cluster already has the image under this name.
         let is_new = previous_id != Some(pulled.config_digest.to_string().as_str());
-        let is_refused = is_new && previous_id.is_some() && existing == ExistingImage::Keep;
+        let is_refused = is_new && existing == ExistingImage::Keep;
         if is_new && !is_refused {
             let names = if name.digest().is_some() { vec![exact] } else { vec![name.clone(), exact] };
             shared.add(&pulled, &names).await?;
@@ -220,7 +225,7 @@ impl<'a> UserImages<'a> {
         }
         if is_refused {
             let message = format!(
-                "you may not replace the cluster's image {}: its name belongs to another stack, or the new image is for another \
+                "you may not add or replace the cluster's image {}: its name belongs to another stack, or the new image is for another \
                  platform; ask an admin to pull it",
                 name.familiar()
             );

@@ -33,7 +33,11 @@ pub(super) async fn run(
     // `store` names the registry with the images of the whole cluster. It is empty for the images of this node.
     let ImageAction { what, store } = action;
     let what = what.ok_or_else(|| refusal(Code::InvalidArgument, "the request contains no action"))?;
-    let action = Action { builder, images: UserImages::new(builder.images(), &store), limits, sender };
+    let mut images = UserImages::new(builder.images(), &store);
+    if limits.apply() {
+        images.keep_ids();
+    }
+    let action = Action { builder, images, limits, sender };
     match action.run(what, client).await {
         Ok(()) => Ok(Ended::default()),
         Err(error) => Err(refusal(error.code, error.message)),

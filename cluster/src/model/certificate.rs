@@ -54,6 +54,8 @@ pub struct NewAuthority {
     pub ca_key: String,
     /// Hash of the certificate, as in tokens.
     pub hash: String,
+    /// Hash of the authority that it replaces.
+    pub replaced_hash: String,
 }
 
 impl fmt::Debug for NewAuthority {

@@ -49,6 +49,9 @@ pub struct ClusterInfo {
     /// Running rotation of the authority. (Since feature level 5.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub rotation: Option<Box<Rotation>>,
+    /// Hash of the first authority, once it was replaced. Docker's API derives the cluster's id from it. (Since feature level 5.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub first_authority: String,
 }
 
 impl std::fmt::Debug for ClusterInfo {

@@ -99,6 +99,9 @@ impl State {
     pub(super) fn finish_rotation(&mut self) {
         let Some(info) = &mut self.cluster else { return };
         let Some(rotation) = info.rotation.take() else { return };
+        if info.first_authority.is_empty() {
+            info.first_authority = rotation.authority.replaced_hash;
+        }
         (info.ca_cert, info.ca_key) = (rotation.authority.ca_cert, rotation.authority.ca_key);
         let holders = std::mem::take(&mut self.holders);
         for holder in

@@ -60,12 +60,23 @@ async fn commit_once(core: &Core, command: Command) -> Result<(), Status> {
 pub(crate) async fn commit_queued(core: Arc<Core>) {
     loop {
         core.audit.added.notified().await;
-        for command in core.audit.take_commands() {
-            if let Err(status) = commit(&core, command.clone()).await {
-                tracing::debug!(reason = status.message(), "cannot write the audit log; retrying");
-                core.audit.put_back(command);
-            }
-        }
+        empty_queue(&core).await;
         sleep(QUEUE_INTERVAL).await;
+    }
+}
+
+/// Commits the queue before the controller stops, unless that takes long.
+pub(crate) async fn commit_before_stop(core: &Core) {
+    if timeout(QUEUE_INTERVAL, empty_queue(core)).await.is_err() {
+        tracing::warn!("cannot write the last entries of the audit log");
+    }
+}
+
+async fn empty_queue(core: &Core) {
+    for command in core.audit.take_commands() {
+        if let Err(status) = commit(core, command.clone()).await {
+            tracing::debug!(reason = status.message(), "cannot write the audit log; retrying");
+            core.audit.put_back(command);
+        }
     }
 }

@@ -11,10 +11,12 @@ use wharf_cluster::{
     model::{AuditEntry, AuditResult, HolderRole},
 };
 
-/// Largest number of different entries of one caller in the queue. All callers without a name count as one.
+/// Largest number of different failures of one caller in the queue. All callers without a name count as one.
 const MAX_ENTRIES_OF_CALLER: usize = 16;
 /// Number of entries above which all further ones are only counted.
 const MAX_ENTRIES: usize = 2048;
+/// Largest number of entries in a command. Even the longest entries then fit into Raft's log.
+const ENTRIES_OF_COMMAND: usize = 128;
 
 /// What this controller has observed and not committed yet.
 #[derive(Default)]
@@ -43,8 +45,9 @@ impl Waiting {
             own.find(|position| AuditEntry { repeated: 0, ..waiting.entries[*position].clone() } == *entry)
         };
         let is_full = self.entries.len() >= MAX_ENTRIES;
-        let has_no_place =
-            self.positions.get(&entry.user).is_some_and(|own| own.len() >= MAX_ENTRIES_OF_CALLER);
+        // A caller must not be able to hide a success behind its own refusals.
+        let has_no_place = !entry.result.is_success()
+            && self.positions.get(&entry.user).is_some_and(|own| own.len() >= MAX_ENTRIES_OF_CALLER);
         if (is_full || has_no_place) && find(self, &entry).is_none() {
             let user = if is_full { String::new() } else { entry.user };
             let result = if entry.result.is_success() { AuditResult::Done } else { AuditResult::Refused };
@@ -85,7 +88,10 @@ impl AuditQueue {
             address,
             authority: None,
         });
-        (!entries.is_empty()).then_some(Command::RecordAudit { entries }).into_iter().chain(uses).collect()
+        let records = entries
+            .chunks(ENTRIES_OF_COMMAND)
+            .map(|entries| Command::RecordAudit { entries: entries.to_vec() });
+        records.chain(uses).collect()
     }
 
     /// Takes back a command that could not be committed.
@@ -123,5 +129,21 @@ mod tests {
         assert_eq!(entries.iter().map(|entry| entry.repeated + 1).sum::<u32>(), 10_001);
         assert_eq!(entries.last(), Some(&refusal("alice", String::new())));
         assert!(queue.take_commands().is_empty());
+    }
+
+    #[test]
+    fn successes_keep_their_details_and_large_queues_are_split() {
+        let queue = AuditQueue::default();
+        for number in 0..300 {
+            let result = if number < 100 { AuditResult::Refused } else { AuditResult::Done };
+            queue.add(AuditEntry { result, ..crate::audit::describe("join", number.to_string()) });
+        }
+        let commands = queue.take_commands();
+        let [Command::RecordAudit { entries: first }, Command::RecordAudit { entries: second }] =
+            &commands[..]
+        else {
+            panic!("{} commands", commands.len())
+        };
+        assert_eq!(first.len() + second.len(), MAX_ENTRIES_OF_CALLER + 1 + 200);
     }
 }

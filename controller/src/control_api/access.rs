@@ -98,13 +98,12 @@ pub(super) async fn remove(call: &Call, request: RemoveAccessRequest) -> Result<
 pub(super) async fn get_rights(call: &Call, request: &GetRightsRequest) -> Result<GetRightsResponse, Status> {
     let state = call.read_latest().await?.state;
     let (name, account, rights) = if request.account.is_empty() {
-        let account =
-            call.actor.account.as_ref().and_then(|id| state.account(id)).map(|(_, account)| account);
-        (
-            &*call.actor.name,
-            account,
-            account.map_or_else(|| call.rights().clone(), |account| Rights::of_account(&state, account)),
-        )
+        // A container has an account, too, but can have fewer rights.
+        let own = call.actor.account.as_ref().and_then(|id| state.account(id));
+        let account = own.filter(|(name, _)| **name == call.actor.name).map(|(_, account)| account);
+        let rights =
+            account.map_or_else(|| call.rights().clone(), |account| Rights::of_account(&state, account));
+        (&*call.actor.name, account, rights)
     } else {
         call.rights().check_anywhere(Action::Manage).map_err(refuse)?;
         let Some(AccessValue::Account(account)) =
@@ -115,7 +114,12 @@ pub(super) async fn get_rights(call: &Call, request: &GetRightsRequest) -> Resul
         (&*request.account, Some(account), Rights::of_account(&state, account))
     };
     let admin = rights.is_admin().then(|| rights.to_string());
+    let first_authority = match state.cluster().filter(|info| !info.first_authority.is_empty()) {
+        Some(info) => info.first_authority.clone(),
+        None => crate::keys::authority::load_authority(&state)?.hashes()[0].to_string(),
+    };
     Ok(GetRightsResponse {
+        first_authority,
         name: name.to_owned(),
         roles: rights.grants().iter().map(ToString::to_string).chain(admin).collect(),
         groups: account.iter().flat_map(|account| account.groups.iter().cloned()).collect(),

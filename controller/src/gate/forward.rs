@@ -48,11 +48,13 @@ impl Forwarder {
         }
     }
 
-    /// Has the leader handle a call. `services` handle it if this controller is the leader.
+    /// Has the leader handle a call. `services` handle it if this controller is the leader. `check_caller` runs before each
+    /// attempt, because a caller can hold back its request until long after it has lost its rights.
     pub(super) async fn forward(
         &self,
         services: impl LocalServices,
         request: http::Request<Body>,
+        check_caller: impl Fn() -> Result<(), Status>,
     ) -> http::Response<Body> {
         let (parts, body) = request.into_parts();
         let is_anonymous = parts.extensions.get::<Caller>().is_none_or(|caller| caller.identity().is_none());
@@ -67,6 +69,9 @@ impl Forwarder {
         let mut leadership = self.leadership.clone();
         loop {
             let current = *leadership.borrow_and_update();
+            if let Err(status) = check_caller() {
+                return status.into_http();
+            }
             let body = Body::new(Full::new(body.clone()));
             let response = self
                 .call_leader_once(current, services.clone(), &Call { parts: &parts }, body, &mut leadership)

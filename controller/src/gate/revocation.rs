@@ -73,7 +73,8 @@ impl RightsCheck {
         polled.map(Ok)
     }
 
-    fn check(&self) -> Result<(), Status> {
+    /// Fails if the client has lost rights.
+    pub(super) fn check(&self) -> Result<(), Status> {
         let actor = find_actor(&self.core.published.state(), &self.caller, clock::now())?;
         if actor.rights.includes(&self.rights) {
             return Ok(());

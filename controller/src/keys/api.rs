@@ -6,7 +6,7 @@ use tonic::{Request, Response, Status};
 
 use super::{
     authority::{generate_token_secrets, load_authority},
-    holders::to_holder_role,
+    holders::{record_new_authority, to_holder_role},
 };
 use crate::{
     control_api::Call, core::Core, engine::ADMIN_ID as SOCKET_ADMIN_ID, gate::Caller,
@@ -109,13 +109,14 @@ impl CertificateApi for CertificateService {
         let call = Call::from_request(&self.core, &request)?;
         let failed =
             |error: &dyn std::fmt::Display| Status::internal(format!("cannot create an authority: {error}"));
+        let current = load_authority(&call.published.state())?;
         let created =
-            Authority::create(load_authority(&call.published.state())?.cluster(), SystemTime::now())
-                .map_err(|error| failed(&error))?;
+            Authority::create(current.cluster(), SystemTime::now()).map_err(|error| failed(&error))?;
         let authority = NewAuthority {
             ca_cert: created.certificate_pem().to_owned(),
             ca_key: created.key_pem(),
             hash: created.hash().to_string(),
+            replaced_hash: current.hash().to_string(),
         };
         let tokens = generate_token_secrets().map_err(|error| failed(&error))?;
         write(&call, &request.get_ref().request_id, Command::StartRotation { authority, tokens }).await
@@ -136,20 +137,13 @@ impl CertificateApi for CertificateService {
         let identity = caller
             .identity()
             .ok_or_else(|| Status::unauthenticated("this call needs a certificate of this cluster"))?;
-        let (role, state, authority) =
-            (to_holder_role(identity.role), self.core.published.state(), &request.get_ref().authority);
-        let is_new = state.rotation().is_some_and(|rotation| rotation.authority.hash == *authority);
-        if is_new
-            && state.certificate_holder(role, &identity.id).is_none_or(|holder| !holder.has_new_authority)
-        {
-            let command = Command::RecordCertificate {
-                role,
-                id: identity.id.clone(),
-                address: None,
-                authority: Some(authority.clone()),
-            };
-            self.core.proposer.propose(None, command).await?;
-        }
+        record_new_authority(
+            &self.core,
+            to_holder_role(identity.role),
+            &identity.id,
+            &request.get_ref().authority,
+        )
+        .await?;
         Ok(Response::new(WriteResponse {
             index: self.core.published.view().index,
             ..WriteResponse::default()

@@ -3,7 +3,7 @@
 use tonic::Status;
 
 use crate::{audit, clock, core::Core, engine::ADMIN_ID as SOCKET_ADMIN_ID, gate::Caller};
-use wharf_cluster::{model::HolderRole, state::State};
+use wharf_cluster::{command::Command, model::HolderRole, state::State};
 use wharf_identity::{Identity, Role};
 
 /// Milliseconds after which another use is recorded: from the same address, and from another one.
@@ -51,4 +51,22 @@ pub(crate) fn note_use(core: &Core, caller: &Caller) {
     if !is_recent && audit::is_enabled(&state) {
         core.audit.add_certificate(role, &identity.id, Some(address()));
     }
+}
+
+/// Records that an identity has a certificate of the authority with this hash, if that is the new one of a rotation.
+pub(crate) async fn record_new_authority(
+    core: &Core,
+    role: HolderRole,
+    id: &str,
+    hash: &str,
+) -> Result<(), Status> {
+    let state = core.published.state();
+    let is_new = state.rotation().is_some_and(|rotation| rotation.authority.hash == hash);
+    if is_new && state.certificate_holder(role, id).is_none_or(|holder| !holder.has_new_authority) {
+        let (id, authority) = (id.to_owned(), Some(hash.to_owned()));
+        core.proposer
+            .propose(None, Command::RecordCertificate { role, id, address: None, authority })
+            .await?;
+    }
+    Ok(())
 }

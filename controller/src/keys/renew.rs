@@ -23,7 +23,11 @@ use crate::{
     },
     replica::Change,
 };
-use wharf_cluster::{event::Event, model::HolderRole, state::State};
+use wharf_cluster::{
+    event::Event,
+    model::{AuditEntry, HolderRole},
+    state::State,
+};
 use wharf_identity::{
     AuthorityError, CaHash, ClientContext, Credentials, CredentialsCell, CredentialsError, Dialer,
     IdentityDirectory, KeyAndRequest, KeyError, Leaf, StoreError, spawn_renewal,
@@ -161,6 +165,8 @@ fn update_admin_context(
         let name = stored.map_or_else(|| CONTEXT_NAME.to_owned(), |context| context.name);
         ClientContext::new(name, list_controller_addresses(core), &credentials).save(path)?;
         tracing::info!(path = %path.display(), admin = id, "wrote the admin's context");
+        let entry = audit::describe("certificate.issue", credentials.identity().to_string());
+        audit::record_later(core, AuditEntry { user: own.identity().to_string(), ..entry });
     }
     if audit::is_enabled(&state) && state.certificate_holder(HolderRole::Admin, id).is_none() {
         core.audit.add_certificate(HolderRole::Admin, id, None);

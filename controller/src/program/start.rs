@@ -247,6 +247,7 @@ impl Controller {
     /// # Errors
     /// When the replica failed.
     pub async fn stop(self) -> Result<(), ControllerError> {
+        crate::audit::commit_before_stop(&self.core).await;
         self.transfer_leadership().await;
         self.stop_without_transfer().await
     }

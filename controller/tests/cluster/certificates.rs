@@ -1,6 +1,12 @@
 //! Revocation of certificates, and rotation of the certificate authority.
 
-use tonic::{Code, transport::Channel};
+use bytes::Bytes;
+use http_body::Frame;
+use http_body_util::StreamBody;
+use prost::Message;
+use tokio::{sync::oneshot, task::JoinHandle};
+use tonic::{Code, body::Body, transport::Channel};
+use tower::ServiceExt;
 
 use crate::{
     audit::{connect_admin, wait_for_audit},
@@ -38,6 +44,20 @@ async fn join_registry(cluster: &Cluster, token: &str, directory: &str) -> Resul
     };
     let directory = IdentityDirectory::new(cluster.directory().join(directory));
     Ok(join(&cluster.addresses(), &token.parse().unwrap(), details, &directory).await?.credentials)
+}
+
+/// Begins a call that rotates the join token of registries. Its request follows when the sender is used.
+fn begin_token_rotation(channel: Channel) -> (oneshot::Sender<()>, JoinHandle<()>) {
+    let (sender, signal) = oneshot::channel();
+    let message =
+        v1::RotateTokenRequest { request_id: new_request_id(), role: "registry".to_owned(), ttl: 0 };
+    let frame = [&[0, 0, 0, 0][..], &message.encode_length_delimited_to_vec()].concat();
+    let body = futures::stream::once(async { signal.await.map(|()| Frame::data(Bytes::from(frame))) });
+    let request = http::Request::post("/wharf.v1.ControlApi/RotateToken")
+        .header("content-type", "application/grpc")
+        .body(Body::new(StreamBody::new(body)))
+        .unwrap();
+    (sender, tokio::spawn(async { drop(channel.oneshot(request).await.unwrap()) }))
 }
 
 /// Waits until the `admin.json` of a controller is as expected.
@@ -100,8 +120,17 @@ async fn a_revoked_identity_loses_its_streams_and_renewals() {
         revoke("admin", &cluster.context().credentials().unwrap().identity().id).await,
         Err(Code::FailedPrecondition)
     );
+    // This call begins before the revocation, and its request arrives afterwards.
+    let at_leader = connect_as(&cluster, cluster.leader().await, &leaked).await;
+    let (send_request, held_call) = begin_token_rotation(at_leader.clone());
+    for _ in 0..3 {
+        list_controllers(&mut ControlApiClient::new(at_leader.clone())).await.unwrap();
+    }
     revoke("admin", &leaked.identity().id).await.unwrap();
     revoke("registry", "r1").await.unwrap();
+    send_request.send(()).unwrap();
+    held_call.await.unwrap();
+    assert_eq!(cluster.token("registry").await, token);
 
     let end = loop {
         if let Err(status) = watch.message().await.map(Option::unwrap) {

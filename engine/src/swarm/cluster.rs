@@ -4,7 +4,10 @@ use std::sync::Arc;
 
 use http::{Method, StatusCode};
 use serde_json::json;
-use wharf_proto::v1::{GetRequest, Kind, RotateTokenRequest, ShowTokenRequest, object::Object};
+use wharf_proto::v1::{
+    GetRequest, GetRightsRequest, GetRightsResponse, Kind, RotateTokenRequest, ShowTokenRequest,
+    object::Object,
+};
 
 use super::{check_version, settings_version};
 use crate::{
@@ -42,17 +45,18 @@ pub(super) fn refuse_on_worker(segments: &[&str]) -> ApiError {
     }
 }
 
-/// Returns the id of the cluster, derived from its certificate authority.
+/// Returns the id of the cluster, derived from its first certificate authority.
 pub(crate) async fn cluster_id(engine: &Engine) -> Result<String, ApiError> {
-    let [token, _] = read_tokens(engine).await?;
-    Ok(id_of_cluster(&token))
+    Ok(id_of_cluster(&read_rights(engine).await?))
 }
 
-fn id_of_cluster(token: &str) -> String {
-    // Form of a token: wharf-ROLE-AUTHORITY-SECRET-CHECKSUM
-    let authority = token.split('-').nth(2).unwrap_or_default();
+async fn read_rights(engine: &Engine) -> Result<GetRightsResponse, ApiError> {
+    Ok(engine.api().get_rights(GetRightsRequest::default()).await?.into_inner())
+}
+
+fn id_of_cluster(rights: &GetRightsResponse) -> String {
     // The creation time is not needed, because each cluster has its own authority.
-    ids::object_id("cluster", authority, 0)
+    ids::object_id("cluster", &rights.first_authority, 0)
 }
 
 fn already_joined() -> ApiError {
@@ -63,13 +67,7 @@ fn already_joined() -> ApiError {
 async fn read_tokens(engine: &Engine) -> Result<[String; 2], ApiError> {
     let show = |(role, _): (&str, &str)| {
         let (mut api, request) = (engine.api(), ShowTokenRequest { role: role.to_owned() });
-        async move {
-            match api.show_token(request).await {
-                // Only admins get the tokens. Tools such as Portainer need the rest of the description.
-                Err(status) if status.code() == tonic::Code::PermissionDenied => Ok(String::new()),
-                result => result.map(|response| response.into_inner().token),
-            }
-        }
+        async move { api.show_token(request).await.map(|response| response.into_inner().token) }
     };
     let [worker, manager] = TOKENS.map(show);
     let (worker, manager) = tokio::try_join!(worker, manager)?;
@@ -77,7 +75,10 @@ async fn read_tokens(engine: &Engine) -> Result<[String; 2], ApiError> {
 }
 
 async fn inspect(engine: &Arc<Engine>) -> Reply {
-    let tokens = read_tokens(engine).await?;
+    let rights = read_rights(engine).await?;
+    // Only admins get the tokens. Tools such as Portainer need the rest of the description.
+    let is_admin = rights.roles.iter().any(|role| role == "admin");
+    let tokens = if is_admin { read_tokens(engine).await? } else { Default::default() };
     let controllers =
         engine.get(GetRequest { kind: Kind::Controller.into(), ..GetRequest::default() }).await?;
     let joined = controllers.iter().filter_map(|object| match object {
@@ -85,7 +86,7 @@ async fn inspect(engine: &Arc<Engine>) -> Reply {
         _ => None,
     });
     let created = times::rfc3339(joined.min().unwrap_or(0));
-    let (version, id) = (settings_version(&tokens), id_of_cluster(&tokens[0]));
+    let (version, id) = (settings_version(&tokens), id_of_cluster(&rights));
     let [worker, manager] = tokens;
     // Wharf has none of these settings. Clients need the fields.
     let spec = json!({
@@ -141,12 +142,5 @@ mod tests {
         assert!(refused(&["services"]).message.starts_with("This node is not a swarm manager."));
         assert!(refused(&["swarm", "init"]).message.starts_with("This node is already part of a swarm."));
         assert_eq!(refused(&["nodes", "a1"]).status, StatusCode::SERVICE_UNAVAILABLE);
-    }
-
-    #[test]
-    fn the_id_of_the_cluster_contains_no_secret() {
-        let id = id_of_cluster("wharf-agent-00ff-secret-11");
-        assert_eq!(id, id_of_cluster("wharf-controller-00ff-other-22"));
-        assert_ne!(id, id_of_cluster("wharf-agent-00fe-secret-11"));
     }
 }

@@ -146,7 +146,9 @@ impl ServerCertVerifier for ServerVerifier {
             Err(Error::InvalidCertificate(
                 CertificateError::UnknownIssuer | CertificateError::BadSignature,
             )) => verify(&first, &self.roots),
-            result => result,
+            // The error can also be about a certificate in the chain that the system's roots do not need.
+            Err(error) => verify(&first, &self.roots).or(Err(error)),
+            Ok(verified) => Ok(verified),
         }
     }
 

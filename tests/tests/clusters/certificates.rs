@@ -13,6 +13,9 @@ fn the_authority_is_replaced_while_containers_run_and_shells_are_recorded() {
     let pid = cluster.run_ok(&["exec", task, "readlink", "/proc/1/ns/pid"]);
 
     let docker = cluster.docker();
+    let read_cluster_id = ["info", "-f", "{{.Swarm.Cluster.ID}}"];
+    let cluster_id = docker.run_ok(&read_cluster_id);
+    assert!(cluster_id.len() > 20, "{cluster_id}");
     cluster.run_ok(&["certificate", "rotate-authority", "--yes"]);
     wait_until(
         "all have the new authority",
@@ -24,7 +27,8 @@ fn the_authority_is_replaced_while_containers_run_and_shells_are_recorded() {
     docker.run_ok(&["ps"]);
     let docker = cluster.docker();
     cluster.run_ok(&["certificate", "finish-rotation"]);
-    docker.run_ok(&["ps"]);
+    // Portainer finds its stacks by this id.
+    assert_eq!(docker.run_ok(&read_cluster_id), cluster_id);
     let certificates = |cluster: &Cluster, member: &str| {
         let authorities = std::fs::read_to_string(cluster.path(&format!("{member}/identity/ca.pem")))
             .expect("a member has authorities");

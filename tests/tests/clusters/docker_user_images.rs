@@ -43,7 +43,7 @@ fn refuse(output: Output, reason: &str) {
 fn a_user_writes_only_the_images_of_the_own_stacks() {
     let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
     let registry = cluster.registry_address();
-    cluster.run_ok(&["registry", "set", &registry, "--cache"]);
+    cluster.run_ok(&["registry", "set", &registry, "--cache", "--default"]);
     let base = import_busybox(&cluster, "1");
     let file = cluster.path("ann.json");
     cluster.run_ok(&["user", "add", "ann", "--role", "deploy:shop", "--context-file", &file]);

@@ -63,12 +63,12 @@ fn find_action_needs<'a>(action: &'a image_action::What, store: &'a str) -> Need
     let store_all = |names: &'a [String]| names.iter().map(|name| ImageWrite::Store(name));
     let writes = match action {
         Find(_) | Check(_) => return Needs { action: Action::Read, store: None, writes: Vec::new() },
-        Inspect(_) | List(_) | Save(_) | Pull(_) => {
+        Inspect(_) | List(_) | Save(_) => {
             return Needs { action: Action::Read, store: Some(store), writes: Vec::new() };
         }
         PruneBuilds(_) => return Needs { action: Action::Manage, store: None, writes: Vec::new() },
-        // The images get no names. The client has to request them.
-        Load(_) => Vec::new(),
+        // Loaded images get no names until the client requests them. For a pull, the node gets limits.
+        Load(_) | Pull(_) => Vec::new(),
         Tag(request) => vec![ImageWrite::Store(&request.name)],
         Remove(request) => store_all(&request.images).collect(),
         Push(request) => vec![ImageWrite::Push(&request.name)],
@@ -211,7 +211,7 @@ mod tests {
             }
         }
         let pull = |store| in_store(store, Image::Pull(PullImage::default()));
-        assert!(allows("view:shop", &pull(STORE)));
+        assert!(allows("deploy:shop", &pull(STORE)) && !allows("operate:*", &pull(STORE)));
         assert!(!allows("deploy:*", &in_store("", Image::PruneBuilds(PruneBuilds {}))));
         for store in ["", "other.test"] {
             for what in list_writes("own:5000/shop/web", store).into_iter().chain([pull(store)]) {

@@ -133,7 +133,12 @@ mod tests {
                 expected_version: 0,
             },
             Command::StartRotation {
-                authority: NewAuthority { ca_cert: String::new(), ca_key: secret(), hash: String::new() },
+                authority: NewAuthority {
+                    ca_cert: String::new(),
+                    ca_key: secret(),
+                    hash: String::new(),
+                    replaced_hash: String::new(),
+                },
                 tokens: [(JoinRole::Agent, secret())].into(),
             },
             Command::SetAuditServer {

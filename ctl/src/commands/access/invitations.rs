@@ -114,6 +114,16 @@ pub(super) async fn store_with_secret(
 /// Returns the URL with which others reach this cluster: through the addresses of this context, or those of the controllers.
 pub(super) async fn find_url(client: &Client) -> Result<ClusterUrl> {
     let controllers = into_controllers(client.get(&list_request(Kind::Controller)).await?);
+    // During a rotation, the URL needs the hash of the new authority.
+    if client.credentials.is_outdated() {
+        client.renew_certificate().await?;
+    }
+    if client.credentials.is_outdated() {
+        let context = &client.context;
+        return Err(Failure::failed(format!(
+            "the cluster has a new authority, which context {context} lacks; run: wharf auth login --context {context}"
+        )));
+    }
     let advertised: Vec<String> = controllers
         .into_iter()
         .map(|controller| controller.address)

@@ -18,7 +18,7 @@ use std::{
     path::Path,
 };
 use wharf_identity::{
-    AccessTextError, AccessToken, CaHash, ClientContext, ClusterUrl, LoggedIn, LoginClient, OneTimeCode, Role,
+    AccessTextError, AccessToken, ClientContext, ClusterUrl, LoggedIn, LoginClient, OneTimeCode, Role,
 };
 use wharf_proto::v1::authenticate_request::Proof;
 
@@ -44,10 +44,10 @@ pub(super) async fn log_in(options: GlobalOptions<'_>, args: AuthLogin) -> Resul
     let name = args.name.clone().or(repeated.clone()).or(options.context.map(str::to_owned));
     // These checks come first, because a code works only once.
     if let Some(name) = name.as_deref()
-        && !can_save(&contexts, name, cluster.ca_hash)?
+        && !can_save(&contexts, name, None)?
     {
         return Err(Failure::conflict(format!(
-            "context {name} belongs to another cluster or to an admin; choose a name with --as"
+            "context {name} belongs to an admin; choose a name with --as"
         )));
     }
     contexts.update_settings(|_| ())?;
@@ -61,8 +61,9 @@ pub(super) async fn log_in(options: GlobalOptions<'_>, args: AuthLogin) -> Resul
     };
     let logged_in = client.authenticate(proof.clone()).await?;
     let name = match name {
-        Some(name) => name,
-        None => choose_name(&contexts, &logged_in)?,
+        Some(name) if can_save(&contexts, &name, Some(&logged_in))? => name,
+        // The context is that of another cluster. Only the login tells, because authorities change, and its code is used now.
+        _ => choose_name(&contexts, &logged_in)?,
     };
     save(&contexts, &ClientContext::new(&name, list_addresses(&client, &logged_in), &logged_in.credentials))?;
     let account = logged_in.credentials.identity().id.clone();
@@ -173,18 +174,20 @@ async fn fetch_identity_token(
     }
 }
 
-/// Returns whether a login to a cluster may use this name: it is free, or belongs to a user's context for the same cluster.
-fn can_save(contexts: &Contexts, name: &str, cluster: CaHash) -> Result<bool> {
-    let known = || contexts.load(name).ok()?.credentials().ok();
+/// Returns whether a login may use this name: it is free, or belongs to a user's context for the cluster of the login.
+fn can_save(contexts: &Contexts, name: &str, logged_in: Option<&LoggedIn>) -> Result<bool> {
+    let known = || Some(contexts.load(name).ok()?.credentials().ok()?.identity().clone());
+    let cluster = logged_in.map(|logged_in| &logged_in.credentials.identity().cluster);
     Ok(!contexts.contains(name)?
-        || known().is_some_and(|known| known.identity().role == Role::User && known.ca_hash() == cluster))
+        || known()
+            .is_some_and(|known| known.role == Role::User && cluster.is_none_or(|id| *id == known.cluster)))
 }
 
 /// Returns the account's name, with a number if another context has it.
 fn choose_name(contexts: &Contexts, logged_in: &LoggedIn) -> Result<String> {
     let base = name_context(&logged_in.account);
     let (mut name, mut number) = (base.clone(), 1);
-    while !can_save(contexts, &name, logged_in.credentials.ca_hash())? {
+    while !can_save(contexts, &name, Some(logged_in))? {
         number += 1;
         name = format!("{base}-{number}");
     }
