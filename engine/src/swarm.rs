@@ -3,7 +3,7 @@
 //!
 //! * `services`, `tasks`, `nodes`, `files` (secrets and configs), `logs`, `cluster` (the swarm itself): routes
 //! * `schema`: services in the format of the API; `describe`: converts Wharf's specs to it; `change`: applies requests
-//!   to Wharf's specs; `posted`: keeps what clients wrote
+//!   to Wharf's specs; `posted`: keeps what clients wrote; `old_clients`: keeps what they do not know
 //! * `references`, `names`, `images`: objects that services name; `removals`: waits until removed services release them
 
 mod change;
@@ -14,6 +14,7 @@ mod images;
 mod logs;
 mod names;
 mod nodes;
+mod old_clients;
 mod posted;
 mod references;
 mod removals;

@@ -22,6 +22,7 @@ use crate::{
         change::{self, Context},
         check_version, describe, images,
         names::{full_name, service_name},
+        old_clients::keep_newer_settings,
         references::{FileNames, References},
         schema::{ContainerSpec, ServiceSpec},
     },
@@ -88,6 +89,9 @@ async fn convert(
     }
     let mut spec = service.map_or_else(change::new_spec, |service| service.spec.clone().unwrap_or_default());
     let shown = describe::restore_spec(name, &spec, &references);
+    if service.is_some() {
+        keep_newer_settings(call.version, &shown, &mut posted)?;
+    }
     let (before, after) = (container_spec(&shown), container_spec(&posted));
     let mut warnings = Vec::new();
     let mut context = Context { references: &references, socket: &engine.socket, image: String::new() };

@@ -1,0 +1,95 @@
+//! Keeps the settings that a client is too old to know. Clients change a service by sending back the spec that they have parsed, so
+//! `docker service scale` would otherwise remove these settings, and replace all tasks.
+
+use serde_json::Value;
+
+use super::schema::ServiceSpec;
+use crate::{error::ApiError, version::ApiVersion};
+
+/// Settings of a task, each with the version of the API that added it, the path of its object, and its key.
+const TASK_SETTINGS: [(u16, &str, &str); 10] = [
+    (40, "/ContainerSpec", "Sysctls"),
+    (40, "/Placement", "MaxReplicas"),
+    (41, "/ContainerSpec", "CapabilityAdd"),
+    (41, "/ContainerSpec", "CapabilityDrop"),
+    (41, "/ContainerSpec", "Ulimits"),
+    (41, "/Resources/Limits", "Pids"),
+    (44, "/ContainerSpec/Privileges", "Seccomp"),
+    (44, "/ContainerSpec/Privileges", "NoNewPrivileges"),
+    (44, "/ContainerSpec/Healthcheck", "StartInterval"),
+    (46, "/ContainerSpec", "OomScoreAdj"),
+];
+/// The same for a mount.
+const MOUNT_SETTINGS: [(u16, &str, &str); 6] = [
+    (40, "/BindOptions", "NonRecursive"),
+    (42, "/BindOptions", "CreateMountpoint"),
+    (44, "/BindOptions", "ReadOnlyNonRecursive"),
+    (44, "/BindOptions", "ReadOnlyForceRecursive"),
+    (45, "/VolumeOptions", "Subpath"),
+    (46, "/TmpfsOptions", "Options"),
+];
+const MOUNTS: &str = "/ContainerSpec/Mounts";
+
+/// Adds to a posted spec those settings of the shown one that it lacks and that are newer than the client.
+pub(super) fn keep_newer_settings(
+    version: ApiVersion,
+    shown: &ServiceSpec,
+    posted: &mut ServiceSpec,
+) -> Result<(), ApiError> {
+    let failed = |error: serde_json::Error| ApiError::internal(format!("cannot convert a service: {error}"));
+    let before = serde_json::to_value(&shown.task_template).map_err(failed)?;
+    let mut after = serde_json::to_value(&posted.task_template).map_err(failed)?;
+    let mut is_changed = copy_settings(version, &TASK_SETTINGS, &before, &mut after);
+    let known = before.pointer(MOUNTS).and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
+    for mount in after.pointer_mut(MOUNTS).and_then(Value::as_array_mut).into_iter().flatten() {
+        let is_same = |old: &&Value| ["Type", "Source", "Target"].iter().all(|key| old[key] == mount[key]);
+        if let Some(old) = known.iter().find(is_same) {
+            is_changed |= copy_settings(version, &MOUNT_SETTINGS, old, mount);
+        }
+    }
+    if is_changed {
+        posted.task_template = serde_json::from_value(after).map_err(failed)?;
+    }
+    Ok(())
+}
+
+/// Returns whether it has copied one. A missing object stays missing, because the client has removed it.
+fn copy_settings(version: ApiVersion, settings: &[(u16, &str, &str)], from: &Value, to: &mut Value) -> bool {
+    let is_set = |value: &&Value| !value.is_null() && **value != false && **value != 0;
+    let mut is_changed = false;
+    for (_, path, key) in settings.iter().filter(|(since, ..)| version < ApiVersion(*since)) {
+        if let Some(value) = from.pointer(path).and_then(|object| object.get(key)).filter(is_set)
+            && let Some(object) = to.pointer_mut(path).and_then(Value::as_object_mut)
+            && object.get(*key).filter(is_set).is_none()
+        {
+            object.insert((*key).to_owned(), value.clone());
+            is_changed = true;
+        }
+    }
+    is_changed
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn only_a_client_that_knows_a_setting_removes_it() {
+        let parse = |container: Value| -> ServiceSpec {
+            serde_json::from_value(json!({ "TaskTemplate": { "ContainerSpec": container } })).unwrap()
+        };
+        let mount = |options: Value| json!([{ "Type": "volume", "Source": "data", "Target": "/d", "VolumeOptions": options }]);
+        let shown = parse(json!({
+            "Privileges": { "NoNewPrivileges": true, "Seccomp": { "Mode": "unconfined" } },
+            "OomScoreAdj": 5,
+            "Mounts": mount(json!({ "Subpath": "a" })),
+        }));
+        let parsed = parse(json!({ "Privileges": {}, "Mounts": mount(json!({})) }));
+        for (version, expected) in [(41, &shown), (46, &parsed)] {
+            let mut posted = parsed.clone();
+            keep_newer_settings(ApiVersion(version), &shown, &mut posted).unwrap();
+            assert_eq!(&posted, expected);
+        }
+    }
+}
