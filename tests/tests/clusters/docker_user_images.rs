@@ -73,6 +73,7 @@ fn use_docker(ann: &Ann<'_>, shop: &str) {
     let printed =
         succeed(ann.docker(&format!("compose --project-directory {shop} up --build --no-log-prefix")));
     assert!(printed.contains("built"), "{printed}");
+    succeed(ann.docker(&format!("compose --project-directory {shop} down")));
     refuse(ann.docker(&format!("build -t blog-web {shop}")), "you may not write blog-web");
     refuse(ann.docker("tag shop-web base"), "push:base");
 
@@ -93,7 +94,7 @@ fn use_docker(ann: &Ann<'_>, shop: &str) {
 }
 
 fn use_wharf(ann: &Ann<'_>, shop: &str, base: &str) {
-    succeed(ann.wharf(&format!("apply --build -f {shop}/stack.yaml")));
+    succeed(ann.wharf(&format!("apply --yes --build -f {shop}/stack.yaml")));
     refuse(ann.wharf(&format!("build -t blog/web {shop}")), "deploy:blog");
     refuse(ann.wharf(&format!("build -t shop/web --cache-to blog/cache {shop}")), "deploy:blog");
     // A build that is not pushed must not replace the node's copy of an image either.

@@ -14,7 +14,8 @@ fn send(cluster: &Cluster, caller: &str, method: &str, path: &str, body: &Value)
     let (file, host) =
         (cluster.path(&format!("{caller}.pem")), cluster.controller_addresses()[0].replace(":7400", ":2376"));
     let mut command = cluster.client_host().command("curl");
-    command.args(["-sSiN", "--noproxy", "*", "--max-time", "120", "--cacert", &cluster.path("ca.pem")]);
+    // Unlike `-i`, `-D-` prints the headers of a stream before its first data.
+    command.args(["-sSND-", "--noproxy", "*", "--max-time", "60", "--cacert", &cluster.path("ca.pem")]);
     command.args(if method == "HEAD" { ["-I", "-s"] } else { ["-X", method] });
     if caller != "stranger" {
         command.args(["--cert", &file]);

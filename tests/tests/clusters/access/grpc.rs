@@ -316,7 +316,7 @@ fn call_without_certificate(address: &str, name: &str, frame: &str) -> Status {
     ];
     let output = std::process::Command::new("curl").args(args).output().unwrap();
     let text = String::from_utf8_lossy(&output.stdout);
-    let code = text.lines().find_map(|line| line.strip_prefix("grpc-status: ")?.parse().ok());
+    let code = text.lines().find_map(|line| line.split_once("grpc-status: ")?.1.parse().ok());
     Status::new(Code::from_i32(code.unwrap_or_else(|| panic!("{name}: {text}"))), "")
 }
 
