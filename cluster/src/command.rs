@@ -4,14 +4,18 @@
 //! exchanges messages with agents, the orchestrators, which create and stop tasks, and the scheduler, which
 //! chooses their nodes.
 
+mod reports;
+
+pub use reports::{DirectoryReport, TaskReport};
+
 use crate::{
     ids::{ControllerId, NodeId, RequestId, ServiceId, TaskId, Timestamp},
     level::Level,
     model::{
-        AccessKind, AccessValue, AuditEntry, AuditServer, Availability, BackupResult, Blob, ContainerState,
-        CsiVolume, DesiredState, ExecutionState, Exit, FileKind, HolderRole, JoinRole, NetworkSpec,
-        NewAuthority, NodeDescription, NodeState, PublishedPort, RegistryLogin, RolloutState, ServiceName,
-        ServiceSpec, Slot, StackSpec, TaskState, VolumeSpec, is_default,
+        AccessKind, AccessValue, AuditEntry, AuditServer, Availability, BackupResult, Blob, CsiVolume,
+        DesiredState, ExecutionState, FileKind, HolderRole, JoinRole, NetworkSpec, NewAuthority,
+        NodeDescription, NodeState, RegistryLogin, RolloutState, ServiceName, ServiceSpec, Slot, StackSpec,
+        VolumeSpec, is_default,
     },
 };
 use serde::{Deserialize, Serialize};
@@ -624,55 +628,4 @@ pub struct NewTask {
     pub desired: DesiredState,
     /// Earliest time at which an orchestrator may start a `Ready` task.
     pub hold_until: Option<Timestamp>,
-}
-
-/// Directory of a node that a task uses through a bind mount, reported by an agent.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DirectoryReport {
-    /// Task.
-    pub task: TaskId,
-    /// Path on the node.
-    pub path: Arc<str>,
-    /// True if the directory is on the node's own disk. False for a network file system, or if all nodes have the same
-    /// files.
-    pub is_local: bool,
-}
-
-/// State of a task, reported by an agent.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct TaskReport {
-    /// Task.
-    pub task: TaskId,
-    /// Node of the agent. Reports from other nodes than the task's are ignored.
-    pub node: NodeId,
-    /// Reached state. Reports that go backwards are ignored.
-    pub state: TaskState,
-    /// Time of the change, by the agent's clock.
-    pub at: Timestamp,
-    /// Reason, for users.
-    #[serde(deserialize_with = "crate::text::deserialize_shared")]
-    pub message: Arc<str>,
-    /// Exit status of the container.
-    pub exit: Option<Exit>,
-    /// Process id of the container.
-    pub pid: Option<u32>,
-    /// Ports of the node that lead to the task.
-    pub ports: Vec<PublishedPort>,
-    /// Addresses in the cluster's networks, each with the number of its network (`Network::vni`).
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub addresses: Vec<(u32, Ipv4Addr)>,
-    /// True if the container's processes are paused.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub paused: bool,
-    /// State of a standalone container. All other values then replace the stored ones. (Since feature
-    /// level 4.)
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub container: Option<Arc<ContainerState>>,
-    /// True if the task failed because of its node (see `TaskStatus::node_trouble`). (Since feature level 5.)
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub node_trouble: bool,
-    /// True if the task ended before its program was started, so that its new volumes and directories contain no data.
-    /// (Since feature level 5.)
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub never_started: bool,
 }

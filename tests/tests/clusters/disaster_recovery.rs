@@ -55,6 +55,9 @@ fn a_backup_restores_the_cluster_after_all_controllers_are_lost() {
             vault_key(&cluster, other).filter(|stored| *stored == key)
         });
     }
+    let user = cluster.path("ann.json");
+    cluster.run_ok(&["user", "add", "ann", "--role", "view:idle", "--context-file", &user]);
+    cluster.run_ok(&["context", "add", &user, "--name", "ann"]);
     let output = cluster.run_ok(&["backup", &file]);
     assert!(output.contains("authority"), "the warning about the private key is missing: {output}");
     let mode = fs::metadata(&file).expect("read the metadata").permissions().mode();
@@ -76,6 +79,8 @@ fn a_backup_restores_the_cluster_after_all_controllers_are_lost() {
     cluster.start_controller_with_args(1, &["--restore", &file]);
     wait_until_ready(&cluster);
     assert_eq!(pids(&cluster.wait_for_running("idle/sleeper", 4, 60)), before, "a container was replaced");
+    assert!(cluster.run_ok(&["--context", "ann", "get", "services"]).contains("idle/sleeper"));
+    assert!(cluster.run_ok(&["audit"]).contains("account.store"));
     wait_for("the task that is missing in the backup is stopped", 60, || {
         late_pids.iter().all(|pid| !is_running(*pid)).then_some(())
     });

@@ -49,6 +49,7 @@ fn a_user_writes_only_the_images_of_the_own_stacks() {
     cluster.run_ok(&["user", "add", "ann", "--role", "deploy:shop", "--context-file", &file]);
     let ann = Ann { cluster: &cluster, docker: cluster.docker().with_buildkit() };
     succeed(ann.wharf(&format!("context add {file}")));
+    succeed(ann.wharf(&format!("context set ann --registry {registry}")));
     succeed(ann.wharf("context docker --as ann"));
 
     let shop = cluster.path("shop");

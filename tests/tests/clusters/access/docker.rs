@@ -20,6 +20,10 @@ fn send(cluster: &Cluster, caller: &str, method: &str, path: &str, body: &Value)
     if caller != "stranger" {
         command.args(["--cert", &file]);
     }
+    if path.contains("/attach?") {
+        // Only such a connection has an input.
+        command.args(["-H", "Connection: Upgrade", "-H", "Upgrade: tcp"]);
+    }
     if !body.is_null() {
         command.args(["-H", "Content-Type: application/json", "-d", &body.to_string()]);
     }
@@ -42,7 +46,7 @@ fn read(cluster: &Cluster, path: &str) -> Value {
 fn create_request(cluster: &Cluster, route: &str, path: &str, image: &str) -> (String, Value) {
     let labels = json!({ "wharf.stack": "shop" });
     let file = json!({ "Name": "shop_created", "Data": "eA==" });
-    let own = "repo=shop/copy";
+    let own = &*format!("repo={}/shop/copy", cluster.registry_address());
     let (query, body) = match route.split_once(' ').unwrap().1 {
         "/containers/create" => ("", json!({ "Image": image, "Cmd": ["true"], "Labels": labels })),
         "/containers/{container}" => ("force=1", Value::Null),
@@ -109,11 +113,11 @@ pub fn compare_routes(cluster: &Cluster, image: &str) -> Vec<String> {
             caller,
             "POST",
             &format!("/containers/{container}/exec"),
-            &json!({ "Cmd": ["true"] }),
+            &json!({ "Cmd": ["sleep", "1h"], "Tty": true }),
         );
         id(&serde_json::from_str::<Value>(&created).unwrap_or_default()["Id"])
     };
-    let mut differences = Vec::new();
+    let (mut differences, own) = (Vec::new(), format!("{}/shop/copy", cluster.registry_address()));
     for entry in read_column(2) {
         let (method, pattern) = entry.name.split_once(' ').unwrap();
         let names = [
@@ -121,7 +125,7 @@ pub fn compare_routes(cluster: &Cluster, image: &str) -> Vec<String> {
             ("{task}", &task),
             ("{image}", image),
             ("{node}", "a1"),
-            ("{own}", "shop/copy"),
+            ("{own}", &own),
         ];
         let others =
             ["{network}", "{volume}", "{service}", "{secret}", "{config}"].map(|name| (name, "shop_docker"));
@@ -136,9 +140,21 @@ pub fn compare_routes(cluster: &Cluster, image: &str) -> Vec<String> {
             } else {
                 path.clone()
             };
-            let (status, text) = send(cluster, caller, method, &format!("{path}?{query}"), &body);
+            // Only a command that runs has a terminal.
+            let start = path.strip_prefix("/exec/").and_then(|rest| rest.strip_suffix("/resize")).map(|id| {
+                send(cluster, caller, "POST", &format!("/exec/{id}/start"), &json!({ "Detach": true }))
+            });
+            let refusal = start.filter(|(status, _)| *status != 200);
+            let (status, text) =
+                refusal.unwrap_or_else(|| send(cluster, caller, method, &format!("{path}?{query}"), &body));
             assert!(status != 0 && !text.contains("page not found"), "{method} {path}: {status} {text}");
-            Answer { is_refused: status == 403, is_missing: status == 404, text: format!("{status} {text}") }
+            // Docker also uses this status for a container that is in a network already, or is not.
+            let is_conflict = text.contains("already exists in network") || text.contains("is not connected");
+            Answer {
+                is_refused: status == 403 && !is_conflict,
+                is_missing: status == 404,
+                text: format!("{status} {text}"),
+            }
         }));
     }
     differences

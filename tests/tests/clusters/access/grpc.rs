@@ -10,7 +10,7 @@ use std::{collections::BTreeMap, path::Path};
 use tonic::{Code, Request, Status, client::Grpc, transport::Channel};
 use wharf_identity::{ClientContext, CredentialsCell};
 use wharf_proto::v1::{self, image_action, interaction::What, node_images_request, volume_job_request};
-use wharf_tests::Cluster;
+use wharf_tests::{Cluster, wait_for};
 
 /// Encoded message of any type.
 #[derive(Debug, Default)]
@@ -125,7 +125,8 @@ impl Objects {
     }
 
     fn create_image_action(&self, kind: &str) -> image_action::What {
-        let (name, own) = (self.image.clone(), "shop/copy".to_owned());
+        let (name, own) =
+            (self.image.clone(), format!("{}/shop/copy", self.image.split('/').next().unwrap()));
         match kind {
             "list" => image_action::What::List(v1::ListImages {}),
             "inspect" => image_action::What::Inspect(name),
@@ -133,10 +134,7 @@ impl Objects {
             "find" => image_action::What::Find(v1::FindImage { name, ..Default::default() }),
             "tag" => image_action::What::Tag(v1::TagImage { source: name, name: own }),
             "remove" => image_action::What::Remove(v1::RemoveImages { images: vec![own] }),
-            "push" => image_action::What::Push(v1::PushImage {
-                name: format!("{}/{own}", name.split('/').next().unwrap()),
-                login: None,
-            }),
+            "push" => image_action::What::Push(v1::PushImage { name: own, login: None }),
             "load" => image_action::What::Load(v1::LoadImages {}),
             "save" => image_action::What::Save(v1::SaveImages { images: vec![name] }),
             "import" => image_action::What::Import(v1::ImportImage { name: own, ..Default::default() }),
@@ -178,7 +176,13 @@ impl Objects {
             "inspect" => What::Inspect(v1::Inspect {}),
             "export" => What::Export(v1::Export {}),
             "commit" => {
-                What::Commit(v1::Commit { name: "shop/copy".to_owned(), local: true, ..Default::default() })
+                let store = self.image.split('/').next().unwrap().to_owned();
+                What::Commit(v1::Commit {
+                    name: format!("{store}/shop/copy"),
+                    local: true,
+                    store,
+                    ..Default::default()
+                })
             }
             "build" => What::Build(v1::Build {
                 name: format!("{}/shop/copy", self.image.split('/').next().unwrap()),
@@ -314,10 +318,14 @@ fn call_without_certificate(address: &str, name: &str, frame: &str) -> Status {
         &data,
         &url,
     ];
-    let output = std::process::Command::new("curl").args(args).output().unwrap();
-    let text = String::from_utf8_lossy(&output.stdout);
-    let code = text.lines().find_map(|line| line.split_once("grpc-status: ")?.1.parse().ok());
-    Status::new(Code::from_i32(code.unwrap_or_else(|| panic!("{name}: {text}"))), "")
+    // curl prints nothing if the refusal ends the stream before it has sent the request.
+    let code = wait_for(&format!("curl gets the status of {name}"), 60, || {
+        let output = std::process::Command::new("curl").args(args).output().unwrap();
+        String::from_utf8_lossy(&output.stdout)
+            .lines()
+            .find_map(|line| line.split_once("grpc-status: ")?.1.parse().ok())
+    });
+    Status::new(Code::from_i32(code), "")
 }
 
 /// Sends one message, and returns the status with which the response begins.

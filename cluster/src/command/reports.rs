@@ -1,0 +1,59 @@
+//! Reports of agents about their tasks, which the dispatcher proposes in commands.
+
+use crate::{
+    ids::{NodeId, TaskId, Timestamp},
+    model::{ContainerState, Exit, PublishedPort, TaskState, is_default},
+};
+use serde::{Deserialize, Serialize};
+use std::{net::Ipv4Addr, sync::Arc};
+
+/// Directory of a node that a task uses through a bind mount, reported by an agent.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DirectoryReport {
+    /// Task.
+    pub task: TaskId,
+    /// Path on the node.
+    pub path: Arc<str>,
+    /// True if the directory is on the node's own disk. False for a network file system, or if all nodes have the same
+    /// files.
+    pub is_local: bool,
+}
+
+/// State of a task, reported by an agent.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct TaskReport {
+    /// Task.
+    pub task: TaskId,
+    /// Node of the agent. Reports from other nodes than the task's are ignored.
+    pub node: NodeId,
+    /// Reached state. Reports that go backwards are ignored.
+    pub state: TaskState,
+    /// Time of the change, by the agent's clock.
+    pub at: Timestamp,
+    /// Reason, for users.
+    #[serde(deserialize_with = "crate::text::deserialize_shared")]
+    pub message: Arc<str>,
+    /// Exit status of the container.
+    pub exit: Option<Exit>,
+    /// Process id of the container.
+    pub pid: Option<u32>,
+    /// Ports of the node that lead to the task.
+    pub ports: Vec<PublishedPort>,
+    /// Addresses in the cluster's networks, each with the number of its network (`Network::vni`).
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub addresses: Vec<(u32, Ipv4Addr)>,
+    /// True if the container's processes are paused.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub paused: bool,
+    /// State of a standalone container. All other values then replace the stored ones. (Since feature
+    /// level 4.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub container: Option<Arc<ContainerState>>,
+    /// True if the task failed because of its node (see `TaskStatus::node_trouble`). (Since feature level 5.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub node_trouble: bool,
+    /// True if the task ended before its program was started, so that its new volumes and directories contain no data.
+    /// (Since feature level 5.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub never_started: bool,
+}
