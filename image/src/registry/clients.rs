@@ -25,11 +25,12 @@ pub(super) struct Clients {
 pub(super) fn build_clients(
     options: &RegistryOptions,
     certificate: Arc<ClientCertificate>,
+    sends_certificate: bool,
 ) -> Result<Clients, String> {
     if let Some(identity) = &options.identity {
         certificate.initialize(identity)?;
     }
-    let tls = tls::build_client_config(&options.extra_roots, certificate)?;
+    let tls = tls::build_client_config(&options.extra_roots, certificate, sends_certificate)?;
     let default = create_client_builder(options, tls.clone()).read_timeout(options.read_timeout);
     // Limits the time without an acknowledgement of sent data. It is long, because registries stop reading for some time
     // while they store data.

@@ -43,6 +43,7 @@ pub(super) struct Http {
     tokens: Tokens,
     clients: OnceCell<Clients>,
     pub(super) certificate: Arc<ClientCertificate>,
+    sends_certificate: bool,
     /// Registries on this machine. The value is true if the registry supports TLS.
     loopback_tls: Mutex<HashMap<String, bool>>,
 }
@@ -71,15 +72,15 @@ impl Http {
             tokens,
             clients: OnceCell::new(),
             certificate: Arc::default(),
+            sends_certificate: true,
             loopback_tls: Mutex::default(),
         }
     }
 
     /// Returns a sender that uses neither the client certificate nor the logins of the cluster.
     pub(super) fn without_cluster_identity(&self) -> Self {
-        let options = RegistryOptions { identity: None, ..self.options.clone() };
-        let settings = self.settings.clone();
-        Http { settings, ignores_logins: true, ..Http::new(options, Tokens::default()) }
+        // The certificate's authorities are still trusted.
+        Http { sends_certificate: false, ..self.without_cluster_logins() }
     }
 
     /// Returns a sender that uses the client certificate, also after its renewal, but not the logins of the cluster.
@@ -143,11 +144,13 @@ impl Http {
     }
 
     async fn clients(&self) -> Result<&Clients, Failure> {
-        let (options, certificate) = (self.options.clone(), self.certificate.clone());
+        let (options, certificate, is_sent) =
+            (self.options.clone(), self.certificate.clone(), self.sends_certificate);
         self.clients
             .get_or_try_init(async || {
                 // Reading the system's certificates takes time.
-                let built = tokio::task::spawn_blocking(move || build_clients(&options, certificate)).await;
+                let built =
+                    tokio::task::spawn_blocking(move || build_clients(&options, certificate, is_sent)).await;
                 built.unwrap_or_else(|_| Err("the setup was interrupted".into()))
             })
             .await

@@ -92,6 +92,7 @@ fn add_certificates(roots: &mut RootCertStore, pem: &[u8]) -> Result<(), String>
 pub(super) fn build_client_config(
     extra_roots: &[Vec<u8>],
     certificate: Arc<ClientCertificate>,
+    sends_certificate: bool,
 ) -> Result<ClientConfig, String> {
     let mut roots = RootCertStore::empty();
     extra_roots.iter().try_for_each(|pem| add_certificates(&mut roots, pem))?;
@@ -103,12 +104,13 @@ pub(super) fn build_client_config(
     }
     let algorithms = default_provider().signature_verification_algorithms;
     let verifier = ServerVerifier { roots, certificate: certificate.clone(), algorithms };
+    let sent = if sends_certificate { certificate } else { Arc::default() };
     let config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
         .with_safe_default_protocol_versions()
         .map_err(|e| e.to_string())?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier))
-        .with_client_cert_resolver(Arc::new(CertificateResolver(certificate)));
+        .with_client_cert_resolver(Arc::new(CertificateResolver(sent)));
     Ok(config)
 }
 
