@@ -216,7 +216,7 @@ mod tests {
             key: key.serialize_pem().into_bytes(),
         };
         let sent = Arc::new(ClientCertificate::default());
-        let config = build_client_config(std::slice::from_ref(&pem), sent.clone()).unwrap();
+        let config = build_client_config(std::slice::from_ref(&pem), sent.clone(), true).unwrap();
         let mut roots = RootCertStore::empty();
         roots.add(certificate.der().clone()).unwrap();
         let issuers = roots.subjects();

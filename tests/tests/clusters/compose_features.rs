@@ -201,8 +201,8 @@ services:
         let asked = curl.args(["-s", "--unix-socket"]).arg(socket).arg("http://docker/services").output();
         String::from_utf8_lossy(&asked.expect("curl can be run").stdout).into_owned()
     });
-    // Only the node of `web` may use the endpoint of the cluster.
-    assert_eq!(answers.filter(|answer| answer.contains("moved_web")).count(), 1);
+    // The socket serves only the container, and no other process of its node.
+    answers.for_each(|answer| assert!(answer.contains("only for containers"), "{answer}"));
     cluster.run_ok(&["rm", "stack", "moved", "--yes"]);
 }
 

@@ -156,7 +156,17 @@ fn published_dockerfiles_build_and_run() {
     for (name, expected_output) in DOCKERFILES {
         let image = format!("{registry}/{name}:1");
         let dockerfile = format!("{}/../build/tests/corpus/{name}.Dockerfile", env!("CARGO_MANIFEST_DIR"));
-        cluster.run_ok(&["image", "build", "-t", &image, "-f", &dockerfile, &directory]);
+        cluster.run_ok(&[
+            "image",
+            "build",
+            "-t",
+            &image,
+            "-f",
+            &dockerfile,
+            "--allow",
+            "network.host",
+            &directory,
+        ]);
         if !expected_output.is_empty() {
             assert_eq!(cluster.run_ok(&["run", "--rm", &image]).trim(), expected_output, "{name}");
         }
