@@ -77,7 +77,7 @@ fn new_tasks_get_the_socket_only_on_the_nodes_that_an_admin_has_chosen() {
     label_node(&mut world, chosen, "allow");
     world.recreate_replica();
     let viewer = modify(with_socket(global("a:1")), |spec| {
-        spec.labels.insert("wharf.role".to_owned(), "view".to_owned());
+        spec.template.container.labels.insert("wharf.role".to_owned(), "view".to_owned());
     });
     world.apply("new", [services(), vec![("viewer", viewer), ("plain", global("a:1"))]].concat()).unwrap();
     world.run_until_idle();

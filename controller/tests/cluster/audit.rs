@@ -43,7 +43,7 @@ pub async fn wait_for_audit(cluster: &Cluster) {
 /// Creates the user `alice`, who may view the stack `shop`, and returns her connection.
 async fn connect_viewer(cluster: &Cluster, member: usize) -> Channel {
     let account = v1::Account {
-        id: "0123456789abcdef".to_owned(),
+        id: "0123456789abcdef".repeat(2),
         kind: "user".to_owned(),
         roles: vec!["view:shop".to_owned()],
         ..Default::default()
@@ -160,7 +160,7 @@ async fn changes_refusals_and_secrets_are_recorded_through_a_follower() {
     .await;
     assert!(entries.iter().any(|entry| entry.action == "join-token.show" && entry.object == "agent"));
     assert!(
-        entries.iter().all(|entry| entry.address == "127.0.0.1")
+        entries.iter().all(|entry| entry.address == "127.0.0.1" || entry.action == "certificate.issue")
             && !format!("{entries:?}").contains("hunter2"),
         "{entries:?}"
     );

@@ -40,7 +40,7 @@ impl Cluster {
     /// Starts a number of controllers, and creates the context `test` with their addresses.
     pub(crate) fn start(controllers: usize) -> Self {
         let now = SystemTime::now();
-        let authority = Arc::new(Authority::create("test", now).unwrap());
+        let authority = Arc::new(Authority::create(&uuid::Uuid::new_v4().simple().to_string(), now).unwrap());
         let script = Script::new();
         let cell = CredentialsCell::new(issue(&authority, Role::Controller, now));
         let controllers: Vec<Controller> =
