@@ -1,7 +1,7 @@
 //! Compiles the .proto files without protoc.
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let files = ["identity", "control", "agent", "raft", "registry", "audit", "certificates"]
+    let files = ["identity", "control", "agent", "raft", "registry", "audit", "certificates", "metrics"]
         .map(|name| format!("wharf/v1/{name}.proto"));
     let files = [&files[..], &["csi/v1/csi.proto".to_owned()]].concat();
     println!("cargo:rerun-if-changed=proto");
@@ -12,6 +12,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         // By far the largest of all objects. Without a box, a list of any objects would copy as many bytes for each of them.
         .boxed(".wharf.v1.Object.object.service")
         .boxed(".wharf.v1.Task.listed")
+        .boxed(".wharf.v1.StreamData.data.usage")
         // These messages contain passwords. src/convert implements `Debug` without them.
         .skip_debug([".wharf.v1.RegistryLogin", ".wharf.v1.OpenRepository", ".wharf.v1.CsiCall"])
         .skip_debug([".wharf.v1.AuthenticateRequest", ".wharf.v1.IdentityToken"])

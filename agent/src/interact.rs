@@ -24,6 +24,8 @@ mod processes;
 mod signals;
 mod stdio;
 
+pub(crate) use processes::to_usage;
+
 use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;

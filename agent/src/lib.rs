@@ -25,5 +25,6 @@ pub mod rootless;
 pub mod spec;
 pub mod store;
 pub mod tasks;
+mod usage;
 pub mod volumes;
 pub mod worker;

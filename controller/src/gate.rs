@@ -11,7 +11,7 @@ mod forward;
 mod revocation;
 
 pub use access::{AccessRule, Callers, Handler, find_access_rule};
-pub use actor::Actor;
+pub use actor::{Actor, find_actor};
 pub use caller::{Caller, OwnEndpoint};
 pub use forward::Forwarder;
 pub use revocation::{CheckedConnection, RightsCheck};
@@ -21,6 +21,7 @@ use std::{
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
+    time::Instant,
 };
 
 use tonic::{Status, body::Body};
@@ -31,8 +32,8 @@ use crate::{
     control_api::refuse,
     core::Core,
     keys::holders::{check_not_revoked, note_use},
+    metrics::instruments::record_call,
 };
-use actor::find_actor;
 use revocation::{CheckedBody, Direction};
 use wharf_cluster::access::Action;
 use wharf_identity::Role;
@@ -84,10 +85,15 @@ impl<S: LocalServices> Service<http::Request<Body>> for Gate<S> {
         let mut services = std::mem::replace(&mut self.services, clone);
         let (core, forwarder) = (self.core.clone(), self.forwarder.clone());
         Box::pin(async move {
-            let rule = find_access_rule(request.uri().path());
+            let (started, uri) = (Instant::now(), request.uri().clone());
+            let rule = find_access_rule(uri.path());
             let (caller, actor) = match admit(&core, &mut request, rule).await {
                 Ok(admitted) => admitted,
-                Err(status) => return Ok(status.into_http()),
+                Err(status) => {
+                    let response = status.into_http();
+                    record_call(None, response.headers(), started.elapsed());
+                    return Ok(response);
+                }
             };
             let create_check =
                 || Some(RightsCheck::new(core.clone(), caller.clone(), actor.as_ref()?.rights.clone()));
@@ -100,7 +106,7 @@ impl<S: LocalServices> Service<http::Request<Body>> for Gate<S> {
             }
             // The controller that a client calls records its refusal. Handlers for callers without a certificate do it themselves.
             let origin = (!caller.is_forwarded() && rule.callers != Callers::Everybody)
-                .then(|| (caller.clone(), actor.clone(), request.uri().clone()));
+                .then(|| (caller.clone(), actor.clone()));
             let certificate =
                 caller.identity().filter(|_| matches!(rule.callers, Callers::Certificates(_))).cloned();
             let check_again = || match (&check, &certificate) {
@@ -116,11 +122,12 @@ impl<S: LocalServices> Service<http::Request<Body>> for Gate<S> {
                 // Unlike a single request, a stream cannot be repeated after a change of the leader.
                 Handler::LeaderStream => forwarder.forward_stream(services, request).await,
             };
-            if let (Some(status), Some((caller, actor, uri))) =
+            if let (Some(status), Some((caller, actor))) =
                 (audit::find_unrecorded_refusal(response.headers()), origin)
             {
                 audit::record_refused_call(&core, &caller, actor.as_ref(), uri.path(), status);
             }
+            record_call(Some(uri.path()), response.headers(), started.elapsed());
             Ok(match check {
                 Some(check) => response.map(|body| CheckedBody::wrap(body, Direction::Response, check)),
                 None => response,

@@ -27,6 +27,7 @@ pub mod keys;
 pub mod leader;
 pub mod leadership;
 mod login;
+mod metrics;
 pub mod peer_status;
 pub mod program;
 pub mod propose;

@@ -1,5 +1,5 @@
 //! Serves all gRPC services on one port, over TLS with client certificates. The gate in front of them checks each call and
-//! selects the controller that handles it. Also serves the Docker Engine API.
+//! selects the controller that handles it. Also serves the Docker Engine API and the metrics.
 
 use std::sync::Arc;
 
@@ -15,6 +15,7 @@ use crate::{
     gate::Gate,
     identity_api::IdentityService,
     keys::api::CertificateService,
+    metrics::{self, Collector, MetricsService},
     registry_api::RegistryService,
     transport::RaftService,
 };
@@ -31,6 +32,7 @@ pub(crate) async fn serve(
     core: Arc<Core>,
     listener: TcpListener,
     docker: engine::Listeners,
+    (collector, metrics_port): (Arc<Collector>, Option<TcpListener>),
     credentials: CredentialsCell,
 ) -> Result<(), ServeError> {
     let config = server_config(&credentials, Protocols::Http2)?;
@@ -44,6 +46,7 @@ pub(crate) async fn serve(
         .add_service(RaftService::server(core.clone()))
         .add_service(RegistryService::server(core.clone()))
         .add_service(EngineService::server(core.clone(), engine.clone()))
+        .add_service(MetricsService::server(collector.clone()))
         .prepare();
     let stopping = core.stopping.clone();
     let served = grpc_server().serve_with_incoming_shutdown(
@@ -54,7 +57,8 @@ pub(crate) async fn serve(
     let grpc = async { served.await.map_err(ServeError::from) };
     let endpoint =
         async { engine::serve(engine, docker, &credentials, stopping).await.map_err(ServeError::from) };
-    tokio::try_join!(grpc, endpoint)?;
+    let metrics = async { metrics::serve(collector, metrics_port).await.map_err(ServeError::from) };
+    tokio::try_join!(grpc, endpoint, metrics)?;
     Ok(())
 }
 

@@ -17,6 +17,7 @@ pub use files_and_volumes::{convert_file, convert_volume};
 pub use network::convert_network;
 pub use node::convert_node;
 pub use registry::convert_registry;
+pub(crate) use service::count_tasks;
 pub use service::{convert_service, omit_request};
 pub use stack::convert_stack;
 pub use task::{convert_task, summarize_task};

@@ -67,6 +67,24 @@ install_login_provider() {
     touch "$login_provider/complete"
 }
 
+# Prometheus and promtool for the test of the metrics.
+prometheus=$root_dir/target/prometheus
+
+# Unpacks Debian's packages. Installing them would start Prometheus on this machine.
+install_prometheus() {
+    [ ! -e "$prometheus/complete" ] || return 0
+    print_step "Unpacking Prometheus in $prometheus"
+    rm -rf "$prometheus"
+    mkdir -p "$prometheus"
+    # Since Debian 13, promtool has a package of its own.
+    # shellcheck disable=SC2046
+    (cd "$prometheus" && apt-get update -qq && apt-get -qq -o APT::Sandbox::User=root download prometheus $(apt-cache pkgnames promtool)) >/dev/null ||
+        die "cannot download Prometheus; see the messages of apt above"
+    local package
+    for package in "$prometheus"/*.deb; do dpkg-deb -x "$package" "$prometheus" && rm "$package"; done
+    touch "$prometheus/complete"
+}
+
 # Files of the images for the stack of real servers in tests/servers: one directory for each image.
 test_servers=$root_dir/target/servers
 

@@ -54,8 +54,9 @@ pub(crate) fn parse_swarm_id(text: &str) -> Option<u64> {
 /// Bit that is set in the numbers of nodes, which are counted separately from services and tasks.
 const NODE: u64 = 1 << 63;
 
-/// Returns the id of the node with this number, as [`swarm_id`].
-pub(crate) fn node_id(number: u64) -> String {
+/// Returns the id of the node with this number, in the form of the ids of services.
+#[must_use]
+pub fn node_id(number: u64) -> String {
     swarm_id(number | NODE)
 }
 

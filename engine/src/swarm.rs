@@ -4,7 +4,7 @@
 //! * `services`, `tasks`, `nodes`, `files` (secrets and configs), `logs`, `cluster` (the swarm itself): routes
 //! * `schema`: services in the format of the API; `describe`: converts Wharf's specs to it; `change`: applies requests
 //!   to Wharf's specs; `posted`: keeps what clients wrote; `old_clients`: keeps what they do not know
-//! * `references`, `names`, `images`: objects that services name; `removals`: waits until removed services release them
+//! * `references`, `names`, `task_labels`, `images`: objects that services name; `removals`: waits until removed services release them
 
 mod change;
 mod cluster;
@@ -20,7 +20,11 @@ mod references;
 mod removals;
 mod schema;
 mod services;
+mod task_labels;
 mod tasks;
+
+pub(crate) use task_labels::SwarmTask;
+pub use task_labels::describe_task;
 
 use std::{
     collections::BTreeMap,
@@ -43,7 +47,7 @@ use crate::{
 };
 
 pub(crate) use cluster::cluster_id;
-pub(crate) use names::{service_name, stack_namespace};
+pub(crate) use names::stack_namespace;
 pub(crate) use nodes::join as join_nodes;
 pub use posted::read_image_name;
 pub(crate) use removals::wait_for_removed_services;

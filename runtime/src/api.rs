@@ -309,6 +309,10 @@ pub struct Stats {
     pub memory_limit: Option<u64>,
     /// Page cache in bytes that the kernel can drop immediately. `memory` does not include it.
     pub reclaimable_memory: u64,
+    /// Memory without a file, in bytes.
+    pub anonymous_memory: u64,
+    /// All page cache in bytes.
+    pub page_cache: u64,
     /// Number of processes and threads.
     pub pids: u64,
     /// Largest number of processes and threads, if it is limited.

@@ -14,7 +14,7 @@ use wharf_proto::v1::stream_data::Data;
 use wharf_proto::v1::{OpenStream, StreamData, interaction};
 
 use crate::worker::{Worker, stream_data};
-use crate::{images, interact, tasks::logs};
+use crate::{images, interact, tasks::logs, usage};
 
 /// Maximum number of streams with data that are open at the same time.
 const MAX_STREAMS: usize = 64;
@@ -112,6 +112,11 @@ impl Streams {
                     Err(message) => return send_error(message, sender, stream).await,
                 }
             }
+            Some(What::Usage(_)) => {
+                let usage = Box::new(Box::pin(usage::read_usage(&self.worker)).await);
+                // This fails if the leader no longer waits.
+                let _ = sender.send(stream_data(Data::Usage(usage))).await;
+            }
             Some(What::VolumeOut(request)) => {
                 let result = tokio::select! {
                     result = self.worker.send_volume(request, &sender) => result,
@@ -137,9 +142,11 @@ impl Streams {
     }
 }
 
-/// Returns whether a request only controls a container or calls a CSI plugin.
+/// Returns whether a request only controls a container, calls a CSI plugin or reads counters.
 fn has_no_data(request: Option<&What>) -> bool {
-    let Some(What::Interaction(request)) = request else { return matches!(request, Some(What::Csi(_))) };
+    let Some(What::Interaction(request)) = request else {
+        return matches!(request, Some(What::Csi(_) | What::Usage(_)));
+    };
     let what = request.interaction.as_ref().and_then(|interaction| interaction.what.as_ref());
     matches!(
         what,

@@ -77,7 +77,7 @@ pub(super) async fn send_stats(task_handle: &TaskHandle<'_>, sender: &FrameSende
     }
 }
 
-fn to_usage(stats: Stats) -> Usage {
+pub(crate) fn to_usage(stats: Stats) -> Usage {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Usage {
         at: u64::try_from(since.as_nanos()).unwrap_or(u64::MAX),
@@ -95,6 +95,8 @@ fn to_usage(stats: Stats) -> Usage {
         system_cpu: stats.node_cpu_nanos,
         cpus: stats.node_cpus,
         reclaimable_memory: stats.reclaimable_memory,
+        anonymous_memory: stats.anonymous_memory,
+        page_cache: stats.page_cache,
         pids_limit: stats.pids_limit.unwrap_or(0),
         bytes_read: stats.bytes_read,
         bytes_written: stats.bytes_written,

@@ -106,7 +106,7 @@ pub fn find_access_rule(path: &str) -> AccessRule {
         ("wharf.v1.NodeApi", _) => {
             AccessRule { callers: Callers::Certificates(&[Role::Agent]), handler: Handler::Leader }
         }
-        ("wharf.v1.RaftApi", _) => AccessRule {
+        ("wharf.v1.RaftApi" | "wharf.v1.MetricsApi", _) => AccessRule {
             callers: Callers::Certificates(&[Role::Controller]),
             handler: Handler::ThisController,
         },

@@ -1,10 +1,14 @@
 //! Loop of the scheduler: waits until there may be a task to place and proposes the placements that it decides on.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use super::{LoopResult, decide::Scheduler, offload};
 use crate::{
     core::Core,
+    metrics::instruments::record_scheduling,
     raft::ProposeError,
     replica::{Change, Changes},
 };
@@ -22,7 +26,9 @@ pub(super) async fn run(core: Arc<Core>) -> LoopResult {
         let state = core.published.state();
         let snapshot = state.clone();
         let decide = move || {
+            let started = Instant::now();
             let commands = scheduler.decide(&snapshot);
+            record_scheduling(started.elapsed());
             (scheduler, commands)
         };
         // `state` only tells how large the decision is, and so whether it runs on another thread.

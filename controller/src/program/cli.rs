@@ -22,6 +22,7 @@ use wharf_identity::JoinToken;
 
 /// Port at which clients of Docker expect an API with TLS.
 const DEFAULT_DOCKER_PORT: u16 = 2376;
+const DEFAULT_METRICS_PORT: u16 = 7480;
 
 /// Description at the beginning of the long help. Each paragraph is one line, so that clap wraps it.
 const DESCRIPTION: &str = "\
@@ -68,10 +69,15 @@ pub struct Cli {
     #[arg(long, env = "WHARF_ADVERTISE", value_name = "HOST:PORT")]
     advertise: Option<String>,
 
-    /// Address and port of the Docker Engine API, for clients with the certificate of an admin; port 0
+    /// Address and port of the Docker Engine API, for clients with a certificate of the cluster; port 0
     /// disables it [default: port 2376 at the address of --listen]
     #[arg(long, env = "WHARF_DOCKER_LISTEN", value_name = "ADDRESS:PORT")]
     docker_listen: Option<SocketAddr>,
+
+    /// Address and port of the metrics for Prometheus, which needs a token or a certificate; port 0 disables them
+    /// [default: port 7480 at the address of --listen]
+    #[arg(long, env = "WHARF_METRICS_LISTEN", value_name = "ADDRESS:PORT")]
+    metrics_listen: Option<SocketAddr>,
 
     /// Name of this controller [default: the host name]
     #[arg(long, env = "WHARF_NAME")]
@@ -218,13 +224,16 @@ impl Cli {
         if !is_address(&advertise) || !advertise.is_ascii() {
             bail!("--advertise {advertise}: expected HOST:PORT");
         }
-        let docker_listen =
-            self.docker_listen.unwrap_or(SocketAddr::new(self.listen.ip(), DEFAULT_DOCKER_PORT));
+        let choose_address = |given: Option<SocketAddr>, port| {
+            Some(given.unwrap_or(SocketAddr::new(self.listen.ip(), port)))
+                .filter(|address| address.port() != 0)
+        };
         let start = self.start.into_start_mode(&self.data_dir)?;
         Ok(Settings {
             name: self.name.unwrap_or(host),
             listen: self.listen,
-            docker_listen: (docker_listen.port() != 0).then_some(docker_listen),
+            docker_listen: choose_address(self.docker_listen, DEFAULT_DOCKER_PORT),
+            metrics_listen: choose_address(self.metrics_listen, DEFAULT_METRICS_PORT),
             advertise,
             data_dir: self.data_dir,
             start,

@@ -14,6 +14,8 @@ pub struct Settings {
     pub listen: SocketAddr,
     /// Address of the Docker Engine API; `None` if it is not served on a port.
     pub docker_listen: Option<SocketAddr>,
+    /// Address of the metrics; `None` if they are not served.
+    pub metrics_listen: Option<SocketAddr>,
     /// Address at which other machines reach this controller, `host:port`.
     pub advertise: String,
     /// Directory of the Raft log and of this controller's certificate and key.

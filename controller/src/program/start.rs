@@ -16,7 +16,7 @@ use crate::{
     engine,
     keys::{renew, vault::Vault},
     leader::{self, dispatcher::Dispatcher},
-    leadership,
+    leadership, metrics,
     peer_status::{self, PeerStatuses},
     program::{
         bootstrap::{self, BootstrapError},
@@ -179,7 +179,11 @@ impl Controller {
 
         let stopping = core.stopping.clone();
         let docker = engine::Listeners::open(settings.docker_listen, &data_dir).await;
-        let server = tokio::spawn(server::serve(core.clone(), listener, docker, credentials.clone()));
+        let collector =
+            metrics::Collector::new(core.clone(), credentials.clone(), data_dir.path().to_owned());
+        let metrics = (collector, metrics::open_port(settings.metrics_listen).await);
+        let server =
+            tokio::spawn(server::serve(core.clone(), listener, docker, metrics, credentials.clone()));
         let background_tasks = vec![
             tokio::spawn(leader::run(core.clone(), stopping)),
             tokio::spawn(renew::run(

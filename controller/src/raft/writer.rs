@@ -60,8 +60,10 @@ fn run<S: StateMachine>(
         if let Some(id) = last {
             let started = Instant::now();
             store.persist(&batches)?;
+            let duration = started.elapsed();
+            crate::metrics::instruments::record_disk_write(duration);
             // This confirms all writes up to `id`. Sending fails only while the driver is being dropped.
-            let _ = events.send(Event::Persisted { id, duration: started.elapsed() });
+            let _ = events.send(Event::Persisted { id, duration });
         }
         for snapshot_id in discard {
             store.discard_snapshot(snapshot_id)?;

@@ -17,7 +17,7 @@ use wharf_proto::v1;
 
 /// Numbers of a service's tasks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct TaskCounts {
+pub(crate) struct TaskCounts {
     /// Tasks that run and do not have to stop.
     pub running: u32,
     /// Desired number of tasks, or of completions for a job.
@@ -35,7 +35,7 @@ pub(super) struct TaskCounts {
 
 /// Counts a service's tasks.
 #[must_use]
-pub(super) fn count_tasks(state: &State, service: &model::Service) -> TaskCounts {
+pub(crate) fn count_tasks(state: &State, service: &model::Service) -> TaskCounts {
     let mut counts = TaskCounts::default();
     let mut completed: BTreeSet<Slot> = BTreeSet::new();
     let current = CurrentTasks::new(state, service);

@@ -308,6 +308,7 @@ fn restore_settings(directory: &Path, file: &Path) -> Settings {
         name: "new".to_owned(),
         listen: address.parse().unwrap(),
         docker_listen: None,
+        metrics_listen: None,
         advertise: address,
         data_dir: directory.join("data"),
         start: StartMode::Restore { file: file.to_owned(), contexts: vec![directory.join("admin.json")] },

@@ -126,6 +126,7 @@ impl Cluster {
             name: format!("c{number}"),
             listen: address.parse().unwrap(),
             docker_listen: None,
+            metrics_listen: None,
             advertise: address.to_owned(),
             data_dir: self.directory.path().join(format!("c{number}")),
             start,

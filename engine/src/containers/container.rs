@@ -20,7 +20,7 @@ use crate::{
     error::ApiError,
     ids,
     local_names::mark_project,
-    swarm::{read_image_name, service_name, stack_namespace},
+    swarm::{SwarmTask, read_image_name},
     times,
 };
 
@@ -96,22 +96,22 @@ impl Container {
         if let Some(name) = self.run_name() {
             return self.shown_name(name).to_owned();
         }
-        let slot = match self.task.slot {
-            // Services with a task on each node have no slots.
-            0 => self.node_id(),
-            slot => slot.to_string(),
-        };
-        format!("{}.{slot}.{}", service_name(&self.task.service), ids::swarm_id(self.task_id().0))
+        self.to_swarm_task().name()
+    }
+
+    fn to_swarm_task(&self) -> SwarmTask<'_> {
+        SwarmTask {
+            service: &self.task.service,
+            service_id: self.task.service_id.parse().unwrap_or(ServiceId(0)),
+            id: self.task_id(),
+            slot: self.task.slot,
+            node: self.task.node_id.parse().unwrap_or(NodeId(0)),
+        }
     }
 
     /// Returns the name that clients see for the container or one of its networks and volumes.
     pub(crate) fn shown_name<'a>(&self, name: &'a str) -> &'a str {
         if self.is_local { shown_name(name, &self.task.node) } else { name }
-    }
-
-    /// Returns Docker's id of the node.
-    fn node_id(&self) -> String {
-        ids::node_id(self.task.node_id.parse::<NodeId>().map_or(0, |id| id.0))
     }
 
     /// Returns the name in the cluster of a container of `docker run` or `wharf run`. Returns `None` for tasks of services.
@@ -197,18 +197,9 @@ impl Container {
             mark_project(name, self.is_local, &mut labels);
             return labels;
         }
-        let service = self.task.service_id.parse::<ServiceId>().map_or(0, |id| id.0);
-        let added = [
-            ("com.docker.swarm.node.id", self.node_id()),
-            ("com.docker.swarm.service.id", ids::swarm_id(service)),
-            ("com.docker.swarm.service.name", service_name(&self.task.service)),
-            ("com.docker.swarm.task", String::new()),
-            ("com.docker.swarm.task.id", ids::swarm_id(self.task_id().0)),
-            ("com.docker.swarm.task.name", self.name()),
-        ];
-        let stack =
-            stack_namespace(&self.task.service).map(|stack| ("com.docker.stack.namespace", stack.to_owned()));
-        labels.extend(added.into_iter().chain(stack).map(|(key, value)| (key.to_owned(), value)));
+        labels.extend(
+            self.to_swarm_task().list_labels().into_iter().map(|(key, value)| (key.to_owned(), value)),
+        );
         labels
     }
 

@@ -56,9 +56,9 @@ pub(crate) fn read_stats(host: &HostFacts, cgroup_path: &Path) -> Stats {
         (_, None) => None,
     };
     let used = read_number("memory", "memory.usage_in_bytes", "memory.current").unwrap_or(0);
-    let reclaimable = read_file("memory", "memory.stat", "memory.stat")
-        .and_then(|(v2, text)| read_field(&text, if v2 { "inactive_file" } else { "total_inactive_file" }))
-        .unwrap_or(0);
+    let (is_v2, details) = read_file("memory", "memory.stat", "memory.stat").unwrap_or_default();
+    let read_detail = |v1, v2| read_field(&details, if is_v2 { v2 } else { v1 }).unwrap_or(0);
+    let reclaimable = read_detail("total_inactive_file", "inactive_file");
     // The controller `blkio` of cgroup v1 is called `io` in cgroup v2.
     let (bytes_read, bytes_written) =
         read_file("blkio", "blkio.throttle.io_service_bytes_recursive", "io.stat")
@@ -71,6 +71,8 @@ pub(crate) fn read_stats(host: &HostFacts, cgroup_path: &Path) -> Stats {
         memory_limit: read_number("memory", "memory.limit_in_bytes", "memory.max")
             .filter(|l| *l < UNLIMITED_MEMORY),
         reclaimable_memory: reclaimable,
+        anonymous_memory: read_detail("total_rss", "anon"),
+        page_cache: read_detail("total_cache", "file"),
         pids: read_number("pids", "pids.current", "pids.current").unwrap_or(0),
         // A missing limit reads as `max`, which is not a number.
         pids_limit: read_number("pids", "pids.max", "pids.max"),

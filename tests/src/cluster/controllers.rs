@@ -176,4 +176,30 @@ impl Cluster {
     pub fn controller_host(&self, index: usize) -> &Host {
         &self.controllers[index].host
     }
+
+    /// Requests a path at a controller's port for metrics, with a token unless it is empty. Returns the status and the body.
+    ///
+    /// # Panics
+    /// If curl cannot be run.
+    #[must_use]
+    pub fn read_metrics_port(&self, index: usize, path: &str, token: &str) -> (u16, String) {
+        let address = self.controller_addresses()[index].replace(":7400", ":7480");
+        let mut curl = self.client_host().command("curl");
+        curl.args([
+            "-s",
+            "--noproxy",
+            "*",
+            "-w",
+            "%{http_code}",
+            "--cacert",
+            &self.path("c1/identity/ca.pem"),
+        ]);
+        if !token.is_empty() {
+            curl.args(["--oauth2-bearer", token]);
+        }
+        let output = curl.arg(format!("https://{address}{path}")).output().expect("curl can be run");
+        let mut body = String::from_utf8_lossy(&output.stdout).into_owned();
+        let status = body.split_off(body.len().saturating_sub(3));
+        (status.parse().unwrap_or(0), body)
+    }
 }

@@ -35,6 +35,7 @@ mod interactive;
 mod linearizability;
 mod logins;
 mod mass_loss;
+mod metrics;
 mod network_faults;
 mod networks;
 mod partition;

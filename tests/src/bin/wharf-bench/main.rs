@@ -22,6 +22,7 @@ mod registry;
 mod registry_client;
 mod report;
 mod run;
+mod scrape;
 mod task_move;
 mod usage;
 mod volume_move;
@@ -54,6 +55,8 @@ enum Benchmark {
     /// Start and remove 50 replicas on one node, with the memory usage of controllers, agent and shims, then
     /// start 500 replicas and measure 100 idle ones
     Node,
+    /// CPU time that a scrape of the metrics costs an agent with 100 containers, and its controller
+    Scrape,
     /// Committed writes per second, compared with etcd 3.4. Wharf sets a node label of 100 bytes
     /// (SetNodeLabels), etcd puts a value of 100 bytes (Put); each client has its own node or key. Both run
     /// three members on the loopback interface with TLS, the same client and the same number of connections
@@ -97,6 +100,7 @@ fn main() -> anyhow::Result<()> {
     let mut report = Report::start();
     match benchmark {
         Benchmark::Node => node::measure(&mut report),
+        Benchmark::Scrape => scrape::measure(&mut report),
         Benchmark::Writes(args) => runtime()?.block_on(rates::writes(&args, &dir, &mut report))?,
         Benchmark::Reads(args) => runtime()?.block_on(rates::reads(&args, &dir, &mut report))?,
         Benchmark::Watch(args) => runtime()?.block_on(watch::measure(&args, &dir, &mut report))?,

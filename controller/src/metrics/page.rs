@@ -1,0 +1,100 @@
+//! Writes the text format 0.0.4 of Prometheus, in which all series of a metric stand together.
+//!
+//! The encoder of the crate `prometheus` needs a copy of all labels for each series. A container has 20 series with the same labels.
+
+use std::{collections::BTreeMap, fmt::Display, fmt::Write};
+
+/// Labels of a series, in their final form.
+#[derive(Clone, Default)]
+pub(super) struct Labels(String);
+
+impl Labels {
+    /// Returns these labels and another one. For Prometheus, an empty value is the same as no label.
+    pub(super) fn with(&self, name: &str, value: &str) -> Self {
+        let mut text = self.0.clone();
+        if !value.is_empty() {
+            text.extend([if text.is_empty() { "" } else { "," }, name, "=\""]);
+            for character in value.chars() {
+                match character {
+                    '\\' | '"' => text.extend(['\\', character]),
+                    '\n' => text.push_str("\\n"),
+                    _ => text.push(character),
+                }
+            }
+            text.push('"');
+        }
+        Labels(text)
+    }
+}
+
+/// Metrics of one scrape.
+#[derive(Default)]
+pub(super) struct Page {
+    /// Lines of each metric, by its name.
+    metrics: BTreeMap<String, String>,
+}
+
+impl Page {
+    /// Adds a series. The metric is a counter if its name ends with `_total`, and else a gauge.
+    pub(super) fn add(&mut self, name: &str, help: &str, labels: &Labels, value: impl Display) {
+        if !self.metrics.contains_key(name) {
+            let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
+            self.metrics.insert(name.to_owned(), format!("# HELP {name} {help}\n# TYPE {name} {kind}\n"));
+        }
+        if let Some(lines) = self.metrics.get_mut(name) {
+            // Writing to a string cannot fail.
+            let _ = writeln!(lines, "{name}{{{}}} {value}", labels.0);
+        }
+    }
+
+    /// Adds the series of another page. Each of its metrics begins with a line `# HELP`.
+    pub(super) fn merge(&mut self, text: &str) {
+        let (mut current, mut is_new) = (None, false);
+        for line in text.lines() {
+            if let Some(name) = line.strip_prefix("# HELP ").and_then(|rest| rest.split(' ').next()) {
+                is_new = !self.metrics.contains_key(name);
+                current = Some(self.metrics.entry(name.to_owned()).or_default());
+            }
+            if let Some(lines) = current.as_mut().filter(|_| is_new || !line.starts_with('#')) {
+                lines.extend([line, "\n"]);
+            }
+        }
+    }
+
+    pub(super) fn into_text(self) -> String {
+        self.metrics.into_values().collect()
+    }
+}
+
+/// Converts a time in which a second has `units` to seconds.
+#[allow(clippy::cast_precision_loss, reason = "all values of Prometheus are floating-point numbers")]
+pub(super) fn to_seconds(time: u64, units: f64) -> f64 {
+    time as f64 / units
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn merged_series_stand_together_and_values_stay_text() {
+        let create = |value: &str| {
+            let (mut page, labels) = (Page::default(), Labels::default().with("a", value).with("empty", ""));
+            page.add("x_total", "X.", &labels, 1);
+            page.add("y", "Y.", &labels.with("b", "c"), 0.5);
+            page
+        };
+        let mut page = create("1");
+        page.merge(&create("\"} 2\n\\").into_text());
+        let expected = r#"# HELP x_total X.
+# TYPE x_total counter
+x_total{a="1"} 1
+x_total{a="\"} 2\n\\"} 1
+# HELP y Y.
+# TYPE y gauge
+y{a="1",b="c"} 0.5
+y{a="\"} 2\n\\",b="c"} 0.5
+"#;
+        assert_eq!(page.into_text(), expected);
+    }
+}

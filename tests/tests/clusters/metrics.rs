@@ -1,0 +1,187 @@
+//! Metrics and service discovery, read by a real Prometheus with the files of `deploy/examples/monitoring`.
+
+use serde_json::Value;
+use std::{fs, path::Path, process::Command};
+use wharf_tests::{Cluster, Options, Process, import_busybox, wait_until};
+
+/// Metrics that rules query, and that exist only with jobs, backups, or containers of Docker's API with a health check.
+const ABSENT_METRICS: [&str; 3] = ["wharf_job_failed", "wharf_volume_backup_failed", "wharf_task_unhealthy"];
+
+fn find_file(path: &str) -> String {
+    format!("{}/../{path}", env!("CARGO_MANIFEST_DIR"))
+}
+
+fn read_example(name: &str) -> String {
+    fs::read_to_string(find_file(&format!("deploy/examples/{name}"))).expect("the example exists")
+}
+
+fn find_program(name: &str) -> String {
+    let program = find_file(&format!("target/prometheus/usr/bin/{name}"));
+    assert!(
+        Path::new(&program).exists(),
+        "{name} is missing: run `deploy/test cluster metrics`, which unpacks it"
+    );
+    program
+}
+
+fn create_stack(image: &str) -> String {
+    format!(
+        r#"name: shop
+x-common: &common {{image: "{image}", stop_signal: SIGKILL}}
+services:
+  web:
+    <<: *common
+    command: [sh, -c, "mkdir /www && echo orders_total 7 >/www/counters && exec httpd -f -p 8080 -h /www"]
+    labels: {{prometheus.io/port: "8080", prometheus.io/path: /counters}}
+    ports: [{{target: 8080, mode: host}}]
+    deploy: {{resources: {{limits: {{cpus: "0.5", memory: 64M}}}}}}
+  crashing:
+    <<: *common
+    command: [sh, -c, "exit 3"]
+    deploy: {{restart_policy: {{condition: any, delay: 1s, max_attempts: 2}}}}
+  huge:
+    <<: *common
+    command: [sleep, 1h]
+    deploy: {{resources: {{reservations: {{memory: 9000G}}}}}}
+"#
+    )
+}
+
+#[test]
+fn each_alert_fires_for_its_series() {
+    let rules = find_file("deploy/examples/monitoring/alerts-test.yml");
+    let output = Command::new(find_program("promtool")).args(["test", "rules", &rules]).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&[output.stdout, output.stderr].concat()));
+    let (alerts, tests) = (read_example("monitoring/alerts.yml"), read_example("monitoring/alerts-test.yml"));
+    for name in alerts.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")) {
+        assert!(tests.contains(&format!("\"{name}\"")), "{name} has no test");
+    }
+}
+
+#[test]
+fn prometheus_reads_the_whole_cluster_from_any_controller() {
+    let mut cluster = Cluster::start_with(Options { controllers: 2, agents: 1, ..Options::default() });
+    let file = cluster.write_file("shop.yaml", &create_stack(&import_busybox(&cluster, "1")));
+    cluster.run_ok(&["apply", "--yes", "--detach", "-f", &file]);
+    let add_token =
+        |name, role| cluster.run_ok(&["auth", "token", "add", name, "--role", role]).trim().to_owned();
+    let (token, other) = (add_token("prometheus", "view:*"), add_token("other", "view:blog"));
+    let (leader, follower) = (cluster.leader(), 1 - cluster.leader());
+    let prometheus = start_prometheus(&cluster, follower, &token);
+    cluster.wait_for_running("shop/web", 1, 60);
+    cluster.run_ok(&["update", "--yes", "--detach", "shop/huge", "--env", "A=1"]);
+
+    check_series(&cluster, &prometheus);
+    check_queries(&cluster, &prometheus);
+    for path in ["/metrics", "/targets"] {
+        let (status, page) = cluster.read_metrics_port(leader, path, &other);
+        assert!(status == 200 && !page.contains("shop"), "{page}");
+        assert_eq!(cluster.read_metrics_port(leader, path, "").0, 401);
+    }
+    let (_, in_network) = cluster.read_metrics_port(leader, "/targets?network=shop_default", &token);
+    assert!(in_network.contains(":8080\""), "{in_network}");
+    cluster.run_ok(&["auth", "token", "rm", "other"]);
+    assert_eq!(cluster.read_metrics_port(follower, "/metrics", &other).0, 401);
+
+    // Without a leader, the scrape still succeeds, and names the cause.
+    cluster.kill_controller(leader);
+    let lost =
+        format!("wharf_cluster_up == 0 and on () wharf_controller_up{{controller='c{}'}} == 0", leader + 1);
+    wait_for_result(&cluster, &prometheus, &format!("{lost} and on () absent(wharf_service_running_tasks)"));
+}
+
+/// Starts Prometheus with the example's configuration, after checking the example's Compose file.
+fn start_prometheus(cluster: &Cluster, controller: usize, token: &str) -> Process {
+    fs::create_dir(cluster.path("monitoring")).expect("a directory can be created");
+    for name in
+        ["monitoring.yaml", "monitoring/prometheus.yml", "monitoring/alerts.yml", "monitoring/dashboard.json"]
+    {
+        cluster.write_file(name, &read_example(name));
+    }
+    let (token_file, authority) =
+        (cluster.write_file("token.txt", &format!("{token}\n")), cluster.path("ca.pem"));
+    fs::copy(cluster.path("c1/identity/ca.pem"), &authority).expect("the controller has the authority");
+    cluster.write_file("password.txt", "secret");
+    let mut check = cluster.client_command(&["config", "-f", &cluster.path("monitoring.yaml")]);
+    let checked = check.env("WHARF_CONTROLLER_IP", "127.0.0.1").output().expect("nsenter can be run");
+    assert!(
+        checked.status.success() && checked.stderr.is_empty(),
+        "{}",
+        String::from_utf8_lossy(&checked.stderr)
+    );
+
+    let address = cluster.controller_addresses()[controller].replace(":7400", "");
+    let configuration = read_example("monitoring/prometheus.yml")
+        .replace("15s", "3s")
+        .replace("alertmanager:9093", "127.0.0.1:9093")
+        .replace("controller.wharf.internal", &address)
+        .replace("/run/secrets/token", &token_file)
+        .replace("/etc/prometheus/ca.pem", &format!("{authority}, server_name: controller.wharf.internal"))
+        .replace("/etc/prometheus/alerts.yml", &cluster.path("monitoring/alerts.yml"));
+    let mut command = cluster.client_host().command(&find_program("prometheus"));
+    command.args(["--config.file", &cluster.write_file("prometheus.yml", &configuration)]);
+    command.args(["--storage.tsdb.path", &cluster.path("tsdb"), "--web.listen-address", "127.0.0.1:9090"]);
+    Process::spawn(command, Path::new(&cluster.path("prometheus.log")))
+}
+
+/// Waits until a query returns a series.
+fn wait_for_result(cluster: &Cluster, prometheus: &Process, query: &str) {
+    let ask = |path: &str| {
+        let mut curl = cluster.client_host().command("curl");
+        curl.args(["-sG", "--noproxy", "*", "--data-urlencode", &format!("query={query}")]);
+        let output =
+            curl.arg(format!("http://127.0.0.1:9090/api/v1/{path}")).output().expect("curl can be run");
+        serde_json::from_slice::<Value>(&output.stdout).unwrap_or_default()
+    };
+    let read = || match ask("query") {
+        response if response["data"]["result"][0].is_object() => Ok(()),
+        response => Err((response, ask("targets")["data"]["activeTargets"].to_string(), prometheus.output())),
+    };
+    wait_until(query, 90, read, Result::is_ok).ok();
+}
+
+fn check_series(cluster: &Cluster, prometheus: &Process) {
+    let web = "container_label_com_docker_swarm_service_name='shop_web', instance='a1', id=~'/docker/.+', name=~'shop_web.1..+'";
+    for query in [
+        &format!("container_spec_memory_limit_bytes{{{web}, image!=''}} == 64 * 1024 * 1024"),
+        &format!("container_spec_cpu_quota{{{web}}} / container_spec_cpu_period == 0.5"),
+        "0 < container_memory_rss{task='shop/web.1'} <= container_memory_usage_bytes",
+        "rate(container_last_seen{task='shop/web.1'}[1m]) > 0",
+        "container_network_transmit_bytes_total{task='shop/web.1'} > 0",
+        "container_cpu_usage_seconds_total{task='shop/web.1'} * on (container_label_com_docker_swarm_node_id) node_meta > 0",
+        "count(node_cpu_seconds_total{mode='idle'}) >= sum(machine_cpu_cores) > 0",
+        "wharf_service_running_tasks{service='shop/web'} == wharf_service_desired_tasks == 1",
+        "wharf_task_restarts_total{task='shop/crashing.1'} == 2 and on (task) wharf_task_last_exit_info{reason='error'}",
+        "wharf_service_unplaced_tasks{service='shop/huge', reason=~'.*memory.*'} == 1",
+        "wharf_service_waiting_seconds{service='shop/huge'} > 0",
+        "count(wharf_raft_disk_write_seconds_count > 0) == 2 and sum(wharf_raft_is_leader) == 1",
+        "wharf_api_calls_total{method='ControlApi/ApplyStack', code='OK'} > 0",
+        "orders_total{job='shop/web', instance='shop/web.1'} == 7",
+    ] {
+        wait_for_result(cluster, prometheus, query);
+    }
+}
+
+/// Each panel of the dashboard has data, and each metric of the rules exists.
+fn check_queries(cluster: &Cluster, prometheus: &Process) {
+    let dashboard: Value =
+        serde_json::from_str(&read_example("monitoring/dashboard.json")).expect("it is JSON");
+    let panels = dashboard["panels"].as_array().expect("it has panels");
+    for query in panels.iter().filter_map(|panel| panel["targets"][0]["expr"].as_str()) {
+        wait_for_result(
+            cluster,
+            prometheus,
+            &query.replace("$stack", ".*").replace("$__rate_interval", "1m"),
+        );
+    }
+    let rules = read_example("monitoring/alerts.yml");
+    let expressions = rules.lines().filter_map(|line| line.trim().strip_prefix("expr: "));
+    let words = expressions.flat_map(|text| text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_'));
+    let is_metric =
+        |word: &&str| ["wharf_", "node_", "container_"].iter().any(|prefix| word.starts_with(prefix));
+    let mut names: Vec<&str> =
+        words.filter(is_metric).filter(|name| !ABSENT_METRICS.contains(name)).collect();
+    names.sort_unstable();
+    names.dedup();
+    names.into_iter().for_each(|name| wait_for_result(cluster, prometheus, name));
+}
