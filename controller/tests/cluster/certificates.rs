@@ -165,6 +165,15 @@ async fn a_rotation_survives_the_loss_of_the_leader_and_ends_the_trust_in_the_ol
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);
     let old_connection = connect_admin(&cluster, follower).await;
     let api = CertificateApiClient::new(old_connection.clone());
+    // Uses are recorded a moment later, and the killed leader would lose them. Real registries keep making calls.
+    wait_for("the recorded uses", || async {
+        let listed =
+            api.clone().list_certificates(v1::ListCertificatesRequest {}).await.unwrap().into_inner();
+        let is_used =
+            |name: &str| listed.identities.iter().any(|known| known.name == name && known.used.is_some());
+        (is_used("r1") && is_used(&old_admin.identity().id)).then_some(())
+    })
+    .await;
     api.clone().start_rotation(v1::StartRotationRequest { request_id: new_request_id() }).await.unwrap();
     cluster.kill(leader).await;
 

@@ -112,7 +112,7 @@ fn start_prometheus(cluster: &Cluster, controller: usize, token: &str) -> Proces
 
     let address = cluster.controller_addresses()[controller].replace(":7400", "");
     let configuration = read_example("monitoring/prometheus.yml")
-        .replace("15s", "3s")
+        .replace("15s", "5s")
         .replace("alertmanager:9093", "127.0.0.1:9093")
         .replace("controller.wharf.internal", &address)
         .replace("/run/secrets/token", &token_file)
