@@ -126,8 +126,13 @@ async fn the_controllers_decide_what_users_may_do_until_they_are_removed() {
     }
     setup.controller.users.lock().clear();
     *setup.controller.members.lock() = members;
+    // The registry keeps the answer for each repository for a second.
+    let deadline = Instant::now() + DEADLINE;
     for login in &logins {
-        assert_eq!(setup.push(login, "shop").await.status(), StatusCode::UNAUTHORIZED, "{login:?}");
+        while setup.push(login, "shop").await.status() != StatusCode::UNAUTHORIZED {
+            assert!(Instant::now() < deadline, "{login:?} can still push");
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
     }
 }
 
