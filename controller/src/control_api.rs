@@ -48,6 +48,7 @@ mod write_request;
 pub(crate) use call::Call;
 pub use call::refuse;
 pub use node_api::NodeService;
+pub(crate) use write_request::write;
 
 use std::{pin::Pin, sync::Arc};
 

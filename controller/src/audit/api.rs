@@ -12,9 +12,9 @@ use super::{
 };
 use crate::{
     clock,
-    control_api::Call,
+    control_api::{Call, write},
     core::Core,
-    propose::{WriteError, parse_request_id},
+    propose::WriteError,
 };
 use wharf_cluster::{
     command::Command,
@@ -167,10 +167,9 @@ impl AuditApi for AuditService {
                 delivered: 0,
             })
         };
-        let index =
-            call.propose(parse_request_id(&request_id)?, Command::SetAuditServer { server }).await?.index;
+        let response = write(&call, &request_id, Command::SetAuditServer { server }).await?;
         self.core.audit.delivery_problem.lock().clear();
-        Ok(Response::new(WriteResponse { index, ..WriteResponse::default() }))
+        Ok(Response::new(response))
     }
 
     async fn get_audit_server(

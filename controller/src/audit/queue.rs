@@ -18,7 +18,7 @@ const MAX_ENTRIES: usize = 2048;
 /// Largest number of entries in a command. Even the longest entries then fit into Raft's log.
 const ENTRIES_OF_COMMAND: usize = 128;
 
-/// What this controller has observed and not committed yet.
+/// Entries and uses of certificates that are not committed yet.
 #[derive(Default)]
 pub(crate) struct AuditQueue {
     waiting: Mutex<Waiting>,

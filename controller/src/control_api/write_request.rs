@@ -15,7 +15,7 @@ use wharf_cluster::{
 use wharf_proto::v1::WriteResponse;
 
 /// Proposes the command of the request with the id `request_id`, and waits until it is applied.
-pub(super) async fn write(call: &Call, request_id: &[u8], command: Command) -> Result<WriteResponse, Status> {
+pub(crate) async fn write(call: &Call, request_id: &[u8], command: Command) -> Result<WriteResponse, Status> {
     let request_id = parse_request_id(request_id)?;
     let Committed { index, reply } = call.propose(request_id, command).await?;
     Ok(create_response(index, reply))

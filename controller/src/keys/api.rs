@@ -9,8 +9,11 @@ use super::{
     holders::{record_new_authority, to_holder_role},
 };
 use crate::{
-    control_api::Call, core::Core, engine::ADMIN_ID as SOCKET_ADMIN_ID, gate::Caller,
-    program::bootstrap::SHARED_ADMIN_ID, propose::parse_request_id,
+    control_api::{Call, write},
+    core::Core,
+    engine::ADMIN_ID as SOCKET_ADMIN_ID,
+    gate::Caller,
+    program::bootstrap::SHARED_ADMIN_ID,
 };
 use wharf_cluster::{
     command::Command,
@@ -37,11 +40,6 @@ impl CertificateService {
     pub(crate) fn server(core: Arc<Core>) -> CertificateApiServer<Self> {
         CertificateApiServer::new(CertificateService { core })
     }
-}
-
-async fn write(call: &Call, request_id: &[u8], command: Command) -> WriteResult {
-    let index = call.propose(parse_request_id(request_id)?, command).await?.index;
-    Ok(Response::new(WriteResponse { index, ..WriteResponse::default() }))
 }
 
 fn convert_identity(known: &KnownIdentity<'_>) -> CertificateIdentity {
@@ -102,7 +100,7 @@ impl CertificateApi for CertificateService {
                 "{role} {id} is your own identity; with --force, you then need the file admin.json of a controller (wharf context add)"
             )));
         }
-        write(&call, &request_id, Command::RevokeCertificate { role, id }).await
+        write(&call, &request_id, Command::RevokeCertificate { role, id }).await.map(Response::new)
     }
 
     async fn start_rotation(&self, request: Request<StartRotationRequest>) -> WriteResult {
@@ -119,7 +117,9 @@ impl CertificateApi for CertificateService {
             replaced_hash: current.hash().to_string(),
         };
         let tokens = generate_token_secrets().map_err(|error| failed(&error))?;
-        write(&call, &request.get_ref().request_id, Command::StartRotation { authority, tokens }).await
+        write(&call, &request.get_ref().request_id, Command::StartRotation { authority, tokens })
+            .await
+            .map(Response::new)
     }
 
     async fn finish_rotation(&self, request: Request<FinishRotationRequest>) -> WriteResult {
@@ -130,6 +130,7 @@ impl CertificateApi for CertificateService {
             Command::FinishRotation { force: *force },
         )
         .await
+        .map(Response::new)
     }
 
     async fn confirm_authority(&self, request: Request<ConfirmAuthorityRequest>) -> WriteResult {
