@@ -123,7 +123,7 @@ pub enum AccountKind {
     Login,
 }
 
-/// What the cluster stores of a secret. The secret is random, so its hash needs no salt.
+/// Stored hash of a secret. The secret is random, so its hash needs no salt.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccountSecret {
     /// SHA-256 of the secret, in hexadecimal digits.
