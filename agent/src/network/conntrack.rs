@@ -8,7 +8,8 @@
 //! * from a published port to anything else than its current targets. While a service has no task, its clients' packets
 //!   get entries that lead to the node itself.
 //!
-//! TCP clients notice that their server no longer answers, and connect again.
+//! TCP clients notice that their server no longer answers, and connect again. But the entry of an attempt that a lost task never answered
+//! stays for two minutes, and leads the next connection from the same port to that task, too. So these entries are also outdated.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -21,7 +22,11 @@ use tokio::process::Command;
 
 use super::rules::UdpTargets;
 
-/// Deletes outdated UDP entries.
+/// Options of `conntrack` that select UDP entries, and those that select TCP connections that got no answer.
+const UDP: &[&str] = &["-p", "udp"];
+const UNANSWERED_TCP: &[&str] = &["-p", "tcp", "--state", "SYN_SENT"];
+
+/// Deletes outdated entries.
 #[derive(Debug, Default)]
 pub(super) struct ConntrackCleaner {
     /// Changes since the last run.
@@ -78,23 +83,33 @@ impl ConntrackCleaner {
     }
 }
 
-/// Reads the whole table once, and deletes the outdated entries.
 async fn delete_entries(changes: &Changes) -> std::io::Result<()> {
     let node_addresses = list_node_addresses()?;
     for family in ["ipv4", "ipv6"] {
-        // Without IPv6, this command fails for that address family, which then has no entries.
-        let listed =
-            new_conntrack_command(&["-L", "-f", family, "-p", "udp"]).stdout(Stdio::piped()).output().await?;
-        let listing = String::from_utf8_lossy(&listed.stdout);
-        let entries = listing.lines().filter_map(parse_entry);
-        let outdated: BTreeSet<Entry> =
-            entries.filter(|entry| changes.is_outdated(entry, &node_addresses)).collect();
-        for Entry { destination, port, target } in outdated {
-            let (destination, port, target) = (destination.to_string(), port.to_string(), target.to_string());
-            let entry = ["--orig-dst", &destination, "--orig-port-dst", &port, "--reply-src", &target];
-            // This fails if the entries have expired meanwhile.
-            new_conntrack_command(&["-D", "-f", family, "-p", "udp"]).args(entry).status().await?;
+        delete_selected(family, UDP, |entry| changes.is_outdated(entry, &node_addresses)).await?;
+        if changes.stopped.iter().any(|address| address.is_ipv6() == (family == "ipv6")) {
+            delete_selected(family, UNANSWERED_TCP, |entry| changes.stopped.contains(&entry.target)).await?;
         }
+    }
+    Ok(())
+}
+
+/// Reads the table once, and deletes the outdated entries among those that `selection` selects.
+async fn delete_selected(
+    family: &str,
+    selection: &[&str],
+    is_outdated: impl Fn(&Entry) -> bool,
+) -> std::io::Result<()> {
+    // Without IPv6, this command fails for that address family, which then has no entries.
+    let listed =
+        new_conntrack_command(&["-L", "-f", family]).args(selection).stdout(Stdio::piped()).output().await?;
+    let outdated: BTreeSet<Entry> =
+        String::from_utf8_lossy(&listed.stdout).lines().filter_map(parse_entry).filter(is_outdated).collect();
+    for Entry { destination, port, target } in outdated {
+        let (destination, port, target) = (destination.to_string(), port.to_string(), target.to_string());
+        let entry = ["--orig-dst", &destination, "--orig-port-dst", &port, "--reply-src", &target];
+        // This fails if the entries have expired meanwhile.
+        new_conntrack_command(&["-D", "-f", family]).args(selection).args(entry).status().await?;
     }
     Ok(())
 }

@@ -226,6 +226,9 @@ impl Trial {
         self.wait_until_node_is(node, "down");
         let down = now() + PROPAGATION;
         self.wait_for_replacements(node);
+        (0..NODES)
+            .filter(|other| *other != node)
+            .for_each(|other| self.wait_until_attempts_are_forgotten(other));
         self.cluster.agent_host(node).reconnect();
         let connected = now() + PROPAGATION;
         self.cluster.wait_until_nodes_are_ready();
@@ -233,6 +236,20 @@ impl Trial {
             Outage { node: Some(node), ..Outage::new("sent to the disconnected node", from, connected) },
             Outage::new("forwarded to the disconnected node", from, down),
         ]
+    }
+
+    /// The kernel remembers the task of an unanswered connection for two minutes. A client that used its port again would be refused.
+    fn wait_until_attempts_are_forgotten(&self, node: usize) {
+        let list_attempts = || {
+            let listed = self
+                .cluster
+                .agent_host(node)
+                .command("conntrack")
+                .args(["-L", "-p", "tcp", "--state", "SYN_SENT"])
+                .output();
+            String::from_utf8_lossy(&listed.expect("conntrack can be run").stdout).into_owned()
+        };
+        wait_until("no connection leads to a lost task", 30, list_attempts, String::is_empty);
     }
 
     /// Restarts the agent after the database got its stop signal. Until the new agent runs, the database cannot end, because
