@@ -4,6 +4,9 @@ use std::borrow::Cow;
 
 use crate::interpolate::{InterpolationError, Variables, substitute};
 
+/// Largest size of all values of a file in bytes. A short line can repeat the long value of an earlier one.
+const MAX_VALUE_BYTES: usize = 16 << 20;
+
 /// Syntax error in a line.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct LineError {
@@ -65,6 +68,7 @@ pub(crate) fn parse(text: &str, format: Format, outer: &Variables) -> Result<Env
     let has_carriage_returns = text.contains('\r') && !text.contains('\n');
     let text = if has_carriage_returns { Cow::Owned(text.replace('\r', "\n")) } else { Cow::Borrowed(text) };
     let mut reader = Reader { rest: &text, line: 1 };
+    let mut size = 0;
     while let Some(name) = reader.read_name(format, &mut file.warnings)? {
         let line = reader.line;
         let value = match (name.separator, format) {
@@ -80,6 +84,14 @@ pub(crate) fn parse(text: &str, format: Format, outer: &Variables) -> Result<Env
                 })?
             }
         };
+        size += value.len();
+        if size > MAX_VALUE_BYTES {
+            return Err(LineError {
+                line,
+                message: "the file is too large after replacing variables".to_owned(),
+                hint: None,
+            });
+        }
         if !outer.contains_key(name.text) {
             known.insert(name.text.to_owned(), value.clone());
         }
@@ -309,6 +321,12 @@ mod tests {
 
     fn single_value(text: &str) -> String {
         parse_dotenv(text).unwrap_or_else(|error| panic!("{text}: {error:?}")).remove(0).1
+    }
+
+    #[test]
+    fn repeated_values_are_limited() {
+        let text = format!("A={}\n{}", "a".repeat(500_000), "B=$A\n".repeat(100));
+        assert_eq!(parse_dotenv(&text).unwrap_err().line, 34);
     }
 
     #[test]
