@@ -4,6 +4,7 @@
 //! The crate has no access to its surroundings: files are read through [`FileSource`], the environment is a map, and
 //! nothing depends on time.
 
+pub mod convert;
 mod diagnostic;
 mod encoding;
 mod env_file;

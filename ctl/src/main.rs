@@ -7,7 +7,6 @@ mod commands;
 mod completion;
 mod contexts;
 mod controller_addresses;
-mod convert;
 mod docker_contexts;
 mod failure;
 mod interact;
@@ -15,6 +14,7 @@ mod login;
 mod names;
 mod output;
 mod registries;
+mod stored_files;
 mod suggestions;
 mod watch;
 

@@ -10,16 +10,15 @@ mod stores;
 mod table;
 mod tasks;
 pub mod time;
-mod units;
 
 pub use jobs::{describe_next_run, describe_schedule, job_table, run_table};
-pub use networks::{format_port, network_options};
-pub use nodes::{controller_level, node_state};
+pub use nodes::controller_level;
 pub use rows::object_table;
-pub use services::{service_image, strip_digest};
 pub use table::Table;
-pub use tasks::task_state;
-pub use units::{format_bytes, format_cpus};
+pub use wharf_proto::display::{
+    format_bytes, format_cpus, format_port, network_options, node_state, service_image, strip_digest,
+    task_state,
+};
 
 use crate::{
     cli::Format,

@@ -7,14 +7,17 @@
 //! * [`codec`]: the encoding of log entries and snapshots
 //! * [`interact`]: checks of clients' requests to tasks, such as `exec`, `attach` and `cp`
 //! * [`detach_keys`]: the keys that detach a client from a terminal
+//! * [`display`], [`plans`]: texts with which clients show objects and plans
 //! * [`backup`]: the backup file, which contains a cluster's complete state
 
 pub mod backup;
 pub mod codec;
 pub mod convert;
 pub mod detach_keys;
+pub mod display;
 pub mod interact;
 mod limits;
+pub mod plans;
 mod states;
 
 pub use convert::Invalid;

@@ -5,9 +5,9 @@ use super::queries::get;
 use crate::{
     cli::{CreateFile, Format, StoredFileCommand},
     client::{Client, list_request, request_id},
-    convert,
     failure::{Failure, Result},
     output::{self, print_line},
+    stored_files,
 };
 use std::io::{Write, stdout};
 use wharf_cluster::model::FileKind;
@@ -49,7 +49,7 @@ fn proto_kind(kind: FileKind) -> Kind {
 }
 
 async fn create(client: &Client, kind: FileKind, args: CreateFile) -> Result<()> {
-    let data = convert::read_file(&args.file, kind)
+    let data = stored_files::read_file(&args.file, kind)
         .map_err(|error| Failure::failed(format!("cannot read {}: {error}", args.file.display())))?;
     let request = StoreFileRequest {
         request_id: request_id(),

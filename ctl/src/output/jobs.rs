@@ -3,11 +3,11 @@
 use super::{
     Table,
     fit::{Grid, find_terminal_width},
-    services::format_running,
 };
 use jiff::{Timestamp, tz::TimeZone};
 use std::time::Duration;
 use wharf_cluster::{model::ExecutionState, timetable::find_time_zone};
+use wharf_proto::display::format_running;
 use wharf_proto::v1::{JobRun, Service};
 
 /// Format of a time with its seconds.

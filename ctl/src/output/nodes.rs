@@ -1,11 +1,7 @@
 //! Columns and rows in the tables of nodes and controllers.
 
-use super::{
-    stores::format_labels,
-    time::format_age,
-    units::{format_bytes, format_cpus},
-};
-use wharf_cluster::model::NodeState;
+use super::{stores::format_labels, time::format_age};
+use wharf_proto::display::{format_bytes, format_cpus, node_state};
 use wharf_proto::v1::{Controller, Node};
 
 pub(super) fn columns(wide: bool) -> &'static [&'static str] {
@@ -29,20 +25,6 @@ pub(super) fn columns(wide: bool) -> &'static [&'static str] {
         ]
     } else {
         &["NAME", "STATE", "AVAILABILITY", "TASKS", "ADDRESS", "AGE", "MESSAGE"]
-    }
-}
-
-/// Returns the state of a node for users. A node that is `ready` can have a problem, such as a full disk.
-pub fn node_state(node: &Node) -> &str {
-    let description = node.description.as_ref();
-    match node.state() {
-        Some(NodeState::Ready) if description.is_some_and(|description| description.shutting_down) => {
-            "shutting down"
-        }
-        Some(NodeState::Ready) if description.is_some_and(|description| !description.trouble.is_empty()) => {
-            "troubled"
-        }
-        _ => &node.state,
     }
 }
 
@@ -187,5 +169,12 @@ NAME  ROLE    VOTES  REACHABLE  BEHIND  VERSION  LEVEL   ADDRESS        AGE  MES
 c1    leader  yes    yes        0       0.1.0    1 of 2  10.0.0.1:7400       its disk is nearly full
 ";
         assert_eq!(render(object::Object::Controller(controller), false), expected);
+    }
+
+    #[test]
+    fn amounts_are_rounded_for_display() {
+        assert_eq!(format_cpus(250_000_000), "0.25");
+        assert_eq!(format_bytes(512 << 20), "512MiB");
+        assert_eq!(format_bytes(3 << 30), "3.0GiB");
     }
 }

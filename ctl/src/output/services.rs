@@ -1,7 +1,8 @@
 //! Columns and rows in the tables of stacks and services.
 
-use super::{networks, time::format_age};
+use super::time::format_age;
 use wharf_image::{ImageName, parse_shared_name};
+use wharf_proto::display::{format_ports, format_running, service_image, strip_digest};
 use wharf_proto::v1::{Service, Stack};
 
 pub(super) const STACK_COLUMNS: &[&str] = &["NAME", "SERVICES", "RUNNING", "VERSION", "AGE"];
@@ -37,7 +38,7 @@ pub(super) fn row(service: &Service, wide: bool) -> Vec<String> {
     if wide {
         row.push(service.up_to_date.to_string());
     }
-    row.extend([format_image(&service_image(service)), networks::format_ports(service), rollout]);
+    row.extend([format_image(&service_image(service)), format_ports(service), rollout]);
     if wide {
         // `template` is the number of the current version.
         row.extend([service.template.to_string(), service.id.clone()]);
@@ -50,14 +51,6 @@ pub(super) fn row(service: &Service, wide: bool) -> Vec<String> {
     row
 }
 
-/// Returns the image in the current spec of a service.
-pub fn service_image(service: &Service) -> String {
-    let template = service.spec.as_ref().and_then(|spec| spec.template.as_ref());
-    template
-        .and_then(|template| template.container.as_ref())
-        .map_or_else(String::new, |container| container.image.clone())
-}
-
 /// Returns the name of an image for tables: without its digest, and as the user wrote it if it is in the part of the registry
 /// that belongs to `docker`.
 pub fn format_image(image: &str) -> String {
@@ -68,23 +61,6 @@ pub fn format_image(image: &str) -> String {
     let Some(original) = original.map(|original| original.to_string()) else { return name.to_owned() };
     let short = original.strip_prefix("docker.io/").unwrap_or(&original);
     strip_digest(short.strip_prefix("library/").unwrap_or(short)).to_owned()
-}
-
-/// Returns the name of an image without its digest.
-pub fn strip_digest(image: &str) -> &str {
-    image.split_once('@').map_or(image, |(name, _)| name)
-}
-
-/// Formats the numbers of running and desired tasks, or returns `done` if all tasks have completed. Between its runs, a job
-/// with a schedule is `idle`.
-pub(super) fn format_running(service: &Service) -> String {
-    let Service { running, desired, finished, .. } = service;
-    match finished {
-        _ if service.schedule().is_some() && *desired == 0 => "idle".to_owned(),
-        0 => format!("{running}/{desired}"),
-        _ if *running == 0 && finished >= desired => "done".to_owned(),
-        _ => format!("{running}/{desired}, {finished} done"),
-    }
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Columns and rows in the tables of tasks.
 
-use super::{networks::format_port, services::format_image, time::format_age};
-use wharf_cluster::model::{DesiredState, NodeState, TaskState};
+use super::{services::format_image, time::format_age};
+use wharf_proto::display::{format_port, listed_task_state};
 use wharf_proto::v1::Task;
 
 pub(super) fn columns(wide: bool) -> &'static [&'static str] {
@@ -27,15 +27,8 @@ pub(super) fn columns(wide: bool) -> &'static [&'static str] {
 }
 
 pub(super) fn row(task: &Task, wide: bool) -> Vec<String> {
-    // A node that is not reachable cannot report the end of its tasks, so a task without an exit code may have ended.
-    let is_node_reachable = !matches!(task.node_state(), Some(NodeState::Down | NodeState::Unknown));
-    let state = if !is_node_reachable && task.exit_code.is_none() && task.state() == Some(TaskState::Running)
-    {
-        "unknown".to_owned()
-    } else {
-        task_state(task)
-    };
-    let mut row = vec![task.name.clone(), task.node.clone(), state, task.restarts.to_string()];
+    let mut row =
+        vec![task.name.clone(), task.node.clone(), listed_task_state(task), task.restarts.to_string()];
     if wide {
         row.push(task.desired.clone());
     }
@@ -60,21 +53,10 @@ pub(super) fn row(task: &Task, wide: bool) -> Vec<String> {
     row
 }
 
-/// Returns the state of a task as it is shown: `paused` if its processes are paused, `stopping` if it has to end, and `waiting`
-/// if it starts after a restart delay.
-pub fn task_state(task: &Task) -> String {
-    let is_delayed = task.desired() == Some(DesiredState::Ready) && task.hold_until.is_some();
-    match task.state() {
-        _ if task.paused => "paused".to_owned(),
-        Some(state) if !state.is_final() && task.must_stop() => "stopping".to_owned(),
-        Some(state) if state < TaskState::Starting && is_delayed => "waiting".to_owned(),
-        _ => task.state.clone(),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::{super::rows::render, *};
+    use wharf_proto::display::task_state;
     use wharf_proto::v1::{PublishedPort, TaskAddress, object};
 
     #[test]

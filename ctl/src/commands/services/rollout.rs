@@ -12,10 +12,8 @@ use std::{
     io::{Write, stdout},
     time::Duration,
 };
-use wharf_cluster::{
-    model::{RolloutState, TaskTemplate},
-    preview::diff_templates,
-};
+use wharf_cluster::model::RolloutState;
+use wharf_proto::display::compare_versions;
 use wharf_proto::v1::{
     GetRequest, Kind, RestartServiceRequest, Service, TemplateVersion, UndoRolloutRequest,
 };
@@ -116,6 +114,8 @@ pub fn version_table(service: &Service) -> Table {
     for version in &service.history {
         let container = version.template.as_ref().and_then(|template| template.container.as_ref());
         let image = container.map_or("", |container| &container.image);
+        let changes =
+            previous.iter().flat_map(|previous| compare_versions(&service.stack, previous, version));
         table.add_row(vec![
             version.version.to_string(),
             strip_digest(image).to_owned(),
@@ -123,19 +123,11 @@ pub fn version_table(service: &Service) -> Table {
             format_age(version.created),
             // `template` is the number of the current version.
             if version.version == service.template { "*".to_owned() } else { String::new() },
-            previous.map_or_else(String::new, |previous| describe_changes(&service.stack, previous, version)),
+            changes.map(|change| change.to_string()).collect::<Vec<_>>().join("; "),
         ]);
         previous = Some(version);
     }
     table
-}
-
-/// Describes the differences between two versions. Returns an empty string if this client does not support one of them.
-fn describe_changes(stack: &str, from: &TemplateVersion, to: &TemplateVersion) -> String {
-    let template = |version: &TemplateVersion| TaskTemplate::try_from(version.template.clone()?).ok();
-    let (Some(from), Some(to)) = (template(from), template(to)) else { return String::new() };
-    let found = diff_templates(stack, &from, &to);
-    found.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
 }
 
 /// Returns the service with this full name.

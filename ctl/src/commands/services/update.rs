@@ -59,7 +59,7 @@ pub(crate) async fn update(client: &Client, args: Update, wait_timeout: Duration
         )));
     }
     plan::print_plan(stack, &planned)?;
-    if args.plan || !plan::has_changes(&planned) {
+    if args.plan || !wharf_proto::plans::has_changes(&planned) {
         return Ok(());
     }
     confirm("Apply these changes?", args.yes).await?;

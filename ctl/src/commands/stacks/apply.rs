@@ -16,7 +16,7 @@ use crate::{
     registries::Registries,
 };
 use std::time::Duration;
-use wharf_proto::v1::ApplyStackRequest;
+use wharf_proto::{plans::has_changes, v1::ApplyStackRequest};
 
 /// Creates or updates a stack from its Compose files, and waits until its tasks run.
 ///
@@ -43,7 +43,7 @@ pub(crate) async fn apply<'a>(
     if args.plan {
         return Ok(());
     }
-    if plan::has_changes(&planned) {
+    if has_changes(&planned) {
         confirm("Apply these changes?", args.yes).await?;
     }
     let stack = spec.name.clone();

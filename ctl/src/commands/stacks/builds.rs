@@ -8,9 +8,9 @@ use crate::commands::image::{
 };
 use crate::{
     client::Client,
-    convert,
     failure::{Failure, Result},
     registries::Registries,
+    stored_files::read_file,
 };
 use std::{
     collections::BTreeMap,
@@ -21,7 +21,7 @@ use wharf_build::{
     exec::{CacheMode, CommandSettings},
 };
 use wharf_cluster::model::{FileKind, Ulimit};
-use wharf_compose::{Build, BuildContext, BuildNetwork, Project};
+use wharf_compose::{Build, BuildContext, BuildNetwork, Project, convert};
 use wharf_image::Platform;
 use wharf_proto::v1::StackSpec;
 
@@ -211,7 +211,8 @@ fn read_secrets(project: &Project, build: &Build) -> Result<BTreeMap<String, Vec
         let id = used.target.strip_prefix("/run/secrets/").unwrap_or(&used.target);
         // The Compose parser has rejected undeclared secrets.
         let Some(stored) = project.secrets.get(&used.source) else { continue };
-        let content = convert::read_content(&used.source, stored, FileKind::Secret)?.ok_or_else(|| {
+        let content = convert::read_content(&used.source, stored, FileKind::Secret, read_file);
+        let content = content.map_err(Failure::failed)?.ok_or_else(|| {
             let name = &used.source;
             Failure::failed(format!(
                 "secrets.{name}: only tasks can read secrets that are stored in the cluster; use a file for the build"

@@ -14,7 +14,7 @@ use std::io::{Write, stdout};
 pub fn print_config(args: &Config) -> Result<()> {
     let project = project::load_project(&args.files)?.project;
     // Also check for settings that are valid in Compose, but not supported by the cluster.
-    crate::convert::to_stack_spec(&project)?;
+    wharf_compose::convert::to_stack_spec(&project).map_err(Failure::usage)?;
     if args.quiet {
         return Ok(());
     }

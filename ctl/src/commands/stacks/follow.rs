@@ -16,10 +16,10 @@ use display::Display;
 use futures::StreamExt;
 use monitor::TaskMonitor;
 pub(crate) use removal::wait_until_removed;
+pub use status::is_final;
 use status::{
     ServiceStatus, count_reached, has_health_check, monitor_time, scheduled_job_status, service_status,
 };
-pub use status::{is_final, is_wait};
 use std::{
     collections::{BTreeMap, BTreeSet},
     pin::pin,

@@ -1,15 +1,13 @@
 //! `wharf plan`, and the plan that `wharf apply` shows.
 
-mod notes;
-
-use super::{follow::is_wait, image_names, pin, project};
+use super::{image_names, pin, project};
 use crate::{
     cli::{ComposeFileArgs, Format, Plan},
     client::{Client, into_controllers, list_request},
-    convert,
     failure::{Failure, Result},
     output::{self, sanitize},
     registries::Registries,
+    stored_files::read_file,
     suggestions,
 };
 use std::{
@@ -18,7 +16,8 @@ use std::{
     io::{Write as _, stdout},
 };
 use wharf_cluster::level::Level;
-use wharf_compose::{Loaded, Project};
+use wharf_compose::{Loaded, Project, convert};
+use wharf_proto::plans::{add_notes, has_changes, is_wait};
 use wharf_proto::v1::{Kind, PlanStackRequest, PlanStackResponse, PlannedPlacement, StackSpec};
 
 /// Maximum number of tasks that are listed for each service and node.
@@ -65,8 +64,8 @@ pub struct LoadedStack {
 /// If the files are invalid.
 pub fn load_stack(files: &ComposeFileArgs) -> Result<LoadedStack> {
     let Loaded { project, completing_services, warnings: _ } = project::load_project(files)?;
-    let mut spec = convert::to_stack_spec(&project)?;
-    convert::add_file_contents(&project, &mut spec)?;
+    let mut spec = convert::to_stack_spec(&project).map_err(Failure::usage)?;
+    convert::add_file_contents(&project, &mut spec, read_file).map_err(Failure::failed)?;
     let message = StackSpec::from(&spec);
     // Validate the stack before sending anything, by the same check as in the controller.
     wharf_cluster::model::StackSpec::try_from(message.clone())
@@ -91,7 +90,7 @@ pub(crate) async fn request_plan(
         async move { api.plan_stack(request).await }
     };
     let mut planned = client.call(call).await?;
-    notes::add_notes(&mut planned, spec, completing_services);
+    add_notes(&mut planned, spec, completing_services);
     let new_volumes =
         planned.objects.iter().filter(|object| object.kind == "volume" && object.action == "create");
     let new_volumes: Vec<&str> = new_volumes.map(|volume| volume.name.as_str()).collect();
@@ -112,14 +111,6 @@ async fn check_schedules(client: &Client, spec: &StackSpec) -> Result<()> {
         "service {name} has a schedule, which needs feature level {}; upgrade all controllers first",
         Level::FIFTH
     )))
-}
-
-/// Returns whether applying the plan would change anything.
-pub fn has_changes(plan: &PlanStackResponse) -> bool {
-    // Version 0 means that the stack does not exist yet.
-    plan.version == 0
-        || !plan.objects.is_empty()
-        || plan.changes.iter().any(|change| change.action != "unchanged")
 }
 
 /// Prints a plan as text.
@@ -318,5 +309,40 @@ Note on shop/api: each task stops before its successor starts
         assert!(has_changes(&plan));
         assert!(format_plan("shop", &plan).ends_with("  - remove     network shop_x\n"));
         assert!(format_plan("shop", &PlanStackResponse::default()).starts_with("Stack shop is new.\n"));
+    }
+
+    #[test]
+    fn notes_explain_docker_sockets_and_programs_that_end() {
+        let text = "name: shop\nservices:\n  seed: {image: a}\n  proxy: {image: a, restart: always, volumes: \
+                    ['/var/run/docker.sock:/var/run/docker.sock:ro']}\n";
+        let input = wharf_compose::LoadInput {
+            files: vec!["compose.yaml".into()],
+            working_dir: "/srv".into(),
+            env_files: Some(Vec::new()),
+            ..wharf_compose::LoadInput::default()
+        };
+        let loaded =
+            wharf_compose::load(&input, &|_: &std::path::Path| Ok(text.as_bytes().to_vec())).unwrap();
+        let spec = convert::to_stack_spec(&loaded.project).unwrap();
+        let change = |service: &str, action: &str| PlannedChange {
+            service: format!("shop/{service}"),
+            action: action.to_owned(),
+            ..PlannedChange::default()
+        };
+        let mut plan = PlanStackResponse {
+            changes: vec![change("proxy", "create"), change("seed", "update"), change("gone", "remove")],
+            ..PlanStackResponse::default()
+        };
+        let spec = StackSpec::from(&spec);
+        let completing = ["seed".to_owned(), "gone".to_owned()];
+        add_notes(&mut plan, &spec, &completing);
+        let notes: Vec<&str> = plan.notes.iter().map(|note| note.service.as_str()).collect();
+        assert_eq!(notes, ["shop/proxy", "shop/seed"]);
+        assert!(plan.notes[0].text.contains("its creator's rights"));
+        // Nothing is said about services that do not change.
+        let mut unchanged =
+            PlanStackResponse { changes: vec![change("seed", "unchanged")], ..PlanStackResponse::default() };
+        add_notes(&mut unchanged, &spec, &completing);
+        assert!(unchanged.notes.is_empty());
     }
 }

@@ -37,7 +37,7 @@ pub fn load_project(files: &ComposeFileArgs) -> Result<Loaded> {
         eprintln!("{}", diagnostics.to_string().trim_end());
         Failure::failed("the Compose file is invalid; nothing was changed")
     })?;
-    loaded.warnings.extend(crate::convert::find_unknown_placeholders(&loaded.project));
+    loaded.warnings.extend(wharf_compose::convert::find_unknown_placeholders(&loaded.project));
     for warning in &loaded.warnings {
         eprintln!("{warning}");
     }

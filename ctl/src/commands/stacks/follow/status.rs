@@ -3,6 +3,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 use wharf_cluster::model::{ExecutionState, NodeState, RolloutState, TaskState};
+use wharf_proto::plans::is_wait;
 use wharf_proto::v1::{Rollout, Service, Task, TaskTemplate};
 
 /// Number of failures of one slot after which further attempts are expected to fail as well.
@@ -91,12 +92,6 @@ pub fn scheduled_job_status(job: &Service, last_run: u64) -> ServiceStatus {
 /// Returns the number of tasks that have reached their desired state, including completed ones that are not restarted.
 pub fn count_reached(service: &Service) -> u32 {
     if service.is_job() { service.completed } else { service.up_to_date + service.finished }
-}
-
-/// Returns whether tasks have no node only because they wait for another service. The cluster keeps this reason for a moment
-/// after the end of the wait.
-pub fn is_wait(unplaced_reason: &str) -> bool {
-    unplaced_reason.starts_with("waiting for ")
 }
 
 fn explain_unplaced(reason: &str) -> String {

@@ -2,7 +2,6 @@
 
 use crate::{
     cli::Run,
-    convert,
     failure::{Failure, Result},
     interact::resolve_env,
 };
@@ -207,7 +206,8 @@ pub(in crate::commands) fn read_env(files: &[PathBuf], arguments: Vec<String>) -
 
 /// Returns the only service of a generated Compose file.
 fn load_service(document: Value) -> Result<ServiceSpec> {
-    let mut stack = convert::to_stack_spec(&load_generated_project(document)?)?;
+    let mut stack =
+        wharf_compose::convert::to_stack_spec(&load_generated_project(document)?).map_err(Failure::usage)?;
     stack.services.remove(SERVICE).ok_or_else(|| Failure::usage("the arguments define no service"))
 }
 

@@ -9,17 +9,16 @@ mod networks;
 mod ofelia;
 mod placeholders;
 
-pub use files::{add_file_contents, read_content, read_file};
+pub use files::{ReadFile, add_file_contents, read_content};
 pub use placeholders::find_unknown_placeholders;
 
-use crate::failure::{Failure, Result};
+use crate as compose;
 use std::path::Path;
 use wharf_cluster::{
     docker_socket::{CLUSTER_SOCKET, is_docker_socket},
     expand::has_placeholder,
     model as cluster,
 };
-use wharf_compose as compose;
 
 /// Docker's default for the interval and the timeout of a health check, in milliseconds.
 const DEFAULT_HEALTH_INTERVAL: u64 = 30_000;
@@ -34,11 +33,11 @@ const DEFAULT_STOP_GRACE_PERIOD: u64 = 10_000;
 ///
 /// # Errors
 /// If the project uses a feature that the cluster does not support.
-pub fn to_stack_spec(project: &compose::Project) -> Result<cluster::StackSpec> {
+pub fn to_stack_spec(project: &compose::Project) -> Converted<cluster::StackSpec> {
     let mut services = std::collections::BTreeMap::new();
     for (name, declared) in &project.services {
-        let converted = convert_service(project, declared)
-            .map_err(|reason| Failure::usage(format!("services.{name}: {reason}")))?;
+        let converted =
+            convert_service(project, declared).map_err(|reason| format!("services.{name}: {reason}"))?;
         services.insert(name.clone(), converted);
     }
     let volumes = project
@@ -76,8 +75,8 @@ pub fn to_stack_spec(project: &compose::Project) -> Result<cluster::StackSpec> {
     Ok(stack)
 }
 
-/// Result of a conversion. The error is the reason, without the place in the Compose file.
-type Converted<T> = std::result::Result<T, String>;
+/// Result of a conversion. The error is the reason, without the line in the Compose file.
+type Converted<T> = Result<T, String>;
 
 fn convert_service(
     project: &compose::Project,
@@ -282,4 +281,4 @@ fn millis(duration: std::time::Duration) -> u64 {
 }
 
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;

@@ -1,9 +1,8 @@
 //! Adds the jobs to a stack that its services declare with ofelia's labels.
 
-use super::{cluster, compose};
-use crate::failure::{Failure, Result};
+use super::{Converted, cluster, compose};
 
-pub(super) fn add_jobs(project: &compose::Project, stack: &mut cluster::StackSpec) -> Result<()> {
+pub(super) fn add_jobs(project: &compose::Project, stack: &mut cluster::StackSpec) -> Converted<()> {
     for service in project.services.values() {
         let found = project.find_ofelia_jobs(service);
         if let Some(spec) = stack.services.get_mut(&service.name) {
@@ -17,10 +16,10 @@ pub(super) fn add_jobs(project: &compose::Project, stack: &mut cluster::StackSpe
                 stack.networks.entry(network.clone()).or_insert_with(external);
             }
             if stack.services.insert(name.clone(), job).is_some() {
-                return Err(Failure::usage(format!(
+                return Err(format!(
                     "services.{}: two jobs in ofelia's labels get the name {name}; rename one of them",
                     service.name
-                )));
+                ));
             }
         }
     }

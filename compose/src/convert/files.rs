@@ -1,12 +1,7 @@
 //! Converts the secrets and configs of a project, and reads their contents.
 
 use super::{Converted, cluster, compose};
-use crate::failure::{Failure, Result};
-use std::{
-    collections::BTreeMap,
-    io::{self, Read},
-    path::Path,
-};
+use std::{collections::BTreeMap, io, path::Path};
 use wharf_cluster::model::FileKind;
 
 /// Default mode of a secret's or config's file, as in Docker.
@@ -91,15 +86,22 @@ pub(super) fn used_files(
     secrets.chain(configs).map(convert).collect()
 }
 
+/// Reads the file of a secret or config.
+pub type ReadFile = fn(&Path, FileKind) -> io::Result<Vec<u8>>;
+
 /// Adds the contents of the project's secrets and configs to `spec`.
 ///
 /// # Errors
-/// If a file cannot be read or is too large.
-pub fn add_file_contents(project: &compose::Project, spec: &mut cluster::StackSpec) -> Result<()> {
+/// If a file cannot be read.
+pub fn add_file_contents(
+    project: &compose::Project,
+    spec: &mut cluster::StackSpec,
+    read_file: ReadFile,
+) -> Converted<()> {
     for (kind, files) in [(FileKind::Secret, &project.secrets), (FileKind::Config, &project.configs)] {
         for (key, file) in files {
             if let Some(stored) = spec.files_mut(kind).get_mut(&file.name)
-                && let Some(data) = read_content(key, file, kind)?
+                && let Some(data) = read_content(key, file, kind, read_file)?
             {
                 stored.size = data.len() as u64;
                 stored.data = Some(data.into());
@@ -112,38 +114,21 @@ pub fn add_file_contents(project: &compose::Project, spec: &mut cluster::StackSp
 /// Returns the content of a secret or config, or `None` if it is stored in the cluster.
 ///
 /// # Errors
-/// If the file cannot be read or is too large.
-pub fn read_content(key: &str, file: &compose::StoredFile, kind: FileKind) -> Result<Option<Vec<u8>>> {
+/// If the file cannot be read.
+pub fn read_content(
+    key: &str,
+    file: &compose::StoredFile,
+    kind: FileKind,
+    read_file: ReadFile,
+) -> Converted<Option<Vec<u8>>> {
     Ok(match &file.origin {
         compose::Origin::External => None,
         compose::Origin::File(path) => {
             let data = read_file(Path::new(path), kind);
-            Some(
-                data.map_err(|error| Failure::failed(format!("{kind}s.{key}: cannot read {path}: {error}")))?,
-            )
+            Some(data.map_err(|error| format!("{kind}s.{key}: cannot read {path}: {error}"))?)
         }
         compose::Origin::Environment { value: text, .. } | compose::Origin::Content(text) => {
             Some(text.clone().into_bytes())
         }
     })
-}
-
-/// Reads the file of a secret or config. `-` is standard input.
-///
-/// # Errors
-/// If the file cannot be read or is too large.
-pub fn read_file(path: &Path, kind: FileKind) -> io::Result<Vec<u8>> {
-    let max_size = kind.max_size();
-    let mut data = Vec::new();
-    // One more byte shows that the file is too large.
-    if path == Path::new("-") {
-        io::stdin().lock().take(max_size as u64 + 1).read_to_end(&mut data)?;
-    } else {
-        std::fs::File::open(path)?.take(max_size as u64 + 1).read_to_end(&mut data)?;
-    }
-    if data.len() > max_size {
-        let message = format!("a {kind} can have at most {} KiB", max_size >> 10);
-        return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
-    }
-    Ok(data)
 }

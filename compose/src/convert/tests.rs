@@ -18,7 +18,7 @@ pub(super) fn load_project(text: &str) -> compose::Project {
     }
 }
 
-pub(crate) fn load_stack(text: &str) -> cluster::StackSpec {
+pub(super) fn load_stack(text: &str) -> cluster::StackSpec {
     to_stack_spec(&load_project(text)).unwrap()
 }
 

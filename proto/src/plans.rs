@@ -1,8 +1,22 @@
-//! Notes in a plan about the meaning of a Compose file that its author may not expect.
+//! Reads the plan of a stack for its users, and adds notes about what the author of its Compose file may not expect.
 
+use crate::v1::{PlanStackResponse, PlannedNote, ServiceSpec, StackSpec, mount};
 use std::path::Path;
 use wharf_cluster::{access::ROLE_LABEL, docker_socket::is_cluster_socket};
-use wharf_proto::v1::{PlanStackResponse, PlannedNote, ServiceSpec, StackSpec, mount};
+
+/// Returns whether applying the plan would change anything.
+pub fn has_changes(plan: &PlanStackResponse) -> bool {
+    // Version 0 means that the stack does not exist yet.
+    plan.version == 0
+        || !plan.objects.is_empty()
+        || plan.changes.iter().any(|change| change.action != "unchanged")
+}
+
+/// Returns whether tasks have no node only because they wait for another service. The cluster keeps this reason for a moment
+/// after the end of the wait.
+pub fn is_wait(unplaced_reason: &str) -> bool {
+    unplaced_reason.starts_with("waiting for ")
+}
 
 /// Adds notes about services that are created or updated. `completing_services` are the services that are done when their
 /// program ends with code 0, although their file does not say so.
@@ -36,37 +50,4 @@ fn mounts_cluster_socket(service: &ServiceSpec) -> bool {
     let container = service.template.as_ref().and_then(|template| template.container.as_ref());
     let mut mounts = container.into_iter().flat_map(|container| &container.mounts);
     mounts.any(|mount| matches!(&mount.kind, Some(mount::Kind::Bind(bind)) if is_cluster_socket(Path::new(&bind.source))))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use wharf_proto::v1::PlannedChange;
-
-    #[test]
-    fn notes_explain_docker_sockets_and_programs_that_end() {
-        let text = "name: shop\nservices:\n  seed: {image: a}\n  proxy: {image: a, restart: always, volumes: \
-                    ['/var/run/docker.sock:/var/run/docker.sock:ro']}\n";
-        let spec = crate::convert::tests::load_stack(text);
-        let change = |service: &str, action: &str| PlannedChange {
-            service: format!("shop/{service}"),
-            action: action.to_owned(),
-            ..PlannedChange::default()
-        };
-        let mut plan = PlanStackResponse {
-            changes: vec![change("proxy", "create"), change("seed", "update"), change("gone", "remove")],
-            ..PlanStackResponse::default()
-        };
-        let spec = StackSpec::from(&spec);
-        let completing = ["seed".to_owned(), "gone".to_owned()];
-        add_notes(&mut plan, &spec, &completing);
-        let notes: Vec<&str> = plan.notes.iter().map(|note| note.service.as_str()).collect();
-        assert_eq!(notes, ["shop/proxy", "shop/seed"]);
-        assert!(plan.notes[0].text.contains("its creator's rights"));
-        // Nothing is said about services that do not change.
-        let mut unchanged =
-            PlanStackResponse { changes: vec![change("seed", "unchanged")], ..PlanStackResponse::default() };
-        add_notes(&mut unchanged, &spec, &completing);
-        assert!(unchanged.notes.is_empty());
-    }
 }

@@ -1,0 +1,27 @@
+//! Reads the files of secrets and configs on this machine.
+
+use std::{
+    io::{self, Read},
+    path::Path,
+};
+use wharf_cluster::model::FileKind;
+
+/// Reads the file of a secret or config. `-` is standard input.
+///
+/// # Errors
+/// If the file cannot be read or is too large.
+pub fn read_file(path: &Path, kind: FileKind) -> io::Result<Vec<u8>> {
+    let max_size = kind.max_size();
+    let mut data = Vec::new();
+    // One more byte shows that the file is too large.
+    if path == Path::new("-") {
+        io::stdin().lock().take(max_size as u64 + 1).read_to_end(&mut data)?;
+    } else {
+        std::fs::File::open(path)?.take(max_size as u64 + 1).read_to_end(&mut data)?;
+    }
+    if data.len() > max_size {
+        let message = format!("a {kind} can have at most {} KiB", max_size >> 10);
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
+    }
+    Ok(data)
+}

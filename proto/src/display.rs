@@ -1,0 +1,120 @@
+//! Texts with which `wharf` and the console show objects to people.
+
+use crate::v1::{NetworkSpec, Node, Service, Task, TemplateVersion};
+use wharf_cluster::{
+    model::{DesiredState, NodeState, TaskState, TaskTemplate},
+    preview::{Difference, diff_templates},
+};
+
+/// Returns the state of a task as it is shown: `paused` if its processes are paused, `stopping` if it has to end, and `waiting`
+/// if it starts after a restart delay.
+pub fn task_state(task: &Task) -> String {
+    let is_delayed = task.desired() == Some(DesiredState::Ready) && task.hold_until.is_some();
+    match task.state() {
+        _ if task.paused => "paused".to_owned(),
+        Some(state) if !state.is_final() && task.must_stop() => "stopping".to_owned(),
+        Some(state) if state < TaskState::Starting && is_delayed => "waiting".to_owned(),
+        _ => task.state.clone(),
+    }
+}
+
+/// Returns the state of a node for users. A node that is `ready` can have a problem, such as a full disk.
+pub fn node_state(node: &Node) -> &str {
+    let description = node.description.as_ref();
+    match node.state() {
+        Some(NodeState::Ready) if description.is_some_and(|description| description.shutting_down) => {
+            "shutting down"
+        }
+        Some(NodeState::Ready) if description.is_some_and(|description| !description.trouble.is_empty()) => {
+            "troubled"
+        }
+        _ => &node.state,
+    }
+}
+
+/// Returns the image in the current spec of a service.
+pub fn service_image(service: &Service) -> String {
+    let template = service.spec.as_ref().and_then(|spec| spec.template.as_ref());
+    template
+        .and_then(|template| template.container.as_ref())
+        .map_or_else(String::new, |container| container.image.clone())
+}
+
+/// Returns the name of an image without its digest.
+pub fn strip_digest(image: &str) -> &str {
+    image.split_once('@').map_or(image, |(name, _)| name)
+}
+
+/// Formats the numbers of running and desired tasks, or returns `done` if all tasks have completed. Between its runs, a job
+/// with a schedule is `idle`.
+pub fn format_running(service: &Service) -> String {
+    let Service { running, desired, finished, .. } = service;
+    match finished {
+        _ if service.schedule().is_some() && *desired == 0 => "idle".to_owned(),
+        0 => format!("{running}/{desired}"),
+        _ if *running == 0 && finished >= desired => "done".to_owned(),
+        _ => format!("{running}/{desired}, {finished} done"),
+    }
+}
+
+/// Returns the options that are set in a network's spec.
+pub fn network_options(spec: &NetworkSpec) -> Vec<&'static str> {
+    let options = [
+        (spec.internal, "internal"),
+        (spec.attachable, "attachable"),
+        (spec.encrypted, "encrypted"),
+        (spec.ipv6, "ipv6"),
+    ];
+    options.into_iter().filter(|(is_set, _)| *is_set).map(|(_, name)| name).collect()
+}
+
+/// Formats a published port: `127.0.0.1:8080->80/udp`. `host_ip` is empty for all addresses.
+pub fn format_port(host_ip: &str, published: u32, target: u32, protocol: &str) -> String {
+    let address = match host_ip {
+        "" => String::new(),
+        address if address.contains(':') => format!("[{address}]:"),
+        address => format!("{address}:"),
+    };
+    format!("{address}{published}->{target}{}", if protocol == "udp" { "/udp" } else { "" })
+}
+
+/// Formats the ports that a service publishes. Those whose number each node chooses are listed with the tasks.
+pub fn format_ports(service: &Service) -> String {
+    let template = service.spec.as_ref().and_then(|spec| spec.template.as_ref());
+    let container = template.and_then(|template| template.container.as_ref());
+    let ports = container.into_iter().flat_map(|container| &container.ports);
+    let shown = ports
+        .filter_map(|port| Some(format_port(port.host_ip(), port.published?, port.target, &port.protocol)));
+    shown.collect::<Vec<_>>().join(",")
+}
+
+/// Formats billionths of a CPU as a number of CPUs.
+#[expect(clippy::cast_precision_loss, reason = "the value is rounded for display")]
+pub fn format_cpus(nano_cpus: u64) -> String {
+    // The result is rounded to hundredths of a CPU.
+    format!("{}", (nano_cpus as f64 / 1e7).round() / 100.0)
+}
+
+/// Formats a number of bytes as MiB or GiB.
+#[expect(clippy::cast_precision_loss, reason = "the value is rounded for display")]
+pub fn format_bytes(bytes: u64) -> String {
+    let mib = bytes as f64 / f64::from(1 << 20);
+    if mib >= 1024.0 { format!("{:.1}GiB", mib / 1024.0) } else { format!("{mib:.0}MiB") }
+}
+
+/// Returns the state of a task in lists. A node that is not reachable cannot report the end of its tasks, so their state is `unknown`.
+pub fn listed_task_state(task: &Task) -> String {
+    let is_node_reachable = !matches!(task.node_state(), Some(NodeState::Down | NodeState::Unknown));
+    if !is_node_reachable && task.exit_code.is_none() && task.state() == Some(TaskState::Running) {
+        "unknown".to_owned()
+    } else {
+        task_state(task)
+    }
+}
+
+/// Returns the differences between two versions of a service; none if this program does not support one of them.
+pub fn compare_versions(stack: &str, from: &TemplateVersion, to: &TemplateVersion) -> Vec<Difference> {
+    let template = |version: &TemplateVersion| TaskTemplate::try_from(version.template.clone()?).ok();
+    let (Some(from), Some(to)) = (template(from), template(to)) else { return Vec::new() };
+    diff_templates(stack, &from, &to)
+}
