@@ -1,8 +1,9 @@
 //! Compiles the .proto files without protoc.
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let files = ["identity", "control", "agent", "raft", "registry", "audit", "certificates", "metrics"]
-        .map(|name| format!("wharf/v1/{name}.proto"));
+    let files =
+        ["identity", "control", "agent", "raft", "registry", "audit", "certificates", "metrics", "console"]
+            .map(|name| format!("wharf/v1/{name}.proto"));
     let files = [&files[..], &["csi/v1/csi.proto".to_owned()]].concat();
     println!("cargo:rerun-if-changed=proto");
     let descriptors = protox::compile(&files, ["proto"])?;

@@ -8,6 +8,7 @@
 //! * [`network`], [`dns`]: networks of containers, and their DNS server
 //! * [`interact`]: interactions of users with tasks, such as `wharf exec`
 //! * `engine`: sockets of the Docker Engine API; `local_api`: the control API that they use
+//! * `usage`: counters of the machine and its containers; `metrics_port`: serves them without controllers
 //! * [`host`]: the machine; [`rootless`]: runs the agent without root privileges
 
 pub mod build;
@@ -18,6 +19,7 @@ pub mod host;
 pub mod images;
 pub mod interact;
 mod local_api;
+mod metrics_port;
 pub mod network;
 pub mod program;
 pub mod registries;

@@ -40,6 +40,9 @@ fn read_machine(volumes: &Path) -> NodeUsage {
     NodeUsage {
         boot_time: kernel.as_ref().map_or(0, |kernel| kernel.btime),
         cpus: kernel.iter().flat_map(|kernel| &kernel.cpu_time).map(convert_cpu).collect(),
+        running_processes: kernel.as_ref().and_then(|kernel| kernel.procs_running).unwrap_or_default(),
+        blocked_processes: kernel.as_ref().and_then(|kernel| kernel.procs_blocked).unwrap_or_default(),
+        context_switches: kernel.as_ref().map_or(0, |kernel| kernel.ctxt),
         load: load.map(|load| vec![load.one, load.five, load.fifteen]).unwrap_or_default(),
         memory: Meminfo::current().ok().map(|memory| MemoryUsage {
             total: memory.mem_total,
@@ -49,6 +52,7 @@ fn read_machine(volumes: &Path) -> NodeUsage {
             buffers: memory.buffers,
             swap_total: memory.swap_total,
             swap_free: memory.swap_free,
+            slab: memory.slab,
         }),
         file_systems: file_systems
             .filter_map(|path| Some((path.display().to_string(), read_file_system(path)?)))
@@ -102,6 +106,8 @@ fn read_disks() -> BTreeMap<String, DiskUsage> {
             bytes_read: disk.sectors_read.saturating_mul(SECTOR_SIZE),
             bytes_written: disk.sectors_written.saturating_mul(SECTOR_SIZE),
             busy: disk.time_in_progress,
+            reads: disk.reads,
+            writes: disk.writes,
         };
         (disk.name, usage)
     };

@@ -77,6 +77,8 @@ pub struct CoreFields {
     pub vault: Vault,
     /// Replacement of this cluster with one from a backup.
     pub replacement: ClusterReplacement,
+    /// Collector for the traces of deployments.
+    pub(crate) traces: Option<Arc<wharf_traces::Exporter>>,
     /// Entries of the audit log that are not committed yet.
     pub(crate) audit: AuditQueue,
     /// Volumes and repositories that jobs of this controller use.

@@ -16,6 +16,7 @@
 mod agent_api;
 mod audit;
 pub mod clock;
+mod console;
 mod control_api;
 pub mod core;
 mod csi;
@@ -35,7 +36,9 @@ pub mod raft;
 mod registry_api;
 pub mod replica;
 mod server;
+mod traces;
 pub mod transport;
+mod tunnel;
 mod views;
 mod volume_jobs;
 

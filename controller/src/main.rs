@@ -35,6 +35,9 @@ fn format_error(error: &anyhow::Error) -> String {
 
 fn execute() -> anyhow::Result<()> {
     let cli = Cli::parse();
+    if cli.is_parser() {
+        return Ok(wharf_console::run_parser()?);
+    }
     let filter = EnvFilter::try_new(&cli.log).with_context(|| format!("--log {}", cli.log))?;
     let colours = stderr().is_terminal();
     tracing_subscriber::fmt().with_env_filter(filter).with_ansi(colours).with_writer(stderr).init();

@@ -1,17 +1,15 @@
 //! Metrics of the whole cluster for Prometheus. Each controller serves them, and collects them only when it is asked.
 //!
 //! * `http`: the port, and who may read it; `api`: collects from the other controllers and from the agents
-//! * `containers`, `nodes`, `services`, `controllers`: the series of these objects; `page`: their text format
+//! * `nodes`, `services`, `controllers`: the series of these objects
 //! * `instruments`: counts and durations that this process records while it works
 //! * `targets`: service discovery for the metrics of the containers' own programs
 
 mod api;
-mod containers;
 mod controllers;
 mod http;
 pub(crate) mod instruments;
 mod nodes;
-mod page;
 mod services;
 mod targets;
 

@@ -1,18 +1,20 @@
 //! Serves all gRPC services on one port, over TLS with client certificates. The gate in front of them checks each call and
-//! selects the controller that handles it. Also serves the Docker Engine API and the metrics.
+//! selects the controller that handles it. Also serves the Docker Engine API, the metrics and the console.
 
 use std::sync::Arc;
 
 use tokio::net::TcpListener;
-use tonic::service::Routes;
+use tonic::{body::Body, service::Routes, transport::Channel};
+use tower::ServiceExt;
 
 use crate::{
     agent_api::AgentService,
     audit::AuditService,
+    console::{Console, ConsoleService},
     control_api::{ControlService, NodeService},
     core::Core,
     engine::{self, EngineService},
-    gate::Gate,
+    gate::{Gate, OwnEndpoint},
     identity_api::IdentityService,
     keys::api::CertificateService,
     metrics::{self, Collector, MetricsService},
@@ -36,7 +38,9 @@ pub(crate) async fn serve(
     credentials: CredentialsCell,
 ) -> Result<(), ServeError> {
     let config = server_config(&credentials, Protocols::Http2)?;
-    let engine = Arc::new(engine::Endpoint::new(core.clone(), &credentials)?);
+    let own_api = open_own_api(&core, &credentials);
+    let engine = Arc::new(engine::Endpoint::new(core.clone(), own_api.clone(), &credentials)?);
+    let console = Console::new(core.clone(), own_api);
     let routes = Routes::new(IdentityService::server(core.clone()))
         .add_service(ControlService::server(core.clone()))
         .add_service(AuditService::server(core.clone()))
@@ -47,6 +51,7 @@ pub(crate) async fn serve(
         .add_service(RegistryService::server(core.clone()))
         .add_service(EngineService::server(core.clone(), engine.clone()))
         .add_service(MetricsService::server(collector.clone()))
+        .add_service(ConsoleService::server(console.clone()))
         .prepare();
     let stopping = core.stopping.clone();
     let served = grpc_server().serve_with_incoming_shutdown(
@@ -57,9 +62,23 @@ pub(crate) async fn serve(
     let grpc = async { served.await.map_err(ServeError::from) };
     let endpoint =
         async { engine::serve(engine, docker, &credentials, stopping).await.map_err(ServeError::from) };
-    let metrics = async { metrics::serve(collector, metrics_port).await.map_err(ServeError::from) };
+    let metrics = async { metrics::serve(collector, console, metrics_port).await.map_err(ServeError::from) };
     tokio::try_join!(grpc, endpoint, metrics)?;
     Ok(())
+}
+
+/// Returns the channel through which Docker's API and the console call this controller. Their calls name a client, and pass the gate.
+fn open_own_api(core: &Arc<Core>, credentials: &CredentialsCell) -> Channel {
+    let marker = OwnEndpoint { cluster: credentials.get().identity().cluster.as_str().into() };
+    let services = Routes::new(ControlService::server(core.clone()))
+        .add_service(AuditService::server(core.clone()))
+        .prepare();
+    wharf_engine::local_channel(Gate::new(services, core.clone()).map_request(
+        move |mut request: http::Request<Body>| {
+            request.extensions_mut().insert(marker.clone());
+            request
+        },
+    ))
 }
 
 /// Reasons why the server stopped.

@@ -194,12 +194,16 @@ impl Client {
     ///
     /// # Errors
     /// As [`Client::call`].
-    pub async fn write<R: Clone, T, F>(&self, request: R, write: impl Fn(Api, R) -> F) -> Result<T>
+    pub async fn write<R: Clone, T, F>(
+        &self,
+        request: R,
+        write: impl Fn(Api, tonic::Request<R>) -> F,
+    ) -> Result<T>
     where
         F: Future<Output = std::result::Result<Response<T>, Status>>,
     {
         HAS_WRITTEN.store(true, Ordering::Relaxed);
-        self.call(|api| write(api, request.clone())).await
+        self.call(|api| write(api, crate::trace::create_request(request.clone()))).await
     }
 
     /// Makes a call. If the connection breaks, retries it with other controllers until the timeout.

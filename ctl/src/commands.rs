@@ -4,6 +4,7 @@
 mod access;
 mod cluster;
 mod confirm;
+mod console;
 mod feature_level;
 mod image;
 mod login;
@@ -129,6 +130,7 @@ async fn execute<'a>(
         Command::Backup(args) => cluster::backup::backup(open_client, args).await,
         Command::Restore(args) => cluster::restore::restore(open_client()?, args, given_timeout).await,
         Command::Audit(args) => cluster::audit::run(open_client()?, args).await,
+        Command::Console { port, no_browser } => console::serve(open_client()?, port, !no_browser).await,
         Command::Certificate(command) => cluster::certificate::run(open_client()?, command).await,
         Command::Token(command) => cluster::token::run(open_client()?, command).await,
         Command::Image(command) => image::run(open_client, command).await,

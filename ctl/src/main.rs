@@ -1,5 +1,6 @@
 //! `wharf`: the command line client of a cluster. Runs one command and exits with a code that scripts can check.
 
+mod browser;
 mod certificate_renewal;
 mod cli;
 mod client;
@@ -16,17 +17,26 @@ mod output;
 mod registries;
 mod stored_files;
 mod suggestions;
+mod trace;
 mod watch;
 
 use clap::{
-    Parser,
+    CommandFactory, FromArgMatches,
     error::{ContextKind, ContextValue, ErrorKind},
 };
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    let cli = match cli::Cli::try_parse() {
-        Ok(cli) => cli,
+    let parsed = cli::Cli::command().try_get_matches().and_then(|mut matches| {
+        let name = matches.subcommand_name().unwrap_or_default().to_owned();
+        Ok((
+            cli::Cli::from_arg_matches_mut(&mut matches)
+                .map_err(|error| error.format(&mut cli::Cli::command()))?,
+            name,
+        ))
+    });
+    let (cli, command_name) = match parsed {
+        Ok(parsed) => parsed,
         Err(error) => return print_usage_error(&error),
     };
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
@@ -38,12 +48,16 @@ fn main() -> ExitCode {
     };
     // Commands that forward signals to the cluster handle Ctrl+C themselves.
     let forwards_signals = cli.command.forwards_signals();
+    let trace = trace::CommandTrace::begin(&command_name);
     let result = runtime.block_on(async {
         tokio::select! {
             result = commands::run(cli) => result,
             _ = tokio::signal::ctrl_c(), if !forwards_signals => Err(failure::Failure::interrupted(client::has_written())),
         }
     });
+    if let Some(trace) = trace.filter(|_| client::has_written()) {
+        runtime.block_on(trace.finish(&result));
+    }
     // Threads that still read from a terminal or a file must not delay the exit.
     runtime.shutdown_background();
     match result {

@@ -5,7 +5,7 @@ packages=(protobuf-compiler libseccomp-dev libc6-dev nftables iproute2 conntrack
 # Needed by a rootless agent: networks in user mode, and subordinate ids for the users of containers.
 rootless_packages=(passt slirp4netns uidmap)
 test_packages=(git openssh-client python3-venv runc skopeo procps strace util-linux iptables containernetworking-plugins ceph-mon ceph-osd radosgw
-    "${rootless_packages[@]}" mmdebstrap systemd-container restic rclone fuse3 e2fsprogs btrfs-progs)
+    "${rootless_packages[@]}" mmdebstrap systemd-container restic rclone fuse3 e2fsprogs btrfs-progs chromium fonts-dejavu-core)
 
 # Prints the next step. In CI it starts with the time, which shows how long each step takes.
 print_step() { printf '\033[1m==>\033[0m %s%s\n' "${CI:+$(date +%T) }" "$*"; }
@@ -65,6 +65,19 @@ install_login_provider() {
     python3 -m venv "$login_provider" && "$login_provider/bin/pip" install -q --disable-pip-version-check --no-compile \
         oidc-provider-mock==0.3.4 authlib==1.6.5 || die "cannot install oidc-provider-mock; see the messages of pip above"
     touch "$login_provider/complete"
+}
+
+# Python with libraries for the tests of the console and of traces.
+python_tools=$root_dir/target/python-tools
+
+# Installs Playwright, which drives Debian's Chromium, and the messages of OpenTelemetry.
+install_python_tools() {
+    [ ! -e "$python_tools/complete" ] || return 0
+    print_step "Installing Playwright and opentelemetry-proto in $python_tools"
+    rm -rf "$python_tools"
+    python3 -m venv "$python_tools" && "$python_tools/bin/pip" install -q --disable-pip-version-check --no-compile \
+        playwright==1.66.1 opentelemetry-proto==1.46.2 || die "cannot install Playwright; see the messages of pip above"
+    touch "$python_tools/complete"
 }
 
 # Prometheus and promtool for the test of the metrics.
@@ -146,6 +159,11 @@ copy_with_libraries() (
     find "$@" -type f '(' -perm /100 -o -name '*.so' ')' -exec chroot . "/$linker" --list '/{}' ';' 2>/dev/null |
         grep -o '/[^ ]*' | sort -u | sed 's|^/||' | xargs cp -L --parents -t "$target"
 )
+
+# Installs what the tests on clusters need besides Debian's packages.
+install_test_tools() {
+    install_docker_clients && install_login_provider && install_python_tools && install_prometheus && install_test_servers
+}
 
 need_cargo() {
     command -v cargo >/dev/null || [ ! -f "$HOME/.cargo/env" ] || . "$HOME/.cargo/env"

@@ -48,4 +48,4 @@ pub use redact::{redact_request, redact_written_settings};
 pub use refusal::refuse_connection;
 pub use server::serve_connection;
 pub use socket::{bind_socket, serve_socket};
-pub use swarm::{describe_task, read_image_name};
+pub use swarm::{SwarmTask, read_image_name};

@@ -23,8 +23,7 @@ mod services;
 mod task_labels;
 mod tasks;
 
-pub(crate) use task_labels::SwarmTask;
-pub use task_labels::describe_task;
+pub use task_labels::SwarmTask;
 
 use std::{
     collections::BTreeMap,

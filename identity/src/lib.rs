@@ -21,6 +21,7 @@ mod keys;
 mod login;
 mod names;
 pub mod oidc;
+pub mod outside_servers;
 mod peer;
 mod pin;
 mod renew;

@@ -24,6 +24,11 @@ pub use convert::Invalid;
 /// Data model that messages are converted to, for crates that depend on this crate, but not on `wharf-cluster`.
 pub use wharf_cluster as cluster;
 
+/// Header with which `wharf console` asks a controller to refuse a tunnel while it knows no leader.
+pub const NEEDS_LEADER_HEADER: &str = "wharf-needs-leader";
+/// Header in which `wharf console` names the registry of its context, so that image names mean the same as in `wharf apply`.
+pub const CONTEXT_REGISTRY_HEADER: &str = "wharf-context-registry";
+
 /// Generated messages and services.
 #[allow(missing_docs, clippy::all, clippy::pedantic, rustdoc::all)]
 pub mod v1 {

@@ -3,7 +3,7 @@
 use cargo_metadata::{DependencyKind, Metadata};
 
 /// Crates of the workspace, and the other crates of the workspace that each may use. `wharf-tests` may use all.
-const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 16] = [
+const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 19] = [
     ("wharf-files", &[]),
     ("wharf-cluster", &[]),
     ("wharf-compose", &["wharf-cluster"]),
@@ -13,7 +13,21 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 16] = [
     ("wharf-proto", &["wharf-cluster"]),
     ("wharf-identity", &["wharf-files", "wharf-proto"]),
     ("wharf-engine", &["wharf-cluster", "wharf-compose", "wharf-proto"]),
-    ("wharf-controller", &["wharf-cluster", "wharf-proto", "wharf-identity", "wharf-engine"]),
+    ("wharf-console", &["wharf-cluster", "wharf-compose", "wharf-proto"]),
+    ("wharf-metrics", &["wharf-cluster", "wharf-engine", "wharf-proto"]),
+    ("wharf-traces", &["wharf-identity"]),
+    (
+        "wharf-controller",
+        &[
+            "wharf-cluster",
+            "wharf-console",
+            "wharf-engine",
+            "wharf-identity",
+            "wharf-metrics",
+            "wharf-proto",
+            "wharf-traces",
+        ],
+    ),
     (
         "wharf-agent",
         &[
@@ -24,6 +38,7 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 16] = [
             "wharf-proto",
             "wharf-identity",
             "wharf-image",
+            "wharf-metrics",
             "wharf-runtime",
         ],
     ),
@@ -38,6 +53,7 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 16] = [
             "wharf-identity",
             "wharf-image",
             "wharf-compose",
+            "wharf-traces",
         ],
     ),
     // `wharf-testkit` is only for tests: other crates may use it as a dev-dependency.

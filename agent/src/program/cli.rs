@@ -181,6 +181,20 @@ pub struct Cli {
     #[arg(long, env = "WHARF_DOCKER_SOCKET", value_name = "PATH")]
     docker_socket: Option<PathBuf>,
 
+    /// Serve this node's metrics by HTTP at this address, too. Controllers serve those of all nodes without this
+    #[arg(
+        long,
+        env = "WHARF_AGENT_METRICS_LISTEN",
+        value_name = "ADDRESS:PORT",
+        requires = "metrics_token_file",
+        conflicts_with = "rootless"
+    )]
+    metrics_listen: Option<std::net::SocketAddr>,
+
+    /// File with the token that readers of --metrics-listen must send
+    #[arg(long, env = "WHARF_AGENT_METRICS_TOKEN_FILE", value_name = "FILE", requires = "metrics_listen")]
+    metrics_token_file: Option<PathBuf>,
+
     /// Seconds for containers to stop when the machine shuts down; 0 leaves stopping them to the machine
     ///
     /// Services stop before the services that they depend on. TimeoutStopSec of the agent's systemd unit must be
@@ -322,6 +336,7 @@ impl Cli {
             shared_dirs: self.shared_dirs.clone(),
             plugin_dirs: self.volume_plugins.clone(),
             docker_socket: self.docker_socket(),
+            metrics: self.metrics_listen.zip(self.metrics_token_file.clone()),
             shutdown_timeout: Duration::from_secs(self.shutdown_seconds),
         })
     }

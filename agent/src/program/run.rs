@@ -17,6 +17,7 @@ use crate::engine::{self, Sockets};
 use crate::host::local_address::find_address;
 use crate::host::machine;
 use crate::local_api::LocalObjects;
+use crate::metrics_port::{MeasuredNode, MetricsPort};
 use crate::network::router;
 use crate::program::node::{self, LocalState, Node};
 use crate::program::node_identity::{self, load_or_join};
@@ -108,6 +109,10 @@ async fn run_agent(
     let local = LocalState::open(settings)?;
     // The sockets of Docker's API are open from the start: clients that connect before the agent is ready wait.
     let sockets = Sockets::open(settings, &local.run_dir, namespaces.is_some());
+    let metrics_port = match &settings.metrics {
+        Some((address, token_file)) => Some(MetricsPort::open(*address, token_file).await?),
+        None => None,
+    };
     let stored_controllers = local.store.controllers()?;
     let reachable: Vec<String> = settings.join_addresses.iter().chain(&stored_controllers).cloned().collect();
     // Address at which other nodes reach this one.
@@ -147,6 +152,15 @@ async fn run_agent(
     description::spawn_updates(settings, &local, router.as_ref(), &worker, &description_sender);
     if let Some(router) = router {
         tokio::spawn(async move { router.run_maintenance().await });
+    }
+    if let Some(port) = metrics_port {
+        let id =
+            identity.credentials.identity().id.parse().ok().context("the certificate has no id of a node")?;
+        tokio::spawn(port.serve(MeasuredNode {
+            id,
+            worker: worker.clone(),
+            description: description.clone(),
+        }));
     }
     let local_objects = LocalObjects {
         node_id: identity.credentials.identity().id.clone(),

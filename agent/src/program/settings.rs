@@ -1,7 +1,7 @@
 //! Settings of the agent, as the command line and the environment give them.
 
 use std::collections::{BTreeMap, HashSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -71,6 +71,8 @@ pub struct Settings {
     pub plugin_dirs: Vec<PathBuf>,
     /// Socket of the Docker Engine API for the containers of this node; absent if it is not served.
     pub docker_socket: Option<PathBuf>,
+    /// Address at which the metrics of this node are served, and the file with the token of their readers.
+    pub metrics: Option<(SocketAddr, PathBuf)>,
     /// Time for containers to stop when the machine shuts down; if zero, the agent does not stop them.
     pub shutdown_timeout: Duration,
 }

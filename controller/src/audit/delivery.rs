@@ -6,16 +6,12 @@ use std::{sync::Arc, time::Duration};
 use reqwest::{
     Client, Url,
     header::{self, HeaderValue},
-    redirect,
-};
-use rustls::{
-    ClientConfig, RootCertStore,
-    pki_types::{CertificateDer, pem::PemObject},
 };
 
 use super::api::convert_record;
 use crate::{core::Core, propose::WriteError};
 use wharf_cluster::{command::Command, model::AuditServer, state::State};
+use wharf_identity::outside_servers::{create_delivery_client, deliver, parse_authorities};
 
 /// Interval at which the leader looks for new entries.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -89,7 +85,7 @@ async fn send(
         Some((_, client)) => client,
         None => {
             let ca_pem = server.ca_pem.clone();
-            tokio::task::spawn_blocking(move || create_client(&ca_pem))
+            tokio::task::spawn_blocking(move || create_delivery_client(&ca_pem, REQUEST_TIMEOUT))
                 .await
                 .map_err(|error| error.to_string())??
         }
@@ -105,38 +101,7 @@ async fn send(
         let plain = key.decrypt(ENCRYPTION_CONTEXT, encrypted.bytes()).map_err(|error| error.to_string())?;
         request = request.header(header::AUTHORIZATION, plain);
     }
-    let response = request.send().await.map_err(|error| {
-        // The outer errors only say that a request has failed, and name the URL, which can contain a key.
-        let error = error.without_url();
-        let causes = std::iter::successors(Some(&error as &dyn std::error::Error), |cause| (*cause).source());
-        causes.last().map(ToString::to_string).unwrap_or_default()
-    })?;
-    if response.status().is_success() {
-        Ok(())
-    } else {
-        Err(format!("the server responds with {}", response.status()))
-    }
-}
-
-fn create_client(ca_pem: &str) -> Result<Client, String> {
-    let mut roots = parse_authorities(ca_pem)?;
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
-    let builder = builder.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
-    let tls = builder.with_root_certificates(roots).with_no_client_auth();
-    // A redirect would turn the request into one without a body, whose success would lose the entries.
-    let client =
-        Client::builder().no_proxy().tls_backend_preconfigured(tls).redirect(redirect::Policy::none());
-    client.timeout(REQUEST_TIMEOUT).build().map_err(|error| error.to_string())
-}
-
-fn parse_authorities(ca_pem: &str) -> Result<RootCertStore, String> {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(CertificateDer::pem_slice_iter(ca_pem.as_bytes()).map_while(Result::ok));
-    if roots.is_empty() && !ca_pem.is_empty() {
-        return Err("ca_pem: contains no certificate in PEM form".to_owned());
-    }
-    Ok(roots)
+    deliver(request).await
 }
 
 /// Checks the settings of a server.

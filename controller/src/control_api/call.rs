@@ -9,6 +9,7 @@ use crate::{
     core::Core,
     gate::Actor,
     propose::{Committed, WriteError},
+    traces::TracedRequest,
 };
 use wharf_cluster::{
     access::{Refusal, Rights, SocketUpdate, assign_socket_account, check_command, check_quotas},
@@ -17,6 +18,7 @@ use wharf_cluster::{
     model::{AuditEntry, ServiceName, ServiceSpec},
     state::{State, derive_events},
 };
+use wharf_traces::SpanContext;
 
 /// Returns the error for a request that the client's rights or a quota do not allow.
 #[must_use]
@@ -29,6 +31,8 @@ pub fn refuse(refusal: Refusal) -> Status {
 pub(crate) struct Call {
     pub(crate) core: Arc<Core>,
     pub(crate) actor: Actor,
+    /// Span of the client, if it is part of a trace.
+    pub(crate) trace: Option<SpanContext>,
 }
 
 impl Deref for Call {
@@ -42,7 +46,11 @@ impl Deref for Call {
 impl Call {
     /// Returns the call that the gate has admitted.
     pub(crate) fn from_request<T>(core: &Arc<Core>, request: &Request<T>) -> Result<Self, Status> {
-        Ok(Call { core: core.clone(), actor: Actor::from_extensions(request)?.clone() })
+        let trace = request
+            .metadata()
+            .get(wharf_traces::HEADER)
+            .and_then(|value| SpanContext::parse(value.to_str().ok()?));
+        Ok(Call { core: core.clone(), actor: Actor::from_extensions(request)?.clone(), trace })
     }
 
     /// Returns the roles of the client.
@@ -99,7 +107,12 @@ impl Call {
                 .then(|| Box::new(self.attribute(audit::describe_command(state, &command))))
         };
         let entry = describe(&self.published.state());
-        Ok(self.proposer.propose_audited(Some(request), command, entry).await?)
+        let traced = TracedRequest::begin(self, self.trace, &self.actor.name, &command);
+        let result = self.proposer.propose_audited(Some(request), command, entry).await.map_err(Status::from);
+        if let Some(traced) = traced {
+            traced.finish(&self.core, result.as_ref().err());
+        }
+        result
     }
 
     /// Adds the client to an entry of the audit log.

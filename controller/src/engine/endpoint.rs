@@ -9,16 +9,14 @@ use tokio::{
     io::{AsyncRead, AsyncWrite},
     time::Instant,
 };
-use tonic::{Code, body::Body, service::Routes, transport::Channel};
-use tower::ServiceExt;
+use tonic::{Code, transport::Channel};
 
 use crate::{
-    control_api::ControlService,
     core::Core,
-    gate::{Actor, Caller, CheckedConnection, Gate, OwnEndpoint, RightsCheck, identify_client},
+    gate::{Actor, Caller, CheckedConnection, RightsCheck, identify_client},
 };
 use wharf_cluster::{access::Rights, docker_socket::CLUSTER_SOCKET, ids::TaskId};
-use wharf_engine::{Engine, Scope, local_channel, refuse_connection, serve_connection};
+use wharf_engine::{Engine, Scope, refuse_connection, serve_connection};
 use wharf_identity::{CredentialsCell, Identity, IdentityError, Peer, Role};
 
 /// Id of the admin that the users of the controller's own socket are.
@@ -47,20 +45,16 @@ struct UserEngine {
 }
 
 impl Endpoint {
-    /// Creates the endpoint.
+    /// Creates the endpoint. `channel` leads to the gate of this controller.
     ///
     /// # Errors
     /// When the cluster's id is invalid.
-    pub(crate) fn new(core: Arc<Core>, cell: &CredentialsCell) -> Result<Self, IdentityError> {
+    pub(crate) fn new(
+        core: Arc<Core>,
+        channel: Channel,
+        cell: &CredentialsCell,
+    ) -> Result<Self, IdentityError> {
         let admin = Identity::new(&cell.get().identity().cluster, Role::Admin, ADMIN_ID)?;
-        let marker = OwnEndpoint { cluster: admin.cluster.as_str().into() };
-        let services = Routes::new(ControlService::server(core.clone())).prepare();
-        let channel = local_channel(Gate::new(services, core.clone()).map_request(
-            move |mut request: http::Request<Body>| {
-                request.extensions_mut().insert(marker.clone());
-                request
-            },
-        ));
         let admins = create_engine(&channel, &Caller::from_peer(Peer::local(admin.clone())));
         Ok(Endpoint { core, channel, admin, admins, users: Mutex::default() })
     }

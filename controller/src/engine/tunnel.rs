@@ -5,16 +5,12 @@ use std::{pin::Pin, sync::Arc, time::Duration};
 
 use futures::StreamExt;
 use http::StatusCode;
-use tokio::{
-    io::{AsyncWriteExt, DuplexStream, WriteHalf},
-    time::Instant,
-};
+use tokio::time::Instant;
 use tokio_stream::Stream;
-use tokio_util::io::ReaderStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::Endpoint;
-use crate::{core::Core, gate::Caller};
+use crate::{core::Core, gate::Caller, tunnel::open_tunnel};
 use wharf_cluster::{
     access::{Rights, find_socket_rights},
     ids::{NodeId, TaskId},
@@ -25,11 +21,6 @@ use wharf_proto::v1::{
     EngineData,
     engine_api_server::{EngineApi, EngineApiServer},
 };
-
-/// Bytes that can wait in each direction of a connection.
-const BUFFER_BYTES: usize = 64 << 10;
-/// Largest number of bytes in a message.
-const CHUNK_BYTES: usize = 32 << 10;
 
 /// Interval at which the controller checks whether the container of an open connection is still on its node.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -72,7 +63,7 @@ impl EngineApi for EngineService {
             ),
             None => endpoint.local_admin(),
         });
-        let (client, server) = tokio::io::duplex(BUFFER_BYTES);
+        let (server, responses) = open_tunnel(request.into_inner());
         tokio::spawn(async move {
             match found {
                 Ok(caller) => endpoint.serve(caller, server).await,
@@ -81,10 +72,6 @@ impl EngineApi for EngineService {
                 Err(message) => refuse_connection(server, StatusCode::FORBIDDEN, message).await,
             }
         });
-        let (from_engine, to_engine) = tokio::io::split(client);
-        tokio::spawn(copy_requests(request.into_inner(), to_engine));
-        let chunks = ReaderStream::with_capacity(from_engine, CHUNK_BYTES);
-        let responses = chunks.map(|chunk| Ok(EngineData { data: chunk? }));
         let responses = responses.take_until(wait_for_departure(self.core.clone(), node, named));
         Ok(Response::new(Box::pin(responses)))
     }
@@ -100,17 +87,6 @@ async fn wait_for_departure(core: Arc<Core>, node: Option<NodeId>, named: Option
             return;
         }
     }
-}
-
-/// Copies what the client sends until it closes its direction of the connection.
-async fn copy_requests(mut from_client: Streaming<EngineData>, mut to_engine: WriteHalf<DuplexStream>) {
-    while let Ok(Some(EngineData { data })) = from_client.message().await {
-        if to_engine.write_all(&data).await.is_err() {
-            return;
-        }
-    }
-    // Fails if the endpoint has closed the connection.
-    let _ = to_engine.shutdown().await;
 }
 
 /// Returns the container of a connection and its rights, or the reason for a refusal. `named` is the id that the agent has sent.

@@ -22,7 +22,7 @@ const FORWARDED_ADDRESS: HeaderName = HeaderName::from_static("wharf-forwarded-a
 /// Header with the id of a task, if that caller is a container which uses Docker's socket.
 const FORWARDED_TASK: HeaderName = HeaderName::from_static("wharf-forwarded-task");
 
-/// Marks the requests of this controller's own endpoint of Docker's API, which names its clients as a forwarding controller does.
+/// Marks the requests of this controller's own endpoint of Docker's API and of its console, which name their clients as a forwarding controller does.
 #[derive(Clone, Debug)]
 pub struct OwnEndpoint {
     /// Id of the cluster.

@@ -9,13 +9,11 @@ use tokio::{
 };
 use tonic::{Request, Response, Status};
 
-use super::{
-    controllers::{describe_controller, name_controller},
-    page::{Labels, Page},
-};
+use super::controllers::{describe_controller, name_controller};
 use crate::{core::Core, leader::dispatcher::Sessions};
 use wharf_cluster::{ids::NodeId, model::Controller};
 use wharf_identity::CredentialsCell;
+use wharf_metrics::{Labels, Page};
 use wharf_proto::v1::{
     ClusterUsage, ControllerMetrics, GetMetricsRequest, NodeUsage,
     metrics_api_client::MetricsApiClient,

@@ -2,13 +2,11 @@
 
 use std::{path::Path, time::UNIX_EPOCH};
 
-use super::{
-    instruments,
-    page::{Labels, Page},
-};
+use super::instruments;
 use crate::{core::Core, transport::OWN_VERSION};
 use wharf_cluster::{ids::ControllerId, state::State};
 use wharf_identity::Credentials;
+use wharf_metrics::{Labels, Page};
 
 /// Returns the label of a controller. A machine can have the name of the one that it replaces, but series must differ.
 pub(super) fn name_controller(state: &State, id: ControllerId) -> String {
@@ -66,7 +64,7 @@ pub(super) fn describe_controller(core: &Core, credentials: &Credentials, data_d
             process.rss * procfs::page_size(),
         );
         let millis = (process.utime + process.stime) * 1000 / procfs::ticks_per_second().max(1);
-        let seconds = super::page::to_seconds(millis, 1e3);
+        let seconds = wharf_metrics::to_seconds(millis, 1e3);
         page.add("wharf_controller_cpu_seconds_total", "CPU time of the process.", &labels, seconds);
     }
     match instruments::encode(&name) {

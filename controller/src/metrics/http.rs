@@ -1,29 +1,22 @@
 //! Serves `/metrics` and `/targets` over HTTPS, to readers with a token or a certificate. They get only the stacks of their roles.
+//! All other paths of this port belong to the console.
 
 use std::{convert::Infallible, net::SocketAddr, sync::Arc, time::Duration};
 
-use bytes::Bytes;
 use http::{
     HeaderMap, HeaderValue, Method, Request, Response, StatusCode,
     header::{AUTHORIZATION, CONTENT_TYPE, WWW_AUTHENTICATE, X_CONTENT_TYPE_OPTIONS},
 };
-use http_body_util::Full;
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::{net::TcpListener, time::timeout};
 use tokio_stream::StreamExt;
-use tonic::{Code, Status};
+use tonic::{Code, Status, body::Body};
 
-use super::{
-    Collector,
-    containers::add_containers,
-    nodes::add_node,
-    page::{Labels, Page},
-    services::add_services,
-    targets::list_targets,
-};
+use super::{Collector, nodes::add_node, services::add_services, targets::list_targets};
 use crate::{
     audit, clock,
+    console::Console,
     control_api::refuse,
     gate::{Caller, find_actor},
     login::find_token_account,
@@ -33,13 +26,13 @@ use wharf_cluster::{
     state::State,
 };
 use wharf_identity::{Protocols, Role, TlsError, server_config, tls_incoming_of_member};
+use wharf_metrics::{Labels, Page};
 use wharf_proto::v1::ClusterUsage;
 
 /// Longest wait for the current state. Without it, readers still get the metrics of the controllers, which show the cause.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 /// Longest time between two requests of a connection. Prometheus keeps its connection between scrapes.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
-const METRICS_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 const TEXT_TYPE: &str = "text/plain; charset=utf-8";
 
 /// Opens the port if there is an address. The cluster works without it, so a failure is only logged.
@@ -55,38 +48,39 @@ pub(crate) async fn open_port(address: Option<SocketAddr>) -> Option<TcpListener
 ///
 /// # Errors
 /// When TLS cannot be configured.
-pub(crate) async fn serve(collector: Arc<Collector>, listener: Option<TcpListener>) -> Result<(), TlsError> {
+pub(crate) async fn serve(
+    collector: Arc<Collector>,
+    console: Arc<Console>,
+    listener: Option<TcpListener>,
+) -> Result<(), TlsError> {
     let Some(listener) = listener else { return Ok(()) };
     let (cell, stopping) = (&collector.credentials, &collector.core.stopping);
     let mut connections =
         tls_incoming_of_member(listener, server_config(cell, Protocols::Http1)?, Some(cell.clone()));
     while let Some(Some(Ok(stream))) = stopping.run_until_cancelled(connections.next()).await {
         let (collector, caller) = (collector.clone(), Caller::from_peer(stream.peer().clone()));
-        let service = service_fn(move |request| {
-            let (collector, caller) = (collector.clone(), caller.clone());
-            async move { Ok::<_, Infallible>(answer(&collector, &caller, request).await) }
+        let console = console.clone();
+        let service = service_fn(move |request: Request<Incoming>| {
+            let (collector, console, caller) = (collector.clone(), console.clone(), caller.clone());
+            async move {
+                Ok::<_, Infallible>(match (request.method(), request.uri().path()) {
+                    (&Method::GET, "/metrics" | "/targets") => answer(&collector, &caller, request).await,
+                    _ => console.answer(&caller, request).await,
+                })
+            }
         });
         let mut builder = http1::Builder::new();
         let connection = builder.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT);
-        tokio::spawn(
-            stopping
-                .clone()
-                .run_until_cancelled_owned(connection.serve_connection(TokioIo::new(stream), service)),
-        );
+        tokio::spawn(stopping.clone().run_until_cancelled_owned(
+            connection.serve_connection(TokioIo::new(stream), service).with_upgrades(),
+        ));
     }
     Ok(())
 }
 
-async fn answer(collector: &Collector, caller: &Caller, request: Request<Incoming>) -> Response<Full<Bytes>> {
+async fn answer(collector: &Collector, caller: &Caller, request: Request<Incoming>) -> Response<Body> {
     let (core, (request, _)) = (&collector.core, request.into_parts());
     let path = request.uri.path();
-    if request.method != Method::GET || !["/metrics", "/targets"].contains(&path) {
-        return create_response(
-            StatusCode::NOT_FOUND,
-            TEXT_TYPE,
-            "this port has GET /metrics and GET /targets\n".to_owned(),
-        );
-    }
     let latest =
         timeout(READ_TIMEOUT, core.read_latest()).await.ok().and_then(Result::ok).map(|view| view.state);
     let rights = match find_rights(&core.published.state(), caller, &request.headers) {
@@ -102,7 +96,7 @@ async fn answer(collector: &Collector, caller: &Caller, request: Request<Incomin
             page.into_text()
         };
         return match tokio::task::spawn_blocking(write).await {
-            Ok(text) => create_response(StatusCode::OK, METRICS_TYPE, text),
+            Ok(text) => create_response(StatusCode::OK, wharf_metrics::CONTENT_TYPE, text),
             Err(error) => create_response(StatusCode::INTERNAL_SERVER_ERROR, TEXT_TYPE, format!("{error}\n")),
         };
     }
@@ -135,8 +129,7 @@ fn add_cluster(page: &mut Page, state: Option<&State>, rights: &Rights, usage: O
     let nodes = usage.unwrap_or_default().nodes;
     for node in state.nodes() {
         let usage = nodes.get(&node.id.to_string());
-        add_node(page, state, node, usage);
-        usage.into_iter().for_each(|usage| add_containers(page, state, rights, node, usage));
+        add_node(page, state, rights, node, usage);
     }
     add_services(page, state, rights, clock::now());
 }
@@ -167,7 +160,7 @@ fn find_rights(state: &State, caller: &Caller, headers: &HeaderMap) -> Result<Ri
     Ok(rights)
 }
 
-fn refuse_reader(status: &Status) -> Response<Full<Bytes>> {
+fn refuse_reader(status: &Status) -> Response<Body> {
     let text = format!("{}\n", status.message());
     if status.code() != Code::Unauthenticated {
         return create_response(StatusCode::FORBIDDEN, TEXT_TYPE, text);
@@ -177,8 +170,8 @@ fn refuse_reader(status: &Status) -> Response<Full<Bytes>> {
     response
 }
 
-fn create_response(status: StatusCode, content_type: &'static str, text: String) -> Response<Full<Bytes>> {
-    let mut response = Response::new(Full::from(text));
+fn create_response(status: StatusCode, content_type: &'static str, text: String) -> Response<Body> {
+    let mut response = Response::new(Body::new(text));
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     response.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));

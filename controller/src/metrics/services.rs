@@ -1,6 +1,5 @@
 //! Series of services, their tasks and their volumes, from the replicated state.
 
-use super::page::{Labels, Page, to_seconds};
 use crate::views::count_tasks;
 use wharf_cluster::{
     access::{Action, Rights, Subject, find_service_owner},
@@ -8,6 +7,7 @@ use wharf_cluster::{
     model::{ContainerHealth, ExecutionState, RUN_STACK, Service, Task, TaskState},
     state::State,
 };
+use wharf_metrics::{Labels, Page, to_seconds};
 
 /// Adds the services and volumes that a reader may see.
 pub(super) fn add_services(page: &mut Page, state: &State, rights: &Rights, now: Timestamp) {

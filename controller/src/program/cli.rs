@@ -74,7 +74,7 @@ pub struct Cli {
     #[arg(long, env = "WHARF_DOCKER_LISTEN", value_name = "ADDRESS:PORT")]
     docker_listen: Option<SocketAddr>,
 
-    /// Address and port of the metrics for Prometheus, which needs a token or a certificate; port 0 disables them
+    /// Address and port of the metrics for Prometheus, and of the console for browsers with a certificate; port 0 disables them
     /// [default: port 7480 at the address of --listen]
     #[arg(long, env = "WHARF_METRICS_LISTEN", value_name = "ADDRESS:PORT")]
     metrics_listen: Option<SocketAddr>,
@@ -107,6 +107,9 @@ enum Command {
     /// Changes nothing on the disk. Fails while a controller uses the data directory. Keys, tokens, passwords
     /// and the contents of secrets and configs are not printed.
     Inspect(InspectOptions),
+    /// Parse a Compose file for the console
+    #[command(name = wharf_console::PARSER_COMMAND, hide = true)]
+    Parse,
 }
 
 #[derive(Args, Debug)]
@@ -200,7 +203,13 @@ impl Cli {
     /// Returns the options of the `inspect` command, if it was given.
     #[must_use]
     pub fn inspect_options(&self) -> Option<&InspectOptions> {
-        self.command.as_ref().map(|Command::Inspect(options)| options)
+        if let Some(Command::Inspect(options)) = &self.command { Some(options) } else { None }
+    }
+
+    /// Returns whether the console has started this process as its parser.
+    #[must_use]
+    pub fn is_parser(&self) -> bool {
+        matches!(self.command, Some(Command::Parse))
     }
 
     /// Returns the data directory to recover and whether `--yes` was given, or `None` without `--recover`.
@@ -234,6 +243,7 @@ impl Cli {
             listen: self.listen,
             docker_listen: choose_address(self.docker_listen, DEFAULT_DOCKER_PORT),
             metrics_listen: choose_address(self.metrics_listen, DEFAULT_METRICS_PORT),
+            traces: read_exporter(),
             advertise,
             data_dir: self.data_dir,
             start,
@@ -298,6 +308,12 @@ fn host_name() -> String {
     let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let name = name.trim();
     if name.is_empty() { "localhost".to_owned() } else { name.to_owned() }
+}
+
+/// Returns the collector that the environment names. Its variables may be meant for other programs, so they must not stop the controller.
+fn read_exporter() -> Option<std::sync::Arc<wharf_traces::Exporter>> {
+    let exporter = wharf_traces::Exporter::from_environment("wharf-controller");
+    exporter.inspect_err(|reason| tracing::error!(reason, "sending no traces")).ok()?.map(Into::into)
 }
 
 #[cfg(test)]

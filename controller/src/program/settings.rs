@@ -1,6 +1,6 @@
 //! Settings with which a controller starts.
 
-use std::{net::SocketAddr, path::PathBuf, time::Duration};
+use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use wharf_cluster::level::Level;
 use wharf_identity::{CERTIFICATE_LIFETIME, JoinToken};
@@ -16,6 +16,8 @@ pub struct Settings {
     pub docker_listen: Option<SocketAddr>,
     /// Address of the metrics; `None` if they are not served.
     pub metrics_listen: Option<SocketAddr>,
+    /// Collector for the traces of deployments.
+    pub traces: Option<Arc<wharf_traces::Exporter>>,
     /// Address at which other machines reach this controller, `host:port`.
     pub advertise: String,
     /// Directory of the Raft log and of this controller's certificate and key.

@@ -282,6 +282,8 @@ impl Controller {
         }
         for task in background_tasks {
             task.abort();
+            // A task ends only when it next waits. Until then, it could still write files that the next start has replaced.
+            let _ = task.await;
         }
         core.raft.shutdown().await;
         Ok(tokio::task::spawn_blocking(move || raft.join()).await??)
@@ -378,6 +380,7 @@ async fn start_replica(
         stopping: CancellationToken::new(),
         vault,
         replacement,
+        traces: settings.traces.clone(),
         audit: Default::default(),
         volume_turns: Default::default(),
         checked_writes: Arc::default(),

@@ -324,6 +324,21 @@ Examples:
   wharf token rotate --role controller --ttl 1h"
     )]
     Token(TokenCommand),
+    /// Open the web console in a browser
+    ///
+    /// Serves the console of the controllers at an address of this machine, with the rights of the context, until Ctrl+C.
+    #[command(after_help = "\
+Examples:
+  wharf console
+  wharf console --port 7481 --no-browser    On a server: forward this port with ssh -L")]
+    Console {
+        /// Port on 127.0.0.1 (default: a free one)
+        #[arg(long, default_value_t = 0, hide_default_value = true)]
+        port: u16,
+        /// Only print the address
+        #[arg(long)]
+        no_browser: bool,
+    },
     /// Show who has done what in the cluster
     #[command(after_help = "\
 Examples:

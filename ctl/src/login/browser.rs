@@ -1,12 +1,10 @@
 //! Login in a browser on this machine (RFC 8252): the provider redirects it to a port of this program, with a code.
 
-use super::{
-    provider::{Session, describe_refusal, extract_token, generate_secret},
-    read_variable,
-};
+use super::provider::{Session, describe_refusal, extract_token, generate_secret};
+use crate::browser::open_browser;
 use futures::{StreamExt, stream::FuturesUnordered};
 use serde_json::Value;
-use std::{net::Ipv4Addr, process::Stdio, time::Duration};
+use std::{net::Ipv4Addr, time::Duration};
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     net::{TcpListener, TcpStream},
@@ -41,7 +39,7 @@ pub(super) async fn log_in(
         .extend_pairs(session.list_start_parameters());
     eprintln!("Log in with a browser on this machine, at:\n  {page}");
     if has_display {
-        open_browser(&page);
+        open_browser(page.as_str());
     }
     let fields = timeout(LOGIN_TIMEOUT, wait_for_redirect(&listener, &state)).await;
     let fields = fields
@@ -73,17 +71,6 @@ async fn listen() -> Result<(TcpListener, u16), String> {
         "cannot wait for the browser ({}); free one of these ports, or use --device",
         causes.join(", ")
     ))
-}
-
-fn open_browser(page: &Url) {
-    let program = read_variable("BROWSER")
-        .unwrap_or_else(|| if cfg!(target_os = "macos") { "open" } else { "xdg-open" }.to_owned());
-    let mut command = tokio::process::Command::new(&program);
-    if let Err(error) =
-        command.arg(page.as_str()).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()
-    {
-        eprintln!("cannot start {program}: {error}; open the page yourself");
-    }
 }
 
 /// Returns the parameters of the redirect. Browsers also open connections that stay silent, so all are served at once.

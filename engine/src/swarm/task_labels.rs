@@ -2,24 +2,36 @@
 
 use wharf_cluster::{
     ids::{NodeId, ServiceId, TaskId},
-    model::{RUN_STACK, ServiceName, Slot, Task},
+    model::RUN_STACK,
 };
 
 use super::names::{NAMESPACE_LABEL, service_name, stack_namespace};
 use crate::ids;
 
 /// Task of a service.
-pub(crate) struct SwarmTask<'a> {
+pub struct SwarmTask<'a> {
     /// Full name of the service.
-    pub(crate) service: &'a str,
-    pub(crate) service_id: ServiceId,
-    pub(crate) id: TaskId,
+    pub service: &'a str,
+    /// Id of the service.
+    pub service_id: ServiceId,
+    /// Id of the task.
+    pub id: TaskId,
     /// 0 for services with a task on each node.
-    pub(crate) slot: u32,
-    pub(crate) node: NodeId,
+    pub slot: u32,
+    /// Node of the task.
+    pub node: NodeId,
 }
 
 impl SwarmTask<'_> {
+    /// Returns the name of the task's container at the cluster's endpoint, and the labels that a swarm adds.
+    #[must_use]
+    pub fn describe_container(&self) -> (String, Vec<(&'static str, String)>) {
+        match self.service.strip_prefix(RUN_STACK).and_then(|rest| rest.strip_prefix('/')) {
+            Some(name) => (name.to_owned(), Vec::new()),
+            None => (self.name(), self.list_labels()),
+        }
+    }
+
     pub(crate) fn name(&self) -> String {
         let slot = match self.slot {
             0 => ids::node_id(self.node.0),
@@ -40,25 +52,4 @@ impl SwarmTask<'_> {
         labels.extend(stack_namespace(self.service).map(|stack| (NAMESPACE_LABEL, stack.to_owned())));
         labels
     }
-}
-
-/// Returns the name of a task's container at the cluster's endpoint, and the labels that a swarm adds.
-#[must_use]
-pub fn describe_task(service: &ServiceName, task: &Task) -> (String, Vec<(&'static str, String)>) {
-    let full_name = service.to_string();
-    if let Some(name) = full_name.strip_prefix(RUN_STACK).and_then(|rest| rest.strip_prefix('/')) {
-        return (name.to_owned(), Vec::new());
-    }
-    let slot = match task.slot {
-        Slot::Replica(number) => number,
-        Slot::Node(_) => 0,
-    };
-    let task = SwarmTask {
-        service: &full_name,
-        service_id: task.service,
-        id: task.id,
-        slot,
-        node: task.node.unwrap_or(NodeId(0)),
-    };
-    (task.name(), task.list_labels())
 }

@@ -26,6 +26,23 @@ impl Cluster {
         command
     }
 
+    /// Returns a command that runs a script in the directory `tests` on the client's host, with the Python that has Playwright and the
+    /// messages of OpenTelemetry. The script finds the client in `WHARF`.
+    ///
+    /// # Panics
+    /// If that Python is not installed.
+    #[must_use]
+    pub fn python_command(&self, script: &str) -> Command {
+        let python = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/python-tools/bin/python");
+        assert!(std::path::Path::new(python).exists(), "deploy/test creates {python}");
+        let mut command = self.client.command(python);
+        command.args(["-B", "-u", &format!("{}/{script}", env!("CARGO_MANIFEST_DIR"))]);
+        command
+            .env("WHARF", self.bin.join("wharf"))
+            .env("WHARF_CONFIG_DIR", self.directory.path().join("client"));
+        command
+    }
+
     /// Runs `wharf` and returns its output and exit status.
     ///
     /// # Panics

@@ -38,12 +38,17 @@ impl Cluster {
     /// Starts a controller that has run before, with the arguments of its first start. It continues with its data and
     /// ignores `--bootstrap` and `--join`.
     pub fn start_controller(&mut self, index: usize) {
+        self.start_controller_with_env(index, &[]);
+    }
+
+    /// Starts such a controller with additional environment variables.
+    pub fn start_controller_with_env(&mut self, index: usize, env: &[(&str, &str)]) {
         let mode_args = if index == 0 {
             vec!["--bootstrap".to_owned()]
         } else {
             vec!["--join".to_owned(), format!("{}:7400", self.controllers[0].host.address)]
         };
-        self.spawn_controller(index, &mode_args, &[]);
+        self.spawn_controller(index, &mode_args, env);
     }
 
     /// Starts a controller with its existing data, if any, and these arguments instead of the usual ones.

@@ -7,6 +7,8 @@ use wharf_tests::{Cluster, Options, Process, import_busybox, wait_until};
 /// Metrics that rules query, and that exist only with jobs, backups, or containers of Docker's API with a health check.
 const ABSENT_METRICS: [&str; 3] = ["wharf_job_failed", "wharf_volume_backup_failed", "wharf_task_unhealthy"];
 
+const AGENT_TOKEN: &str = "0123456789abcdef";
+
 fn find_file(path: &str) -> String {
     format!("{}/../{path}", env!("CARGO_MANIFEST_DIR"))
 }
@@ -60,7 +62,14 @@ fn each_alert_fires_for_its_series() {
 
 #[test]
 fn prometheus_reads_the_whole_cluster_from_any_controller() {
-    let mut cluster = Cluster::start_with(Options { controllers: 2, agents: 1, ..Options::default() });
+    let agent_token = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&agent_token, format!("{AGENT_TOKEN}\r\n")).unwrap();
+    let agent_args =
+        ["--metrics-listen", "0.0.0.0:7481", "--metrics-token-file", agent_token.path().to_str().unwrap()]
+            .map(str::to_owned)
+            .into();
+    let mut cluster =
+        Cluster::start_with(Options { controllers: 2, agents: 1, agent_args, ..Options::default() });
     let file = cluster.write_file("shop.yaml", &create_stack(&import_busybox(&cluster, "1")));
     cluster.run_ok(&["apply", "--yes", "--detach", "-f", &file]);
     let add_token =
@@ -88,6 +97,23 @@ fn prometheus_reads_the_whole_cluster_from_any_controller() {
     let lost =
         format!("wharf_cluster_up == 0 and on () wharf_controller_up{{controller='c{}'}} == 0", leader + 1);
     wait_for_result(&cluster, &prometheus, &format!("{lost} and on () absent(wharf_service_running_tasks)"));
+    // The agent's own port needs no controller.
+    let page = read_agent_port(&cluster, AGENT_TOKEN);
+    assert!(page.contains("task=\"shop/web.1\"") && page.contains("node_load1{instance=\"a1\"}"), "{page}");
+    assert!(read_agent_port(&cluster, &token).starts_with("send the token"));
+}
+
+fn read_agent_port(cluster: &Cluster, token: &str) -> String {
+    let mut curl = cluster.client_host().command("curl");
+    curl.args([
+        "-s",
+        "--noproxy",
+        "*",
+        "--oauth2-bearer",
+        token,
+        &format!("http://{}:7481/metrics", cluster.agent_host(0).address),
+    ]);
+    String::from_utf8_lossy(&curl.output().expect("curl can be run").stdout).into_owned()
 }
 
 /// Starts Prometheus with the example's configuration, after checking the example's Compose file.

@@ -1,59 +1,66 @@
 //! Series of containers, with the names and labels of cAdvisor, which existing dashboards query.
 
-use super::page::{Labels, Page, to_seconds};
+use crate::page::{Labels, Page, to_seconds};
 use wharf_cluster::{
-    access::{Action, Rights, find_service_owner},
-    model::{Node, Task},
-    state::State,
+    ids::Timestamp,
+    model::{ContainerSpec, Resources},
 };
-use wharf_engine::{container_id, describe_task};
-use wharf_proto::v1::{NodeUsage, Usage};
+use wharf_engine::{SwarmTask, container_id};
+use wharf_proto::{display::strip_digest, v1::Usage};
 
 /// Labels of Compose, which dashboards use beside those of Swarm. Others could have any number of values.
 const COMPOSE_LABELS: [&str; 2] = ["com.docker.compose.project", "com.docker.compose.service"];
 /// Period of the limits of CPU time, in microseconds.
 const CPU_PERIOD: u64 = 100_000;
 
-/// Adds the containers of a node that a reader may see.
-pub(super) fn add_containers(
-    page: &mut Page,
-    state: &State,
-    rights: &Rights,
-    node: &Node,
-    usage: &NodeUsage,
-) {
-    for (id, counters) in &usage.containers {
-        let task = id.parse().ok().and_then(|id| state.task(id)).filter(|task| task.node == Some(node.id));
-        if let Some(task) = task
-            && let Some(labels) = create_labels(state, rights, node, task)
-        {
-            add_counters(page, &labels, counters);
-            add_settings(page, &labels, state, task);
-        }
+/// Container of a task.
+pub struct Container<'a> {
+    /// Its task.
+    pub task: SwarmTask<'a>,
+    /// Name of the task, such as `shop/web.1`.
+    pub name: &'a str,
+    /// Stack that owns it.
+    pub stack: &'a str,
+    /// Its settings.
+    pub spec: &'a ContainerSpec,
+    /// Its limits.
+    pub resources: &'a Resources,
+    /// Start of its program.
+    pub started: Option<Timestamp>,
+}
+
+/// Adds the series of a container. `node` are the labels of its node.
+pub fn add_container(page: &mut Page, node: &Labels, container: &Container<'_>, usage: &Usage) {
+    let labels = &create_labels(node, container);
+    add_counters(page, labels, usage);
+    if let Some(started) = container.started {
+        page.add("container_start_time_seconds", "Start of the program.", labels, to_seconds(started.0, 1e3));
+    }
+    let nano_cpus = container.resources.limits.nano_cpus;
+    if nano_cpus > 0 {
+        let quota = nano_cpus / (1_000_000_000 / CPU_PERIOD);
+        page.add("container_spec_cpu_quota", "Microseconds of CPU time in each period.", labels, quota);
+        page.add("container_spec_cpu_period", "Microseconds of a period.", labels, CPU_PERIOD);
     }
 }
 
-/// Returns `None` if the reader may not see the task.
-fn create_labels(state: &State, rights: &Rights, node: &Node, task: &Task) -> Option<Labels> {
-    let (service, container) = (state.service(task.service)?, &state.template_of(task)?.container);
-    let stack = find_service_owner(&service.name, &service.spec);
-    rights.allows(Action::Read, stack).then_some(())?;
-    let (name, swarm_labels) = describe_task(&service.name, task);
-    let labels = Labels::default()
-        .with("instance", &node.name)
+fn create_labels(node: &Labels, container: &Container<'_>) -> Labels {
+    let Container { task, spec, .. } = container;
+    let (name, swarm_labels) = task.describe_container();
+    let labels = node
         // Dashboards select containers by this beginning of their cgroup.
         .with("id", &format!("/docker/{}", container_id(task.id)))
         .with("name", &name)
-        .with("image", container.image.split('@').next().unwrap_or_default())
-        .with("stack", stack)
-        .with("service", &service.name.to_string())
-        .with("task", &state.task_name(task));
+        .with("image", strip_digest(&spec.image))
+        .with("stack", container.stack)
+        .with("service", task.service)
+        .with("task", container.name);
     let compose_labels =
-        COMPOSE_LABELS.into_iter().filter_map(|key| Some((key, container.labels.get(key)?.clone())));
+        COMPOSE_LABELS.into_iter().filter_map(|key| Some((key, spec.labels.get(key)?.clone())));
     let add = |labels: Labels, (key, value): (&str, String)| {
         labels.with(&format!("container_label_{}", key.replace('.', "_")), &value)
     };
-    Some(swarm_labels.into_iter().chain(compose_labels).fold(labels, add))
+    swarm_labels.into_iter().chain(compose_labels).fold(labels, add)
 }
 
 fn add_counters(page: &mut Page, labels: &Labels, usage: &Usage) {
@@ -109,17 +116,5 @@ fn add_counters(page: &mut Page, labels: &Labels, usage: &Usage) {
         add("container_network_transmit_bytes_total", "Sent bytes.", traffic.sent_bytes);
         add("container_network_receive_packets_total", "Received packets.", traffic.received_packets);
         add("container_network_transmit_packets_total", "Sent packets.", traffic.sent_packets);
-    }
-}
-
-fn add_settings(page: &mut Page, labels: &Labels, state: &State, task: &Task) {
-    if let Some(started) = task.status.started {
-        page.add("container_start_time_seconds", "Start of the program.", labels, to_seconds(started.0, 1e3));
-    }
-    let nano_cpus = state.template_of(task).map_or(0, |template| template.resources.limits.nano_cpus);
-    if nano_cpus > 0 {
-        let quota = nano_cpus / (1_000_000_000 / CPU_PERIOD);
-        page.add("container_spec_cpu_quota", "Microseconds of CPU time in each period.", labels, quota);
-        page.add("container_spec_cpu_period", "Microseconds of a period.", labels, CPU_PERIOD);
     }
 }

@@ -4,13 +4,16 @@
 
 use std::{collections::BTreeMap, fmt::Display, fmt::Write};
 
+/// Media type of a page.
+pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+
 /// Labels of a series, in their final form.
 #[derive(Clone, Default)]
-pub(super) struct Labels(String);
+pub struct Labels(String);
 
 impl Labels {
     /// Returns these labels and another one. For Prometheus, an empty value is the same as no label.
-    pub(super) fn with(&self, name: &str, value: &str) -> Self {
+    pub fn with(&self, name: &str, value: &str) -> Self {
         let mut text = self.0.clone();
         if !value.is_empty() {
             text.extend([if text.is_empty() { "" } else { "," }, name, "=\""]);
@@ -29,14 +32,14 @@ impl Labels {
 
 /// Metrics of one scrape.
 #[derive(Default)]
-pub(super) struct Page {
+pub struct Page {
     /// Lines of each metric, by its name.
     metrics: BTreeMap<String, String>,
 }
 
 impl Page {
     /// Adds a series. The metric is a counter if its name ends with `_total`, and else a gauge.
-    pub(super) fn add(&mut self, name: &str, help: &str, labels: &Labels, value: impl Display) {
+    pub fn add(&mut self, name: &str, help: &str, labels: &Labels, value: impl Display) {
         if !self.metrics.contains_key(name) {
             let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
             self.metrics.insert(name.to_owned(), format!("# HELP {name} {help}\n# TYPE {name} {kind}\n"));
@@ -48,7 +51,7 @@ impl Page {
     }
 
     /// Adds the series of another page. Each of its metrics begins with a line `# HELP`.
-    pub(super) fn merge(&mut self, text: &str) {
+    pub fn merge(&mut self, text: &str) {
         let (mut current, mut is_new) = (None, false);
         for line in text.lines() {
             if let Some(name) = line.strip_prefix("# HELP ").and_then(|rest| rest.split(' ').next()) {
@@ -61,14 +64,15 @@ impl Page {
         }
     }
 
-    pub(super) fn into_text(self) -> String {
+    /// Returns the text of all series.
+    pub fn into_text(self) -> String {
         self.metrics.into_values().collect()
     }
 }
 
 /// Converts a time in which a second has `units` to seconds.
 #[allow(clippy::cast_precision_loss, reason = "all values of Prometheus are floating-point numbers")]
-pub(super) fn to_seconds(time: u64, units: f64) -> f64 {
+pub fn to_seconds(time: u64, units: f64) -> f64 {
     time as f64 / units
 }
 

@@ -1,0 +1,111 @@
+//! From the text of the editor to a plan, and to the change of a stack.
+
+mod draft;
+mod images;
+mod load;
+mod process;
+
+use maud::html;
+use prost::Message;
+use ring::digest::{SHA256, digest};
+use tonic::{Code, Status};
+use wharf_cluster::access::Action;
+use wharf_proto::{
+    plans::add_notes,
+    v1::{ApplyStackRequest, PlanStackRequest, StackSpec},
+};
+
+use crate::{
+    actions::{Reply, parse_number},
+    api::{Result, Visitor, generate_request_id},
+    html::render_notice,
+    pages::deploy::{render_findings, render_plan},
+    route::{Fields, link},
+};
+use draft::Draft;
+pub(crate) use draft::Finding;
+use process::parse_form;
+pub use process::{PARSER_COMMAND, run_parser};
+
+/// Checks the text while the user types.
+pub(crate) async fn check(visitor: &Visitor, form: &Fields) -> Result<Reply> {
+    check_role(visitor)?;
+    Ok(Reply::Show(render_findings(&parse_form(form).await?.findings)))
+}
+
+pub(crate) async fn plan(visitor: &Visitor, form: &Fields, registry: Option<&str>) -> Result<Reply> {
+    Ok(Reply::Show(show_plan(visitor, prepare(visitor, form, registry).await?).await?))
+}
+
+/// Applies the plan that the user has seen. If its result could be another one now, shows the new plan instead.
+pub(crate) async fn apply(visitor: &Visitor, form: &Fields, registry: Option<&str>) -> Result<Reply> {
+    let draft = prepare(visitor, form, registry).await?;
+    if draft.has_errors() {
+        return Ok(Reply::Show(render_errors(&draft.findings)));
+    }
+    let changed = if hash_spec(&draft.spec) == form.get("fingerprint") {
+        let expected_version = Some(parse_number(form, "version")?);
+        let request = ApplyStackRequest {
+            request_id: generate_request_id(),
+            spec: Some(draft.spec.clone()),
+            expected_version,
+            changes: None,
+        };
+        match visitor.api().apply_stack(request).await {
+            Ok(_) => return Ok(Reply::Open(link("stack", "name", &draft.spec.name))),
+            Err(status) if status.code() == Code::Aborted => "The stack",
+            Err(status) => return Err(status),
+        }
+    } else {
+        "The file or one of its images"
+    };
+    let notice = render_notice(Err(&format!(
+        "{changed} has changed since the plan. Nothing was applied. Check the new plan."
+    )));
+    Ok(Reply::Show(html! { (show_plan(visitor, draft).await?) (notice) }))
+}
+
+/// Parsing is work for the controller that the API does not see, so only those who could deploy may cause it.
+fn check_role(visitor: &Visitor) -> Result<()> {
+    visitor.rights.check_anywhere(Action::Deploy).map_err(|refusal| Status::permission_denied(refusal.0))
+}
+
+/// Returns the stack with the digests of its images, or the errors in it.
+async fn prepare(visitor: &Visitor, form: &Fields, registry: Option<&str>) -> Result<Draft> {
+    check_role(visitor)?;
+    let mut draft = parse_form(form).await?;
+    if !draft.has_errors() {
+        images::pin_images(visitor, &mut draft, registry).await?;
+    }
+    Ok(draft)
+}
+
+async fn show_plan(visitor: &Visitor, mut draft: Draft) -> Result<maud::Markup> {
+    if draft.has_errors() {
+        return Ok(render_errors(&draft.findings));
+    }
+    let mut plan = match visitor
+        .api()
+        .plan_stack(PlanStackRequest { spec: Some(draft.spec.clone()), changes: None })
+        .await
+    {
+        Ok(plan) => plan.into_inner(),
+        Err(status) if status.code() == Code::Unavailable => return Err(status),
+        Err(status) => {
+            draft.findings.push(Finding::error(status.message()));
+            return Ok(render_errors(&draft.findings));
+        }
+    };
+    add_notes(&mut plan, &draft.spec, &draft.completing_services);
+    Ok(
+        html! { (render_findings(&draft.findings)) (render_plan(&draft.spec.name, &plan, &hash_spec(&draft.spec))) },
+    )
+}
+
+fn render_errors(errors: &[Finding]) -> maud::Markup {
+    html! { (render_findings(errors)) div #plan {} }
+}
+
+fn hash_spec(spec: &StackSpec) -> String {
+    hex::encode(digest(&SHA256, &spec.encode_to_vec()))
+}

@@ -1,0 +1,84 @@
+//! Runs the parser in a process of its own. Variables, anchors and ranges let a short file stand for a huge stack, and that must not take
+//! the memory or the time of a controller.
+
+use std::{
+    io::{self, Read, Write},
+    process::Stdio,
+    time::Duration,
+};
+
+use prost::Message;
+use rustix::process::{Resource, Rlimit, setrlimit};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    process::Command,
+    sync::Semaphore,
+    time::timeout,
+};
+use tonic::Status;
+
+use super::{
+    draft::{Draft, Finding},
+    load::load_draft,
+};
+use crate::{api::Result, route::Fields};
+
+/// Subcommand with which the program that contains the console runs [`run_parser`].
+pub const PARSER_COMMAND: &str = "parse-compose";
+const MAX_MEMORY_BYTES: u64 = 512 << 20;
+/// Largest encoded stack. Controllers accept no larger request.
+const MAX_DRAFT_BYTES: u64 = 8 << 20;
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// One parser runs at a time.
+static TURN: Semaphore = Semaphore::const_new(1);
+
+/// Reads the editor's form from standard input, and writes its stack to standard output.
+///
+/// # Errors
+/// If the limits cannot be set, or the console has left.
+pub fn run_parser() -> io::Result<()> {
+    // A core dump would contain the secrets of the file.
+    for (resource, limit) in [(Resource::Data, MAX_MEMORY_BYTES), (Resource::Core, 0)] {
+        setrlimit(resource, Rlimit { current: Some(limit), maximum: Some(limit) })?;
+    }
+    let mut form = Vec::new();
+    io::stdin().read_to_end(&mut form)?;
+    let mut output = io::stdout();
+    output
+        .write_all(&load_draft(&Fields::parse(&form)).unwrap_or_else(Draft::from_errors).encode_to_vec())?;
+    output.flush()
+}
+
+pub(super) async fn parse_form(form: &Fields) -> Result<Draft> {
+    let _turn = TURN.acquire().await;
+    let parsed = timeout(TIMEOUT, start_parser(form)).await.unwrap_or(Ok(None));
+    let parsed = parsed.map_err(|error| {
+        Status::internal(format!("cannot run the parser of Compose files: {error}; use: wharf apply"))
+    })?;
+    Ok(parsed.unwrap_or_else(|| {
+        Draft::from_errors(vec![Finding::error("this stack is too large for the console; use: wharf apply")])
+    }))
+}
+
+/// Returns `None` if the parser has reached a limit.
+async fn start_parser(form: &Fields) -> io::Result<Option<Draft>> {
+    // This path is the running program, also after an upgrade has replaced its file.
+    let mut command = Command::new("/proc/self/exe");
+    command
+        .arg(PARSER_COMMAND)
+        .env_clear()
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null());
+    let mut parser = command.kill_on_drop(true).spawn()?;
+    let (mut input, output) =
+        parser.stdin.take().zip(parser.stdout.take()).ok_or(io::ErrorKind::BrokenPipe)?;
+    input.write_all(form.encode().as_bytes()).await?;
+    drop(input);
+    // A parser with more output fails when this closes the pipe.
+    let mut encoded = Vec::new();
+    output.take(MAX_DRAFT_BYTES).read_to_end(&mut encoded).await?;
+    let is_complete = parser.wait().await?.success() && (encoded.len() as u64) < MAX_DRAFT_BYTES;
+    Ok(Draft::decode(encoded.as_slice()).ok().filter(|_| is_complete))
+}

@@ -1,0 +1,60 @@
+//! Buttons that change the cluster. Each asks first, and names what will happen.
+
+use maud::{Markup, html};
+
+fn render_button(action: &str, fields: &[(&str, &str)], label: &str, question: &str) -> Markup {
+    html! {
+        form method="post" action=(action) data-confirm=(question) {
+            @for (name, value) in fields { input type="hidden" name=(name) value=(value); }
+            button { (label) }
+        }
+    }
+}
+
+pub(crate) fn render_restart(service: &str) -> Markup {
+    render_button(
+        "restart",
+        &[("name", service)],
+        "Restart",
+        &format!("Replace all tasks of {service} with new ones?"),
+    )
+}
+
+/// The version is named, because "the previous one" can change between the click and the request.
+pub(crate) fn render_rollback(service: &str, version: u64) -> Markup {
+    let (label, question) = (
+        format!("Return to version {version}"),
+        format!("Replace the tasks of {service} with those of version {version}?"),
+    );
+    render_button("roll-back", &[("name", service), ("version", &version.to_string())], &label, &question)
+}
+
+pub(crate) fn render_scale(service: &str, replicas: u32) -> Markup {
+    html! {
+        form method="post" action="scale" data-confirm={ "Change the number of tasks of " (service) " from " (replicas) " to {replicas}?" } {
+            input type="hidden" name="name" value=(service);
+            label { "Tasks " input type="number" name="replicas" min="0" required value=(replicas); }
+            button { "Scale" }
+        }
+    }
+}
+
+/// Renders the buttons for the availabilities that a node does not have.
+pub(crate) fn render_availability(node: &str, current: &str) -> Markup {
+    let choices = [
+        ("active", "Activate", format!("Let {node} get new tasks?")),
+        ("cordoned", "Cordon", format!("Give {node} no new tasks? Its tasks keep running.")),
+        (
+            "drained",
+            "Drain",
+            format!(
+                "Stop all tasks on {node}, and start them on other nodes? Tasks with data on {node} stay stopped."
+            ),
+        ),
+    ];
+    html! {
+        @for (availability, label, question) in choices.iter().filter(|(availability, ..)| *availability != current) {
+            (render_button("set-availability", &[("name", node), ("availability", availability)], label, question))
+        }
+    }
+}

@@ -1,0 +1,220 @@
+//! Links, states and lists of the objects that several pages show.
+
+use maud::{Markup, html};
+use wharf_cluster::{
+    access::{Action, Rights},
+    model::{RolloutState, TaskState},
+};
+use wharf_proto::{
+    display::{format_ports, format_running, listed_task_state, service_image, strip_digest},
+    v1::{Event, Service, Task},
+};
+
+use super::{
+    Tone, buttons, render_age, render_command, render_state,
+    table::{
+        Column::{Actions, Extra, Main},
+        Table, cells,
+    },
+};
+use crate::{
+    live::usage::render_placeholder,
+    problems::{Problem, Remedy, Subject},
+    route::link,
+};
+
+/// Largest number of problems that a page shows.
+const MAX_PROBLEMS: usize = 20;
+/// Number of events that a page shows.
+const MAX_EVENTS: usize = 12;
+
+pub(crate) fn link_service(name: &str) -> Markup {
+    html! { a href=(link("service", "name", name)) { (name) } }
+}
+
+pub(crate) fn link_services<'a>(names: impl IntoIterator<Item = &'a String>) -> Markup {
+    html! { @for (index, name) in names.into_iter().enumerate() { @if index > 0 { ", " } (link_service(name)) } }
+}
+
+pub(crate) fn link_node(name: &str) -> Markup {
+    html! { @if !name.is_empty() { a href=(link("node", "name", name)) { (name) } } }
+}
+
+/// Returns the state of a service in one word.
+pub(crate) fn judge_service(service: &Service, problems: &[Problem]) -> (Tone, &'static str) {
+    let is_own =
+        |problem: &&Problem| matches!(&problem.subject, Subject::Service(name) if *name == service.name);
+    let worst = problems.iter().filter(is_own).map(|problem| problem.tone).min();
+    let rollout = service.rollout.as_ref().and_then(wharf_proto::v1::Rollout::state);
+    match (worst, rollout) {
+        _ if service.removing => (Tone::Busy, "removing"),
+        (Some(Tone::Bad), _) => (Tone::Bad, "failing"),
+        (Some(tone), _) => (tone, "needs attention"),
+        (_, Some(RolloutState::Updating)) => (Tone::Busy, "updating"),
+        (_, Some(RolloutState::RollingBack)) => (Tone::Busy, "rolling back"),
+        _ if !service.waiting.is_empty() => (Tone::Busy, "waiting"),
+        _ if service.desired == 0 && service.running == 0 => {
+            (Tone::Quiet, if service.is_job() { "idle" } else { "stopped" })
+        }
+        _ if service.running == 0 && service.finished.max(service.completed) >= service.desired => {
+            (Tone::Quiet, "done")
+        }
+        _ if service.running == 0 && service.stack == wharf_cluster::model::RUN_STACK => {
+            (Tone::Quiet, "stopped")
+        }
+        _ if service.running > service.desired => (Tone::Busy, "scaling"),
+        _ if service.running + service.finished >= service.desired
+            || service.is_job() && service.running > 0 =>
+        {
+            (Tone::Good, "running")
+        }
+        _ => (Tone::Busy, "starting"),
+    }
+}
+
+pub(crate) fn render_services(services: &[Service], problems: &[Problem]) -> Markup {
+    let columns =
+        &[Main("Service"), Main("State"), Main("Tasks"), Extra("Image"), Extra("Ports"), Extra("Changed")];
+    let table = Table {
+        name: "services",
+        columns,
+        empty: "This stack has no services.",
+        command: "wharf get services",
+    };
+    table.render(services, |service| {
+        let (tone, state) = judge_service(service, problems);
+        let image = html! { code { (strip_digest(&service_image(service))) } };
+        let ports = format_ports(service).replace(',', ", ").replace("->", " → ");
+        (
+            service.id.clone(),
+            cells![
+                link_service(&service.name),
+                render_state(tone, state),
+                format_running(service),
+                image,
+                ports,
+                render_age(service.updated)
+            ],
+        )
+    })
+}
+
+fn render_task_state(task: &Task) -> Markup {
+    let state = listed_task_state(task);
+    let is_unhealthy = task.container.as_ref().is_some_and(|container| container.health == "unhealthy");
+    match task.state() {
+        Some(TaskState::Failed | TaskState::Rejected) => render_state(Tone::Bad, &state),
+        Some(ended) if ended.is_final() => render_state(Tone::Quiet, &state),
+        Some(TaskState::Running) if is_unhealthy => render_state(Tone::Bad, "unhealthy"),
+        // The text differs for a running task that is paused, is stopping, or has lost its node.
+        Some(TaskState::Running) if state == task.state => render_state(Tone::Good, &state),
+        Some(TaskState::Running) if !task.must_stop() => render_state(Tone::Warning, &state),
+        _ => render_state(Tone::Busy, &state),
+    }
+}
+
+pub(crate) fn render_tasks(tasks: &[Task], rights: &Rights) -> Markup {
+    let columns = &[
+        Main("Task"),
+        Main("State"),
+        Extra("Node"),
+        Extra("Version"),
+        Main("CPU and memory"),
+        Extra("Restarts"),
+        Extra("Since"),
+        Actions,
+    ];
+    let table = Table { name: "tasks", columns, empty: "There are no tasks.", command: "wharf get tasks" };
+    table.render_first(200, tasks, |task| {
+        let state = html! { (render_task_state(task)) @if !task.message.is_empty() { small { (task.message) } } };
+        // The owner of a standalone container is in its labels, which a task does not have. The shell names a refusal.
+        let may_enter = rights.allows(Action::Exec, &task.stack) || task.container.is_some() && rights.check_anywhere(Action::Exec).is_ok();
+        let actions = html! {
+            a href=(link("logs", "of", &task.id)) aria-label={ "Logs of " (task.name) } { "Logs" }
+            @if task.is_starting_or_running() && may_enter { a href=(link("shell", "task", &task.id)) aria-label={ "Shell in " (task.name) } { "Shell" } }
+        };
+        let name = html! { a href=(link("service", "name", &task.service)) { (task.name) } };
+        (task.id.clone(), cells![name, state, link_node(&task.node), task.template, render_placeholder(task), task.restarts, render_age(task.since), actions])
+    })
+}
+
+pub(crate) fn render_ended_tasks(tasks: &[Task]) -> Markup {
+    let columns = &[
+        Main("Task"),
+        Main("State"),
+        Main("Reason"),
+        Extra("Node"),
+        Extra("Version"),
+        Extra("Ended"),
+        Actions,
+    ];
+    let table = Table {
+        name: "earlier tasks",
+        columns,
+        empty: "No task has ended.",
+        command: "wharf get tasks --all",
+    };
+    table.render_first(50, tasks, |task| {
+        let logs = html! { a href=(link("logs", "of", &task.id)) aria-label={ "Logs of the ended task " (task.name) } { "Logs" } };
+        (task.id.clone(), cells![task.name, render_task_state(task), task.message, link_node(&task.node), task.template, render_age(task.since), logs])
+    })
+}
+
+/// Renders the last of the events, the newest first.
+pub(crate) fn render_events<'a>(title: &str, events: impl DoubleEndedIterator<Item = &'a Event>) -> Markup {
+    let events: Vec<&Event> = events.rev().take(MAX_EVENTS).collect();
+    html! {
+        section #events {
+            h2 { (title) }
+            @if events.is_empty() { p .card .empty { "Nothing has happened yet." } } @else {
+                ol .card .events {
+                    @for event in events {
+                        li data-key=(event.sequence) {
+                            span {
+                                span .muted { (event.kind) } " " strong { (event.name) } " " (event.action)
+                                @if event.count > 1 { " (" (event.count) " times)" }
+                                @if !event.message.is_empty() { small { (event.message) } }
+                            }
+                            (render_age(event.at))
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+pub(crate) fn render_problems(problems: &[Problem], rights: &Rights) -> Markup {
+    html! {
+        @if !problems.is_empty() {
+            section #problems aria-label="Problems" {
+                @for problem in problems.iter().take(MAX_PROBLEMS) {
+                    article class={ "card problem " (problem.tone.class()) } data-key=(problem.title) {
+                        h2 {
+                            @match &problem.subject {
+                                Subject::Service(name) => a href=(link("service", "name", name)) { (problem.title) },
+                                Subject::Node(name) => a href=(link("node", "name", name)) { (problem.title) },
+                                Subject::Cluster => (problem.title),
+                            }
+                        }
+                        p .reason { (problem.reason) }
+                        div .actions { @for remedy in &problem.remedies { (render_remedy(remedy, rights)) } }
+                    }
+                }
+                @if problems.len() > MAX_PROBLEMS { p .muted { "And " (problems.len() - MAX_PROBLEMS) " more. The page of each stack has its own." } }
+            }
+        }
+    }
+}
+
+fn render_remedy(remedy: &Remedy, rights: &Rights) -> Markup {
+    let allows = |action, service: &str| rights.allows(action, service.split('/').next().unwrap_or_default());
+    html! {
+        @match remedy {
+            Remedy::ReadLogs { task } => a .button href=(link("logs", "of", task)) { "Read its last log" },
+            Remedy::Restart { service } => @if allows(Action::Restart, service) { (buttons::render_restart(service)) },
+            Remedy::RollBack { service, version } => @if allows(Action::Deploy, service) { (buttons::render_rollback(service, *version)) },
+            Remedy::Advice { text, command } => p { (text) " " (render_command(command)) },
+        }
+    }
+}

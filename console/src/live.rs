@@ -1,0 +1,91 @@
+//! WebSockets of open pages. Each message is HTML, whose elements replace those of the page with the same ids.
+
+pub(crate) mod logs;
+mod refresh;
+mod shell;
+mod terminal;
+pub(crate) mod usage;
+
+use futures::{
+    SinkExt, StreamExt,
+    stream::{SplitSink, SplitStream},
+};
+use http::{HeaderValue, Request, Response, StatusCode, header};
+use hyper::{body::Incoming, upgrade::Upgraded};
+use hyper_util::rt::TokioIo;
+use maud::Markup;
+use tokio_tungstenite::{
+    WebSocketStream,
+    tungstenite::{
+        Message,
+        handshake::derive_accept_key,
+        protocol::{Role, WebSocketConfig},
+    },
+};
+use tonic::{Status, body::Body};
+
+use crate::{
+    api::{Result, Visitor},
+    route::Route,
+};
+
+/// Largest message of a browser in bytes. The script of the shell splits longer input.
+const MAX_MESSAGE_BYTES: usize = 32 << 10;
+
+type Socket = WebSocketStream<TokioIo<Upgraded>>;
+/// Messages of the browser.
+type Input = SplitStream<Socket>;
+
+/// Sender of messages to the browser.
+struct Output(SplitSink<Socket, Message>);
+
+impl Output {
+    /// Sends HTML. The end of the input shows that the browser has left, so a failure needs no handling here.
+    async fn send(&mut self, html: Markup) {
+        let _ = self.0.send(Message::text(html.into_string())).await;
+    }
+}
+
+/// Accepts the WebSocket of a page, and serves it in the background.
+pub(crate) fn accept(
+    visitor: Visitor,
+    route: Route,
+    mut request: Request<Incoming>,
+) -> Result<Response<Body>> {
+    let key = request
+        .headers()
+        .get(header::SEC_WEBSOCKET_KEY)
+        .and_then(|key| HeaderValue::try_from(derive_accept_key(key.as_bytes())).ok());
+    let key = key.ok_or_else(|| Status::invalid_argument("the only upgrade is that to a WebSocket"))?;
+    let upgrade = hyper::upgrade::on(&mut request);
+    tokio::spawn(async move {
+        let Ok(connection) = upgrade.await else { return };
+        let config = WebSocketConfig::default()
+            .read_buffer_size(4096)
+            .max_message_size(Some(MAX_MESSAGE_BYTES))
+            .max_frame_size(Some(MAX_MESSAGE_BYTES));
+        let (output, input) =
+            Socket::from_raw_socket(TokioIo::new(connection), Role::Server, Some(config)).await.split();
+        let mut output = Output(output);
+        match route.page.as_str() {
+            "shell" => shell::serve(&visitor, &route.query, input, &mut output).await,
+            "logs" => run_while_open(input, logs::serve(&visitor, &route.query, &mut output)).await,
+            _ => run_while_open(input, refresh::serve(&visitor, &route, &mut output)).await,
+        }
+        // Fails if the browser has left.
+        let _ = output.0.close().await;
+    });
+    let mut response = Response::new(Body::empty());
+    *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+    let fixed = [(header::UPGRADE, "websocket"), (header::CONNECTION, "upgrade")]
+        .map(|(name, value)| (name, HeaderValue::from_static(value)));
+    response.headers_mut().extend(fixed.into_iter().chain([(header::SEC_WEBSOCKET_ACCEPT, key)]));
+    Ok(response)
+}
+
+async fn run_while_open(mut input: Input, work: impl Future<Output = ()>) {
+    tokio::select! {
+        () = work => {}
+        () = async { while let Some(Ok(_)) = input.next().await {} } => {}
+    }
+}

@@ -1,0 +1,228 @@
+//! Reads the logs of several services together: live for a page, or as one sorted file.
+
+use std::{collections::VecDeque, time::Duration};
+
+use bytes::Bytes;
+use futures::{Stream, StreamExt, future::try_join_all, stream};
+use jiff::Timestamp;
+use maud::{Markup, html};
+use tonic::{Code, Status, Streaming};
+use wharf_proto::v1::{GetRequest, Kind, LogEntry, LogsRequest, Service};
+
+use super::Output;
+use crate::{
+    actions::parse_number,
+    api::{Result, Visitor, read_clock, select},
+    html::render_time,
+    route::Fields,
+};
+
+/// Largest number of lines on the page.
+pub(crate) const MAX_LINES: usize = 2000;
+/// Largest number of services and tasks.
+pub(crate) const MAX_SOURCES: usize = 20;
+/// Value, label and minutes of each choice of time.
+pub(crate) const RANGES: [(&str, &str, u64); 5] = [
+    ("", "Any time", 0),
+    ("15m", "Last 15 minutes", 15),
+    ("1h", "Last hour", 60),
+    ("24h", "Last 24 hours", 1440),
+    ("between", "Between…", 0),
+];
+/// Largest number of characters of a line on the page.
+const MAX_LINE_LENGTH: usize = 2000;
+/// Time for which lines are collected into one message.
+const SEND_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Lines that a user asks for.
+pub(crate) struct LogQuery {
+    /// Names of services, and ids of tasks.
+    sources: Vec<String>,
+    /// Stack whose services are meant if there are no sources.
+    stack: String,
+    /// Text that lines must contain. The case of ASCII letters does not matter.
+    search: String,
+    since: u64,
+    until: u64,
+}
+
+impl LogQuery {
+    pub(crate) fn parse(fields: &Fields) -> Result<Self> {
+        let parse_time = |name| if fields.get(name).is_empty() { Ok(0) } else { parse_number(fields, name) };
+        let (since, until) = match RANGES.into_iter().find(|(value, ..)| *value == fields.get("range")) {
+            Some(("between", ..)) => (parse_time("since")?, parse_time("until")?),
+            Some((_, _, minutes @ 1..)) => (read_clock().saturating_sub(minutes * 60_000), 0),
+            _ => (0, 0),
+        };
+        let sources: Vec<String> = fields.list("of").map(str::to_owned).collect();
+        if sources.len() > MAX_SOURCES {
+            return Err(Status::invalid_argument(format!(
+                "go back, and choose at most {MAX_SOURCES} services"
+            )));
+        }
+        Ok(LogQuery {
+            sources,
+            stack: fields.get("stack").to_owned(),
+            search: fields.get("search").to_ascii_lowercase(),
+            since,
+            until,
+        })
+    }
+
+    pub(crate) async fn list_sources(&self, visitor: &Visitor) -> Result<Vec<String>> {
+        if !self.sources.is_empty() || self.stack.is_empty() {
+            return Ok(self.sources.clone());
+        }
+        let services: Vec<Service> = visitor
+            .get(GetRequest { stack: self.stack.clone(), brief: true, ..select(Kind::Service) })
+            .await?;
+        Ok(services.into_iter().take(MAX_SOURCES).map(|service| service.name).collect())
+    }
+
+    async fn open(
+        &self,
+        visitor: &Visitor,
+        follow: bool,
+        tail: Option<u64>,
+    ) -> Result<Vec<Streaming<LogEntry>>> {
+        let open = |target| async move {
+            let request = LogsRequest {
+                target,
+                follow,
+                tail,
+                since: self.since,
+                until: self.until,
+                continuation: None,
+            };
+            visitor.api().logs(request).await.map(tonic::Response::into_inner)
+        };
+        try_join_all(self.list_sources(visitor).await?.into_iter().map(open)).await
+    }
+
+    /// Returns the text of a line if it matches. Messages of Wharf itself always do, because they explain missing lines.
+    fn filter(&self, entry: &LogEntry) -> Option<String> {
+        let text = remove_escapes(&String::from_utf8_lossy(&entry.line));
+        (self.search.is_empty()
+            || entry.stream == "wharf"
+            || text.to_ascii_lowercase().contains(&self.search))
+        .then_some(text)
+    }
+}
+
+/// Sends lines until the logs end. After a failure that may pass, the page connects again.
+pub(super) async fn serve(visitor: &Visitor, fields: &Fields, output: &mut Output) {
+    let state = match send_lines(visitor, fields, output).await {
+        Ok(()) => "This is the end of the log.".to_owned(),
+        // A stream breaks with one of these codes if the leader fails.
+        Err(status)
+            if matches!(
+                status.code(),
+                Code::Unavailable | Code::Internal | Code::Unknown | Code::Cancelled
+            ) =>
+        {
+            return;
+        }
+        Err(status) => status.message().to_owned(),
+    };
+    output.send(render_state(&state)).await;
+    std::future::pending::<()>().await;
+}
+
+fn render_state(text: &str) -> Markup {
+    html! { p #log-state .muted .more role="status" { (text) } }
+}
+
+async fn send_lines(visitor: &Visitor, fields: &Fields, output: &mut Output) -> Result<()> {
+    let query = LogQuery::parse(fields)?;
+    // The last lines of a task may be after the range, or may not match.
+    let tail = (query.search.is_empty() && query.until == 0).then_some(MAX_LINES as u64);
+    let mut entries =
+        stream::select_all(query.open(visitor, query.until == 0 || query.until > read_clock(), tail).await?);
+    output.send(render_state("New lines appear as they are written.")).await;
+    let (mut lines, mut sends) =
+        (VecDeque::<(LogEntry, String)>::new(), tokio::time::interval(SEND_INTERVAL));
+    sends.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    loop {
+        let end = tokio::select! {
+            entry = entries.next() => match entry {
+                Some(Ok(entry)) => {
+                    if let Some(text) = query.filter(&entry) {
+                        lines.insert(lines.partition_point(|(known, _)| known.at <= entry.at), (entry, text));
+                        lines.drain(..lines.len().saturating_sub(MAX_LINES));
+                    }
+                    continue;
+                }
+                end => Some(end.transpose().map(drop)),
+            },
+            _ = sends.tick(), if !lines.is_empty() => None,
+        };
+        output.send(html! { div #lines data-append { @for (entry, text) in lines.drain(..) { (render_line(&entry, &text, &query.search)) } } }).await;
+        if let Some(result) = end {
+            return result;
+        }
+    }
+}
+
+fn render_line(entry: &LogEntry, text: &str, search: &str) -> Markup {
+    let shown = text.char_indices().nth(MAX_LINE_LENGTH).map_or(text, |(end, _)| &text[..end]);
+    // Only ASCII letters change, so both texts have their characters at the same places.
+    let found = shown.to_ascii_lowercase().find(search).filter(|_| !search.is_empty());
+    let (before, rest) = shown.split_at(found.unwrap_or(shown.len()));
+    let (marked, after) = rest.split_at(found.map_or(0, |_| search.len()));
+    let colour = 10 + entry.task.bytes().map(usize::from).sum::<usize>() % 5;
+    html! {
+        div data-at=(entry.at / 1000) class=[(entry.stream == "wharf").then_some("c11")] {
+            (render_time(entry.at / 1_000_000, "clock")) " " b class={ "c" (colour) } { (entry.task) } " "
+            span { (before) @if found.is_some() { mark { (marked) } } (after) @if shown.len() < text.len() { "…" } }
+        }
+    }
+}
+
+/// Removes the sequences with which programs colour their output, and the end of a line of a terminal.
+fn remove_escapes(line: &str) -> String {
+    let mut parts = line.trim_end_matches('\r').split("\x1b[");
+    let first = parts.next().unwrap_or_default();
+    let after_sequence = |part: &str| part.find(|c| ('@'..='~').contains(&c)).map_or(0, |end| end + 1);
+    [first].into_iter().chain(parts.map(|part| &part[after_sequence(part)..])).collect()
+}
+
+/// Returns all lines that match as text, sorted by their times.
+pub(crate) async fn read_as_text(
+    visitor: &Visitor,
+    query: LogQuery,
+) -> Result<impl Stream<Item = Result<Bytes>> + use<>> {
+    let mut sources = Vec::new();
+    for mut entries in query.open(visitor, false, None).await? {
+        sources.extend(entries.message().await?.map(|first| (first, entries)));
+    }
+    Ok(stream::try_unfold((query, sources), |(query, mut sources)| async move {
+        while let Some(oldest) = (0..sources.len()).min_by_key(|index| sources[*index].0.at) {
+            let entry = match sources[oldest].1.message().await? {
+                Some(next) => std::mem::replace(&mut sources[oldest].0, next),
+                None => sources.swap_remove(oldest).0,
+            };
+            if let Some(text) = query.filter(&entry) {
+                let time = Timestamp::from_nanosecond(entry.at.into()).unwrap_or_default();
+                return Ok(Some((
+                    Bytes::from(format!("{time:.3} {} {text}\n", entry.task)),
+                    (query, sources),
+                )));
+            }
+        }
+        Ok(None)
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_line_stays_text_and_its_match_is_marked() {
+        let query = LogQuery::parse(&Fields::parse(b"search=%3CB%3E%C3%A9")).unwrap();
+        let entry = LogEntry { line: Bytes::from("\x1b[1;31mİ <b>é\x1b[0m\x1b[\r"), ..LogEntry::default() };
+        let html = render_line(&entry, &query.filter(&entry).unwrap(), &query.search).into_string();
+        assert!(html.contains("<span>İ <mark>&lt;b&gt;é</mark></span>"), "{html}");
+        assert_eq!(query.filter(&LogEntry::default()), None);
+    }
+}

@@ -1,0 +1,87 @@
+//! Keeps a page up to date: loads it again after each change, and sends it if it differs.
+
+use std::{sync::Arc, time::Duration};
+
+use maud::{PreEscaped, html};
+use tokio::{
+    sync::Notify,
+    task::JoinSet,
+    time::{Instant, sleep, sleep_until},
+};
+use wharf_proto::v1::GetRequest;
+
+use super::{Output, usage::Meters};
+use crate::{
+    api::Visitor,
+    html::layout,
+    pages::{self, Outlook, View},
+    route::Route,
+};
+
+/// Shortest and longest time between two loads. Some changes, such as that of a controller's disk, cause no notification.
+const MIN_INTERVAL: Duration = Duration::from_millis(150);
+const MAX_INTERVAL: Duration = Duration::from_secs(5);
+/// The pause after a load is at least this many times as long as the load. So a page of a large and busy cluster cannot keep a controller busy.
+const PAUSE_FACTOR: u32 = 4;
+/// Delay before a watch that has ended is opened again.
+const RETRY_DELAY: Duration = Duration::from_secs(2);
+
+/// Sends the page and its changes, while this controller can.
+pub(super) async fn serve(visitor: &Visitor, route: &Route, output: &mut Output) {
+    let (changed, mut meters) = (Arc::new(Notify::new()), Meters::new());
+    let (mut sent, mut watched, mut watches) = (String::new(), Vec::new(), JoinSet::new());
+    loop {
+        let started = Instant::now();
+        let view = pages::load(visitor, route).await.unwrap_or_else(|status| View::from_error(&status));
+        let page = html! { (layout::render_title(&view)) (layout::render_main(&view)) }.into_string();
+        let pause = (started.elapsed() * PAUSE_FACTOR).clamp(MIN_INTERVAL, 2 * MAX_INTERVAL);
+        if page != sent {
+            output.send(PreEscaped(page.clone())).await;
+            sent = page;
+        }
+        match view.outlook {
+            Outlook::Changes => {}
+            // The page connects again.
+            Outlook::OtherController => return sleep(RETRY_DELAY).await,
+            Outlook::Nothing => {
+                drop((watches, meters));
+                return std::future::pending().await;
+            }
+        }
+        if view.watches != watched {
+            watches.shutdown().await;
+            watched = view.watches;
+            for request in &watched {
+                watches.spawn(watch(visitor.clone(), request.clone(), changed.clone()));
+            }
+        }
+        meters.measure(visitor, &view.measured);
+        let (earliest, latest) = (Instant::now() + pause, Instant::now() + MAX_INTERVAL);
+        let mut due = std::pin::pin!(async {
+            sleep_until(earliest).await;
+            // A timeout is as good as a notification.
+            let _ = tokio::time::timeout_at(latest, changed.notified()).await;
+        });
+        loop {
+            tokio::select! {
+                () = &mut due => break,
+                reading = meters.next() => output.send(reading).await,
+            }
+        }
+    }
+}
+
+/// Notifies of each change. The first messages of a watch cover the time since the page was loaded.
+async fn watch(visitor: Visitor, request: GetRequest, changed: Arc<Notify>) {
+    loop {
+        // The next load shows the reason of a failure.
+        if let Ok(response) = visitor.api().watch(request.clone()).await {
+            let mut changes = response.into_inner();
+            while let Ok(Some(_)) = changes.message().await {
+                changed.notify_one();
+            }
+            changed.notify_one();
+        }
+        sleep(RETRY_DELAY).await;
+    }
+}

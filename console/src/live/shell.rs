@@ -1,0 +1,138 @@
+//! Connects the terminal of a page to a shell in a container. The browser sends keys as binary messages, and its size as `ROWS COLUMNS`.
+
+use std::time::Duration;
+
+use futures::StreamExt;
+use maud::html;
+use parking_lot::Mutex;
+use tokio::{
+    sync::{Notify, mpsc},
+    time::{Instant, sleep, timeout},
+};
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_tungstenite::tungstenite::Message;
+use tonic::{Status, Streaming};
+use wharf_proto::v1::{Exec, ServerFrame, client_frame::Frame, interaction::What, server_frame};
+
+use super::{
+    Input, Output,
+    terminal::{Size, Terminal},
+};
+use crate::{
+    api::{Result, Visitor},
+    route::Fields,
+};
+
+const COMMAND: [&str; 3] = ["sh", "-c", "command -v bash >/dev/null && exec bash; exec sh"];
+/// Shortest time between two pictures of the screen.
+const FRAME_INTERVAL: Duration = Duration::from_millis(16);
+/// Additional pause for each line that has left the screen. A flood of output then skips lines, so that Ctrl+C does not wait for the browser.
+const LINE_PAUSE: Duration = Duration::from_micros(500);
+/// A few bytes of output can repeat a character thousands of times. So output is interpreted in slices, and other visitors get their turn
+/// after this time.
+const MAX_WORK_TIME: Duration = Duration::from_millis(2);
+const SLICE_BYTES: usize = 32;
+/// Signal of a terminal that is closed.
+const SIGHUP: i32 = 1;
+/// Longest wait for the end of a shell whose page was closed.
+const HANGUP_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(super) async fn serve(visitor: &Visitor, query: &Fields, input: Input, output: &mut Output) {
+    let state = run_shell(visitor, query.get("task"), input, output)
+        .await
+        .unwrap_or_else(|status| status.message().to_owned());
+    output.send(html! { p #shell-state .more role="status" data-ended { (state) } }).await;
+}
+
+/// Returns how the shell has ended.
+async fn run_shell(visitor: &Visitor, task: &str, mut input: Input, output: &mut Output) -> Result<String> {
+    let size = input.next().await.and_then(|message| Size::parse(message.ok()?.to_text().ok()?));
+    let size =
+        size.ok_or_else(|| Status::invalid_argument("the first message must be the size of the terminal"))?;
+    let (command, env) = (COMMAND.map(str::to_owned).into(), vec!["TERM=xterm-256color".to_owned()]);
+    let exec = Exec { command, env, input: true, tty: true, size: Some(size.into()), ..Exec::default() };
+    let (shell, frames) = mpsc::channel(16);
+    let mut frames = visitor.interact(task, What::Exec(exec), ReceiverStream::new(frames).boxed()).await?;
+    output.send(html! { p #shell-state .more role="status" { "Connected." } }).await;
+    let (terminal, changed) = (Mutex::new(Terminal::new(size)), Notify::new());
+    let draw = async {
+        loop {
+            changed.notified().await;
+            let pause = FRAME_INTERVAL + LINE_PAUSE * terminal.lock().count_scrolled_lines();
+            let picture = terminal.lock().render();
+            output.send(picture).await;
+            sleep(pause).await;
+        }
+    };
+    // The directions are independent. A shell may read no more input until its output is taken.
+    let ended = tokio::select! {
+        ended = read_output(&mut frames, &shell, &terminal, &changed) => Some(ended),
+        () = forward_input(input, &shell, &terminal, &changed) => None,
+        () = draw => None,
+    };
+    let Some(ended) = ended else {
+        let hang_up = async {
+            shell.send(Frame::Signal(SIGHUP)).await.ok()?;
+            read_output(&mut frames, &shell, &terminal, &changed).await.ok()
+        };
+        // Nobody is left to whom a failure could be shown.
+        return Ok(timeout(HANGUP_TIMEOUT, hang_up).await.ok().flatten().unwrap_or_default());
+    };
+    let picture = terminal.lock().render();
+    output.send(picture).await;
+    ended
+}
+
+async fn forward_input(
+    mut input: Input,
+    shell: &mpsc::Sender<Frame>,
+    terminal: &Mutex<Terminal>,
+    changed: &Notify,
+) {
+    while let Some(Ok(message)) = input.next().await {
+        let frame = match message {
+            Message::Binary(keys) => Frame::Input(keys),
+            Message::Text(text) => {
+                let Some(size) = Size::parse(&text) else { continue };
+                terminal.lock().resize(size);
+                changed.notify_one();
+                Frame::Resize(size.into())
+            }
+            _ => continue,
+        };
+        // This fails when the shell has ended, which its output shows.
+        let _ = shell.send(frame).await;
+    }
+}
+
+async fn read_output(
+    frames: &mut Streaming<ServerFrame>,
+    shell: &mpsc::Sender<Frame>,
+    terminal: &Mutex<Terminal>,
+    changed: &Notify,
+) -> Result<String> {
+    while let Some(frame) = frames.message().await? {
+        match frame.frame {
+            Some(server_frame::Frame::Output(bytes) | server_frame::Frame::ErrorOutput(bytes)) => {
+                let mut pause = Instant::now() + MAX_WORK_TIME;
+                for slice in bytes.chunks(SLICE_BYTES) {
+                    let answers = terminal.lock().write(slice);
+                    if !answers.is_empty() {
+                        // A program that asks without reading the answers loses them.
+                        let _ = shell.try_send(Frame::Input(answers.into()));
+                    }
+                    if Instant::now() > pause {
+                        tokio::task::yield_now().await;
+                        pause = Instant::now() + MAX_WORK_TIME;
+                    }
+                }
+                changed.notify_one();
+            }
+            Some(server_frame::Frame::Ended(ended)) => {
+                return Ok(format!("The shell has ended with code {}. {}", ended.code, ended.message));
+            }
+            _ => {}
+        }
+    }
+    Err(Status::unavailable("the connection to the container has ended"))
+}

@@ -1,0 +1,69 @@
+//! The page for logs. Its lines come through the WebSocket.
+
+use maud::html;
+use wharf_proto::v1::{GetRequest, Kind, Service, Task};
+
+use super::View;
+use crate::{
+    api::{Result, Visitor, select},
+    html::count,
+    live::logs::{LogQuery, MAX_LINES, MAX_SOURCES, RANGES},
+    route::Fields,
+};
+
+pub(super) async fn load(visitor: &Visitor, fields: &Fields) -> Result<View> {
+    let query = LogQuery::parse(fields)?;
+    let services: Vec<Service> = visitor.get(GetRequest { brief: true, ..select(Kind::Service) }).await?;
+    let selected = query.list_sources(visitor).await?;
+    // Value and label of each check box.
+    let mut choices: Vec<(String, String)> = Vec::new();
+    for id in selected.iter().filter(|source| !source.contains('/')) {
+        let task: Task = visitor.find(Kind::Task, id).await?;
+        choices.push((id.clone(), format!("{} (task {id})", task.name)));
+    }
+    choices.extend(services.into_iter().map(|service| (service.name.clone(), service.name)));
+    let chosen: Vec<&str> = choices
+        .iter()
+        .filter(|(value, _)| selected.contains(value))
+        .map(|(_, label)| label.as_str())
+        .collect();
+    let summary = match chosen.len() {
+        0 => "Choose services".to_owned(),
+        1..=3 => chosen.join(", "),
+        number => count(number, "service"),
+    };
+    let content = html! {
+        header #heading {
+            div { h1 { "Logs" } p .muted { "The last " (MAX_LINES) " lines that match, of up to " (MAX_SOURCES) " services." } }
+            @if !selected.is_empty() { div .actions { a .button href={ "logs.txt?" (fields.encode()) } download { "Download" } } }
+        }
+        form #filter .filter action="logs" role="search" {
+            details .picker open[selected.is_empty()] {
+                summary { (summary) }
+                fieldset {
+                    legend .unseen { "Services" }
+                    @for (value, label) in &choices { label { input type="checkbox" name="of" value=(value) checked[selected.contains(value)]; (label) } }
+                    @if choices.is_empty() { p .muted { "There are no services that you may see." } }
+                }
+            }
+            label .grow { "Search" input type="search" name="search" value=(fields.get("search")); }
+            label {
+                "Time"
+                select name="range" {
+                    @for (value, label, _) in RANGES { option value=(value) selected[value == fields.get("range")] { (label) } }
+                }
+            }
+            // Browsers send local times without their zone, so the script converts them.
+            @for (name, label) in [("since", "From"), ("until", "To")] {
+                label .between hidden { (label) input type="datetime-local" step="1" data-for=(name); input type="hidden" name=(name) value=(fields.get(name)); }
+            }
+            button .primary { "Show" }
+        }
+        @if !selected.is_empty() {
+            // A screen reader must not read each line of a busy log aloud.
+            div #lines .screen role="log" aria-live="off" aria-label="Log lines" tabindex="0" data-limit=(MAX_LINES) {}
+            p #log-state .muted .more role="status" { "Connecting…" }
+        }
+    };
+    Ok(View { script: Some("logs.js"), ..View::new("Logs", "logs", content) })
+}

@@ -1,0 +1,175 @@
+//! The page of a service: its tasks, its update, its versions and its settings.
+
+use maud::{Markup, html};
+use wharf_cluster::{
+    access::{Action, Rights},
+    model::{RUN_STACK, RolloutState, TaskState},
+};
+use wharf_proto::{
+    display::{compare_versions, format_bytes, format_cpus, format_ports, format_running},
+    v1::{Event, GetRequest, Kind, Reservation, Service, Task, service_spec::Mode},
+};
+
+use super::{View, select_kinds};
+use crate::{
+    api::{Result, Visitor, read_clock},
+    html::{
+        Tone, buttons, count,
+        objects::{judge_service, render_ended_tasks, render_events, render_problems, render_tasks},
+        render_age, render_bar, render_command, render_state,
+        table::{
+            Column::{Actions, Extra, Main},
+            Table, cells,
+        },
+    },
+    live::usage::select_measured,
+    problems::find_service_problems,
+    route::link,
+};
+
+pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
+    let service: Service = visitor.find(Kind::Service, name).await?;
+    let scope = GetRequest { service: service.name.clone(), ..GetRequest::default() };
+    let (tasks, events) = tokio::try_join!(
+        visitor.get::<Task>(GetRequest { kind: Kind::Task.into(), all: true, ..scope.clone() }),
+        visitor.get::<Event>(GetRequest { kind: Kind::Event.into(), ..scope.clone() }),
+    )?;
+    let problems = find_service_problems(std::slice::from_ref(&service), &tasks, read_clock());
+    let (mut ended, current): (Vec<Task>, Vec<Task>) =
+        tasks.into_iter().partition(|task| task.state().is_some_and(TaskState::is_final));
+    ended.sort_by_key(|task| std::cmp::Reverse(task.since));
+    let (rights, (tone, state)) = (&visitor.rights, judge_service(&service, &problems));
+    let content = html! {
+        header #heading {
+            div {
+                h1 { a href=(link("stack", "name", &service.stack)) { (service.stack) } (service.name.strip_prefix(&service.stack).unwrap_or_default()) }
+                p .muted { span role="status" { (render_state(tone, state)) " · tasks: " (format_running(&service)) } " · version " (service.template) }
+            }
+            div .actions { a .button href=(link("logs", "of", &service.name)) { "Logs" } (render_actions(&service, rights)) }
+        }
+        (render_problems(&problems, rights))
+        (render_rollout(&service))
+        section #tasks {
+            h2 { "Tasks" }
+            (render_tasks(&current, rights))
+            @if !ended.is_empty() { details #ended { summary { "Earlier tasks (" (ended.len()) ")" } (render_ended_tasks(&ended)) } }
+        }
+        section #versions { h2 { "Versions" } (render_versions(&service, rights)) }
+        section #settings { h2 { "Settings" } (render_settings(&service)) }
+        (render_events("Events", events.iter()))
+    };
+    let watches = select_kinds(&scope, &[Kind::Service, Kind::Task]);
+    Ok(View { watches, measured: select_measured(&current), ..View::new(&service.name, "stacks", content) })
+}
+
+fn render_actions(service: &Service, rights: &Rights) -> Markup {
+    let allows = |action| service.stack != RUN_STACK && rights.allows(action, &service.stack);
+    html! {
+        @if allows(Action::Restart) { (buttons::render_restart(&service.name)) }
+        @if let Some(Mode::Replicated(mode)) = service.spec.as_ref().and_then(|spec| spec.mode).filter(|_| allows(Action::Scale)) {
+            (buttons::render_scale(&service.name, mode.replicas))
+        }
+    }
+}
+
+/// Renders the progress of a rollout that is running.
+pub(super) fn render_rollout(service: &Service) -> Markup {
+    let active =
+        service.rollout.as_ref().filter(|rollout| rollout.state().is_some_and(RolloutState::is_active));
+    html! {
+        @if let Some(rollout) = active {
+            div .card .rollout data-key={ "rollout " (service.id) } {
+                p {
+                    (render_state(Tone::Busy, &service.name)) " is " (rollout.state) " from version " (rollout.from) " to " (rollout.to) ": "
+                    (service.up_to_date) " of " (service.desired) " tasks are done"
+                    @for note in [&rollout.message, &service.waiting] { @if !note.is_empty() { small { (note) } } }
+                }
+                (render_bar(service.up_to_date.into(), service.desired.into()))
+            }
+        }
+    }
+}
+
+fn render_versions(service: &Service, rights: &Rights) -> Markup {
+    let columns = &[
+        Main("Version"),
+        Main("Differences from the one before"),
+        Extra("Running"),
+        Extra("Created"),
+        Actions,
+    ];
+    let table = Table {
+        name: "versions",
+        columns,
+        empty: "There are no versions.",
+        command: "wharf rollout history",
+    };
+    let newest_first: Vec<_> = service.history.iter().enumerate().rev().collect();
+    table.render(&newest_first, |(index, version)| {
+        let is_current = version.version == service.template;
+        let number = html! { span .narrow { "Version " } (version.version) @if is_current { " " span .tag { "current" } } };
+        let differences = html! {
+            @match index.checked_sub(1).map(|before| compare_versions(&service.stack, &service.history[before], version)) {
+                None => span .muted { "The oldest version that is kept" },
+                Some(differences) => ul .differences {
+                    @for difference in differences { li { strong { (difference.setting) } " " (difference.change.replace(" -> ", " → ")) } }
+                },
+            }
+        };
+        let undo = html! { @if !is_current && rights.allows(Action::Deploy, &service.stack) { (buttons::render_rollback(&service.name, version.version)) } };
+        (version.version.to_string(), cells![number, differences, version.running, render_age(version.created), undo])
+    })
+}
+
+fn render_settings(service: &Service) -> Markup {
+    let template = service.spec.as_ref().and_then(|spec| spec.template.clone()).unwrap_or_default();
+    let (container, resources) =
+        (template.container.unwrap_or_default(), template.resources.unwrap_or_default());
+    let words = container
+        .entrypoint
+        .iter()
+        .chain(&container.command)
+        .flat_map(|list| list.items.iter().map(String::as_str));
+    let pairs = |pairs: &std::collections::BTreeMap<String, String>| {
+        pairs.iter().map(|(key, value)| format!("{key}={value}\n")).collect::<String>()
+    };
+    let settings = [
+        ("Image", container.image.clone()),
+        ("Mode", service.mode.clone()),
+        (
+            "Schedule",
+            service
+                .schedule()
+                .map(|schedule| format!("{} {}", schedule.cron, schedule.time_zone))
+                .unwrap_or_default(),
+        ),
+        ("Command", words.collect::<Vec<_>>().join(" ")),
+        ("Ports", format_ports(service).replace(',', "\n").replace("->", " → ")),
+        ("Networks", container.networks.keys().map(|name| format!("{name}\n")).collect()),
+        ("Limits", describe_resources(resources.limits)),
+        ("Reservations", describe_resources(resources.reservations)),
+        ("Constraints", template.placement.unwrap_or_default().constraints.join("\n")),
+        ("Labels", pairs(&container.labels)),
+    ];
+    html! {
+        dl .card .facts {
+            @for (name, value) in settings.iter().filter(|(_, value)| !value.is_empty()) { dt { (name) } dd { code { (value.trim_end()) } } }
+            // Values are often passwords, and others may look at the screen.
+            @if !container.environment.is_empty() {
+                dt { "Environment" }
+                dd { details #environment { summary { "Show " (count(container.environment.len(), "variable")) } code { (pairs(&container.environment)) } } }
+            }
+            dt { "Everything" }
+            dd { (render_command(&format!("wharf describe {}", service.name))) }
+        }
+    }
+}
+
+fn describe_resources(amounts: Option<Reservation>) -> String {
+    let Reservation { nano_cpus, memory } = amounts.unwrap_or_default();
+    let parts = [
+        (nano_cpus > 0).then(|| format!("{} CPUs", format_cpus(nano_cpus))),
+        (memory > 0).then(|| format_bytes(memory)),
+    ];
+    parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
+}

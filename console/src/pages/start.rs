@@ -1,0 +1,137 @@
+//! The start page: is everything all right, and if not, why?
+
+use maud::{Markup, html};
+use tonic::Code;
+use wharf_cluster::{
+    access::Action,
+    model::{Availability, NodeState},
+};
+use wharf_proto::{
+    display::{format_bytes, format_cpus},
+    v1::{Controller, Event, GetRequest, Kind, Node, Service, Volume},
+};
+
+use super::{Outlook, View, load_problems, nodes, select_kinds, stack};
+use crate::{
+    api::{Result, Visitor, select},
+    html::{
+        Tone, count,
+        objects::{judge_service, render_events, render_problems},
+        render_bar, render_command,
+    },
+    problems::{
+        Problem, describe_lost_leader, find_backup_problem, find_controller_problem, find_node_problem,
+    },
+};
+
+/// Largest numbers of stacks and of nodes on this page. Those with problems come first.
+const MAX_ROWS: usize = 12;
+
+pub(super) async fn load(visitor: &Visitor) -> Result<View> {
+    // Without a leader, an admin can still read what this controller knows.
+    let (nodes, stale) = match visitor.get::<Node>(select(Kind::Node)).await {
+        Err(status) if status.code() == Code::Unavailable => {
+            (visitor.get(GetRequest { stale: true, ..select(Kind::Node) }).await?, true)
+        }
+        nodes => (nodes?, false),
+    };
+    let select = |kind| GetRequest { stale, ..select(kind) };
+    let (services, controllers, volumes, events) = tokio::try_join!(
+        visitor.get::<Service>(select(Kind::Service)),
+        visitor.get::<Controller>(select(Kind::Controller)),
+        visitor.get::<Volume>(select(Kind::Volume)),
+        visitor.get::<Event>(select(Kind::Event)),
+    )?;
+    let mut problems: Vec<Problem> = match stale {
+        true => vec![describe_lost_leader()],
+        false => controllers.iter().filter_map(find_controller_problem).collect(),
+    };
+    problems.extend(nodes.iter().filter_map(find_node_problem));
+    problems.extend(load_problems(visitor, &select(Kind::Task), &services, &events).await?);
+    problems.extend(volumes.iter().filter_map(find_backup_problem));
+    problems.sort_by_key(|problem| problem.tone);
+
+    let title = if problems.is_empty() { "Overview".to_owned() } else { count(problems.len(), "problem") };
+    let content = html! {
+        (render_verdict(&services, &nodes, &problems))
+        (render_problems(&problems, &visitor.rights))
+        (render_figures(&services, &nodes))
+        section #stacks {
+            h2 { a href="stacks" { "Stacks" } }
+            @if services.is_empty() { (render_first_steps(visitor, &nodes)) } @else { (stack::render_list(&services, &problems, MAX_ROWS)) }
+        }
+        section #nodes { h2 { a href="nodes" { "Nodes" } } (nodes::render_list(&nodes, None, MAX_ROWS)) }
+        (render_events("Recent changes", events.iter().filter(|event| event.kind != "task")))
+    };
+    let watches = select_kinds(&GetRequest::default(), &[Kind::Event, Kind::Service, Kind::Node]);
+    let outlook = if stale { Outlook::OtherController } else { Outlook::Changes };
+    Ok(View { watches, outlook, ..View::new(&title, "./", content) })
+}
+
+fn render_verdict(services: &[Service], nodes: &[Node], problems: &[Problem]) -> Markup {
+    let changing = services.iter().filter(|service| judge_service(service, &[]).0 == Tone::Busy).count();
+    let (tone, verdict) = match (problems.first(), changing) {
+        (Some(worst), _) => (
+            worst.tone,
+            format!(
+                "{} {} attention",
+                count(problems.len(), "problem"),
+                if problems.len() == 1 { "needs" } else { "need" }
+            ),
+        ),
+        (None, 0) if nodes.is_empty() => (Tone::Quiet, "The cluster has no nodes yet".to_owned()),
+        (None, 0) => (Tone::Good, "Everything is all right".to_owned()),
+        (None, _) => (
+            Tone::Busy,
+            format!("{} {} changing", count(changing, "service"), if changing == 1 { "is" } else { "are" }),
+        ),
+    };
+    html! { header #heading { div role="status" { h1 class={ "state " (tone.class()) } { (verdict) } } } }
+}
+
+fn render_figures(services: &[Service], nodes: &[Node]) -> Markup {
+    let lasting = || {
+        services
+            .iter()
+            .filter(|service| !service.is_job() && service.stack != wharf_cluster::model::RUN_STACK)
+    };
+    let running: u64 = lasting().map(|service| u64::from(service.running)).sum();
+    let desired: u64 =
+        lasting().map(|service| u64::from(service.desired.saturating_sub(service.finished))).sum();
+    let ready = || nodes.iter().filter(|node| node.state() == Some(NodeState::Ready));
+    let usable = || ready().filter(|node| node.availability() != Some(Availability::Drained));
+    let sum = |read: fn(&Node) -> Option<u64>| usable().filter_map(read).sum::<u64>();
+    let cpus =
+        (sum(|node| Some(node.reserved?.nano_cpus)), sum(|node| Some(node.description.as_ref()?.nano_cpus)));
+    let memory =
+        (sum(|node| Some(node.reserved?.memory)), sum(|node| Some(node.description.as_ref()?.memory)));
+    let format_number: fn(u64) -> String = |number| number.to_string();
+    let figures = [
+        ("Tasks running", (running, desired), format_number),
+        ("Nodes ready", (ready().count() as u64, nodes.len() as u64), format_number),
+        ("CPUs reserved", cpus, format_cpus),
+        ("Memory reserved", memory, format_bytes),
+    ];
+    html! {
+        dl #figures {
+            @for (name, (part, total), format) in figures {
+                div .card { dt { (name) } dd { strong { (format(part)) } " of " (format(total)) (render_bar(part, total)) } }
+            }
+        }
+    }
+}
+
+fn render_first_steps(visitor: &Visitor, nodes: &[Node]) -> Markup {
+    html! {
+        div .card .empty {
+            @if visitor.rights.check_anywhere(Action::Deploy).is_err() {
+                p { "There are no stacks that you may see." }
+            } @else if nodes.is_empty() {
+                p { "Stacks need a node. This command shows how a machine joins: " (render_command("wharf token show --role agent")) }
+            } @else {
+                p { "Nothing runs here yet. A stack starts with a Compose file." }
+                a .button .primary href="deploy" { "Deploy a stack" }
+            }
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! Problems of nodes, controllers and the backups of volumes.
+
+use wharf_cluster::model::{Availability, NodeState};
+use wharf_proto::v1::{Controller, Node, Volume};
+
+use super::{Problem, Subject, advise};
+use crate::html::Tone;
+
+pub(crate) fn describe_lost_leader() -> Problem {
+    Problem {
+        tone: Tone::Bad,
+        subject: Subject::Cluster,
+        title: "The cluster has no leader".to_owned(),
+        reason: "Most controllers are down or cannot reach each other. Containers keep running, but nothing can be changed. This page may be \
+                 outdated."
+            .to_owned(),
+        remedies: vec![advise("On each controller, check:", "systemctl status wharf-controller")],
+    }
+}
+
+pub(crate) fn find_controller_problem(controller: &Controller) -> Option<Problem> {
+    let name = &controller.name;
+    let (title, reason, remedies) = if !controller.reachable {
+        let remedies = vec![
+            advise("On its machine, check:", "systemctl status wharf-controller"),
+            advise("If the machine is gone:", format!("wharf controller rm {name} --force")),
+        ];
+        let reason = format!(
+            "The leader gets no answer from {}. The cluster works while most controllers do.",
+            controller.address
+        );
+        (format!("Controller {name} is unreachable"), reason, remedies)
+    } else if !controller.message.is_empty() {
+        let remedies = vec![advise("On its machine, check:", "df -h; timedatectl")];
+        (format!("Controller {name} has a problem"), controller.message.clone(), remedies)
+    } else {
+        return None;
+    };
+    Some(Problem { tone: Tone::Warning, subject: Subject::Cluster, title, reason, remedies })
+}
+
+pub(crate) fn find_node_problem(node: &Node) -> Option<Problem> {
+    let name = &node.name;
+    let check = advise("On its machine, check:", "systemctl status wharf-agent");
+    let trouble = node.description.as_ref().map_or("", |description| &description.trouble);
+    let (tone, title, reason, remedies) = match node.state()? {
+        // People drain a node before they switch it off.
+        NodeState::Down | NodeState::Unknown if node.availability() == Some(Availability::Drained) => {
+            return None;
+        }
+        NodeState::Down => (
+            Tone::Bad,
+            "is down",
+            &*node.message,
+            vec![check, advise("If the machine is gone:", format!("wharf node rm {name}"))],
+        ),
+        NodeState::Unknown => {
+            let replace = advise("If it is off, replace its tasks now:", format!("wharf node down {name}"));
+            (Tone::Warning, "does not answer", &*node.message, vec![check, replace])
+        }
+        NodeState::Ready if !trouble.is_empty() => (
+            Tone::Warning,
+            "cannot start tasks",
+            trouble,
+            vec![advise("If its disk is full:", format!("wharf image prune --node {name}"))],
+        ),
+        NodeState::Ready => return None,
+    };
+    let reason = if reason.is_empty() { "Its agent is not connected." } else { reason }.to_owned();
+    Some(Problem {
+        tone,
+        subject: Subject::Node(name.clone()),
+        title: format!("Node {name} {title}"),
+        reason,
+        remedies,
+    })
+}
+
+pub(crate) fn find_backup_problem(volume: &Volume) -> Option<Problem> {
+    Some(Problem {
+        tone: Tone::Warning,
+        subject: Subject::Cluster,
+        title: format!("The backup of {} has failed", volume.name),
+        reason: volume.failed_backup.as_ref()?.message.clone(),
+        remedies: vec![advise("Try it again:", format!("wharf volume backup {}", volume.name))],
+    })
+}

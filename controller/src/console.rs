@@ -1,0 +1,125 @@
+//! Serves the web console with the rights of its client. The console makes no decisions about access: it calls this controller's
+//! gRPC API in the client's name.
+
+use std::{convert::Infallible, pin::Pin, sync::Arc};
+
+use futures::Stream;
+use hyper::{body::Incoming, server::conn::http1, service::service_fn};
+use hyper_util::rt::TokioIo;
+use tokio::{
+    runtime::{Builder, Handle},
+    sync::OnceCell,
+};
+use tonic::{Request, Response, Status, Streaming, body::Body, transport::Channel};
+use tower::{ServiceExt, util::BoxCloneSyncService};
+
+use crate::{
+    audit,
+    core::Core,
+    gate::{Caller, identify_client},
+    tunnel::open_tunnel,
+};
+use wharf_console::{Visitor, refuse_request};
+use wharf_proto::v1::{
+    EngineData,
+    console_api_server::{ConsoleApi, ConsoleApiServer},
+};
+
+/// Console of this controller.
+pub(crate) struct Console {
+    core: Arc<Core>,
+    channel: Channel,
+    /// Large pages and the output of shells must not delay Raft or the agents' heartbeats. So the console has a thread of its
+    /// own, from its first request on.
+    thread: OnceCell<Handle>,
+}
+
+impl Console {
+    /// Creates the console. `channel` leads to the gate of this controller.
+    pub(crate) fn new(core: Arc<Core>, channel: Channel) -> Arc<Self> {
+        Arc::new(Console { core, channel, thread: OnceCell::new() })
+    }
+
+    /// Answers the request of a browser.
+    pub(crate) async fn answer(
+        &self,
+        caller: &Caller,
+        request: http::Request<Incoming>,
+    ) -> http::Response<Body> {
+        self.try_answer(caller, request).await.unwrap_or_else(|status| refuse_request(&status))
+    }
+
+    async fn try_answer(
+        &self,
+        caller: &Caller,
+        request: http::Request<Incoming>,
+    ) -> Result<http::Response<Body>, Status> {
+        if caller.identity().is_none() {
+            return Err(Status::unauthenticated("to log in, run: wharf console"));
+        }
+        let actor = identify_client(&self.core, caller).await;
+        let actor = actor
+            .map_err(|status| audit::record_refused_call(&self.core, caller, None, "Console", status))?;
+        let caller = caller.clone();
+        let transport = BoxCloneSyncService::new(self.channel.clone().map_request(
+            move |mut call: http::Request<Body>| {
+                caller.set_forwarded_for(call.headers_mut());
+                call
+            },
+        ));
+        let visitor = Visitor { name: actor.name.to_string(), rights: actor.rights, transport };
+        let failed =
+            |cause: &dyn std::fmt::Display| Status::internal(format!("the console has failed: {cause}"));
+        let thread = self
+            .thread
+            .get_or_try_init(async || self.start_thread())
+            .await
+            .map_err(|error| failed(&error))?;
+        thread.spawn(wharf_console::answer(visitor, request)).await.map_err(|error| failed(&error))
+    }
+
+    fn start_thread(&self) -> std::io::Result<Handle> {
+        let (runtime, stopping) =
+            (Builder::new_current_thread().enable_all().build()?, self.core.stopping.clone());
+        let handle = runtime.handle().clone();
+        let thread = std::thread::Builder::new().name("console".to_owned());
+        thread.spawn(move || runtime.block_on(stopping.cancelled()))?;
+        Ok(handle)
+    }
+}
+
+/// Accepts the connections that `wharf console` forwards.
+pub(crate) struct ConsoleService(Arc<Console>);
+
+impl ConsoleService {
+    /// Creates the gRPC service.
+    pub(crate) fn server(console: Arc<Console>) -> ConsoleApiServer<Self> {
+        ConsoleApiServer::new(ConsoleService(console))
+    }
+}
+
+#[tonic::async_trait]
+impl ConsoleApi for ConsoleService {
+    type TunnelStream = Pin<Box<dyn Stream<Item = Result<EngineData, Status>> + Send>>;
+
+    async fn tunnel(
+        &self,
+        request: Request<Streaming<EngineData>>,
+    ) -> Result<Response<Self::TunnelStream>, Status> {
+        let (console, caller) = (self.0.clone(), Caller::from_extensions(&request)?.clone());
+        if request.metadata().contains_key(wharf_proto::NEEDS_LEADER_HEADER)
+            && console.core.leadership.borrow().leader.is_none()
+        {
+            return Err(Status::unavailable("this controller knows no leader"));
+        }
+        let (stream, responses) = open_tunnel(request.into_inner());
+        let service = service_fn(move |request| {
+            let (console, caller) = (console.clone(), caller.clone());
+            async move { Ok::<_, Infallible>(console.answer(&caller, request).await) }
+        });
+        let connection =
+            http1::Builder::new().serve_connection(TokioIo::new(stream), service).with_upgrades();
+        tokio::spawn(self.0.core.stopping.clone().run_until_cancelled_owned(connection));
+        Ok(Response::new(Box::pin(responses)))
+    }
+}

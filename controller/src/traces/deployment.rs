@@ -1,0 +1,233 @@
+//! Turns the states that follow a request into spans: one for each changed service, its new tasks, and their steps.
+
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+use wharf_cluster::{
+    command::Command,
+    ids::{ServiceId, TaskId},
+    model::{Mode, RUN_STACK, RolloutState, Service, ServiceName, ServiceSpec, Task, TaskState},
+    state::State,
+};
+use wharf_traces::Span;
+
+/// Time without a new task after which the change of a service counts as complete.
+const QUIET_TIME: Duration = Duration::from_secs(3);
+/// Longest time for which a deployment is followed.
+const MAX_DURATION: Duration = Duration::from_secs(30 * 60);
+/// Number of restarts after which the tasks of a slot are left out, so that a service that always fails ends its trace.
+const MAX_RESTARTS: u32 = 2;
+/// Largest number of tasks of a service that get spans.
+const MAX_TASKS: usize = 500;
+
+/// Services that a command can change.
+pub(super) enum Scope {
+    Stack(String),
+    Services(Vec<ServiceName>),
+}
+
+impl Scope {
+    /// Returns the name of a command's span and its scope, if it can start tasks.
+    pub(super) fn of_command(command: &Command) -> Option<(&'static str, Scope)> {
+        let only = |service: &ServiceName| Scope::Services(vec![service.clone()]);
+        Some(match command {
+            Command::ApplyStack { spec, .. } => ("apply stack", Scope::Stack(spec.name.clone())),
+            Command::ApplyService { service, .. } => ("apply service", only(service)),
+            Command::RestartService { service } => ("restart service", only(service)),
+            Command::UndoRollout { service, .. } => ("roll back service", only(service)),
+            Command::Run { name, .. } => ("run", only(&ServiceName::new(RUN_STACK, name.as_str()))),
+            Command::ScaleServices { replicas } => {
+                ("scale services", Scope::Services(replicas.iter().map(|(name, _)| name.clone()).collect()))
+            }
+            _ => return None,
+        })
+    }
+
+    fn list_services<'a>(&self, state: &'a State) -> Vec<&'a Service> {
+        match self {
+            Scope::Stack(stack) => state.services_of(stack).map(|service| &**service).collect(),
+            Scope::Services(names) => {
+                names.iter().filter_map(|name| state.service_named(name)).map(|service| &**service).collect()
+            }
+        }
+    }
+}
+
+/// Spans of one request.
+pub(super) struct Deployment {
+    services: BTreeMap<ServiceId, ServiceChange>,
+    ended: Vec<Span>,
+}
+
+struct ServiceChange {
+    span: Span,
+    spec: Arc<ServiceSpec>,
+    template_version: u64,
+    /// Tasks with higher ids are new.
+    last_old_task: Option<TaskId>,
+    /// `None` for a task whose span has ended.
+    tasks: BTreeMap<TaskId, Option<TaskStart>>,
+}
+
+struct TaskStart {
+    span: Span,
+    /// Span of its current state, with the name of that state.
+    step: Span,
+}
+
+impl Deployment {
+    /// Begins with the span of the request, and the states before and after it.
+    pub(super) fn new(request: Span, scope: &Scope, before: &State, after: &State) -> Self {
+        let is_changed =
+            |service: &&Service| before.service(service.id).is_none_or(|old| old.version != service.version);
+        let begin = |service: &Service| {
+            let mut span =
+                Span::begin(format!("deploy {}", service.name), Some(request.context), request.end);
+            span.attributes = vec![
+                ("wharf.stack", service.name.stack.to_string()),
+                ("wharf.service", service.name.to_string()),
+                ("container.image.name", service.spec.template.container.image.clone()),
+            ];
+            let last_old_task = before.tasks_of(service.id).map(|task| task.id).max();
+            (
+                service.id,
+                ServiceChange {
+                    span,
+                    spec: service.spec.clone(),
+                    template_version: service.template_version,
+                    last_old_task,
+                    tasks: BTreeMap::new(),
+                },
+            )
+        };
+        let services = scope.list_services(after).into_iter().filter(is_changed).map(begin).collect();
+        Deployment { services, ended: vec![request] }
+    }
+
+    /// Records what has changed. Returns whether all spans have ended.
+    pub(super) fn update(&mut self, state: &State, now: SystemTime) -> bool {
+        let ended = &mut self.ended;
+        self.services.retain(|id, change| {
+            let error = match state.service(*id) {
+                Some(service) if service.spec == change.spec => {
+                    match change.update(state, service, now, ended) {
+                        Progress::Continues if now < change.span.start + MAX_DURATION => return true,
+                        Progress::Continues => Some("the trace has reached its longest duration".to_owned()),
+                        Progress::Ended(error) => error,
+                    }
+                }
+                Some(service) => match &service.rollout {
+                    Some(rollout)
+                        if rollout.is_automatic_rollback() && rollout.from == change.template_version =>
+                    {
+                        Some(format!("rolled back: {}", rollout.message))
+                    }
+                    _ => change.is_starting().then(|| "another change has replaced this one".to_owned()),
+                },
+                None => change.is_starting().then(|| "the service was removed".to_owned()),
+            };
+            for task in change.tasks.values_mut().filter_map(Option::take) {
+                change.span.end = now;
+                ended.extend([
+                    Span { end: now, ..task.step },
+                    Span { end: now, error: error.clone(), ..task.span },
+                ]);
+            }
+            ended.push(Span { error: error.or(change.span.error.take()), ..change.span.clone() });
+            false
+        });
+        self.services.is_empty()
+    }
+
+    pub(super) fn take_ended_spans(&mut self) -> Vec<Span> {
+        std::mem::take(&mut self.ended)
+    }
+}
+
+enum Progress {
+    Continues,
+    /// With the reason of a failure.
+    Ended(Option<String>),
+}
+
+impl ServiceChange {
+    fn is_starting(&self) -> bool {
+        self.tasks.values().any(Option::is_some)
+    }
+
+    fn update(
+        &mut self,
+        state: &State,
+        service: &Service,
+        now: SystemTime,
+        ended: &mut Vec<Span>,
+    ) -> Progress {
+        let last_old_task = self.last_old_task;
+        for task in state
+            .tasks_of(service.id)
+            .filter(|task| Some(task.id) > last_old_task && task.restarts <= MAX_RESTARTS)
+        {
+            if self.tasks.len() < MAX_TASKS || self.tasks.contains_key(&task.id) {
+                self.update_task(state, task, now, ended);
+            } else if task.status.state < TaskState::Running {
+                self.span.end = now;
+            }
+        }
+        // A task without a node is deleted at once if it is no longer needed.
+        for (_, start) in self.tasks.iter_mut().filter(|(id, _)| state.task(**id).is_none()) {
+            ended.extend(
+                start
+                    .take()
+                    .into_iter()
+                    .flat_map(|task| [task.step, task.span])
+                    .map(|span| Span { end: now, ..span }),
+            );
+        }
+        // A busy leader may take a while to create the first tasks.
+        let lacks_tasks = self.tasks.is_empty()
+            && matches!(service.spec.mode, Mode::Replicated { replicas } if state.tasks_of(service.id).count() < replicas as usize);
+        match service.rollout.as_ref().map(|rollout| (rollout.state, &rollout.message)) {
+            Some((RolloutState::Paused | RolloutState::RollbackPaused, message))
+                if now > self.span.end + QUIET_TIME =>
+            {
+                Progress::Ended(Some(format!("the update is paused: {message}")))
+            }
+            Some((state, _)) if state.is_active() => Progress::Continues,
+            _ if lacks_tasks || self.is_starting() || now < self.span.end + QUIET_TIME => Progress::Continues,
+            _ => Progress::Ended(None),
+        }
+    }
+
+    fn update_task(&mut self, state: &State, task: &Task, now: SystemTime, ended: &mut Vec<Span>) {
+        let (parent, reached) = (self.span.context, task.status.state);
+        let entry = self.tasks.entry(task.id).or_insert_with(|| {
+            let span = Span::begin(format!("start {}", state.task_name(task)), Some(parent), now);
+            Some(TaskStart { step: Span::begin(reached.name(), Some(span.context), now), span })
+        });
+        let is_over = reached >= TaskState::Running;
+        let Some(mut start) = entry.take_if(|start| is_over || start.step.name != reached.name()) else {
+            return;
+        };
+        let next = Span::begin(reached.name(), Some(start.span.context), now);
+        ended.push(Span { end: now, ..std::mem::replace(&mut start.step, next) });
+        if !is_over {
+            *entry = Some(start);
+            return;
+        }
+        let mut span = Span { end: now, ..start.span };
+        span.attributes = vec![
+            ("wharf.task.id", task.id.to_string()),
+            ("container.id", wharf_engine::container_id(task.id)),
+        ];
+        span.attributes.extend(task.node.map(|node| ("wharf.node", state.node_name(node))));
+        if !matches!(reached, TaskState::Running | TaskState::Complete) {
+            span.error = Some(format!("{}: {}", reached.name(), task.status.message));
+            self.span.error.clone_from(&span.error);
+        }
+        self.span.end = now;
+        ended.push(span);
+    }
+}

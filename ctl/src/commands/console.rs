@@ -1,0 +1,127 @@
+//! `wharf console`: forwards the requests of a browser on this machine to a controller, through the connection of the context.
+
+mod session;
+mod tunnel;
+
+use std::{cell::RefCell, convert::Infallible, net::Ipv4Addr, time::Duration};
+
+use futures::{StreamExt, stream::FuturesUnordered};
+use http::{HeaderValue, Request, Response, StatusCode, header};
+use hyper::{body::Incoming, server::conn::http1, service::service_fn};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio::{
+    net::{TcpListener, TcpStream},
+    time::timeout,
+};
+use tonic::body::Body;
+
+use crate::{
+    client::Client,
+    failure::{Failure, Result, UNREACHABLE},
+    output::print_line,
+};
+use session::{Admission, Session};
+
+/// Longest time between two requests of a connection.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Longest delay after a failure to accept a connection.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+
+/// Serves the console until the user stops the command.
+///
+/// # Errors
+/// If the port cannot be opened, or the cluster refuses the context.
+pub(super) async fn serve(client: &Client, port: u16, opens_browser: bool) -> Result<()> {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await;
+    let listener = listener.map_err(|error| {
+        Failure::failed(format!("cannot listen on port {port}: {error}; choose another one with --port"))
+    })?;
+    // The terminal is a better place than the browser for the reason why the context does not work.
+    tunnel::open(client).await?;
+    let session = RefCell::new(Session::new(listener.local_addr()?));
+    let link = session.borrow().create_link();
+    eprintln!(
+        "The console of context {} is open until Ctrl+C. This link logs one browser in:",
+        client.context
+    );
+    print_line(&link)?;
+    if opens_browser {
+        session.borrow_mut().open_in_browser();
+    }
+    let mut connections = FuturesUnordered::new();
+    loop {
+        tokio::select! {
+            accepted = listener.accept() => match accepted {
+                Ok((stream, _)) => connections.push(serve_connection(client, &session, stream)),
+                // There are too many open files, until some connections end.
+                Err(_) => drop(timeout(RETRY_DELAY, connections.next()).await),
+            },
+            Some(()) = connections.next() => {}
+        }
+    }
+}
+
+async fn serve_connection(client: &Client, session: &RefCell<Session>, stream: TcpStream) {
+    // Keys of a shell must not wait for each other. Without this option, they are only slower.
+    let _ = stream.set_nodelay(true);
+    let service = service_fn(async |request| Ok::<_, Infallible>(answer(client, session, request).await));
+    // Browsers close connections at any time.
+    let _ = http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(IDLE_TIMEOUT)
+        .serve_connection(TokioIo::new(stream), service)
+        .with_upgrades()
+        .await;
+}
+
+async fn answer(
+    client: &Client,
+    session: &RefCell<Session>,
+    mut request: Request<Incoming>,
+) -> Response<Body> {
+    let admission = session.borrow_mut().admit(request.uri(), request.headers());
+    match admission {
+        Admission::Forward(uri) => {
+            *request.uri_mut() = uri;
+            request.headers_mut().remove(header::COOKIE);
+            if let Some(registry) = client.registry.as_ref().and_then(|registry| registry.parse().ok()) {
+                request.headers_mut().insert(wharf_proto::CONTEXT_REGISTRY_HEADER, registry);
+            }
+            tunnel::forward(client, request).await.unwrap_or_else(|failure| {
+                let status = if failure.exit_code == UNREACHABLE {
+                    StatusCode::BAD_GATEWAY
+                } else {
+                    StatusCode::FORBIDDEN
+                };
+                create_response(status, &failure.message)
+            })
+        }
+        Admission::LogIn { cookie, location } => {
+            eprintln!("A browser has logged in. This link logs in another one:");
+            // The browser works without the next link.
+            let _ = print_line(&session.borrow().create_link());
+            let mut response = create_response(StatusCode::SEE_OTHER, "");
+            for (name, value) in [(header::SET_COOKIE, cookie), (header::LOCATION, location)] {
+                response.headers_mut().extend(HeaderValue::try_from(value).ok().map(|value| (name, value)));
+            }
+            response
+        }
+        Admission::Refuse => create_response(
+            StatusCode::FORBIDDEN,
+            "This browser is not logged in. Open the last link that `wharf console` has printed.",
+        ),
+    }
+}
+
+fn create_response(status: StatusCode, text: &str) -> Response<Body> {
+    let mut response = Response::new(Body::new(format!("{text}\n")));
+    *response.status_mut() = status;
+    let headers = response.headers_mut();
+    if status == StatusCode::BAD_GATEWAY {
+        headers.insert(header::REFRESH, HeaderValue::from_static("5"));
+    }
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
+    headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    response
+}

@@ -1,0 +1,136 @@
+//! Decides which requests get the rights of the context. Every program and every web page on this machine can reach the port.
+//!
+//! A link with a code logs one browser in, which gets a cookie. Browsers send cookies to all ports of a host, so this one is limited to a random
+//! path that other servers on this machine do not know.
+
+use std::{io::Write, net::SocketAddr};
+
+use http::{HeaderMap, Uri, header};
+use subtle::ConstantTimeEq;
+use tempfile::NamedTempFile;
+
+use crate::browser::open_browser;
+
+const COOKIE_NAME: &str = "wharf-console";
+/// Number of hexadecimal digits in the random path.
+const PATH_DIGITS: usize = 12;
+
+/// Secrets of one run of the command.
+pub(super) struct Session {
+    address: SocketAddr,
+    code: String,
+    /// Beginning of the paths of all pages, without its last slash.
+    prefix: String,
+    cookie: String,
+    /// Page that leads to the first link, until that is used.
+    start_page: Option<NamedTempFile>,
+}
+
+/// Decision about a request.
+#[derive(Debug, PartialEq)]
+pub(super) enum Admission {
+    /// The request goes to a controller, with this address.
+    Forward(Uri),
+    /// The request has used up the code.
+    LogIn {
+        cookie: String,
+        location: String,
+    },
+    Refuse,
+}
+
+/// Returns 122 random bits from the operating system.
+fn generate_secret() -> String {
+    uuid::Uuid::new_v4().simple().to_string()
+}
+
+fn is_same(sent: &str, secret: &str) -> bool {
+    sent.as_bytes().ct_eq(secret.as_bytes()).into()
+}
+
+impl Session {
+    pub(super) fn new(address: SocketAddr) -> Self {
+        let prefix = format!("/{}", &generate_secret()[..PATH_DIGITS]);
+        Session {
+            address,
+            code: generate_secret(),
+            prefix,
+            cookie: format!("{COOKIE_NAME}={}", generate_secret()),
+            start_page: None,
+        }
+    }
+
+    /// Returns the link that logs the next browser in.
+    pub(super) fn create_link(&self) -> String {
+        format!("http://{}/login?{}", self.address, self.code)
+    }
+
+    /// Opens the link. Other users can read the arguments of a browser, so it gets a private file that leads there.
+    pub(super) fn open_in_browser(&mut self) {
+        // The browsers of Ubuntu can read neither /tmp nor hidden directories.
+        let directory = std::env::home_dir().unwrap_or_else(std::env::temp_dir);
+        let written = tempfile::Builder::new()
+            .prefix("wharf-console-")
+            .suffix(".html")
+            .tempfile_in(&directory)
+            .and_then(|mut file| {
+                writeln!(
+                    file,
+                    r#"<!DOCTYPE html><title>Wharf</title><meta http-equiv="refresh" content="0; url={}">"#,
+                    self.create_link()
+                )?;
+                Ok(file)
+            });
+        match written {
+            Ok(file) => open_browser(&self.start_page.insert(file).path().to_string_lossy()),
+            Err(error) => {
+                eprintln!("cannot write a file in {}: {error}; open the link yourself", directory.display());
+            }
+        }
+    }
+
+    pub(super) fn admit(&mut self, uri: &Uri, headers: &HeaderMap) -> Admission {
+        if uri.path() == "/login" && is_same(uri.query().unwrap_or_default(), &self.code) {
+            (self.code, self.start_page) = (generate_secret(), None);
+            // With `Strict`, a browser would not send the cookie after a link in a terminal that is a web page. Requests for pages change nothing.
+            let cookie = format!("{}; Path={}/; HttpOnly; SameSite=Lax", self.cookie, self.prefix);
+            return Admission::LogIn { cookie, location: format!("{}/", self.prefix) };
+        }
+        let lines =
+            headers.get_all(header::COOKIE).into_iter().map(|line| String::from_utf8_lossy(line.as_bytes()));
+        let has_cookie =
+            lines.into_iter().any(|line| line.split(';').any(|cookie| is_same(cookie.trim(), &self.cookie)));
+        let rest = uri.path_and_query().and_then(|target| target.as_str().strip_prefix(&self.prefix));
+        let rest = rest.filter(|rest| has_cookie && rest.starts_with('/')).and_then(|rest| rest.parse().ok());
+        rest.map_or(Admission::Refuse, Admission::Forward)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_link_logs_in_once_and_pages_need_its_cookie() {
+        let mut session = Session::new(([127, 0, 0, 1], 7481).into());
+        let link = session.create_link();
+        let mut request = |target: &str, cookie: &str| {
+            session.admit(
+                &target.parse().unwrap(),
+                &[(header::COOKIE, cookie.parse().unwrap())].into_iter().collect(),
+            )
+        };
+        assert_eq!(request("/login?", ""), Admission::Refuse);
+        let Admission::LogIn { cookie, location } = request(&link, "") else { panic!("the link is refused") };
+        assert_eq!(request(&link, ""), Admission::Refuse);
+        assert!(cookie.contains(&format!("Path={location};")) && !link.contains(location.trim_matches('/')));
+        let (page, cookie) = (format!("{location}stack?name=shop"), cookie.split(';').next().unwrap());
+        assert_eq!(
+            request(&page, &format!("a=b; {cookie}")),
+            Admission::Forward(Uri::from_static("/stack?name=shop"))
+        );
+        for (target, cookie) in [(&*page, ""), (&page, &cookie[..cookie.len() - 1]), ("/stack", cookie)] {
+            assert_eq!(request(target, cookie), Admission::Refuse);
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! Sends a request of the browser to a controller, through a gRPC call of its own.
+
+use futures::{StreamExt, future::ready};
+use http::{Request, Response, StatusCode};
+use hyper::{body::Incoming, client::conn::http1, upgrade};
+use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncWriteExt, DuplexStream, copy_bidirectional, duplex, split};
+use tokio_util::io::ReaderStream;
+use tonic::{Code, Status, body::Body};
+use wharf_proto::v1::{EngineData, console_api_client::ConsoleApiClient};
+
+use crate::{
+    client::Client,
+    failure::{Failure, Result},
+};
+
+/// Bytes that can wait in each direction of a connection.
+const BUFFER_BYTES: usize = 64 << 10;
+
+/// Opens a connection to the console of a controller.
+pub(super) async fn open(client: &Client) -> Result<DuplexStream> {
+    let attempts = std::cell::Cell::new(0);
+    let call = async |channel| {
+        let (connection, tunnel) = duplex(BUFFER_BYTES);
+        let (reader, mut writer) = split(tunnel);
+        let requests = ReaderStream::with_capacity(reader, BUFFER_BYTES)
+            .filter_map(|chunk| ready(chunk.ok().map(|data| EngineData { data })));
+        let mut request = tonic::Request::new(requests);
+        // A controller that is cut off from the others only knows what was. It is used if none has a leader.
+        if attempts.replace(attempts.get() + 1) < client.addresses().len() {
+            request.metadata_mut().insert(
+                wharf_proto::NEEDS_LEADER_HEADER,
+                tonic::metadata::MetadataValue::from_static("true"),
+            );
+        }
+        let response =
+            ConsoleApiClient::new(channel).tunnel(request).await.map_err(|status| match status.code() {
+                Code::Unimplemented => {
+                    Status::failed_precondition("this controller has no console; upgrade the controllers")
+                }
+                _ => status,
+            })?;
+        let mut responses = response.into_inner();
+        tokio::spawn(async move {
+            while let Ok(Some(EngineData { data })) = responses.message().await {
+                if writer.write_all(&data).await.is_err() {
+                    return;
+                }
+            }
+            // Fails if the browser has left.
+            let _ = writer.shutdown().await;
+        });
+        Ok(tonic::Response::new(connection))
+    };
+    client.call_service(call).await
+}
+
+/// Returns the controller's response. If that opens a WebSocket, its bytes are copied in the background.
+pub(super) async fn forward(client: &Client, mut request: Request<Incoming>) -> Result<Response<Body>> {
+    let lost = |error| {
+        Failure::unreachable(format!("lost the connection to the controller: {error}; load the page again"))
+    };
+    let (mut sender, connection) = http1::handshake(TokioIo::new(open(client).await?)).await.map_err(lost)?;
+    tokio::spawn(connection.with_upgrades());
+    let browser = upgrade::on(&mut request);
+    let mut response = sender.send_request(request).await.map_err(lost)?;
+    if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+        let controller = upgrade::on(&mut response);
+        tokio::spawn(async move {
+            if let Ok((browser, controller)) = tokio::try_join!(browser, controller) {
+                // The page notices a broken connection, and opens another one.
+                let _ = copy_bidirectional(&mut TokioIo::new(browser), &mut TokioIo::new(controller)).await;
+            }
+        });
+    }
+    Ok(response.map(Body::new))
+}

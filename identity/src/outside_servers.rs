@@ -1,0 +1,56 @@
+//! HTTP clients for servers outside of the cluster that receive its data, such as those for the audit log and for traces.
+
+use std::time::Duration;
+
+use reqwest::{Client, redirect};
+use rustls::{ClientConfig, RootCertStore};
+use rustls_pki_types::{CertificateDer, pem::PemObject};
+
+use crate::tls::new_crypto_provider;
+
+/// Creates a client that trusts the machine's authorities and those in `ca_pem`. This reads files.
+///
+/// # Errors
+/// If `ca_pem` is not empty and has no certificate.
+pub fn create_delivery_client(ca_pem: &str, timeout: Duration) -> Result<Client, String> {
+    let mut roots = parse_authorities(ca_pem)?;
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    let builder = ClientConfig::builder_with_provider(new_crypto_provider());
+    let builder = builder.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
+    let tls = builder.with_root_certificates(roots).with_no_client_auth();
+    // A redirect would turn the request into one without a body, whose success would lose the data.
+    let client =
+        Client::builder().no_proxy().tls_backend_preconfigured(tls).redirect(redirect::Policy::none());
+    client.timeout(timeout).build().map_err(|error| error.to_string())
+}
+
+/// Parses the certificates of authorities.
+///
+/// # Errors
+/// If `ca_pem` is not empty and has no certificate.
+pub fn parse_authorities(ca_pem: &str) -> Result<RootCertStore, String> {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(CertificateDer::pem_slice_iter(ca_pem.as_bytes()).map_while(Result::ok));
+    if roots.is_empty() && !ca_pem.is_empty() {
+        return Err("ca_pem: contains no certificate in PEM form".to_owned());
+    }
+    Ok(roots)
+}
+
+/// Sends a request of such a client.
+///
+/// # Errors
+/// If it fails, or its status is no success. The text does not name the URL, which can contain a key.
+pub async fn deliver(request: reqwest::RequestBuilder) -> Result<(), String> {
+    let response = request.send().await.map_err(|error| {
+        // The outer errors only say that a request has failed.
+        let error = error.without_url();
+        let causes = std::iter::successors(Some(&error as &dyn std::error::Error), |cause| (*cause).source());
+        causes.last().map(ToString::to_string).unwrap_or_default()
+    })?;
+    if response.status().is_success() {
+        Ok(())
+    } else {
+        Err(format!("the server responds with {}", response.status()))
+    }
+}

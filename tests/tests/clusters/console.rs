@@ -1,0 +1,53 @@
+//! The web console in Chromium, against a real cluster. `console/pages.py` has the steps. `WHARF_PICTURES=DIRECTORY` saves pictures of them.
+
+use std::{
+    io::{BufRead, BufReader, Write},
+    process::Stdio,
+};
+use wharf_tests::{Cluster, Options, import_busybox, wait_until};
+
+#[test]
+fn every_page_works_in_a_browser() {
+    // On a busy machine, an election would end the shell, and a late heartbeat would replace tasks. Further controllers join at the end.
+    let controller_args = ["--missed-heartbeats", "30"].map(str::to_owned).into();
+    let mut cluster =
+        Cluster::start_with(Options { controllers: 1, agents: 2, controller_args, ..Options::default() });
+    // Without this, a node would ask Docker Hub for an image that the cluster's registry does not have.
+    cluster.run_ok(&["registry", "set", &cluster.registry_address(), "--default"]);
+    import_busybox(&cluster, "1");
+    import_busybox(&cluster, "2");
+    // The port for metrics has the console, too, but not for strangers.
+    let (status, page) = cluster.read_metrics_port(0, "/stacks", "");
+    assert!(status == 403 && page.contains("wharf console"), "{status} {page}");
+
+    let mut script = cluster.python_command("tests/clusters/console/pages.py");
+    script.arg(cluster.path("")).stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut script = script.spawn().expect("nsenter can be run");
+    let (mut answers, requests) = script.stdin.take().zip(script.stdout.take()).expect("both are pipes");
+    // The script asks for the faults of machines, because only this process has them.
+    for line in BufReader::new(requests).lines().map_while(Result::ok) {
+        match line.as_str() {
+            "cut the power of a2" => cluster.cut_power(1),
+            "add two controllers" => add_controllers(&mut cluster),
+            "kill c1" => cluster.kill_controller(0),
+            "kill c2" => cluster.kill_controller(1),
+            _ => {
+                println!("{line}");
+                continue;
+            }
+        }
+        writeln!(answers, "done").expect("the script waits for the answer");
+    }
+    assert!(
+        script.wait().expect("the script was started").success(),
+        "a step of console/pages.py has failed"
+    );
+}
+
+fn add_controllers(cluster: &mut Cluster) {
+    cluster.add_controller(0);
+    cluster.add_controller(0);
+    let count_voters =
+        || cluster.controllers().iter().filter(|controller| controller.role != "learner").count();
+    wait_until("three controllers vote", 120, count_voters, |voters| *voters == 3);
+}

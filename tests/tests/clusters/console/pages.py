@@ -1,0 +1,315 @@
+"""Uses every page of the console as people do. The argument is the directory of the cluster."""
+
+import re
+import sys
+import time
+
+from playwright.sync_api import expect, sync_playwright
+
+from browser import DESKTOP, Console, launch, wait_until, wharf
+
+DIRECTORY = sys.argv[1]
+HOSTILE = "\"'><marquee>x</marquee>"
+SHOP = """name: shop
+services:
+  web:
+    image: busybox:${TAG}
+    command: [sh, -c, 'i=0; while sleep 1; do echo "GET /orders/$$((i+=1)) 200"; done']
+    environment: {PASSWORD: correct-horse}
+    ports: ["8080:80"]
+    secrets: [key]
+    stop_signal: SIGKILL
+    deploy:
+      replicas: 2
+      resources: {reservations: {cpus: "0.25", memory: 256M}, limits: {memory: 512M}}
+      update_config: {monitor: 1s}
+  db:
+    image: busybox:1
+    command: [sh, -c, "echo ready for connections; sleep 1h"]
+    volumes: ["data:/data"]
+    stop_signal: SIGKILL
+    deploy: {placement: {constraints: [node.hostname == a1]}}
+volumes: {data: }
+secrets: {key: {environment: KEY}}
+"""
+BLOG = """name: blog
+services:
+  worker:
+    image: busybox:1
+    command: [sh, -c, 'echo "cannot open config.toml $$NOTE"; exit 3']
+    environment: {NOTE: &hostile "\\"'><marquee>x</marquee>"}
+    labels: {note: *hostile}
+    deploy: {restart_policy: {condition: any, delay: 1s, max_attempts: 2}, placement: {constraints: [node.hostname == a1]}}
+  search:
+    image: busybox:1
+    deploy: {resources: {reservations: {memory: 9000G}}}
+"""
+
+
+def request_fault(fault):
+    print(fault)
+    assert sys.stdin.readline() == "done\n"
+
+
+def check_empty_cluster(console):
+    console.shows("h1", "Everything is all right")
+    console.shows("#stacks", "Nothing runs here yet")
+    console.inspect("empty")
+    sizes = "performance.getEntries().reduce((sum, entry) => sum + (entry.encodedBodySize ?? 0), 0)"
+    assert 10_000 < console.page.evaluate(sizes) < 100_000
+
+
+def check_strangers(console, browser):
+    """A used link, a browser without the cookie, and another site get nothing."""
+    stranger = browser.new_context()
+    assert [stranger.request.get(address).status for address in (console.link, console.base)] == [403, 403]
+    stranger.close()
+    form = {"name": "shop/web", "replicas": "0"}
+    for headers in ({}, {"Origin": "http://127.0.0.1:8080"}):
+        refused = console.window.request.post(console.base + "scale", form=form, headers=headers)
+        assert refused.status == 403 and "only the pages of the console" in refused.text()
+    assert "default-src 'none'" in console.open("").headers["content-security-policy"]
+
+
+def plan_shop(console, tag):
+    console.follow("Deploy")
+    console.page.get_by_text("Variables", exact=True).click()
+    console.page.fill("[name=variables]", f"TAG={tag}\nKEY=secret")
+    # As Notepad saves it.
+    saved = SHOP.replace("\n", "\r\n").encode("utf-16")
+    console.page.set_input_files("#open", {"name": "compose.yaml", "mimeType": "text/yaml", "buffer": saved})
+    expect(console.page.locator("#file")).to_have_value(SHOP)
+    console.press("Show the plan")
+
+
+def deploy(console):
+    page = console.page
+    console.follow("Deploy a stack")
+    page.fill("#file", "name: shop\nservices:\n  web:\n    image: busybox:1\n    prots: [80]\n")
+    console.shows("#findings", re.compile("Line 5.*prots.*ports"))
+    expect(page.locator("#numbers .bad")).to_have_text("5")
+    console.inspect("deploy-error")
+    # A short file for a huge stack ends only the parser.
+    secrets = ", ".join(f"s{number}: {{environment: A}}" for number in range(5000))
+    variables = "A=aaaaaaaaaaaa\n" + "A=$A$A\n" * 15
+    form = {"file": f"name: huge\nservices: {{a: {{image: busybox:1}}}}\nsecrets: {{{secrets}}}", "variables": variables}
+    answer = console.window.request.post(console.base + "check", form=form, headers={"Origin": "/".join(console.base.split("/")[:3])})
+    assert "too large" in answer.text(), answer.text()[:500]
+    plan_shop(console, "missing")
+    console.shows("#findings", re.compile("error: service web.*busybox:missing"))
+    plan_shop(console, 1)
+    expect(page.locator("#plan tr", has_text="shop/db.1")).to_contain_text("a1")
+    console.inspect("deploy")
+    console.follow("Apply this plan", "button")
+    expect(page.locator("#tasks .state.good")).to_have_count(3)
+    expect(page.locator("#tasks .usage").first).to_contain_text(re.compile("%.*MiB"))
+    console.inspect("stack")
+
+
+def update(console):
+    page = console.page
+    plan_shop(console, 2)
+    console.shows("#plan", re.compile("image.*busybox:1.* → .*busybox:2"))
+    # A plan is only applied to the stack that it was made for.
+    wharf("scale", "shop/web=1", "--detach")
+    console.press("Apply this plan")
+    console.shows("#notice", "The stack has changed since the plan")
+    console.shows("#plan", "replicas")
+    console.follow("Apply this plan", "button")
+    console.shows("#services", "busybox:2")
+    console.follow("shop/web")
+    expect(page.locator("#tasks > .card tr", has=page.locator(".state.good")).locator("td:nth-child(4)")).to_have_text(["2", "2"])
+    console.shows("#heading", "running")
+    console.shows("#versions", re.compile("image.*busybox:1.* → .*busybox:2"))
+    console.inspect("service")
+
+    # The delay keeps the rollout on the page, however slow the browser is.
+    slow = SHOP.replace("monitor: 1s", "delay: 1h").replace("${TAG}", "2").replace("correct-horse", "new").replace("environment: KEY", "environment: WHARF")
+    wharf("apply", "-f", "-", "--yes", "--detach", stdin=slow)
+    console.shows(".rollout", "from version 2 to 3: 1 of 2 tasks are done")
+    console.inspect("rollout")
+    console.confirm("Return to version 1")
+    expect(page.locator("#versions tr", has_text="current").locator("td").nth(2)).to_have_text("2")
+    console.shows("#settings", "busybox:1")
+    page.get_by_label("Tasks", exact=True).fill("3")
+    console.confirm("Scale")
+    console.shows("#heading", "tasks: 3/3")
+    console.open("service?name=shop/db")
+    console.confirm("Restart")
+    console.shows("#versions", "every task is replaced")
+    console.shows("#tasks", "Earlier tasks")
+    expect(page.locator("#tasks > .card .state")).to_have_text(["running"])
+
+
+def read_logs(console):
+    page = console.page
+    console.open("stack?name=shop")
+    console.follow("Logs", within="#heading")
+    console.shows("#lines", re.compile("shop/db.1 ready for connections"))
+    console.shows("#lines", re.compile("shop/web.[12] GET /orders/"))
+    count = page.locator("#lines > div").count()
+    expect(page.locator("#lines > div").nth(count + 1)).to_be_attached()
+    times = page.locator("#lines > div").evaluate_all("lines => lines.map(line => Number(line.dataset.at))")
+    assert times == sorted(times)
+    console.inspect("logs")
+    page.get_by_label("Search").fill("READY")
+    console.follow("Show", "button")
+    expect(page.locator("#lines mark").first).to_have_text("ready")
+    with page.expect_download() as download:
+        page.get_by_role("link", name="Download").click()
+    lines = download.value.path().read_text().splitlines()
+    assert any(line.endswith("shop/db.1 ready for connections") for line in lines) and not any("GET" in line for line in lines), lines
+    page.get_by_label("Time").select_option("between")
+    page.get_by_label("To", exact=True).fill("2020-01-01T00:00")
+    console.follow("Show", "button")
+    console.shows("#log-state", "end of the log")
+    expect(page.locator("#lines")).not_to_contain_text("ready")
+
+
+def use_shell(console):
+    page = console.page
+
+    def run(command):
+        page.keyboard.type(command + "\n")
+
+    console.open("service?name=shop/db")
+    console.follow("Shell in shop/db.1")
+    console.shows("#screen", "#")
+    run("seq 100 160; ls /; echo '<marquee>' $((6 * 7))")
+    console.shows("#screen", "<marquee> 42")
+    console.shows("#history", "101")
+    console.inspect("shell")
+    page.set_viewport_size({"width": 900, "height": 600})
+    wait_until("the size is sent", lambda: 60 < int(page.evaluate("sentSize").split()[1]) < 90)
+    size = page.evaluate("sentSize")
+    run("echo size $(stty size)")
+    console.shows("#screen", f"size {size}")
+    page.evaluate("navigator.clipboard.writeText('echo pasted-$((1 + 1))\\n')")
+    page.keyboard.press("Control+V")
+    console.shows("#screen", "pasted-2")
+    page.locator("#screen > div").get_by_text("pasted-2", exact=True).click(click_count=3)
+    page.keyboard.press("Control+C")
+    assert page.evaluate("navigator.clipboard.readText()").strip() == "pasted-2"
+    expect(page.locator("#keys")).to_be_focused()
+    run("sh -c 'echo sleeping-$((1 + 2)); exec sleep 1h'")
+    console.shows("#screen", "sleeping-3")
+    page.keyboard.press("Control+C")
+    run("exit 7")
+    console.shows("#shell-state", "ended with code 7")
+    page.set_viewport_size(DESKTOP)
+    # A shell ends with its page.
+    console.follow("New shell")
+    console.shows("#screen", "#")
+    run("exec sleep 77777")
+    wait_until("the shell sleeps", lambda: "77777" in wharf("top", "shop/db.1"))
+    console.open("")
+    wait_until("the shell ends", lambda: "77777" not in wharf("top", "shop/db.1"))
+
+
+def read_lists(console):
+    wharf("user", "add", "ann", "--role", "view:shop", "--context-file", f"{DIRECTORY}/ann.json")
+    wharf("context", "add", f"{DIRECTORY}/ann.json", "--name", "ann")
+    for name, expected in [
+        ("Overview", "Everything is all right"),
+        ("Stacks", "shop"),
+        ("Volumes", "shop_data"),
+        ("Networks", "shop_default"),
+        ("Images", "busybox:1"),
+        ("Secrets", "shop_key"),
+        ("Users", "view:shop"),
+        ("Audit log", "service.scale"),
+        ("Nodes", "leader"),
+    ]:
+        console.follow(name, within="nav")
+        console.shows("main", expected)
+        console.inspect(name.split()[0].lower())
+    console.follow("a1")
+    console.confirm("Cordon")
+    console.shows("#heading", "ready, cordoned")
+    console.inspect("node")
+    console.confirm("Activate")
+    expect(console.page.locator("#heading .state")).to_have_text("ready")
+    assert console.open("service?name=" + HOSTILE).status in (400, 404)
+    console.inspect("missing")
+
+
+def find_problems(console):
+    console.open("")
+    wharf("apply", "-f", "-", "--yes", "--detach", stdin=BLOG)
+    console.shows("#problems", re.compile("blog/search finds no node.*memory"))
+    console.shows("#problems", re.compile("blog/worker has failed.*code 3"))
+    request_fault("cut the power of a2")
+    console.shows("#problems", "Node a2 is down")
+    expect(console.page).to_have_title(re.compile("problems"))
+    console.inspect("problems")
+    console.follow("Read its last log")
+    console.shows("#lines", "cannot open config.toml " + HOSTILE)
+    console.inspect("last-log")
+    console.open("service?name=blog/worker")
+    console.shows("#settings", "note=" + HOSTILE)
+    console.inspect("failing")
+
+
+def check_viewer(browser):
+    with Console(browser, "ann") as console:
+        page = console.page
+        console.shows("#stacks", "shop")
+        assert "blog" not in page.content()
+        expect(page.get_by_role("navigation").get_by_role("link", name=re.compile("Deploy|Users|Audit"))).to_have_count(0)
+        assert [console.open(address).status for address in ("users", "audit", "deploy", "stack?name=blog")] == [403, 403, 403, 404]
+        console.open("service?name=shop/web")
+        assert "PASSWORD=" in page.content() and "correct-horse" not in page.content()
+        expect(page.locator("main").get_by_role("button")).to_have_count(0)
+        expect(page.get_by_role("link", name="Shell")).to_have_count(0)
+        console.inspect("viewer")
+        # The cluster refuses what the page does not offer.
+        page.evaluate("post('scale', new URLSearchParams({name: 'shop/web', replicas: 0}))")
+        console.shows("#notice", "you may not scale")
+        task = page.locator("#tasks tr:has(.state.good)").first.get_attribute("data-key")
+        enter = """task => new Promise(done => {
+            const socket = new WebSocket(new URL('shell?task=' + task, location).href.replace('http', 'ws'));
+            socket.onopen = () => socket.send('24 80');
+            socket.onmessage = event => done(event.data);
+            socket.onclose = () => done('closed');
+        })"""
+        assert "you may not enter" in page.evaluate(enter, task)
+        wharf("user", "rm", "ann")
+        console.shows("body", "was removed")
+        expect(page.locator("body")).not_to_contain_text("busybox")
+
+
+def lose_controllers(browser):
+    """Open pages continue at another controller, and say when most are lost."""
+    request_fault("add two controllers")
+    with Console(browser, "test") as console:
+        page = console.page
+        console.open("logs?of=shop/db")
+        console.shows("#lines", "ready for connections")
+        wait_until("the context has all addresses", lambda: "10.88.0.13" in wharf("context", "ls"))
+        request_fault("kill c1")
+        wait_until("a command runs", lambda: wharf("exec", "shop/db.1", "--", "sh", "-c", "echo after c1 >/proc/1/fd/1", check=False) is not None)
+        console.shows("#lines", "after c1")
+        console.open("")
+        console.shows("main", "Controller c1 is unreachable")
+        request_fault("kill c2")
+        console.shows("main", "The cluster has no leader")
+        page.wait_for_load_state()
+        console.process.kill()
+        console.shows("#connection", "No connection")
+        console.inspect("offline")
+
+
+def main():
+    with sync_playwright() as playwright:
+        browser = launch(playwright)
+        with Console(browser, "test") as console:
+            check_empty_cluster(console)
+            check_strangers(console, browser)
+            for step in (deploy, update, read_logs, use_shell, read_lists, find_problems):
+                print(time.strftime("%T"), step.__name__)
+                step(console)
+        check_viewer(browser)
+        lose_controllers(browser)
+
+
+main()
