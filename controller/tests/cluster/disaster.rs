@@ -10,16 +10,16 @@ use crate::{
     agent::Agent,
     harness::{
         Client, Cluster, TIMINGS, apply, create_web_stack, find_free_port, list_controllers, list_nodes,
-        list_tasks, new_request_id, wait_for, wait_for_running,
+        list_tasks, new_request_id, start_controller, wait_for, wait_for_running,
     },
 };
 use wharf_controller::{
-    Controller, ControllerError, StopReason,
+    ControllerError, StopReason,
     disaster::{
         recover::{self, RecoverError},
         restore::RestoreError,
     },
-    program::settings::{Settings, StartMode},
+    program::settings::{Settings, StartMode, Timings},
 };
 use wharf_identity::{ClientContext, Credentials, CredentialsCell, KeyAndRequest, connect};
 use wharf_proto::{
@@ -62,7 +62,7 @@ async fn run_recovery(data_dir: &Path) -> (Result<(), RecoverError>, String) {
 
 /// Runs a controller until it stops by itself, and returns the error.
 async fn run_until_error(settings: Settings) -> ControllerError {
-    let controller = Controller::start(settings).await.unwrap();
+    let controller = start_controller(settings).await.unwrap();
     let ended = tokio::time::timeout(crate::harness::TIMEOUT, controller.run_until(std::future::pending()));
     ended.await.expect("it must end").unwrap_err()
 }
@@ -185,7 +185,7 @@ async fn agents_reconnect_to_a_cluster_restored_from_a_backup() {
     let (mut other, settings) = (bytes, cluster.settings[restored].clone());
     *other.last_mut().unwrap() ^= 1;
     fs::write(&file, other).unwrap();
-    let refused = Controller::start(settings).await.err().expect("another backup");
+    let refused = start_controller(settings).await.err().expect("another backup");
     assert!(matches!(refused, ControllerError::Restore(RestoreError::NotEmpty(_))), "{refused}");
 }
 
@@ -221,7 +221,9 @@ async fn the_same_backup_can_be_restored_again() {
 /// cluster.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_cluster_is_replaced_by_a_restored_one() {
-    let mut old_cluster = Cluster::start(1).await;
+    // On a busy machine, the node must not count as down. Its tasks would be replaced.
+    let timings = Timings { missed_heartbeats: 1000, ..TIMINGS };
+    let mut old_cluster = Cluster::with_timings(1, timings).await;
     let agent = Agent::start(&old_cluster, "one").await;
     let mut client = old_cluster.any_client().await;
     apply(&mut client, create_web_stack(2)).await.unwrap();
@@ -234,7 +236,7 @@ async fn a_new_cluster_is_replaced_by_a_restored_one() {
     assert!(refused.message().contains("1 nodes, 1 stacks, 1 services"), "{refused}");
     old_cluster.kill(0).await;
 
-    let mut cluster = Cluster::start(1).await;
+    let mut cluster = Cluster::with_timings(1, timings).await;
     cluster.kill(0).await;
     // The new controller gets the address of the old one, so that the agent finds it.
     let settings = Settings {
@@ -242,13 +244,14 @@ async fn a_new_cluster_is_replaced_by_a_restored_one() {
         advertise: address.clone(),
         ..cluster.settings[0].clone()
     };
-    let controller = Controller::start(settings.clone()).await.unwrap();
+    let controller = start_controller(settings.clone()).await.unwrap();
     let run = tokio::spawn(controller.run_until(std::future::pending()));
     let open_client = async |context: &ClientContext| {
         let cell = CredentialsCell::new(context.credentials().unwrap());
         ControlApiClient::new(connect(&address, &cell).await.unwrap())
     };
     let mut client = open_client(&cluster.context()).await;
+    wait_for("a leader", || async { list_nodes(&mut client.clone()).await.ok() }).await;
     for damaged in [&bytes[..bytes.len() - 1], &bytes[..100], b"nonsense", b""] {
         let refused = restore(&mut client, &key.csr_pem, damaged).await.unwrap_err();
         assert_eq!(refused.code(), Code::FailedPrecondition, "{refused}");
@@ -262,7 +265,7 @@ async fn a_new_cluster_is_replaced_by_a_restored_one() {
 
     let joined = restore(&mut client, &key.csr_pem, &bytes).await.unwrap();
     assert_eq!(run.await.unwrap().unwrap(), StopReason::ClusterReplaced);
-    let controller = Controller::start(settings.clone()).await.unwrap();
+    let controller = start_controller(settings.clone()).await.unwrap();
     agent.wait("a session with the restored cluster", |state| state.sessions >= 2).await;
     let credentials = Credentials::from_pem(&joined.ca_pem, &joined.cert_pem, &key.key_pem).unwrap();
     let mut client = open_client(&ClientContext::new("new", vec![address.clone()], &credentials)).await;
@@ -285,7 +288,7 @@ async fn a_damaged_backup_creates_nothing() {
     for damaged in [&bytes[..bytes.len() / 2], &flipped, b"text", b""] {
         fs::write(&file, damaged).unwrap();
         let settings = restore_settings(directory.path(), &file);
-        let refused = Controller::start(settings.clone()).await.err().expect("a damaged backup");
+        let refused = start_controller(settings.clone()).await.err().expect("a damaged backup");
         assert!(refused.to_string().contains(file.to_str().unwrap()), "{refused}");
         assert!(
             !settings.data_dir.join("identity").exists() && !settings.data_dir.join("restoring").exists()
@@ -293,7 +296,7 @@ async fn a_damaged_backup_creates_nothing() {
     }
     // An undamaged backup can be restored afterwards.
     fs::write(&file, &bytes).unwrap();
-    Controller::start(restore_settings(directory.path(), &file)).await.unwrap().stop().await.unwrap();
+    start_controller(restore_settings(directory.path(), &file)).await.unwrap().stop().await.unwrap();
 }
 
 /// Backups that earlier versions wrote: file format 1, with the state encodings 1 and 2.
@@ -309,6 +312,7 @@ fn restore_settings(directory: &Path, file: &Path) -> Settings {
         listen: address.parse().unwrap(),
         docker_listen: None,
         metrics_listen: None,
+        traces: None,
         advertise: address,
         data_dir: directory.join("data"),
         start: StartMode::Restore { file: file.to_owned(), contexts: vec![directory.join("admin.json")] },
@@ -328,7 +332,7 @@ async fn backups_of_earlier_versions_are_restored() {
 async fn check_restore(fixture: &Path) {
     let directory = tempfile::tempdir().unwrap();
     let settings = restore_settings(directory.path(), fixture);
-    let controller = Controller::start(settings.clone()).await.unwrap();
+    let controller = start_controller(settings.clone()).await.unwrap();
     let context = ClientContext::load(&directory.path().join("admin.json")).unwrap();
     let cell = CredentialsCell::new(context.credentials().unwrap());
     let mut client = ControlApiClient::new(connect(&settings.advertise, &cell).await.unwrap());

@@ -16,6 +16,7 @@ use wharf_cluster::level::Level;
 use wharf_controller::{
     Controller, ControllerError,
     program::settings::{Settings, StartMode, Timings},
+    raft::StoreError,
 };
 use wharf_identity::{ClientContext, CredentialsCell, connect};
 use wharf_proto::v1::{
@@ -43,6 +44,20 @@ pub async fn wait_for<T, F: Future<Output = Option<T>>>(what: &str, mut probe: i
             return found;
         }
         assert!(Instant::now() < deadline, "timeout after {TIMEOUT:?}: {what}");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+/// Starts a controller. While another test starts a program, its process has copies of all open files of this one. So the log and the
+/// port of a controller that has just stopped can still be in use.
+pub async fn start_controller(settings: Settings) -> Result<Controller, ControllerError> {
+    let deadline = Instant::now() + Duration::from_secs(10);
+    loop {
+        match Controller::start(settings.clone()).await {
+            Err(ControllerError::Listen { .. } | ControllerError::Log(StoreError::InUse(_)))
+                if Instant::now() < deadline => {}
+            started => return started,
+        }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
@@ -127,13 +142,14 @@ impl Cluster {
             listen: address.parse().unwrap(),
             docker_listen: None,
             metrics_listen: None,
+            traces: None,
             advertise: address.to_owned(),
             data_dir: self.directory.path().join(format!("c{number}")),
             start,
             timings,
             max_feature_level: self.max_feature_level,
         };
-        let controller = Controller::start(settings.clone()).await?;
+        let controller = start_controller(settings.clone()).await?;
         self.settings.push(settings);
         self.members.push(Some(controller));
         Ok(number - 1)
@@ -180,7 +196,7 @@ impl Cluster {
 
     /// Restarts a stopped controller from its disk.
     pub async fn restart(&mut self, member: usize) {
-        let controller = Controller::start(self.settings[member].clone()).await.unwrap();
+        let controller = start_controller(self.settings[member].clone()).await.unwrap();
         self.members[member] = Some(controller);
     }
 

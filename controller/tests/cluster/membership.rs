@@ -215,7 +215,7 @@ async fn changes_that_would_lose_the_majority_are_refused() {
 
     // The removed controller is informed when it starts again, and stops instead of waiting for a leader.
     let settings = cluster.settings[lost].clone();
-    expect_removed(Controller::start(settings).await.unwrap()).await;
+    expect_removed(crate::harness::start_controller(settings).await.unwrap()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -232,5 +232,5 @@ async fn a_learner_that_was_removed_while_it_was_stopped_is_informed() {
     // A removed voter learns of its removal when it asks for votes. A learner never does that, but it also
     // requests the status of the other controllers, which reject it.
     let settings = cluster.settings[follower].clone();
-    expect_removed(Controller::start(settings).await.unwrap()).await;
+    expect_removed(crate::harness::start_controller(settings).await.unwrap()).await;
 }

@@ -9,7 +9,7 @@ use crate::{
     harness::{Client, Cluster, TIMEOUT, TIMINGS, list_controllers, list_services, new_request_id, wait_for},
 };
 use wharf_cluster::level::Level;
-use wharf_controller::{Controller, ControllerError};
+use wharf_controller::ControllerError;
 use wharf_proto::v1::SetControllerVotesRequest;
 
 /// Returns the log entries that the first version wrote. Each line of the file is one entry in hexadecimal.
@@ -100,7 +100,7 @@ async fn check_downgrade(mut cluster: Cluster) {
     };
     // The controller notices the level when it reads its snapshot, and so does not start, or when it applies
     // its log.
-    let error = match Controller::start(settings).await {
+    let error = match crate::harness::start_controller(settings).await {
         Ok(started) => {
             let ended = tokio::time::timeout(TIMEOUT, started.run_until(std::future::pending())).await;
             ended.expect("it stops by itself").unwrap_err()
