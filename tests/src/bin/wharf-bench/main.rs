@@ -5,6 +5,7 @@
 
 mod clusters;
 mod connection;
+mod console;
 mod controllers;
 mod docker;
 mod docker_socket;
@@ -57,6 +58,8 @@ enum Benchmark {
     Node,
     /// CPU time that a scrape of the metrics costs an agent with 100 containers, and its controller
     Scrape,
+    /// Time until Chromium shows the console's start page with 500 services, and the size of its first load
+    Console,
     /// Committed writes per second, compared with etcd 3.4. Wharf sets a node label of 100 bytes
     /// (SetNodeLabels), etcd puts a value of 100 bytes (Put); each client has its own node or key. Both run
     /// three members on the loopback interface with TLS, the same client and the same number of connections
@@ -101,6 +104,7 @@ fn main() -> anyhow::Result<()> {
     match benchmark {
         Benchmark::Node => node::measure(&mut report),
         Benchmark::Scrape => scrape::measure(&mut report),
+        Benchmark::Console => console::measure(&mut report),
         Benchmark::Writes(args) => runtime()?.block_on(rates::writes(&args, &dir, &mut report))?,
         Benchmark::Reads(args) => runtime()?.block_on(rates::reads(&args, &dir, &mut report))?,
         Benchmark::Watch(args) => runtime()?.block_on(watch::measure(&args, &dir, &mut report))?,
