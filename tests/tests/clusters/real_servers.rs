@@ -245,7 +245,7 @@ impl Trial {
                 .cluster
                 .agent_host(node)
                 .command("conntrack")
-                .args(["-L", "-p", "tcp", "--state", "SYN_SENT"])
+                .args(["-L", "-p", "tcp", "--state", "SYN_SENT", "--dst-nat"])
                 .output();
             String::from_utf8_lossy(&listed.expect("conntrack can be run").stdout).into_owned()
         };
