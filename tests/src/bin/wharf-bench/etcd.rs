@@ -1,4 +1,4 @@
-//! Cluster of three etcd 3.4 members on the loopback interface, from Debian's package. Its TLS is equivalent
+//! Cluster of three etcd 3.5 members on the loopback interface, from the `etcd` in PATH. Its TLS is equivalent
 //! to Wharf's: certificates from the same authority code, the same type of keys, and client certificates for
 //! clients and peers.
 
@@ -43,10 +43,11 @@ impl Etcd {
     /// Starts three members with their data in a new directory in `dir`, and waits for a leader.
     pub async fn start(dir: &Path, tls: bool) -> anyhow::Result<Self> {
         let version = Command::new("etcd").arg("--version").output();
-        let version = version.context("cannot run etcd; install the package etcd-server")?;
+        let version = version
+            .context("cannot run etcd; install version 3.5, such as the package etcd-server of Debian 13")?;
         let version = String::from_utf8_lossy(&version.stdout);
-        if !version.contains("etcd Version: 3.4.") {
-            println!("note: the comparison is designed for etcd 3.4, but this is {}", version.trim());
+        if !version.contains("etcd Version: 3.5.") {
+            println!("note: the comparison is designed for etcd 3.5, but this is {}", version.trim());
         }
         let directory = tempfile::tempdir_in(dir).context("cannot create a directory for etcd")?;
         let cell = if tls { Some(create_certificates(directory.path())?) } else { None };

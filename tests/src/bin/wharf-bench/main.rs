@@ -60,11 +60,11 @@ enum Benchmark {
     Scrape,
     /// Time until Chromium shows the console's start page with 500 services, and the size of its first load
     Console,
-    /// Committed writes per second, compared with etcd 3.4. Wharf sets a node label of 100 bytes
+    /// Committed writes per second, compared with etcd 3.5. Wharf sets a node label of 100 bytes
     /// (SetNodeLabels), etcd puts a value of 100 bytes (Put); each client has its own node or key. Both run
     /// three members on the loopback interface with TLS, the same client and the same number of connections
     Writes(rates::RateArgs),
-    /// Linearizable reads per second, compared with etcd 3.4. Wharf reads one node by name (Get), etcd one
+    /// Linearizable reads per second, compared with etcd 3.5. Wharf reads one node by name (Get), etcd one
     /// key (Range); otherwise like `writes`
     Reads(rates::RateArgs),
     /// Time until a change reaches each of 1,000 watchers on three controllers

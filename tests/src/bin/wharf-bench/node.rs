@@ -34,8 +34,7 @@ pub fn measure(report: &mut Report) {
     let mut starts = Vec::new();
     let mut removals = Vec::new();
     for round in 0..ROUNDS {
-        let file = cluster
-            .write_file("bench.yaml", &stack::sleeper(&image, u32::try_from(REPLICAS).unwrap_or(u32::MAX)));
+        let file = cluster.write_file("bench.yaml", &create_stack(&image, REPLICAS));
         let start = Instant::now();
         cluster.run_ok(&["apply", "--yes", "-f", &file]);
         let duration = start.elapsed();
@@ -56,13 +55,18 @@ pub fn measure(report: &mut Report) {
     measure_many(&cluster, &image, report);
 }
 
+/// Returns a stack for which `wharf apply` ends as soon as its tasks run. By default, it watches them for five more seconds.
+fn create_stack(image: &str, replicas: usize) -> String {
+    let stack = stack::sleeper(image, u32::try_from(replicas).unwrap_or(u32::MAX));
+    stack.replace("    deploy:\n", "    deploy:\n      update_config: {monitor: 0s}\n")
+}
+
 /// Measures the sustained start rate, and the CPU usage of idle containers.
 fn measure_many(cluster: &Cluster, image: &str, report: &mut Report) {
     let apply = |replicas: usize| {
-        let replicas = u32::try_from(replicas).unwrap_or(u32::MAX);
         // An overlay network has only 253 addresses per node.
         let options = "    init: true\n    network_mode: bridge\n";
-        let text = stack::sleeper(image, replicas).replace("    init: true\n", options);
+        let text = create_stack(image, replicas).replace("    init: true\n", options);
         let file = cluster.write_file("bench.yaml", &text);
         let start = Instant::now();
         cluster.run_ok(&["apply", "--yes", "-f", &file]);
