@@ -5,6 +5,7 @@ const form = find("deploy");
 const file = find("file");
 const numbers = find("numbers");
 let checkTimer = 0;
+let lastCheck = null;
 // Number of changes of the form. An answer for an earlier text is outdated.
 let revision = 0;
 let submittedRevision = 0;
@@ -26,7 +27,10 @@ function noteChange() {
   showNumbers();
   clearTimeout(checkTimer);
   checkTimer = setTimeout(async () => {
-    if (file.value.trim()) await post("check", new URLSearchParams(new FormData(form)), () => checked === revision);
+    // A large file takes a while, so checks must not pile up.
+    await lastCheck;
+    if (checked !== revision) return;
+    if (file.value.trim()) await (lastCheck = post("check", new URLSearchParams(new FormData(form)), () => checked === revision));
     else find("findings").replaceChildren();
     showNumbers();
   }, 400);
@@ -50,6 +54,7 @@ async function openFile(opened) {
 
 form.addEventListener("input", noteChange);
 form.addEventListener("submit", () => {
+  if (form.ariaBusy) return;
   clearTimeout(checkTimer);
   submittedRevision = ++revision;
 });

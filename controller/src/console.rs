@@ -10,6 +10,7 @@ use tokio::{
     runtime::{Builder, Handle},
     sync::OnceCell,
 };
+use tokio_util::task::AbortOnDropHandle;
 use tonic::{Request, Response, Status, Streaming, body::Body, transport::Channel};
 use tower::{ServiceExt, util::BoxCloneSyncService};
 
@@ -75,7 +76,10 @@ impl Console {
             .get_or_try_init(async || self.start_thread())
             .await
             .map_err(|error| failed(&error))?;
-        thread.spawn(wharf_console::answer(visitor, request)).await.map_err(|error| failed(&error))
+        // The work ends if the browser leaves.
+        AbortOnDropHandle::new(thread.spawn(wharf_console::answer(visitor, request)))
+            .await
+            .map_err(|error| failed(&error))
     }
 
     fn start_thread(&self) -> std::io::Result<Handle> {

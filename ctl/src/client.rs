@@ -3,7 +3,7 @@
 use crate::{
     certificate_renewal::CertificateRenewal,
     contexts::{Contexts, DEFAULT_CONTEXT},
-    controller_addresses::AddressUpdate,
+    controller_addresses::{AddressUpdate, update_dialer},
     failure::{FAILED, Failure, Result, UNREACHABLE, format_error},
     login::{EnvironmentLogin, GlobalOptions, list_addresses},
 };
@@ -30,6 +30,8 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(2);
 const RETRY_NOTICE_DELAY: Duration = Duration::from_secs(1);
 /// Longest time that the end of a command waits for updates of the context.
 const CONTEXT_UPDATE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Interval at which a command that runs for long asks for the addresses of the controllers.
+const ADDRESS_UPDATE_INTERVAL: Duration = Duration::from_secs(30);
 /// Largest accepted message. Lists of many tasks are long.
 const MAX_MESSAGE_BYTES: usize = 256 << 20;
 
@@ -48,6 +50,8 @@ pub struct Client {
     /// Timeout of a call, including its retries.
     pub timeout: Duration,
     origin: Origin,
+    /// True if the addresses come from `--controller`.
+    has_named_controllers: bool,
     /// Name of the context, or of the variable that replaces it.
     pub context: String,
     /// Current credentials.
@@ -126,7 +130,16 @@ impl Client {
             pending_renewal,
             running_updates: JoinSet::new(),
         });
-        Ok(Client { dialer, state, timeout, origin, context: name, credentials, registry })
+        Ok(Client {
+            dialer,
+            state,
+            timeout,
+            origin,
+            has_named_controllers: !controllers.is_empty(),
+            context: name,
+            credentials,
+            registry,
+        })
     }
 
     /// Returns a client with the login that the environment requests. It reads and writes no file.
@@ -145,6 +158,7 @@ impl Client {
         Ok(Client {
             dialer: Dialer::new(addresses, credentials.clone()),
             state: Mutex::default(),
+            has_named_controllers: !options.controllers.is_empty(),
             timeout: options.timeout,
             context: login.variable.to_owned(),
             credentials,
@@ -318,6 +332,19 @@ impl Client {
             state.running_updates.spawn(update.run(connection.clone(), self.dialer.clone()));
         }
         Ok(connection)
+    }
+
+    /// Learns of the controllers that were added or removed, for ever. Does nothing if the user has named the controllers.
+    pub async fn follow_addresses(&self) -> std::convert::Infallible {
+        loop {
+            sleep(ADDRESS_UPDATE_INTERVAL).await;
+            // The next call reports a failure to connect.
+            if !self.has_named_controllers
+                && let Ok(connection) = self.connect().await
+            {
+                update_dialer(connection, &self.dialer).await;
+            }
+        }
     }
 
     /// Renews the certificate of the context now, or waits for the renewal that has started.

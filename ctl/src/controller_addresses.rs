@@ -41,6 +41,13 @@ impl AddressUpdate {
     }
 }
 
+/// Updates the addresses in `dialer` only, for a command that runs for days.
+pub async fn update_dialer(connection: Connected, dialer: &Dialer) {
+    if let Some(reported) = fetch_addresses(connection.channel).await {
+        dialer.set_addresses(merge_addresses(&dialer.addresses(), &connection.address, reported));
+    }
+}
+
 async fn fetch_addresses(channel: Channel) -> Option<Vec<String>> {
     // Do not use a stale read: a controller that is disconnected from the others may report controllers that were
     // replaced.

@@ -102,7 +102,7 @@ fn render_versions(service: &Service, rights: &Rights) -> Markup {
         name: "versions",
         columns,
         empty: "There are no versions.",
-        command: "wharf rollout history",
+        command: "wharf rollout history SERVICE",
     };
     let newest_first: Vec<_> = service.history.iter().enumerate().rev().collect();
     table.render(&newest_first, |(index, version)| {

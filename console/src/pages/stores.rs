@@ -168,8 +168,12 @@ pub(super) async fn load_images(visitor: &Visitor) -> Result<View> {
         }
     }
     let columns = &[Main("Image"), Extra("Digest"), Main("Size"), Extra("Nodes"), Main("State")];
-    let table =
-        Table { name: "images", columns, empty: "No node has pulled an image.", command: "wharf image ls" };
+    let table = Table {
+        name: "images",
+        columns,
+        empty: "No node has pulled an image.",
+        command: "wharf image ls --nodes",
+    };
     let list = table.render(&images.into_values().collect::<Vec<_>>(), |(image, nodes)| {
         let digest = html! { code { (image.digest.trim_start_matches("sha256:").chars().take(12).collect::<String>()) } };
         let nodes = html! { @if nodes.len() > 5 { (count(nodes.len(), "node")) } @else { @for node in nodes { (link_node(node)) " " } } };
@@ -181,8 +185,10 @@ pub(super) async fn load_images(visitor: &Visitor) -> Result<View> {
         @for (node, error) in &failures { p .muted .more { "The images of " (node) " are missing: " (error) } }
         @if replies.is_stopped() { p .muted .more { "Some nodes have not answered yet." } }
     };
-    let commands =
-        [("Build and push", "wharf image build -t NAME ."), ("Delete unused ones", "wharf image prune")];
+    let commands = [
+        ("Build and push", "wharf image build -t NAME ."),
+        ("Delete unused ones", "wharf image prune --all"),
+    ];
     Ok(create_view("Images", "images", "These images are stored on the nodes.", &list, &commands, &[]))
 }
 

@@ -62,7 +62,7 @@ pub(crate) fn find_node_problem(node: &Node) -> Option<Problem> {
             Tone::Warning,
             "cannot start tasks",
             trouble,
-            vec![advise("If its disk is full:", format!("wharf image prune --node {name}"))],
+            vec![advise("If its disk is full:", format!("wharf image prune --all --node {name}"))],
         ),
         NodeState::Ready => return None,
     };

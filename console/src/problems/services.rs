@@ -154,12 +154,14 @@ fn has_failing_task(tasks: &[&Task], now: u64) -> bool {
         |task: &Task| task.state() == Some(TaskState::Running) && task.since + SETTLING_TIME < now;
     let is_current = |task: &Task| !task.must_stop() && task.state() != Some(TaskState::Complete);
     // The number of restarts is not reset while a task runs, so two ends can be months apart.
-    let recent_ends =
-        tasks.iter().filter(|task| has_ended_by_itself(task) && task.since + FAILURE_MEMORY > now).count();
-    recent_ends >= REPEATED_RESTARTS as usize
-        && tasks
-            .iter()
-            .any(|task| task.restarts >= REPEATED_RESTARTS && is_current(task) && !is_settled(task))
+    let mut recent_ends = BTreeMap::<&str, u32>::new();
+    for task in tasks.iter().filter(|task| has_ended_by_itself(task) && task.since + FAILURE_MEMORY > now) {
+        *recent_ends.entry(&task.name).or_default() += 1;
+    }
+    let has_ended_often = |task: &Task| {
+        task.restarts.min(recent_ends.get(&*task.name).copied().unwrap_or(0)) >= REPEATED_RESTARTS
+    };
+    tasks.iter().any(|task| has_ended_often(task) && is_current(task) && !is_settled(task))
 }
 
 fn has_ended_by_itself(task: &Task) -> bool {
@@ -311,6 +313,14 @@ mod tests {
         let judge = |running, state, restarts, age| judge_after(2, running, state, restarts, age);
         assert!(judge(0, "starting", 1, 0).is_none(), "one restart is no problem");
         assert!(judge_after(2 * FAILURE_MEMORY, 0, "starting", 2, 0).is_none(), "the first end was long ago");
+        let other_slot = Task { name: "shop/web.2".to_owned(), ..create_task("failed", 0, 1) };
+        assert!(
+            find(
+                create_service(0),
+                &[other_slot, create_task("failed", 1, 1), create_task("starting", 2, 0)]
+            )
+            .is_none()
+        );
         for problem in [judge(0, "ready", 2, 0).unwrap(), judge(1, "running", 2, 1000).unwrap()] {
             assert_eq!((problem.tone, &*problem.reason), (Tone::Bad, "shop/web.1 on a1: exit code 3"));
             assert_eq!(problem.remedies[0], Remedy::ReadLogs { task: "1".to_owned() });

@@ -48,7 +48,8 @@ pub(super) async fn serve(client: &Client, port: u16, opens_browser: bool) -> Re
     if opens_browser {
         session.borrow_mut().open_in_browser();
     }
-    let mut connections = FuturesUnordered::new();
+    let (mut connections, mut addresses) =
+        (FuturesUnordered::new(), std::pin::pin!(client.follow_addresses()));
     loop {
         tokio::select! {
             accepted = listener.accept() => match accepted {
@@ -57,6 +58,7 @@ pub(super) async fn serve(client: &Client, port: u16, opens_browser: bool) -> Re
                 Err(_) => drop(timeout(RETRY_DELAY, connections.next()).await),
             },
             Some(()) = connections.next() => {}
+            never = &mut addresses => match never {},
         }
     }
 }

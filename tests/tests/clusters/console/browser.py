@@ -40,7 +40,7 @@ class Console:
     """`wharf console` for a context, and a window that it has logged in."""
 
     def __init__(self, browser, context):
-        command = [os.environ["WHARF"], "--context", context, "console"]
+        command = [os.environ["WHARF"], "--timeout", "120s", "--context", context, "console"]
         # The command writes the file for the browser into the home directory.
         environment = {**os.environ, "BROWSER": "true", "HOME": os.environ["WHARF_CONFIG_DIR"]}
         self.process = subprocess.Popen(command, env=environment, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True)

@@ -291,6 +291,7 @@ def lose_controllers(browser):
         console.shows("#lines", "after c1")
         console.open("")
         console.shows("main", "Controller c1 is unreachable")
+        page.wait_for_load_state()
         request_fault("kill c2")
         console.shows("main", "The cluster has no leader")
         page.wait_for_load_state()
