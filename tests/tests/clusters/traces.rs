@@ -25,6 +25,8 @@ fn a_deployment_is_one_trace_from_the_client_to_the_container() {
         Path::new(&cluster.path("spans")),
     );
     let image = import_busybox(&cluster, "1");
+    // The registry learns of a new node from the controllers, which are about to stop.
+    cluster.run_ok(&["image", "pull", "--nodes", &image]);
     for index in 0..2 {
         cluster.kill_controller(index);
         cluster.start_controller_with_env(index, &[ENDPOINT]);
