@@ -13,7 +13,7 @@ use crate::{
     route::Fields,
 };
 
-/// What the page does after an action.
+/// Reaction of the page to a finished action.
 pub(crate) enum Reply {
     /// Replaces the elements that have the ids of these.
     Show(Markup),

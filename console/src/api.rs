@@ -9,7 +9,7 @@ use futures::{
 };
 use tonic::{Code, Status, Streaming, body::Body};
 use tower::util::BoxCloneSyncService;
-use wharf_cluster::access::Rights;
+use wharf_cluster::access::{Action, Rights};
 use wharf_proto::v1::{
     self, ClientFrame, GetRequest, Interaction, Kind, ServerFrame, client_frame,
     control_api_client::ControlApiClient, interaction::What, object::Object,
@@ -30,7 +30,7 @@ pub(crate) type Result<T> = std::result::Result<T, Status>;
 pub struct Visitor {
     /// Name for people.
     pub name: String,
-    /// Roles. They only select the buttons that pages show.
+    /// Roles. They select the pages and buttons that are offered. The API checks each call itself.
     pub rights: Rights,
     /// Connection to the API.
     pub transport: Transport,
@@ -69,17 +69,14 @@ impl Visitor {
         ControlApiClient::new(self.transport.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES)
     }
 
-    async fn get_objects(&self, request: GetRequest) -> Result<Vec<v1::Object>> {
-        Ok(self.api().get(request).await?.into_inner().objects)
+    /// Refuses a page or a request unless a role allows the action in some stack.
+    pub(crate) fn require(&self, action: Action) -> Result<()> {
+        self.rights.check_anywhere(action).map_err(|refusal| Status::permission_denied(refusal.0))
     }
 
     pub(crate) async fn get<T: Listed>(&self, request: GetRequest) -> Result<Vec<T>> {
-        Ok(self
-            .get_objects(request)
-            .await?
-            .into_iter()
-            .filter_map(|object| T::from_object(object.object?))
-            .collect())
+        let objects = self.api().get(request).await?.into_inner().objects;
+        Ok(objects.into_iter().filter_map(|object| T::from_object(object.object?)).collect())
     }
 
     /// Returns the object with this name or id.

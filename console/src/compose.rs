@@ -8,7 +8,7 @@ mod process;
 use maud::html;
 use prost::Message;
 use ring::digest::{SHA256, digest};
-use tonic::{Code, Status};
+use tonic::Code;
 use wharf_cluster::access::Action;
 use wharf_proto::{
     plans::add_notes,
@@ -29,8 +29,7 @@ pub use process::{PARSER_COMMAND, run_parser};
 
 /// Checks the text while the user types.
 pub(crate) async fn check(visitor: &Visitor, form: &Fields) -> Result<Reply> {
-    check_role(visitor)?;
-    Ok(Reply::Show(render_findings(&parse_form(form).await?.findings)))
+    Ok(Reply::Show(render_findings(&parse(visitor, form).await?.findings)))
 }
 
 pub(crate) async fn plan(visitor: &Visitor, form: &Fields, registry: Option<&str>) -> Result<Reply> {
@@ -66,14 +65,14 @@ pub(crate) async fn apply(visitor: &Visitor, form: &Fields, registry: Option<&st
 }
 
 /// Parsing is work for the controller that the API does not see, so only those who could deploy may cause it.
-fn check_role(visitor: &Visitor) -> Result<()> {
-    visitor.rights.check_anywhere(Action::Deploy).map_err(|refusal| Status::permission_denied(refusal.0))
+async fn parse(visitor: &Visitor, form: &Fields) -> Result<Draft> {
+    visitor.require(Action::Deploy)?;
+    parse_form(form).await
 }
 
 /// Returns the stack with the digests of its images, or the errors in it.
 async fn prepare(visitor: &Visitor, form: &Fields, registry: Option<&str>) -> Result<Draft> {
-    check_role(visitor)?;
-    let mut draft = parse_form(form).await?;
+    let mut draft = parse(visitor, form).await?;
     if !draft.has_errors() {
         images::pin_images(visitor, &mut draft, registry).await?;
     }

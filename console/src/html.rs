@@ -65,6 +65,11 @@ pub(crate) fn render_commands(commands: &[(&str, &str)]) -> Markup {
     }
 }
 
+/// Renders the entries of a list of names and values. Empty values are left out.
+pub(crate) fn render_facts(facts: &[(&str, String)]) -> Markup {
+    html! { @for (name, value) in facts.iter().filter(|(_, value)| !value.is_empty()) { dt { (name) } dd { code { (value.trim_end()) } } } }
+}
+
 pub(crate) fn render_heading(title: &str, summary: &str) -> Markup {
     html! { header #heading { div { h1 { (title) } p .muted { (summary) } } } }
 }

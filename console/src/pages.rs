@@ -41,7 +41,7 @@ pub(crate) struct View {
     pub(crate) outlook: Outlook,
 }
 
-/// What loading a page again can bring.
+/// Expected result of loading a page again.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Outlook {
     #[default]

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use maud::{Markup, html};
-use tonic::Status;
 use wharf_cluster::access::Action;
 use wharf_proto::{
     plans::{has_changes, is_wait},
@@ -23,7 +22,7 @@ use crate::{
 const EXAMPLE: &str = "name: shop\nservices:\n  web:\n    image: nginx:1.27\n    ports: [\"8080:80\"]\n    deploy:\n      replicas: 3";
 
 pub(super) fn load(visitor: &Visitor) -> Result<View> {
-    visitor.rights.check_anywhere(Action::Deploy).map_err(|refusal| Status::permission_denied(refusal.0))?;
+    visitor.require(Action::Deploy)?;
     let content = html! {
         (render_heading("Deploy", "Paste or open a Compose file. Nothing changes until you apply its plan."))
         form #deploy method="post" action="plan" {

@@ -16,7 +16,7 @@ use crate::{
     html::{
         Tone, buttons,
         objects::{link_node, render_events, render_problems, render_tasks},
-        render_age, render_bar, render_commands, render_heading, render_state,
+        render_age, render_bar, render_commands, render_facts, render_heading, render_state,
         table::{
             Column::{Actions, Extra, Main},
             Table, cells,
@@ -132,7 +132,7 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
         section #tasks { h2 { "Tasks" } (render_tasks(&tasks, &visitor.rights)) }
         section #machine {
             h2 { "Machine" }
-            dl .card .facts { @for (name, value) in facts.iter().filter(|(_, value)| !value.is_empty()) { dt { (name) } dd { code { (value) } } } }
+            dl .card .facts { (render_facts(&facts)) }
         }
         (render_events("Events", events.iter().filter(|event| event.kind == "node" && event.name == node.name)))
     };

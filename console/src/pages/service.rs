@@ -16,7 +16,7 @@ use crate::{
     html::{
         Tone, buttons, count,
         objects::{judge_service, render_ended_tasks, render_events, render_problems, render_tasks},
-        render_age, render_bar, render_command, render_state,
+        render_age, render_bar, render_command, render_facts, render_state,
         table::{
             Column::{Actions, Extra, Main},
             Table, cells,
@@ -153,7 +153,7 @@ fn render_settings(service: &Service) -> Markup {
     ];
     html! {
         dl .card .facts {
-            @for (name, value) in settings.iter().filter(|(_, value)| !value.is_empty()) { dt { (name) } dd { code { (value.trim_end()) } } }
+            (render_facts(&settings))
             // Values are often passwords, and others may look at the screen.
             @if !container.environment.is_empty() {
                 dt { "Environment" }

@@ -1,7 +1,6 @@
 //! The page with a terminal. Its content comes through the WebSocket.
 
 use maud::html;
-use tonic::Status;
 use wharf_cluster::access::Action;
 use wharf_proto::v1::{Kind, Task};
 
@@ -13,7 +12,7 @@ use crate::{
 };
 
 pub(super) async fn load(visitor: &Visitor, id: &str) -> Result<View> {
-    visitor.rights.check_anywhere(Action::Exec).map_err(|refusal| Status::permission_denied(refusal.0))?;
+    visitor.require(Action::Exec)?;
     let task: Task = visitor.find(Kind::Task, id).await?;
     let content = html! {
         header #heading {
