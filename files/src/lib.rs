@@ -1,4 +1,7 @@
 //! Atomic writes of small files: a reader sees either the previous content or the new content, never a part of it.
+//! [`descriptors`] sends open files to other processes.
+
+pub mod descriptors;
 
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions, Permissions};

@@ -14,9 +14,9 @@ use tokio::sync::OnceCell;
 
 use super::{Shims, io_error, shim_socket};
 use crate::api::{AttachOptions, ContainerRuntime, Exit, RuntimeError};
-use crate::control;
 use crate::interactive::{Input, Process, Streams, WindowSize};
 use crate::layout::{Reply, Request};
+use wharf_files::descriptors;
 
 /// Message to the shim that the client is about to detach, so that the container's input stays open. The shim accepts
 /// any byte.
@@ -100,7 +100,7 @@ async fn send(socket: &UnixStream, line: &[u8], fds: &[OwnedFd]) -> io::Result<(
     let fds: Vec<&OwnedFd> = fds.iter().collect();
     loop {
         socket.writable().await?;
-        match socket.try_io(Interest::WRITABLE, || control::send(socket.as_raw_fd(), line, &fds)) {
+        match socket.try_io(Interest::WRITABLE, || descriptors::send(socket.as_raw_fd(), line, &fds)) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
             other => return other,
         }

@@ -22,9 +22,10 @@ use super::exec::{ExecFiles, to_exit_code};
 use super::terminal::Terminal;
 use super::{Inner, io_error};
 use crate::api::{CommandError, ExecSpec, RuntimeError};
-use crate::control::{self, AgentMessage, Report};
+use crate::control::{AgentMessage, Report};
 use crate::interactive::{Input, Output, Process, Stdio, Streams, WindowSize};
 use crate::layout::EXIT;
+use wharf_files::descriptors;
 
 /// Longest wait for a command to start.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -178,7 +179,7 @@ async fn start_command(
 async fn receive_report(socket: &UnixStream) -> io::Result<(Vec<u8>, Vec<OwnedFd>)> {
     loop {
         socket.readable().await?;
-        match socket.try_io(tokio::io::Interest::READABLE, || control::receive(socket.as_raw_fd())) {
+        match socket.try_io(tokio::io::Interest::READABLE, || descriptors::receive(socket.as_raw_fd())) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
             other => return other,
         }

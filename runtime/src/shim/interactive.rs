@@ -20,8 +20,9 @@ use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::unistd::setsid;
 
 use super::{console, exec};
-use crate::control::{self, AgentMessage, Report};
+use crate::control::{AgentMessage, Report};
 use crate::layout::read_json;
+use wharf_files::descriptors;
 
 /// Exit code if the command was not started. The agent uses the report instead.
 const NOT_STARTED: i32 = 126;
@@ -82,9 +83,9 @@ fn open_reading_end(output: RawFd) -> anyhow::Result<File> {
 
 fn send_report(socket: &OwnedFd, report: &Report, terminal: Option<&OwnedFd>) -> io::Result<()> {
     let mut message = serde_json::to_vec(report)?;
-    message.truncate(control::MAX_MESSAGE);
+    message.truncate(descriptors::MAX_MESSAGE);
     let terminal: Vec<&OwnedFd> = terminal.into_iter().collect();
-    control::send(socket.as_raw_fd(), &message, &terminal)
+    descriptors::send(socket.as_raw_fd(), &message, &terminal)
 }
 
 /// Starts the command. Returns its pid, and the host side of its terminal if it has one.
@@ -154,7 +155,7 @@ impl CommandSupervisor {
         if poll(&mut [ready], PollTimeout::ZERO)? == 0 {
             return Ok(());
         }
-        let messages = match control::receive(self.socket.as_raw_fd()) {
+        let messages = match descriptors::receive(self.socket.as_raw_fd()) {
             Ok((messages, _)) => messages,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => return Ok(()),
             Err(_) => Vec::new(),

@@ -5,8 +5,8 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::{UnixListener, UnixStream};
 
 use super::attach::{AttachMode, Attachment};
-use crate::control;
 use crate::layout::{Reply, Request};
+use wharf_files::descriptors;
 
 /// Largest number of connected clients. The agent needs two or three; further clients are rejected and have to retry.
 const MAX_CLIENTS: usize = 64;
@@ -97,7 +97,7 @@ impl Clients {
 impl Client {
     fn handle_requests(&mut self, handle: &mut impl FnMut(Request) -> Response) -> io::Result<ClientState> {
         loop {
-            match control::receive(self.stream.as_raw_fd()) {
+            match descriptors::receive(self.stream.as_raw_fd()) {
                 Ok((bytes, _)) if bytes.is_empty() => return Ok(ClientState::Disconnected),
                 Ok((bytes, fds)) => {
                     self.pending.extend_from_slice(&bytes);

@@ -21,10 +21,10 @@ use nix::unistd::{Gid, Uid, setgroups, setresgid, setresuid, setsid};
 use super::executor::CommandExecutor;
 use super::process::{fork_child, install_stdio, wait_for};
 use super::report::StatusReport;
-use crate::control;
 use crate::host::HostFacts;
 use crate::layout::{STARTED, ShimConfig, StartedRecord, read_json};
 use crate::spec::find_kernel_resource;
+use wharf_files::descriptors;
 
 /// Namespaces that a container can have.
 const NAMESPACES: i32 = libc::CLONE_NEWUSER
@@ -188,5 +188,5 @@ fn create_terminal(console: &UnixStream) -> io::Result<()> {
     for target in 0..3 {
         install_stdio(&terminal, target)?;
     }
-    control::send(console.as_raw_fd(), name.as_bytes(), &[&host_side])
+    descriptors::send(console.as_raw_fd(), name.as_bytes(), &[&host_side])
 }

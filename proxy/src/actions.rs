@@ -1,0 +1,184 @@
+//! Middlewares: what they do with a request, and then in the opposite order with its response.
+
+mod basic_auth;
+mod compress;
+mod cors;
+mod forward_auth;
+mod rate_limit;
+mod rewrite;
+
+use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
+use ipnet::IpNet;
+use wharf_routes::step::Step;
+
+use crate::{
+    body::ResponseBody,
+    request::{Exchange, Origin, Refusal, remove_with_lookalikes},
+    upstream::Pools,
+};
+use basic_auth::BasicAuth;
+use cors::Cors;
+use forward_auth::ForwardAuth;
+use rate_limit::RateLimit;
+use rewrite::Rewrite;
+
+/// Response of a middleware, or `None` if the request goes on.
+type Outcome = Result<Option<Response<ResponseBody>>, Refusal>;
+type Headers = Vec<(HeaderName, HeaderValue)>;
+
+/// A [`Step`] with its state.
+pub(crate) enum Action {
+    Rewrite(Rewrite),
+    BasicAuth(BasicAuth),
+    ForwardAuth(Box<ForwardAuth>),
+    AllowAddresses { ranges: Vec<IpNet>, depth: usize },
+    RateLimit(RateLimit),
+    LimitBody(u64),
+    SetRequestHeaders(Headers),
+    SetResponseHeaders(Headers),
+    RequireHttps(HeaderValue),
+    Cors(Cors),
+    Compress { min_bytes: u64, excluded_types: Vec<String> },
+}
+
+/// What middlewares keep of a request for its response.
+#[derive(Default)]
+pub(crate) struct Notes {
+    /// Number of actions that the request has passed.
+    passed: usize,
+    accepts_gzip: bool,
+    /// Value of the header `Origin`.
+    page: Option<HeaderValue>,
+    cookies: Vec<HeaderValue>,
+}
+
+impl Action {
+    pub(crate) fn compile(step: &Step, pools: &mut Pools) -> Result<Action, String> {
+        Ok(match step {
+            Step::BasicAuth(settings) => Action::BasicAuth(BasicAuth::new(settings)?),
+            Step::ForwardAuth(settings) => Action::ForwardAuth(Box::new(ForwardAuth::new(settings, pools)?)),
+            Step::AllowAddresses { ranges, depth } => {
+                Action::AllowAddresses { ranges: ranges.clone(), depth: *depth }
+            }
+            Step::RateLimit { average, period, burst } => {
+                Action::RateLimit(RateLimit::new(*average, *period, *burst))
+            }
+            Step::LimitBody(bytes) => Action::LimitBody(*bytes),
+            Step::SetRequestHeaders(headers) => Action::SetRequestHeaders(parse_headers(headers)?),
+            Step::SetResponseHeaders(headers) => Action::SetResponseHeaders(parse_headers(headers)?),
+            Step::RequireHttps(value) => Action::RequireHttps(parse_value(value)?),
+            Step::Cors(settings) => Action::Cors(Cors::new(settings)?),
+            Step::Compress { min_bytes, excluded_types } => {
+                Action::Compress { min_bytes: *min_bytes, excluded_types: excluded_types.clone() }
+            }
+            Step::RedirectScheme { scheme, port, is_permanent } => Action::Rewrite(Rewrite::RedirectScheme {
+                scheme: scheme.clone(),
+                port: *port,
+                is_permanent: *is_permanent,
+            }),
+            Step::RedirectRegex { replacement, is_permanent } => {
+                Action::Rewrite(Rewrite::redirect(replacement, *is_permanent)?)
+            }
+            Step::StripPrefix(prefixes) => Action::Rewrite(Rewrite::StripPrefix(prefixes.clone())),
+            Step::StripPrefixRegex(regexes) => Action::Rewrite(Rewrite::strip_regexes(regexes)?),
+            Step::AddPrefix(prefix) => Action::Rewrite(Rewrite::AddPrefix(prefix.clone())),
+            Step::ReplacePath(replacement) => Action::Rewrite(Rewrite::replace(replacement)?),
+        })
+    }
+}
+
+fn parse_value(text: &str) -> Result<HeaderValue, String> {
+    HeaderValue::from_bytes(text.as_bytes()).map_err(|error| error.to_string())
+}
+
+fn parse_name(text: &str) -> Result<HeaderName, String> {
+    HeaderName::try_from(text).map_err(|error| error.to_string())
+}
+
+fn parse_headers(headers: &[(String, String)]) -> Result<Headers, String> {
+    headers.iter().map(|(name, value)| Ok((parse_name(name)?, parse_value(value)?))).collect()
+}
+
+/// Sets headers. An empty value removes one.
+fn set_headers(target: &mut HeaderMap, headers: &Headers) {
+    for (name, value) in headers {
+        remove_with_lookalikes(target, name.as_str());
+        if !value.is_empty() {
+            // This fails only with tens of thousands of headers.
+            let _ = target.try_insert(name, value.clone());
+        }
+    }
+}
+
+pub(crate) async fn apply_to_request(actions: &[Action], exchange: &mut Exchange<'_>) -> Outcome {
+    exchange.notes.accepts_gzip = compress::accepts_gzip(&exchange.head);
+    exchange.notes.page = exchange.head.headers.get(header::ORIGIN).cloned();
+    for action in actions {
+        let answer = match action {
+            Action::Rewrite(rewrite) => rewrite.apply(exchange)?,
+            Action::BasicAuth(auth) => auth.check(exchange).await,
+            Action::ForwardAuth(auth) => auth.ask(exchange).await?,
+            Action::RateLimit(limit) => limit.check(exchange),
+            Action::Cors(cors) => cors.answer_preflight(&exchange.head),
+            Action::AllowAddresses { ranges, depth } => {
+                check_address(ranges, *depth, exchange).map(|()| None)?
+            }
+            Action::LimitBody(bytes) => {
+                exchange.max_body = exchange.max_body.min(*bytes);
+                None
+            }
+            Action::SetRequestHeaders(headers) => {
+                set_headers(&mut exchange.head.headers, headers);
+                None
+            }
+            Action::SetResponseHeaders(_) | Action::RequireHttps(_) | Action::Compress { .. } => None,
+        };
+        if answer.is_some() {
+            return Ok(answer);
+        }
+        exchange.notes.passed += 1;
+    }
+    Ok(None)
+}
+
+fn check_address(ranges: &[IpNet], depth: usize, exchange: &Exchange<'_>) -> Result<(), Refusal> {
+    let address = match depth.checked_sub(1) {
+        None => Some(&exchange.record.client().address),
+        Some(skipped) => exchange.origin.forwarded_for.iter().nth_back(skipped),
+    };
+    match address {
+        Some(address) if ranges.iter().any(|range| range.contains(address)) => Ok(()),
+        Some(address) => {
+            Err(Refusal::new(StatusCode::FORBIDDEN, format!("{address} is not in the allowed ranges")))
+        }
+        None => Err(Refusal::new(
+            StatusCode::FORBIDDEN,
+            "no trusted proxy has named the client; see: wharf proxy set --trusted-proxies",
+        )),
+    }
+}
+
+pub(crate) fn apply_to_response(
+    actions: &[Action],
+    notes: Notes,
+    origin: &Origin,
+    response: &mut Response<ResponseBody>,
+) {
+    notes
+        .cookies
+        .into_iter()
+        .for_each(|cookie| _ = response.headers_mut().append(header::SET_COOKIE, cookie));
+    for action in actions[..notes.passed].iter().rev() {
+        match action {
+            Action::SetResponseHeaders(headers) => set_headers(response.headers_mut(), headers),
+            Action::RequireHttps(value) if origin.is_https => {
+                drop(response.headers_mut().insert(header::STRICT_TRANSPORT_SECURITY, value.clone()));
+            }
+            Action::Cors(cors) => cors.add_headers(notes.page.as_ref(), response.headers_mut()),
+            Action::Compress { min_bytes, excluded_types } => {
+                compress::apply(response, notes.accepts_gzip, *min_bytes, excluded_types);
+            }
+            _ => {}
+        }
+    }
+}

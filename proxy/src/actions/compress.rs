@@ -1,0 +1,72 @@
+//! Decides whether a response is compressed.
+
+use http::{HeaderValue, Method, Response, StatusCode, header, request::Parts};
+use http_body::Body;
+
+use crate::body::ResponseBody;
+
+/// Beginnings of media types that are compressed already, or whose parts must not wait.
+const UNSUITABLE_TYPES: [&str; 8] = [
+    "application/grpc",
+    "text/event-stream",
+    "image/",
+    "video/",
+    "audio/",
+    "font/woff",
+    "application/zip",
+    "application/gzip",
+];
+
+pub(super) fn accepts_gzip(head: &Parts) -> bool {
+    let values = head.headers.get_all(header::ACCEPT_ENCODING).iter().filter_map(|value| value.to_str().ok());
+    let mut encodings = values
+        .flat_map(|value| value.split(','))
+        .map(|encoding| encoding.split_once(';').unwrap_or((encoding, "")));
+    let is_refused =
+        |weight: &str| weight.trim().strip_prefix("q=").is_some_and(|number| number.parse() == Ok(0.0f32));
+    head.method != Method::HEAD
+        && encodings.any(|(name, weight)| name.trim().eq_ignore_ascii_case("gzip") && !is_refused(weight))
+}
+
+pub(super) fn apply(
+    response: &mut Response<ResponseBody>,
+    accepts_gzip: bool,
+    min_bytes: u64,
+    excluded_types: &[String],
+) {
+    let read = |name| {
+        response
+            .headers()
+            .get(name)
+            .and_then(|value| value.to_str().ok())
+            .unwrap_or_default()
+            .to_ascii_lowercase()
+    };
+    let media_type = read(header::CONTENT_TYPE);
+    let is_suitable = (media_type.starts_with("image/svg")
+        || !UNSUITABLE_TYPES.iter().any(|start| media_type.starts_with(start)))
+        && !excluded_types.iter().any(|excluded| media_type.starts_with(excluded))
+        && read(header::CONTENT_ENCODING).is_empty()
+        && !read(header::CACHE_CONTROL).contains("no-transform")
+        && response.status() != StatusCode::PARTIAL_CONTENT
+        && !response.body().is_end_stream()
+        && response.body().size_hint().exact().is_none_or(|size| size >= min_bytes);
+    if !is_suitable {
+        return;
+    }
+    let headers = response.headers_mut();
+    headers.append(header::VARY, HeaderValue::from_static("Accept-Encoding"));
+    if accepts_gzip {
+        headers.remove(header::CONTENT_LENGTH);
+        headers.remove(header::ACCEPT_RANGES);
+        headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+        // The bytes are no longer those that a strong tag stands for.
+        let strong = headers.get(header::ETAG).filter(|tag| tag.as_bytes().starts_with(b"\""));
+        if let Some(weak) =
+            strong.and_then(|tag| HeaderValue::try_from([b"W/", tag.as_bytes()].concat()).ok())
+        {
+            headers.insert(header::ETAG, weak);
+        }
+        response.body_mut().compress();
+    }
+}

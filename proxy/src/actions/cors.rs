@@ -1,0 +1,60 @@
+//! Allows requests from pages of other origins (CORS).
+
+use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header, request::Parts};
+use regex::Regex;
+use wharf_routes::step;
+
+use super::{Headers, parse_headers, set_headers};
+use crate::{body::ResponseBody, request::create_response, routes::compile_regex};
+
+pub(crate) struct Cors {
+    origins: Vec<String>,
+    origin_regexes: Vec<Regex>,
+    preflight_headers: Headers,
+    response_headers: Headers,
+}
+
+impl Cors {
+    pub(super) fn new(settings: &step::Cors) -> Result<Self, String> {
+        Ok(Cors {
+            origins: settings.origins.clone(),
+            origin_regexes: settings
+                .origin_regexes
+                .iter()
+                .map(|regex| compile_regex(regex))
+                .collect::<Result<_, _>>()?,
+            preflight_headers: parse_headers(&settings.preflight_headers)?,
+            response_headers: parse_headers(&settings.response_headers)?,
+        })
+    }
+
+    /// Answers the request with which a browser asks for permission.
+    pub(super) fn answer_preflight(&self, head: &Parts) -> Option<Response<ResponseBody>> {
+        let is_preflight = head.method == Method::OPTIONS
+            && head.headers.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD);
+        let page = head.headers.get(header::ORIGIN).filter(|_| is_preflight)?;
+        let mut response = create_response(StatusCode::OK, "text/plain", String::new());
+        set_headers(response.headers_mut(), &self.preflight_headers);
+        self.allow_origin(Some(page), response.headers_mut());
+        Some(response)
+    }
+
+    pub(super) fn add_headers(&self, page: Option<&HeaderValue>, headers: &mut HeaderMap) {
+        set_headers(headers, &self.response_headers);
+        self.allow_origin(page, headers);
+    }
+
+    fn allow_origin(&self, page: Option<&HeaderValue>, headers: &mut HeaderMap) {
+        let is_allowed = |text: &str| {
+            self.origins.iter().any(|origin| origin == text)
+                || self.origin_regexes.iter().any(|regex| regex.is_match(text))
+        };
+        let named = page.filter(|page| page.to_str().is_ok_and(is_allowed)).cloned();
+        if let Some(value) = named.or_else(|| {
+            self.origins.iter().any(|origin| origin == "*").then_some(HeaderValue::from_static("*"))
+        }) {
+            headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, value);
+        }
+        headers.append(header::VARY, HeaderValue::from_static("Origin"));
+    }
+}

@@ -1,0 +1,64 @@
+//! Limits the rate of each client's requests.
+
+use std::{
+    collections::HashMap,
+    net::{IpAddr, Ipv6Addr},
+    time::{Duration, Instant},
+};
+
+use http::{Response, StatusCode, header};
+use parking_lot::Mutex;
+
+use crate::{
+    body::ResponseBody,
+    request::{Exchange, Refusal},
+};
+
+/// Largest number of clients that are remembered.
+const MAX_CLIENTS: usize = 65_536;
+/// Longest time between two allowed requests.
+const MAX_INTERVAL: Duration = Duration::from_secs(86_400);
+
+pub(crate) struct RateLimit {
+    /// Time that each request uses up.
+    interval: Duration,
+    /// Time that a client may use in advance.
+    credit: Duration,
+    /// For each client, the end of the time that it has used.
+    used_until: Mutex<HashMap<IpAddr, Instant>>,
+}
+
+impl RateLimit {
+    pub(super) fn new(average: u32, period: u64, burst: u32) -> Self {
+        let interval = (Duration::from_millis(period) / average.max(1)).min(MAX_INTERVAL);
+        RateLimit { interval, credit: interval * burst.saturating_sub(1), used_until: Mutex::default() }
+    }
+
+    /// Returns the response for a client that has sent too many requests.
+    pub(super) fn check(&self, exchange: &mut Exchange<'_>) -> Option<Response<ResponseBody>> {
+        let client = match exchange.origin.address {
+            // One machine usually has a whole /64.
+            IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
+            address @ IpAddr::V4(_) => address,
+        };
+        let (mut clients, now) = (self.used_until.lock(), Instant::now());
+        if clients.len() >= MAX_CLIENTS {
+            clients.retain(|_, end| *end > now);
+            // This must free enough to be rare.
+            if clients.len() > MAX_CLIENTS / 2 {
+                clients.clear();
+            }
+        }
+        let end = clients.entry(client).or_insert(now);
+        let wait = end.saturating_duration_since(now).saturating_sub(self.credit);
+        if wait.is_zero() {
+            *end = now.max(*end) + self.interval;
+            return None;
+        }
+        drop(clients);
+        let mut response = Refusal::new(StatusCode::TOO_MANY_REQUESTS, "the client exceeds the rate limit")
+            .into_response(exchange.record);
+        response.headers_mut().insert(header::RETRY_AFTER, (wait.as_secs() + 1).into());
+        Some(response)
+    }
+}

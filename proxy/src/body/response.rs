@@ -1,0 +1,150 @@
+//! Body of a response. When it is dropped, its request is recorded and its connection to the task can be used again.
+
+use std::{
+    io::{self, Write},
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll},
+};
+
+use bytes::Bytes;
+use flate2::{Compression, write::GzEncoder};
+use http_body::{Body, Frame, SizeHint};
+use hyper::{body::Incoming, upgrade::OnUpgrade};
+
+use super::BodyError;
+use crate::{record::Record, upstream::Http1Body};
+
+/// Level of gzip. Higher ones save a few percent in twice the time.
+const GZIP_LEVEL: u32 = 3;
+
+type Polled = Poll<Option<Result<Frame<Bytes>, BodyError>>>;
+
+/// Origin of a body.
+pub(crate) enum Source {
+    /// The proxy itself; empty once it is sent.
+    Text(Bytes),
+    Http1(Http1Body),
+    /// With a token that counts the request as one of its connection.
+    Http2 {
+        incoming: Incoming,
+        _token: Arc<()>,
+    },
+}
+
+/// Body of a response.
+pub(crate) struct ResponseBody {
+    source: Source,
+    gzip: Option<Box<Gzip>>,
+    /// Connections of the client and of the task, if they switch to another protocol.
+    pub(crate) tunnel: Option<Box<(OnUpgrade, OnUpgrade)>>,
+    pub(crate) record: Option<Box<Record>>,
+}
+
+struct Gzip {
+    encoder: GzEncoder<Vec<u8>>,
+    /// True if the encoder holds back a part of its input.
+    has_input: bool,
+    has_ended: bool,
+}
+
+impl From<Source> for ResponseBody {
+    fn from(source: Source) -> Self {
+        ResponseBody { source, gzip: None, tunnel: None, record: None }
+    }
+}
+
+impl ResponseBody {
+    pub(crate) fn from_text(text: String) -> Self {
+        Source::Text(text.into()).into()
+    }
+
+    pub(crate) fn compress(&mut self) {
+        self.gzip = Some(Box::new(Gzip {
+            encoder: GzEncoder::new(Vec::new(), Compression::new(GZIP_LEVEL)),
+            has_input: false,
+            has_ended: false,
+        }));
+    }
+}
+
+impl Source {
+    fn poll_frame(&mut self, cx: &mut Context<'_>) -> Polled {
+        match self {
+            Source::Text(text) => {
+                Poll::Ready((!text.is_empty()).then(|| Ok(Frame::data(std::mem::take(text)))))
+            }
+            Source::Http1(body) => body.poll_frame(cx).map_err(Into::into),
+            Source::Http2 { incoming, .. } => Pin::new(incoming).poll_frame(cx).map_err(Into::into),
+        }
+    }
+}
+
+impl Gzip {
+    fn poll_frame(&mut self, source: &mut Source, cx: &mut Context<'_>) -> Polled {
+        while self.encoder.get_ref().is_empty() {
+            if self.has_ended {
+                return Poll::Ready(None);
+            }
+            let result: io::Result<()> = match source.poll_frame(cx)? {
+                Poll::Ready(Some(frame)) => {
+                    self.has_input = true;
+                    self.encoder.write_all(frame.data_ref().map_or(&[], |data| data))
+                }
+                Poll::Ready(None) => {
+                    self.has_ended = true;
+                    self.encoder.try_finish()
+                }
+                // The client gets what there is while the task pauses.
+                Poll::Pending if std::mem::take(&mut self.has_input) => self.encoder.flush(),
+                Poll::Pending => return Poll::Pending,
+            };
+            result?;
+        }
+        Poll::Ready(Some(Ok(Frame::data(std::mem::take(self.encoder.get_mut()).into()))))
+    }
+}
+
+impl Body for ResponseBody {
+    type Data = Bytes;
+    type Error = BodyError;
+
+    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Polled {
+        let ResponseBody { source, gzip, record, .. } = self.get_mut();
+        let polled = match gzip {
+            Some(gzip) => gzip.poll_frame(source, cx),
+            None => source.poll_frame(cx),
+        };
+        record.iter_mut().for_each(|record| record.set_waiting(matches!(polled, Poll::Ready(Some(Ok(_))))));
+        match (&polled, record) {
+            (Poll::Ready(Some(Ok(frame))), Some(record)) => {
+                record.response_bytes += frame.data_ref().map_or(0, |data| data.len() as u64);
+            }
+            (Poll::Ready(Some(Err(error))), Some(record)) => {
+                record.problem = Some(format!("the task has broken off its response: {error}").into());
+            }
+            _ => {}
+        }
+        polled
+    }
+
+    fn is_end_stream(&self) -> bool {
+        match &self.source {
+            _ if self.gzip.is_some() => false,
+            Source::Text(text) => text.is_empty(),
+            Source::Http1(Http1Body { incoming, .. }) | Source::Http2 { incoming, .. } => {
+                incoming.is_end_stream()
+            }
+        }
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match &self.source {
+            _ if self.gzip.is_some() => SizeHint::new(),
+            Source::Text(text) => SizeHint::with_exact(text.len() as u64),
+            Source::Http1(Http1Body { incoming, .. }) | Source::Http2 { incoming, .. } => {
+                incoming.size_hint()
+            }
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! Chooses the certificate for a connection, and has the answers to the challenges of ACME.
+
+use std::{collections::HashMap, fmt, sync::Arc, time::UNIX_EPOCH};
+
+use parking_lot::RwLock;
+use rustls::{
+    ServerConfig,
+    crypto::ring::{Ticketer, default_provider, sign::any_supported_type},
+    server::{ClientHello, ResolvesServerCert},
+    sign::CertifiedKey,
+};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
+use tokio_rustls::TlsAcceptor;
+use wharf_routes::control::{Certificate, Challenge};
+
+/// Name of the protocol with which an authority asks for the answer to TLS-ALPN-01.
+pub(crate) const ACME_PROTOCOL: &[u8] = b"acme-tls/1";
+
+/// Returns the settings for TLS: versions 1.2 and 1.3, with the ciphers of Mozilla's "intermediate" profile.
+pub(crate) fn create_acceptor(certificates: Arc<Certificates>) -> Result<TlsAcceptor, rustls::Error> {
+    let builder = ServerConfig::builder_with_provider(Arc::new(default_provider()))
+        .with_safe_default_protocol_versions()?;
+    let mut config = builder.with_no_client_auth().with_cert_resolver(certificates);
+    config.alpn_protocols =
+        vec![b"h2".to_vec(), b"http/1.1".to_vec(), b"http/1.0".to_vec(), ACME_PROTOCOL.to_vec()];
+    (config.ticketer, config.send_tls13_tickets) = (Ticketer::new()?, 1);
+    Ok(Arc::new(config).into())
+}
+
+/// Certificates and answers.
+#[derive(Default)]
+pub(crate) struct Certificates(RwLock<Index>);
+
+#[derive(Default)]
+struct Index {
+    by_id: HashMap<String, Arc<CertifiedKey>>,
+    /// By each of their names and wildcards. The fallback has the empty name.
+    by_name: HashMap<String, Vec<Candidate>>,
+    /// Certificate for clients that name no host, because they use an IP address.
+    for_addresses: Option<Arc<CertifiedKey>>,
+    tls_answers: HashMap<String, Arc<CertifiedKey>>,
+    http_answers: HashMap<String, String>,
+}
+
+struct Candidate {
+    rank: u32,
+    expires: u64,
+    key: Arc<CertifiedKey>,
+}
+
+impl Certificates {
+    /// Replaces everything. Returns the problems of certificates that are left out.
+    pub(crate) fn replace(&self, certificates: Vec<Certificate>, challenges: Vec<Challenge>) -> Vec<String> {
+        let (mut index, mut problems) = (Index::default(), Vec::new());
+        let mut load = |certificate: &Certificate| {
+            let known = self.0.read().by_id.get(&certificate.id).cloned();
+            let report = |error| {
+                problems.push(format!(
+                    "the certificate for {} is unusable: {error}",
+                    certificate.names.join(", ")
+                ));
+            };
+            known.or_else(|| parse(certificate).map_err(report).ok())
+        };
+        for certificate in certificates {
+            let Some(key) = load(&certificate) else { continue };
+            let Certificate { id, names, rank, expires, .. } = certificate;
+            if names.iter().any(|name| name.parse::<std::net::IpAddr>().is_ok()) {
+                index.for_addresses = Some(key.clone());
+            }
+            for name in if names.is_empty() { vec![String::new()] } else { names } {
+                index.by_name.entry(name).or_default().push(Candidate { rank, expires, key: key.clone() });
+            }
+            index.by_id.insert(id, key);
+        }
+        for challenge in challenges {
+            match challenge {
+                Challenge::Http(token, text) => drop(index.http_answers.insert(token, text)),
+                Challenge::Tls(answer) => {
+                    index.tls_answers.extend(answer.names.first().cloned().zip(load(&answer)));
+                }
+            }
+        }
+        *self.0.write() = index;
+        problems
+    }
+
+    /// Returns the answer to HTTP-01 for a token.
+    pub(crate) fn find_answer(&self, token: &str) -> Option<String> {
+        self.0.read().http_answers.get(token).cloned()
+    }
+}
+
+fn parse(certificate: &Certificate) -> anyhow::Result<Arc<CertifiedKey>> {
+    let chain = CertificateDer::pem_slice_iter(certificate.chain.as_bytes()).collect::<Result<_, _>>()?;
+    let key = any_supported_type(&PrivateKeyDer::from_pem_slice(certificate.key.as_bytes())?)?;
+    Ok(Arc::new(CertifiedKey::new(chain, key)))
+}
+
+impl ResolvesServerCert for Certificates {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let (index, name) = (self.0.read(), hello.server_name().map(|name| name.trim_end_matches('.')));
+        if hello.alpn().is_some_and(|mut protocols| protocols.any(|protocol| protocol == ACME_PROTOCOL)) {
+            return index.tls_answers.get(name?).cloned();
+        }
+        let now = u64::try_from(UNIX_EPOCH.elapsed().unwrap_or_default().as_millis()).unwrap_or(u64::MAX);
+        let choose = |names: &[&str]| {
+            let candidates = names.iter().filter_map(|name| index.by_name.get(*name)).flatten();
+            candidates
+                .max_by_key(|candidate| (candidate.expires > now, candidate.rank, candidate.expires))
+                .map(|candidate| candidate.key.clone())
+        };
+        let own = match name {
+            Some(name) => {
+                choose(&[name, &format!("*.{}", name.split_once('.').map_or("", |(_, domain)| domain))])
+            }
+            None => index.for_addresses.clone(),
+        };
+        own.or_else(|| choose(&[""]))
+    }
+}
+
+impl fmt::Debug for Certificates {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Certificates")
+    }
+}

@@ -1,0 +1,159 @@
+//! Connection of a client, from its first byte to its requests.
+
+mod http1;
+mod http2;
+mod listener;
+mod proxy_protocol;
+mod stream;
+
+pub(crate) use listener::{Listener, set_tcp_options};
+pub use proxy_protocol::parse_proxy_header;
+pub(crate) use stream::Transport;
+
+use std::{
+    net::IpAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU32, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use http::HeaderValue;
+use tokio::{
+    io::AsyncWriteExt,
+    net::TcpStream,
+    time::{Instant, timeout_at},
+};
+use wharf_routes::control::Entrance;
+
+use crate::{
+    certificates::ACME_PROTOCOL,
+    state::{Proxy, Worker},
+};
+use stream::ClientStream;
+
+/// Time for the whole header of a request. For the first request, it includes the handshake of TLS.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(20);
+/// Time after which a connection without requests is closed.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(180);
+/// Interval at which a connection with requests is checked.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Largest size of a request's header in bytes.
+const MAX_HEADER_BYTES: u32 = 64 << 10;
+
+/// Place of a connection. It counts as open until this is dropped.
+pub(crate) struct Place {
+    pub(crate) proxy: &'static Proxy,
+    pub(crate) worker: &'static Worker,
+    pub(crate) entrance: Entrance,
+}
+
+impl Place {
+    fn new(proxy: &'static Proxy, worker: &'static Worker, entrance: Entrance) -> Self {
+        worker.connections(entrance).fetch_add(1, Relaxed);
+        Place { proxy, worker, entrance }
+    }
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        self.worker.connections(self.entrance).fetch_sub(1, Relaxed);
+    }
+}
+
+/// What the requests of a connection share. All of them run on one thread.
+pub(crate) struct Client {
+    pub(crate) place: Place,
+    pub(crate) address: IpAddr,
+    /// The address as the value of a header.
+    pub(crate) address_text: HeaderValue,
+    /// Number of [`Activity`] values that exist, and that were ever created.
+    current: AtomicU32,
+    total: AtomicU32,
+    /// Number of parts of responses that the client has taken.
+    pub(crate) taken_parts: AtomicU32,
+    /// True while a part of a response may wait in a buffer.
+    has_unsent_bytes: AtomicBool,
+    /// Number of responses whose last part the client has yet to take.
+    pub(crate) waiting_responses: AtomicU32,
+    /// True if the body of a request was not read to its end.
+    pub(crate) has_unread_body: AtomicBool,
+}
+
+/// Marks a connection as being in use by a request or its body.
+pub(crate) struct Activity(pub(crate) Arc<Client>);
+
+impl Activity {
+    pub(crate) fn begin(client: &Arc<Client>) -> Self {
+        client.current.fetch_add(1, Relaxed);
+        client.total.fetch_add(1, Relaxed);
+        Activity(client.clone())
+    }
+}
+
+impl Drop for Activity {
+    fn drop(&mut self) {
+        self.0.current.fetch_sub(1, Relaxed);
+    }
+}
+
+impl Client {
+    fn is_idle(&self) -> bool {
+        self.current.load(Relaxed) == 0 && !self.has_unsent_bytes.load(Relaxed)
+    }
+}
+
+/// Serves a connection. The parts that an idle one does not need are in boxes, so that it takes little memory.
+async fn serve(socket: std::net::TcpStream, address: IpAddr, place: Place) {
+    let deadline = Instant::now() + HEADER_TIMEOUT;
+    let Ok(Some((stream, is_http2))) = Box::pin(timeout_at(deadline, open(socket, address, place))).await
+    else {
+        return;
+    };
+    if is_http2 { Box::pin(http2::serve(stream)).await } else { http1::serve(stream, deadline).await }
+}
+
+/// Returns the stream of a connection's requests, and whether they use HTTP/2.
+async fn open(
+    socket: std::net::TcpStream,
+    mut address: IpAddr,
+    place: Place,
+) -> Option<(ClientStream, bool)> {
+    let mut socket = TcpStream::from_std(socket).ok()?;
+    let is_balancer =
+        place.proxy.routes.read().options.proxy_protocol.iter().any(|range| range.contains(&address));
+    if is_balancer {
+        address = proxy_protocol::read_header(&mut socket).await?.unwrap_or(address).to_canonical();
+    }
+    let (transport, agreed_http2) = match place.entrance {
+        Entrance::Http => (Transport::Plain(socket), None),
+        Entrance::Https => {
+            let mut tls = place.proxy.acceptor.accept(socket).await.ok()?;
+            let protocol = tls.get_ref().1.alpn_protocol();
+            if protocol == Some(ACME_PROTOCOL) {
+                return tls.shutdown().await.ok().and(None);
+            }
+            let is_http2 = protocol == Some(b"h2");
+            (Transport::Tls(Box::new(tls.into())), Some(is_http2))
+        }
+    };
+    let client = Client {
+        place,
+        address,
+        address_text: HeaderValue::from_maybe_shared(bytes::Bytes::from(address.to_string())).ok()?,
+        current: AtomicU32::new(0),
+        total: AtomicU32::new(0),
+        taken_parts: AtomicU32::new(0),
+        waiting_responses: AtomicU32::new(0),
+        has_unsent_bytes: AtomicBool::new(false),
+        has_unread_body: AtomicBool::new(false),
+    };
+    let mut stream = ClientStream::new(transport, Arc::new(client));
+    let is_http2 = match agreed_http2 {
+        Some(is_http2) => is_http2,
+        // Clients of gRPC begin with HTTP/2 also without TLS.
+        None => stream.begins_with(b"PRI * HTTP/2").await?,
+    };
+    Some((stream, is_http2))
+}

@@ -1,0 +1,180 @@
+//! Bytes of a connection, with or without TLS.
+
+use std::{
+    future::poll_fn,
+    io::{self, IoSlice},
+    mem::MaybeUninit,
+    pin::Pin,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    task::{Context, Poll, ready},
+    time::Duration,
+};
+
+use bytes::{Buf, Bytes};
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf},
+    net::TcpStream,
+    time::{Sleep, sleep},
+};
+use tokio_rustls::TlsStream;
+
+use super::Client;
+
+/// Longest time for which the rest of a refused body is read.
+const LINGER_TIME: Duration = Duration::from_secs(10);
+
+/// Connection to a client or a task.
+pub(crate) enum Transport {
+    Plain(TcpStream),
+    Tls(Box<TlsStream<TcpStream>>),
+}
+
+/// Calls a method of the stream in a [`Transport`].
+macro_rules! forward {
+    ($transport:expr, $method:ident($($argument:expr),*)) => {
+        match $transport {
+            Transport::Plain(stream) => Pin::new(stream).$method($($argument),*),
+            Transport::Tls(stream) => Pin::new(&mut **stream).$method($($argument),*),
+        }
+    };
+}
+
+impl AsyncRead for Transport {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        forward!(self.get_mut(), poll_read(cx, buffer))
+    }
+}
+
+impl AsyncWrite for Transport {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        forward!(self.get_mut(), poll_write(cx, bytes))
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        parts: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        forward!(self.get_mut(), poll_write_vectored(cx, parts))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        forward!(self.get_mut(), poll_flush(cx))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        forward!(self.get_mut(), poll_shutdown(cx))
+    }
+}
+
+/// Connection of a client. It can wait for a request without a buffer, and tells its [`Client`] whether all is sent.
+pub(super) struct ClientStream {
+    transport: Transport,
+    /// Bytes that have arrived, but were not read yet.
+    unread: Bytes,
+    /// End of the time in which the rest of a refused body is read.
+    lingering: Option<Pin<Box<Sleep>>>,
+    pub(super) client: Arc<Client>,
+}
+
+impl ClientStream {
+    pub(super) fn new(transport: Transport, client: Arc<Client>) -> Self {
+        ClientStream { transport, unread: Bytes::new(), lingering: None, client }
+    }
+
+    pub(super) fn has_unread_bytes(&self) -> bool {
+        !self.unread.is_empty()
+    }
+
+    /// Makes the next read return these bytes first.
+    pub(super) fn put_back(&mut self, bytes: &[u8]) {
+        self.unread = [bytes, &self.unread].concat().into();
+    }
+
+    /// Waits for more bytes. Returns `None` at the end of the connection.
+    pub(super) async fn receive(&mut self) -> Option<()> {
+        poll_fn(|cx| {
+            let mut space = [MaybeUninit::uninit(); 4096];
+            let mut buffer = ReadBuf::uninit(&mut space);
+            let has_bytes = ready!(Pin::new(&mut self.transport).poll_read(cx, &mut buffer)).is_ok()
+                && !buffer.filled().is_empty();
+            Poll::Ready(has_bytes.then(|| self.unread = [&self.unread, buffer.filled()].concat().into()))
+        })
+        .await
+    }
+
+    /// Waits until it is known whether the connection begins with these bytes.
+    pub(super) async fn begins_with(&mut self, start: &[u8]) -> Option<bool> {
+        while self.unread.len() < start.len() && start.starts_with(&self.unread) {
+            self.receive().await?;
+        }
+        Some(self.unread.starts_with(start))
+    }
+}
+
+impl AsyncRead for ClientStream {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if self.unread.is_empty() {
+            return Pin::new(&mut self.transport).poll_read(cx, buffer);
+        }
+        let count = self.unread.len().min(buffer.remaining());
+        buffer.put_slice(&self.unread[..count]);
+        self.unread.advance(count);
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for ClientStream {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.client.has_unsent_bytes.store(true, Relaxed);
+        Pin::new(&mut self.transport).poll_write(cx, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        parts: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.client.has_unsent_bytes.store(true, Relaxed);
+        Pin::new(&mut self.transport).poll_write_vectored(cx, parts)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let flushed = Pin::new(&mut self.transport).poll_flush(cx);
+        self.client.has_unsent_bytes.store(flushed.is_pending(), Relaxed);
+        flushed
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.lingering.is_none() {
+            ready!(Pin::new(&mut self.transport).poll_shutdown(cx))?;
+            self.lingering = self.client.has_unread_body.load(Relaxed).then(|| Box::pin(sleep(LINGER_TIME)));
+        }
+        // Closing a socket with unread bytes resets the connection, and the client would lose the response that refuses its upload.
+        while self.lingering.as_mut().is_some_and(|end| end.as_mut().poll(cx).is_pending()) {
+            let mut space = [MaybeUninit::uninit(); 16384];
+            let mut buffer = ReadBuf::uninit(&mut space);
+            ready!(Pin::new(&mut self.transport).poll_read(cx, &mut buffer))?;
+            if buffer.filled().is_empty() {
+                break;
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+}

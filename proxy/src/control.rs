@@ -1,0 +1,131 @@
+//! Answers the requests of the agent, one after the other.
+
+use std::{
+    io,
+    os::{
+        fd::OwnedFd,
+        unix::net::{UnixListener, UnixStream},
+    },
+    sync::{Arc, atomic::Ordering},
+    time::{Duration, UNIX_EPOCH},
+};
+
+use wharf_files::descriptors::{receive_whole, send_whole};
+use wharf_routes::control::{Counters, Entrance, Reply, Request};
+
+use crate::{connection::Listener, housekeeping, routes::Routes, state::Proxy};
+
+/// Time after which an agent that has stopped in the middle of a request no longer blocks the next one.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Runs the proxy with some threads until the agent ends it.
+///
+/// # Errors
+/// If the threads cannot be started.
+pub fn serve(socket: &UnixListener, threads: usize) -> anyhow::Result<()> {
+    let proxy = Proxy::start(threads)?;
+    std::thread::Builder::new().spawn(|| housekeeping::run(proxy))?;
+    let mut control = Control { proxy, listeners: Vec::new(), reloads: 0, reloaded: 0 };
+    loop {
+        match socket.accept() {
+            // The agent repeats a request that has failed. It also connects without one, to see whether the process lives.
+            Ok((stream, _)) => drop(control.answer(&stream)),
+            // Clients may have taken all file descriptors.
+            Err(_) => std::thread::sleep(Duration::from_millis(10)),
+        }
+    }
+}
+
+struct Control {
+    proxy: &'static Proxy,
+    listeners: Vec<Listener>,
+    reloads: u64,
+    reloaded: u64,
+}
+
+impl Control {
+    fn answer(&mut self, stream: &UnixStream) -> io::Result<()> {
+        stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;
+        stream.set_write_timeout(Some(REQUEST_TIMEOUT))?;
+        let (message, sockets) = receive_whole(stream)?;
+        let request = serde_json::from_slice(&message);
+        drop(message);
+        let sends_sockets = matches!(request, Ok(Request::GetSockets));
+        let reply = match request {
+            Ok(request) => self.handle(request, sockets),
+            Err(error) if error.is_eof() => return Ok(()),
+            // The agent is newer, and this process may not know what protects a route now.
+            Err(error) => {
+                *self.proxy.routes.write() = Arc::default();
+                Reply {
+                    problem: format!("the proxy cannot read a request of its agent: {error}"),
+                    ..Reply::default()
+                }
+            }
+        };
+        let sockets: Vec<&OwnedFd> =
+            self.listeners.iter().filter(|_| sends_sockets).map(Listener::socket).collect();
+        send_whole(stream, &serde_json::to_vec(&reply)?, &sockets)
+    }
+
+    fn handle(&mut self, request: Request, sockets: Vec<OwnedFd>) -> Reply {
+        let (proxy, mut reply) = (self.proxy, Reply::default());
+        match request {
+            Request::SetTable(table) => {
+                let current = proxy.routes.read().clone();
+                let (routes, problems) = Routes::compile(table, &current, &mut proxy.pools.lock());
+                *proxy.routes.write() = Arc::new(routes);
+                (self.reloads, self.reloaded) =
+                    (self.reloads + 1, UNIX_EPOCH.elapsed().unwrap_or_default().as_secs());
+                reply.problem = problems.join("; ");
+            }
+            Request::SetCertificates(certificates, challenges) => {
+                reply.problem = proxy.certificates.replace(certificates, challenges).join("; ");
+            }
+            Request::SetServers(servers) => proxy.pools.lock().set_servers(servers),
+            Request::Listen(entrances) => {
+                self.listeners.clear();
+                for (entrance, socket) in entrances.into_iter().zip(sockets) {
+                    self.listeners.extend(
+                        Listener::start(proxy, entrance, socket)
+                            .map_err(|error| reply.problem = error.to_string()),
+                    );
+                }
+            }
+            Request::Retire => {
+                self.listeners.clear();
+                proxy.is_retiring.store(true, Ordering::Relaxed);
+            }
+            Request::Stop => std::process::exit(0),
+            Request::GetSockets => {}
+            Request::GetCounters => reply.counters = self.read_counters(),
+        }
+        reply
+    }
+
+    fn read_counters(&self) -> Counters {
+        let count = |entrance| {
+            (
+                entrance,
+                self.proxy
+                    .workers
+                    .iter()
+                    .map(|worker| worker.connections(entrance).load(Ordering::Relaxed))
+                    .sum(),
+            )
+        };
+        let routes = self.proxy.routes.read().clone();
+        let mut routes: Vec<_> = routes
+            .list()
+            .map(|route| route.counts.read(&route.stack, &route.name, route.backend_name()))
+            .collect();
+        routes.push(self.proxy.unrouted.read("", "", ""));
+        routes.retain(|route| !route.requests.is_empty());
+        Counters {
+            connections: [Entrance::Http, Entrance::Https].map(count).into(),
+            reloads: self.reloads,
+            reloaded: self.reloaded,
+            routes,
+        }
+    }
+}

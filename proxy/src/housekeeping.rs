@@ -1,0 +1,63 @@
+//! Work by time: writes the access log, closes unused connections to tasks, and ends a process that was replaced.
+
+use std::{
+    fs::{self, File},
+    io::{self, Write},
+    os::unix::fs::OpenOptionsExt,
+    time::Duration,
+};
+
+use wharf_routes::control::{LOG_FILES, MAX_LOG_BYTES};
+
+use crate::state::Proxy;
+
+const INTERVAL: Duration = Duration::from_millis(250);
+/// Number of intervals after which unused connections are closed, and after which freed memory is returned.
+const SWEEP_INTERVALS: u64 = 4;
+const TRIM_INTERVALS: u64 = 20;
+
+pub(crate) fn run(proxy: &'static Proxy) {
+    // A thread of its own, because the disk may hang.
+    let (wake, woken) = std::sync::mpsc::sync_channel(1);
+    let writer = std::thread::spawn(move || woken.iter().for_each(|()| write_log(proxy)));
+    for round in 1u64.. {
+        std::thread::sleep(INTERVAL);
+        let has_ended =
+            proxy.is_retiring() && proxy.workers.iter().all(|worker| worker.count_connections() == 0);
+        if proxy.workers.iter().any(|worker| !worker.log.lock().is_empty()) {
+            // If this fails, the writer has yet to handle the last call.
+            let _ = wake.try_send(());
+        }
+        if has_ended {
+            break;
+        }
+        if round % SWEEP_INTERVALS == 0 {
+            proxy.pools.lock().close_unused();
+        }
+        if round % TRIM_INTERVALS == 0 {
+            #[cfg(target_env = "gnu")]
+            // SAFETY: the allocator only returns pages on which nothing is allocated.
+            unsafe {
+                libc::malloc_trim(0);
+            }
+        }
+    }
+    drop(wake);
+    std::process::exit(i32::from(writer.join().is_err()));
+}
+
+fn write_log(proxy: &Proxy) {
+    for worker in &proxy.workers {
+        let lines = std::mem::take(&mut *worker.log.lock());
+        // With a full disk, requests matter more than their log.
+        let _ = append(&lines);
+    }
+}
+
+/// The file is opened each time, because a process that this one has replaced writes and renames it, too.
+fn append(lines: &[u8]) -> io::Result<()> {
+    let [newest, older] = LOG_FILES;
+    let mut file = File::options().append(true).create(true).mode(0o600).open(newest)?;
+    file.write_all(lines)?;
+    if file.metadata()?.len() >= MAX_LOG_BYTES { fs::rename(newest, older) } else { Ok(()) }
+}

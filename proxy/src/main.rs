@@ -1,0 +1,22 @@
+//! The program `wharf-proxy`. The agent starts it with the path of a socket for its requests, and a directory for the access log.
+
+use std::{num::NonZero, os::unix::net::UnixListener, path::PathBuf};
+
+use anyhow::{Context, bail};
+
+/// Largest number of threads for connections. Each keeps its own connections to the tasks.
+const MAX_THREADS: usize = 16;
+
+fn main() -> anyhow::Result<()> {
+    let arguments: Vec<PathBuf> = std::env::args_os().skip(1).map(PathBuf::from).collect();
+    let [socket, directory] = &arguments[..] else {
+        bail!(
+            "wharf-agent starts this program while there are routes; to see its state, run: wharf proxy show"
+        );
+    };
+    let threads = std::thread::available_parallelism().map_or(1, NonZero::get).min(MAX_THREADS);
+    let listener =
+        UnixListener::bind(socket).with_context(|| format!("cannot listen at {}", socket.display()))?;
+    wharf_proxy::confine(directory)?;
+    wharf_proxy::serve(&listener, threads)
+}

@@ -1,0 +1,226 @@
+//! Records each request when it has ended: in the counters of its route, and in the access log.
+
+use std::{
+    borrow::Cow,
+    collections::BTreeMap,
+    io::{self, Write},
+    net::IpAddr,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::{Duration, Instant, SystemTime},
+};
+
+use http::{HeaderValue, Method, StatusCode, Uri, Version, header, request::Parts};
+use parking_lot::Mutex;
+use wharf_routes::{
+    control::{DURATION_BUCKETS, PROBLEM_FIELD, RequestCounts, RequestKind, RouteCounters},
+    table::AccessLog,
+};
+
+use crate::{
+    body::Upload,
+    connection::{Activity, Client},
+    routes::Route,
+    upstream::Server,
+};
+
+/// Status in nginx's and Traefik's logs for a client that has left before its response.
+const CLIENT_LEFT: u16 = 499;
+/// Largest number of bytes that wait for the disk in one thread. Further lines are dropped.
+const MAX_PENDING_BYTES: usize = 16 << 20;
+/// Largest length of a path in the log.
+const MAX_PATH_LENGTH: usize = 1024;
+const METHODS: [&str; 7] = ["GET", "POST", "HEAD", "PUT", "DELETE", "PATCH", "OPTIONS"];
+
+/// Counts for the requests of a route, separate for each thread.
+pub(crate) struct RouteCounts(Box<[Mutex<CountsByKind>]>);
+
+type CountsByKind = Vec<(RequestKind, RequestCounts)>;
+
+impl RouteCounts {
+    pub(crate) fn new(threads: usize) -> Self {
+        RouteCounts((0..threads).map(|_| Mutex::default()).collect())
+    }
+
+    fn add(&self, thread: usize, kind: RequestKind, request: &RequestCounts) {
+        let mut counts = self.0[thread].lock();
+        match counts.iter_mut().find(|(known, _)| *known == kind) {
+            Some((_, sum)) => sum.add(request),
+            None => counts.push((kind, *request)),
+        }
+    }
+
+    pub(crate) fn read(&self, stack: &str, route: &str, backend: &str) -> RouteCounters {
+        let mut sums: BTreeMap<RequestKind, RequestCounts> = BTreeMap::new();
+        self.0.iter().for_each(|thread| {
+            thread.lock().iter().for_each(|(kind, counts)| sums.entry(kind.clone()).or_default().add(counts));
+        });
+        RouteCounters {
+            stack: stack.to_owned(),
+            route: route.to_owned(),
+            backend: backend.to_owned(),
+            requests: sums.into_iter().collect(),
+        }
+    }
+}
+
+/// What is known about a request. It is recorded when this is dropped, so also if the client leaves.
+pub(crate) struct Record {
+    activity: Activity,
+    started: Instant,
+    access_log: AccessLog,
+    method: Method,
+    target: Uri,
+    version: Version,
+    protocol: &'static str,
+    /// True while the client has yet to take the last part of the response.
+    is_waiting: bool,
+    pub(crate) address: IpAddr,
+    pub(crate) host: Option<HeaderValue>,
+    pub(crate) route: Option<Arc<Route>>,
+    pub(crate) server: Option<Arc<Server>>,
+    pub(crate) status: StatusCode,
+    pub(crate) problem: Option<Cow<'static, str>>,
+    pub(crate) upload: Option<Arc<Upload>>,
+    pub(crate) response_bytes: u64,
+}
+
+impl Record {
+    pub(crate) fn begin(activity: Activity, head: &Parts, access_log: AccessLog) -> Self {
+        let read = |name| head.headers.get(name).map_or(&[][..], HeaderValue::as_bytes);
+        let content_type = read(header::CONTENT_TYPE);
+        let protocol = if head.version == Version::HTTP_2
+            && content_type.starts_with(b"application/grpc")
+            && !content_type.starts_with(b"application/grpc-")
+        {
+            "grpc"
+        } else if read(header::UPGRADE).eq_ignore_ascii_case(b"websocket") {
+            "websocket"
+        } else if read(header::ACCEPT).starts_with(b"text/event-stream") {
+            "sse"
+        } else {
+            "http"
+        };
+        Record {
+            address: activity.0.address,
+            activity,
+            started: Instant::now(),
+            access_log,
+            method: head.method.clone(),
+            target: head.uri.clone(),
+            version: head.version,
+            protocol,
+            is_waiting: false,
+            host: None,
+            route: None,
+            server: None,
+            status: StatusCode::from_u16(CLIENT_LEFT).unwrap_or_default(),
+            problem: None,
+            upload: None,
+            response_bytes: 0,
+        }
+    }
+
+    pub(crate) fn client(&self) -> &Arc<Client> {
+        &self.activity.0
+    }
+
+    pub(crate) fn is_http2(&self) -> bool {
+        self.version == Version::HTTP_2
+    }
+
+    /// Records that the client has taken what there was of the response, and whether there is more. Only HTTP/2 needs this, because
+    /// the kernel does not see its clients stall.
+    pub(crate) fn set_waiting(&mut self, is_waiting: bool) {
+        if self.is_http2() {
+            let (client, was_waiting) =
+                (&self.activity.0, std::mem::replace(&mut self.is_waiting, is_waiting));
+            client.taken_parts.fetch_add(was_waiting.into(), Relaxed);
+            client
+                .waiting_responses
+                .fetch_add(u32::from(is_waiting).wrapping_sub(was_waiting.into()), Relaxed);
+        }
+    }
+
+    pub(crate) fn is_grpc(&self) -> bool {
+        self.protocol == "grpc"
+    }
+
+    /// Writes a line of JSON with the names that Traefik's access log has. The query is left out, because it may have secrets.
+    fn write_line(&self, line: &mut Vec<u8>, duration: Duration, request_bytes: u64) -> io::Result<()> {
+        let add_text = |line: &mut Vec<u8>, start: &str, text: &str| {
+            line.extend_from_slice(start.as_bytes());
+            serde_json::to_writer(line, text)
+        };
+        let started = humantime::format_rfc3339_millis(SystemTime::now() - duration);
+        write!(
+            line,
+            r#"{{"StartUTC":"{started}","ClientHost":"{}","RequestProtocol":"{:?}""#,
+            self.address, self.version
+        )?;
+        add_text(line, r#","entryPointName":"#, self.client().place.entrance.name())?;
+        add_text(
+            line,
+            r#","RequestMethod":"#,
+            self.method.as_str().get(..32).unwrap_or(self.method.as_str()),
+        )?;
+        add_text(
+            line,
+            r#","RequestHost":"#,
+            self.host.as_ref().and_then(|host| host.to_str().ok()).unwrap_or_default(),
+        )?;
+        let path = self.target.path();
+        let end = (0..=path.len().min(MAX_PATH_LENGTH)).rfind(|end| path.is_char_boundary(*end)).unwrap_or(0);
+        add_text(line, r#","RequestPath":"#, &path[..end])?;
+        let (status, size, nanos) = (self.status.as_u16(), self.response_bytes, duration.as_nanos());
+        write!(
+            line,
+            r#","RequestContentSize":{request_bytes},"DownstreamStatus":{status},"DownstreamContentSize":{size},"Duration":{nanos}"#
+        )?;
+        if let Some(route) = &self.route {
+            add_text(line, r#","Stack":"#, &route.stack)?;
+            add_text(line, r#","RouterName":"#, &route.name)?;
+        }
+        if let Some(server) = &self.server {
+            add_text(line, r#","ServiceAddr":"#, &server.address_text)?;
+        }
+        if let Some(problem) = &self.problem {
+            add_text(line, PROBLEM_FIELD, problem)?;
+        }
+        line.write_all(b"}\n")
+    }
+}
+
+impl Drop for Record {
+    fn drop(&mut self) {
+        self.set_waiting(false);
+        let (place, duration) = (&self.activity.0.place, self.started.elapsed());
+        let (seconds, request_bytes) =
+            (duration.as_secs_f64(), self.upload.as_ref().map_or(0, |upload| upload.bytes.load(Relaxed)));
+        // Clients must not be able to create any number of series.
+        let method =
+            METHODS.into_iter().find(|known| *known == self.method.as_str()).unwrap_or("EXTENSION_METHOD");
+        let kind = RequestKind {
+            code: self.status.as_u16(),
+            entrance: place.entrance,
+            method: method.into(),
+            protocol: self.protocol.into(),
+        };
+        let buckets = DURATION_BUCKETS.map(|limit| u64::from(seconds <= limit));
+        let counts =
+            RequestCounts { count: 1, seconds, buckets, request_bytes, response_bytes: self.response_bytes };
+        self.route.as_ref().map_or(&place.proxy.unrouted, |route| &route.counts).add(
+            place.worker.index,
+            kind,
+            &counts,
+        );
+        if self.access_log == AccessLog::All
+            || self.access_log == AccessLog::Problems && self.problem.is_some()
+        {
+            let mut log = place.worker.log.lock();
+            if log.len() < MAX_PENDING_BYTES {
+                // Writing to memory cannot fail.
+                let _ = self.write_line(&mut log, duration, request_bytes);
+            }
+        }
+    }
+}

@@ -1,0 +1,222 @@
+//! The way of one request: checks, route, middlewares, task, and back.
+
+mod headers;
+mod pages;
+mod path;
+
+pub(crate) use headers::{Origin, remove_hop_headers, remove_with_lookalikes};
+pub(crate) use pages::{Refusal, create_redirect, create_response};
+pub(crate) use path::replace_path;
+pub use path::{NormalPath, normalize_path};
+
+use std::{
+    convert::Infallible,
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
+
+use http::{HeaderValue, Method, Request, Response, StatusCode, Version, header, request::Parts};
+use hyper::{body::Incoming, upgrade::OnUpgrade};
+use hyper_util::rt::TokioIo;
+use wharf_routes::{control::Entrance, table::Options};
+
+use crate::{
+    actions::{self, Notes},
+    body::{RequestBody, ResponseBody},
+    connection::{Activity, Client},
+    record::Record,
+    routes::{Route, Routes, Subject},
+    upstream::{self, Delivery},
+};
+
+const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
+
+/// Request on its way to a task.
+pub(crate) struct Exchange<'a> {
+    pub(crate) head: Parts,
+    pub(crate) origin: Origin,
+    pub(crate) options: &'a Options,
+    /// Largest size of the body in bytes.
+    pub(crate) max_body: u64,
+    pub(crate) notes: Notes,
+    pub(crate) record: &'a mut Record,
+}
+
+/// Answers a request. Its connection counts as being in use from this call on.
+pub(crate) fn handle(
+    client: &Arc<Client>,
+    request: Request<Incoming>,
+) -> impl Future<Output = Result<Response<ResponseBody>, Infallible>> + use<> {
+    let routes = client.place.proxy.routes.read().clone();
+    let (head, body) = request.into_parts();
+    let mut record = Box::new(Record::begin(Activity::begin(client), &head, routes.options.access_log));
+    let body = RequestBody::new(body, &mut record);
+    async move {
+        let (is_http1, is_head) = (head.version < Version::HTTP_2, head.method == Method::HEAD);
+        let mut response = answer(&routes, head, body, &mut record)
+            .await
+            .unwrap_or_else(|refusal| refusal.into_response(&mut record));
+        record.status = response.status();
+        *response.version_mut() = Version::HTTP_11;
+        if let Some(tunnel) = response.body_mut().tunnel.take() {
+            tokio::spawn(copy_both_ways(*tunnel, record));
+            return Ok(response);
+        }
+        // With HTTP/2, hyper would send the body.
+        if is_head && !is_http1 {
+            *response.body_mut() = ResponseBody::from_text(String::new());
+        }
+        // The client's next request belongs to the process that has replaced this one, or cannot be told from the rest of a body.
+        if is_http1
+            && (record.client().place.proxy.is_retiring() || record.client().has_unread_body.load(Relaxed))
+        {
+            response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+        }
+        response.body_mut().record = Some(record);
+        Ok(response)
+    }
+}
+
+async fn answer(
+    routes: &Routes,
+    mut head: Parts,
+    body: RequestBody,
+    record: &mut Record,
+) -> Result<Response<ResponseBody>, Refusal> {
+    if head.method == Method::CONNECT {
+        return Err(Refusal::new(StatusCode::METHOD_NOT_ALLOWED, "the proxy opens no tunnels"));
+    }
+    let upgrade = headers::find_upgrade(&mut head);
+    let origin = headers::prepare(&mut head, record.client(), &routes.options)?;
+    (record.host, record.address) = (Some(origin.authority.clone()), origin.address);
+    // Rules may ask for these headers.
+    let upgrade = upgrade.map(|(protocol, pending)| {
+        head.headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
+        head.headers.insert(header::UPGRADE, protocol);
+        pending
+    });
+    let proxy = record.client().place.proxy;
+    if let Some(text) =
+        head.uri.path().strip_prefix(CHALLENGE_PATH).and_then(|token| proxy.certificates.find_answer(token))
+    {
+        return Ok(create_response(StatusCode::OK, "text/plain", text));
+    }
+    let Some(route) = find_route(routes, &mut head, &origin, record.client())? else {
+        return create_redirect(
+            &head,
+            &origin.format_url("https", routes.options.https_port, &head.uri),
+            true,
+        );
+    };
+    record.route = Some(route.clone());
+    let max_body = Some(routes.options.max_body).filter(|bytes| *bytes > 0).unwrap_or(u64::MAX);
+    let mut exchange =
+        Exchange { head, origin, options: &routes.options, max_body, notes: Notes::default(), record };
+    let early = if route.actions.is_empty() {
+        Ok(None)
+    } else {
+        Box::pin(actions::apply_to_request(&route.actions, &mut exchange)).await
+    };
+    let Exchange { head, origin, max_body, notes, record, .. } = exchange;
+    let result = match early.transpose() {
+        Some(result) => result,
+        None => forward(route, head, body.limit(max_body), upgrade, record).await,
+    };
+    let mut response = result.unwrap_or_else(|refusal| refusal.into_response(record));
+    actions::apply_to_response(&route.actions, notes, &origin, &mut response);
+    Ok(response)
+}
+
+/// Normalizes the path of a request, and returns its route. Returns `None` if it has one only with HTTPS.
+fn find_route<'a>(
+    routes: &'a Routes,
+    head: &mut Parts,
+    origin: &Origin,
+    client: &Client,
+) -> Result<Option<&'a Arc<Route>>, Refusal> {
+    let invalid = |cause| Refusal::new(StatusCode::BAD_REQUEST, cause);
+    let Some(NormalPath { encoded, strict, loose }) = normalize_path(head.uri.path()).map_err(invalid)?
+    else {
+        return find_route_of_path(routes, head, head.uri.path(), origin, client);
+    };
+    replace_path(head, &encoded)?;
+    let route = find_route_of_path(routes, head, &strict, origin, client)?;
+    if loose != strict
+        && find_route_of_path(routes, head, &loose, origin, client).ok().flatten().map(Arc::as_ptr)
+            != route.map(Arc::as_ptr)
+    {
+        return Err(invalid(
+            "the route depends on how a server reads %2F, a backslash or a semicolon in the path",
+        ));
+    }
+    Ok(route)
+}
+
+fn find_route_of_path<'a>(
+    routes: &'a Routes,
+    head: &Parts,
+    path: &str,
+    origin: &Origin,
+    client: &Client,
+) -> Result<Option<&'a Arc<Route>>, Refusal> {
+    let subject = Subject { head, host: &origin.host(), path, address: client.address };
+    // A load balancer may have ended TLS. Then the routes of both kinds can be meant.
+    let for_https = origin.is_https.then(|| routes.find(&subject, true)).flatten();
+    let is_plain = client.place.entrance == Entrance::Http;
+    match for_https.or_else(|| is_plain.then(|| routes.find(&subject, false)).flatten()) {
+        Some(route) => Ok(Some(route)),
+        None if !origin.is_https && routes.find(&subject, true).is_some() => Ok(None),
+        None => Err(Refusal::new(StatusCode::NOT_FOUND, "no route matches; see: wharf get routes")),
+    }
+}
+
+/// Passes a request to a task of its route.
+async fn forward(
+    route: &Route,
+    head: Parts,
+    body: Result<RequestBody, Refusal>,
+    upgrade: Option<OnUpgrade>,
+    record: &mut Record,
+) -> Result<Response<ResponseBody>, Refusal> {
+    let pool = route
+        .pool
+        .as_ref()
+        .map_err(|reason| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, reason.clone()))?;
+    let sticky = route.backend().and_then(|backend| backend.sticky.as_ref());
+    let preferred = sticky
+        .and_then(|cookie| u64::from_str_radix(headers::find_cookie(&head.headers, &cookie.name)?, 16).ok());
+    let delivery = Delivery {
+        pool,
+        preferred,
+        replaces_host: route.backend().is_some_and(|backend| backend.replaces_host),
+        uses_grpc: record.is_grpc(),
+    };
+    let mut response = upstream::send(&delivery, Request::from_parts(head, body?), record).await?;
+    if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+        let unasked = || {
+            Refusal::new(StatusCode::BAD_GATEWAY, "the task has switched the protocol without being asked")
+        };
+        let sides = (upgrade.ok_or_else(unasked)?, hyper::upgrade::on(&mut response));
+        response.body_mut().tunnel = Some(Box::new(sides));
+    } else {
+        remove_hop_headers(response.headers_mut());
+    }
+    if let Some((cookie, server)) =
+        sticky.zip(record.server.as_ref()).filter(|(_, server)| preferred != Some(server.id))
+        && let Ok(value) =
+            HeaderValue::try_from(format!("{}={:x}{}", cookie.name, server.id, cookie.attributes))
+    {
+        response.headers_mut().append(header::SET_COOKIE, value);
+    }
+    Ok(response)
+}
+
+/// Connects a client and a task that have switched to another protocol, such as WebSocket.
+async fn copy_both_ways((client, task): (OnUpgrade, OnUpgrade), mut record: Box<Record>) {
+    let (Ok(client), Ok(task)) = (client.await, task.await) else { return };
+    // An error is one of the usual ways for such a connection to end.
+    if let Ok((_, received)) =
+        tokio::io::copy_bidirectional(&mut TokioIo::new(client), &mut TokioIo::new(task)).await
+    {
+        record.response_bytes = received;
+    }
+}

@@ -1,0 +1,238 @@
+//! Checks the headers of a request, removes those that concern only one connection, and says where the request comes from.
+
+use std::{borrow::Cow, net::IpAddr};
+
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, Version, header, request::Parts};
+use hyper::upgrade::OnUpgrade;
+use wharf_routes::{control::Entrance, table::Options};
+
+use super::Refusal;
+use crate::connection::Client;
+
+const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
+const FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
+const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
+
+/// Where a request comes from, and what its client has asked for.
+pub(crate) struct Origin {
+    /// Host with its port, as the client wrote it.
+    pub(crate) authority: HeaderValue,
+    /// True if the client uses TLS, perhaps only up to a load balancer.
+    pub(crate) is_https: bool,
+    /// Addresses that trusted proxies have named, the client first.
+    pub(crate) forwarded_for: Vec<IpAddr>,
+    /// Address of the client: the last one that is no trusted proxy.
+    pub(crate) address: IpAddr,
+}
+
+impl Origin {
+    /// Returns the host as the client wrote it, and the port if there is one.
+    fn split_authority(&self) -> (&str, Option<&str>) {
+        let text = self.authority.to_str().unwrap_or_default();
+        text.rsplit_once(':')
+            .filter(|_| !text.ends_with(']'))
+            .map_or((text, None), |(host, port)| (host, Some(port)))
+    }
+
+    /// Returns the host in the form that rules have.
+    pub(crate) fn host(&self) -> Cow<'_, str> {
+        let host = self.split_authority().0.trim_start_matches('[').trim_end_matches([']', '.']);
+        if host.bytes().any(|byte| byte.is_ascii_uppercase()) {
+            host.to_ascii_lowercase().into()
+        } else {
+            host.into()
+        }
+    }
+
+    pub(crate) fn scheme(&self) -> &'static str {
+        if self.is_https { "https" } else { "http" }
+    }
+
+    pub(crate) fn port(&self) -> u16 {
+        self.split_authority().1.and_then(|port| port.parse().ok()).unwrap_or(if self.is_https {
+            443
+        } else {
+            80
+        })
+    }
+
+    /// Returns the URL of a request at another scheme and port. Port 0 stands for the usual one.
+    pub(crate) fn format_url(&self, scheme: &str, port: u16, target: &Uri) -> String {
+        let (host, path) =
+            (self.split_authority().0, target.path_and_query().map_or("/", |path| path.as_str()));
+        match (scheme, port) {
+            (_, 0) | ("http", 80) | ("https", 443) => format!("{scheme}://{host}{path}"),
+            _ => format!("{scheme}://{host}:{port}{path}"),
+        }
+    }
+}
+
+/// Returns the protocol to which the client wants to switch. That is never HTTP/2, whose requests would pass no route.
+pub(super) fn find_upgrade(head: &mut Parts) -> Option<(HeaderValue, OnUpgrade)> {
+    let pending = head.extensions.remove::<OnUpgrade>()?;
+    let protocol = head.headers.get(header::UPGRADE)?;
+    let is_http = list_items(&head.headers, &header::UPGRADE)
+        .map(str::to_ascii_lowercase)
+        .any(|name| name.starts_with("h2") || name.starts_with("http/"));
+    let is_requested =
+        list_items(&head.headers, &header::CONNECTION).any(|option| option.eq_ignore_ascii_case("upgrade"));
+    (is_requested && !is_http && protocol.to_str().is_ok()).then(|| (protocol.clone(), pending))
+}
+
+/// Makes a request ready for a task: its target is a path, and its headers name its host and its client.
+pub(super) fn prepare(head: &mut Parts, client: &Client, options: &Options) -> Result<Origin, Refusal> {
+    let invalid = |cause| Refusal::new(StatusCode::BAD_REQUEST, cause);
+    let authority =
+        find_authority(head).ok_or_else(|| invalid("the request does not name exactly one valid host"))?;
+    let mut encodings = head.headers.get_all(header::TRANSFER_ENCODING).iter();
+    if encodings
+        .next()
+        .is_some_and(|first| !first.as_bytes().eq_ignore_ascii_case(b"chunked") || encodings.next().is_some())
+    {
+        return Err(invalid("the request has another transfer encoding than chunked"));
+    }
+    if head.uri.authority().is_some() {
+        head.uri = head.uri.path_and_query().cloned().map_or_else(Uri::default, Uri::from);
+    }
+    let (headers, is_trusted) = (&mut head.headers, |address: &IpAddr| {
+        options.trusted_proxies.iter().any(|range| range.contains(address))
+    });
+    remove_hop_headers(headers);
+    if head.version == Version::HTTP_2 {
+        join_values(headers, header::COOKIE, b"; ");
+    }
+    let is_from_proxy = is_trusted(&client.address);
+    remove_where(headers, |name| {
+        // Programs that get headers as variables take `Proxy` for their own proxy, and cannot tell `_` from `-`.
+        name == "proxy" || describes_origin(name) && (!is_from_proxy || name.contains('_'))
+    });
+    headers.try_reserve(6).map_err(|_| invalid("the request has too many headers"))?;
+    let mut origin = Origin {
+        authority,
+        is_https: client.place.entrance == Entrance::Https,
+        forwarded_for: Vec::new(),
+        address: client.address,
+    };
+    headers.append(FORWARDED_FOR, client.address_text.clone());
+    let mut address_text = client.address_text.clone();
+    if is_from_proxy {
+        // What comes before an invalid entry is the client's own text.
+        let entries: Vec<&str> = list_items(headers, &FORWARDED_FOR).collect();
+        origin.forwarded_for = entries.iter().rev().skip(1).map_while(|entry| entry.parse().ok()).collect();
+        origin.address = *origin
+            .forwarded_for
+            .iter()
+            .find(|address| !is_trusted(address))
+            .or(origin.forwarded_for.last())
+            .unwrap_or(&client.address);
+        origin.forwarded_for.reverse();
+        origin.is_https |=
+            headers.get(FORWARDED_PROTO).is_some_and(|scheme| scheme == "https" || scheme == "wss");
+        address_text = HeaderValue::try_from(origin.address.to_string()).unwrap_or(address_text);
+        join_values(headers, FORWARDED_FOR, b", ");
+    }
+    let port = match origin.port() {
+        80 => HeaderValue::from_static("80"),
+        443 => HeaderValue::from_static("443"),
+        other => other.into(),
+    };
+    headers.insert(header::HOST, origin.authority.clone());
+    headers.insert(REAL_IP, address_text);
+    headers.insert(FORWARDED_PROTO, HeaderValue::from_static(origin.scheme()));
+    headers.entry(FORWARDED_HOST).or_insert_with(|| origin.authority.clone());
+    headers.entry(FORWARDED_PORT).or_insert(port);
+    Ok(origin)
+}
+
+/// Returns the host of a request with its port. A task must not be able to read another host from it than the rules do.
+fn find_authority(head: &Parts) -> Option<HeaderValue> {
+    let mut hosts = head.headers.get_all(header::HOST).iter();
+    let authority = match (head.uri.authority(), hosts.next(), hosts.next()) {
+        (Some(authority), _, None) => HeaderValue::try_from(authority.as_str()).ok()?,
+        (None, Some(host), None) => host.clone(),
+        // Health checks of load balancers often name none.
+        (None, None, _) if head.version == Version::HTTP_10 => return Some(HeaderValue::from_static("")),
+        _ => return None,
+    };
+    let text = authority.to_str().ok()?;
+    let (host, port) = text.rsplit_once(':').filter(|_| !text.ends_with(']')).unwrap_or((text, ""));
+    let is_host = match host.strip_prefix('[') {
+        Some(address) => address.strip_suffix(']')?.parse::<std::net::Ipv6Addr>().is_ok(),
+        None => {
+            !host.is_empty()
+                && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
+        }
+    };
+    (is_host && text.len() <= 260 && port.bytes().all(|byte| byte.is_ascii_digit())).then_some(authority)
+}
+
+fn describes_origin(name: &str) -> bool {
+    name == "forwarded"
+        || name.starts_with('x')
+            && ["x-forwarded-", "x-real-ip", "x-replaced-path"].iter().any(|start| begins_alike(name, start))
+}
+
+/// Returns whether a name begins with a text, if `_` and `-` count as equal.
+fn begins_alike(name: &str, start: &str) -> bool {
+    let unify = |byte| if byte == b'_' { b'-' } else { byte };
+    name.len() >= start.len()
+        && name.bytes().zip(start.bytes()).all(|(one, other)| unify(one) == unify(other))
+}
+
+/// Removes a header, and those that a task may take for it.
+pub(crate) fn remove_with_lookalikes(headers: &mut HeaderMap, name: &str) {
+    remove_where(headers, |other| other.len() == name.len() && begins_alike(other, name));
+}
+
+fn remove_where(headers: &mut HeaderMap, is_unwanted: impl Fn(&str) -> bool) {
+    let unwanted: Vec<HeaderName> =
+        headers.keys().filter(|name| is_unwanted(name.as_str())).cloned().collect();
+    unwanted.into_iter().for_each(|name| drop(headers.remove(name)));
+}
+
+/// Removes the headers that concern only one connection (RFC 9110, 7.6.1).
+pub(crate) fn remove_hop_headers(headers: &mut HeaderMap) {
+    let options =
+        list_items(headers, &header::CONNECTION).filter(|name| !name.eq_ignore_ascii_case("keep-alive"));
+    let mut named: Vec<String> = options.map(str::to_ascii_lowercase).collect();
+    named.sort_unstable();
+    // With both, the length is not that of the body.
+    let is_chunked = headers.contains_key(header::TRANSFER_ENCODING);
+    remove_where(headers, |name| {
+        matches!(
+            name,
+            "connection"
+                | "proxy-connection"
+                | "keep-alive"
+                | "te"
+                | "transfer-encoding"
+                | "upgrade"
+                | "proxy-authorization"
+        ) || is_chunked && name == "content-length"
+            || named.binary_search_by(|other| other.as_str().cmp(name)).is_ok()
+    });
+}
+
+fn list_items<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'a str> + use<'a> {
+    // A value that is no text counts as one invalid item.
+    headers.get_all(name).iter().flat_map(|value| value.to_str().unwrap_or("?").split(',')).map(str::trim)
+}
+
+fn join_values(headers: &mut HeaderMap, name: HeaderName, separator: &[u8]) {
+    let values: Vec<&[u8]> = headers.get_all(&name).iter().map(HeaderValue::as_bytes).collect();
+    if values.len() > 1
+        && let Ok(joined) = HeaderValue::try_from(values.join(separator))
+    {
+        headers.insert(name, joined);
+    }
+}
+
+pub(super) fn find_cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+    let cookies =
+        headers.get_all(header::COOKIE).iter().flat_map(|value| value.as_bytes().split(|byte| *byte == b';'));
+    cookies
+        .filter_map(|cookie| std::str::from_utf8(cookie).ok())
+        .find_map(|cookie| cookie.trim().strip_prefix(name)?.strip_prefix('='))
+}

@@ -1,0 +1,77 @@
+//! Responses of the proxy itself. Visitors learn what kind of problem there is; its cause is only in the log.
+
+use std::borrow::Cow;
+
+use http::{HeaderValue, Method, Response, StatusCode, header, request::Parts};
+
+use crate::{body::ResponseBody, record::Record};
+
+/// Reason why a request does not reach a task, or gets no answer from it.
+#[derive(Debug)]
+pub(crate) struct Refusal {
+    status: StatusCode,
+    cause: Cow<'static, str>,
+}
+
+impl Refusal {
+    pub(crate) fn new(status: StatusCode, cause: impl Into<Cow<'static, str>>) -> Self {
+        Refusal { status, cause: cause.into() }
+    }
+
+    /// Returns the page for the visitor, and leaves the cause in the record.
+    pub(crate) fn into_response(self, record: &mut Record) -> Response<ResponseBody> {
+        let (code, title) = (self.status.as_u16(), self.status.canonical_reason().unwrap_or_default());
+        let text = match code {
+            401 => "This page needs a user name and a password.",
+            403 => "This page is not open to your address.",
+            404 => "No site is set up for this address.",
+            413 => "The upload is larger than this site allows.",
+            429 => "You have sent too many requests. Please wait a moment.",
+            502 | 504 => "The application behind this site does not answer. Please try again in a moment.",
+            503 => "This site is not available at the moment. Please try again later.",
+            _ => "The server cannot use this request.",
+        };
+        let page = format!(
+            "<!doctype html>\n<html lang=\"en\"><meta charset=\"utf-8\"><meta name=\"viewport\" content=\"width=device-width\">\
+             <meta name=\"color-scheme\" content=\"light dark\"><title>{code} {title}</title>\n\
+             <body style=\"font:1.1rem/1.5 system-ui,sans-serif;max-width:34rem;margin:15vh auto;padding:0 1rem\">\n\
+             <h1>{code} {title}</h1>\n<p>{text}</p>\n\
+             <p><small>If you run this site: <code>wharf proxy logs --problems</code> shows the cause.</small></p>\n"
+        );
+        record.problem = Some(self.cause);
+        let mut response = create_response(self.status, "text/html; charset=utf-8", page);
+        response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        response
+    }
+}
+
+pub(crate) fn create_response(
+    status: StatusCode,
+    content_type: &'static str,
+    text: String,
+) -> Response<ResponseBody> {
+    let mut response = Response::new(ResponseBody::from_text(text));
+    *response.status_mut() = status;
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
+    response
+}
+
+/// Returns a redirect that keeps the method of the request.
+pub(crate) fn create_redirect(
+    head: &Parts,
+    url: &str,
+    is_permanent: bool,
+) -> Result<Response<ResponseBody>, Refusal> {
+    let status = match (head.method == Method::GET, is_permanent) {
+        (true, true) => StatusCode::MOVED_PERMANENTLY,
+        (true, false) => StatusCode::FOUND,
+        (false, true) => StatusCode::PERMANENT_REDIRECT,
+        (false, false) => StatusCode::TEMPORARY_REDIRECT,
+    };
+    let location = HeaderValue::try_from(url)
+        .map_err(|_| Refusal::new(StatusCode::BAD_REQUEST, "the URL of the redirect is invalid"))?;
+    let mut response =
+        create_response(status, "text/plain", status.canonical_reason().unwrap_or_default().to_owned());
+    response.headers_mut().insert(header::LOCATION, location);
+    Ok(response)
+}

@@ -1,0 +1,146 @@
+//! The table of routes, prepared for requests.
+
+mod matching;
+
+pub(crate) use matching::Subject;
+
+use std::{collections::HashMap, sync::Arc};
+
+use regex::{Regex, RegexBuilder};
+use wharf_routes::{
+    rule::Rule,
+    table::{self, Options, Table, Target},
+};
+
+use crate::{
+    actions::Action,
+    record::RouteCounts,
+    upstream::{Pool, Pools},
+};
+
+/// Largest size of a compiled regular expression in bytes.
+const MAX_REGEX_BYTES: usize = 1 << 20;
+
+/// All routes.
+#[derive(Default)]
+pub(crate) struct Routes {
+    pub(crate) options: Options,
+    /// In the order in which they are tried.
+    all: Vec<Arc<Route>>,
+    /// Positions of the routes that are limited to some hosts, by each of these.
+    by_host: HashMap<String, Vec<usize>>,
+    /// Positions of the other routes.
+    for_any_host: Vec<usize>,
+}
+
+/// Route with its state.
+pub(crate) struct Route {
+    declared: table::Route,
+    rule: Rule<Regex>,
+    pub(crate) actions: Vec<Action>,
+    /// Its tasks, or why it has none.
+    pub(crate) pool: Result<Arc<Pool>, String>,
+    pub(crate) counts: RouteCounts,
+}
+
+impl std::ops::Deref for Route {
+    type Target = table::Route;
+
+    fn deref(&self) -> &table::Route {
+        &self.declared
+    }
+}
+
+pub(crate) fn compile_regex(text: &str) -> Result<Regex, String> {
+    RegexBuilder::new(text).size_limit(MAX_REGEX_BYTES).build().map_err(|error| error.to_string())
+}
+
+impl Route {
+    fn compile(declared: table::Route, pools: &mut Pools, problems: &mut Vec<String>) -> Route {
+        let mut pool = match &declared.target {
+            Target::Tasks(backend) => Ok(pools.open(&backend.pool)),
+            Target::Nobody => Err("the route has no service, and no middleware has answered".to_owned()),
+            Target::Broken(reason) => Err(reason.clone()),
+        };
+        let mut report = |cause: String| {
+            problems.push(format!("route {} of stack {}: {cause}", declared.name, declared.stack));
+            pool = Err(cause);
+        };
+        let actions = declared
+            .steps
+            .iter()
+            .map(|step| Action::compile(step, pools))
+            .collect::<Result<_, _>>()
+            .map_err(&mut report)
+            .unwrap_or_default();
+        let rule = declared
+            .rule
+            .convert_regexes(&|text: &String| compile_regex(text))
+            .map_err(report)
+            .unwrap_or_else(|()| {
+                // Its requests must not go to a route without its protection, so it keeps all that may be its own.
+                let limit_to = |hosts: Vec<&str>| {
+                    Rule::Any(hosts.into_iter().map(|host| Rule::Host(host.to_owned())).collect())
+                };
+                declared.rule.find_host_limit().map_or(Rule::All(Vec::new()), limit_to)
+            });
+        Route { declared, rule, actions, pool, counts: RouteCounts::new(pools.threads()) }
+    }
+
+    pub(crate) fn backend(&self) -> Option<&table::Backend> {
+        if let Target::Tasks(backend) = &self.target { Some(backend) } else { None }
+    }
+
+    pub(crate) fn backend_name(&self) -> &str {
+        self.backend().map_or("", |backend| &backend.name)
+    }
+}
+
+impl Routes {
+    /// Prepares a table. Routes that have not changed keep their state. Also returns the problems of new routes.
+    pub(crate) fn compile(table: Table, previous: &Routes, pools: &mut Pools) -> (Routes, Vec<String>) {
+        let mut known: HashMap<(&str, &str), &Arc<Route>> =
+            previous.all.iter().map(|route| ((&*route.stack, &*route.name), route)).collect();
+        let (mut routes, mut problems) = (Routes { options: table.options, ..Routes::default() }, Vec::new());
+        let unchanged: Vec<_> = table
+            .routes
+            .iter()
+            .map(|new| known.remove(&(&*new.stack, &*new.name)).filter(|old| old.declared == *new).cloned())
+            .collect();
+        for (position, (declared, unchanged)) in table.routes.into_iter().zip(unchanged).enumerate() {
+            match declared
+                .rule
+                .find_host_limit()
+                .filter(|hosts| !hosts.iter().any(|host| host.starts_with('*')))
+            {
+                Some(hosts) => hosts
+                    .into_iter()
+                    .for_each(|host| routes.by_host.entry(host.to_owned()).or_default().push(position)),
+                None => routes.for_any_host.push(position),
+            }
+            routes
+                .all
+                .push(unchanged.unwrap_or_else(|| Arc::new(Route::compile(declared, pools, &mut problems))));
+        }
+        (routes, problems)
+    }
+
+    pub(crate) fn list(&self) -> impl Iterator<Item = &Arc<Route>> {
+        self.all.iter()
+    }
+
+    /// Returns the first matching route among those for HTTPS, or among those for HTTP.
+    pub(crate) fn find(&self, subject: &Subject<'_>, is_https: bool) -> Option<&Arc<Route>> {
+        let matches = |position: &&usize| {
+            let route = &self.all[**position];
+            (if is_https { route.serves_https } else { route.serves_http }) && subject.matches(&route.rule)
+        };
+        let of_host = self.by_host.get(subject.host).and_then(|positions| positions.iter().find(matches));
+        let earlier = self
+            .for_any_host
+            .iter()
+            .take_while(|position| of_host.is_none_or(|found| *position < found))
+            .find(matches);
+        earlier.or(of_host).map(|position| &self.all[*position])
+    }
+}

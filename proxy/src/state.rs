@@ -1,0 +1,86 @@
+//! What all threads of the proxy share.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, AtomicU64, Ordering},
+};
+
+use parking_lot::{Mutex, RwLock};
+use tokio::runtime::{Builder, Handle};
+use tokio_rustls::TlsAcceptor;
+use wharf_routes::control::Entrance;
+
+use crate::{
+    certificates::{Certificates, create_acceptor},
+    record::RouteCounts,
+    routes::Routes,
+    upstream::Pools,
+};
+
+/// Largest number of passwords that a thread checks at the same time.
+const BLOCKING_THREADS: usize = 1;
+
+/// State of the process.
+pub(crate) struct Proxy {
+    pub(crate) routes: RwLock<Arc<Routes>>,
+    pub(crate) pools: Mutex<Pools>,
+    pub(crate) certificates: Arc<Certificates>,
+    pub(crate) acceptor: TlsAcceptor,
+    /// Counts for the requests without a route.
+    pub(crate) unrouted: RouteCounts,
+    pub(crate) workers: Vec<Worker>,
+    /// True once another process accepts the new connections.
+    pub(crate) is_retiring: AtomicBool,
+}
+
+/// Thread for connections. A request stays on one thread from its client to its task, which saves waking others.
+pub(crate) struct Worker {
+    pub(crate) index: usize,
+    pub(crate) runtime: Handle,
+    /// Open connections without and with TLS.
+    connections: [AtomicU64; 2],
+    /// Lines of the access log that are not written yet.
+    pub(crate) log: Mutex<Vec<u8>>,
+}
+
+impl Proxy {
+    /// Starts the threads. They and the state last as long as the process.
+    pub(crate) fn start(threads: usize) -> anyhow::Result<&'static Proxy> {
+        let start_worker = |index| {
+            let runtime =
+                Builder::new_current_thread().max_blocking_threads(BLOCKING_THREADS).enable_all().build()?;
+            let worker = Worker {
+                index,
+                runtime: runtime.handle().clone(),
+                connections: Default::default(),
+                log: Mutex::default(),
+            };
+            std::thread::Builder::new().spawn(move || runtime.block_on(std::future::pending::<()>()))?;
+            anyhow::Ok(worker)
+        };
+        let certificates = Arc::new(Certificates::default());
+        Ok(Box::leak(Box::new(Proxy {
+            routes: RwLock::default(),
+            pools: Mutex::new(Pools::new(threads)),
+            acceptor: create_acceptor(certificates.clone())?,
+            certificates,
+            unrouted: RouteCounts::new(threads),
+            workers: (0..threads).map(start_worker).collect::<Result<_, _>>()?,
+            is_retiring: AtomicBool::new(false),
+        })))
+    }
+
+    pub(crate) fn is_retiring(&self) -> bool {
+        self.is_retiring.load(Ordering::Relaxed)
+    }
+}
+
+impl Worker {
+    pub(crate) fn connections(&self, entrance: Entrance) -> &AtomicU64 {
+        &self.connections[usize::from(entrance == Entrance::Https)]
+    }
+
+    pub(crate) fn count_connections(&self) -> u64 {
+        self.connections.iter().map(|count| count.load(Ordering::Relaxed)).sum()
+    }
+}

@@ -1,0 +1,149 @@
+//! Sends a request to a task. It tries other tasks as long as none can have acted on the request.
+
+mod connect;
+mod early_answers;
+mod http1;
+mod http2;
+mod pool;
+
+pub(crate) use http1::Http1Body;
+pub(crate) use pool::{Pool, Pools, Server};
+
+use std::time::{Duration, Instant};
+
+use http::{HeaderValue, Request, Response, StatusCode, header};
+use http_body::Body;
+use wharf_routes::table::Scheme;
+
+use crate::{
+    body::{RequestBody, ResponseBody},
+    record::Record,
+    request::Refusal,
+};
+
+/// Interval at which a request that waits for a task looks for one.
+const WAIT_INTERVAL: Duration = Duration::from_millis(25);
+/// Longest time for which a request looks for a task.
+const MAX_WAIT: Duration = Duration::from_secs(30);
+
+/// Where a request should go.
+pub(crate) struct Delivery<'a> {
+    pub(crate) pool: &'a Pool,
+    /// Id of the task that the client has had before.
+    pub(crate) preferred: Option<u64>,
+    /// True if the task gets its own address as the host.
+    pub(crate) replaces_host: bool,
+    /// True for a call of gRPC, which needs HTTP/2.
+    pub(crate) uses_grpc: bool,
+}
+
+/// Why an attempt has failed.
+enum Failure {
+    /// There is no connection to the task.
+    Unreachable(Box<Request<RequestBody>>, std::io::Error),
+    /// The task closed a connection before it got the request.
+    Unsent(Box<Request<RequestBody>>),
+    /// The task may have got the request.
+    Unanswered { error: hyper::Error, was_reused: bool },
+}
+
+pub(crate) async fn send(
+    delivery: &Delivery<'_>,
+    mut request: Request<RequestBody>,
+    record: &mut Record,
+) -> Result<Response<ResponseBody>, Refusal> {
+    let thread = record.client().place.worker.index;
+    let (mut failures, mut may_reuse, mut waiting_since) = (0, true, None);
+    let mut refusal = None;
+    loop {
+        let Some(server) = delivery.pool.choose(delivery.preferred, failures) else {
+            // During an update, the next task is worth waiting for.
+            if !delivery.pool.is_changing()
+                || waiting_since.get_or_insert_with(Instant::now).elapsed() > MAX_WAIT
+            {
+                return Err(refusal.unwrap_or_else(|| {
+                    Refusal::new(StatusCode::SERVICE_UNAVAILABLE, "no task is healthy; see: wharf get tasks")
+                }));
+            }
+            Box::pin(tokio::time::sleep(WAIT_INTERVAL)).await;
+            failures = 0;
+            continue;
+        };
+        if delivery.replaces_host
+            && let Ok(host) = HeaderValue::try_from(&server.address_text)
+        {
+            request.headers_mut().insert(header::HOST, host);
+        }
+        // A task may close an idle connection just when the request is on its way.
+        let copy = (may_reuse && request.method().is_idempotent() && request.body().is_end_stream())
+            .then(|| copy_head(&request));
+        record.server = Some(server.clone());
+        let uses_http2 = (delivery.uses_grpc || server.scheme == Scheme::H2c)
+            && !request.headers().contains_key(header::UPGRADE);
+        let result = match uses_http2 {
+            true => Box::pin(http2::send(&server, thread, may_reuse, request)).await,
+            false => http1::send(&server, thread, may_reuse, request).await,
+        };
+        request = match (result, copy) {
+            (Ok(response), _) => return Ok(response),
+            (Err(Failure::Unreachable(request, error)), _) => {
+                server.mark_failed();
+                let is_timeout = error.kind() == std::io::ErrorKind::TimedOut;
+                let status = if is_timeout { StatusCode::GATEWAY_TIMEOUT } else { StatusCode::BAD_GATEWAY };
+                let cause = format!(
+                    "cannot connect to the task at {}: {error}; check that it listens at this port on all addresses",
+                    server.address_text
+                );
+                (refusal, failures) = (Some(Refusal::new(status, cause)), failures + 1);
+                *request
+            }
+            (Err(Failure::Unsent(request)), _) => {
+                failures += usize::from(!std::mem::take(&mut may_reuse));
+                refusal = Some(Refusal::new(
+                    StatusCode::BAD_GATEWAY,
+                    "the task closes connections before the request",
+                ));
+                *request
+            }
+            (Err(Failure::Unanswered { was_reused, .. }), Some(copy))
+                if was_reused || server.is_removed() =>
+            {
+                may_reuse = false;
+                copy
+            }
+            (Err(Failure::Unanswered { error, .. }), _) => {
+                let cause = std::error::Error::source(&error)
+                    .map_or_else(|| error.to_string(), |source| format!("{error}: {source}"));
+                let of_task = || {
+                    Refusal::new(
+                        StatusCode::BAD_GATEWAY,
+                        format!("the task at {} has not answered: {cause}", server.address_text),
+                    )
+                };
+                return Err(record
+                    .upload
+                    .as_ref()
+                    .and_then(|upload| upload.find_refusal())
+                    .unwrap_or_else(of_task));
+            }
+        };
+    }
+}
+
+fn copy_head(request: &Request<RequestBody>) -> Request<RequestBody> {
+    let mut copy = Request::new(RequestBody::default());
+    (*copy.method_mut(), *copy.uri_mut(), *copy.headers_mut()) =
+        (request.method().clone(), request.uri().clone(), request.headers().clone());
+    copy
+}
+
+/// Converts the error of sending a request.
+fn classify_error(
+    mut error: hyper::client::conn::TrySendError<Request<RequestBody>>,
+    was_reused: bool,
+) -> Failure {
+    match error.take_message() {
+        Some(request) => Failure::Unsent(Box::new(request)),
+        None => Failure::Unanswered { error: error.into_error(), was_reused },
+    }
+}

@@ -1,0 +1,94 @@
+//! Opens connections to tasks.
+
+use std::{
+    io,
+    net::IpAddr,
+    sync::{Arc, LazyLock},
+    time::Duration,
+};
+
+use nix::sys::socket::{setsockopt, sockopt::IpBindAddressNoPort};
+use rustls::{
+    ClientConfig, DigitallySignedStruct, Error, SignatureScheme,
+    client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+    crypto::ring::default_provider,
+};
+use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+use tokio::{net::TcpSocket, time::timeout};
+use tokio_rustls::TlsConnector;
+use wharf_routes::table::Scheme;
+
+use super::Server;
+use crate::connection::{Transport, set_tcp_options};
+
+/// Time for a connection. The kernel repeats a lost packet after a second.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(2500);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+
+static TLS: LazyLock<Result<TlsConnector, Error>> = LazyLock::new(|| {
+    let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()))
+        .with_safe_default_protocol_versions()?;
+    Ok(Arc::new(
+        builder.dangerous().with_custom_certificate_verifier(Arc::new(AnyCertificate)).with_no_client_auth(),
+    )
+    .into())
+});
+
+/// Connects to a task. With TLS, asks for `protocol`.
+pub(super) async fn connect(server: &Server, protocol: &[u8]) -> io::Result<Transport> {
+    let socket = TcpSocket::new_v4()?;
+    set_tcp_options(&socket)?;
+    // By this address, the node of the task knows that it has to wait for the request before it stops the task.
+    if let Some(source) = server.source {
+        setsockopt(&socket, IpBindAddressNoPort, &true)?;
+        socket.bind((source, 0).into())?;
+    }
+    let stream = timeout(CONNECT_TIMEOUT, socket.connect(server.address.into())).await??;
+    if server.scheme != Scheme::Https {
+        return Ok(Transport::Plain(stream));
+    }
+    let connector = TLS.as_ref().map_err(|error| io::Error::other(error.clone()))?;
+    let handshake = connector
+        .with_alpn(vec![protocol.to_vec()])
+        .connect(IpAddr::from(*server.address.ip()).into(), stream);
+    Ok(Transport::Tls(Box::new(timeout(HANDSHAKE_TIMEOUT, handshake).await??.into())))
+}
+
+/// Accepts the certificate that an image has made for itself. The address of a task identifies it, and no authority knows that.
+#[derive(Debug)]
+struct AnyCertificate;
+
+impl ServerCertVerifier for AnyCertificate {
+    fn verify_server_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        default_provider().signature_verification_algorithms.supported_schemes()
+    }
+}

@@ -1,0 +1,63 @@
+//! Keeps the response of a task that closes its connection during an upload, for example because the upload is too large.
+
+use std::{
+    io::{self, ErrorKind, IoSlice},
+    pin::Pin,
+    task::{Context, Poll},
+};
+
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+use crate::connection::Transport;
+
+/// Connection whose writes succeed after the task has closed it. hyper would give up without reading what has arrived.
+pub(super) struct EarlyAnswers(pub(super) Transport);
+
+fn ignore_closed<T>(polled: Poll<io::Result<T>>, pretended: impl FnOnce() -> T) -> Poll<io::Result<T>> {
+    match polled {
+        Poll::Ready(Err(error))
+            if matches!(error.kind(), ErrorKind::BrokenPipe | ErrorKind::ConnectionReset) =>
+        {
+            Poll::Ready(Ok(pretended()))
+        }
+        other => other,
+    }
+}
+
+impl AsyncRead for EarlyAnswers {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_read(cx, buffer)
+    }
+}
+
+impl AsyncWrite for EarlyAnswers {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        ignore_closed(Pin::new(&mut self.0).poll_write(cx, bytes), || bytes.len())
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        parts: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        ignore_closed(Pin::new(&mut self.0).poll_write_vectored(cx, parts), || {
+            parts.iter().map(|part| part.len()).sum()
+        })
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ignore_closed(Pin::new(&mut self.0).poll_flush(cx), || ())
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_shutdown(cx)
+    }
+}

@@ -1,0 +1,195 @@
+//! The tasks of each route, and the open connections to them.
+
+use std::{
+    collections::HashMap,
+    hash::{DefaultHasher, Hash, Hasher},
+    net::{Ipv4Addr, SocketAddrV4},
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
+    },
+    time::{Duration, Instant},
+};
+
+use parking_lot::{Mutex, RwLock};
+use wharf_routes::{
+    control::Servers,
+    table::{self, Scheme},
+};
+
+use super::{http1::Http1Connection, http2::Http2Connection};
+
+/// Time for which requests wait after the last task has left: until it has stopped, and its successor is healthy.
+const REPLACEMENT_TIME: Duration = Duration::from_secs(30);
+/// Time for which requests wait for a new task to listen. Without a health check, it counts as healthy from its start.
+const START_TIME: Duration = Duration::from_secs(10);
+/// Time for which other tasks are preferred after a connection has failed.
+const FAILURE_TIME: Duration = Duration::from_secs(1);
+/// Time after which an unused connection is closed. Many servers close theirs after 5 s, which could hit a request.
+const IDLE_TIME: Duration = Duration::from_secs(3);
+
+/// Task that gets requests.
+pub(crate) struct Server {
+    /// Value of the cookie that keeps a client with it. It is the same on all nodes.
+    pub(crate) id: u64,
+    pub(super) address: SocketAddrV4,
+    pub(crate) address_text: String,
+    pub(super) source: Option<Ipv4Addr>,
+    pub(super) scheme: Scheme,
+    is_removed: AtomicBool,
+    failed: Mutex<Option<Instant>>,
+    /// For each thread.
+    connections: Box<[Mutex<Connections>]>,
+}
+
+/// Connections of one thread to one task.
+#[derive(Default)]
+pub(super) struct Connections {
+    /// Unused ones, each with the end of its last use. The latest is last.
+    pub(super) http1: Vec<(Http1Connection, Instant)>,
+    pub(super) http2: Vec<Http2Connection>,
+}
+
+impl Server {
+    pub(super) fn is_removed(&self) -> bool {
+        self.is_removed.load(Relaxed)
+    }
+
+    pub(super) fn mark_failed(&self) {
+        *self.failed.lock() = Some(Instant::now());
+    }
+
+    fn has_failed(&self) -> bool {
+        self.failed.lock().is_some_and(|time| time.elapsed() < FAILURE_TIME)
+    }
+
+    /// Gives access to the connections of a thread. A task that has left keeps none, because it stops when they have ended.
+    pub(super) fn use_connections<T>(
+        &self,
+        thread: usize,
+        action: impl FnOnce(&mut Connections) -> T,
+    ) -> Option<T> {
+        let mut connections = self.connections[thread].lock();
+        (!self.is_removed()).then(|| action(&mut connections))
+    }
+
+    fn remove(&self) {
+        self.is_removed.store(true, Relaxed);
+        self.connections.iter().for_each(|connections| *connections.lock() = Connections::default());
+    }
+}
+
+/// Tasks between which requests are distributed.
+#[derive(Default)]
+pub(crate) struct Pool {
+    servers: RwLock<Vec<Arc<Server>>>,
+    next: AtomicUsize,
+    /// End of the time in which requests wait for a task.
+    changing_until: Mutex<Option<Instant>>,
+}
+
+impl Pool {
+    /// Returns the task for the next attempt of a request, or `None` if as many attempts have failed as there are tasks.
+    pub(super) fn choose(&self, preferred: Option<u64>, failures: usize) -> Option<Arc<Server>> {
+        let servers = self.servers.read();
+        if failures >= servers.len() {
+            return None;
+        }
+        let preferred =
+            preferred.filter(|_| failures == 0).and_then(|id| servers.iter().find(|server| server.id == id));
+        let (before, after) = servers.split_at(self.next.fetch_add(1, Relaxed) % servers.len());
+        preferred
+            .into_iter()
+            .chain(after)
+            .chain(before)
+            .find(|server| !server.has_failed())
+            .or(after.first())
+            .cloned()
+    }
+
+    pub(super) fn is_changing(&self) -> bool {
+        self.changing_until.lock().is_some_and(|end| Instant::now() < end)
+    }
+
+    fn update(&self, key: &table::Pool, all: &Servers, threads: usize) {
+        let mut known: HashMap<_, _> = self
+            .servers
+            .read()
+            .iter()
+            .map(|server| ((server.address, server.source), server.clone()))
+            .collect();
+        let (mut servers, mut has_new) = (Vec::new(), false);
+        for task in key.services.iter().filter_map(|service| all.get(service)).flatten() {
+            let address = SocketAddrV4::new(task.address, key.port.choose(task.exposed_port));
+            servers.push(known.remove(&(address, task.source)).unwrap_or_else(|| {
+                has_new = true;
+                let mut id = DefaultHasher::new();
+                (&key.services, address).hash(&mut id);
+                Arc::new(Server {
+                    id: id.finish(),
+                    address,
+                    address_text: address.to_string(),
+                    source: task.source,
+                    scheme: key.scheme,
+                    is_removed: AtomicBool::new(false),
+                    failed: Mutex::default(),
+                    connections: (0..threads).map(|_| Mutex::default()).collect(),
+                })
+            }));
+        }
+        if has_new || !known.is_empty() {
+            *self.changing_until.lock() =
+                Some(Instant::now() + if servers.is_empty() { REPLACEMENT_TIME } else { START_TIME });
+        }
+        *self.servers.write() = servers;
+        known.values().for_each(|server| server.remove());
+    }
+}
+
+/// All pools that routes or running requests use.
+pub(crate) struct Pools {
+    threads: usize,
+    servers: Servers,
+    pools: HashMap<table::Pool, Weak<Pool>>,
+}
+
+impl Pools {
+    pub(crate) fn new(threads: usize) -> Self {
+        Pools { threads, servers: Servers::new(), pools: HashMap::new() }
+    }
+
+    pub(crate) fn threads(&self) -> usize {
+        self.threads
+    }
+
+    pub(crate) fn open(&mut self, key: &table::Pool) -> Arc<Pool> {
+        self.pools.get(key).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let pool = Arc::new(Pool::default());
+            pool.update(key, &self.servers, self.threads);
+            self.pools.insert(key.clone(), Arc::downgrade(&pool));
+            pool
+        })
+    }
+
+    pub(crate) fn set_servers(&mut self, servers: Servers) {
+        let changed = self
+            .pools
+            .iter()
+            .filter(|(key, _)| key.services.iter().any(|id| servers.get(id) != self.servers.get(id)));
+        changed
+            .filter_map(|(key, pool)| Some((key, pool.upgrade()?)))
+            .for_each(|(key, pool)| pool.update(key, &servers, self.threads));
+        self.servers = servers;
+    }
+
+    pub(crate) fn close_unused(&mut self) {
+        self.pools.retain(|_, pool| pool.strong_count() > 0);
+        for pool in self.pools.values().filter_map(Weak::upgrade) {
+            for connections in pool.servers.read().iter().flat_map(|server| &server.connections) {
+                let mut connections = connections.lock();
+                connections.http1.retain(|(_, used)| used.elapsed() < IDLE_TIME);
+                connections.http2.retain(|connection| connection.is_in_use(IDLE_TIME));
+            }
+        }
+    }
+}

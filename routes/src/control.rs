@@ -1,0 +1,180 @@
+//! Messages between an agent and its proxy. A proxy keeps running while its agent is upgraded, so they must stay compatible.
+
+use std::{collections::BTreeMap, fmt, net::Ipv4Addr};
+
+use serde::{Deserialize, Serialize};
+
+use crate::table::Table;
+
+/// Upper limits of the buckets for the duration of requests, in seconds. They are those of Traefik.
+pub const DURATION_BUCKETS: [f64; 4] = [0.1, 0.3, 1.2, 5.0];
+
+/// Names of the files with the access log, the newest first.
+pub const LOG_FILES: [&str; 2] = ["access.log", "access.log.1"];
+/// Size at which a proxy begins a new file.
+pub const MAX_LOG_BYTES: u64 = 16 << 20;
+/// Beginning of the field that a line has if the proxy has refused a request or could not pass it on.
+pub const PROBLEM_FIELD: &str = ",\"Problem\":";
+
+/// Request to a proxy. It is in effect when the proxy has answered with a [`Reply`].
+#[derive(Debug, Serialize, Deserialize)]
+pub enum Request {
+    /// Replace the routes.
+    SetTable(Table),
+    /// Replace the certificates, and the answers to the challenges of ACME.
+    SetCertificates(Vec<Certificate>, Vec<Challenge>),
+    /// Replace the tasks that get requests.
+    SetServers(Servers),
+    /// Accept connections at the sockets that come with this request, and at no others. Each has one of these roles.
+    Listen(Vec<Entrance>),
+    /// Send the listening sockets with the reply.
+    GetSockets,
+    /// Accept no more connections, and exit when the existing ones have ended.
+    Retire,
+    /// Exit now.
+    Stop,
+    /// Send the counters.
+    GetCounters,
+}
+
+/// Answer of a proxy.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Reply {
+    /// Why the request has failed, or a part of it; empty after a success.
+    pub problem: String,
+    /// Answer to [`Request::GetCounters`].
+    pub counters: Counters,
+}
+
+/// Role of a listening socket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Entrance {
+    /// Connections without TLS.
+    Http,
+    /// Connections with TLS.
+    Https,
+}
+
+impl Entrance {
+    /// Returns the name that the entry point usually has with Traefik.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Entrance::Http => "web",
+            Entrance::Https => "websecure",
+        }
+    }
+}
+
+/// Healthy tasks, by the id of their service.
+pub type Servers = BTreeMap<u64, Vec<Server>>;
+
+/// Task that gets requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Server {
+    /// Its address.
+    pub address: Ipv4Addr,
+    /// Address of this node in the same network.
+    pub source: Option<Ipv4Addr>,
+    /// Lowest TCP port that its image exposes.
+    pub exposed_port: Option<u16>,
+}
+
+/// Certificate with its key.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Certificate {
+    /// Text that is different for each certificate.
+    pub id: String,
+    /// Names and wildcards that it is valid for. Without any, it serves the names that have no other certificate.
+    pub names: Vec<String>,
+    /// Of several valid certificates for a name, the one with the highest rank is used.
+    pub rank: u32,
+    /// End of its validity, in milliseconds since 1970.
+    pub expires: u64,
+    /// The certificate and those of its issuers, as PEM.
+    pub chain: String,
+    /// Private key, as PEM.
+    pub key: String,
+}
+
+impl fmt::Debug for Certificate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Certificate").field("id", &self.id).finish_non_exhaustive()
+    }
+}
+
+/// Answer to a challenge of ACME.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Challenge {
+    /// HTTP-01: the token, and the text for it.
+    Http(String, String),
+    /// TLS-ALPN-01.
+    Tls(Certificate),
+}
+
+/// What a proxy has counted since its start.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Counters {
+    /// Open connections of clients.
+    pub connections: Vec<(Entrance, u64)>,
+    /// Number of tables that it has received.
+    pub reloads: u64,
+    /// Time of the last one, in seconds since 1970.
+    pub reloaded: u64,
+    /// Requests by their routes.
+    pub routes: Vec<RouteCounters>,
+}
+
+/// Requests of a route. For those without a route, the names are empty.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct RouteCounters {
+    /// Stack of the route.
+    pub stack: String,
+    /// Name of the route.
+    pub route: String,
+    /// Name of its backend.
+    pub backend: String,
+    /// Requests by their kinds.
+    pub requests: Vec<(RequestKind, RequestCounts)>,
+}
+
+/// Properties by which requests are counted.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct RequestKind {
+    /// Status of the response.
+    pub code: u16,
+    /// Port of the request.
+    pub entrance: Entrance,
+    /// Its method.
+    pub method: std::borrow::Cow<'static, str>,
+    /// `http`, `grpc`, `sse` or `websocket`.
+    pub protocol: std::borrow::Cow<'static, str>,
+}
+
+/// Sums for requests of one kind.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct RequestCounts {
+    /// Number of requests.
+    pub count: u64,
+    /// Their duration in seconds.
+    pub seconds: f64,
+    /// Number of requests that took at most as long as each of [`DURATION_BUCKETS`].
+    pub buckets: [u64; 4],
+    /// Bytes in the bodies of the requests.
+    pub request_bytes: u64,
+    /// Bytes in the bodies of the responses.
+    pub response_bytes: u64,
+}
+
+impl RequestCounts {
+    /// Adds other requests.
+    pub fn add(&mut self, other: &RequestCounts) {
+        self.count = self.count.saturating_add(other.count);
+        self.seconds += other.seconds;
+        self.buckets.iter_mut().zip(other.buckets).for_each(|(sum, count)| *sum = sum.saturating_add(count));
+        self.request_bytes = self.request_bytes.saturating_add(other.request_bytes);
+        self.response_bytes = self.response_bytes.saturating_add(other.response_bytes);
+    }
+}

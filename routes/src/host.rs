@@ -1,0 +1,68 @@
+//! Host names of routes and certificates.
+
+use std::net::IpAddr;
+
+/// Endings of names for which no public authority issues certificates.
+const INTERNAL_DOMAINS: [&str; 15] = [
+    "localhost",
+    "local",
+    "localdomain",
+    "internal",
+    "intranet",
+    "lan",
+    "home",
+    "home.arpa",
+    "corp",
+    "test",
+    "invalid",
+    "example",
+    "example.com",
+    "example.net",
+    "example.org",
+];
+
+/// Returns a host name, an IP address or a wildcard (`*.example.org`) in the form in which requests are compared with it.
+///
+/// # Errors
+/// If the text is none of these.
+pub fn parse_host(text: &str) -> Result<String, String> {
+    let host = text.trim().trim_end_matches('.').to_ascii_lowercase();
+    if let Ok(address) = host.trim_matches(['[', ']']).parse::<IpAddr>() {
+        return Ok(address.to_string());
+    }
+    if !host.is_ascii() {
+        return Err(format!("{text:.80?} has characters beyond ASCII, so it needs its form with xn--"));
+    }
+    let is_label = |label: &str| {
+        (1..=63).contains(&label.len())
+            && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+    };
+    if host.len() > 253 || !host.strip_prefix("*.").unwrap_or(&host).split('.').all(is_label) {
+        return Err(format!("{text:.80?} is no host name"));
+    }
+    Ok(host)
+}
+
+/// Returns whether a name or wildcard stands for `host`. The star stands for one label.
+#[must_use]
+pub fn covers(pattern: &str, host: &str) -> bool {
+    pattern == host
+        || pattern
+            .strip_prefix("*.")
+            .is_some_and(|domain| host.split_once('.').is_some_and(|(_, rest)| rest == domain))
+}
+
+/// Returns whether `host` is `domain` or a name below it.
+#[must_use]
+pub fn is_within(host: &str, domain: &str) -> bool {
+    host.strip_suffix(domain).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
+}
+
+/// Returns whether no public authority issues a certificate for this name.
+#[must_use]
+pub fn is_internal(host: &str) -> bool {
+    !host.contains('.')
+        || host.contains('_')
+        || host.parse::<IpAddr>().is_ok()
+        || INTERNAL_DOMAINS.iter().any(|domain| is_within(host, domain))
+}

@@ -1,0 +1,246 @@
+//! Reads the routes that the labels of a service declare: those of Traefik 2 and 3, and Wharf's short form.
+//!
+//! A label that could protect a route is never ignored. If it is invalid or not supported, the route serves nobody.
+
+mod balancer;
+mod headers;
+mod middleware;
+mod options;
+mod router;
+mod short_form;
+
+pub use short_form::check_short_route;
+
+use std::{collections::BTreeMap, fmt};
+
+use crate::{rule::Rule, step::Step, table::Backend};
+use options::{Options, parse_duration, parse_port};
+
+/// Label with the short form: routes such as `shop.example.org:8080`, separated by commas.
+pub const ROUTE_LABEL: &str = "wharf.route";
+/// Label with the lowest port that the service exposes, for routes that name none.
+pub const EXPOSED_PORT_LABEL: &str = "wharf.route.exposed";
+/// Label with the longest time for which a task that has to stop may finish its requests.
+pub const DRAIN_LABEL: &str = "wharf.route.drain";
+/// Label that the leader gives to services of users who are no admins. Their routes need permits, and other stacks cannot use their
+/// middlewares.
+pub const LIMITED_LABEL: &str = "wharf.route.limited";
+/// Beginning of Traefik's labels.
+const TRAEFIK_PREFIX: &str = "traefik.";
+
+/// Labels of a service or of its containers.
+pub type Labels = BTreeMap<String, String>;
+
+/// Label that is invalid, or that has another effect than its user may expect.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LabelProblem {
+    /// Name of the label.
+    pub label: String,
+    /// Cause, as a sentence without its subject.
+    pub message: String,
+    /// Next step.
+    pub hint: String,
+}
+
+impl LabelProblem {
+    /// Creates the problem of a label.
+    pub fn new(label: &str, message: impl Into<String>, hint: impl Into<String>) -> Self {
+        LabelProblem { label: label.to_owned(), message: message.into(), hint: hint.into() }
+    }
+}
+
+impl fmt::Display for LabelProblem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "label {}: {}; {}", self.label, self.message, self.hint)
+    }
+}
+
+/// What the labels of one service declare. All names are in lower case.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Declarations {
+    /// Routers.
+    pub routers: Vec<Router>,
+    /// What Traefik calls services, by name. Their pools name no tasks yet. The error is the reason why one is unusable.
+    pub backends: BTreeMap<String, Result<Backend, String>>,
+    /// Middlewares by name. The error is the reason why one is unusable.
+    pub middlewares: BTreeMap<String, Result<Middleware, String>>,
+    /// Name of the network in which proxies should reach the tasks.
+    pub network: Option<String>,
+    /// Value of [`EXPOSED_PORT_LABEL`].
+    pub exposed_port: Option<u16>,
+    /// Value of [`DRAIN_LABEL`] in milliseconds.
+    pub drain: Option<u64>,
+    /// Problems of the labels.
+    pub problems: Vec<LabelProblem>,
+}
+
+/// Route as labels declare it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Router {
+    /// Its name.
+    pub name: String,
+    /// Its rule.
+    pub rule: Rule,
+    /// The rule as the user wrote it.
+    pub rule_text: String,
+    /// Of the routers that match a request, the one with the highest priority gets it.
+    pub priority: i64,
+    /// True if it serves requests without TLS.
+    pub serves_http: bool,
+    /// Its use of TLS.
+    pub tls: Tls,
+    /// Names and wildcards for certificates besides the hosts in the rule.
+    pub domains: Vec<String>,
+    /// Names of its middlewares.
+    pub middlewares: Vec<String>,
+    /// Receiver of its requests.
+    pub receiver: Receiver,
+}
+
+/// Use of TLS by a router.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Tls {
+    /// It serves no requests with TLS.
+    Off,
+    /// Its certificates come from the cluster's authority.
+    Internal,
+    /// Its certificates come from ACME where that is possible.
+    Public,
+}
+
+/// Receiver of a router's requests.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Receiver {
+    /// The backend with this name, which other services of the stack may declare, too.
+    Named(String),
+    /// The tasks of the service with the labels, at this port if there is one.
+    Own(Option<u16>),
+    /// None, because the middlewares answer.
+    Nobody,
+    /// None, for this reason.
+    Broken(String),
+}
+
+/// Middleware as labels declare it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Middleware {
+    /// Actions.
+    Steps(Vec<Step>),
+    /// Names of other middlewares.
+    Chain(Vec<String>),
+}
+
+impl Declarations {
+    /// Returns whether the tasks of the service may get requests.
+    #[must_use]
+    pub fn gets_requests(&self) -> bool {
+        !self.routers.is_empty() || !self.backends.is_empty()
+    }
+
+    /// Returns the names of the middlewares that routers and chains refer to.
+    pub fn list_used_middlewares(&self) -> impl Iterator<Item = &String> {
+        let chains = self.middlewares.values().flat_map(|middleware| match middleware {
+            Ok(Middleware::Chain(names)) => names.as_slice(),
+            _ => &[],
+        });
+        self.routers.iter().flat_map(|router| &router.middlewares).chain(chains)
+    }
+}
+
+/// Returns whether a label is one of Traefik's.
+#[must_use]
+pub fn is_traefik_label(name: &str) -> bool {
+    name.as_bytes()
+        .get(..TRAEFIK_PREFIX.len())
+        .is_some_and(|start| start.eq_ignore_ascii_case(TRAEFIK_PREFIX.as_bytes()))
+}
+
+/// Returns whether labels may declare anything. This is much faster than [`read_labels`].
+#[must_use]
+pub fn has_route_labels(labels: [&Labels; 2]) -> bool {
+    labels.iter().flat_map(|labels| labels.keys()).any(|name| name == ROUTE_LABEL || is_traefik_label(name))
+}
+
+/// Reads the labels of a service's containers, and those of the service, which take precedence. `service` is its name within
+/// the stack.
+#[must_use]
+pub fn read_labels(service: &str, labels: [&Labels; 2], reads_traefik: bool) -> Declarations {
+    let mut found = Declarations::default();
+    let all = || labels.into_iter().flatten();
+    let mut own = Options::new(all().filter(|(name, _)| name.starts_with(ROUTE_LABEL)));
+    if let Some(routes) = own.take(ROUTE_LABEL) {
+        short_form::read_routes(service, routes, &mut found);
+    }
+    found.exposed_port = own
+        .parse(EXPOSED_PORT_LABEL, parse_port)
+        .map_err(|problem| found.problems.push(problem))
+        .unwrap_or(None);
+    found.drain = own
+        .parse(DRAIN_LABEL, parse_duration)
+        .map_err(|problem| found.problems.push(problem))
+        .unwrap_or(None);
+    if reads_traefik {
+        read_traefik_labels(Options::new(all().filter(|(name, _)| is_traefik_label(name))), &mut found);
+    }
+    found
+}
+
+fn read_traefik_labels(mut labels: Options<'_>, found: &mut Declarations) {
+    let enabling_label = labels.find_label("traefik.enable");
+    match labels.parse("traefik.enable", options::parse_flag) {
+        Ok(Some(false)) => return,
+        Ok(_) => {}
+        Err(problem) => return found.problems.push(problem),
+    }
+    let (docker, swarm) = (labels.take("traefik.docker.network"), labels.take("traefik.swarm.network"));
+    found.network = swarm.or(docker).map(str::to_owned);
+    // Traefik needs these to avoid failed requests during updates, or for tasks that are not healthy yet.
+    labels.ignore(&["traefik.docker.lbswarm", "traefik.swarm.lbswarm", "traefik.docker.allownonrunning"]);
+    let problems = &mut found.problems;
+    for (name, options) in labels.take_groups("traefik.http.services.") {
+        let backend = balancer::read_backend(&name, options, problems);
+        found.backends.insert(name, note_problem(backend, problems));
+    }
+    for (name, options) in labels.take_groups("traefik.http.middlewares.") {
+        let middleware = middleware::read_middleware(options, problems);
+        found.middlewares.insert(name, note_problem(middleware, problems));
+    }
+    let routers = labels.take_groups("traefik.http.routers.");
+    if let Some(label) = enabling_label
+        .filter(|_| routers.is_empty() && found.middlewares.is_empty() && found.backends.is_empty())
+    {
+        problems.push(LabelProblem::new(
+            label,
+            "creates no route without a router",
+            "add traefik.http.routers.NAME.rule",
+        ));
+    }
+    for (name, options) in routers {
+        let router = router::read_router(name, options, &found.backends, problems);
+        found.routers.extend(note_problem(router, problems).ok());
+    }
+    for (key, label) in labels.list_rest() {
+        let hint = match key.split('.').nth(1) {
+            Some("tcp" | "udp") => "Wharf's proxy routes only HTTP; publish the port with ports:",
+            Some("frontend" | "backend" | "port" | "protocol") => {
+                "it belongs to Traefik 1; use the labels of version 2 or 3"
+            }
+            _ => "it has no effect on Wharf's proxy",
+        };
+        problems.push(LabelProblem::new(label, "is not supported", hint));
+    }
+}
+
+/// Adds the error of a result to `problems`, and returns it as a reason.
+fn note_problem<T>(result: Result<T, LabelProblem>, problems: &mut Vec<LabelProblem>) -> Result<T, String> {
+    result.map_err(|problem| {
+        let reason = format!("label {} {}", problem.label, problem.message);
+        problems.push(problem);
+        reason
+    })
+}
+
+/// Returns a reference to a middleware or backend without the name of Traefik's provider: `auth` for `auth@docker`.
+fn strip_provider(reference: &str) -> String {
+    reference.split('@').next().unwrap_or_default().trim().to_ascii_lowercase()
+}

@@ -1,0 +1,195 @@
+//! Reads the labels `traefik.http.middlewares.NAME.*`.
+
+use super::{
+    LabelProblem, Middleware,
+    balancer::parse_scheme,
+    headers::read_headers,
+    options::{
+        Options, describe_unsupported, parse_duration, parse_header_name, parse_header_value, parse_number,
+        parse_port, parse_text, parse_token,
+    },
+    strip_provider,
+};
+use crate::{
+    host::parse_host,
+    rule::{check_regex, parse_range},
+    step::{BasicAuth, ForwardAuth, Replacement, Step},
+    table::{Pool, Port, Scheme},
+};
+
+/// Highest cost of a hash of bcrypt. A check with it takes a second, and each further step doubles that.
+const MAX_BCRYPT_COST: u32 = 14;
+
+pub(super) fn read_middleware(
+    mut labels: Options<'_>,
+    problems: &mut Vec<LabelProblem>,
+) -> Result<Middleware, LabelProblem> {
+    let mut kinds = labels.take_groups("");
+    let Some((kind, mut options)) = kinds.pop_first() else {
+        return Err(describe_unsupported(labels.any_label));
+    };
+    if let Some(second) = kinds.values().next() {
+        return Err(LabelProblem::new(
+            second.any_label,
+            format!("belongs to a middleware of the kind {kind:.40}"),
+            "give it another name",
+        ));
+    }
+    // A middleware without options is written as `compress=true`.
+    if options.take("").is_some_and(|value| value.eq_ignore_ascii_case("false")) && options.is_empty() {
+        return Ok(Middleware::Steps(Vec::new()));
+    }
+    let middleware = match kind.as_str() {
+        "chain" => Middleware::Chain(options.require_list("middlewares", |name| Ok(strip_provider(name)))?),
+        "headers" => Middleware::Steps(read_headers(&mut options)?),
+        _ => Middleware::Steps(read_step(&kind, &mut options)?.into_iter().collect()),
+    };
+    if matches!(kind.as_str(), "basicauth" | "forwardauth" | "ipallowlist" | "ipwhitelist") {
+        options.refuse_rest()?;
+    }
+    options.report_rest(problems);
+    Ok(middleware)
+}
+
+/// Returns the action of a middleware, or `None` if it needs none.
+fn read_step(kind: &str, options: &mut Options<'_>) -> Result<Option<Step>, LabelProblem> {
+    Ok(Some(match kind {
+        "redirectscheme" => Step::RedirectScheme {
+            scheme: options.require("scheme", parse_token)?.to_ascii_lowercase(),
+            port: options.parse("port", parse_port)?,
+            is_permanent: options.parse_flag("permanent")?,
+        },
+        "redirectregex" => Step::RedirectRegex {
+            replacement: read_replacement(options)?,
+            is_permanent: options.parse_flag("permanent")?,
+        },
+        "basicauth" => Step::BasicAuth(read_basic_auth(options)?),
+        "forwardauth" => Step::ForwardAuth(Box::new(read_forward_auth(options)?)),
+        "ipallowlist" | "ipwhitelist" => {
+            options.ignore(&["rejectstatuscode"]);
+            let depth = options.parse("ipstrategy.depth", parse_number)?.unwrap_or(0);
+            Step::AllowAddresses { ranges: options.require_list("sourcerange", parse_range)?, depth }
+        }
+        "stripprefix" => {
+            options.ignore(&["forceslash"]);
+            Step::StripPrefix(options.require_list("prefixes", parse_text)?)
+        }
+        "stripprefixregex" => Step::StripPrefixRegex(options.require_list("regex", check_regex)?),
+        "addprefix" => Step::AddPrefix(options.require("prefix", parse_text)?),
+        "replacepath" => {
+            let text = options.require("path", parse_text)?.replace('$', "$$");
+            Step::ReplacePath(Replacement { regex: "(?s)^.*$".to_owned(), text })
+        }
+        "replacepathregex" => Step::ReplacePath(read_replacement(options)?),
+        "compress" => Step::Compress {
+            min_bytes: options.parse("minresponsebodybytes", parse_number)?.unwrap_or(1024),
+            excluded_types: options
+                .parse_list("excludedcontenttypes", |name| Ok(name.to_ascii_lowercase()))?,
+        },
+        "ratelimit" => return read_rate_limit(options),
+        "buffering" => {
+            // Bodies are streamed, so only the limit for requests remains.
+            options.ignore(&["memrequestbodybytes", "memresponsebodybytes", "retryexpression"]);
+            return Ok(options
+                .parse("maxrequestbodybytes", parse_number)?
+                .filter(|bytes| *bytes > 0)
+                .map(Step::LimitBody));
+        }
+        // The proxy always tries other tasks when that is safe, and never guesses the type of a response.
+        "retry" | "contenttype" => {
+            options.ignore(&["attempts", "initialinterval", "autodetect"]);
+            return Ok(None);
+        }
+        _ => return Err(describe_unsupported(options.any_label)),
+    }))
+}
+
+fn read_replacement(options: &mut Options<'_>) -> Result<Replacement, LabelProblem> {
+    Ok(Replacement {
+        regex: options.require("regex", check_regex)?,
+        text: options.parse("replacement", parse_text)?.unwrap_or_default(),
+    })
+}
+
+fn read_rate_limit(options: &mut Options<'_>) -> Result<Option<Step>, LabelProblem> {
+    let period = options.parse("period", parse_duration)?.filter(|period| *period > 0).unwrap_or(1000);
+    let burst = options.parse("burst", parse_number)?.unwrap_or(1).max(1);
+    let average = options.parse("average", parse_number)?.filter(|average| *average > 0);
+    Ok(average.map(|average| Step::RateLimit { average, period, burst }))
+}
+
+fn read_basic_auth(options: &mut Options<'_>) -> Result<BasicAuth, LabelProblem> {
+    if let Some(label) = options.find_label("usersfile") {
+        return Err(LabelProblem::new(
+            label,
+            "is not supported",
+            "write the lines of the file in basicauth.users, separated by commas",
+        ));
+    }
+    Ok(BasicAuth {
+        users: options.require_list("users", parse_user)?,
+        realm: options.parse("realm", parse_header_value)?.unwrap_or_else(|| "wharf".to_owned()),
+        removes_header: options.parse_flag("removeheader")?,
+        user_header: options.parse("headerfield", parse_header_name)?,
+    })
+}
+
+/// Parses `name:hash`. Errors do not repeat the text, which may be a password.
+fn parse_user(text: &str) -> Result<(String, String), String> {
+    let (name, hash) = text.split_once(':').ok_or("a user is not written as name:hash")?;
+    let is_known = match hash.split('$').collect::<Vec<_>>()[..] {
+        ["", "apr1" | "1", salt, digest] => salt.len() <= 8 && digest.len() == 22,
+        ["", "2a" | "2b" | "2x" | "2y", cost, _]
+            if cost.parse().is_ok_and(|cost: u32| cost > MAX_BCRYPT_COST) =>
+        {
+            return Err(format!("the hash of {name:.40?} has a higher cost than {MAX_BCRYPT_COST}"));
+        }
+        ["", "2a" | "2b" | "2x" | "2y", cost, digest] => cost.len() == 2 && digest.len() == 53,
+        [only] => only.starts_with("{SHA}") && only.len() == 33,
+        _ => false,
+    };
+    if !is_known {
+        return Err(format!(
+            "{name:.40?} has no hash of htpasswd with MD5, SHA-1 or bcrypt; in Compose files, write each $ as $$"
+        ));
+    }
+    Ok((name.to_owned(), hash.to_owned()))
+}
+
+fn read_forward_auth(options: &mut Options<'_>) -> Result<ForwardAuth, LabelProblem> {
+    let (scheme, authority, port, path) = options.require("address", parse_url)?;
+    // The setting `--trusted-proxies` decides whose forwarding headers count. Certificates of tasks are never checked.
+    options.ignore(&[
+        "trustforwardheader",
+        "tls.insecureskipverify",
+        "maxresponsebodysize",
+        "preservelocationheader",
+    ]);
+    Ok(ForwardAuth {
+        authority,
+        path,
+        pool: Pool { services: Vec::new(), port: Port::Fixed(port), scheme },
+        request_headers: options.parse_list("authrequestheaders", parse_header_name)?,
+        response_headers: options.parse_list("authresponseheaders", parse_header_name)?,
+        response_header_regex: options
+            .parse("authresponseheadersregex", |regex| check_regex(&format!("(?i){regex}")))?,
+        response_cookies: options.parse_list("addauthcookiestoresponse", parse_token)?,
+    })
+}
+
+/// Returns the scheme, the authority, the port and the path of a URL.
+fn parse_url(text: &str) -> Result<(Scheme, String, u16, String), String> {
+    let (scheme, rest) = text.split_once("://").ok_or("it is no URL such as http://auth:9091/verify")?;
+    let scheme = parse_scheme(scheme)?;
+    let (authority, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
+    if authority.contains('@') || !path.bytes().all(|byte| byte.is_ascii_graphic()) {
+        return Err("the URL has a user, or a character that must be encoded".to_owned());
+    }
+    let (host, port) = match authority.rsplit_once(':') {
+        Some((host, port)) => (host, parse_port(port)?),
+        None => (authority, if scheme == Scheme::Https { 443 } else { 80 }),
+    };
+    parse_host(host)?;
+    let path = if path.starts_with('/') { path.to_owned() } else { format!("/{path}") };
+    Ok((scheme, authority.to_ascii_lowercase(), port, path))
+}

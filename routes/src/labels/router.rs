@@ -1,0 +1,145 @@
+//! Reads the labels `traefik.http.routers.NAME.*`.
+
+use std::collections::BTreeMap;
+
+use super::{
+    LabelProblem, Receiver, Router, Tls, note_problem,
+    options::{Options, parse_flag, parse_number, parse_text},
+    strip_provider,
+};
+use crate::{
+    host::parse_host,
+    rule::{Syntax, parse_rule},
+    table::Backend,
+};
+
+/// Usual names of the entry points for ports 80 and 443, without `-` and `_`.
+const HTTP_NAMES: [&str; 6] = ["web", "http", "insecure", "webinsecure", "unsecure", "plain"];
+const HTTPS_NAMES: [&str; 8] =
+    ["websecure", "https", "secure", "websecured", "ssl", "webssl", "tls", "webtls"];
+
+/// Reads a router. Fails if it is unknown which requests it is for. `backends` are those of the same service.
+pub(super) fn read_router(
+    name: String,
+    mut options: Options<'_>,
+    backends: &BTreeMap<String, Result<Backend, String>>,
+    problems: &mut Vec<LabelProblem>,
+) -> Result<Router, LabelProblem> {
+    let syntax = options.parse("rulesyntax", parse_syntax)?.unwrap_or(Syntax::Detected);
+    let (rule, rule_text) =
+        options.require("rule", |text| Ok((parse_rule(text, syntax)?, text.to_owned())))?;
+    let entry_points = read_entry_points(&mut options, problems)?;
+    let receiver = read_receiver(&mut options, backends)?;
+    let priority = i64::try_from(rule_text.len()).unwrap_or(i64::MAX);
+    let mut router = Router {
+        name,
+        rule,
+        rule_text,
+        priority,
+        serves_http: true,
+        tls: Tls::Internal,
+        domains: Vec::new(),
+        middlewares: Vec::new(),
+        receiver,
+    };
+    match note_problem(read_options(&mut router, &mut options, entry_points), problems) {
+        Ok(()) => options.report_rest(problems),
+        Err(reason) => router.receiver = Receiver::Broken(reason),
+    }
+    Ok(router)
+}
+
+fn read_options(
+    router: &mut Router,
+    options: &mut Options<'_>,
+    (on_http, on_https): (bool, bool),
+) -> Result<(), LabelProblem> {
+    // As in Traefik, 0 stands for the default.
+    router.priority =
+        options.parse("priority", parse_number)?.filter(|priority| *priority != 0).unwrap_or(router.priority);
+    router.middlewares = options.parse_list("middlewares", |name| Ok(strip_provider(name)))?;
+    let mut tls_options = options.take_prefixed("tls.");
+    let has_tls = options.parse("tls", parse_flag)?.unwrap_or(!tls_options.is_empty());
+    let resolver = tls_options.take("certresolver");
+    router.serves_http = !has_tls && (on_http || !on_https);
+    router.tls = match (has_tls, on_http, on_https) {
+        _ if resolver == Some("internal") => Tls::Internal,
+        (true, ..) | (_, _, true) => Tls::Public,
+        (false, true, false) => Tls::Off,
+        // Nothing asks for HTTPS, so no authority outside of the cluster learns the name.
+        (false, false, false) => Tls::Internal,
+    };
+    router.domains = read_domains(&mut tls_options)?;
+    // Options of TLS can demand certificates of clients.
+    tls_options.ignore_value("options", |name| matches!(strip_provider(name).as_str(), "" | "default"));
+    tls_options.refuse_rest()
+}
+
+fn parse_syntax(text: &str) -> Result<Syntax, String> {
+    match text {
+        "v2" => Ok(Syntax::Second),
+        "v3" => Ok(Syntax::Third),
+        "default" => Ok(Syntax::Detected),
+        _ => Err(format!("{text:.80?} is neither v2 nor v3")),
+    }
+}
+
+/// Returns whether the router names the entry point for HTTP, and that for HTTPS.
+fn read_entry_points(
+    options: &mut Options<'_>,
+    problems: &mut Vec<LabelProblem>,
+) -> Result<(bool, bool), LabelProblem> {
+    let label = options.find_label("entrypoints").unwrap_or(options.any_label);
+    let (mut on_http, mut on_https, mut unknown) = (false, false, None);
+    for name in options.parse_list("entrypoints", parse_text)? {
+        match name.to_ascii_lowercase().replace(['-', '_'], "").as_str() {
+            known if HTTP_NAMES.contains(&known) => on_http = true,
+            known if HTTPS_NAMES.contains(&known) => on_https = true,
+            _ => unknown = Some(name),
+        }
+    }
+    if let Some(name) = unknown {
+        // Such an entry point is often a port that only a private network reaches.
+        let message = format!("names the entry point {name:.80?}, which Wharf's proxy does not have");
+        let problem = LabelProblem::new(label, message, "write web for port 80, or websecure for port 443");
+        if !on_http && !on_https {
+            return Err(problem);
+        }
+        problems.push(problem);
+    }
+    Ok((on_http, on_https))
+}
+
+fn read_domains(tls: &mut Options<'_>) -> Result<Vec<String>, LabelProblem> {
+    let mut domains = Vec::new();
+    for mut entry in tls.take_groups("domains[").into_values() {
+        domains.extend(entry.parse_list("main", parse_host)?);
+        domains.extend(entry.parse_list("sans", parse_host)?);
+    }
+    Ok(domains)
+}
+
+fn read_receiver(
+    options: &mut Options<'_>,
+    backends: &BTreeMap<String, Result<Backend, String>>,
+) -> Result<Receiver, LabelProblem> {
+    let label = options.find_label("service").unwrap_or(options.any_label);
+    let mut names = backends.keys();
+    Ok(match (options.take("service"), names.next(), names.next()) {
+        (Some("noop@internal"), ..) => Receiver::Nobody,
+        (Some(name), ..) if name.ends_with("@internal") => {
+            let message = format!("names {name:.80}, a part of Traefik itself");
+            return Err(LabelProblem::new(
+                label,
+                message,
+                "Wharf's proxy leaves out this router; wharf get routes lists the routes",
+            ));
+        }
+        (Some(name), ..) => Receiver::Named(strip_provider(name)),
+        (None, None, _) => Receiver::Own(None),
+        (None, Some(only), None) => Receiver::Named(only.clone()),
+        (None, Some(_), Some(_)) => {
+            Receiver::Broken("the labels declare several services, and the router names none".to_owned())
+        }
+    })
+}

@@ -1,0 +1,15 @@
+//! Routes by host name: what labels declare, and what the proxy of a node needs to serve it. The crate does no I/O.
+//!
+//! * [`labels`]: reads Traefik's labels and Wharf's short form
+//! * [`rule`]: conditions that select the requests of a route; [`host`]: host names
+//! * [`step`]: what middlewares do with a request
+//! * [`table`]: all routes of a cluster; [`control`]: messages between an agent and its proxy
+//!
+//! Tables and messages travel as JSON between programs of different versions. So a new field needs a default.
+
+pub mod control;
+pub mod host;
+pub mod labels;
+pub mod rule;
+pub mod step;
+pub mod table;

@@ -1,0 +1,173 @@
+//! All routes of a cluster, in the form in which proxies get them.
+
+use std::{collections::BTreeMap, net::Ipv4Addr};
+
+use ipnet::IpNet;
+use serde::{Deserialize, Serialize};
+
+use crate::{rule::Rule, step::Step};
+
+/// Routes and settings of all proxies.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Table {
+    /// Settings for all routes.
+    pub options: Options,
+    /// Routes. A request gets the first that matches.
+    pub routes: Vec<Route>,
+    /// Way to the tasks of each service that a pool names, by the service's id.
+    pub services: BTreeMap<u64, Reach>,
+}
+
+/// Settings of a proxy that apply to all routes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Options {
+    /// Port for HTTP; 0 for none.
+    pub http_port: u16,
+    /// Port for HTTPS; 0 for none.
+    pub https_port: u16,
+    /// Load balancers whose `X-Forwarded-*` headers are believed.
+    pub trusted_proxies: Vec<IpNet>,
+    /// Load balancers whose connections begin with a header of the PROXY protocol.
+    pub proxy_protocol: Vec<IpNet>,
+    /// Largest body of a request in bytes; 0 for no limit.
+    pub max_body: u64,
+    /// Requests that are logged.
+    pub access_log: AccessLog,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Options {
+            http_port: 80,
+            https_port: 443,
+            trusted_proxies: Vec::new(),
+            proxy_protocol: Vec::new(),
+            max_body: 0,
+            access_log: AccessLog::All,
+        }
+    }
+}
+
+/// Requests that a proxy logs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AccessLog {
+    /// All.
+    All,
+    /// Those that the proxy could not pass on, or refused.
+    Problems,
+    /// None.
+    Off,
+}
+
+/// Way to the tasks of a service.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Reach {
+    /// Their addresses in the network with this VNI. A task that is not in it is reached in another one.
+    Network(u32),
+    /// The addresses of their nodes, whose network they use.
+    Nodes(Vec<Ipv4Addr>),
+}
+
+/// Requests that go to the same service in the same way.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Route {
+    /// Stack that declares the route.
+    pub stack: String,
+    /// Name within the stack.
+    pub name: String,
+    /// Condition for its requests.
+    pub rule: Rule,
+    /// True if it serves requests without TLS.
+    pub serves_http: bool,
+    /// True if it serves requests with TLS.
+    pub serves_https: bool,
+    /// Actions of its middlewares, in their order.
+    pub steps: Vec<Step>,
+    /// Receiver of the requests.
+    pub target: Target,
+}
+
+/// Receiver of a route's requests.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Target {
+    /// Tasks.
+    Tasks(Box<Backend>),
+    /// None, because the middlewares answer.
+    Nobody,
+    /// None, for this reason. The route stays in the table, so that another one does not get the requests that its middlewares
+    /// should protect.
+    Broken(String),
+}
+
+/// Tasks of a route, and how they get its requests.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Backend {
+    /// Name in logs and metrics.
+    pub name: String,
+    /// The tasks.
+    pub pool: Pool,
+    /// True if tasks get their own address in `Host`, instead of the client's value.
+    pub replaces_host: bool,
+    /// Cookie that keeps a client with one task.
+    pub sticky: Option<StickyCookie>,
+}
+
+/// Tasks between which requests are distributed.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Pool {
+    /// Ids of their services.
+    pub services: Vec<u64>,
+    /// Port of the tasks.
+    pub port: Port,
+    /// Protocol that they speak.
+    pub scheme: Scheme,
+}
+
+/// Port of a task.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Port {
+    /// This one.
+    Fixed(u16),
+    /// The lowest that the image or the service exposes. The value is the lowest of the service.
+    Lowest(Option<u16>),
+}
+
+impl Default for Port {
+    fn default() -> Self {
+        Port::Lowest(None)
+    }
+}
+
+impl Port {
+    /// Returns the number for a task. `exposed` is the lowest port of its image.
+    #[must_use]
+    pub fn choose(self, exposed: Option<u16>) -> u16 {
+        match self {
+            Port::Fixed(port) => port,
+            Port::Lowest(declared) => declared.into_iter().chain(exposed).min().unwrap_or(80),
+        }
+    }
+}
+
+/// Protocol of a task.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Scheme {
+    /// HTTP/1.1, and HTTP/2 for calls of gRPC.
+    #[default]
+    Http,
+    /// The same with TLS.
+    Https,
+    /// HTTP/2 without TLS.
+    H2c,
+}
+
+/// Cookie that keeps a client with one task.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StickyCookie {
+    /// Its name.
+    pub name: String,
+    /// What follows the value in `Set-Cookie`.
+    pub attributes: String,
+}
