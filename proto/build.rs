@@ -1,9 +1,19 @@
 //! Compiles the .proto files without protoc.
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let files =
-        ["identity", "control", "agent", "raft", "registry", "audit", "certificates", "metrics", "console"]
-            .map(|name| format!("wharf/v1/{name}.proto"));
+    let files = [
+        "identity",
+        "control",
+        "agent",
+        "raft",
+        "registry",
+        "audit",
+        "certificates",
+        "metrics",
+        "console",
+        "proxy",
+    ]
+    .map(|name| format!("wharf/v1/{name}.proto"));
     let files = [&files[..], &["csi/v1/csi.proto".to_owned()]].concat();
     println!("cargo:rerun-if-changed=proto");
     let descriptors = protox::compile(&files, ["proto"])?;
@@ -17,6 +27,11 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         // These messages contain passwords. src/convert implements `Debug` without them.
         .skip_debug([".wharf.v1.RegistryLogin", ".wharf.v1.OpenRepository", ".wharf.v1.CsiCall"])
         .skip_debug([".wharf.v1.AuthenticateRequest", ".wharf.v1.IdentityToken"])
+        .skip_debug([
+            ".wharf.v1.AddSiteCertificateRequest",
+            ".wharf.v1.SetProxyRequest",
+            ".wharf.v1.ProxyCertificate",
+        ])
         // `wharf` can print messages as JSON.
         .type_attribute(".wharf.v1", "#[derive(serde::Serialize)] #[serde(rename_all = \"snake_case\")]")
         // Users' scripts read the field under this name.

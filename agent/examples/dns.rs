@@ -104,6 +104,7 @@ fn dns_data(clients: &[Ipv4Addr]) -> DnsData {
                 hostname: format!("service-{number}.{slot}"),
                 addresses: [(NETWORK, address)].into(),
                 ipv6: false,
+                exposed_port: None,
                 aliases: Vec::new(),
             };
             data.view.tasks.insert(TaskId(task.into()), endpoint);

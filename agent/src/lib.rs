@@ -5,7 +5,7 @@
 //! * [`spec`]: creates the spec of a container from a task and its image
 //! * [`images`], [`registries`]: the node's images, and access to registries; [`build`]: image builds
 //! * [`volumes`]: copies and backups of volumes, and volume plugins
-//! * [`network`], [`dns`]: networks of containers, and their DNS server
+//! * [`network`], [`dns`]: networks of containers, and their DNS server; [`proxy`]: runs the proxy for routes
 //! * [`interact`]: interactions of users with tasks, such as `wharf exec`
 //! * `engine`: sockets of the Docker Engine API; `local_api`: the control API that they use
 //! * `usage`: counters of the machine and its containers; `metrics_port`: serves them without controllers
@@ -22,6 +22,7 @@ mod local_api;
 mod metrics_port;
 pub mod network;
 pub mod program;
+pub mod proxy;
 pub mod registries;
 pub mod rootless;
 pub mod spec;

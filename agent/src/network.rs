@@ -109,6 +109,11 @@ pub trait Network: Send + Sync + 'static {
         BTreeSet::new()
     }
 
+    /// Returns the addresses that nodes have in this node's networks.
+    fn node_addresses(&self) -> BTreeSet<Ipv4Addr> {
+        BTreeSet::new()
+    }
+
     /// Returns the attachments of all tasks, including those made by a previous agent process.
     fn attachments(&self) -> BTreeMap<TaskId, Attachment>;
 

@@ -6,7 +6,7 @@
 //! * `privileges`: settings that reach beyond a stack; `permits`: checks them against the exceptions that admins have made
 //! * `commands`: the decision for each command; `objects`: its part about volumes, networks, secrets and configs
 //! * `sockets`: rights of containers that mount Docker's socket; `containers`: who may enter a container
-//! * `images`: who may write an image
+//! * `images`: who may write an image; `routes`: who may use a host name
 //! * `quotas`: limits and usage
 
 mod actions;
@@ -20,6 +20,7 @@ mod permits;
 mod privileges;
 mod quotas;
 mod rights;
+mod routes;
 mod sockets;
 
 pub use actions::Action;
@@ -35,4 +36,6 @@ pub use permits::{check_privilege, is_permitted_for};
 pub use privileges::{PRIVILEGE_KINDS, Privilege};
 pub use quotas::{Usage, check_new_limits, check_quotas, measure_usage};
 pub use rights::{Refusal, Rights};
+pub use routes::limit_routes;
+pub(crate) use routes::{has_limited_routes, may_borrow_middleware, may_have_router};
 pub use sockets::{ROLE_LABEL, SocketUpdate, assign_socket_account, find_socket_rights, mounts_socket};

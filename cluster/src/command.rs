@@ -4,36 +4,26 @@
 //! exchanges messages with agents, the orchestrators, which create and stop tasks, and the scheduler, which
 //! chooses their nodes.
 
+mod envelope;
+mod new_task;
 mod reports;
 
+pub use envelope::Envelope;
+pub use new_task::NewTask;
 pub use reports::{DirectoryReport, TaskReport};
 
 use crate::{
-    ids::{ControllerId, NodeId, RequestId, ServiceId, TaskId, Timestamp},
+    ids::{ControllerId, NodeId, ServiceId, TaskId, Timestamp},
     level::Level,
     model::{
         AccessKind, AccessValue, AuditEntry, AuditServer, Availability, BackupResult, Blob, CsiVolume,
-        DesiredState, ExecutionState, FileKind, HolderRole, JoinRole, NetworkSpec, NewAuthority,
-        NodeDescription, NodeState, RegistryLogin, RolloutState, ServiceName, ServiceSpec, Slot, StackSpec,
-        VolumeSpec, is_default,
+        DesiredState, ExecutionState, FileKind, HolderRole, Issuer, JoinRole, NetworkSpec, NewAuthority,
+        NodeDescription, NodeState, ProxyRecord, RegistryLogin, RolloutState, ServiceName, ServiceSpec,
+        StackSpec, VolumeSpec, is_default,
     },
 };
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc};
-
-/// Command as stored in the log, with the proposer's time and the client's request id if a client sent it.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Envelope {
-    /// Time of the leader's clock. The state's time never goes back, even if clocks do.
-    pub at: Timestamp,
-    /// Id of the client's request. A retry with the same id changes nothing and gets the first response.
-    pub request: Option<RequestId>,
-    /// Change of the state.
-    pub command: Command,
-    /// Entry for the audit log, which is recorded with the command's result. (Since feature level 5.)
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub audit: Option<Box<AuditEntry>>,
-}
 
 /// Change that the state machine accepts or rejects. A command that is marked with a feature level is only
 /// proposed in clusters that have this level (see [`crate::level`]).
@@ -448,6 +438,25 @@ pub enum Command {
         /// `HOST` or `HOST:PORT` of the registry.
         host: String,
     },
+    /// Stores the settings, a certificate or a key of the proxies. (Since feature level 5.)
+    StoreProxyRecord {
+        /// New content.
+        record: ProxyRecord,
+    },
+    /// Removes a certificate for host names. (Since feature level 5.)
+    RemoveSiteCertificate {
+        /// Its source.
+        issuer: Issuer,
+        /// Its name.
+        name: String,
+    },
+    /// Adds nodes to a network, so that their proxies reach its tasks. (Since feature level 5.)
+    ExtendNetwork {
+        /// Name of the network.
+        name: String,
+        /// The nodes.
+        nodes: Vec<NodeId>,
+    },
 
     /// Assigns an id to a node that joins.
     RegisterNode {
@@ -611,21 +620,4 @@ pub enum Command {
         /// Id of the service.
         service: ServiceId,
     },
-}
-
-/// New task that an orchestrator requests.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct NewTask {
-    /// Service.
-    pub service: ServiceId,
-    /// Slot to fill.
-    pub slot: Slot,
-    /// Template version. The task is not created if the service no longer has this version.
-    // Stored under this name, so that other versions can read the field.
-    #[serde(rename = "template")]
-    pub template_version: u64,
-    /// Desired state: `Running`, or `Ready` if an orchestrator is to start the task later.
-    pub desired: DesiredState,
-    /// Earliest time at which an orchestrator may start a `Ready` task.
-    pub hold_until: Option<Timestamp>,
 }

@@ -7,8 +7,9 @@ use crate::{
     model::{
         AccessKind, AccessRecord, Allocation, AuditEntry, AuditServer, Availability, BackupResult, Blob,
         CertificateHolder, ClusterInfo, Controller, CsiVolume, DesiredState, DirectoryEvidence, DirectoryKey,
-        Execution, FileKind, JoinRole, NetworkSpec, Node, NodeDescription, NodeState, Registry, Rollout,
-        Rotation, ServiceName, ServiceSpec, Slot, Subnet, TaskMove, Token, VolumeMove, VolumeSpec,
+        Execution, FileKind, Issuer, JoinRole, NetworkSpec, Node, NodeDescription, NodeState, ProxyRecord,
+        Registry, Rollout, Rotation, ServiceName, ServiceSpec, Slot, Subnet, TaskMove, Token, VolumeMove,
+        VolumeSpec,
     },
 };
 use std::{
@@ -42,6 +43,10 @@ pub enum Event {
     AuditRecorded { entry: Box<AuditEntry> },
     /// The server for the audit log was changed, or has accepted more entries.
     AuditServerSet { server: Option<Arc<AuditServer>> },
+    /// The settings, a certificate or a key of the proxies were stored.
+    ProxyRecordStored { record: ProxyRecord },
+    /// A certificate for host names was removed.
+    SiteCertificateRemoved { issuer: Issuer, name: Arc<str> },
     /// The record of an identity was created or changed.
     HolderRecorded { holder: Arc<CertificateHolder> },
     /// A rotation of the certificate authority began.

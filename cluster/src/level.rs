@@ -27,7 +27,7 @@ impl Level {
     /// nodes; a cache for registries.
     pub const FOURTH: Level = Level(4);
     /// Nodes that shut down, directories of nodes that tasks use, file systems below bind mounts, reasons for the end
-    /// of a task, moves of tasks, schedules, volume plugins, CSI drivers, backups of volumes, and users.
+    /// of a task, moves of tasks, schedules, volume plugins, CSI drivers, backups of volumes, users, and routes.
     pub const FIFTH: Level = Level(5);
     /// Highest level that this version supports.
     pub const NEWEST: Level = Level::FIFTH;
@@ -114,6 +114,9 @@ impl Command {
             | Command::RemoveAccess { kind: _, name: _ }
             | Command::RecordAudit { entries: _ }
             | Command::SetAuditServer { server: _ }
+            | Command::StoreProxyRecord { record: _ }
+            | Command::RemoveSiteCertificate { issuer: _, name: _ }
+            | Command::ExtendNetwork { name: _, nodes: _ }
             | Command::ConfirmAuditDelivery { url: _, sequence: _ }
             | Command::RecordCertificate { role: _, id: _, address: _, authority: _ }
             | Command::RevokeCertificate { role: _, id: _ }

@@ -23,6 +23,7 @@
 //! * [`access`]: decides what a user may do
 //! * [`backup`]: decisions about snapshots and backups of volumes
 //! * [`csi`]: decisions about the volumes of CSI drivers
+//! * [`routing`]: the routes that services declare, and the certificates that they need
 //! * [`preview`]: predicts the effects of applying a stack
 //! * [`planted_bugs`]: deliberate bugs that prove that the tests find such bugs; they are only compiled with the feature
 //!   `planted-bugs`, which released programs do not enable
@@ -45,6 +46,7 @@ pub mod model;
 pub mod orchestrator;
 pub mod planted_bugs;
 pub mod preview;
+pub mod routing;
 pub mod scheduler;
 pub mod state;
 mod text;

@@ -27,6 +27,7 @@ mod network;
 mod node;
 mod placement;
 mod provider;
+mod proxy;
 mod published_port;
 mod registry;
 mod rollout;
@@ -75,6 +76,10 @@ pub use network::{
 pub use node::{Availability, CgroupMode, Node, NodeDescription, NodeState, NodeStatus, Platform};
 pub use placement::{Comparison, Constraint, NodeProperty, Placement, Preference, Strategy};
 pub use provider::{GITHUB_ISSUER, JOB_OWNER_CLAIMS, LoginRule, Provider};
+pub use proxy::{
+    AcmeSettings, ChallengeKind, DnsApi, DnsProvider, IssuedCertificate, Issuer, IssuerKey, LETS_ENCRYPT,
+    ProxyRecord, ProxySettings, SiteCertificate,
+};
 pub use published_port::{PortBinding, PublishedPort};
 pub use registry::{
     DOCKER_HUB, Registry, RegistryLogin, explicit_registry, image_registry, qualify_image_name,

@@ -147,6 +147,7 @@ pub fn preview(state: &State, spec: &StackSpec) -> Result<Preview, Rejection> {
         let service_notes = notes::write_notes(state, &after, service, has_placements);
         notes.extend(service_notes.into_iter().map(|note| (service.name.clone(), note)));
     }
+    notes.extend(crate::routing::write_notes(&after, spec));
     Ok(Preview {
         version: state.stack(&spec.name).map_or(0, |stack| stack.version),
         changes: collect_changes(state, spec, &events),

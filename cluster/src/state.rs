@@ -9,7 +9,7 @@
 //! * `namespaces`: tasks that share namespaces; `slot_claims`: tasks of a slot that must not run at the same time
 //! * `directories`: nodes with the data of bind mounts; `csi`: nodes that can reach the volumes of CSI drivers
 //! * `access`: accounts, groups, permits, quotas and providers
-//! * `audit`: the audit log; `certificates`: holders of certificates
+//! * `audit`: the audit log; `certificates`: holders of certificates; `proxy`: settings and certificates for routes
 //! * `queries`, `dependencies`, `files`, `networks`, `registries`, `volumes`: queries
 
 mod access;
@@ -27,6 +27,7 @@ mod locations;
 mod namespaces;
 mod networks;
 mod node_subnets;
+mod proxy;
 mod queries;
 mod recovery;
 mod registries;
@@ -66,6 +67,7 @@ use access::AccessRecords;
 use audit::AuditLog;
 use history::History;
 use imbl::{OrdMap, OrdSet};
+use proxy::ProxyRecords;
 use requests::StoredResponses;
 use std::sync::Arc;
 
@@ -92,6 +94,7 @@ pub struct State {
     registries: OrdMap<Arc<str>, Arc<Registry>>,
     access: AccessRecords,
     audit: AuditLog,
+    proxy: ProxyRecords,
     /// Holders of certificates by role and id.
     holders: OrdMap<HolderRole, OrdMap<String, Arc<CertificateHolder>>>,
     history: History,

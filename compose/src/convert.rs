@@ -19,6 +19,7 @@ use wharf_cluster::{
     expand::has_placeholder,
     model as cluster,
 };
+use wharf_routes::labels::{EXPOSED_PORT_LABEL, Labels, has_route_labels};
 
 /// Docker's default for the interval and the timeout of a health check, in milliseconds.
 const DEFAULT_HEALTH_INTERVAL: u64 = 30_000;
@@ -106,7 +107,7 @@ fn convert_service(
     };
     Ok(cluster::ServiceSpec {
         mode,
-        labels: deploy.labels.clone(),
+        labels: convert_labels(service),
         template: cluster::TaskTemplate {
             container: convert_container(project, service)?,
             resources: deploy.resources,
@@ -135,6 +136,18 @@ fn convert_service(
         schedule: deploy.schedule.clone(),
         declared_by: None,
     })
+}
+
+/// Returns the labels of a service. The cluster does not store `expose`, so a label has its port for routes that name none.
+fn convert_labels(service: &compose::Service) -> Labels {
+    let mut labels = service.deploy.labels.clone();
+    let tcp_ports =
+        service.expose.iter().map(|port| port.trim_end_matches("/tcp")).filter(|port| !port.contains('/'));
+    let lowest = tcp_ports.filter_map(|range| range.split('-').next()?.parse::<u16>().ok()).min();
+    if let Some(port) = lowest.filter(|_| has_route_labels([&service.container.labels, &labels])) {
+        labels.insert(EXPOSED_PORT_LABEL.to_owned(), port.to_string());
+    }
+    labels
 }
 
 /// Completes the container of a service with the settings that refer to the project or need a default.

@@ -2,15 +2,21 @@
 
 /// Reason why a file cannot be decoded.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum DecodeError {
-    /// The file is neither UTF-8 nor marked as UTF-16. `line` has the first invalid byte.
-    InvalidUtf8 { line: usize },
+pub enum DecodeError {
+    /// The file is neither UTF-8 nor marked as UTF-16.
+    InvalidUtf8 {
+        /// Line of the first invalid byte.
+        line: usize,
+    },
     /// The UTF-16 is truncated or invalid.
     InvalidUtf16,
 }
 
 /// Decodes UTF-8, or UTF-16 as Windows PowerShell writes it, and removes the byte-order mark.
-pub(crate) fn decode(bytes: Vec<u8>) -> Result<String, DecodeError> {
+///
+/// # Errors
+/// If the bytes are neither.
+pub fn decode(bytes: Vec<u8>) -> Result<String, DecodeError> {
     match bytes.as_slice() {
         [0xff, 0xfe, rest @ ..] => decode_utf16(rest, u16::from_le_bytes),
         [0xfe, 0xff, rest @ ..] => decode_utf16(rest, u16::from_be_bytes),

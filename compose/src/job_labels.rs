@@ -4,40 +4,13 @@
 pub mod cronjob;
 pub mod ofelia;
 
-use std::collections::BTreeMap;
-use std::fmt;
+pub use wharf_routes::labels::{LabelProblem, Labels};
 
 use wharf_cluster::model::Schedule;
 use wharf_cluster::timetable::{ScheduleError, Timetable};
 
-/// Labels of a service or of its containers.
-pub type Labels = BTreeMap<String, String>;
-
 /// Prefixes with which an expression can name its time zone.
 const ZONE_PREFIXES: [&str; 2] = ["CRON_TZ=", "TZ="];
-
-/// Label that is invalid, or that has another effect than its user may expect.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LabelProblem {
-    /// Name of the label.
-    pub label: String,
-    /// Cause, as a sentence without its subject.
-    pub message: String,
-    /// Next step.
-    pub hint: String,
-}
-
-impl LabelProblem {
-    fn new(label: &str, message: impl Into<String>, hint: impl Into<String>) -> Self {
-        LabelProblem { label: label.to_owned(), message: message.into(), hint: hint.into() }
-    }
-}
-
-impl fmt::Display for LabelProblem {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "label {}: {}; {}", self.label, self.message, self.hint)
-    }
-}
 
 /// Returns the schedule of an expression that may begin with its time zone. The schedule may be invalid.
 pub(crate) fn split_time_zone(text: &str) -> Schedule {

@@ -6,7 +6,7 @@
 
 pub mod convert;
 mod diagnostic;
-mod encoding;
+pub mod encoding;
 mod env_file;
 mod extends;
 mod find;

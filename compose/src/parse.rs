@@ -15,6 +15,7 @@ mod field;
 mod health;
 mod isolation;
 pub(crate) mod kernel_settings;
+mod labels;
 mod limits;
 mod links;
 mod logging;
@@ -122,7 +123,7 @@ pub(crate) fn parse_project(
     let Declarations { volumes, secrets, configs, networks } = declared;
     let networks = networks::select_used_networks(networks, &services);
     let project = Project { name, services, networks, volumes, secrets, configs };
-    ofelia::report_warnings(&project, &definitions, &mut session.report);
+    labels::report_warnings(&project, &definitions, &mut session.report);
     ParsedProject { project, completing_services }
 }
 

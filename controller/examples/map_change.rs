@@ -93,6 +93,7 @@ impl Leader {
             container: None,
             node_trouble: false,
             never_started: false,
+            exposed_port: None,
         };
         self.execute(Command::ReportTasks { reports: vec![report] }).map(drop)
     }

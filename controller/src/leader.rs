@@ -5,7 +5,8 @@
 //! * [`dispatcher`]: sessions of the agents
 //! * `orchestrate`: creates, replaces and stops tasks
 //! * `schedule`: selects the nodes of new tasks
-//! * `backups`: starts the backups of volumes that are due; [`crate::csi`] has the loop for CSI volumes
+//! * `backups`: starts the backups of volumes that are due; [`crate::csi`] has the loop for CSI volumes, and `crate::proxy`
+//!   those for routes
 //! * `members`: changes the Raft group when controllers are added or removed
 //! * `reachability`: gives leadership to a controller that more agents reach
 //! * `vault`: gives all controllers the key that encrypts secrets
@@ -53,6 +54,8 @@ pub(crate) async fn run(core: Arc<Core>, stop: CancellationToken) {
         loops.spawn(crate::login::cleanup::run(core.clone()));
         loops.spawn(members::run(core.clone()));
         loops.spawn(orchestrate::run(core.clone()));
+        loops.spawn(crate::proxy::extend_networks(core.clone(), sessions.clone()));
+        loops.spawn(crate::proxy::keep_certificates(core.clone(), sessions.clone()));
         loops.spawn(reachability::run(core.clone(), sessions.clone()));
         loops.spawn(schedule::run(core.clone()));
         loops.spawn(vault::run(core.clone(), current.term));

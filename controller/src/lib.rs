@@ -32,6 +32,7 @@ mod metrics;
 pub mod peer_status;
 pub mod program;
 pub mod propose;
+mod proxy;
 pub mod raft;
 mod registry_api;
 pub mod replica;

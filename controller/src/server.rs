@@ -45,6 +45,7 @@ pub(crate) async fn serve(
         .add_service(ControlService::server(core.clone()))
         .add_service(AuditService::server(core.clone()))
         .add_service(CertificateService::server(core.clone()))
+        .add_service(crate::proxy::ProxyService::server(core.clone()))
         .add_service(AgentService::server(core.clone()))
         .add_service(NodeService::server(core.clone()))
         .add_service(RaftService::server(core.clone()))
@@ -72,6 +73,7 @@ fn open_own_api(core: &Arc<Core>, credentials: &CredentialsCell) -> Channel {
     let marker = OwnEndpoint { cluster: credentials.get().identity().cluster.as_str().into() };
     let services = Routes::new(ControlService::server(core.clone()))
         .add_service(AuditService::server(core.clone()))
+        .add_service(crate::proxy::ProxyService::server(core.clone()))
         .prepare();
     wharf_engine::local_channel(Gate::new(services, core.clone()).map_request(
         move |mut request: http::Request<Body>| {

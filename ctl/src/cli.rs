@@ -12,6 +12,7 @@ mod image;
 #[cfg(test)]
 mod manual;
 mod network;
+mod proxy;
 mod query;
 mod registry;
 mod registry_user;
@@ -37,6 +38,7 @@ pub use image::{
     RegistryArgs, Save,
 };
 pub use network::{CreateNetwork, NetworkCommand};
+pub use proxy::{ProxyCommand, ProxySettings};
 pub use query::{Describe, Events, Get, Logs};
 pub use registry::{Login, RegistryCommand, SetRegistry};
 pub use registry_user::{GrantArgs, RegistryUserCommand};
@@ -172,6 +174,10 @@ pub enum Kind {
     Networks,
     #[value(name = "registries", aliases = ["registry", "reg"])]
     Registries,
+    #[value(name = "routes", aliases = ["route"])]
+    Routes,
+    #[value(name = "certificates", aliases = ["certificate", "certs"])]
+    Certificates,
 }
 
 #[cfg(test)]

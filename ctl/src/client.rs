@@ -20,7 +20,9 @@ use tokio::{
 };
 use tonic::{Code, Response, Status, transport::Channel};
 use wharf_identity::{ClientContext, Connected, CredentialsCell, DialError, Dialer, Role};
-use wharf_proto::v1::{GetRequest, Kind, Object, control_api_client::ControlApiClient, object};
+use wharf_proto::v1::{
+    GetRequest, Kind, Object, control_api_client::ControlApiClient, object, proxy_api_client::ProxyApiClient,
+};
 
 /// Delay before the first retry. It doubles with each retry, up to [`MAX_RETRY_DELAY`].
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -229,6 +231,27 @@ impl Client {
         F: Future<Output = std::result::Result<Response<T>, Status>>,
     {
         self.call_service(|channel| call(create_api(channel))).await
+    }
+
+    /// Makes a call about routes.
+    ///
+    /// # Errors
+    /// As [`Client::call`].
+    pub async fn call_proxy<T>(
+        &self,
+        call: impl AsyncFn(ProxyApiClient<Channel>) -> std::result::Result<Response<T>, Status>,
+    ) -> Result<T> {
+        let explain = |status: Status| match status.code() {
+            Code::Unimplemented => {
+                Status::failed_precondition("this cluster has no routes yet: upgrade all controllers first")
+            }
+            _ => status,
+        };
+        let call = &call;
+        self.call_service(|channel| async move {
+            call(ProxyApiClient::new(channel).max_decoding_message_size(usize::MAX)).await.map_err(explain)
+        })
+        .await
     }
 
     /// Makes a call of another service than the control API.

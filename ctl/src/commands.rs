@@ -131,6 +131,7 @@ async fn execute<'a>(
         Command::Restore(args) => cluster::restore::restore(open_client()?, args, given_timeout).await,
         Command::Audit(args) => cluster::audit::run(open_client()?, args).await,
         Command::Console { port, no_browser } => console::serve(open_client()?, port, !no_browser).await,
+        Command::Proxy(command) => cluster::proxy::run(open_client()?, command).await,
         Command::Certificate(command) => cluster::certificate::run(open_client()?, command).await,
         Command::Token(command) => cluster::token::run(open_client()?, command).await,
         Command::Image(command) => image::run(open_client, command).await,

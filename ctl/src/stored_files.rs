@@ -1,5 +1,6 @@
 //! Reads the files of secrets and configs on this machine.
 
+use crate::failure::Failure;
 use std::{
     io::{self, Read},
     path::Path,
@@ -24,4 +25,15 @@ pub fn read_file(path: &Path, kind: FileKind) -> io::Result<Vec<u8>> {
         return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
     }
     Ok(data)
+}
+
+/// Reads a file with a key, a certificate or credentials, in any Unicode encoding.
+///
+/// # Errors
+/// If the file cannot be read, or is no text.
+pub fn read_text(path: &Path) -> Result<String, Failure> {
+    let failed = |cause: &str| Failure::failed(format!("cannot read {}: {cause}", path.display()));
+    let bytes = read_file(path, FileKind::Secret).map_err(|error| failed(&error.to_string()))?;
+    wharf_compose::encoding::decode(bytes)
+        .map_err(|_| failed("it is no text; openssl converts DER and PKCS #12 to PEM"))
 }

@@ -5,7 +5,7 @@ packages=(protobuf-compiler libseccomp-dev libc6-dev nftables iproute2 conntrack
 # Needed by a rootless agent: networks in user mode, and subordinate ids for the users of containers.
 rootless_packages=(passt slirp4netns uidmap)
 test_packages=(git openssh-client python3-venv runc skopeo procps strace util-linux iptables containernetworking-plugins ceph-mon ceph-osd radosgw
-    "${rootless_packages[@]}" mmdebstrap systemd-container restic rclone fuse3 e2fsprogs btrfs-progs chromium fonts-dejavu-core)
+    "${rootless_packages[@]}" mmdebstrap systemd-container restic rclone fuse3 e2fsprogs btrfs-progs chromium fonts-dejavu-core openssl)
 
 # Prints the next step. In CI it starts with the time, which shows how long each step takes.
 print_step() { printf '\033[1m==>\033[0m %s%s\n' "${CI:+$(date +%T) }" "$*"; }
@@ -67,16 +67,17 @@ install_login_provider() {
     touch "$login_provider/complete"
 }
 
-# Python with libraries for the tests of the console and of traces.
+# Python with libraries for the tests of the console, of traces and of routes.
 python_tools=$root_dir/target/python-tools
+route_libraries=(aiohttp==3.14.5 grpcio==1.86.1)
 
-# Installs Playwright, which drives Debian's Chromium, and the messages of OpenTelemetry.
+# Installs Playwright, which drives Debian's Chromium, the messages of OpenTelemetry, and clients for routes.
 install_python_tools() {
     [ ! -e "$python_tools/complete" ] || return 0
     print_step "Installing Playwright and opentelemetry-proto in $python_tools"
     rm -rf "$python_tools"
     python3 -m venv "$python_tools" && "$python_tools/bin/pip" install -q --disable-pip-version-check --no-compile \
-        playwright==1.66.1 opentelemetry-proto==1.46.2 || die "cannot install Playwright; see the messages of pip above"
+        playwright==1.66.1 opentelemetry-proto==1.46.2 "${route_libraries[@]}" || die "cannot install Playwright; see the messages of pip above"
     touch "$python_tools/complete"
 }
 
@@ -124,26 +125,56 @@ install_test_servers() {
     touch "$test_servers/complete"
 }
 
-# unpack_criu DIRECTORY: creates the program DIRECTORY/bin/criu from Debian 14's packages, with their own C library. Older
-# versions of CRIU cannot save sockets on current kernels. The packages of this machine stay as they are.
-unpack_criu() {
-    local work=$1/apt mirror package libraries
-    mkdir -p "$work"/{lists,cache/archives}/partial "$1/bin"
+# unpack_packages RELEASE DIRECTORY APT_ARGUMENT...: unpacks what an apt-get command downloads from a release of Debian. The packages of
+# this machine stay as they are.
+unpack_packages() (
+    release=$1 target=$2 work=$2.apt
+    shift 2
+    mkdir -p "$work"/{lists,cache/archives}/partial
     apt-get update -qq >/dev/null || die "apt-get update failed; run it yourself to see the cause"
     # shellcheck disable=SC2016 # apt replaces this.
     mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | sed -n 1p)
-    echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror forky main" >"$work/sources.list"
+    echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror $release main" >"$work/sources.list"
     touch "$work/status"
-    local apt=(apt-get -qq -o APT::Sandbox::User=root -o Acquire::Languages=none -o Dir::Etc::sourceparts=-
+    apt=(apt-get -qq -o APT::Sandbox::User=root -o Acquire::Languages=none -o Dir::Etc::sourceparts=-
         -o "Dir::Etc::sourcelist=$work/sources.list" -o "Dir::State::lists=$work/lists" -o "Dir::State::status=$work/status"
         -o "Dir::Cache=$work/cache")
-    "${apt[@]}" update >/dev/null && "${apt[@]}" install --download-only --no-install-recommends criu >/dev/null ||
-        die "cannot download CRIU of Debian 14 from $mirror; see the messages of apt above"
-    for package in "$work"/cache/archives/*.deb; do dpkg-deb -x "$package" "$1/root"; done
+    cd "$work/cache/archives"
+    "${apt[@]}" update >/dev/null && "${apt[@]}" "$@" >/dev/null || die "apt-get $* fails for Debian $release at $mirror; see its messages above"
+    for package in *.deb; do dpkg-deb -x "$package" "$target"; done
     rm -rf "$work"
+)
+
+# unpack_criu DIRECTORY: creates the program DIRECTORY/bin/criu from Debian 14's packages, with their own C library. Older
+# versions of CRIU cannot save sockets on current kernels.
+unpack_criu() {
+    local libraries
+    mkdir -p "$1/bin"
+    unpack_packages forky "$1/root" install --download-only --no-install-recommends criu || exit
     libraries=$1/root/usr/lib/$(gcc -print-multiarch)
     printf '#!/bin/sh\nexec "%s" --library-path "%s" "%s" "$@"\n' "$libraries"/ld-linux-*.so.* "$libraries" "$1/root/usr/sbin/criu" >"$1/bin/criu"
     chmod +x "$1/bin/criu"
+}
+
+# Programs and libraries for the tests of routes.
+route_tools=$root_dir/target/route-tools
+
+# Unpacks the ACME authority Pebble of Debian 13, the first that suggests times for renewals. Also installs the libraries of the
+# application in tests/tests/clusters/routes, for the Python in the image of the servers.
+install_route_tools() {
+    [ ! -e "$route_tools/complete" ] || return 0
+    print_step "Unpacking Pebble, aiohttp and grpcio in $route_tools"
+    rm -rf "$route_tools"
+    unpack_packages trixie "$route_tools/pebble" download pebble || exit
+    unpack_packages bookworm "$route_tools/system" download libstdc++6 libgcc-s1 libc6 || exit
+    mkdir "$route_tools/app"
+    # The image has only the system libraries that its own programs need.
+    for library in libstdc++.so.6 libgcc_s.so.1 librt.so.1 libpthread.so.0 libdl.so.2; do
+        find "$route_tools/system" -name "$library" -exec cp -L '{}' "$route_tools/app" ';'
+    done
+    "$python_tools/bin/pip" install -q --disable-pip-version-check --root-user-action ignore --only-binary :all: --python-version 3.11 \
+        --target "$route_tools/app" "${route_libraries[@]}" || die "cannot install aiohttp and grpcio; see the messages of pip above"
+    touch "$route_tools/complete"
 }
 
 # copy_with_libraries ROOT TARGET PATH...: copies files and directories of a root file system to the directory TARGET, and the
@@ -162,7 +193,8 @@ copy_with_libraries() (
 
 # Installs what the tests on clusters need besides Debian's packages.
 install_test_tools() {
-    install_docker_clients && install_login_provider && install_python_tools && install_prometheus && install_test_servers
+    install_docker_clients && install_login_provider && install_python_tools && install_prometheus && install_test_servers &&
+        install_route_tools
 }
 
 need_cargo() {
@@ -171,7 +203,7 @@ need_cargo() {
 }
 
 # Crates of the installed programs, without those that only tests need.
-program_packages=(wharf-ctl wharf-controller wharf-agent wharf-runtime wharf-registry)
+program_packages=(wharf-ctl wharf-controller wharf-agent wharf-runtime wharf-proxy wharf-registry)
 
 # Cargo options for tests and fuzz targets. They are the same everywhere, because cargo builds the libraries again for other
 # packages or features. The feature adds the bugs that the simulation must find; all of them are off by default.

@@ -16,6 +16,7 @@ pub mod logins;
 pub mod messages;
 pub mod names;
 pub mod requests;
+pub mod routes;
 mod sandbox;
 
 use std::collections::BTreeSet;
@@ -43,6 +44,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "messages", check: messages::check, seeds: messages::seeds },
     Target { name: "names", check: names::check, seeds: names::seeds },
     Target { name: "requests", check: requests::check, seeds: requests::seeds },
+    Target { name: "routes", check: routes::check, seeds: routes::seeds },
 ];
 
 /// Writes the seeds to the first directory among the program's arguments, where libFuzzer keeps its corpus.

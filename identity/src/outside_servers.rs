@@ -42,15 +42,18 @@ pub fn parse_authorities(ca_pem: &str) -> Result<RootCertStore, String> {
 /// # Errors
 /// If it fails, or its status is no success. The text does not name the URL, which can contain a key.
 pub async fn deliver(request: reqwest::RequestBuilder) -> Result<(), String> {
-    let response = request.send().await.map_err(|error| {
-        // The outer errors only say that a request has failed.
-        let error = error.without_url();
-        let causes = std::iter::successors(Some(&error as &dyn std::error::Error), |cause| (*cause).source());
-        causes.last().map(ToString::to_string).unwrap_or_default()
-    })?;
+    let response = request.send().await.map_err(find_cause)?;
     if response.status().is_success() {
         Ok(())
     } else {
         Err(format!("the server responds with {}", response.status()))
     }
+}
+
+/// Returns the innermost cause of an error. The outer ones only say that a request has failed.
+#[must_use]
+pub fn find_cause(error: reqwest::Error) -> String {
+    let error = error.without_url();
+    let causes = std::iter::successors(Some(&error as &dyn std::error::Error), |cause| (*cause).source());
+    causes.last().map(ToString::to_string).unwrap_or_default()
 }

@@ -50,6 +50,30 @@ impl Page {
         }
     }
 
+    /// Adds a histogram. `buckets` has upper limits, each with the number of values up to it.
+    pub fn add_histogram(
+        &mut self,
+        name: &str,
+        help: &str,
+        labels: &Labels,
+        buckets: &[(f64, u64)],
+        (count, sum): (u64, f64),
+    ) {
+        let lines = self
+            .metrics
+            .entry(name.to_owned())
+            .or_insert_with(|| format!("# HELP {name} {help}\n# TYPE {name} histogram\n"));
+        let limits = buckets
+            .iter()
+            .map(|(limit, count)| (limit.to_string(), *count))
+            .chain([("+Inf".to_owned(), count)]);
+        // Writing to a string cannot fail.
+        limits.for_each(|(limit, count)| {
+            _ = writeln!(lines, "{name}_bucket{{{}}} {count}", labels.with("le", &limit).0);
+        });
+        let _ = writeln!(lines, "{name}_sum{{{0}}} {sum}\n{name}_count{{{0}}} {count}", labels.0);
+    }
+
     /// Adds the series of another page. Each of its metrics begins with a line `# HELP`.
     pub fn merge(&mut self, text: &str) {
         let (mut current, mut is_new) = (None, false);

@@ -15,6 +15,7 @@ mod namespaces;
 mod network;
 mod node;
 mod provider;
+mod proxy;
 mod registry;
 mod service;
 mod stack;

@@ -3,10 +3,12 @@
 use cargo_metadata::{DependencyKind, Metadata};
 
 /// Crates of the workspace, and the other crates of the workspace that each may use. `wharf-tests` may use all.
-const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 19] = [
+const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 21] = [
     ("wharf-files", &[]),
-    ("wharf-cluster", &[]),
-    ("wharf-compose", &["wharf-cluster"]),
+    ("wharf-routes", &[]),
+    ("wharf-proxy", &["wharf-files", "wharf-routes"]),
+    ("wharf-cluster", &["wharf-routes"]),
+    ("wharf-compose", &["wharf-cluster", "wharf-routes"]),
     ("wharf-image", &["wharf-files"]),
     ("wharf-runtime", &["wharf-cluster", "wharf-files"]),
     ("wharf-build", &["wharf-files", "wharf-image"]),
@@ -25,6 +27,7 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 19] = [
             "wharf-identity",
             "wharf-metrics",
             "wharf-proto",
+            "wharf-routes",
             "wharf-traces",
         ],
     ),
@@ -39,6 +42,7 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 19] = [
             "wharf-identity",
             "wharf-image",
             "wharf-metrics",
+            "wharf-routes",
             "wharf-runtime",
         ],
     ),
@@ -60,7 +64,16 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 19] = [
     ("wharf-testkit", &["wharf-controller"]),
     (
         "wharf-fuzz",
-        &["wharf-build", "wharf-compose", "wharf-engine", "wharf-identity", "wharf-image", "wharf-proto"],
+        &[
+            "wharf-build",
+            "wharf-compose",
+            "wharf-engine",
+            "wharf-identity",
+            "wharf-image",
+            "wharf-proto",
+            "wharf-proxy",
+            "wharf-routes",
+        ],
     ),
     ("xtask", &[]),
 ];

@@ -1,4 +1,4 @@
-//! Checks that the crates `cluster` and `compose` are pure: they use no clock, no randomness and no I/O. Their code
+//! Checks that the crates `cluster`, `compose` and `routes` are pure: they use no clock, no randomness and no I/O. Their code
 //! must not contain certain names, and they may only depend on the libraries in a list. Because `cluster` is pure, all
 //! controllers calculate the same state from the same commands.
 
@@ -8,8 +8,13 @@ use cargo_metadata::{DependencyKind, Metadata};
 use std::path::Path;
 
 /// Pure crates, with the directory and the allowed dependencies of each.
-const PURE_CRATES: [(&str, &str, &[&str]); 2] = [
-    ("wharf-cluster", "cluster", &["serde", "serde_json", "croner", "imbl", "jiff", "thiserror"]),
+const PURE_CRATES: [(&str, &str, &[&str]); 3] = [
+    ("wharf-routes", "routes", &["ipnet", "regex-syntax", "serde"]),
+    (
+        "wharf-cluster",
+        "cluster",
+        &["serde", "serde_json", "croner", "imbl", "jiff", "thiserror", "wharf-routes"],
+    ),
     (
         "wharf-compose",
         "compose",
@@ -25,6 +30,7 @@ const PURE_CRATES: [(&str, &str, &[&str]); 2] = [
             "strsim",
             "thiserror",
             "wharf-cluster",
+            "wharf-routes",
         ],
     ),
 ];

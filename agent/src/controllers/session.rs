@@ -31,6 +31,8 @@ const MAX_MESSAGE_BYTES: usize = 64 << 20;
 
 /// Components that a session uses.
 pub struct Session {
+    /// Supervisor of the proxy; `None` if the node has no networks.
+    pub proxy: Option<Arc<crate::proxy::Proxy>>,
     /// Runs the assigned tasks.
     pub worker: Arc<Worker>,
     /// Task states that are still to be sent.

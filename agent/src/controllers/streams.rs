@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use futures::future::OptionFuture;
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
@@ -13,6 +14,7 @@ use wharf_proto::v1::open_stream::What;
 use wharf_proto::v1::stream_data::Data;
 use wharf_proto::v1::{OpenStream, StreamData, interaction};
 
+use crate::proxy::Proxy;
 use crate::worker::{Worker, stream_data};
 use crate::{images, interact, tasks::logs, usage};
 
@@ -27,13 +29,15 @@ pub struct Streams {
     worker: Arc<Worker>,
     /// Builder for images; `None` if this node cannot build images.
     builder: Option<Builder>,
+    /// Supervisor of the proxy; `None` if the node has no networks.
+    proxy: Option<Arc<Proxy>>,
     open_streams: Arc<Semaphore>,
 }
 
 impl Streams {
     /// Serves streams for the tasks of a worker, and for image builds.
-    pub fn new(worker: Arc<Worker>, builder: Option<Builder>) -> Self {
-        Streams { worker, builder, open_streams: Arc::new(Semaphore::new(MAX_STREAMS)) }
+    pub fn new(worker: Arc<Worker>, builder: Option<Builder>, proxy: Option<Arc<Proxy>>) -> Self {
+        Streams { worker, builder, proxy, open_streams: Arc::new(Semaphore::new(MAX_STREAMS)) }
     }
 
     /// Opens a stream that a controller has requested, and serves it until one side closes it. `node` is the name of
@@ -113,9 +117,18 @@ impl Streams {
                 }
             }
             Some(What::Usage(_)) => {
-                let usage = Box::new(Box::pin(usage::read_usage(&self.worker)).await);
+                let counters =
+                    OptionFuture::from(self.proxy.as_ref().map(|proxy| proxy.read_counters())).await;
+                let mut usage = Box::new(Box::pin(usage::read_usage(&self.worker)).await);
+                usage.proxy = counters.unwrap_or_default().into();
                 // This fails if the leader no longer waits.
                 let _ = sender.send(stream_data(Data::Usage(usage))).await;
+            }
+            Some(What::ProxyLog(request)) => {
+                let lines =
+                    OptionFuture::from(self.proxy.as_ref().map(|proxy| proxy.read_log(request))).await;
+                // This fails if the leader no longer waits.
+                let _ = sender.send(stream_data(Data::Bytes(lines.unwrap_or_default().into()))).await;
             }
             Some(What::VolumeOut(request)) => {
                 let result = tokio::select! {

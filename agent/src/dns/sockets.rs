@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use nix::sys::socket::{
     AddressFamily, Backlog, SockFlag, SockType, SockaddrStorage, bind, listen, setsockopt, socket, sockopt,
 };
-use wharf_runtime::control::{receive, send};
+use wharf_files::descriptors::{receive, send};
 
 /// Longest wait for a previous server to release its address.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);

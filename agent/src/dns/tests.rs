@@ -55,6 +55,7 @@ fn task(service: u64, slot: u32, hostname: &str, addresses: &[(u32, Ipv4Addr)]) 
         addresses: addresses.iter().copied().collect(),
         aliases: Vec::new(),
         ipv6: false,
+        exposed_port: None,
     }
 }
 

@@ -35,9 +35,10 @@ pub(crate) async fn start<I: AsRef<OsStr>>(
     args: impl IntoIterator<Item = I>,
 ) -> Result<Child, String> {
     // `/proc/self/exe` works even if the program file has been replaced by a newer one.
+    let name = program.and_then(Path::file_name).unwrap_or("wharf-agent".as_ref());
     let program = program.unwrap_or(Path::new("/proc/self/exe"));
     let mut command = Command::new(program);
-    command.arg0("wharf-agent").args(args);
+    command.arg0(name).args(args);
     // The environment may contain secrets, such as a join token.
     command.current_dir("/").env_clear();
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());

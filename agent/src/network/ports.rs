@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 use std::os::fd::{AsRawFd, OwnedFd};
 
 use nix::errno::Errno;
-use nix::sys::socket::sockopt::ReusePort;
+use nix::sys::socket::sockopt::{ReuseAddr, ReusePort};
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, SockaddrIn, bind, setsockopt, socket};
 use wharf_cluster::ids::TaskId;
 use wharf_cluster::model::{Port, PortMode, PortRange, Protocol};
@@ -71,7 +71,16 @@ impl PortBinder for SocketBinder {
         let is_rootless = is_in_user_namespace();
         setsockopt(&socket, ReusePort, &(is_rootless || port == DNS_PORT))?;
         let address = std::net::SocketAddrV4::new(host_ip.unwrap_or(Ipv4Addr::UNSPECIFIED), port);
-        bind(socket.as_raw_fd(), &SockaddrIn::from(address))?;
+        match bind(socket.as_raw_fd(), &SockaddrIn::from(address)) {
+            // Connections of a program that no longer listens, such as the proxy, must not keep the port. Afterwards the option is
+            // cleared, because it would let others share the port.
+            Err(Errno::EADDRINUSE) if protocol == Protocol::Tcp => {
+                setsockopt(&socket, ReuseAddr, &true)?;
+                bind(socket.as_raw_fd(), &SockaddrIn::from(address))?;
+                setsockopt(&socket, ReuseAddr, &false)?;
+            }
+            result => result?,
+        }
         // The packet filter cannot forward packets to `::1`, so a listener accepts them. The machine's `::1` is not in the
         // network namespace of a rootless agent.
         let serves_loopback = host_ip.is_none() && !is_rootless;

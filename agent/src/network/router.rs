@@ -389,6 +389,10 @@ impl Network for Router {
         list_ingress_ports(self.state.lock().view())
     }
 
+    fn node_addresses(&self) -> BTreeSet<Ipv4Addr> {
+        self.state.lock().view().list_node_addresses()
+    }
+
     fn attachments(&self) -> BTreeMap<TaskId, Attachment> {
         self.state.lock().attached().clone()
     }

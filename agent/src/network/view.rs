@@ -138,6 +138,9 @@ pub struct TaskEndpoint {
     /// Names that resolve to this task only, each with the VNI of its network.
     #[serde(default)]
     pub aliases: Vec<(u32, String)>,
+    /// Lowest TCP port that its image exposes.
+    #[serde(default)]
+    pub exposed_port: Option<u16>,
 }
 
 impl ClusterView {
@@ -227,6 +230,15 @@ impl ClusterView {
         let is_routed =
             |(name, _): &&RequestedNetwork<'a>| !cni_networks.values().any(|network| network.name == *name);
         (networks.iter().filter(is_routed).copied().collect(), cni_networks)
+    }
+
+    /// Returns the addresses that this node and the others have in the networks. Their proxies connect from these.
+    pub fn list_node_addresses(&self) -> BTreeSet<Ipv4Addr> {
+        let subnets = self
+            .networks
+            .values()
+            .flat_map(|network| network.peers.values().map(|peer| peer.subnet).chain([network.node_subnet]));
+        subnets.map(Subnet::network_address).collect()
     }
 
     /// Returns whether any container that this node communicates with has an IPv6 address.
@@ -371,6 +383,7 @@ fn read_endpoint(message: v1::TaskEndpoint) -> Option<(TaskId, TaskEndpoint)> {
         addresses: message.addresses.into_iter().map(address).collect::<Option<_>>()?,
         aliases: message.aliases.into_iter().map(|alias| (alias.vni, alias.name)).collect(),
         ipv6: message.ipv6,
+        exposed_port: u16::try_from(message.exposed_port).ok().filter(|port| *port != 0),
     };
     Some((message.id.parse().ok()?, endpoint))
 }

@@ -213,7 +213,7 @@ pub struct Cli {
     #[arg(long, env = "WHARF_LOG", default_value = "info", value_name = "FILTER")]
     pub log: String,
 
-    /// Path of the program wharf-shim [default: in the directory of this program]
+    /// Path of the program wharf-shim; wharf-proxy must be in the same directory [default: in the directory of this program]
     #[arg(long, global = true, value_name = "PATH")]
     shim: Option<PathBuf>,
 

@@ -15,6 +15,7 @@ use crate::program::directories;
 use crate::program::node::{LocalState, Node, build_cgroup_parent};
 use crate::program::node_identity;
 use crate::program::settings::Settings;
+use crate::proxy;
 use crate::rootless::Namespaces;
 use crate::tasks::secrets;
 use crate::worker::{AssignmentChange, list_volumes_with_data, unmount_all};
@@ -39,6 +40,7 @@ pub(crate) async fn reset(
 ) -> Result<()> {
     // Without a data directory, there are no containers. Only background processes and the run directory may be left.
     if !settings.data_dir.exists() {
+        proxy::stop_all(&settings.run_dir.join(proxy::DIRECTORY)).await;
         dns::supervisor::stop_all(&settings.run_dir.join(dns::supervisor::DIRECTORY)).await;
         release_namespaces(namespaces).await?;
         return remove_run_dir(&settings.run_dir);
@@ -50,6 +52,7 @@ pub(crate) async fn reset(
     // The question is asked on a thread of its own, so that Ctrl-C works while the program waits for the answer.
     let confirmed = tokio::task::spawn_blocking(move || confirm(&data, yes, delete_volumes));
     let delete_volumes = confirmed.await??;
+    proxy::stop_all(&local.run_dir.join(proxy::DIRECTORY)).await;
     // Without an identity, no container was ever started.
     if let Some(credentials) = IdentityDirectory::new(node_identity::identity_dir(&local.data_dir)).load()? {
         // Stopping and removing tasks needs the running parts of an agent.

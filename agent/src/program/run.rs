@@ -23,6 +23,7 @@ use crate::program::node::{self, LocalState, Node};
 use crate::program::node_identity::{self, load_or_join};
 use crate::program::reset::reset;
 use crate::program::settings::{Action, Settings};
+use crate::proxy::{self, Proxy, ProxyPaths};
 use crate::rootless::Namespaces;
 use crate::worker::Worker;
 
@@ -150,6 +151,8 @@ async fn run_agent(
     let _ = started_worker.set(worker.clone());
     let (description_sender, description) = watch::channel(description);
     description::spawn_updates(settings, &local, router.as_ref(), &worker, &description_sender);
+    let proxy =
+        router.as_ref().map(|router| Proxy::start(choose_proxy_paths(settings, &local), router.dns_data()));
     if let Some(router) = router {
         tokio::spawn(async move { router.run_maintenance().await });
     }
@@ -171,7 +174,8 @@ async fn run_agent(
     spawn_renewal(credentials, identity.directory, dialer.clone());
     let session = Session {
         reports: worker.reports(),
-        streams: Streams::new(worker.clone(), Some(builder)),
+        streams: Streams::new(worker.clone(), Some(builder), proxy.clone()),
+        proxy,
         worker,
         dialer,
         store: local.store.clone(),
@@ -179,6 +183,15 @@ async fn run_agent(
         description,
     };
     match session.run().await {}
+}
+
+fn choose_proxy_paths(settings: &Settings, local: &LocalState) -> ProxyPaths {
+    ProxyPaths {
+        program: settings.shim.with_file_name("wharf-proxy"),
+        sockets: local.run_dir.join(proxy::DIRECTORY),
+        log: local.data_dir.join(proxy::DIRECTORY),
+        orders: super::directories::secrets(&local.run_dir).join(proxy::DIRECTORY),
+    }
 }
 
 /// Returns all addresses in order, without duplicates.

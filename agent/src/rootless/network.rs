@@ -222,6 +222,10 @@ impl Network for ForwardingNetwork {
         self.bridge.set_connected(is_connected);
     }
 
+    fn node_addresses(&self) -> BTreeSet<Ipv4Addr> {
+        self.bridge.node_addresses()
+    }
+
     fn ingress_ports(&self) -> BTreeSet<(Protocol, u16)> {
         self.bridge.ingress_ports()
     }

@@ -14,6 +14,7 @@ fn task(spec: ContainerSpec) -> TaskAssignment {
         namespace_owners: BTreeMap::new(),
         devices: Vec::new(),
         awaits_release: false,
+        drain: std::time::Duration::ZERO,
         restart: None,
         moving: None,
         id: TaskId(35),

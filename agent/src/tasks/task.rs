@@ -18,7 +18,7 @@ use crate::volumes::PluginVolume;
 /// Number of digits of a container's id that are its default host name, as in Docker.
 const SHORT_ID_LENGTH: usize = 12;
 
-/// A task as a controller assigned it. Only `desired`, `awaits_release`, `moving`, the names and the networks in `container` may
+/// A task as a controller assigned it. Only `desired`, `awaits_release`, `drain`, `moving`, the names and the networks in `container` may
 /// change later.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TaskAssignment {
@@ -58,6 +58,8 @@ pub struct TaskAssignment {
     pub devices: Vec<String>,
     /// Other nodes may still send connections to the task: it is stopped only after they have stopped doing so.
     pub awaits_release: bool,
+    /// Time for which it may finish the requests of proxies after its release.
+    pub drain: std::time::Duration,
     /// Policy by which this node restarts the task's program while no controller answers. `None` if it must not.
     pub restart: Option<RestartPolicy>,
     /// Present while the task is being moved from or to this node.
@@ -137,12 +139,13 @@ impl TryFrom<v1::AssignedTask> for TaskAssignment {
             service_id: message.service_id,
             slot: message.slot,
             desired,
-            container,
+            container: container.map(|spec| ContainerSpec { joins_ingress: message.joins_ingress, ..spec }),
             image_name: Some(message.image_name).filter(|name| !name.is_empty()),
             depends_on: message.depends_on,
             namespace_owners: namespace_owners.collect::<Result<_, String>>()?,
             devices: message.devices,
             awaits_release: message.awaits_release,
+            drain: std::time::Duration::from_millis(message.drain),
             // An agent that does not know the policy leaves the restart to the controllers.
             restart: message.restart.and_then(|policy| policy.try_into().ok()),
             moving: message.moving.map(AssignedMove::from),
@@ -198,6 +201,9 @@ pub struct Status {
     /// Set if the task ended before its program was started.
     #[serde(default)]
     pub never_started: bool,
+    /// Lowest TCP port that the image exposes.
+    #[serde(default)]
+    pub exposed_port: Option<u16>,
 }
 
 impl Status {
@@ -215,6 +221,7 @@ impl Status {
             container: None,
             node_trouble: false,
             never_started: false,
+            exposed_port: None,
         }
     }
 
@@ -241,6 +248,7 @@ impl Status {
             container: self.container.as_ref().map(|record| (&record.state).into()),
             node_trouble: self.node_trouble,
             never_started: self.never_started,
+            exposed_port: self.exposed_port.unwrap_or(0).into(),
         }
     }
 }

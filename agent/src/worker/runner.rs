@@ -213,6 +213,7 @@ impl Runner {
         }
         // Users can copy files to a standalone container, which has a record, before its first start.
         status.never_started = status.state.is_final() && self.never_started && self.record.is_none();
+        status.exposed_port = self.prepared.as_ref().and_then(|prepared| prepared.exposed_port);
         self.observed.state = Some(status.state);
         if self.is_restarting && status.state < TaskState::Starting {
             return;

@@ -52,7 +52,8 @@ impl Agent {
             join_addresses: addresses,
             description,
             // The tests build no images.
-            streams: Streams::new(node.worker.clone(), None),
+            streams: Streams::new(node.worker.clone(), None, None),
+            proxy: None,
         };
         Agent { node, dialer, description_sender, session: tokio::spawn(session.run()) }
     }

@@ -7,6 +7,7 @@ use super::{
     owners::find_owner,
     permits::check_privileges,
     privileges::list_container_privileges,
+    routes::check_routes,
 };
 use crate::{
     command::Command,
@@ -42,9 +43,9 @@ pub fn check_command(state: &State, rights: &Rights, command: &Command) -> Resul
                 return Ok(());
             }
             user.check_service(Action::Deploy, service)?;
-            user.check_spec(service, spec)
+            user.check_single_spec(service, spec)
         }
-        Command::Run { name, spec, node: _ } => user.check_spec(&ServiceName::new(RUN_STACK, name), spec),
+        Command::Run { name, spec, node: _ } => user.check_single_spec(&ServiceName::new(RUN_STACK, name), spec),
         Command::RemoveService { service, volumes: _ } => user.check_service(Action::Deploy, service),
         Command::RenameContainer { service, name: _ } => user.check_found(Action::Deploy, state.service(*service)),
         Command::UndoRollout { service, to: _ } => user.check_rollback(service, command),
@@ -85,6 +86,8 @@ pub fn check_command(state: &State, rights: &Rights, command: &Command) -> Resul
         // Settings of the whole cluster.
         Command::RotateToken { .. }
         | Command::SetAuditServer { .. }
+        | Command::StoreProxyRecord { .. }
+        | Command::RemoveSiteCertificate { .. }
         | Command::RevokeCertificate { .. }
         | Command::StartRotation { .. }
         | Command::FinishRotation { .. }
@@ -108,6 +111,7 @@ pub fn check_command(state: &State, rights: &Rights, command: &Command) -> Resul
         | Command::SetControllerAddress { .. }
         | Command::RaiseLevel { .. }
         | Command::SetVault { .. }
+        | Command::ExtendNetwork { .. }
         | Command::RecordAudit { .. }
         | Command::ConfirmAuditDelivery { .. }
         | Command::RecordCertificate { .. }
@@ -148,6 +152,7 @@ pub fn find_operation(state: &State, name: &ServiceName, wanted: &ServiceSpec) -
     changed.template.restarted = wanted.template.restarted;
     let mut compared = ServiceSpec { docker_settings: changed.docker_settings.clone(), ..wanted.clone() };
     compared.template.container.socket_account.clone_from(&changed.template.container.socket_account);
+    compared.template.container.joins_ingress = changed.template.container.joins_ingress;
     (compared == changed).then_some(changed)
 }
 
@@ -175,7 +180,18 @@ impl<'a> User<'a> {
             let name = ServiceName::new(stack, name);
             self.check_service(Action::Deploy, &name)?;
             self.check_spec(&name, service)
-        })
+        })?;
+        check_routes(
+            state,
+            stack,
+            &services.iter().map(|(name, spec)| (name.as_str(), spec)).collect::<Vec<_>>(),
+        )
+    }
+
+    /// Checks the new spec of a service that changes without the rest of its stack.
+    fn check_single_spec(&self, name: &ServiceName, spec: &ServiceSpec) -> Result<(), Refusal> {
+        self.check_spec(name, spec)?;
+        check_routes(self.state, find_service_owner(name, spec), &[(&name.service, spec)])
     }
 
     /// Checks the new spec of a service.
@@ -197,7 +213,7 @@ impl<'a> User<'a> {
     fn check_rollback(&self, name: &ServiceName, command: &Command) -> Result<(), Refusal> {
         self.check_service(Action::Deploy, name)?;
         derive_events(self.state, command).unwrap_or_default().iter().try_for_each(|event| match event {
-            Event::ServiceUpdated { spec, .. } => self.check_spec(name, spec),
+            Event::ServiceUpdated { spec, .. } => self.check_single_spec(name, spec),
             _ => Ok(()),
         })
     }

@@ -12,7 +12,7 @@ use crate::{
 use std::{fmt, net::Ipv4Addr, path::Path};
 
 /// All kinds of privileges: the word in a permit, the name of its value if it has one, and what it allows.
-pub const PRIVILEGE_KINDS: [(&str, &str, &str); 31] = [
+pub const PRIVILEGE_KINDS: [(&str, &str, &str); 33] = [
     ("all", "", "everything in this table, except the objects of other stacks"),
     ("privileged", "", "privileged containers, commands and hooks"),
     ("host-network", "", "the node's network, also in builds"),
@@ -32,7 +32,8 @@ pub const PRIVILEGE_KINDS: [(&str, &str, &str); 31] = [
     ("runtime", "NAME", "another OCI runtime"),
     ("annotations", "", "annotations for the OCI runtime"),
     ("log-driver", "NAME", "a log driver that sends to a server"),
-    ("port", "NUMBER", "a published port of Wharf, or below 1024 except 80 and 443"),
+    ("port", "NUMBER", "a published port of Wharf or its proxies, or below 1024"),
+    ("host", "NAME", "routes for this host name, or with *.DOMAIN for all names below a domain"),
     ("csi-driver", "NAME", "a container that is a CSI driver"),
     ("volume-driver", "NAME", "volumes of a plugin or CSI driver"),
     ("volume-type", "TYPE", "volumes that mount a file system, such as nfs"),
@@ -44,10 +45,11 @@ pub const PRIVILEGE_KINDS: [(&str, &str, &str); 31] = [
     ("volume", "NAME", "a volume of another stack"),
     ("secret", "NAME", "a secret of another stack"),
     ("config", "NAME", "a config of another stack"),
+    ("middleware", "NAME", "a middleware of another stack"),
 ];
 
 /// Kinds that name objects of other stacks.
-const OBJECT_KINDS: [&str; 4] = ["network", "volume", "secret", "config"];
+const OBJECT_KINDS: [&str; 5] = ["network", "volume", "secret", "config", "middleware"];
 /// Capabilities that containers have anyway.
 const DEFAULT_CAPABILITIES: [&str; 14] = [
     "AUDIT_WRITE",
@@ -165,6 +167,9 @@ impl Privilege {
         if kind != self.kind && (kind, self.kind) != ("bind", "bind-ro") {
             return false;
         }
+        if let Some(domain) = value.strip_prefix('*').filter(|rest| kind == "host" && rest.starts_with('.')) {
+            return self.value.ends_with(domain);
+        }
         match value.strip_suffix('*') {
             Some("") => true,
             _ if is_path_kind(kind) => Path::new(value) == Path::new(&self.value),
@@ -194,7 +199,7 @@ pub(super) fn list_container_privileges(container: &ContainerSpec) -> Vec<Privil
         networks: _, files: _, shared_namespaces: _, exec_in: _, socket_account: _,
         image: _, entrypoint: _, command: _, environment: _, labels: _, user: _, working_dir: _, hostname: _, stop_signal: _,
         stop_grace_period: _, init: _, read_only: _, cap_drop: _, extra_hosts: _, healthcheck: _, block_io: _, dns: _,
-        terminal: _, group_add: _, domainname: _, mac_address: _, pull_policy: _, lifecycle: _,
+        terminal: _, group_add: _, domainname: _, mac_address: _, pull_policy: _, lifecycle: _, joins_ingress: _,
     } = container;
     let Isolation {
         privileged,
@@ -296,9 +301,7 @@ fn list_mount_privileges(mount: &Mount) -> Vec<Privilege> {
 /// Returns the ports of the node's own services that a container may get.
 fn list_reserved_ports(port: &Port) -> impl Iterator<Item = u16> {
     let range = port.published.map(Into::into).or(port.published_range);
-    let is_reserved = |number: &u16| {
-        (1..1024).contains(number) && ![80, 443].contains(number) || OWN_PORTS.contains(number)
-    };
+    let is_reserved = |number: &u16| (1..1024).contains(number) || OWN_PORTS.contains(number);
     range.into_iter().flat_map(PortRange::numbers).filter(is_reserved)
 }
 

@@ -56,4 +56,7 @@ pub struct TaskReport {
     /// (Since feature level 5.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub never_started: bool,
+    /// Lowest TCP port that the image exposes. (Since feature level 5.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub exposed_port: Option<u16>,
 }

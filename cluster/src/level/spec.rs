@@ -181,8 +181,9 @@ impl ContainerSpec {
             lifecycle,
             csi_driver,
             socket_account,
+            joins_ingress,
         } = self;
-        if exec_in.is_some() || csi_driver.is_some() || socket_account.is_some() {
+        if exec_in.is_some() || csi_driver.is_some() || socket_account.is_some() || *joins_ingress {
             return Level::FIFTH;
         }
         let parts_level =
@@ -233,8 +234,9 @@ impl TaskReport {
             container,
             node_trouble,
             never_started,
+            exposed_port,
         } = self;
-        if *node_trouble || *never_started {
+        if *node_trouble || *never_started || exposed_port.is_some() {
             return Level::FIFTH;
         }
         if container.is_some() || ports.iter().any(|port| !is_default(&port.binding)) {
@@ -251,7 +253,7 @@ impl TaskReport {
     /// Removes fields that controllers of `level` do not support.
     pub fn lower_to(&mut self, level: Level) {
         if level < Level::FIFTH {
-            (self.node_trouble, self.never_started) = (false, false);
+            (self.node_trouble, self.never_started, self.exposed_port) = (false, false, None);
         }
         if level < Level::FOURTH {
             self.container = None;

@@ -128,6 +128,10 @@ pub struct ContainerSpec {
     /// it. (Since feature level 5.)
     #[serde(skip_serializing_if = "is_default")]
     pub socket_account: Option<String>,
+    /// True if the container is in the network `ingress` also without published ports, because proxies of other nodes have no
+    /// other way to it. The leader sets this. (Since feature level 5.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub joins_ingress: bool,
 }
 
 impl ContainerSpec {
@@ -141,7 +145,8 @@ impl ContainerSpec {
     /// Returns the full names of the cluster networks in which the container's task has an address. The
     /// ingress network is one of them if the container publishes a port on every node.
     pub fn network_names(&self) -> impl Iterator<Item = &str> {
-        let ingress = self.ports.iter().any(|port| port.mode == PortMode::Ingress).then_some(INGRESS_NETWORK);
+        let has_ingress_port = self.ports.iter().any(|port| port.mode == PortMode::Ingress);
+        let ingress = (has_ingress_port || self.joins_ingress).then_some(INGRESS_NETWORK);
         self.networks.keys().map(String::as_str).chain(ingress)
     }
 

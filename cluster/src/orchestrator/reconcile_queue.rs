@@ -132,6 +132,8 @@ impl ReconcileQueue {
             | Event::StackRemoved { .. }
             | Event::AuditRecorded { .. }
             | Event::AuditServerSet { .. }
+            | Event::ProxyRecordStored { .. }
+            | Event::SiteCertificateRemoved { .. }
             | Event::HolderRecorded { .. }
             | Event::RotationStarted { .. }
             | Event::RotationFinished

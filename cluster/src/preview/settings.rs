@@ -26,7 +26,8 @@ pub(super) enum Setting {
 
 /// Prefixes of paths in the serialized spec, with their names in Compose. The first match counts. Some fields are
 /// serialized under another name, such as `kernel_settings` as `bounds`.
-const NAMES: [(&str, &str); 24] = [
+const NAMES: [(&str, &str); 25] = [
+    ("template.container.joins_ingress", "in the network ingress for its routes"),
     ("template.container.socket_account", "account for Docker's socket"),
     ("template.container.isolation.", ""),
     ("template.container.bounds.", ""),

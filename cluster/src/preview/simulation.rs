@@ -131,6 +131,7 @@ fn simulate_reports(state: &State, services: &BTreeSet<ServiceId>, at: Timestamp
                 container: None,
                 node_trouble: false,
                 never_started: false,
+                exposed_port: None,
             })
         })
         .collect()

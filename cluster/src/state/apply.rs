@@ -76,6 +76,8 @@ pub fn apply(state: &mut State, event: &Event) {
         | Event::TaskRemoved { .. } => tasks::apply(state, event),
         Event::AuditRecorded { entry } => state.audit.push(state.now, (**entry).clone()),
         Event::AuditServerSet { server } => state.audit.server.clone_from(server),
+        Event::ProxyRecordStored { record } => state.proxy.insert(record.clone()),
+        Event::SiteCertificateRemoved { issuer, name } => state.proxy.remove_certificate(*issuer, name),
         Event::HolderRecorded { holder } => state.insert_holder(holder.clone()),
         Event::RotationStarted { rotation } => {
             if let Some(info) = &mut state.cluster {

@@ -21,6 +21,7 @@ mod network_allocator;
 mod networks;
 mod nodes;
 mod ports;
+mod proxy;
 mod registries;
 mod runs;
 mod services;
@@ -174,6 +175,9 @@ pub fn derive_events(state: &State, command: &Command) -> EventsResult {
         Command::SetRegistry { host, mirrors, plain_http, default, cache } => {
             registries::set(state, host, mirrors.as_ref(), *plain_http, *default, *cache)
         }
+        Command::StoreProxyRecord { record } => proxy::store(state, record),
+        Command::RemoveSiteCertificate { issuer, name } => proxy::remove_certificate(state, *issuer, name),
+        Command::ExtendNetwork { name, nodes } => Ok(proxy::extend_network(state, name, nodes)),
         Command::RemoveRegistry { host } => registries::remove(state, host),
         Command::LogIn { host, login } => registries::log_in(state, host, login),
         Command::LogOut { host } => registries::log_out(state, host),

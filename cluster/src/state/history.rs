@@ -324,6 +324,8 @@ pub(super) fn describe(state: &State, event: &Event) -> Option<Content> {
         | Event::AccessStored { .. }
         | Event::AuditRecorded { .. }
         | Event::AuditServerSet { .. }
+| Event::ProxyRecordStored { .. }
+| Event::SiteCertificateRemoved { .. }
         | Event::HolderRecorded { .. }
         | Event::RotationStarted { .. }
         | Event::RotationFinished

@@ -50,7 +50,7 @@ impl State {
     }
 
     /// Returns whether a service is a standalone container whose program does not run.
-    pub(super) fn is_stopped_container(&self, service: &Service) -> bool {
+    pub(crate) fn is_stopped_container(&self, service: &Service) -> bool {
         service.is_standalone() && !self.tasks_of(service.id).any(|task| is_active(task))
     }
 

@@ -7,8 +7,8 @@ use crate::{
     level::Level,
     model::{
         AccessRecord, AuditRecord, AuditServer, CertificateHolder, ClusterInfo, Controller, DesiredState,
-        FileKind, FileVersion, JoinRole, Network, Node, Registry, Service, SlotDirectory, Stack, StoredFile,
-        Task, Token, Volume,
+        FileKind, FileVersion, JoinRole, Network, Node, ProxyRecord, Registry, Service, SlotDirectory, Stack,
+        StoredFile, Task, Token, Volume,
     },
     planted_bugs::{self, Bug},
 };
@@ -66,6 +66,8 @@ pub enum SnapshotItem {
     AuditServer(Arc<AuditServer>),
     /// Holder of certificates. (Since feature level 5.)
     Holder(Arc<CertificateHolder>),
+    /// Settings, certificate or key of the proxies. (Since feature level 5.)
+    Proxy(ProxyRecord),
     /// History record.
     Record(Record),
     /// Response to a client's request.
@@ -98,6 +100,7 @@ impl State {
             .chain(self.audit.records.iter().cloned().map(SnapshotItem::Audit))
             .chain(self.audit.server.clone().map(SnapshotItem::AuditServer))
             .chain(self.certificate_holders().cloned().map(SnapshotItem::Holder))
+            .chain(self.proxy.list().map(SnapshotItem::Proxy))
             .chain(self.history.records().iter().cloned().map(SnapshotItem::Record))
             .chain(
                 self.responses
@@ -126,6 +129,7 @@ impl State {
             + self.audit.records.len()
             + usize::from(self.audit.server.is_some())
             + self.certificate_holders().count()
+            + self.proxy.list().count()
             + self.history.records().len()
             + self.responses.len()
     }
@@ -172,6 +176,7 @@ impl State {
             SnapshotItem::Audit(record) => self.audit.restore(record),
             SnapshotItem::AuditServer(server) => self.audit.server = Some(server),
             SnapshotItem::Holder(holder) => self.insert_holder(holder),
+            SnapshotItem::Proxy(record) => self.proxy.insert(record),
             SnapshotItem::Record(record) => self.history.restore(record),
             // Deliberate bug, which only tests activate.
             SnapshotItem::Response(..) if planted_bugs::is_active(Bug::SnapshotWithoutRequests) => {}

@@ -32,7 +32,7 @@ fn store(world: &mut World, name: &str, value: AccessValue) {
         .unwrap();
 }
 
-fn permit(world: &mut World, stacks: &str, allowed: &[&str]) {
+pub fn permit(world: &mut World, stacks: &str, allowed: &[&str]) {
     allowed.iter().for_each(|entry| Privilege::check_entry(entry).unwrap());
     let allowed = allowed.iter().map(ToString::to_string).collect();
     store(world, stacks, AccessValue::Permit(Permit { stacks: stacks.parse().unwrap(), allowed }));
@@ -81,7 +81,7 @@ fn run(world: &World, name: &str, stack: &str, service: ServiceSpec) -> Command 
 }
 
 /// Returns the refusal for a user who may deploy `shop`, or an empty text.
-fn refuse(world: &World, command: &Command) -> String {
+pub fn refuse(world: &World, command: &Command) -> String {
     check_command(&world.state, &parse_rights("deploy:shop"), command)
         .err()
         .map(|refusal| refusal.0)
@@ -222,7 +222,7 @@ fn ordinary_settings_need_no_permit() {
     let service = create_service(|container| {
         container.cap_add = vec!["NET_BIND_SERVICE".to_owned(), "CAP_CHOWN".to_owned()];
         container.sysctls.insert("net.core.somaxconn".to_owned(), "1024".to_owned());
-        container.ports = [80, 443, 8080].map(host_port).into();
+        container.ports = [81, 8080, 8443].map(host_port).into();
         container.mounts =
             ["shop_data", "cache", "shop_db-{{.Task.Slot}}", "{{.Service.Name}}-{{.Task.Slot}}"]
                 .map(volume_mount)

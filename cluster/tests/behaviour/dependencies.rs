@@ -117,6 +117,7 @@ fn a_dependency_that_ended_at_once_has_started() {
         container: None,
         node_trouble: false,
         never_started: false,
+        exposed_port: None,
     };
     world.propose(Command::ReportTasks { reports: vec![report] }).unwrap();
     world.run_until_idle();

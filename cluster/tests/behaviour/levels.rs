@@ -57,6 +57,7 @@ fn reports_can_be_lowered_to_an_older_level() {
         container: None,
         node_trouble: false,
         never_started: false,
+        exposed_port: None,
     };
     report.never_started = true;
     assert_eq!(Command::ReportTasks { reports: vec![report.clone()] }.level(), Level::FIFTH);

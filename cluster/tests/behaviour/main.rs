@@ -40,6 +40,7 @@ mod requests;
 mod restarts;
 mod returned_nodes;
 mod rollouts;
+mod routes;
 mod runs;
 mod scheduled_jobs;
 mod services;

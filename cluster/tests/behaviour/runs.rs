@@ -127,6 +127,7 @@ fn a_pause_is_recorded_from_the_third_level() {
         container: None,
         node_trouble: false,
         never_started: false,
+        exposed_port: None,
     };
     let (pause, resume) = (report(true), report(false));
     let send_report = |world: &mut World, report: &TaskReport| {
@@ -163,6 +164,7 @@ fn a_ready_task_reports_what_it_waits_for() {
             container: None,
             node_trouble: false,
             never_started: false,
+            exposed_port: None,
         };
         world.propose(Command::ReportTasks { reports: vec![report] }).unwrap();
         world.tasks("shop/web")[0].status.message.to_string()

@@ -1,9 +1,7 @@
-//! Finds the jobs that the services of a project declare with ofelia's labels, and reports their problems.
+//! Finds the jobs that the services of a project declare with ofelia's labels.
 
-use super::field::Field;
 use crate::job_labels::ofelia::{self, LabelledService, OfeliaJobs};
 use crate::model::{Project, Service};
-use crate::report::Report;
 
 impl Project {
     /// Returns the jobs in the labels of one of the project's services.
@@ -22,24 +20,5 @@ impl Project {
         };
         let labels = [&service.deploy.labels, &service.container.labels];
         ofelia::parse(LabelledService { name: &service.name, labels, find_service: &find_service })
-    }
-}
-
-/// Reports the warnings about ofelia's labels. `definitions` contains the services as they are defined in the files.
-pub(super) fn report_warnings(project: &Project, definitions: &[(&str, Field<'_>)], report: &mut Report) {
-    for (name, definition) in definitions {
-        let Some(service) = project.services.get(*name) else { continue };
-        for warning in project.find_ofelia_jobs(service).warnings {
-            let find_in = |section: &Field<'_>, report: &mut Report| {
-                let labels = section.as_object()?.field("labels")?.as_object()?;
-                labels.field(&warning.label).map(|label| label.warn(report, &warning.message, &warning.hint))
-            };
-            let deploy = definition.as_object().and_then(|service| service.field("deploy"));
-            // The label may be missing, or come from a `label_file`.
-            if find_in(definition, report).or_else(|| find_in(&deploy?, report)).is_none() {
-                let message = format!("label {} {}", warning.label, warning.message);
-                definition.warn(report, &message, warning.hint);
-            }
-        }
     }
 }

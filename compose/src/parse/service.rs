@@ -7,7 +7,7 @@ use wharf_cluster::model::{ContainerSpec, FileKind, PullPolicy};
 use super::field::{Field, Object};
 use super::{
     Declarations, build, command, csi, dependencies, deploy, environment, health, isolation, kernel_settings,
-    limits, logging, mounts, names, networks, ports, stored_files,
+    labels, limits, logging, mounts, names, networks, ports, stored_files,
 };
 use crate::interpolate::Variables;
 use crate::model::{NetworkMode, Port, Service};
@@ -53,7 +53,10 @@ pub(super) fn parse_service(
     // Mount points that are already in use, to report duplicates.
     let mut targets = BTreeSet::new();
     let network = networks::parse_network_mode(&object, &declared.networks, report);
-    let deploy = deploy::parse_deploy(&object, report);
+    let mut deploy = deploy::parse_deploy(&object, report);
+    if let Some(field) = get_field("x-wharf-route") {
+        labels::parse_routes(&field, &mut deploy.labels, report);
+    }
     for (key, hint) in IGNORED_KEYS {
         if let Some(field) = get_field(key) {
             field.warn(report, "has no effect", hint);

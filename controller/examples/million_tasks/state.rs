@@ -77,6 +77,7 @@ pub async fn create(member: &Member, size: Size) -> Result<(), Failure> {
             container: None,
             node_trouble: false,
             never_started: false,
+            exposed_port: None,
         }
     };
     propose_all(

@@ -7,7 +7,9 @@ use wharf_cluster::{
     access::{Subject, find_owner, find_service_owner},
     command::Command,
     ids::{ControllerId, TaskId},
-    model::{AccessValue, AuditEntry, FileKind, Grant, RUN_STACK, ServiceName, ServiceSpec},
+    model::{
+        AccessValue, AuditEntry, FileKind, Grant, Issuer, ProxyRecord, RUN_STACK, ServiceName, ServiceSpec,
+    },
     state::State,
 };
 
@@ -140,6 +142,15 @@ pub(crate) fn describe_command(state: &State, command: &Command) -> AuditEntry {
                 url.map(|url| url.origin().ascii_serialization()).unwrap_or_default(),
             )
         }
+        Command::StoreProxyRecord { record } => match record {
+            ProxyRecord::Settings(_) => describe("proxy.set", ""),
+            ProxyRecord::Certificate(new) if new.issuer == Issuer::User => {
+                describe("certificate.add", &*new.name)
+            }
+            ProxyRecord::Certificate(new) => describe("certificate.renew", &*new.name),
+            ProxyRecord::Key(key) => describe("certificate.create-key", &*key.name),
+        },
+        Command::RemoveSiteCertificate { name, .. } => describe("certificate.remove", name),
         Command::RevokeCertificate { role, id } => describe("certificate.revoke", format!("{role} {id}")),
         Command::StartRotation { authority, .. } => describe("authority.rotate", &authority.hash),
         Command::FinishRotation { force } => with_detail(
@@ -153,6 +164,7 @@ pub(crate) fn describe_command(state: &State, command: &Command) -> AuditEntry {
         | Command::SetControllerAddress { .. }
         | Command::RaiseLevel { .. }
         | Command::SetVault { .. }
+        | Command::ExtendNetwork { .. }
         | Command::RecordAudit { .. }
         | Command::ConfirmAuditDelivery { .. }
         | Command::RecordCertificate { .. }

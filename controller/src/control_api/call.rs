@@ -1,6 +1,6 @@
 //! Call of a client. Every command that a client causes is checked here, in the form in which it is proposed.
 
-use std::{ops::Deref, sync::Arc};
+use std::{collections::BTreeMap, ops::Deref, sync::Arc};
 
 use tonic::{Request, Status};
 
@@ -12,10 +12,13 @@ use crate::{
     traces::TracedRequest,
 };
 use wharf_cluster::{
-    access::{Refusal, Rights, SocketUpdate, assign_socket_account, check_command, check_quotas},
+    access::{
+        Refusal, Rights, SocketUpdate, assign_socket_account, check_command, check_quotas, limit_routes,
+    },
     command::Command,
     ids::RequestId,
-    model::{AuditEntry, ServiceName, ServiceSpec},
+    model::{AuditEntry, NetworkSpec, ServiceName, ServiceSpec},
+    routing::needs_ingress,
     state::{State, derive_events},
 };
 use wharf_traces::SpanContext;
@@ -135,6 +138,17 @@ impl Call {
             return Err(self.record_failure(entry, status));
         }
         audit::record_allowed(self, self.attribute(entry)).await
+    }
+
+    /// Records in the new spec of a service what its routes need. `networks` are those that its stack is about to declare.
+    pub(super) fn prepare_routes(
+        &self,
+        state: &State,
+        spec: &mut ServiceSpec,
+        networks: &BTreeMap<String, NetworkSpec>,
+    ) {
+        limit_routes(self.rights(), spec);
+        spec.template.container.joins_ingress = needs_ingress(state, spec, networks);
     }
 
     /// Records in the new spec of a service whose rights its containers have through Docker's socket.

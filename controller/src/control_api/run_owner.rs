@@ -1,5 +1,7 @@
 //! Gives a new container of `wharf run` or `docker run` to a stack of its creator.
 
+use std::collections::BTreeMap;
+
 use tonic::{Code, Status};
 
 use super::Call;
@@ -19,6 +21,7 @@ pub(super) async fn assign_owner(
     spec: &mut ServiceSpec,
 ) -> Result<(), Status> {
     let state = call.published.state();
+    call.prepare_routes(&state, spec, &BTreeMap::new());
     call.assign_socket(&state, None, spec, SocketUpdate::Whole)?;
     if call.rights().is_admin() || state.request_outcome(request).is_some() {
         return Ok(());

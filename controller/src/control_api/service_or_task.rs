@@ -98,6 +98,7 @@ pub(super) mod tests {
             container: None,
             node_trouble: false,
             never_started: false,
+            exposed_port: None,
         };
         execute(state, Command::ReportTasks { reports: vec![report] });
     }

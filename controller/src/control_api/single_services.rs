@@ -1,5 +1,7 @@
 //! Creates and changes single services, without the rest of their stacks.
 
+use std::collections::BTreeMap;
+
 use tonic::Status;
 
 use super::{Call, stack_spec::check_local_volumes, stacks::parse_service_name};
@@ -32,7 +34,10 @@ pub(super) async fn apply(call: &Call, request: ApplyServiceRequest) -> Result<A
     // The stored spec also keeps the settings as a client wrote them, which only those may change who may deploy.
     match find_operation(&state, &service, &spec).filter(|_| !call.rights().is_admin()) {
         Some(operation) => spec = operation,
-        None => call.assign_socket(&state, Some(&service), &mut spec, SocketUpdate::Partial)?,
+        None => {
+            call.prepare_routes(&state, &mut spec, &BTreeMap::new());
+            call.assign_socket(&state, Some(&service), &mut spec, SocketUpdate::Partial)?;
+        }
     }
     let command =
         Command::ApplyService { service, spec: spec.into(), expected_version: request.expected_version };

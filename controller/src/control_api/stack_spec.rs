@@ -39,6 +39,7 @@ pub(super) fn build_requested_spec(
     };
     for (name, service) in &mut requested.services {
         service.lower_to(state.level());
+        call.prepare_routes(state, service, &requested.networks);
         call.assign_socket(state, Some(&ServiceName::new(&requested.name, name)), service, update)?;
     }
     Ok(requested)

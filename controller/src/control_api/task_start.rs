@@ -59,6 +59,7 @@ mod tests {
                 ports: Vec::new(),
                 addresses: Vec::new(),
                 paused: false,
+                exposed_port: None,
                 container: None,
                 node_trouble: false,
             };

@@ -141,6 +141,7 @@ fn name_kind_of_data(item: &SnapshotItem) -> Option<&'static str> {
         | SnapshotItem::FileVersion(..)
         | SnapshotItem::Audit(_)
         | SnapshotItem::AuditServer(_)
+        | SnapshotItem::Proxy(_)
         | SnapshotItem::Holder(_)
         | SnapshotItem::Record(_)
         | SnapshotItem::Response(..) => return None,

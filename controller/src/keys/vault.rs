@@ -5,6 +5,9 @@
 //! decrypts it with [`Vault::key_for_stored_data`].
 
 mod logins;
+mod proxy;
+
+pub use proxy::ProxySecret;
 
 use std::path::PathBuf;
 

@@ -13,7 +13,9 @@ use tokio::{net::TcpListener, time::timeout};
 use tokio_stream::StreamExt;
 use tonic::{Code, Status, body::Body};
 
-use super::{Collector, nodes::add_node, services::add_services, targets::list_targets};
+use super::{
+    Collector, nodes::add_node, proxies::add_certificates, services::add_services, targets::list_targets,
+};
 use crate::{
     audit, clock,
     console::Console,
@@ -131,6 +133,7 @@ fn add_cluster(page: &mut Page, state: Option<&State>, rights: &Rights, usage: O
         let usage = nodes.get(&node.id.to_string());
         add_node(page, state, rights, node, usage);
     }
+    add_certificates(page, state, rights);
     add_services(page, state, rights, clock::now());
 }
 

@@ -28,6 +28,7 @@ pub(super) fn add_node(
     add_machine(page, &labels, (node.id, &node.name), &(&*node.description).into(), usage);
     if let Some(usage) = usage {
         add_containers(page, &labels, state, rights, node, usage);
+        super::proxies::add_proxy(page, &labels, rights, &usage.proxy);
     }
 }
 

@@ -264,7 +264,8 @@ fn apply_message(state: &mut AgentState, message: Incoming, behavior: Behavior) 
         Incoming::ReportsTaken(taken) => state.acknowledged_reports = taken.sequence,
         Incoming::Controllers(all) => state.controllers = all.addresses,
         // Scripted agents have no files, volumes and images.
-        Incoming::File(_) | Incoming::RemoveVolumes(_) | Incoming::Registries(_) => {}
+        Incoming::File(_) | Incoming::RemoveVolumes(_) | Incoming::Registries(_) | Incoming::ProxyNews(_) => {
+        }
         // Scripted agents have no networks, and stop tasks at once.
         Incoming::NetworkNews(_) | Incoming::TasksReleased(_) => {}
         Incoming::Redirect(_) | Incoming::OpenStream(_) | Incoming::HeartbeatTaken(_) | Incoming::Pace(_) => {

@@ -71,6 +71,47 @@ pub struct AuditServer {
 
 #[derive(Debug, Subcommand)]
 pub enum CertificateCommand {
+    /// Store a certificate for host names that you have got elsewhere
+    ///
+    /// Routes use it instead of an automatic one until it expires. A certificate with the same name is replaced.
+    #[command(after_help = "\
+Examples:
+  wharf certificate add --cert fullchain.pem --key privkey.pem
+  wharf certificate add company --cert certificate-and-key.pem")]
+    Add {
+        /// Name in lists [default: its first host name]
+        name: Option<String>,
+        /// PEM file with the certificate, followed by those of its issuers
+        #[arg(long, value_name = "FILE")]
+        cert: PathBuf,
+        /// PEM file with the private key [default: that of --cert]
+        #[arg(long, value_name = "FILE")]
+        key: Option<PathBuf>,
+    },
+    /// Remove a certificate that was added
+    #[command(
+        alias = "remove",
+        after_help = "\
+Examples:
+  wharf certificate rm shop.example.org"
+    )]
+    Rm {
+        /// Name of the certificate, as in wharf get certificates
+        name: String,
+    },
+    /// Request the certificate for a host name now
+    #[command(after_help = "\
+Examples:
+  wharf certificate renew shop.example.org")]
+    Renew {
+        /// Name of the certificate, as in wharf get certificates
+        name: String,
+    },
+    /// Print the certificate with which clients check internal host names
+    #[command(after_help = "\
+Examples:
+  wharf certificate authority > wharf-routes.pem")]
+    Authority,
     /// List the identities that have certificates, and the state of a rotation
     #[command(
         alias = "list",

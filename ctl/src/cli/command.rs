@@ -6,7 +6,7 @@ use super::{
     NodeCommand, Pause, Plan, RegistryCommand, Restart, Restore, Rm, RolloutCommand, Run, Scale, Shortcut,
     Stats, StoredFileCommand, TokenCommand, Top, Update, VolumeCommand, Wait,
 };
-use super::{Audit, CertificateCommand};
+use super::{Audit, CertificateCommand, ProxyCommand};
 use clap::Subcommand;
 
 #[derive(Debug, Subcommand)]
@@ -346,11 +346,22 @@ Examples:
   wharf audit --user alice --stack shop --since 24h
   wharf audit -f -o json")]
     Audit(Audit),
-    /// Revoke certificates, and replace the certificate authority
+    /// Show and configure the proxies that serve routes by host name
     #[command(
         subcommand,
         after_help = "\
 Examples:
+  wharf proxy show
+  wharf proxy set --email admin@example.org
+  wharf proxy logs --problems"
+    )]
+    Proxy(ProxyCommand),
+    /// Manage certificates: those for host names, and those of the cluster's members
+    #[command(
+        subcommand,
+        after_help = "\
+Examples:
+  wharf certificate add --cert fullchain.pem --key privkey.pem
   wharf certificate ls
   wharf certificate revoke admin c1-0a1b2c3d
   wharf certificate rotate-authority"

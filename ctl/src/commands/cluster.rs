@@ -6,5 +6,6 @@ pub(super) mod certificate;
 pub(super) mod context;
 pub(super) mod controller;
 pub(super) mod node;
+pub(super) mod proxy;
 pub(super) mod restore;
 pub(super) mod token;

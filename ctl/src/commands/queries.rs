@@ -4,3 +4,4 @@ pub(super) mod describe;
 pub(super) mod events;
 pub(super) mod get;
 pub(super) mod inspect;
+pub(super) mod routes;

@@ -16,7 +16,23 @@ pub fn format_age(millis: u64) -> String {
     if millis == 0 {
         return String::new();
     }
-    let seconds = now_millis().saturating_sub(millis) / 1000;
+    format_span(now_millis().saturating_sub(millis))
+}
+
+/// Formats a time in the future or in the past: `in 5m`, `3h ago`.
+pub fn format_distance(millis: u64) -> String {
+    millis
+        .checked_sub(now_millis())
+        .map_or_else(|| format!("{} ago", format_age(millis)), |rest| format!("in {}", format_span(rest)))
+}
+
+/// Formats the time at which something is due: `in 5m`, or `now`.
+pub fn format_due(millis: u64) -> String {
+    if millis <= now_millis() { "now".to_owned() } else { format_distance(millis) }
+}
+
+fn format_span(millis: u64) -> String {
+    let seconds = millis / 1000;
     match seconds {
         0..=119 => format!("{seconds}s"),
         120..=7199 => format!("{}m", seconds / 60),

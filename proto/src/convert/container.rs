@@ -78,6 +78,7 @@ impl TryFrom<v1::ContainerSpec> for ContainerSpec {
             lifecycle: message.lifecycle.map(Lifecycle::try_from).transpose()?,
             csi_driver: message.csi_driver.map(TryInto::try_into).transpose()?,
             socket_account: None,
+            joins_ingress: false,
         })
     }
 }

@@ -43,6 +43,7 @@ impl v1::TaskReport {
             container: self.container.map(ContainerState::try_from).transpose()?.map(Arc::new),
             node_trouble: self.node_trouble,
             never_started: self.never_started,
+            exposed_port: u16::try_from(self.exposed_port).ok().filter(|port| *port != 0),
         })
     }
 }
@@ -62,6 +63,7 @@ impl From<&TaskReport> for v1::TaskReport {
             pid: report.pid,
             ports: report.ports.iter().map(v1::PublishedPort::from).collect(),
             never_started: report.never_started,
+            exposed_port: report.exposed_port.unwrap_or(0).into(),
             container: report.container.as_deref().map(v1::ContainerState::from),
             node_trouble: report.node_trouble,
         }

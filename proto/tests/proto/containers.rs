@@ -47,6 +47,7 @@ fn create_report() -> TaskReport {
         container: Some(container.into()),
         node_trouble: true,
         never_started: false,
+        exposed_port: None,
     }
 }
 

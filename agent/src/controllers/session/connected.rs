@@ -14,8 +14,9 @@ use tonic::{Code, Streaming};
 use wharf_cluster::ids::TaskId;
 use wharf_proto::v1::agent_api_client::AgentApiClient;
 use wharf_proto::v1::{
-    AgentMessage, ControllerMessage, Generation, Hello, NetworkNewsFollowed, NodeDescription, TaskReports,
-    UsedDirectories, UsedDirectory, VolumesHeld, VolumesRemoved, Welcome, agent_message, controller_message,
+    AgentMessage, ControllerMessage, Generation, Hello, NetworkNewsFollowed, NodeDescription, ProxyStatus,
+    TaskReports, UsedDirectories, UsedDirectory, VolumesHeld, VolumesRemoved, Welcome, agent_message,
+    controller_message,
 };
 
 use super::heartbeat::Heartbeats;
@@ -49,6 +50,8 @@ struct ConnectedSession<'a> {
     volumes: watch::Receiver<BTreeSet<String>>,
     /// Directories that tasks use through bind mounts. Marked as changed if the controller does not have the current ones.
     directories: watch::Receiver<BTreeMap<TaskId, TaskDirectories>>,
+    /// Status of the proxy. Marked as changed if the controller does not have the current one.
+    proxy_status: watch::Receiver<Option<ProxyStatus>>,
     to_controller: mpsc::Sender<AgentMessage>,
     /// Sequence number of the last message with reports.
     last_report_sequence: u64,
@@ -102,6 +105,10 @@ impl Session {
         if !directories.borrow().is_empty() {
             directories.mark_changed();
         }
+        let proxy_status = match &self.proxy {
+            Some(proxy) => proxy.begin_session().await,
+            None => watch::channel(None).1,
+        };
         let connected = ConnectedSession {
             session: self,
             client,
@@ -110,6 +117,7 @@ impl Session {
             description,
             volumes,
             directories,
+            proxy_status,
             to_controller,
             last_report_sequence: 0,
             reports_acknowledged: true,
@@ -187,6 +195,12 @@ impl ConnectedSession<'_> {
                 Ok(()) = self.directories.changed() => {
                     let used = build_used_directories(&self.directories.borrow_and_update());
                     send(&self.to_controller, agent_message::Message::UsedDirectories(used)).await?;
+                }
+                Ok(()) = self.proxy_status.changed() => {
+                    let status = self.proxy_status.borrow_and_update().clone();
+                    if let Some(status) = status {
+                        send(&self.to_controller, agent_message::Message::ProxyStatus(status)).await?;
+                    }
                 }
                 _ = volumes_interval.tick() => {
                     // The volumes are listed in a task of its own, as the disk may be slow.
@@ -290,7 +304,11 @@ impl ConnectedSession<'_> {
             }
             Some(Message::NetworkNews(news)) => {
                 let sequence = news.sequence;
-                match worker.apply_network_update(news).await {
+                let result = worker.apply_network_update(news).await;
+                if let Some(proxy) = &self.session.proxy {
+                    proxy.update().await;
+                }
+                match result {
                     Ok(()) => {
                         let followed = NetworkNewsFollowed { sequence };
                         send(&self.to_controller, agent_message::Message::NetworkNewsFollowed(followed))
@@ -306,6 +324,11 @@ impl ConnectedSession<'_> {
             // No node opens new connections to these tasks any more, so they may be stopped.
             Some(Message::TasksReleased(released)) => {
                 worker.mark_released(released.tasks.iter().filter_map(|id| id.parse().ok()));
+            }
+            Some(Message::ProxyNews(news)) => {
+                if let Some(proxy) = &self.session.proxy {
+                    proxy.apply_news(news).await;
+                }
             }
             Some(Message::Registries(registries)) => worker.registries().update(registries),
             Some(Message::RemoveVolumes(remove)) => {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
@@ -14,6 +15,8 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 /// when it is asked to stop.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// Interval for the longer wait for the requests of proxies. The kernel reads its whole table of connections each time.
+const REQUEST_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Time without any connection after which the container counts as drained. Packets of other nodes may still be on the
 /// way.
 const QUIET_TIME: Duration = Duration::from_millis(100);
@@ -24,9 +27,7 @@ impl Runner {
     pub(in crate::worker) async fn drain(&self) {
         let assignment = self.assignment.borrow().0.clone();
         // A container to which no other node sends connections can stop at once.
-        if !assignment.is_some_and(|task| task.awaits_release) {
-            return;
-        }
+        let Some(task) = assignment.filter(|task| task.awaits_release) else { return };
         let (worker, id) = (&self.worker, self.id);
         let released = worker.wait_until(|| worker.released.lock().contains(&id).then_some(()));
         if timeout(RELEASE_TIMEOUT, released).await.is_err() {
@@ -36,33 +37,39 @@ impl Runner {
         let start = Instant::now();
         let mut quiet_since = start;
         while start.elapsed() < DRAIN_TIMEOUT && quiet_since.elapsed() < QUIET_TIME {
-            if has_clients(started.pid) {
+            if !list_clients(started.pid).is_empty() {
                 quiet_since = Instant::now();
             }
             sleep(POLL_INTERVAL).await;
         }
+        // Proxies have closed their idle connections, so each of the others is a request that would fail.
+        let proxies = worker.components.network.node_addresses();
+        let has_requests = || list_clients(started.pid).iter().any(|client| proxies.contains(client));
+        while start.elapsed() < task.drain && has_requests() {
+            sleep(REQUEST_POLL_INTERVAL).await;
+        }
     }
 }
 
-/// Returns whether a client is connected to a listening port in the network namespace of a process.
-fn has_clients(pid: i32) -> bool {
+/// Returns the clients of the listening ports in the network namespace of a process.
+fn list_clients(pid: i32) -> Vec<Ipv4Addr> {
     let table = |name: &str| fs::read_to_string(format!("/proc/{pid}/net/{name}")).unwrap_or_default();
-    has_incoming_connections(&table("tcp"), &table("tcp6"))
+    parse_clients(&table("tcp"), &table("tcp6"))
 }
 
-/// Returns whether a client is connected to a listening port. Reads the kernel's tables of TCP connections (proc(5)),
-/// with the columns local address and port, remote address, state.
-fn has_incoming_connections(v4: &str, v6: &str) -> bool {
+/// Returns the last four bytes of the address of each client of a listening port. Reads the kernel's tables of TCP connections
+/// (proc(5)), with the columns local address and port, remote address, state.
+fn parse_clients(v4: &str, v6: &str) -> Vec<Ipv4Addr> {
     const ESTABLISHED: &str = "01";
     const SYN_RECEIVED: &str = "03";
     const LISTENING: &str = "0A";
     /// The address `::1`, in groups of four bytes in reverse order.
     const IPV6_LOOPBACK: &str = "00000000000000000000000001000000";
     let mut listening = BTreeSet::new();
-    let mut connected = BTreeSet::new();
+    let mut connected = Vec::new();
     for line in v4.lines().chain(v6.lines()) {
         let mut words = line.split_whitespace().skip(1);
-        let (Some(local), Some(_), Some(state)) = (words.next(), words.next(), words.next()) else {
+        let (Some(local), Some(remote), Some(state)) = (words.next(), words.next(), words.next()) else {
             continue;
         };
         let Some((address, port)) = local.split_once(':') else { continue };
@@ -71,12 +78,16 @@ fn has_incoming_connections(v4: &str, v6: &str) -> bool {
             // Connections over loopback come from the container itself. The bytes of an address are in reverse order,
             // so 127.0.0.1 ends with 7F.
             ESTABLISHED | SYN_RECEIVED if !address.ends_with("7F") && address != IPV6_LOOPBACK => {
-                connected.insert(port);
+                let digits =
+                    remote.split(':').next().and_then(|address| address.get(address.len().checked_sub(8)?..));
+                let bytes =
+                    digits.and_then(|digits| u32::from_str_radix(digits, 16).ok()).unwrap_or(0).to_ne_bytes();
+                connected.push((port, Ipv4Addr::from(bytes)));
             }
             _ => {}
         }
     }
-    !listening.is_disjoint(&connected)
+    connected.into_iter().filter(|(port, _)| listening.contains(port)).map(|(_, client)| client).collect()
 }
 
 #[cfg(test)]
@@ -87,6 +98,7 @@ mod tests {
 
     #[test]
     fn only_connections_to_listening_ports_count() {
+        let has_incoming_connections = |v4: &str, v6: &str| !parse_clients(v4, v6).is_empty();
         let table = |lines: &[&str]| format!("{HEAD}{}", lines.join("\n"));
         // Port 0050 is 80, and the address 0200400A is 10.64.0.2.
         let listens = "   0: 00000000:0050 00000000:0000 0A 00000000:00000000";
@@ -95,7 +107,9 @@ mod tests {
         let loopback = "   3: 0100007F:0050 0100007F:9C4F 01 00000000:00000000";
         let ipv6_loopback = "   4: 00000000000000000000000001000000:0050 00000000000000000000000001000000:9C50 01 00000000:00000000";
         assert!(!has_incoming_connections(&table(&[listens]), &table(&[ipv6_loopback])));
-        assert!(has_incoming_connections(&table(&[listens, incoming]), HEAD));
+        let mapped = "   5: 0000000000000000FFFF00000200400A:0050 0000000000000000FFFF00000001400A:9C50 01";
+        let clients = parse_clients(&table(&[listens, incoming]), &table(&[mapped]));
+        assert_eq!(clients, [Ipv4Addr::new(10, 64, 0, 3), Ipv4Addr::new(10, 64, 1, 0)]);
         assert!(has_incoming_connections(
             &table(&[incoming]),
             &table(&["   0: 00000000000000000000000000000000:0050 0:0 0A"])

@@ -401,6 +401,12 @@ impl Worker {
             image_digest: image.manifest.digest.to_string(),
             image_id: image.config_digest.to_string(),
             failure: None,
+            exposed_port: image
+                .config
+                .exposed_ports
+                .iter()
+                .filter_map(|port| port.trim_end_matches("/tcp").parse().ok())
+                .min(),
         })
     }
 

@@ -50,6 +50,9 @@ pub struct PreparedContainer {
     /// Reason why the agent stops the container by itself, for example because it is unhealthy.
     #[serde(default)]
     pub failure: Option<String>,
+    /// Lowest TCP port that the image exposes.
+    #[serde(default)]
+    pub exposed_port: Option<u16>,
 }
 
 /// Progress of a container's `pre_stop` hooks. They run within its grace period.

@@ -97,6 +97,7 @@ fn create_task(
         ports: Vec::new(),
         addresses: Vec::new(),
         paused: false,
+        exposed_port: None,
         container: None,
         node_trouble: false,
     };
@@ -204,6 +205,7 @@ fn report_task(state: &mut State, report: &TaskReport) {
     status.message = report.message.clone();
     status.paused = report.paused;
     status.node_trouble = report.node_trouble;
+    status.exposed_port = report.exposed_port.or(status.exposed_port);
     if let Some(container) = &report.container {
         containers::update_status(status, report, container);
     } else {

@@ -107,6 +107,7 @@ impl Agent {
             container,
             node_trouble: self.in_trouble && state == TaskState::Failed,
             never_started: state.is_final() && previous.is_none_or(|previous| previous < TaskState::Starting),
+            exposed_port: None,
         });
     }
 }

@@ -5,7 +5,10 @@ use std::sync::Arc;
 
 use wharf_cluster::{
     command::Command,
-    model::{AccessValue, AuditServer, Blob, FileKind, VolumeSpec, mask_mount_flags, mask_volume_options},
+    model::{
+        AccessValue, AuditServer, Blob, FileKind, ProxyRecord, VolumeSpec, mask_mount_flags,
+        mask_volume_options,
+    },
     state::SnapshotItem,
 };
 
@@ -25,6 +28,7 @@ pub(super) fn remove_secrets_from_command(command: &mut Command) {
         }
         Command::StoreAccess { value, .. } => redact_access(value),
         Command::SetAuditServer { server: Some(server) } => redact_audit_server(server),
+        Command::StoreProxyRecord { record } => redact_proxy_record(record),
         Command::ConfirmAuditDelivery { url, .. } => REDACTED.clone_into(url),
         Command::RotateToken { secret, .. } => REDACTED.clone_into(secret),
         Command::ApplyStack { spec, .. } => {
@@ -52,6 +56,7 @@ pub(super) fn remove_secrets_from_item(item: &mut SnapshotItem) {
         }
         SnapshotItem::Access(record) => redact_access(&mut Arc::make_mut(record).value),
         SnapshotItem::AuditServer(server) => redact_audit_server(Arc::make_mut(server)),
+        SnapshotItem::Proxy(record) => redact_proxy_record(record),
         SnapshotItem::Token(_, token) => {
             REDACTED.clone_into(&mut token.secret);
             token.replaced = None;
@@ -77,6 +82,18 @@ fn redact_access(value: &mut AccessValue) {
             REDACTED.clone_into(&mut provider.client_secret);
         }
         _ => {}
+    }
+}
+
+fn redact_proxy_record(record: &mut ProxyRecord) {
+    match record {
+        ProxyRecord::Settings(settings) => {
+            Arc::make_mut(settings).acme.dns.iter_mut().for_each(|dns| dns.credentials = None);
+        }
+        ProxyRecord::Certificate(known) => {
+            Arc::make_mut(known).issued.iter_mut().for_each(|issued| issued.key = no_content());
+        }
+        ProxyRecord::Key(key) => Arc::make_mut(key).secret = no_content(),
     }
 }
 

@@ -19,6 +19,7 @@
 //! * `session`: collects what an agent has to be sent; `assignment`, `network_updates` and `registries`: build the
 //!   parts
 //! * `reports`: task reports until they are committed
+//! * `proxies`: routes and certificates for the proxies of nodes
 //! * `pushes`: images that a node pushes for a request
 //!
 //! States of nodes:
@@ -47,6 +48,7 @@ mod networks;
 mod node_tasks;
 mod node_updates;
 mod nodes;
+mod proxies;
 mod pushes;
 mod registries;
 mod reports;
@@ -73,6 +75,7 @@ use network_updates::NetworkSource;
 use networks::NetworkIndex;
 use node_tasks::NodeTasks;
 use node_updates::NodeUpdates;
+use proxies::ProxyData;
 use reports::ReportQueue;
 use returning_nodes::ReturningNodes;
 use session::{Outbox, Session, SessionContext};
@@ -147,6 +150,7 @@ pub struct DispatcherState {
     expected_until: Duration,
     /// Tasks that have to stop once no node sends them new connections.
     draining: DrainingTasks,
+    proxies: ProxyData,
     failure_detector: FailureDetector,
     node_updates: NodeUpdates,
     returning_nodes: ReturningNodes,
@@ -204,6 +208,7 @@ impl DispatcherState {
             draining: DrainingTasks::from_state(state, &networks),
             networks,
             expected_until: Duration::ZERO,
+            proxies: ProxyData::default(),
             failure_detector,
             node_updates,
             returning_nodes: ReturningNodes::default(),
@@ -273,7 +278,9 @@ impl DispatcherState {
             return Vec::new();
         };
         self.nodes_with_messages.remove(&session.node);
+        self.proxies.refresh(state);
         current.take_messages(&SessionContext {
+            proxies: &self.proxies,
             term: self.term,
             heartbeat,
             node_timeout,

@@ -149,6 +149,9 @@ impl Sessions {
         {
             self.core.vault.decrypt_logins(&self.core.published.state(), logins);
         }
+        if let OutgoingMessage::ProxyNews(news) = &mut message {
+            self.core.vault.decrypt_site_keys(&self.core.published.state(), &mut news.certificates);
+        }
         let OutgoingMessage::File(mut file) = message else { return Some(message) };
         let decrypted = parse_file_kind(&file.kind).map_err(Status::from).and_then(|kind| {
             let state = self.core.published.state();

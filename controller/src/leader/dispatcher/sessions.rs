@@ -109,7 +109,7 @@ impl Sessions {
     }
 
     /// Runs `act` on the dispatcher's state, and then notifies the tasks that the changes concern.
-    pub(super) fn with_dispatcher<T>(
+    pub(crate) fn with_dispatcher<T>(
         &self,
         act: impl FnOnce(&mut DispatcherState, &State, Duration) -> T,
     ) -> T {

@@ -112,11 +112,7 @@ async fn show_server(client: &Client) -> Result<()> {
 
 async fn set_server(client: &Client, args: AuditServer) -> Result<()> {
     let read = |path: Option<&Path>| {
-        let read_file = |path: &Path| {
-            std::fs::read_to_string(path)
-                .map_err(|error| Failure::failed(format!("cannot read {}: {error}", path.display())))
-        };
-        path.map(read_file).transpose().map(Option::unwrap_or_default)
+        path.map(crate::stored_files::read_text).transpose().map(Option::unwrap_or_default)
     };
     if args.url.as_deref() == Some("") {
         return Err(Failure::usage("the URL is empty; to stop sending, use --off"));

@@ -1,15 +1,17 @@
-//! `wharf certificate`: lists and revokes certificates, and rotates the certificate authority.
+//! `wharf certificate`: manages certificates for host names, revokes those of members, and rotates their authority.
 
 use crate::{
     cli::{CertificateCommand, Format, RevocableRole},
     client::{Client, request_id},
-    commands::confirm,
-    failure::Result,
+    commands::{confirm, queries::routes::fetch_certificates},
+    failure::{Failure, Result},
     output::{Table, print_line, print_value, time::format_age},
+    stored_files::read_text,
 };
 use wharf_proto::v1::{
-    CertificateIdentity, Certificates, FinishRotationRequest, ListCertificatesRequest,
-    RevokeCertificateRequest, StartRotationRequest, certificate_api_client::CertificateApiClient,
+    AddSiteCertificateRequest, CertificateIdentity, Certificates, FinishRotationRequest,
+    ListCertificatesRequest, RevokeCertificateRequest, SiteCertificateRequest, StartRotationRequest,
+    certificate_api_client::CertificateApiClient,
 };
 
 /// Runs a subcommand.
@@ -18,6 +20,37 @@ use wharf_proto::v1::{
 /// If the user declines, or a request fails.
 pub(crate) async fn run(client: &Client, command: CertificateCommand) -> Result<()> {
     match command {
+        CertificateCommand::Add { name, cert, key } => {
+            let chain = read_text(&cert)?;
+            let key = key.as_deref().map_or_else(|| Ok(chain.clone()), read_text)?;
+            let request = AddSiteCertificateRequest {
+                request_id: request_id(),
+                name: name.unwrap_or_default(),
+                chain,
+                key,
+            };
+            client.call_proxy(async |mut api| api.add_site_certificate(request.clone()).await).await?;
+            print_line("certificate added; to see it: wharf get certificates")
+        }
+        CertificateCommand::Rm { name } => {
+            let request = SiteCertificateRequest { request_id: request_id(), name };
+            client.call_proxy(async |mut api| api.remove_site_certificate(request.clone()).await).await?;
+            print_line(&format!("certificate {} removed", request.name))
+        }
+        CertificateCommand::Renew { name } => {
+            let request = SiteCertificateRequest { request_id: request_id(), name };
+            client.call_proxy(async |mut api| api.renew_site_certificate(request.clone()).await).await?;
+            print_line(&format!(
+                "the leader requests a certificate for {}; to see the result: wharf get certificates",
+                request.name
+            ))
+        }
+        CertificateCommand::Authority => match fetch_certificates(client).await?.authority.trim_end() {
+            "" => {
+                Err(Failure::not_found("the cluster creates this authority with its first route for HTTPS"))
+            }
+            pem => print_line(pem),
+        },
         CertificateCommand::Ls { output } => print_certificates(client, &list(client).await?, output),
         CertificateCommand::Revoke { role, name, force, yes } => {
             let role = if role == RevocableRole::Admin { "admin" } else { "registry" };

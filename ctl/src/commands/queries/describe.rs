@@ -114,6 +114,8 @@ pub(super) fn kind_name(kind: Kind) -> &'static str {
         Kind::Controllers => "controller",
         Kind::Networks => "network",
         Kind::Images => "image",
+        Kind::Routes => "route",
+        Kind::Certificates => "certificate",
         Kind::Secrets => "secret",
         Kind::Configs => "config",
         Kind::Volumes => "volume",

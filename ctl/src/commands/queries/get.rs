@@ -13,7 +13,7 @@ use std::{collections::BTreeSet, pin::pin};
 use wharf_cluster::model::RUN_STACK;
 use wharf_proto::v1::{GetRequest, Kind as ProtoKind, Object, object};
 
-/// Returns the kind in the API. Returns `None` for images, which are not in the cluster state.
+/// Returns the kind in the API. Returns `None` for kinds that are no objects of the cluster state.
 pub fn proto_kind(kind: Kind) -> Option<ProtoKind> {
     Some(match kind {
         Kind::Stacks => ProtoKind::Stack,
@@ -27,7 +27,7 @@ pub fn proto_kind(kind: Kind) -> Option<ProtoKind> {
         Kind::Volumes => ProtoKind::Volume,
         Kind::Networks => ProtoKind::Network,
         Kind::Registries => ProtoKind::Registry,
-        Kind::Images => return None,
+        Kind::Images | Kind::Routes | Kind::Certificates => return None,
     })
 }
 
@@ -36,6 +36,9 @@ pub fn proto_kind(kind: Kind) -> Option<ProtoKind> {
 /// # Errors
 /// If the request fails, or a name is unknown.
 pub(crate) async fn get(client: &Client, args: Get) -> Result<()> {
+    if matches!(args.kind, Kind::Routes | Kind::Certificates) {
+        return super::routes::list(client, &args).await;
+    }
     let Some(kind) = proto_kind(args.kind) else {
         if args.watch || !args.names.is_empty() {
             return Err(Failure::usage(

@@ -66,5 +66,6 @@ pub(crate) async fn apply<'a>(
     }
     let scope = Scope::Stack { name: stack.clone(), services };
     follow::wait_until_running(client, &scope, &before, wait_timeout).await?;
-    published::print_published_ports(client, &stack).await
+    published::print_published_ports(client, &stack).await?;
+    crate::commands::queries::routes::print_stack_routes(client, &stack).await
 }

@@ -217,6 +217,8 @@ fn parse_targets(words: &[String]) -> Result<Vec<Target>> {
             Some(Kind::Stacks) => Ok(Target::Stack(name.clone())),
             Some(Kind::Services | Kind::Jobs) => Ok(Target::Service(name.clone())),
             Some(Kind::Nodes) => Ok(Target::Node(name.clone())),
+            Some(Kind::Routes) => Err(Failure::usage("to remove a route, remove it from its service, and run: wharf apply")),
+            Some(Kind::Certificates) => Err(Failure::usage("to remove certificates, use: wharf certificate rm")),
             Some(Kind::Images) => Err(Failure::usage("to remove images, use: wharf image rm")),
             Some(Kind::Controllers) => {
                 Err(Failure::usage("to remove controllers, use: wharf controller rm"))

@@ -293,6 +293,7 @@ fn task_commands() -> Vec<Command> {
         container: None,
         node_trouble: false,
         never_started: false,
+        exposed_port: None,
     };
     vec![
         Command::CreateTasks {

@@ -198,6 +198,12 @@ impl Assignment {
                 .collect(),
             // The session sends `TasksReleased` when all nodes have confirmed, so no difference has to repeat this task.
             awaits_release: draining.contains(id),
+            drain: if draining.contains(id) {
+                wharf_cluster::routing::find_drain_time(state, task)
+            } else {
+                0
+            },
+            joins_ingress: container.joins_ingress,
             moving: task.moving.as_ref().map(|moving| TaskMove {
                 number: moving.number,
                 arriving,

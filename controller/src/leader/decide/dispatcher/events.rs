@@ -21,6 +21,7 @@ impl DispatcherState {
             });
         }
         self.observe_networks(state, event);
+        self.observe_proxies(state, event);
         match event {
             Event::NodeRegistered { node } => {
                 self.failure_detector.expect_first_session(node.id, JOIN_TIMEOUT.max(self.node_timeout()));
@@ -72,6 +73,7 @@ impl DispatcherState {
     /// Rebuilds the dispatcher's view from `state` and sends full assignments, because events may have been missed.
     pub fn resync(&mut self, state: &State) {
         self.node_updates.set_level(state.level());
+        self.resync_proxies();
         self.node_tasks = NodeTasks::from_state(state);
         let expected_nodes = self.networks.expected_nodes().clone();
         self.networks = NetworkIndex::from_state(state, expected_nodes);

@@ -101,5 +101,6 @@ pub(super) fn report(task: TaskId, node: NodeId, state: TaskState) -> TaskReport
         container: None,
         node_trouble: false,
         never_started: false,
+        exposed_port: None,
     }
 }

@@ -204,6 +204,7 @@ impl DispatcherState {
             Message::NetworkNewsFollowed(message) => {
                 self.confirm_network_updates(session.node, message.sequence);
             }
+            Message::ProxyStatus(status) => self.handle_proxy_status(session.node, status),
             Message::Hello(_) => {
                 return Err(SessionRefusal::Invalid(
                     "hello: is only valid as the first message of a session".to_owned(),

@@ -493,6 +493,7 @@ fn find_endpoint(state: &State, id: TaskId, expected_nodes: &BTreeSet<NodeId>) -
             .network_names(container)
             .any(|name| state.network(name).is_some_and(|network| network.spec.ipv6)),
         addresses,
+        exposed_port: task.status.exposed_port.unwrap_or(0).into(),
     };
     Some(Endpoint { node: node.id, is_starting: task.status.state == TaskState::Starting, message })
 }

@@ -7,6 +7,7 @@ use super::{
     network_updates::{NetworkSource, NetworkUpdates},
     networks::NetworkItem,
     node_tasks::NodeTasks,
+    proxies::{ProxyData, SentToProxy},
     registries::SentSettings,
 };
 use wharf_cluster::{
@@ -47,6 +48,8 @@ pub(super) struct Outbox {
     pub(super) volumes_to_delete: bool,
     /// True if the registry settings may have changed.
     pub(super) registry_settings: bool,
+    /// True if the routes, certificates or challenges may have changed.
+    pub(super) proxy: bool,
     pub(super) changed_tasks: BTreeSet<TaskId>,
     /// True if everything about the node's networks has to be sent, instead of `changed_networks` only.
     pub(super) all_networks: bool,
@@ -79,6 +82,7 @@ pub(super) struct SessionContext<'a> {
     pub(super) controllers: &'a [String],
     pub(super) node_tasks: &'a NodeTasks,
     pub(super) networks: NetworkSource<'a>,
+    pub(super) proxies: &'a ProxyData,
     pub(super) state: &'a State,
 }
 
@@ -94,6 +98,7 @@ pub(super) struct Session {
     /// Time of the agent's last message.
     pub(super) last_message: Duration,
     pub(super) network_updates: NetworkUpdates,
+    pub(super) proxy: SentToProxy,
     assignment: Assignment,
     registries: SentSettings,
 }
@@ -116,6 +121,7 @@ impl Session {
             network_updates: NetworkUpdates::new(key.node),
             assignment: Assignment::new(key.node, term, key.number),
             registries: SentSettings::default(),
+            proxy: SentToProxy::default(),
         }
     }
 
@@ -149,6 +155,14 @@ impl Session {
             // Below feature level 5, the state does not contain that a node shuts down.
             let releases_tasks = context.state.level() >= Level::FIFTH;
             messages.push(Message::HeartbeatTaken(HeartbeatTaken { releases_tasks }));
+        }
+        // A proxy has to give up a port before a service gets it.
+        if outbox.proxy || outbox.full_assignment {
+            messages.extend(
+                self.proxy
+                    .take_changes(context.state, context.proxies, self.key.node)
+                    .map(Message::ProxyNews),
+            );
         }
         // Network updates have to arrive before the tasks that use the networks. Networks need feature level 3.
         if context.state.level() >= Level::THIRD {

@@ -1,0 +1,150 @@
+//! Runs the node's proxy (`wharf-proxy`) while there are routes, and keeps it up to date. The process outlives the agent.
+//!
+//! * `orders`: what the controllers have sent; `servers`: the tasks that get requests
+//! * `processes`: starts processes, and sends them requests; `sockets`: the listening sockets, which the agent opens for them
+//! * `log`: reads the access log
+
+mod log;
+mod orders;
+mod processes;
+mod servers;
+mod sockets;
+
+pub(crate) use processes::stop_all;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{Mutex, watch};
+use wharf_proto::v1::{ProxyNews, ProxyStatus, ReadProxyLogRequest};
+
+use crate::network::view::DnsData;
+use orders::Orders;
+use processes::Processes;
+
+/// Name of the directory for the proxy in the agent's run directory, and in its data directory.
+pub(crate) const DIRECTORY: &str = "proxy";
+/// Interval at which the agent checks that the proxy runs, and tries again what has failed.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Paths for the proxy.
+#[derive(Debug, Clone)]
+pub struct ProxyPaths {
+    /// The program `wharf-proxy`.
+    pub program: PathBuf,
+    /// Directory for the sockets at which processes take requests of the agent.
+    pub sockets: PathBuf,
+    /// Directory of the access log. It is all that a proxy sees of the file system.
+    pub log: PathBuf,
+    /// File in a tmpfs with the routes and keys, for the next agent.
+    pub orders: PathBuf,
+}
+
+/// Supervisor of the node's proxy.
+pub struct Proxy {
+    paths: ProxyPaths,
+    networks: watch::Receiver<Arc<DnsData>>,
+    /// The orders are `None` until the leader has sent them, or an earlier agent has left them.
+    state: Mutex<(Option<Orders>, Processes)>,
+    /// `None` while the node has never had routes.
+    status: watch::Sender<Option<ProxyStatus>>,
+}
+
+impl Proxy {
+    /// Takes over the proxy of an earlier agent, if there is one. `networks` has the tasks that this node can reach.
+    pub fn start(paths: ProxyPaths, networks: watch::Receiver<Arc<DnsData>>) -> Arc<Self> {
+        let state = Mutex::new((Orders::load(&paths.orders), Processes::new(paths.clone())));
+        let proxy = Arc::new(Proxy { paths, networks, state, status: watch::Sender::default() });
+        tokio::spawn(proxy.clone().supervise());
+        proxy
+    }
+
+    async fn supervise(self: Arc<Self>) {
+        let mut networks = self.networks.clone();
+        loop {
+            self.update().await;
+            // The end of a task on this node changes the networks also without controllers.
+            if let Ok(Err(_)) = tokio::time::timeout(CHECK_INTERVAL, networks.changed()).await {
+                return;
+            }
+        }
+    }
+
+    /// Applies a message of the leader. It is in effect when this function returns, unless the status has a problem.
+    pub(crate) async fn apply_news(self: &Arc<Self>, news: ProxyNews) {
+        {
+            let (orders, _) = &mut *self.state.lock().await;
+            let orders = orders.get_or_insert_default();
+            orders.apply(news);
+            if let Err(error) = orders.save(&self.paths.orders) {
+                tracing::warn!(%error, "cannot store the routes for the next agent");
+            }
+        }
+        self.update().await;
+    }
+
+    /// Makes the proxy match the orders and the networks. Afterwards, it sends no new requests to tasks that have left these.
+    pub(crate) async fn update(self: &Arc<Self>) {
+        // A task of its own, so that the end of a session does not interrupt the exchange of two processes.
+        let proxy = self.clone();
+        let _ = tokio::spawn(async move {
+            let (orders, processes) = &mut *proxy.state.lock().await;
+            let Some(orders) = orders else {
+                // A running proxy keeps its routes. The status makes the leader send them.
+                let status = (!processes.is_idle()).then(ProxyStatus::default);
+                proxy.status.send_if_modified(|last| std::mem::replace(last, status.clone()) != status);
+                return;
+            };
+            if orders.ports.is_empty()
+                && processes.is_idle()
+                && proxy.status.borrow().as_ref().is_none_or(|last| last.sequence == orders.sequence)
+            {
+                return;
+            }
+            let networks = proxy.networks.borrow().clone();
+            let (ports, problem) = processes.reconcile(orders, &networks).await;
+            let status = Some(ProxyStatus { sequence: orders.sequence, ports, problem });
+            proxy.status.send_if_modified(|last| {
+                let find_problem = |status: &Option<ProxyStatus>| {
+                    status.as_ref().map(|status| status.problem.clone()).unwrap_or_default()
+                };
+                let problem = find_problem(&status);
+                if !problem.is_empty() && problem != find_problem(last) {
+                    tracing::warn!(problem, "the proxy does not serve all routes; retrying");
+                }
+                std::mem::replace(last, status.clone()) != status
+            });
+        })
+        .await;
+    }
+
+    /// Returns the status for a new session, whose messages are numbered from the start.
+    pub(crate) async fn begin_session(&self) -> watch::Receiver<Option<ProxyStatus>> {
+        let (orders, _) = &mut *self.state.lock().await;
+        orders.iter_mut().for_each(|orders| orders.sequence = 0);
+        let mut status = self.status.subscribe();
+        self.status.send_modify(|status| status.iter_mut().for_each(|status| status.sequence = 0));
+        status.mark_changed();
+        status
+    }
+
+    /// Returns the counters of the proxy as JSON, or nothing if none runs.
+    pub(crate) async fn read_counters(&self) -> Vec<u8> {
+        let Some(socket) = self.state.lock().await.1.find_active() else { return Vec::new() };
+        processes::read_counters(socket)
+            .await
+            .and_then(|counters| serde_json::to_vec(&counters).ok())
+            .unwrap_or_default()
+    }
+
+    /// Returns the last lines of the access log.
+    pub(crate) async fn read_log(&self, request: ReadProxyLogRequest) -> Vec<u8> {
+        let directory = self.paths.log.clone();
+        tokio::task::spawn_blocking(move || {
+            log::read_tail(&directory, request.tail as usize, request.only_problems)
+        })
+        .await
+        .unwrap_or_default()
+    }
+}

@@ -1,0 +1,40 @@
+//! Reads the end of the proxy's access log.
+
+use std::fs::File;
+use std::io::Read;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+
+use wharf_routes::control::{LOG_FILES, MAX_LOG_BYTES, PROBLEM_FIELD};
+
+/// Largest size of the result in bytes.
+const MAX_RESULT_BYTES: usize = 1 << 20;
+
+/// Returns the last lines, oldest first.
+pub(super) fn read_tail(directory: &Path, count: usize, only_problems: bool) -> Vec<u8> {
+    let (mut lines, mut size) = (Vec::new(), 0);
+    for name in LOG_FILES {
+        if lines.len() >= count {
+            break;
+        }
+        let text = read_file(&directory.join(name)).unwrap_or_default();
+        let is_selected =
+            |line: &&str| line.ends_with("}\n") && (!only_problems || line.contains(PROBLEM_FIELD));
+        let newest = text.split_inclusive('\n').rev().filter(is_selected).take(count - lines.len());
+        let fitting = newest.take_while(|line| {
+            size += line.len();
+            size <= MAX_RESULT_BYTES
+        });
+        lines.extend(fitting.map(str::to_owned));
+    }
+    lines.into_iter().rev().flat_map(String::into_bytes).collect()
+}
+
+/// The directory belongs to the proxy, which faces the internet. So the file may be a link, a pipe, or huge.
+fn read_file(path: &Path) -> Option<String> {
+    let file =
+        File::options().read(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path).ok()?;
+    let mut bytes = Vec::new();
+    file.take(2 * MAX_LOG_BYTES).read_to_end(&mut bytes).ok()?;
+    Some(String::from_utf8_lossy(&bytes).into_owned())
+}

@@ -1,0 +1,80 @@
+//! What the controllers have sent for the proxy. It is stored in memory, so that a restarted agent needs no controller to start one.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::{fs, io};
+
+use serde::{Deserialize, Serialize};
+use wharf_files::{Durability, write_atomically};
+use wharf_proto::v1::ProxyNews;
+use wharf_routes::control::{Certificate, Challenge, Entrance};
+use wharf_routes::table::Table;
+
+/// Routes, certificates and ports. A part that changes is replaced, so its address tells whether a process has it.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Orders {
+    /// Number of the last message in the current session.
+    #[serde(skip)]
+    pub(super) sequence: u64,
+    pub(super) ports: Vec<(Entrance, u16)>,
+    pub(super) table: Arc<Table>,
+    pub(super) certificates: Arc<(Vec<Certificate>, Vec<Challenge>)>,
+    /// Why the last table could not be read.
+    #[serde(skip)]
+    pub(super) problem: String,
+}
+
+impl Orders {
+    /// Returns `None` if there are no orders that this version can read.
+    pub(super) fn load(file: &Path) -> Option<Self> {
+        serde_json::from_slice(&fs::read(file).ok()?).ok()
+    }
+
+    pub(super) fn save(&self, file: &Path) -> io::Result<()> {
+        // The next agent must not return to older routes.
+        write_atomically(file, &serde_json::to_vec(self)?, 0o600, Durability::None)
+            .inspect_err(|_| _ = fs::remove_file(file))
+    }
+
+    pub(super) fn apply(&mut self, news: ProxyNews) {
+        self.sequence = news.sequence;
+        let ports = [(Entrance::Http, news.http_port), (Entrance::Https, news.https_port)].into_iter();
+        self.ports = ports
+            .filter_map(|(entrance, port)| {
+                Some((entrance, u16::try_from(port).ok().filter(|port| *port != 0)?))
+            })
+            .collect();
+        if self.ports.is_empty() {
+            self.table = Arc::default();
+        } else if !news.table.is_empty() {
+            self.problem.clear();
+            // The old routes may lack a protection that the new ones have, so they do not stay.
+            self.table = Arc::new(serde_json::from_slice(&news.table).unwrap_or_else(|error| {
+                self.problem = format!("the agent cannot read the routes, so it needs an upgrade: {error}");
+                Table::default()
+            }));
+        }
+        let mut known: BTreeMap<String, Certificate> =
+            self.certificates.0.iter().map(|known| (known.id.clone(), known.clone())).collect();
+        for new in news.certificates {
+            let key = String::from_utf8_lossy(&new.key).into_owned();
+            known.insert(
+                new.id.clone(),
+                Certificate {
+                    id: new.id,
+                    names: new.names,
+                    rank: new.rank,
+                    expires: new.expires,
+                    chain: new.chain,
+                    key,
+                },
+            );
+        }
+        let certificates = news.certificate_ids.iter().filter_map(|id| known.remove(id)).collect();
+        let certificates = (certificates, serde_json::from_slice(&news.challenges).unwrap_or_default());
+        if *self.certificates != certificates {
+            self.certificates = Arc::new(certificates);
+        }
+    }
+}

@@ -1,0 +1,284 @@
+//! Processes of the proxy. One accepts connections. Those that it has replaced keep their connections until these end, so they get
+//! all changes, too.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::io::{self, ErrorKind};
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use nix::sys::signal::{Signal, kill};
+use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
+use nix::unistd::Pid;
+use wharf_files::descriptors::{receive_whole, send_whole};
+use wharf_routes::control::{Certificate, Challenge, Counters, Entrance, Reply, Request, Servers};
+use wharf_routes::table::Table;
+
+use super::orders::Orders;
+use super::servers::list_servers;
+use super::{ProxyPaths, sockets};
+use crate::host::subprocess;
+use crate::network::view::DnsData;
+
+/// Time after which a process that does not answer is killed.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+/// Delay after a process could not be started.
+const START_DELAY: Duration = Duration::from_secs(2);
+/// Beginning of the socket's name for a process that accepts no more connections.
+const RETIRED_PREFIX: &str = "old-";
+
+/// All processes, and the listening sockets.
+pub(super) struct Processes {
+    paths: ProxyPaths,
+    /// Name of the socket for a process of the program that was installed when this agent started.
+    active_name: String,
+    /// Processes by the names of their sockets.
+    known: BTreeMap<String, Process>,
+    listening: BTreeMap<u16, OwnedFd>,
+    /// Time and reason of the last failed start.
+    failed_start: Option<(Instant, String)>,
+}
+
+/// What a process has received from this agent.
+#[derive(Default)]
+struct Process {
+    table: Option<Arc<Table>>,
+    certificates: Option<Arc<(Vec<Certificate>, Vec<Challenge>)>>,
+    servers: Option<Servers>,
+    /// `None` until the agent has asked for its sockets.
+    ports: Option<Vec<(Entrance, u16)>>,
+    /// What it has said about the table and about the certificates.
+    problems: [String; 2],
+}
+
+impl Processes {
+    pub(super) fn new(paths: ProxyPaths) -> Self {
+        let mut version = DefaultHasher::new();
+        fs::metadata(&paths.program)
+            .map(|file| (file.ino(), file.len(), file.mtime(), file.mtime_nsec()))
+            .ok()
+            .hash(&mut version);
+        let known = list_sockets(&paths.sockets).map(|name| (name, Process::default())).collect();
+        Processes {
+            paths,
+            active_name: format!("{:08x}", version.finish() >> 32),
+            known,
+            listening: BTreeMap::new(),
+            failed_start: None,
+        }
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.known.is_empty() && self.listening.is_empty()
+    }
+
+    /// Returns the socket of the process that accepts connections.
+    pub(super) fn find_active(&self) -> Option<PathBuf> {
+        self.known.contains_key(&self.active_name).then(|| self.paths.sockets.join(&self.active_name))
+    }
+
+    /// Makes the processes match the orders. Returns the ports at which they listen, and the problems.
+    pub(super) async fn reconcile(&mut self, orders: &Orders, networks: &DnsData) -> (Vec<u32>, String) {
+        self.forget_ended();
+        let mut problems = vec![orders.problem.clone()];
+        if !orders.ports.is_empty() && !self.known.contains_key(&self.active_name) {
+            problems.extend(self.start_process().await.err());
+        }
+        let servers = list_servers(&orders.table, &networks.view);
+        for (name, process) in &mut self.known {
+            let updated =
+                process.update(&self.paths.sockets.join(name), orders, &servers, &mut self.listening).await;
+            if *name == self.active_name {
+                problems.extend(updated.err().map(|error| format!("the proxy does not answer: {error}")));
+                problems.extend(process.problems.clone());
+            }
+        }
+        self.listening.retain(|port, _| orders.ports.iter().any(|(_, wanted)| wanted == port));
+        // If the new program does not start, an older process keeps accepting connections.
+        let is_replaced = self
+            .open_ports(orders, &mut problems)
+            .await
+            .inspect_err(|problem| problems.push(problem.clone()))
+            == Ok(true);
+        let is_obsolete = |name: &&String| {
+            !name.starts_with(RETIRED_PREFIX)
+                && (orders.ports.is_empty() || is_replaced && **name != self.active_name)
+        };
+        for name in self.known.keys().filter(is_obsolete).cloned().collect::<Vec<_>>() {
+            problems.extend(
+                self.retire(&name).await.err().map(|error| format!("cannot stop the former proxy: {error}")),
+            );
+        }
+        problems.retain(|problem| !problem.is_empty());
+        (self.listening.keys().map(|port| u32::from(*port)).collect(), problems.join("; "))
+    }
+
+    fn forget_ended(&mut self) {
+        self.known.retain(|name, _| {
+            let path = self.paths.sockets.join(name);
+            let has_ended = UnixStream::connect(&path).is_err_and(|error| {
+                matches!(error.kind(), ErrorKind::ConnectionRefused | ErrorKind::NotFound)
+            });
+            if has_ended {
+                // The socket may be gone, too.
+                let _ = fs::remove_file(&path);
+            }
+            !has_ended
+        });
+    }
+
+    async fn start_process(&mut self) -> Result<(), String> {
+        if let Some((_, problem)) =
+            self.failed_start.as_ref().filter(|(time, _)| time.elapsed() < START_DELAY)
+        {
+            return Err(problem.clone());
+        }
+        let ProxyPaths { program, sockets, log, .. } = &self.paths;
+        let start = async {
+            let created = [sockets, log]
+                .iter()
+                .try_for_each(|path| fs::DirBuilder::new().recursive(true).mode(0o700).create(path));
+            created.map_err(|error| error.to_string())?;
+            subprocess::start(Some(program), [&sockets.join(&self.active_name), log]).await
+        };
+        if let Err(cause) = start.await {
+            let problem = format!("cannot start the proxy: {cause}");
+            self.failed_start = Some((Instant::now(), problem.clone()));
+            return Err(problem);
+        }
+        self.known.insert(self.active_name.clone(), Process::default());
+        Ok(())
+    }
+
+    /// Gives the active process its sockets. Returns whether there is one that has all routes.
+    async fn open_ports(&mut self, orders: &Orders, problems: &mut Vec<String>) -> Result<bool, String> {
+        let Some(active) =
+            self.known.get_mut(&self.active_name).filter(|active| active.certificates.is_some())
+        else {
+            return Ok(false);
+        };
+        for (_, port) in &orders.ports {
+            if !self.listening.contains_key(port) {
+                self.listening.extend(
+                    sockets::open_port(*port)
+                        .map_err(|problem| problems.push(problem))
+                        .map(|socket| (*port, socket)),
+                );
+            }
+        }
+        let ports: Vec<(Entrance, u16)> =
+            orders.ports.iter().copied().filter(|(_, port)| self.listening.contains_key(port)).collect();
+        if active.ports.as_ref() != Some(&ports) {
+            let send = async {
+                let copies = ports
+                    .iter()
+                    .filter_map(|(_, port)| self.listening.get(port))
+                    .map(OwnedFd::try_clone)
+                    .collect::<io::Result<_>>()?;
+                let request = Request::Listen(ports.iter().map(|(entrance, _)| *entrance).collect());
+                call(&self.paths.sockets.join(&self.active_name), request, copies).await
+            };
+            let problem = send.await.map_or_else(|error| error.to_string(), |(reply, _)| reply.problem);
+            if !problem.is_empty() {
+                return Err(format!("the proxy does not listen: {problem}"));
+            }
+            active.ports = Some(ports);
+        }
+        Ok(true)
+    }
+
+    async fn retire(&mut self, name: &str) -> io::Result<()> {
+        let retired = format!("{RETIRED_PREFIX}{:08x}", fastrand::u32(..));
+        call(&self.paths.sockets.join(name), Request::Retire, Vec::new()).await?;
+        fs::rename(self.paths.sockets.join(name), self.paths.sockets.join(&retired))?;
+        let process = self.known.remove(name).unwrap_or_default();
+        self.known.insert(retired, process);
+        Ok(())
+    }
+}
+
+impl Process {
+    /// Sends what has changed. Adds the sockets of a process that an earlier agent has started to `listening`.
+    async fn update(
+        &mut self,
+        socket: &Path,
+        orders: &Orders,
+        servers: &Servers,
+        listening: &mut BTreeMap<u16, OwnedFd>,
+    ) -> io::Result<()> {
+        let send = async |request| call(socket, request, Vec::new()).await;
+        if self.ports.is_none() {
+            let (_, received) = send(Request::GetSockets).await?;
+            listening.extend(
+                received.into_iter().filter_map(|socket| Some((sockets::find_port(&socket)?, socket))),
+            );
+            // No entrance has port 0, so the process gets its sockets again in any case.
+            self.ports = Some(vec![(Entrance::Http, 0)]);
+        }
+        // Tasks come first, so that a new route has them from its first request on.
+        if self.servers.as_ref() != Some(servers) {
+            send(Request::SetServers(servers.clone())).await?;
+            self.servers = Some(servers.clone());
+        }
+        if !self.table.as_ref().is_some_and(|table| Arc::ptr_eq(table, &orders.table)) {
+            self.problems[0] = send(Request::SetTable((*orders.table).clone())).await?.0.problem;
+            self.table = Some(orders.table.clone());
+        }
+        if !self.certificates.as_ref().is_some_and(|sent| Arc::ptr_eq(sent, &orders.certificates)) {
+            let (certificates, challenges) = (*orders.certificates).clone();
+            self.problems[1] = send(Request::SetCertificates(certificates, challenges)).await?.0.problem;
+            self.certificates = Some(orders.certificates.clone());
+        }
+        Ok(())
+    }
+}
+
+fn list_sockets(directory: &Path) -> impl Iterator<Item = String> + use<> {
+    fs::read_dir(directory)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter_map(|entry| entry.file_name().into_string().ok())
+}
+
+/// Sends a request to a process, and kills it if it does not answer. It would otherwise delay each change of the networks.
+async fn call(
+    socket: &Path,
+    request: Request,
+    descriptors: Vec<OwnedFd>,
+) -> io::Result<(Reply, Vec<OwnedFd>)> {
+    let socket = socket.to_owned();
+    let exchange = move || {
+        let stream = UnixStream::connect(socket)?;
+        stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;
+        stream.set_write_timeout(Some(REQUEST_TIMEOUT))?;
+        let sent =
+            send_whole(&stream, &serde_json::to_vec(&request)?, &descriptors.iter().collect::<Vec<_>>());
+        let answer = sent.and_then(|()| receive_whole(&stream));
+        if answer.as_ref().is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
+            && let pid @ 1.. = getsockopt(&stream, PeerCredentials)?.pid()
+        {
+            kill(Pid::from_raw(pid), Signal::SIGKILL)?;
+        }
+        let (reply, received) = answer?;
+        Ok((serde_json::from_slice(&reply)?, received))
+    };
+    tokio::task::spawn_blocking(exchange).await?
+}
+
+pub(super) async fn read_counters(socket: PathBuf) -> Option<Counters> {
+    Some(call(&socket, Request::GetCounters, Vec::new()).await.ok()?.0.counters)
+}
+
+/// Stops all processes with a socket in this directory.
+pub(crate) async fn stop_all(directory: &Path) {
+    for name in list_sockets(directory) {
+        // The process exits without a reply.
+        let _ = call(&directory.join(name), Request::Stop, Vec::new()).await;
+    }
+}

@@ -1,0 +1,51 @@
+//! Listening sockets of the proxy. The agent opens them, so that the proxy needs no rights. It also keeps them, so that clients wait
+//! while one process replaces another.
+
+use std::net::{Ipv6Addr, SocketAddrV6};
+use std::os::fd::{AsRawFd, OwnedFd};
+
+use nix::errno::Errno;
+use nix::sys::socket::sockopt::{Ipv6V6Only, ReuseAddr};
+use nix::sys::socket::{
+    AddressFamily, Backlog, SockFlag, SockType, SockaddrIn, SockaddrIn6, SockaddrStorage, bind, getsockname,
+    listen, setsockopt, socket,
+};
+
+/// Listens at a port of all addresses. The error is a sentence for users.
+pub(super) fn open_port(port: u16) -> Result<OwnedFd, String> {
+    listen_at(port).map_err(|error| match error {
+        Errno::EADDRINUSE => format!("another program of the node has port {port}"),
+        other => format!("cannot listen at port {port}: {}", other.desc()),
+    })
+}
+
+fn listen_at(port: u16) -> nix::Result<OwnedFd> {
+    let create = |family| {
+        let socket = socket(family, SockType::Stream, SockFlag::SOCK_CLOEXEC, None)?;
+        setsockopt(&socket, ReuseAddr, &true).map(|()| socket)
+    };
+    let socket = match create(AddressFamily::Inet6) {
+        // The kernel has no IPv6.
+        Err(Errno::EAFNOSUPPORT) => {
+            let socket = create(AddressFamily::Inet)?;
+            bind(socket.as_raw_fd(), &SockaddrIn::new(0, 0, 0, 0, port))?;
+            socket
+        }
+        created => {
+            let socket = created?;
+            setsockopt(&socket, Ipv6V6Only, &false)?;
+            bind(
+                socket.as_raw_fd(),
+                &SockaddrIn6::from(SocketAddrV6::new(Ipv6Addr::UNSPECIFIED, port, 0, 0)),
+            )?;
+            socket
+        }
+    };
+    listen(&socket, Backlog::MAXALLOWABLE).map(|()| socket)
+}
+
+/// Returns the port of a socket.
+pub(super) fn find_port(socket: &OwnedFd) -> Option<u16> {
+    let address: SockaddrStorage = getsockname(socket.as_raw_fd()).ok()?;
+    address.as_sockaddr_in6().map(SockaddrIn6::port).or(address.as_sockaddr_in().map(SockaddrIn::port))
+}

@@ -1,0 +1,86 @@
+//! Decides which routes a user who is no admin may have. A route gets the requests, and so the cookies and passwords, of all visitors
+//! of its host.
+//!
+//! What a route needs can change without a request of its user. So the leader marks such services, and checks their permits each
+//! time it derives the routes. The check of a command only tells the user early.
+
+use super::{
+    Privilege, Refusal, Rights, find_service_owner,
+    permits::{check_privileges, is_permitted},
+};
+use crate::{
+    model::ServiceSpec,
+    routing::{list_declaring_services, publishes_port, read_declarations},
+    state::State,
+};
+use std::collections::BTreeSet;
+use wharf_routes::labels::{Declarations, LIMITED_LABEL, Router, has_route_labels};
+
+/// Marks a new spec if its routes need permits.
+pub fn limit_routes(rights: &Rights, spec: &mut ServiceSpec) {
+    if !rights.is_admin() && has_route_labels([&spec.template.container.labels, &spec.labels]) {
+        spec.labels.insert(LIMITED_LABEL.to_owned(), "true".to_owned());
+    }
+}
+
+/// Returns whether the routes of a spec need permits.
+pub(crate) fn has_limited_routes(spec: &ServiceSpec) -> bool {
+    spec.labels.contains_key(LIMITED_LABEL)
+}
+
+/// Returns whether a stack has the permits for the hosts of a router.
+pub(crate) fn may_have_router(state: &State, stack: &str, router: &Router) -> bool {
+    list_host_privileges(router).all(|privilege| is_permitted(state, stack, &privilege))
+}
+
+/// Returns whether a stack has the permit for a middleware of another one.
+pub(crate) fn may_borrow_middleware(state: &State, stack: &str, name: &str) -> bool {
+    is_permitted(state, stack, &Privilege::new("middleware", name))
+}
+
+fn list_host_privileges(router: &Router) -> impl Iterator<Item = Privilege> {
+    let mut hosts = BTreeSet::from_iter(router.rule.find_host_limit().unwrap_or_else(|| vec!["*"]));
+    // The cluster gets certificates for all of these.
+    hosts.extend(router.rule.list_hosts().into_iter().chain(router.domains.iter().map(String::as_str)));
+    hosts.into_iter().map(|host| Privilege::new("host", host))
+}
+
+/// Checks the routes of new specs in a stack, each with its name within the stack.
+pub(super) fn check_routes(
+    state: &State,
+    stack: &str,
+    specs: &[(&str, &ServiceSpec)],
+) -> Result<(), Refusal> {
+    let settings = state.proxy_settings();
+    // A rollback can return to a template from a time when only admins had written the service.
+    let is_unmarked = |(name, spec): &&(&str, &ServiceSpec)| {
+        !has_limited_routes(spec) && read_declarations(name, spec, true).is_some()
+    };
+    if let Some((name, _)) = specs.iter().find(is_unmarked) {
+        return Err(Refusal(format!(
+            "this version of {name} has labels for routes, so only an admin can return to it; apply its file instead"
+        )));
+    }
+    let read =
+        |name: &str, spec: &ServiceSpec| read_declarations(name, spec, !settings.ignores_traefik_labels);
+    let new: Vec<Declarations> = specs.iter().filter_map(|(name, spec)| read(name, spec)).collect();
+    let mut needed: Vec<Privilege> =
+        new.iter().flat_map(|found| &found.routers).flat_map(list_host_privileges).collect();
+    let mut borrowed: BTreeSet<&String> = new.iter().flat_map(Declarations::list_used_middlewares).collect();
+    borrowed.retain(|name| !new.iter().any(|found| found.middlewares.contains_key(*name)));
+    if !borrowed.is_empty() {
+        let own = list_declaring_services(state)
+            .filter(|service| find_service_owner(&service.name, &service.spec) == stack);
+        let own: Vec<Declarations> =
+            own.filter_map(|service| read(&service.name.service, &service.spec)).collect();
+        borrowed.retain(|name| !own.iter().any(|found| found.middlewares.contains_key(*name)));
+    }
+    needed.extend(borrowed.into_iter().map(|name| Privilege::new("middleware", name)));
+    // Whoever has a port of the proxies gets the requests for all routes.
+    let ports = [settings.options.http_port, settings.options.https_port].into_iter();
+    let taken = ports.filter(|port| {
+        specs.iter().any(|(_, spec)| publishes_port(&spec.template.container, *port).is_some())
+    });
+    needed.extend(taken.map(|port| Privilege::new("port", port.to_string())));
+    check_privileges(state, stack, "a route or published port", &needed)
+}

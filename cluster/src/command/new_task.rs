@@ -1,0 +1,24 @@
+//! Tasks that orchestrators request.
+
+use crate::{
+    ids::{ServiceId, Timestamp},
+    model::{DesiredState, Slot},
+};
+use serde::{Deserialize, Serialize};
+
+/// New task that an orchestrator requests.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct NewTask {
+    /// Service.
+    pub service: ServiceId,
+    /// Slot to fill.
+    pub slot: Slot,
+    /// Template version. The task is not created if the service no longer has this version.
+    // Stored under this name, so that other versions can read the field.
+    #[serde(rename = "template")]
+    pub template_version: u64,
+    /// Desired state: `Running`, or `Ready` if an orchestrator is to start the task later.
+    pub desired: DesiredState,
+    /// Earliest time at which an orchestrator may start a `Ready` task.
+    pub hold_until: Option<Timestamp>,
+}

@@ -1,0 +1,157 @@
+//! Settings and certificates of the proxies that serve routes by host name. (Since feature level 5.)
+
+use super::Blob;
+use crate::ids::Timestamp;
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use wharf_routes::table::Options;
+
+/// Directory of the ACME authority that a cluster uses by default.
+pub const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
+
+/// Part of the state that belongs to the proxies.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ProxyRecord {
+    /// The settings.
+    Settings(Arc<ProxySettings>),
+    /// A certificate.
+    Certificate(Arc<SiteCertificate>),
+    /// A key with which the leader gets certificates.
+    Key(Arc<IssuerKey>),
+}
+
+/// Settings of the proxies.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ProxySettings {
+    /// Settings that the proxies get.
+    pub options: Options,
+    /// True if only the short form declares routes, because Traefik itself reads its labels.
+    pub ignores_traefik_labels: bool,
+    /// Label of the nodes that run a proxy, as `KEY` or `KEY=VALUE`; empty for all nodes.
+    pub node_label: String,
+    /// Settings for public certificates.
+    pub acme: AcmeSettings,
+}
+
+/// Settings for certificates of an authority that speaks ACME.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AcmeSettings {
+    /// URL of the authority's directory; empty if the cluster issues all certificates itself.
+    pub directory: String,
+    /// Certificate for the connection to a private authority, as PEM. Such an authority also gets internal names.
+    pub ca_pem: String,
+    /// Contact for the account.
+    pub email: String,
+    /// Challenges that may be used, in the order in which they are tried.
+    pub challenges: Vec<ChallengeKind>,
+    /// Service that creates the records for DNS-01.
+    pub dns: Option<DnsProvider>,
+}
+
+impl Default for AcmeSettings {
+    fn default() -> Self {
+        AcmeSettings {
+            directory: LETS_ENCRYPT.to_owned(),
+            ca_pem: String::new(),
+            email: String::new(),
+            challenges: vec![ChallengeKind::Http, ChallengeKind::TlsAlpn, ChallengeKind::Dns],
+            dns: None,
+        }
+    }
+}
+
+/// Way in which the cluster proves that it has a name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ChallengeKind {
+    /// HTTP-01.
+    Http,
+    /// TLS-ALPN-01.
+    TlsAlpn,
+    /// DNS-01.
+    Dns,
+}
+
+/// HTTP server that creates and removes TXT records.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DnsProvider {
+    /// Its API.
+    pub api: DnsApi,
+    /// URL under which it has this API.
+    pub url: String,
+    /// Encrypted credentials.
+    pub credentials: Option<Blob>,
+    /// Time until all name servers have a new record, in milliseconds.
+    pub delay: u64,
+}
+
+/// API of a [`DnsProvider`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DnsApi {
+    /// `POST /present` and `POST /cleanup`, as the provider `httpreq` of Traefik and lego sends them.
+    Httpreq,
+    /// Version 4 of Cloudflare's API.
+    Cloudflare,
+}
+
+/// Source of a [`SiteCertificate`], in the order of preference, the highest last.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Issuer {
+    /// The cluster's authority for host names. It is not the one for the identities of machines and users.
+    Cluster,
+    /// An authority that speaks ACME.
+    Acme,
+    /// An admin has added it.
+    User,
+}
+
+/// Certificate for host names, or the failed attempts to get one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SiteCertificate {
+    /// Its source.
+    pub issuer: Issuer,
+    /// Host name or wildcard; for an admin's certificate any name.
+    pub name: Arc<str>,
+    /// The certificate; `None` until an attempt has succeeded.
+    pub issued: Option<IssuedCertificate>,
+    /// Earliest time of the next attempt.
+    pub due: Timestamp,
+    /// Number of failed attempts since the last success.
+    pub failures: u32,
+    /// Reason for the last failure.
+    pub problem: String,
+}
+
+/// Certificate with its key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IssuedCertificate {
+    /// Names and wildcards that it is valid for.
+    pub names: Vec<String>,
+    /// The certificate and those of its issuers, as PEM.
+    pub chain: String,
+    /// Encrypted private key.
+    pub key: Blob,
+    /// Hash of the certificate.
+    pub fingerprint: String,
+    /// End of its validity.
+    pub expires: Timestamp,
+    /// Directory of its ACME authority; empty if it has none.
+    pub directory: String,
+}
+
+/// Key of the cluster's authority for host names, or of an ACME account.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IssuerKey {
+    /// Directory of the account's authority, or [`IssuerKey::AUTHORITY`].
+    pub name: Arc<str>,
+    /// Certificate of the authority as PEM; empty for an account.
+    pub public: String,
+    /// Encrypted key.
+    pub secret: Blob,
+}
+
+impl IssuerKey {
+    /// Name of the key of the cluster's authority for host names.
+    pub const AUTHORITY: &'static str = "authority";
+}

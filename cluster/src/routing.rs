@@ -1,0 +1,192 @@
+//! Routes by host name. They are not stored: the leader derives them from the labels of services, so a corrected rule needs no
+//! feature level, and a rollback restores them.
+//!
+//! * `builder`: joins the labels of all services to one table; `middlewares`: finds those that a route names
+//! * `reach`: the network in which proxies reach a service; `ports`: the ports that services leave to the proxies
+//! * [`certificates`]: the certificates that routes need; `notes`: what a plan says about routes
+
+mod builder;
+pub mod certificates;
+mod middlewares;
+mod notes;
+mod ports;
+mod reach;
+
+pub(crate) use notes::write_notes;
+pub(crate) use ports::publishes_port;
+pub use ports::{PortOwner, runs_proxy};
+pub use reach::needs_ingress;
+
+use crate::{
+    command::Command,
+    event::Event,
+    ids::{NodeId, ServiceId},
+    level::Level,
+    model::{ProxyRecord, Service, ServiceName, ServiceSpec, Task, TaskState},
+    state::State,
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+use wharf_routes::{
+    labels::{Declarations, Router, has_route_labels, read_labels},
+    table::Table,
+};
+
+/// Time for which a task that has to stop may finish the requests of proxies, unless its labels say otherwise.
+const DEFAULT_DRAIN: u64 = 30_000;
+/// The same for the only task of a service, because new requests wait for its successor meanwhile.
+const LAST_TASK_DRAIN: u64 = 5_000;
+
+/// Routes of a cluster at one moment.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Routing {
+    /// What proxies get.
+    pub table: Table,
+    /// Origin of each route in the table.
+    pub sources: Vec<RouteSource>,
+    /// Services that have a port of the proxies.
+    pub port_owners: Vec<PortOwner>,
+    /// Networks that nodes with a proxy have to be in.
+    networks: BTreeSet<Arc<str>>,
+    /// Services on which all this depends, and whether it depends on their tasks, too.
+    inputs: BTreeMap<ServiceId, bool>,
+}
+
+/// Origin of a route.
+#[derive(Clone, Debug, PartialEq)]
+pub struct RouteSource {
+    /// Service with the labels.
+    pub service: ServiceName,
+    /// What the labels say.
+    pub router: Router,
+}
+
+impl Routing {
+    /// Derives the routes of a state.
+    #[must_use]
+    pub fn derive(state: &State) -> Routing {
+        if state.level() < Level::FIFTH {
+            return Routing::default();
+        }
+        let mut routing = builder::build(state);
+        if !routing.table.routes.is_empty() {
+            routing.port_owners = ports::find_owners(state, &mut routing.inputs);
+        }
+        routing
+    }
+
+    /// Returns whether the routes, or the nodes that serve them, may be different after an event.
+    #[must_use]
+    pub fn is_affected_by(&self, state: &State, event: &Event) -> bool {
+        let has_routes = !self.table.routes.is_empty();
+        let options = &self.table.options;
+        match event {
+            Event::ServiceCreated { id, spec, .. }
+            | Event::ServiceUpdated { id, spec, .. }
+            | Event::ServiceRenamed { id, spec, .. } => {
+                let takes_port = |port| publishes_port(&spec.template.container, port).is_some();
+                // A service without labels can be the one that a middleware asks.
+                let is_awaited = self.table.routes.iter().any(builder::is_broken);
+                self.inputs.contains_key(id)
+                    || has_route_labels([&spec.template.container.labels, &spec.labels])
+                    || has_routes && (takes_port(options.http_port) || takes_port(options.https_port))
+                    || is_awaited && !spec.run.is_some_and(|run| run.created_by_node_user)
+            }
+            Event::ServiceRemoving { id, .. } | Event::ServiceRemoved { id } => self.inputs.contains_key(id),
+            Event::TaskReported { report } => self.depends_on(state.task(report.task)),
+            Event::TaskPlaced { id, .. }
+            | Event::TaskMoved { id, .. }
+            | Event::TaskDesired { id, .. }
+            | Event::TaskLost { id, .. }
+            | Event::TaskEnded { id, .. }
+            | Event::TaskConnected { id, .. }
+            | Event::TaskDisconnected { id, .. } => self.depends_on(state.task(*id)),
+            Event::NodeRegistered { .. }
+            | Event::NodeRemoved { .. }
+            | Event::NodeLabelled { .. }
+            | Event::NodeDescribed { .. } => has_routes,
+            Event::AccessStored { .. } | Event::AccessRemoved { .. } => !self.inputs.is_empty(),
+            Event::LevelRaised { .. } | Event::ProxyRecordStored { record: ProxyRecord::Settings(_) } => true,
+            _ => false,
+        }
+    }
+
+    fn depends_on(&self, task: Option<&Arc<Task>>) -> bool {
+        task.is_some_and(|task| self.inputs.get(&task.service) == Some(&true))
+    }
+
+    /// Returns the networks of routes that a node is not in.
+    pub fn list_missing_networks<'a>(
+        &'a self,
+        state: &'a State,
+        node: NodeId,
+    ) -> impl Iterator<Item = &'a Arc<str>> {
+        self.networks
+            .iter()
+            .filter(move |name| state.network(name).is_some_and(|network| !network.nodes.contains_key(&node)))
+    }
+
+    /// Returns the commands that add nodes with a proxy to the networks of routes.
+    #[must_use]
+    pub fn extend_networks(&self, state: &State) -> Vec<Command> {
+        let serving: Vec<_> = state
+            .nodes()
+            .filter(|node| !self.list_ports(state, node).is_empty())
+            .map(|node| node.id)
+            .collect();
+        let networks = self.networks.iter().filter_map(|name| state.network(name));
+        let commands = networks.map(|network| Command::ExtendNetwork {
+            name: network.name.to_string(),
+            nodes: serving.iter().copied().filter(|node| !network.nodes.contains_key(node)).collect(),
+        });
+        // A network may have no free subnet.
+        commands
+            .filter(|command| {
+                crate::state::derive_events(state, command).is_ok_and(|events| !events.is_empty())
+            })
+            .collect()
+    }
+}
+
+/// Returns what the labels of a spec declare, if it has such labels. `name` is the service's name within its stack.
+#[must_use]
+pub fn read_declarations(name: &str, spec: &ServiceSpec, reads_traefik: bool) -> Option<Declarations> {
+    let labels = [&spec.template.container.labels, &spec.labels];
+    (may_have_routes(spec) && has_route_labels(labels)).then(|| read_labels(name, labels, reads_traefik))
+}
+
+/// Returns the services whose labels may declare something, oldest first.
+pub fn list_declaring_services(state: &State) -> impl Iterator<Item = &Arc<Service>> {
+    let has_labels = |spec: &ServiceSpec| {
+        may_have_routes(spec) && has_route_labels([&spec.template.container.labels, &spec.labels])
+    };
+    state.services().filter(move |service| !service.removing && has_labels(&service.spec))
+}
+
+/// Returns whether the labels of a spec count. Jobs and single commands only have them as a copy from their service. Users of a
+/// node's socket have no rights in the cluster.
+fn may_have_routes(spec: &ServiceSpec) -> bool {
+    let container = &spec.template.container;
+    let is_single_command =
+        container.labels.get("com.docker.compose.oneoff").is_some_and(|value| value == "True");
+    !spec.mode.is_job()
+        && spec
+            .run
+            .is_none_or(|run| container.is_standalone() && !run.created_by_node_user && !is_single_command)
+}
+
+/// Returns the milliseconds for which a task that has to stop may finish the requests of proxies; 0 if it has no routes.
+#[must_use]
+pub fn find_drain_time(state: &State, task: &Task) -> u64 {
+    let reads_traefik = !state.proxy_settings().ignores_traefik_labels;
+    let service = state.service(task.service);
+    let found =
+        service.and_then(|service| read_declarations(&service.name.service, &service.spec, reads_traefik));
+    let Some(found) = found.filter(Declarations::gets_requests) else { return 0 };
+    let has_other_task = state
+        .tasks_of(task.service)
+        .any(|other| other.is_wanted() && other.status.state == TaskState::Running);
+    found.drain.unwrap_or(if has_other_task { DEFAULT_DRAIN } else { LAST_TASK_DRAIN })
+}

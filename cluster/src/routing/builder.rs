@@ -1,0 +1,138 @@
+//! Joins the labels of all services to one table of routes. Names of routers and backends belong to their stack.
+
+use super::{RouteSource, Routing, list_declaring_services, middlewares::Middlewares, read_declarations};
+use crate::{
+    access::{find_service_owner, has_limited_routes, may_have_router},
+    local_name::local_name,
+    model::{Protocol, Service},
+    state::State,
+};
+use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
+use wharf_routes::{
+    labels::{Declarations, Receiver, Router, Tls},
+    table::{Backend, Pool, Port, Route, Target},
+};
+
+/// Service with what its labels declare.
+pub(super) struct Labelled<'a> {
+    pub(super) stack: &'a str,
+    pub(super) service: &'a Arc<Service>,
+    pub(super) found: Declarations,
+}
+
+/// Router with the services that declare it.
+type SharedRouter<'a> = (&'a Router, Vec<&'a Labelled<'a>>);
+
+pub(super) fn is_broken(route: &Route) -> bool {
+    matches!(route.target, Target::Broken(_))
+}
+
+/// Returns the routes of a state, without the owners of ports.
+pub(super) fn build(state: &State) -> Routing {
+    let mut routing = Routing::default();
+    routing.table.options = state.proxy_settings().options.clone();
+    let reads_traefik = !state.proxy_settings().ignores_traefik_labels;
+    let mut labelled = Vec::new();
+    for service in list_declaring_services(state) {
+        routing.inputs.insert(service.id, service.is_standalone());
+        let found = read_declarations(local_name(&service.name.service), &service.spec, reads_traefik);
+        let (Some(mut found), stack) = (found, find_service_owner(&service.name, &service.spec)) else {
+            continue;
+        };
+        // As with Traefik, a stopped container has no routes. Its middlewares stay, so that no other stack's take their place.
+        if state.is_stopped_container(service) {
+            found.routers.clear();
+            found.backends.clear();
+        }
+        found
+            .routers
+            .retain(|router| !has_limited_routes(&service.spec) || may_have_router(state, stack, router));
+        labelled.push(Labelled { stack, service, found });
+    }
+    let middlewares = Middlewares::new(state, &labelled);
+    let mut backends: BTreeMap<(&str, &str), Vec<&Labelled<'_>>> = BTreeMap::new();
+    // The containers that Docker Compose creates for one service have equal routers, and share their requests.
+    let mut routers: BTreeMap<(&str, &str), Vec<SharedRouter<'_>>> = BTreeMap::new();
+    for owner in &labelled {
+        owner
+            .found
+            .backends
+            .keys()
+            .for_each(|name| backends.entry((owner.stack, name)).or_default().push(owner));
+        for router in &owner.found.routers {
+            let same_name = routers.entry((owner.stack, &router.name)).or_default();
+            match same_name.iter_mut().find(|(other, _)| *other == router) {
+                Some((_, owners)) => owners.push(owner),
+                None => same_name.push((router, vec![owner])),
+            }
+        }
+    }
+    let mut routers: Vec<_> = routers.into_values().flatten().collect();
+    routers.sort_by_key(|(router, owners)| {
+        (Reverse(router.priority), owners.first().map(|owner| owner.service.id))
+    });
+    for (router, owners) in routers {
+        let Some(first) = owners.first() else { continue };
+        let target = match &router.receiver {
+            Receiver::Nobody => Ok(Target::Nobody),
+            Receiver::Broken(reason) => Err(reason.clone()),
+            Receiver::Own(port) => {
+                let pool = Pool { port: port.map_or(Port::Lowest(None), Port::Fixed), ..Pool::default() };
+                let name = local_name(&first.service.name.service).to_owned();
+                routing.add_tasks(state, Backend { name, pool, ..Backend::default() }, &owners)
+            }
+            Receiver::Named(name) => {
+                let owners = backends.get(&(first.stack, name.as_str())).map_or(&[][..], Vec::as_slice);
+                let declared = owners.first().and_then(|owner| owner.found.backends.get(name)).cloned();
+                let missing = || {
+                    Err(format!("no label of stack {} begins with traefik.http.services.{name}", first.stack))
+                };
+                declared.unwrap_or_else(missing).and_then(|backend| routing.add_tasks(state, backend, owners))
+            }
+        };
+        let parts = target
+            .and_then(|target| Ok((middlewares.resolve(&mut routing, first, &router.middlewares)?, target)));
+        let (steps, target) = parts.unwrap_or_else(|reason| (Vec::new(), Target::Broken(reason)));
+        routing.table.routes.push(Route {
+            stack: first.stack.to_owned(),
+            name: router.name.clone(),
+            rule: router.rule.clone(),
+            serves_http: router.serves_http,
+            serves_https: router.tls != Tls::Off,
+            steps,
+            target,
+        });
+        routing.sources.push(RouteSource { service: first.service.name.clone(), router: router.clone() });
+    }
+    routing
+}
+
+impl Routing {
+    /// Returns a backend with the tasks of some services.
+    fn add_tasks(
+        &mut self,
+        state: &State,
+        mut backend: Backend,
+        owners: &[&Labelled<'_>],
+    ) -> Result<Target, String> {
+        for owner in owners {
+            backend.pool.services.push(self.add_reach(
+                state,
+                owner.service,
+                owner.found.network.as_deref(),
+            )?);
+            if let Port::Lowest(lowest) = &mut backend.pool.port {
+                let ports = owner
+                    .service
+                    .spec
+                    .template
+                    .container
+                    .ports
+                    .iter()
+                    .filter(|port| port.protocol == Protocol::Tcp);
+                *lowest = ports.map(|port| port.target).chain(owner.found.exposed_port).chain(*lowest).min();
+            }
+        }
+        Ok(Target::Tasks(Box::new(backend)))
+    }
+}

@@ -1,0 +1,165 @@
+//! Decides which certificates the routes need, who issues them, and when.
+
+use super::Routing;
+use crate::{
+    ids::Timestamp,
+    model::{AcmeSettings, ChallengeKind, Issuer, SiteCertificate},
+    state::State,
+};
+use std::collections::{BTreeMap, BTreeSet};
+use wharf_routes::{
+    control::Entrance,
+    host::{covers, is_internal, is_within},
+    labels::Tls,
+};
+
+/// Name of the certificate for the names that have no other one. With it, clients can say what is wrong.
+pub const FALLBACK_NAME: &str = "no-certificate.invalid";
+/// Delays after the first failures, in seconds. Let's Encrypt allows five failed checks of a name in an hour.
+const RETRY_DELAYS: [u64; 4] = [10, 60, 600, 6000];
+const DAY: u64 = 86_400;
+
+/// Certificates that routes use, each with the stacks of these routes.
+pub type WantedCertificates = BTreeMap<(Issuer, String), BTreeSet<String>>;
+
+/// Returns the certificates that the routes use at a time.
+#[must_use]
+pub fn list_wanted(state: &State, routing: &Routing, now: Timestamp) -> WantedCertificates {
+    let acme = &state.proxy_settings().acme;
+    let mut hosts = WantedCertificates::new();
+    for (route, source) in
+        routing.table.routes.iter().zip(&routing.sources).filter(|(route, _)| route.serves_https)
+    {
+        hosts.entry((Issuer::Cluster, FALLBACK_NAME.to_owned())).or_default();
+        let router = &source.router;
+        for host in router.rule.list_hosts().into_iter().chain(router.domains.iter().map(String::as_str)) {
+            hosts
+                .entry((choose_issuer(acme, router.tls, host), host.to_owned()))
+                .or_default()
+                .insert(route.stack.clone());
+        }
+    }
+    let added = state.site_certificates().filter(|certificate| certificate.issuer == Issuer::User);
+    let added: Vec<_> = added
+        .filter_map(|added| Some((&added.name, added.issued.as_ref().filter(|issued| issued.expires > now)?)))
+        .collect();
+    let has_dns = acme.dns.is_some() && acme.challenges.contains(&ChallengeKind::Dns);
+    let mut wanted = WantedCertificates::new();
+    for ((issuer, host), stacks) in &hosts {
+        let wildcard = host.split_once('.').map(|(_, domain)| (*issuer, format!("*.{domain}")));
+        // While no wildcard can be had, each name gets a certificate of its own.
+        let is_failing = |name: &str| {
+            !has_dns || state.site_certificate(Issuer::Acme, name).is_some_and(|known| known.failures > 0)
+        };
+        let wildcard = wildcard.filter(|wildcard| {
+            hosts.contains_key(wildcard) && (*issuer == Issuer::Cluster || !is_failing(&wildcard.1))
+        });
+        let of_user = added.iter().find(|(_, issued)| issued.names.iter().any(|name| covers(name, host)));
+        let key = of_user
+            .map(|(name, _)| (Issuer::User, name.to_string()))
+            .or(wildcard)
+            .unwrap_or_else(|| (*issuer, host.clone()));
+        wanted.entry(key).or_default().extend(stacks.iter().cloned());
+    }
+    wanted
+}
+
+fn choose_issuer(acme: &AcmeSettings, tls: Tls, host: &str) -> Issuer {
+    let suits_private_authority =
+        !acme.ca_pem.is_empty() && !is_within(host, "localhost") && host.parse::<std::net::IpAddr>().is_err();
+    let uses_acme =
+        tls == Tls::Public && !acme.directory.is_empty() && (suits_private_authority || !is_internal(host));
+    if uses_acme { Issuer::Acme } else { Issuer::Cluster }
+}
+
+/// Returns whether the leader should get a certificate now.
+#[must_use]
+pub fn is_due(state: &State, issuer: Issuer, name: &str, now: Timestamp) -> bool {
+    let is_of_other_authority = |known: &SiteCertificate| {
+        let directory = known.issued.as_ref().map(|issued| &issued.directory);
+        issuer == Issuer::Acme
+            && known.failures == 0
+            && directory != Some(&state.proxy_settings().acme.directory)
+    };
+    issuer != Issuer::User
+        && state
+            .site_certificate(issuer, name)
+            .is_none_or(|known| known.due <= now || is_of_other_authority(known))
+}
+
+/// Returns the ports that at least one proxy has.
+#[must_use]
+pub fn list_entrances(state: &State, routing: &Routing) -> BTreeSet<Entrance> {
+    state.nodes().flat_map(|node| routing.list_ports(state, node)).map(|(entrance, _)| entrance).collect()
+}
+
+/// Returns the challenge for the next attempt. After a failure, another one is tried.
+///
+/// # Errors
+/// Returns the reason if no challenge is possible.
+pub fn choose_challenge(
+    state: &State,
+    entrances: &BTreeSet<Entrance>,
+    name: &str,
+) -> Result<ChallengeKind, &'static str> {
+    let (acme, is_wildcard) = (&state.proxy_settings().acme, name.starts_with('*'));
+    if entrances.is_empty() {
+        return Err("no proxy has a port; see: wharf proxy show");
+    }
+    let is_possible = |kind: &ChallengeKind| match kind {
+        ChallengeKind::Http => !is_wildcard && entrances.contains(&Entrance::Http),
+        ChallengeKind::TlsAlpn => !is_wildcard && entrances.contains(&Entrance::Https),
+        ChallengeKind::Dns => acme.dns.is_some(),
+    };
+    let possible: Vec<ChallengeKind> = acme.challenges.iter().copied().filter(is_possible).collect();
+    let failures = state.site_certificate(Issuer::Acme, name).map_or(0, |known| known.failures as usize);
+    let reason = match is_wildcard {
+        true => "a wildcard needs the challenge dns; see: wharf proxy set --dns-provider",
+        false => "none of the allowed challenges is possible; see: wharf proxy show",
+    };
+    failures.checked_rem(possible.len()).map(|index| possible[index]).ok_or(reason)
+}
+
+/// Returns the record of a certificate after a failed attempt. An older certificate stays in use.
+#[must_use]
+pub fn record_failure(
+    state: &State,
+    issuer: Issuer,
+    name: &str,
+    problem: &str,
+    now: Timestamp,
+) -> SiteCertificate {
+    let known = state.site_certificate(issuer, name);
+    let (issued, failures) = known.map_or((None, 0), |known| (known.issued.clone(), known.failures));
+    let delay = RETRY_DELAYS.get(failures as usize).copied().unwrap_or(DAY) * 1000;
+    // Some attempts must remain before a certificate with a short life expires.
+    let rest = issued.as_ref().map(|issued| issued.expires.0.saturating_sub(now.0)).filter(|rest| *rest > 0);
+    let delay = rest.map_or(delay, |rest| delay.min((rest / 2).max(RETRY_DELAYS[2] * 2000)));
+    let problem = problem.chars().take(1000).collect();
+    SiteCertificate {
+        issuer,
+        name: name.into(),
+        issued,
+        due: Timestamp(now.0 + delay),
+        failures: failures.saturating_add(1),
+        problem,
+    }
+}
+
+/// Returns the certificates to remove. Those of ACME stay until they expire, because their routes may return, and authorities limit
+/// the number of certificates and of failures.
+pub fn list_obsolete<'a>(
+    state: &'a State,
+    wanted: &'a WantedCertificates,
+    now: Timestamp,
+) -> impl Iterator<Item = &'a SiteCertificate> {
+    let is_obsolete = move |known: &&SiteCertificate| match known.issuer {
+        Issuer::User => false,
+        _ if wanted.contains_key(&(known.issuer, known.name.to_string())) => false,
+        Issuer::Cluster => true,
+        Issuer::Acme => {
+            known.issued.as_ref().map_or(Timestamp(known.due.0 + DAY * 1000), |issued| issued.expires) <= now
+        }
+    };
+    state.site_certificates().map(|known| &**known).filter(is_obsolete)
+}

@@ -1,0 +1,82 @@
+//! Notes of a plan about routes: those that will not work, and ports that the proxies leave to services.
+
+use super::{Routing, publishes_port, read_declarations, runs_proxy};
+use crate::{
+    level::Level,
+    model::{ServiceName, StackSpec},
+    state::State,
+};
+use wharf_routes::table::Target;
+
+/// Returns the notes for the services of a stack. `after` is the state that the plan predicts.
+pub(crate) fn write_notes(after: &State, spec: &StackSpec) -> Vec<(ServiceName, String)> {
+    let (settings, mut notes) = (after.proxy_settings(), Vec::new());
+    let mut is_concerned = false;
+    for (name, service) in &spec.services {
+        let count_routers = |reads_traefik| {
+            read_declarations(name, service, reads_traefik).map_or(0, |found| found.routers.len())
+        };
+        let ports = [settings.options.http_port, settings.options.https_port];
+        let routers = count_routers(true);
+        is_concerned |= routers > 0
+            || ports.iter().any(|port| publishes_port(&service.template.container, *port).is_some());
+        let note = match routers {
+            0 => continue,
+            _ if after.level() < Level::FIFTH => {
+                format!("Wharf serves routes only from feature level {} on", Level::FIFTH)
+            }
+            _ if settings.ignores_traefik_labels && routers > count_routers(false) => {
+                "only Traefik reads its labels; to let Wharf serve them: wharf proxy set --traefik-labels on"
+                    .to_owned()
+            }
+            _ if !after.nodes().any(|node| runs_proxy(after, node)) => {
+                "no node runs a proxy for its routes; see: wharf proxy show".to_owned()
+            }
+            _ => continue,
+        };
+        notes.push((ServiceName::new(&spec.name, name), note));
+    }
+    if is_concerned {
+        notes.extend(describe_routes(&Routing::derive(after), &spec.name));
+    }
+    notes
+}
+
+fn describe_routes(routing: &Routing, stack: &str) -> Vec<(ServiceName, String)> {
+    let routes = || routing.table.routes.iter().zip(&routing.sources);
+    let mut notes = Vec::new();
+    for (index, (route, source)) in routes().enumerate().filter(|(_, (route, _))| route.stack == stack) {
+        let mut earlier = routing.table.routes[..index].iter();
+        let is_hidden = earlier.any(|other| {
+            other.rule == route.rule
+                && other.serves_http >= route.serves_http
+                && other.serves_https >= route.serves_https
+        });
+        let note = match &route.target {
+            Target::Broken(reason) => format!("route {} will answer with 503: {reason}", route.name),
+            _ if is_hidden => format!(
+                "route {} gets no requests, because another one has the same rule; see: wharf get routes",
+                route.name
+            ),
+            _ => continue,
+        };
+        notes.push((source.service.clone(), note));
+    }
+    let first_with_routes =
+        routes().find(|(route, _)| route.stack == stack).map(|(_, source)| &source.service);
+    for owner in &routing.port_owners {
+        let (port, place) = (owner.port, if owner.nodes.is_some() { " on its nodes" } else { "" });
+        if *owner.service.stack == *stack {
+            notes.push((
+                owner.service.clone(),
+                format!("it has port {port}{place}, so Wharf's proxy does not listen there"),
+            ));
+        } else if let Some(service) = first_with_routes {
+            notes.push((
+                service.clone(),
+                format!("{} has port {port}{place}, so Wharf's proxy does not listen there", owner.service),
+            ));
+        }
+    }
+    notes
+}

@@ -1,0 +1,188 @@
+//! Routes that the labels of services declare, who may declare them, and their certificates.
+
+use crate::{
+    access::{permit, refuse},
+    world::{
+        World,
+        spec::{host_port, modify, replicated},
+    },
+};
+use std::sync::Arc;
+use wharf_cluster::{
+    access::{Rights, limit_routes},
+    command::Command,
+    ids::Timestamp,
+    level::Level,
+    model::{
+        ChallengeKind, Issuer, NetworkSpec, NetworkUse, ProxyRecord, ServiceName, ServiceSpec, StackSpec,
+    },
+    routing::{
+        Routing,
+        certificates::{
+            FALLBACK_NAME, choose_challenge, is_due, list_entrances, list_wanted, record_failure,
+        },
+    },
+};
+use wharf_routes::{step::Step, table::Target};
+
+/// Returns a stack with one service and its network. `labels` has one in each line, and `~` stands for `traefik.http.`.
+fn create_stack(name: &str, labels: &str) -> Command {
+    let network = format!("{name}_default");
+    let service = modify(replicated("web:1", 1), |spec| {
+        let pairs = labels.lines().filter_map(|line| line.trim().split_once('='));
+        spec.template.container.labels =
+            pairs.map(|(label, value)| (label.replace('~', "traefik.http."), value.to_owned())).collect();
+        spec.template.container.networks.insert(network.clone(), NetworkUse::default());
+    });
+    let (services, networks) =
+        ([("web".to_owned(), service)].into(), [(network, NetworkSpec::default())].into());
+    Command::ApplyStack {
+        spec: StackSpec { name: name.to_owned(), services, networks, ..StackSpec::default() },
+        expected_version: None,
+    }
+}
+
+fn change_services(mut command: Command, change: impl FnMut(&mut ServiceSpec)) -> Command {
+    if let Command::ApplyStack { spec, .. } = &mut command {
+        spec.services.values_mut().for_each(change);
+    }
+    command
+}
+
+fn create_stack_of_user(name: &str, labels: &str) -> Command {
+    change_services(create_stack(name, labels), |spec| limit_routes(&Rights::default(), spec))
+}
+
+fn apply(world: &mut World, name: &str, labels: &str) -> Routing {
+    world.request(create_stack(name, labels)).unwrap();
+    world.run_until_idle();
+    Routing::derive(&world.state)
+}
+
+fn describe_broken(routing: &Routing) -> &str {
+    if let Target::Broken(reason) = &routing.table.routes[0].target { reason } else { "" }
+}
+
+#[test]
+fn all_nodes_join_the_network_of_a_route() {
+    let mut world = World::at_newest_level(3);
+    let routing = apply(&mut world, "shop", "wharf.route=shop.test");
+    assert_eq!(world.state.network("shop_default").unwrap().nodes.len(), 1);
+    for command in routing.extend_networks(&world.state) {
+        world.propose(command).unwrap();
+    }
+    assert_eq!(world.state.network("shop_default").unwrap().nodes.len(), 3);
+    assert_eq!(routing.extend_networks(&world.state), []);
+}
+
+#[test]
+fn a_rollback_restores_the_routes() {
+    let mut world = World::at_newest_level(1);
+    let first = apply(&mut world, "shop", "wharf.route=one.test");
+    assert_ne!(apply(&mut world, "shop", "wharf.route=two.test").table, first.table);
+    world.request(Command::UndoRollout { service: ServiceName::new("shop", "web"), to: None }).unwrap();
+    assert_eq!(Routing::derive(&world.state).table, first.table);
+}
+
+#[test]
+fn an_upgrade_leaves_existing_labels_to_traefik() {
+    let mut world = World::with_nodes(1);
+    world.propose(Command::RaiseLevel { to: Level::FOURTH }).unwrap();
+    apply(&mut world, "old", "~routers.old.rule=Host(`old.test`)");
+    world.propose(Command::RaiseLevel { to: Level::FIFTH }).unwrap();
+    world.recreate_replica();
+    let routing = apply(&mut world, "new", "wharf.route=new.test");
+    assert_eq!(routing.table.routes.iter().map(|route| route.stack.as_str()).collect::<Vec<_>>(), ["new"]);
+}
+
+#[test]
+fn a_middleware_of_another_stack_must_be_unique() {
+    let mut world = World::at_newest_level(1);
+    let user = "~routers.shop.rule=Host(`shop.test`)\n~routers.shop.middlewares=guard@file";
+    assert!(
+        describe_broken(&apply(&mut world, "shop", user)).contains("no label defines the middleware guard")
+    );
+    let chain = "~middlewares.guard.chain.middlewares=inner\n~middlewares.inner.addprefix.prefix=/a";
+    assert_eq!(apply(&mut world, "login", chain).table.routes[0].steps, [Step::AddPrefix("/a".to_owned())]);
+    assert!(describe_broken(&apply(&mut world, "other", chain)).contains("several other stacks"));
+    let own = format!("{user}\n~middlewares.guard.chain.middlewares=guard");
+    assert!(describe_broken(&apply(&mut world, "shop", &own)).contains("a chain contains itself"));
+    let foreign = format!("{user}\n~middlewares.guard.forwardauth.address=http://login_web");
+    assert!(describe_broken(&apply(&mut world, "shop", &foreign)).contains("no service of stack shop"));
+}
+
+#[test]
+fn users_need_a_permit_for_what_other_stacks_could_lose() {
+    let mut world = World::at_newest_level(1);
+    permit(&mut world, "shop", &["host:shop.test", "host:*.shop.test"]);
+    let cases = [
+        ("wharf.route=shop.test,a.b.shop.test,*.shop.test\n~middlewares.own.compress=true", ""),
+        ("wharf.route=bank.test", "host:bank.test"),
+        ("wharf.route=myshop.test", "host:myshop.test"),
+        ("~routers.a.rule=Host(`shop.test`) || PathPrefix(`/`)", "'host:*'"),
+        ("~routers.a.rule=Host(`shop.test`)\n~routers.a.tls.domains[0].main=*.test", "'host:*.test'"),
+        ("~routers.a.rule=Host(`shop.test`)\n~routers.a.middlewares=guard", "middleware:guard"),
+    ];
+    for (labels, needed) in cases {
+        let refusal = refuse(&world, &create_stack_of_user("shop", labels));
+        assert_eq!(refusal.rsplit("wharf permit add shop ").next().unwrap(), needed, "{labels}");
+    }
+    let publishing = change_services(create_stack("shop", ""), |spec| {
+        spec.template.container.ports = vec![host_port(443)];
+    });
+    assert!(refuse(&world, &publishing).contains("wharf permit add shop port:443"));
+}
+
+#[test]
+fn routes_of_users_depend_on_their_current_permits() {
+    let mut world = World::at_newest_level(1);
+    let (guard, shop) = (
+        "~middlewares.guard.compress=true",
+        "~routers.shop.rule=Host(`shop.test`)\n~routers.shop.middlewares=guard",
+    );
+    world.request(create_stack_of_user("shop", shop)).unwrap();
+    assert_eq!(apply(&mut world, "login", guard).table.routes, []);
+    permit(&mut world, "shop", &["host:shop.test"]);
+    assert!(describe_broken(&Routing::derive(&world.state)).contains("has no permit"));
+    permit(&mut world, "shop", &["host:shop.test", "middleware:guard"]);
+    // A user can neither make the name ambiguous, nor give its meaning.
+    world.request(create_stack_of_user("other", guard)).unwrap();
+    assert_eq!(describe_broken(&Routing::derive(&world.state)), "");
+    assert!(describe_broken(&apply(&mut world, "login", "")).contains("no admin has defined"));
+}
+
+#[test]
+fn only_public_names_that_ask_for_https_go_to_acme() {
+    let mut world = World::at_newest_level(1);
+    let routing = apply(
+        &mut world,
+        "shop",
+        "wharf.route=shop.org,db.internal,*.lan,a.lan,http://plain.org\n~routers.a.rule=Host(`quiet.org`)",
+    );
+    let wanted: Vec<_> = list_wanted(&world.state, &routing, Timestamp(0)).into_keys().collect();
+    let internal =
+        ["*.lan", "db.internal", FALLBACK_NAME, "quiet.org"].map(|name| (Issuer::Cluster, name.to_owned()));
+    assert_eq!(wanted, [&internal[..], &[(Issuer::Acme, "shop.org".to_owned())]].concat());
+}
+
+#[test]
+fn failed_requests_stay_below_the_limit_of_lets_encrypt() {
+    let mut world = World::at_newest_level(1);
+    let routing = apply(&mut world, "shop", "wharf.route=shop.org");
+    let entrances = list_entrances(&world.state, &routing);
+    let mut attempts = Vec::new();
+    for now in (0..3600).map(|second| Timestamp(second * 1000)) {
+        if is_due(&world.state, Issuer::Acme, "shop.org", now) {
+            attempts.push(choose_challenge(&world.state, &entrances, "shop.org").unwrap());
+            let record = ProxyRecord::Certificate(Arc::new(record_failure(
+                &world.state,
+                Issuer::Acme,
+                "shop.org",
+                "no",
+                now,
+            )));
+            world.propose(Command::StoreProxyRecord { record }).unwrap();
+        }
+    }
+    assert_eq!(attempts, [ChallengeKind::Http, ChallengeKind::TlsAlpn].repeat(2));
+}

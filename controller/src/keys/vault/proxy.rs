@@ -1,0 +1,69 @@
+//! Encrypts the keys of certificates for host names, and what the leader needs to get them.
+
+use tonic::Status;
+
+use super::Vault;
+use wharf_cluster::{model::Blob, state::State};
+use wharf_proto::v1::ProxyCertificate;
+
+/// Purpose of encrypted data. It cannot be decrypted for another one.
+#[derive(Clone, Copy, Debug)]
+pub enum ProxySecret<'a> {
+    /// Key of the certificate with this fingerprint.
+    SiteKey(&'a str),
+    /// Key of the issuer with this name.
+    IssuerKey(&'a str),
+    /// Credentials for the DNS provider with this URL.
+    DnsCredentials(&'a str),
+}
+
+impl ProxySecret<'_> {
+    fn name(self) -> String {
+        match self {
+            ProxySecret::SiteKey(fingerprint) => format!("proxy/certificate/{fingerprint}"),
+            ProxySecret::IssuerKey(name) => format!("proxy/issuer/{name}"),
+            ProxySecret::DnsCredentials(url) => format!("proxy/dns/{url}"),
+        }
+    }
+}
+
+impl Vault {
+    /// Encrypts data for the state.
+    ///
+    /// # Errors
+    /// When the cluster or this controller has no key yet.
+    pub fn encrypt_for_proxy(
+        &self,
+        state: &State,
+        purpose: ProxySecret<'_>,
+        plain: &[u8],
+    ) -> Result<Blob, Status> {
+        let encrypted = self.key_for_new_data(state)?.encrypt(&purpose.name(), plain);
+        encrypted
+            .map(Blob::from)
+            .map_err(|error| Status::internal(format!("cannot encrypt {}: {error}", purpose.name())))
+    }
+
+    /// Reverses [`Vault::encrypt_for_proxy`].
+    ///
+    /// # Errors
+    /// When this controller does not have the key.
+    pub fn decrypt_for_proxy(
+        &self,
+        state: &State,
+        purpose: ProxySecret<'_>,
+        encrypted: &[u8],
+    ) -> Result<Vec<u8>, Status> {
+        let plain = self.key_for_stored_data(state)?.decrypt(&purpose.name(), encrypted);
+        plain.map_err(|error| Status::internal(format!("cannot decrypt {}: {error}", purpose.name())))
+    }
+
+    /// Decrypts the keys of certificates. Removes certificates whose keys cannot be decrypted.
+    pub fn decrypt_site_keys(&self, state: &State, certificates: &mut Vec<ProxyCertificate>) {
+        certificates.retain_mut(|certificate| {
+            let plain = self.decrypt_for_proxy(state, ProxySecret::SiteKey(&certificate.id), &certificate.key);
+            let plain = plain.inspect_err(|status| tracing::warn!(names = ?certificate.names, reason = status.message(), "skipped a certificate"));
+            plain.map(|plain| certificate.key = plain.into()).is_ok()
+        });
+    }
+}

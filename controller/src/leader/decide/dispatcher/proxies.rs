@@ -1,0 +1,198 @@
+//! What the proxies of nodes get: routes, certificates, and answers to the challenges of ACME.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use bytes::Bytes;
+
+use super::DispatcherState;
+use wharf_cluster::{
+    event::Event,
+    ids::NodeId,
+    model::{Issuer, NodeState, ProxyRecord},
+    routing::{Routing, certificates::FALLBACK_NAME},
+    state::State,
+};
+use wharf_proto::v1::{ProxyCertificate, ProxyNews, ProxyStatus};
+use wharf_routes::control::{Challenge, Entrance};
+
+/// Data that all proxies share.
+#[derive(Debug, Default)]
+pub(super) struct ProxyData {
+    routing: Arc<Routing>,
+    /// Table of `routing` as JSON.
+    table: Bytes,
+    /// False if `routing` has to be derived again. That happens only when it is needed, so that many events cost it once.
+    is_current: bool,
+    /// Answers by their numbers.
+    challenges: BTreeMap<u64, Challenge>,
+    last_challenge: u64,
+}
+
+impl ProxyData {
+    pub(super) fn refresh(&mut self, state: &State) {
+        if !std::mem::replace(&mut self.is_current, true) {
+            self.routing = Arc::new(Routing::derive(state));
+            // A table has only keys that JSON can have.
+            self.table = serde_json::to_vec(&self.routing.table).unwrap_or_default().into();
+        }
+    }
+}
+
+/// What one session has sent to the proxy of its node, and what the agent has answered.
+#[derive(Debug, Default)]
+pub(super) struct SentToProxy {
+    sequence: u64,
+    /// Ports of the last message; `None` if the agent runs a proxy for an earlier session.
+    ports: Option<Vec<(Entrance, u16)>>,
+    table: Bytes,
+    certificates: BTreeSet<String>,
+    /// Number of each challenge, with the sequence number of its first message.
+    challenges: BTreeMap<u64, u64>,
+    status: Option<ProxyStatus>,
+}
+
+impl SentToProxy {
+    /// Returns the next message, with encrypted keys, or `None` if nothing has changed.
+    pub(super) fn take_changes(
+        &mut self,
+        state: &State,
+        data: &ProxyData,
+        node: NodeId,
+    ) -> Option<ProxyNews> {
+        let ports = data.routing.list_ports(state, state.node(node)?);
+        let may_run = self.ports.as_ref().map_or(self.status.is_some(), |ports| !ports.is_empty());
+        let sequence = self.sequence + 1;
+        if ports.is_empty() {
+            *self = SentToProxy {
+                sequence,
+                ports: may_run.then(Vec::new).or(self.ports.take()),
+                status: self.status.take(),
+                ..Self::default()
+            };
+            return may_run.then(|| ProxyNews { sequence, ..ProxyNews::default() });
+        }
+        let find_port = |wanted| {
+            ports.iter().find(|(entrance, _)| *entrance == wanted).map_or(0, |(_, port)| u32::from(*port))
+        };
+        let mut news = ProxyNews {
+            sequence,
+            http_port: find_port(Entrance::Http),
+            https_port: find_port(Entrance::Https),
+            ..ProxyNews::default()
+        };
+        for known in state.site_certificates() {
+            let Some(issued) = &known.issued else { continue };
+            let id = issued.fingerprint.clone();
+            if !self.certificates.contains(&id) {
+                news.certificates.push(ProxyCertificate {
+                    id: id.clone(),
+                    names: if known.issuer == Issuer::Cluster && *known.name == *FALLBACK_NAME {
+                        Vec::new()
+                    } else {
+                        issued.names.clone()
+                    },
+                    rank: known.issuer as u32,
+                    expires: issued.expires.0,
+                    chain: issued.chain.clone(),
+                    key: issued.key.bytes().to_vec().into(),
+                });
+            }
+            news.certificate_ids.push(id);
+        }
+        let certificates: BTreeSet<String> = news.certificate_ids.iter().cloned().collect();
+        let is_unchanged = self.ports.as_ref() == Some(&ports)
+            && self.table == data.table
+            && self.certificates == certificates
+            && self.challenges.keys().eq(data.challenges.keys());
+        if is_unchanged {
+            return None;
+        }
+        if self.table != data.table {
+            (news.table, self.table) = (data.table.clone(), data.table.clone());
+        }
+        news.challenges =
+            serde_json::to_vec(&data.challenges.values().collect::<Vec<_>>()).unwrap_or_default().into();
+        self.challenges = data
+            .challenges
+            .keys()
+            .map(|id| (*id, self.challenges.get(id).copied().unwrap_or(sequence)))
+            .collect();
+        (self.sequence, self.ports, self.certificates) = (sequence, Some(ports), certificates);
+        Some(news)
+    }
+}
+
+impl DispatcherState {
+    /// Notifies the sessions if an event concerns their proxies.
+    pub(super) fn observe_proxies(&mut self, state: &State, event: &Event) {
+        let is_affected = self.proxies.is_current && self.proxies.routing.is_affected_by(state, event);
+        let is_certificate = matches!(
+            event,
+            Event::ProxyRecordStored { record: ProxyRecord::Certificate(_) }
+                | Event::SiteCertificateRemoved { .. }
+        );
+        if is_affected || is_certificate {
+            self.proxies.is_current &= !is_affected;
+            self.update_all_outboxes(|outbox| outbox.proxy = true);
+        }
+    }
+
+    /// Derives the routes again, and sends everything again.
+    pub(super) fn resync_proxies(&mut self) {
+        self.proxies.is_current = false;
+        // Keys may have been left out, because this controller could not decrypt them.
+        self.sessions.values_mut().for_each(|session| session.proxy.certificates.clear());
+    }
+
+    pub(super) fn handle_proxy_status(&mut self, node: NodeId, mut status: ProxyStatus) {
+        let Some(session) = self.sessions.get_mut(&node) else { return };
+        status.problem = status.problem.chars().take(1000).collect();
+        status.ports.truncate(2);
+        // The proxy may be left from a time when there were routes.
+        if session.proxy.status.replace(status).is_none() {
+            self.update_outbox(node, |outbox| outbox.proxy = true);
+        }
+    }
+
+    /// Returns the current routes.
+    pub fn find_routing(&mut self, state: &State) -> Arc<Routing> {
+        self.proxies.refresh(state);
+        self.proxies.routing.clone()
+    }
+
+    /// Returns what a node's agent has reported about its proxy in its current session.
+    #[must_use]
+    pub fn find_proxy_status(&self, node: NodeId) -> Option<ProxyStatus> {
+        self.sessions.get(&node)?.proxy.status.clone()
+    }
+
+    /// Sends the answer to a challenge to all proxies, and returns its number.
+    pub fn add_challenge(&mut self, challenge: Challenge) -> u64 {
+        self.proxies.last_challenge += 1;
+        self.proxies.challenges.insert(self.proxies.last_challenge, challenge);
+        self.update_all_outboxes(|outbox| outbox.proxy = true);
+        self.proxies.last_challenge
+    }
+
+    /// Takes the answer to a challenge back.
+    pub fn remove_challenge(&mut self, number: u64) {
+        self.proxies.challenges.remove(&number);
+        self.update_all_outboxes(|outbox| outbox.proxy = true);
+    }
+
+    /// Returns whether the proxies of all nodes that are not down have the answer to a challenge.
+    pub fn is_challenge_ready(&mut self, state: &State, number: u64) -> bool {
+        let routing = self.find_routing(state);
+        let mut nodes = state.nodes().filter(|node| {
+            node.status.state != NodeState::Down && !routing.list_ports(state, node).is_empty()
+        });
+        nodes.all(|node| {
+            let sent = self.sessions.get(&node.id).map(|session| &session.proxy);
+            sent.and_then(|sent| sent.status.as_ref().zip(sent.challenges.get(&number)))
+                .is_some_and(|(status, first)| status.sequence >= *first)
+        })
+    }
+}

@@ -1,0 +1,20 @@
+//! The controllers' part of routes by host name. The dispatcher sends the routes to the nodes.
+//!
+//! * `api`: requests of clients; `listings`: what they get; `settings`: the settings as text
+//! * `networks`: loop that adds the nodes with a proxy to the networks of routes
+//! * `renewal`: loop that gets certificates, from the cluster's `authority` or by `acme`; `dns`: records for DNS-01
+//! * `pem`: reads and checks certificates
+
+mod acme;
+mod api;
+mod authority;
+mod dns;
+mod listings;
+mod networks;
+mod pem;
+mod renewal;
+mod settings;
+
+pub(crate) use api::ProxyService;
+pub(crate) use networks::extend_networks;
+pub(crate) use renewal::keep_certificates;

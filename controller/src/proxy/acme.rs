@@ -1,0 +1,243 @@
+//! Gets certificates from an authority that speaks ACME (RFC 8555), and asks when to renew them (RFC 9773).
+
+mod account;
+
+use std::{sync::Arc, time::Duration};
+
+use instant_acme::{
+    Account, AuthorizationStatus, CertificateIdentifier, ChallengeType, Identifier, KeyAuthorization,
+    NewOrder, Order, OrderStatus, RetryPolicy,
+};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{
+    dns::DnsClient,
+    pem::{MIN_USE, check_pair, read_leaf},
+};
+use crate::{core::Core, leader::dispatcher::Sessions};
+use account::Accounts;
+use wharf_cluster::{
+    ids::Timestamp,
+    model::{AcmeSettings, ChallengeKind, IssuedCertificate, Issuer, SiteCertificate},
+};
+use wharf_routes::control::{Certificate, Challenge};
+
+/// Longest wait for all proxies to have an answer. A node that is just being lost must not prevent the request.
+const PROXY_TIMEOUT: Duration = Duration::from_secs(15);
+/// Longest duration of a request for a certificate, without the delay for name servers.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
+const POLLING: RetryPolicy = RetryPolicy::new().backoff(1.5).timeout(Duration::from_secs(120));
+/// Limits of the interval between questions about a renewal, and the interval after a failure. RFC 9773 suggests them.
+const QUESTION_INTERVALS: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(86_400));
+const INTERVAL_WITHOUT_ADVICE: Duration = Duration::from_secs(6 * 3600);
+
+/// Client of the cluster's ACME authority.
+pub(super) struct AcmeClient {
+    core: Arc<Core>,
+    sessions: Arc<Sessions>,
+    accounts: Accounts,
+}
+
+/// Answer that the proxies have until this is dropped.
+struct PublishedAnswer<'a>(&'a Sessions, u64);
+
+impl Drop for PublishedAnswer<'_> {
+    fn drop(&mut self) {
+        self.0.with_dispatcher(|dispatcher, _, _| dispatcher.remove_challenge(self.1));
+    }
+}
+
+impl AcmeClient {
+    pub(super) fn new(core: Arc<Core>, sessions: Arc<Sessions>) -> Self {
+        AcmeClient { core, sessions, accounts: Accounts::default() }
+    }
+
+    /// Returns a new certificate for a name, or the reason for the failure.
+    pub(super) async fn request_certificate(
+        &self,
+        name: &str,
+        kind: ChallengeKind,
+    ) -> Result<SiteCertificate, String> {
+        let settings = self.core.published.state().proxy_settings().acme.clone();
+        let mut dns = match settings.dns.as_ref().filter(|_| kind == ChallengeKind::Dns) {
+            Some(provider) => Some(DnsClient::open(&self.core, provider, &settings.ca_pem).await?),
+            None => None,
+        };
+        let limit = REQUEST_TIMEOUT + dns.as_ref().map_or(Duration::ZERO, DnsClient::delay);
+        let result = timeout(limit, self.complete_order(&settings, name, kind, dns.as_mut())).await;
+        if let Some(dns) = dns {
+            dns.remove_records().await;
+        }
+        let result = result.unwrap_or_else(|_| Err("the authority has not answered in time".to_owned()));
+        if result.is_err() {
+            // The authority may have lost the account.
+            self.accounts.forget().await;
+        }
+        result
+    }
+
+    async fn complete_order(
+        &self,
+        settings: &AcmeSettings,
+        name: &str,
+        kind: ChallengeKind,
+        mut dns: Option<&mut DnsClient>,
+    ) -> Result<SiteCertificate, String> {
+        let account = self.accounts.open(&self.core, settings).await?;
+        let mut order = self.create_order(&account, settings, name).await?;
+        let (challenge_type, challenge_name) = match kind {
+            ChallengeKind::Http => (ChallengeType::Http01, "http-01"),
+            ChallengeKind::TlsAlpn => (ChallengeType::TlsAlpn01, "tls-alpn-01"),
+            ChallengeKind::Dns => (ChallengeType::Dns01, "dns-01"),
+        };
+        let (mut answers, mut authorizations) = (Vec::new(), order.authorizations());
+        while let Some(mut authorization) = authorizations.next().await.transpose().map_err(describe_error)? {
+            if authorization.status == AuthorizationStatus::Valid {
+                continue;
+            }
+            let challenge = authorization.challenge(challenge_type.clone());
+            let mut challenge = challenge
+                .ok_or_else(|| format!("the authority does not offer the challenge {challenge_name}"))?;
+            let proof = challenge.key_authorization();
+            match (&mut dns, kind) {
+                (Some(dns), _) => dns.add_record(name, &proof.dns_value()).await?,
+                (None, ChallengeKind::Http) => answers.push(
+                    self.publish(Challenge::Http(challenge.token.clone(), proof.as_str().to_owned())).await,
+                ),
+                (None, _) => answers.push(
+                    self.publish(create_tls_answer(name, &proof).map_err(|error| error.to_string())?).await,
+                ),
+            }
+            challenge.set_ready().await.map_err(describe_error)?;
+        }
+        let status = order.poll_ready(&POLLING).await;
+        drop(answers);
+        if !matches!(status, Ok(OrderStatus::Ready)) {
+            let cause = find_failed_check(&mut order).await.or(status.err().map(describe_error));
+            let hint = match kind {
+                ChallengeKind::Http => format!("check that {name} leads to a node, and that port 80 is open"),
+                ChallengeKind::TlsAlpn => {
+                    format!("check that {name} leads to a node, and that port 443 is open")
+                }
+                ChallengeKind::Dns => "check the zone, or raise --dns-delay".to_owned(),
+            };
+            return Err(format!(
+                "{challenge_name} failed: {}; {hint}",
+                cause.unwrap_or_else(|| "the order is invalid".to_owned())
+            ));
+        }
+        let key = order.finalize().await.map_err(describe_error)?;
+        let chain = order.poll_certificate(&POLLING).await.map_err(describe_error)?;
+        let pair = check_pair(&chain, &key)
+            .map_err(|cause| format!("the authority's certificate is unusable: {cause}"))?;
+        pair.into_record(&self.core, Issuer::Acme, name, &settings.directory)
+            .map_err(|status| status.message().to_owned())
+    }
+
+    /// Creates an order. If possible, it names the certificate that it replaces, which frees it from the authority's limits.
+    async fn create_order(
+        &self,
+        account: &Account,
+        settings: &AcmeSettings,
+        name: &str,
+    ) -> Result<Order, String> {
+        let identifiers = [Identifier::Dns(name.to_owned())];
+        let old = self
+            .core
+            .published
+            .state()
+            .site_certificate(Issuer::Acme, name)
+            .and_then(|known| known.issued.clone());
+        if let Some(replaced) =
+            old.filter(|old| old.directory == settings.directory).and_then(|old| identify(&old))
+            && let Ok(order) = account.new_order(&NewOrder::new(&identifiers).replaces(replaced)).await
+        {
+            return Ok(order);
+        }
+        account.new_order(&NewOrder::new(&identifiers)).await.map_err(describe_error)
+    }
+
+    /// Waits until all proxies have an answer, because the authority may ask any of them.
+    async fn publish(&self, answer: Challenge) -> PublishedAnswer<'_> {
+        let published = PublishedAnswer(
+            &self.sessions,
+            self.sessions.with_dispatcher(|dispatcher, _, _| dispatcher.add_challenge(answer)),
+        );
+        let deadline = Instant::now() + PROXY_TIMEOUT;
+        while !self
+            .sessions
+            .with_dispatcher(|dispatcher, state, _| dispatcher.is_challenge_ready(state, published.1))
+            && Instant::now() < deadline
+        {
+            sleep(Duration::from_millis(50)).await;
+        }
+        published
+    }
+
+    /// Returns a time in the window that the authority suggests for a renewal, and the time until the next question.
+    pub(super) async fn ask_about_renewal(
+        &self,
+        issued: &IssuedCertificate,
+    ) -> (Option<Timestamp>, Duration) {
+        let settings = self.core.published.state().proxy_settings().acme.clone();
+        let ask = async {
+            let account = self.accounts.open(&self.core, &settings).await.ok()?;
+            let (advice, delay) = account.renewal_info(&identify(issued)?).await.ok()?;
+            let to_millis =
+                |time: time::OffsetDateTime| u64::try_from(time.unix_timestamp()).ok()?.checked_mul(1000);
+            let (start, end) =
+                (to_millis(advice.suggested_window.start)?, to_millis(advice.suggested_window.end)?);
+            // The fingerprint is random, but gives the same time with each question.
+            let offset = u64::from_str_radix(issued.fingerprint.get(..16)?, 16)
+                .ok()?
+                .checked_rem(end.checked_sub(start)?)?;
+            let (_, validity, _) = read_leaf(&issued.chain).ok()?;
+            // Wrong advice must neither cause a stream of requests, nor let the certificate expire.
+            let due =
+                Timestamp(start + offset).clamp(validity.find_time_after(1), validity.find_time_after(950));
+            let due = due.max(Timestamp(self.core.proposer.now().0 + MIN_USE));
+            Some((Some(due), delay.clamp(QUESTION_INTERVALS.0, QUESTION_INTERVALS.1)))
+        };
+        ask.await.unwrap_or((None, INTERVAL_WITHOUT_ADVICE))
+    }
+}
+
+fn identify(issued: &IssuedCertificate) -> Option<CertificateIdentifier<'static>> {
+    let (leaf, ..) = read_leaf(&issued.chain).ok()?;
+    CertificateIdentifier::try_from(&leaf).ok().map(CertificateIdentifier::into_owned)
+}
+
+/// Creates the certificate of TLS-ALPN-01 (RFC 8737).
+fn create_tls_answer(name: &str, proof: &KeyAuthorization) -> Result<Challenge, rcgen::Error> {
+    let (mut params, key) = (rcgen::CertificateParams::new([name.to_owned()])?, rcgen::KeyPair::generate()?);
+    params.custom_extensions = vec![rcgen::CustomExtension::new_acme_identifier(proof.digest().as_ref())];
+    let chain = params.self_signed(&key)?.pem();
+    Ok(Challenge::Tls(Certificate {
+        id: proof.dns_value(),
+        names: vec![name.to_owned()],
+        rank: 0,
+        expires: 0,
+        chain,
+        key: key.serialize_pem(),
+    }))
+}
+
+/// Returns what the authority says about the failed check of an order.
+async fn find_failed_check(order: &mut Order) -> Option<String> {
+    let mut authorizations = order.authorizations();
+    let mut authorization = authorizations.next().await?.ok()?;
+    let challenges = &authorization.refresh().await.ok()?.challenges;
+    challenges.iter().find_map(|challenge| challenge.error.as_ref()?.detail.clone())
+}
+
+fn describe_error(error: instant_acme::Error) -> String {
+    match error {
+        instant_acme::Error::Api(problem) if problem.detail.is_some() => {
+            format!("the authority answers: {}", problem.detail.unwrap_or_default())
+        }
+        instant_acme::Error::Json(_) => {
+            "the authority does not answer in ACME; check the URL of its directory".to_owned()
+        }
+        other => other.to_string(),
+    }
+}

@@ -1,0 +1,117 @@
+//! Creates and removes the TXT records of the challenge DNS-01 at the cluster's DNS provider.
+
+use std::time::Duration;
+
+use reqwest::{Client, Method, RequestBuilder};
+use serde_json::{Value, json};
+
+use crate::{core::Core, keys::vault::ProxySecret};
+use wharf_cluster::model::{DnsApi, DnsProvider};
+use wharf_identity::outside_servers::{create_delivery_client, deliver, find_cause};
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// Lifetime of a record in caches, in seconds.
+const RECORD_TTL: u32 = 120;
+
+/// Client for the records of one request for a certificate.
+pub(super) struct DnsClient {
+    client: Client,
+    provider: DnsProvider,
+    credentials: String,
+    /// Requests that remove the created records.
+    removals: Vec<RequestBuilder>,
+}
+
+impl DnsClient {
+    pub(super) async fn open(core: &Core, provider: &DnsProvider, ca_pem: &str) -> Result<Self, String> {
+        let purpose = ProxySecret::DnsCredentials(&provider.url);
+        let credentials = provider
+            .credentials
+            .as_ref()
+            .map(|stored| core.vault.decrypt_for_proxy(&core.published.state(), purpose, stored.bytes()));
+        let credentials =
+            credentials.transpose().map_err(|status| status.message().to_owned())?.unwrap_or_default();
+        let ca_pem = ca_pem.to_owned();
+        let client = tokio::task::spawn_blocking(move || create_delivery_client(&ca_pem, REQUEST_TIMEOUT))
+            .await
+            .map_err(|error| error.to_string())??;
+        Ok(DnsClient {
+            client,
+            provider: provider.clone(),
+            credentials: String::from_utf8_lossy(&credentials).into_owned(),
+            removals: Vec::new(),
+        })
+    }
+
+    /// Returns the time until all name servers have a new record.
+    pub(super) fn delay(&self) -> Duration {
+        Duration::from_millis(self.provider.delay)
+    }
+
+    /// Creates the record for a name or wildcard, and waits until all name servers should have it.
+    pub(super) async fn add_record(&mut self, name: &str, value: &str) -> Result<(), String> {
+        let record = format!("_acme-challenge.{}", name.trim_start_matches("*."));
+        let removal = match self.provider.api {
+            DnsApi::Httpreq => {
+                let body = json!({ "fqdn": format!("{record}."), "value": value });
+                let created = deliver(self.create_request(Method::POST, "present").json(&body)).await;
+                created.map(|()| self.create_request(Method::POST, "cleanup").json(&body))
+            }
+            DnsApi::Cloudflare => self.add_cloudflare_record(&record, value).await,
+        };
+        self.removals
+            .push(removal.map_err(|cause| format!("the DNS provider has not created {record}: {cause}"))?);
+        tokio::time::sleep(self.delay()).await;
+        Ok(())
+    }
+
+    /// Returns the request that removes the record.
+    async fn add_cloudflare_record(&self, record: &str, value: &str) -> Result<RequestBuilder, String> {
+        let domains = record.match_indices('.').map(|(index, _)| &record[index + 1..]);
+        for domain in domains.filter(|domain| domain.contains('.')) {
+            let zones =
+                call_cloudflare(self.create_request(Method::GET, "zones").query(&[("name", domain)])).await?;
+            let Some(zone) = zones[0]["id"].as_str() else { continue };
+            let body = json!({ "type": "TXT", "name": record, "content": format!("\"{value}\""), "ttl": RECORD_TTL });
+            let created = call_cloudflare(
+                self.create_request(Method::POST, &format!("zones/{zone}/dns_records")).json(&body),
+            )
+            .await?;
+            let id = created["id"].as_str().ok_or("its answer has no id")?;
+            return Ok(self.create_request(Method::DELETE, &format!("zones/{zone}/dns_records/{id}")));
+        }
+        Err("the token may read no zone with this name; it needs the permissions Zone:Read and DNS:Edit"
+            .to_owned())
+    }
+
+    fn create_request(&self, method: Method, path: &str) -> RequestBuilder {
+        let request =
+            self.client.request(method, format!("{}/{path}", self.provider.url.trim_end_matches('/')));
+        match (self.provider.api, self.credentials.split_once(':')) {
+            (DnsApi::Cloudflare, _) => request.bearer_auth(&self.credentials),
+            (DnsApi::Httpreq, Some((user, password))) => request.basic_auth(user, Some(password)),
+            (DnsApi::Httpreq, None) => request,
+        }
+    }
+
+    pub(super) async fn remove_records(self) {
+        for removal in self.removals {
+            if let Err(problem) = deliver(removal).await {
+                tracing::warn!(problem, "cannot remove the TXT record of a challenge; it does no harm");
+            }
+        }
+    }
+}
+
+/// Returns the field `result` of the answer.
+async fn call_cloudflare(request: RequestBuilder) -> Result<Value, String> {
+    let response = request.send().await.map_err(find_cause)?;
+    let (status, mut body) = (response.status(), response.json::<Value>().await.unwrap_or_default());
+    match body.get_mut("result").filter(|_| status.is_success()) {
+        Some(result) => Ok(result.take()),
+        None => Err(format!(
+            "it answers with {status}: {}",
+            body["errors"][0]["message"].as_str().unwrap_or("no reason")
+        )),
+    }
+}

@@ -1,0 +1,208 @@
+//! Describes routes, certificates and proxies for clients.
+
+use std::collections::BTreeSet;
+
+use wharf_cluster::{
+    access::{Action, Rights, find_service_owner},
+    ids::{ServiceId, Timestamp},
+    model::{Issuer, IssuerKey, Node, NodeState, Task, TaskState},
+    routing::{
+        RouteSource, Routing,
+        certificates::{FALLBACK_NAME, choose_challenge, list_entrances, list_wanted},
+        list_declaring_services, read_declarations, runs_proxy,
+    },
+    state::State,
+};
+use wharf_proto::v1::{self, ProxyNode, ProxyStatus, RouteProblem, Routes, SiteCertificates};
+use wharf_routes::{
+    control::Entrance,
+    table::{Route, Target},
+};
+
+/// Returns the routes of one stack, or with an empty name of all that the caller may see.
+pub(super) fn list_routes(state: &State, routing: &Routing, rights: &Rights, stack: &str) -> Routes {
+    let is_selected =
+        |owner: &str| (stack.is_empty() || stack == owner) && rights.allows(Action::Read, owner);
+    let entrances = list_entrances(state, routing);
+    let routes =
+        routing.table.routes.iter().zip(&routing.sources).filter(|(route, _)| is_selected(&route.stack));
+    let routes = routes.map(|(route, source)| describe_route(state, &entrances, route, source)).collect();
+    let services = list_declaring_services(state)
+        .filter(|service| is_selected(find_service_owner(&service.name, &service.spec)));
+    let problems = services.flat_map(|service| {
+        let found = read_declarations(
+            &service.name.service,
+            &service.spec,
+            !state.proxy_settings().ignores_traefik_labels,
+        );
+        found
+            .unwrap_or_default()
+            .problems
+            .into_iter()
+            .map(|problem| RouteProblem { service: service.name.to_string(), text: problem.to_string() })
+    });
+    Routes { routes, problems: problems.collect() }
+}
+
+fn describe_route(
+    state: &State,
+    entrances: &BTreeSet<Entrance>,
+    route: &Route,
+    source: &RouteSource,
+) -> v1::Route {
+    let options = &state.proxy_settings().options;
+    let choices = [
+        (route.serves_https, Entrance::Https, "https", options.https_port, 443),
+        (route.serves_http, Entrance::Http, "http", options.http_port, 80),
+    ];
+    let mut served: Vec<_> = choices
+        .into_iter()
+        .filter(|(serves, entrance, ..)| *serves && entrances.contains(entrance))
+        .collect();
+    // Without a request for HTTPS, the certificate is one that browsers do not trust.
+    served.sort_by_key(|(_, entrance, ..)| {
+        *entrance == Entrance::Https && source.router.tls != wharf_routes::labels::Tls::Public
+    });
+    let urls = served.first().into_iter().flat_map(|(.., scheme, port, default)| {
+        let port = if port == default { String::new() } else { format!(":{port}") };
+        BTreeSet::from_iter(route.rule.list_hosts())
+            .into_iter()
+            .map(move |host| format!("{scheme}://{host}{port}"))
+    });
+    let mut ports = Vec::new();
+    if let Target::Tasks(backend) = &route.target {
+        let is_up = |task: &Task| {
+            task.node
+                .and_then(|node| state.node(node))
+                .is_some_and(|node| node.status.state != NodeState::Down)
+        };
+        let tasks = backend.pool.services.iter().flat_map(|id| state.tasks_of(ServiceId(*id)));
+        let tasks = tasks.filter(|task| {
+            task.is_wanted() && task.status.visible_state() == TaskState::Running && is_up(task)
+        });
+        ports.extend(tasks.map(|task| u32::from(backend.pool.port.choose(task.status.exposed_port))));
+    }
+    let problem = match &route.target {
+        Target::Broken(reason) => reason.clone(),
+        _ if served.is_empty() => "no proxy has its port; see: wharf proxy show".to_owned(),
+        Target::Tasks(_) if ports.is_empty() => "no task is healthy".to_owned(),
+        _ => String::new(),
+    };
+    v1::Route {
+        stack: route.stack.clone(),
+        name: route.name.clone(),
+        service: source.service.to_string(),
+        rule: source.router.rule_text.clone(),
+        urls: urls.collect(),
+        priority: source.router.priority,
+        middlewares: source.router.middlewares.clone(),
+        tasks: u32::try_from(ports.len()).unwrap_or(u32::MAX),
+        ports: BTreeSet::from_iter(ports).into_iter().collect(),
+        problem,
+    }
+}
+
+/// Returns the certificates that the caller may see, also those that were not requested yet.
+pub(super) fn list_certificates(
+    state: &State,
+    routing: &Routing,
+    rights: &Rights,
+    now: Timestamp,
+) -> SiteCertificates {
+    let (mut all, entrances) = (list_wanted(state, routing, now), list_entrances(state, routing));
+    state
+        .site_certificates()
+        .for_each(|known| _ = all.entry((known.issuer, known.name.to_string())).or_default());
+    let mut certificates = Vec::new();
+    for ((issuer, name), mut stacks) in all.into_iter().filter(|((_, name), _)| name != FALLBACK_NAME) {
+        stacks.retain(|stack| rights.allows(Action::Read, stack));
+        let known = state.site_certificate(issuer, &name);
+        let issued = known.and_then(|known| known.issued.as_ref());
+        if stacks.is_empty() && (!rights.is_admin() || issued.is_none()) {
+            continue;
+        }
+        let is_renewed = issuer != Issuer::User && !stacks.is_empty();
+        let obstacle =
+            choose_challenge(state, &entrances, &name).err().filter(|_| is_renewed && issuer == Issuer::Acme);
+        let problem =
+            obstacle.map(str::to_owned).or(known.map(|known| known.problem.clone())).unwrap_or_default();
+        let condition = match issued {
+            Some(issued) if issued.expires <= now => "expired",
+            Some(_) if stacks.is_empty() => "unused",
+            Some(_) => "valid",
+            None if problem.is_empty() => "pending",
+            None => "failed",
+        };
+        certificates.push(v1::SiteCertificate {
+            issuer: match issuer {
+                Issuer::Acme => "acme",
+                Issuer::Cluster => "cluster",
+                Issuer::User => "user",
+            }
+            .to_owned(),
+            state: condition.to_owned(),
+            hosts: issued.map_or_else(|| vec![name.clone()], |issued| issued.names.clone()),
+            name,
+            stacks: stacks.into_iter().collect(),
+            expires: issued.map(|issued| issued.expires.0),
+            renews: known.filter(|_| is_renewed && obstacle.is_none()).map(|known| known.due.0),
+            problem,
+            fingerprint: issued.map(|issued| issued.fingerprint.clone()).unwrap_or_default(),
+        });
+    }
+    certificates.sort_by(|one, other| one.name.cmp(&other.name));
+    SiteCertificates {
+        certificates,
+        authority: state.issuer_key(IssuerKey::AUTHORITY).map(|key| key.public.clone()).unwrap_or_default(),
+    }
+}
+
+/// Describes the proxy of a node. `status` is what its agent has reported.
+pub(super) fn describe_proxy(
+    state: &State,
+    routing: &Routing,
+    node: &Node,
+    status: Option<ProxyStatus>,
+) -> ProxyNode {
+    let options = &state.proxy_settings().options;
+    let mut problems = Vec::new();
+    if !runs_proxy(state, node) {
+        problems.push(
+            if node.description.is_rootless() {
+                "rootless agents run no proxy"
+            } else if node.description.host_network_only {
+                "agents that use only the host's network run no proxy"
+            } else {
+                "it lacks the label of --node-label"
+            }
+            .to_owned(),
+        );
+    } else if routing.table.routes.is_empty() {
+        problems.push("there are no routes".to_owned());
+    } else {
+        let owners = [options.http_port, options.https_port]
+            .into_iter()
+            .filter_map(|port| Some((port, routing.find_port_owner(port, node.id)?)));
+        problems.extend(owners.map(|(port, service)| format!("{service} has port {port}")));
+    }
+    if !routing.list_ports(state, node).is_empty() {
+        problems.extend(
+            routing
+                .list_missing_networks(state, node.id)
+                .map(|name| format!("it has no subnet of network {name}")),
+        );
+        problems.push(
+            status
+                .as_ref()
+                .map_or("its agent is not connected, or too old", |status| &status.problem)
+                .to_owned(),
+        );
+    }
+    problems.retain(|problem| !problem.is_empty());
+    ProxyNode {
+        name: node.name.clone(),
+        address: node.description.address.clone(),
+        ports: status.map(|status| status.ports).unwrap_or_default(),
+        problem: problems.join("; "),
+    }
+}

@@ -1,0 +1,187 @@
+//! Settings of the proxies as text, under the names of the options of `wharf proxy set`.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use reqwest::Url;
+
+use wharf_cluster::model::{Blob, ChallengeKind, DnsApi, DnsProvider, LETS_ENCRYPT, ProxySettings};
+use wharf_identity::outside_servers::parse_authorities;
+use wharf_routes::{rule::parse_range, table::AccessLog};
+
+const STAGING_DIRECTORY: &str = "https://acme-staging-v02.api.letsencrypt.org/directory";
+const CLOUDFLARE_URL: &str = "https://api.cloudflare.com/client/v4";
+const DEFAULT_DNS_DELAY: u64 = 60_000;
+const MAX_DNS_DELAY: Duration = Duration::from_secs(3600);
+/// Largest size of a value in bytes.
+const MAX_VALUE_BYTES: usize = 64 << 10;
+
+const SWITCH: [(&str, bool); 2] = [("on", true), ("off", false)];
+const ACCESS_LOGS: [(&str, AccessLog); 3] =
+    [("all", AccessLog::All), ("problems", AccessLog::Problems), ("off", AccessLog::Off)];
+const CHALLENGES: [(&str, ChallengeKind); 3] =
+    [("http", ChallengeKind::Http), ("tls-alpn", ChallengeKind::TlsAlpn), ("dns", ChallengeKind::Dns)];
+const DNS_APIS: [(&str, Option<DnsApi>); 3] =
+    [("httpreq", Some(DnsApi::Httpreq)), ("cloudflare", Some(DnsApi::Cloudflare)), ("none", None)];
+
+/// Encrypts the credentials for the DNS provider with a URL.
+pub(super) type Encrypt<'a> = &'a dyn Fn(&str, &str) -> Result<Blob, String>;
+
+/// Returns all settings, without credentials.
+pub(super) fn describe(settings: &ProxySettings) -> BTreeMap<String, String> {
+    fn join(items: impl IntoIterator<Item = impl ToString>) -> String {
+        items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(",")
+    }
+    let ProxySettings { options, ignores_traefik_labels, node_label, acme } = settings;
+    let all = [
+        ("http-port", options.http_port.to_string()),
+        ("https-port", options.https_port.to_string()),
+        ("trusted-proxies", join(&options.trusted_proxies)),
+        ("proxy-protocol", join(&options.proxy_protocol)),
+        ("max-body", options.max_body.to_string()),
+        ("access-log", name_choice(&ACCESS_LOGS, &options.access_log)),
+        ("traefik-labels", name_choice(&SWITCH, &!ignores_traefik_labels)),
+        ("node-label", node_label.clone()),
+        ("acme", if acme.directory.is_empty() { "off".to_owned() } else { acme.directory.clone() }),
+        ("acme-ca-file", if acme.ca_pem.is_empty() { "" } else { "(set)" }.to_owned()),
+        ("email", acme.email.clone()),
+        ("challenges", join(acme.challenges.iter().map(|kind| name_choice(&CHALLENGES, kind)))),
+        ("dns-provider", name_choice(&DNS_APIS, &acme.dns.as_ref().map(|dns| dns.api))),
+        ("dns-url", join(acme.dns.iter().map(|dns| &dns.url))),
+        (
+            "dns-delay",
+            join(acme.dns.iter().map(|dns| humantime::format_duration(Duration::from_millis(dns.delay)))),
+        ),
+    ];
+    all.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
+}
+
+/// Returns the settings with some changes, or an error that names the option.
+pub(super) fn change(
+    mut settings: ProxySettings,
+    changes: &BTreeMap<String, String>,
+    encrypt: Encrypt<'_>,
+) -> Result<ProxySettings, String> {
+    if let Some((name, _)) = changes.iter().find(|(_, value)| value.len() > MAX_VALUE_BYTES) {
+        return Err(format!("--{name:.40}: has more than {MAX_VALUE_BYTES} bytes"));
+    }
+    if let Some(provider) = changes.get("dns-provider") {
+        let read = |name: &str| changes.get(name).map_or("", |value| value.trim());
+        settings.acme.dns = create_provider(provider, read("dns-url"), read("dns-credentials-file"), encrypt)
+            .map_err(|cause| format!("--dns-provider: {cause}"))?;
+    }
+    for (name, value) in changes {
+        let is_part_of_provider =
+            matches!(name.as_str(), "dns-provider" | "dns-url" | "dns-credentials-file");
+        if !(is_part_of_provider && changes.contains_key("dns-provider")) {
+            change_one(&mut settings, name, value.trim())
+                .map_err(|cause| format!("--{name:.40}: {cause}"))?;
+        }
+    }
+    if settings.options.http_port == settings.options.https_port && settings.options.http_port != 0 {
+        return Err("--http-port and --https-port must differ".to_owned());
+    }
+    Ok(settings)
+}
+
+fn change_one(settings: &mut ProxySettings, name: &str, value: &str) -> Result<(), String> {
+    let (options, acme) = (&mut settings.options, &mut settings.acme);
+    let items = || value.split(',').map(str::trim).filter(|item| !item.is_empty());
+    let parse_port = || value.parse().map_err(|_| "must be a port, or 0 for none");
+    match name {
+        "http-port" => options.http_port = parse_port()?,
+        "https-port" => options.https_port = parse_port()?,
+        "trusted-proxies" => options.trusted_proxies = items().map(parse_range).collect::<Result<_, _>>()?,
+        "proxy-protocol" => options.proxy_protocol = items().map(parse_range).collect::<Result<_, _>>()?,
+        "max-body" => options.max_body = value.parse().map_err(|_| "must be a number of bytes")?,
+        "access-log" => options.access_log = parse_choice(&ACCESS_LOGS, value)?,
+        "traefik-labels" => settings.ignores_traefik_labels = !parse_choice(&SWITCH, value)?,
+        "node-label" => value.clone_into(&mut settings.node_label),
+        "acme" => {
+            acme.directory = match value {
+                "off" => String::new(),
+                "letsencrypt" => LETS_ENCRYPT.to_owned(),
+                "letsencrypt-staging" => STAGING_DIRECTORY.to_owned(),
+                url => check_url(url, &["https"])?,
+            };
+            // It belonged to the former authority. A new one comes after this option in the alphabet.
+            acme.ca_pem.clear();
+        }
+        "acme-ca-file" => {
+            acme.ca_pem = parse_authorities(value)
+                .map(|_| value.to_owned())
+                .map_err(|_| "contains no certificate in PEM form")?;
+        }
+        "email" if value.is_empty() || value.contains('@') && !value.contains([' ', ',', '?']) => {
+            value.clone_into(&mut acme.email);
+        }
+        "email" => return Err("must be one address".to_owned()),
+        "challenges" if items().next().is_none() => {
+            return Err("needs at least one of http, tls-alpn and dns".to_owned());
+        }
+        "challenges" => {
+            acme.challenges =
+                items().map(|item| parse_choice(&CHALLENGES, item)).collect::<Result<_, _>>()?;
+        }
+        "dns-delay" => {
+            let delay = humantime::parse_duration(value)
+                .ok()
+                .filter(|delay| *delay <= MAX_DNS_DELAY)
+                .ok_or("must be a duration up to 1h, such as 2m")?;
+            acme.dns.as_mut().ok_or("needs --dns-provider")?.delay =
+                u64::try_from(delay.as_millis()).unwrap_or(u64::MAX);
+        }
+        "dns-url" | "dns-credentials-file" => return Err("needs --dns-provider".to_owned()),
+        _ => return Err("is unknown to this controller; upgrade the controllers".to_owned()),
+    }
+    Ok(())
+}
+
+fn create_provider(
+    api: &str,
+    url: &str,
+    credentials: &str,
+    encrypt: Encrypt<'_>,
+) -> Result<Option<DnsProvider>, String> {
+    let Some(api) = parse_choice(&DNS_APIS, api.trim())? else { return Ok(None) };
+    let url = match (api, url) {
+        (DnsApi::Httpreq, "") => return Err("httpreq needs --dns-url".to_owned()),
+        (DnsApi::Cloudflare, "") => CLOUDFLARE_URL.to_owned(),
+        (_, url) => check_url(url, &["https", "http"])?,
+    };
+    match api {
+        _ if credentials.contains(char::is_control) => {
+            return Err("the credentials must be one line".to_owned());
+        }
+        DnsApi::Cloudflare if credentials.is_empty() => {
+            return Err("cloudflare needs --dns-credentials-file with an API token".to_owned());
+        }
+        DnsApi::Httpreq if !credentials.is_empty() && !credentials.contains(':') => {
+            return Err("the credentials must be USER:PASSWORD".to_owned());
+        }
+        _ => {}
+    }
+    let credentials = (!credentials.is_empty()).then(|| encrypt(&url, credentials)).transpose()?;
+    Ok(Some(DnsProvider { api, url, credentials, delay: DEFAULT_DNS_DELAY }))
+}
+
+fn check_url(text: &str, schemes: &[&str]) -> Result<String, String> {
+    let url = Url::parse(text).ok().filter(|url| {
+        schemes.contains(&url.scheme()) && url.username().is_empty() && url.password().is_none()
+    });
+    url.map(String::from).ok_or_else(|| {
+        format!("must be a URL that begins with {}://, without a user", schemes.join(":// or "))
+    })
+}
+
+fn parse_choice<T: Copy>(choices: &[(&str, T)], text: &str) -> Result<T, String> {
+    let names = || choices.iter().map(|(name, _)| *name).collect::<Vec<_>>().join(", ");
+    choices
+        .iter()
+        .find(|(name, _)| *name == text)
+        .map(|(_, value)| *value)
+        .ok_or_else(|| format!("{text:.40?} is none of {}", names()))
+}
+
+fn name_choice<T: PartialEq>(choices: &[(&str, T)], value: &T) -> String {
+    choices.iter().find(|(_, other)| other == value).map(|(name, _)| (*name).to_owned()).unwrap_or_default()
+}

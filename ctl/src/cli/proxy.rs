@@ -1,0 +1,100 @@
+//! Arguments of `wharf proxy`.
+
+use super::Format;
+use clap::{Args, Subcommand};
+use std::path::PathBuf;
+
+#[derive(Debug, Subcommand)]
+pub enum ProxyCommand {
+    /// Show the settings, and the ports at which each node listens
+    #[command(after_help = "\
+Examples:
+  wharf proxy show
+  wharf proxy show -o json")]
+    Show {
+        /// Output format
+        #[arg(short, long, default_value = "table", value_name = "FORMAT")]
+        output: Format,
+    },
+    /// Change settings of all proxies; their connections stay open
+    #[command(
+        arg_required_else_help = true,
+        after_help = "\
+Examples:
+  wharf proxy set --email admin@example.org
+  wharf proxy set --node-label edge=true --max-body 2g
+  wharf proxy set --dns-provider cloudflare --dns-credentials-file token.txt"
+    )]
+    Set(Box<ProxySettings>),
+    /// Show the last requests
+    #[command(after_help = "\
+Examples:
+  wharf proxy logs --problems
+  wharf proxy logs --node a1 -n 1000 -o json")]
+    Logs {
+        /// Only show the requests of this node
+        #[arg(long, value_name = "NAME")]
+        node: Option<String>,
+        /// Only show requests that a proxy has refused or could not pass on
+        #[arg(long)]
+        problems: bool,
+        /// Number of most recent requests to show
+        #[arg(long, short = 'n', default_value = "50", value_name = "REQUESTS", value_parser = clap::value_parser!(u32).range(1..=5000))]
+        tail: u32,
+        /// Output format
+        #[arg(short, long, default_value = "table", value_name = "FORMAT")]
+        output: super::AuditFormat,
+    },
+}
+
+#[derive(Debug, Args)]
+pub struct ProxySettings {
+    /// Port for HTTP; 0 for none
+    #[arg(long, value_name = "PORT")]
+    pub http_port: Option<u16>,
+    /// Port for HTTPS; 0 for none
+    #[arg(long, value_name = "PORT")]
+    pub https_port: Option<u16>,
+    /// Only nodes with this label run a proxy; "" for all nodes
+    #[arg(long, value_name = "KEY[=VALUE]")]
+    pub node_label: Option<String>,
+    /// Whether Traefik's labels declare routes
+    #[arg(long, value_name = "SWITCH", value_parser = ["on", "off"])]
+    pub traefik_labels: Option<String>,
+    /// Load balancers whose X-Forwarded-* headers are believed, separated by commas
+    #[arg(long, value_name = "RANGES")]
+    pub trusted_proxies: Option<String>,
+    /// Load balancers that begin each connection with the PROXY protocol, separated by commas
+    #[arg(long, value_name = "RANGES")]
+    pub proxy_protocol: Option<String>,
+    /// Largest body of a request, such as 100m; 0 for no limit
+    #[arg(long, value_name = "SIZE", value_parser = wharf_compose::units::parse_bytes)]
+    pub max_body: Option<u64>,
+    /// Requests to log
+    #[arg(long, value_name = "WHICH", value_parser = ["all", "problems", "off"])]
+    pub access_log: Option<String>,
+    /// Authority for certificates: letsencrypt, letsencrypt-staging, off, or the URL of an ACME directory
+    #[arg(long, value_name = "AUTHORITY")]
+    pub acme: Option<String>,
+    /// File with the certificate of a private authority's server; such an authority also gets internal names
+    #[arg(long, value_name = "FILE")]
+    pub acme_ca_file: Option<PathBuf>,
+    /// Contact for the account at the authority
+    #[arg(long, value_name = "ADDRESS")]
+    pub email: Option<String>,
+    /// Challenges in the order in which they are tried: http, tls-alpn and dns, separated by commas
+    #[arg(long, value_name = "LIST")]
+    pub challenges: Option<String>,
+    /// Service that creates the records for the challenge dns, which wildcards need
+    #[arg(long, value_name = "NAME", value_parser = ["cloudflare", "httpreq", "none"])]
+    pub dns_provider: Option<String>,
+    /// URL of that service
+    #[arg(long, value_name = "URL", requires = "dns_provider")]
+    pub dns_url: Option<String>,
+    /// File with Cloudflare's API token, or with USER:PASSWORD for httpreq
+    #[arg(long, value_name = "FILE", requires = "dns_provider")]
+    pub dns_credentials_file: Option<PathBuf>,
+    /// Time until all name servers have a new record [default: 1m]
+    #[arg(long, value_name = "DURATION")]
+    pub dns_delay: Option<String>,
+}

@@ -1,0 +1,126 @@
+//! `wharf proxy`: the settings and the access log of the proxies.
+
+use crate::{
+    cli::{AuditFormat, Format, ProxyCommand, ProxySettings},
+    client::{Client, request_id},
+    failure::Result,
+    output::{Table, print_line, print_value},
+    stored_files::read_text,
+};
+use serde_json::Value;
+use wharf_proto::v1::{GetProxyRequest, ProxyLog, ReadProxyLogRequest, SetProxyRequest};
+
+/// Runs a subcommand.
+///
+/// # Errors
+/// If a file cannot be read, or a request fails.
+pub(crate) async fn run(client: &Client, command: ProxyCommand) -> Result<()> {
+    match command {
+        ProxyCommand::Show { output } => show(client, output).await,
+        ProxyCommand::Set(settings) => set(client, *settings).await,
+        ProxyCommand::Logs { node, problems, tail, output } => {
+            let request =
+                ReadProxyLogRequest { node: node.unwrap_or_default(), tail, only_problems: problems };
+            print_log(
+                &client.call_proxy(async |mut api| api.read_proxy_log(request.clone()).await).await?,
+                tail as usize,
+                output,
+            )
+        }
+    }
+}
+
+async fn show(client: &Client, format: Format) -> Result<()> {
+    let proxy = client.call_proxy(async |mut api| api.get_proxy(GetProxyRequest {}).await).await?;
+    match format {
+        Format::Json | Format::Yaml => return print_value(&proxy, format),
+        Format::Name => {
+            return proxy
+                .nodes
+                .iter()
+                .filter(|node| !node.ports.is_empty())
+                .try_for_each(|node| print_line(&node.name));
+        }
+        Format::Table | Format::Wide => {}
+    }
+    let mut settings = Table::new(&["SETTING", "VALUE"]);
+    for (name, value) in
+        proxy.settings.into_iter().filter(|(_, value)| format == Format::Wide || !value.is_empty())
+    {
+        settings.add_row(vec![name, value]);
+    }
+    let mut nodes = Table::new(&["NODE", "ADDRESS", "PORTS", "NOTE"]);
+    for node in proxy.nodes {
+        let ports: Vec<String> = node.ports.iter().map(u32::to_string).collect();
+        nodes.add_row(vec![
+            node.name,
+            node.address,
+            if ports.is_empty() { "none".to_owned() } else { ports.join(",") },
+            node.problem,
+        ]);
+    }
+    print_line(format!("{}\n{}", settings.render(), nodes.render()).trim_end())
+}
+
+async fn set(client: &Client, args: ProxySettings) -> Result<()> {
+    let settings = [
+        ("http-port", args.http_port.map(|port| port.to_string())),
+        ("https-port", args.https_port.map(|port| port.to_string())),
+        ("node-label", args.node_label),
+        ("traefik-labels", args.traefik_labels),
+        ("trusted-proxies", args.trusted_proxies),
+        ("proxy-protocol", args.proxy_protocol),
+        ("max-body", args.max_body.map(|bytes| bytes.to_string())),
+        ("access-log", args.access_log),
+        ("acme", args.acme),
+        ("acme-ca-file", args.acme_ca_file.as_deref().map(read_text).transpose()?),
+        ("email", args.email),
+        ("challenges", args.challenges),
+        ("dns-provider", args.dns_provider),
+        ("dns-url", args.dns_url),
+        ("dns-credentials-file", args.dns_credentials_file.as_deref().map(read_text).transpose()?),
+        ("dns-delay", args.dns_delay),
+    ];
+    let settings = settings.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect();
+    let request = SetProxyRequest { request_id: request_id(), settings };
+    client.call_proxy(async |mut api| api.set_proxy(request.clone()).await).await?;
+    print_line("settings changed; to see them: wharf proxy show")
+}
+
+/// Prints the last `count` requests of all nodes, by the time of their start.
+fn print_log(log: &ProxyLog, count: usize, format: AuditFormat) -> Result<()> {
+    let mut entries = Vec::new();
+    for (node, lines) in &log.nodes {
+        for mut entry in
+            lines.lines().filter_map(|line| serde_json::from_str::<serde_json::Map<String, Value>>(line).ok())
+        {
+            entry.insert("Node".to_owned(), node.as_str().into());
+            entries.push(Value::Object(entry));
+        }
+    }
+    entries.sort_by(|one, other| one["StartUTC"].as_str().cmp(&other["StartUTC"].as_str()));
+    let entries = &entries[entries.len().saturating_sub(count)..];
+    if format == AuditFormat::Json {
+        return entries.iter().try_for_each(|entry| print_line(&entry.to_string()));
+    }
+    if entries.is_empty() {
+        eprintln!("no requests found");
+        return Ok(());
+    }
+    let mut table = Table::new(&["TIME", "NODE", "CLIENT", "REQUEST", "STATUS", "MS", "ROUTE", "PROBLEM"]);
+    for entry in entries {
+        let read = |name: &str| entry[name].as_str().unwrap_or_default().to_owned();
+        let request = format!("{} {}{}", read("RequestMethod"), read("RequestHost"), read("RequestPath"));
+        table.add_row(vec![
+            read("StartUTC").split_once('.').map(|(seconds, _)| format!("{seconds}Z")).unwrap_or_default(),
+            read("Node"),
+            read("ClientHost"),
+            request.chars().take(80).collect(),
+            entry["DownstreamStatus"].to_string(),
+            (entry["Duration"].as_u64().unwrap_or(0) / 1_000_000).to_string(),
+            entry["RouterName"].as_str().map(|name| format!("{}/{name}", read("Stack"))).unwrap_or_default(),
+            read("Problem"),
+        ]);
+    }
+    print_line(table.render().trim_end())
+}

@@ -1,0 +1,169 @@
+//! `wharf get routes` and `wharf get certificates`, and the routes that `wharf apply` prints.
+
+use crate::{
+    cli::{Format, Get, Kind},
+    client::Client,
+    failure::{Failure, Result},
+    output::{
+        Table, print_line, print_value, sanitize,
+        time::{format_distance, format_due},
+    },
+};
+use wharf_proto::v1::{
+    ListRoutesRequest, ListSiteCertificatesRequest, Route, Routes, SiteCertificate, SiteCertificates,
+};
+
+/// Width at which problems are wrapped.
+const PROBLEM_WIDTH: usize = 70;
+
+/// Lists routes or certificates.
+///
+/// # Errors
+/// If the request fails, or a name is unknown.
+pub(super) async fn list(client: &Client, args: &Get) -> Result<()> {
+    if args.watch || args.node.is_some() || args.service.is_some() {
+        return Err(Failure::usage(
+            "routes and certificates can only be selected by their names and by --stack, and cannot be watched",
+        ));
+    }
+    let stack = args.stack.as_deref().unwrap_or_default();
+    if args.kind == Kind::Routes {
+        let Routes { routes, problems } = fetch_routes(client, stack).await?;
+        let routes = select(routes, &args.names, name_route)?;
+        print_list(&routes, args.output, name_route, &create_route_table(&routes, args.output))?;
+        for problem in problems.iter().filter(|_| args.names.is_empty()) {
+            eprintln!("warning: {}: {}", problem.service, sanitize(&problem.text));
+        }
+        return Ok(());
+    }
+    let mut certificates = fetch_certificates(client).await?.certificates;
+    certificates
+        .retain(|certificate| stack.is_empty() || certificate.stacks.iter().any(|name| name == stack));
+    let name = |certificate: &SiteCertificate| certificate.name.clone();
+    let certificates = select(certificates, &args.names, name)?;
+    print_list(&certificates, args.output, name, &create_certificate_table(&certificates, args.output))
+}
+
+async fn fetch_routes(client: &Client, stack: &str) -> Result<Routes> {
+    client
+        .call_proxy(async |mut api| api.list_routes(ListRoutesRequest { stack: stack.to_owned() }).await)
+        .await
+}
+
+/// Returns the certificates for host names.
+///
+/// # Errors
+/// If the request fails.
+pub(crate) async fn fetch_certificates(client: &Client) -> Result<SiteCertificates> {
+    client.call_proxy(async |mut api| api.list_site_certificates(ListSiteCertificatesRequest {}).await).await
+}
+
+fn name_route(route: &Route) -> String {
+    format!("{}/{}", route.stack, route.name)
+}
+
+fn select<T>(mut items: Vec<T>, names: &[String], name: impl Fn(&T) -> String) -> Result<Vec<T>> {
+    if let Some(missing) = names.iter().find(|wanted| !items.iter().any(|item| name(item) == **wanted)) {
+        return Err(Failure::not_found(format!(
+            "{missing} is not in the list; to see all of it, leave out the name"
+        )));
+    }
+    items.retain(|item| names.is_empty() || names.contains(&name(item)));
+    Ok(items)
+}
+
+fn print_list<T: serde::Serialize>(
+    items: &[T],
+    format: Format,
+    name: impl Fn(&T) -> String,
+    table: &Table,
+) -> Result<()> {
+    match format {
+        Format::Json | Format::Yaml => print_value(&items, format),
+        Format::Name => items.iter().try_for_each(|item| print_line(&sanitize(&name(item)))),
+        Format::Table | Format::Wide if items.is_empty() => {
+            eprintln!("no objects found");
+            Ok(())
+        }
+        Format::Table | Format::Wide => print_line(table.render().trim_end()),
+    }
+}
+
+fn create_route_table(routes: &[Route], format: Format) -> Table {
+    let wide: &[&str] = if format == Format::Wide { &["PRIORITY", "MIDDLEWARES", "URLS"] } else { &[] };
+    let mut table = Table::new(&[&["NAME", "RULE", "TASKS", "PORT"], wide, &["PROBLEM"]].concat());
+    let mut routes: Vec<&Route> = routes.iter().collect();
+    routes.sort_by_key(|route| (&route.stack, &route.name));
+    for route in routes {
+        let ports: Vec<String> = route.ports.iter().map(u32::to_string).collect();
+        let mut cells = vec![name_route(route), route.rule.clone(), route.tasks.to_string(), ports.join(",")];
+        cells.extend(
+            [route.priority.to_string(), route.middlewares.join(","), route.urls.join(" ")]
+                .into_iter()
+                .take(wide.len()),
+        );
+        cells.push(route.problem.clone());
+        table.add_row(cells);
+    }
+    table.wrap_last_column(PROBLEM_WIDTH);
+    table
+}
+
+fn create_certificate_table(certificates: &[SiteCertificate], format: Format) -> Table {
+    let wide: &[&str] = if format == Format::Wide { &["STACKS", "HOSTS"] } else { &[] };
+    let mut table =
+        Table::new(&[&["NAME", "ISSUER", "STATE", "EXPIRES", "NEXT REQUEST"], wide, &["PROBLEM"]].concat());
+    for certificate in certificates {
+        let SiteCertificate { name, issuer, state, hosts, stacks, expires, renews, problem, .. } =
+            certificate.clone();
+        let mut cells = vec![
+            name,
+            issuer,
+            state,
+            expires.map(format_distance).unwrap_or_default(),
+            renews.map(format_due).unwrap_or_default(),
+        ];
+        cells.extend([stacks.join(","), hosts.join(",")].into_iter().take(wide.len()));
+        cells.push(problem);
+        table.add_row(cells);
+    }
+    table.wrap_last_column(PROBLEM_WIDTH);
+    table
+}
+
+/// Prints the URLs of a stack, and what is missing for a browser to trust them.
+///
+/// # Errors
+/// If standard output cannot be written.
+pub(crate) async fn print_stack_routes(client: &Client, stack: &str) -> Result<()> {
+    // The stack runs, so older controllers or a change of the leader are no failure.
+    let Ok(Routes { routes, .. }) = fetch_routes(client, stack).await else { return Ok(()) };
+    let urls = routes
+        .iter()
+        .filter(|route| route.problem.is_empty())
+        .flat_map(|route| route.urls.iter().map(move |url| (&route.service, url)));
+    let urls: std::collections::BTreeSet<_> = urls.collect();
+    let Some(width) = urls.iter().map(|(service, _)| service.len()).max() else { return Ok(()) };
+    print_line("Routes:")?;
+    // A redirect to HTTPS needs no line of its own.
+    let is_repeated = |service, url: &String| {
+        url.starts_with("http:") && urls.contains(&(service, &url.replacen("http:", "https:", 1)))
+    };
+    for (service, url) in urls.iter().filter(|(service, url)| !is_repeated(*service, url)) {
+        print_line(&format!("  {service:width$}  {}", sanitize(url)))?;
+    }
+    let certificates = fetch_certificates(client).await.unwrap_or_default().certificates;
+    let used =
+        || certificates.iter().filter(|certificate| certificate.stacks.iter().any(|name| name == stack));
+    if used().any(|certificate| certificate.issuer == "acme" && certificate.state != "valid") {
+        print_line("Not all certificates are there yet; to follow them: wharf get certificates")?;
+    }
+    if used().any(|certificate| certificate.issuer == "cluster")
+        && urls.iter().any(|(_, url)| url.starts_with("https:"))
+    {
+        print_line(
+            "Internal names have certificates of the cluster; to trust them: wharf certificate authority",
+        )?;
+    }
+    Ok(())
+}

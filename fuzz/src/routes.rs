@@ -1,0 +1,59 @@
+//! Fuzz target for the labels of routes, and for what the proxy parses itself: paths, and headers of the PROXY protocol.
+
+use wharf_proxy::{normalize_path, parse_proxy_header};
+use wharf_routes::{
+    labels::{Labels, read_labels},
+    rule::Rule,
+};
+
+/// Reads the bytes as lines with labels, as a path and as a header.
+#[allow(clippy::expect_used, reason = "a failed check must stop the fuzzer")]
+pub fn check(data: &[u8]) {
+    if let Some(Err(missing)) = parse_proxy_header(data) {
+        assert!((1..=usize::from(u16::MAX)).contains(&missing));
+    }
+    let Ok(text) = std::str::from_utf8(data) else { return };
+    if let Ok(Some(normal)) = normalize_path(text) {
+        let loose = &normal.loose;
+        assert!(
+            !loose.contains("//") && loose.split('/').all(|segment| segment != "." && segment != ".."),
+            "{loose}"
+        );
+        // The task must read the same path as the rules did.
+        match normalize_path(&normal.encoded).expect("a normal path is valid") {
+            Some(again) => assert_eq!(again, normal),
+            None => assert_eq!([&normal.strict, loose], [&normal.encoded; 2]),
+        }
+    }
+    let pairs = text.lines().filter_map(|line| line.split_once('='));
+    let labels: Labels = pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+    // One rule that an agent cannot read would take all routes from it. The table adds three levels.
+    for router in read_labels("web", [&labels, &Labels::new()], true).routers {
+        let json = serde_json::to_string(&[[[&router.rule]]]).expect("a rule can be written");
+        assert_eq!(
+            serde_json::from_str::<[[[Rule; 1]; 1]; 1]>(&json).expect("a written rule can be read"),
+            [[[router.rule]]]
+        );
+    }
+}
+
+/// Returns labels of all kinds, paths and headers.
+pub fn seeds() -> Vec<Vec<u8>> {
+    let labels = r#"wharf.route=a.test:80,http://*.b.test/api
+wharf.route.drain=1m30s
+traefik.http.routers.a.rule=(Host(`a`, `b`) || HostRegexp(`{n:[a-z]{1,3}}.c`)) && !(Path("/\\") || Query(`a={b}`) && !ClientIP(`::1`))
+traefik.http.routers.a.tls.domains[0].sans=*.a.test
+traefik.http.routers.a.middlewares[0]=b@docker
+traefik.http.services.a.loadbalancer.sticky.cookie.maxage=5
+traefik.http.middlewares.a.basicauth.users=a:$apr1$salt$0123456789012345678901
+traefik.http.middlewares.b.forwardauth.address=http://auth:1/a?b
+traefik.http.middlewares.c.headers.customrequestheaders.X-A=b
+traefik.http.middlewares.d.ratelimit.period=5s"#;
+    let others: [&[u8]; 4] = [
+        b"/a/./b/../%2e%2e//c%2Fd;e/",
+        b"/%C3%A9\\a/.b",
+        b"PROXY TCP6 ::1 ::2 1 2\r\n",
+        b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c123456789012",
+    ];
+    others.into_iter().chain([labels.as_bytes()]).map(<[u8]>::to_vec).collect()
+}

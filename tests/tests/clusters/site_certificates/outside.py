@@ -1,0 +1,86 @@
+"""Servers outside of the cluster, all on this host.
+
+* Port 80 is a load balancer for the challenge HTTP-01. It asks all nodes in the file `nodes`, and answers only if they agree. While the
+  file `hold` exists, it creates the file `held` and waits.
+* Port 8080 has the DNS APIs `httpreq` and Cloudflare's. It passes the records on to Pebble's name server.
+"""
+
+import base64
+import http.client
+import http.server
+import json
+import pathlib
+import socketserver
+import sys
+import threading
+import time
+
+DIRECTORY = pathlib.Path(sys.argv[1])
+records = {}
+
+
+def change_record(action, name, value=""):
+    connection = http.client.HTTPConnection("127.0.0.1", 8055)
+    connection.request("POST", f"/{action}-txt", json.dumps({"host": name, "value": value}))
+    assert connection.getresponse().status == 200
+    print(action, name)
+
+
+class Server(http.server.ThreadingHTTPServer):
+    def server_bind(self):
+        # The original asks a name server for the name of this host.
+        socketserver.TCPServer.server_bind(self)
+
+
+class Handler(http.server.BaseHTTPRequestHandler):
+    def answer(self, status, body):
+        self.send_response(status)
+        self.end_headers()
+        self.wfile.write(body if isinstance(body, bytes) else json.dumps(body).encode())
+
+
+class Balancer(Handler):
+    def do_GET(self):
+        while (DIRECTORY / "hold").exists():
+            (DIRECTORY / "held").touch()
+            time.sleep(0.05)
+        answers = set()
+        for node in (DIRECTORY / "nodes").read_text().split():
+            connection = http.client.HTTPConnection(node, 80, timeout=10)
+            connection.request("GET", self.path, headers={"Host": self.headers["Host"]})
+            response = connection.getresponse()
+            answers.add((response.status, response.read()))
+        self.answer(*(answers.pop() if len(answers) == 1 else (500, b"the nodes disagree")))
+
+
+class DnsApi(Handler):
+    def do_GET(self):
+        if self.is_authorized("Bearer token"):
+            self.answer(200, {"success": True, "result": [{"id": "zone"}] if self.path == "/zones?name=cloud.test" else []})
+
+    def do_POST(self):
+        body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        if self.path == "/zones/zone/dns_records" and self.is_authorized("Bearer token"):
+            assert body["type"] == "TXT"
+            records["record"] = body["name"] + "."
+            change_record("set", records["record"], body["content"].strip('"'))
+            self.answer(200, {"success": True, "result": {"id": "record"}})
+        elif self.is_authorized("Basic " + base64.b64encode(b"user:password").decode()):
+            change_record({"/present": "set", "/cleanup": "clear"}[self.path], body["fqdn"], body["value"])
+            self.answer(200, {})
+
+    def do_DELETE(self):
+        if self.is_authorized("Bearer token"):
+            change_record("clear", records.pop(self.path.removeprefix("/zones/zone/dns_records/")))
+            self.answer(200, {"success": True, "result": {"id": "record"}})
+
+    def is_authorized(self, expected):
+        if self.headers["Authorization"] != expected:
+            self.answer(403, {"success": False, "errors": [{"message": "Invalid access token"}], "result": None})
+        return self.headers["Authorization"] == expected
+
+
+threading.Thread(target=Server(("", 8080), DnsApi).serve_forever).start()
+server = Server(("", 80), Balancer)
+print("listening")
+server.serve_forever()
