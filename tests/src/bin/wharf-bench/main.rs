@@ -16,6 +16,7 @@ mod load;
 mod network;
 mod node;
 mod node_lost;
+mod proxy;
 mod pull;
 mod rates;
 mod rebuild;
@@ -90,6 +91,8 @@ enum Benchmark {
     /// task's address and by a service's address, compared with Docker's bridge and overlay networks and
     /// direct links
     Network(network::NetworkArgs),
+    /// Requests and new TLS connections per second of the proxy for routes, and its memory, compared with nginx, HAProxy and Caddy
+    Proxy(proxy::ProxyArgs),
     /// Time of pushes to the registry and of lists of its tags, compared with Docker's registry
     Registry(registry::RegistryArgs),
     /// Time of `wharf image build` with a context of 1 GB: first build, everything cached, and one changed
@@ -115,6 +118,7 @@ fn main() -> anyhow::Result<()> {
         Benchmark::Run(args) => run::measure(&args, &dir, &mut report)?,
         Benchmark::Docker(args) => docker_socket::measure(&args, &dir, &mut report)?,
         Benchmark::Network(args) => network::measure(&args, &dir, &mut report)?,
+        Benchmark::Proxy(args) => proxy::measure(&args, &mut report)?,
         Benchmark::Registry(args) => registry::measure(&args, &dir, &mut report)?,
         Benchmark::Rebuild(args) => rebuild::measure(&args, &dir, &mut report)?,
     }
