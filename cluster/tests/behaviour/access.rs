@@ -222,7 +222,7 @@ fn ordinary_settings_need_no_permit() {
     let service = create_service(|container| {
         container.cap_add = vec!["NET_BIND_SERVICE".to_owned(), "CAP_CHOWN".to_owned()];
         container.sysctls.insert("net.core.somaxconn".to_owned(), "1024".to_owned());
-        container.ports = [81, 8080, 8443].map(host_port).into();
+        container.ports = [1024, 8080, 8443].map(host_port).into();
         container.mounts =
             ["shop_data", "cache", "shop_db-{{.Task.Slot}}", "{{.Service.Name}}-{{.Task.Slot}}"]
                 .map(volume_mount)
