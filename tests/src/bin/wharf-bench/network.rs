@@ -19,7 +19,7 @@ use wharf_tests::{Cluster, Host, Options, Process, Switch, import_program, wait_
 #[derive(Args, Debug)]
 pub struct NetworkArgs {
     /// Number of rounds. Each measures every path once
-    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
 
     /// Duration of each measurement
@@ -27,7 +27,7 @@ pub struct NetworkArgs {
     seconds: u32,
 
     /// Number of containers behind the address of the larger service
-    #[arg(long, default_value_t = 200, value_name = "N")]
+    #[arg(long, default_value_t = 20, value_name = "N")]
     backends: u32,
 
     /// Do not measure Docker
@@ -74,6 +74,7 @@ pub fn measure(args: &NetworkArgs, dir: &Path, report: &mut Report) -> anyhow::R
     // The congestion control affects throughput: bbr paces packets, cubic sends as many as its window allows.
     let control = std::fs::read_to_string("/proc/sys/net/ipv4/tcp_congestion_control")?;
     println!("congestion control: {}", control.trim());
+    eprintln!("starting the nodes and their containers");
     let cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::default() });
     let tag = "1";
     let (image, root) = import_program(&cluster, "traffic", tag);
@@ -100,8 +101,9 @@ pub fn measure(args: &NetworkArgs, dir: &Path, report: &mut Report) -> anyhow::R
     });
     // Measured values by the indexes of their kind in `KINDS` and of their path in `paths`.
     let mut results: BTreeMap<(usize, usize), Vec<f64>> = BTreeMap::new();
-    for _ in 0..args.rounds {
+    for round in 1..=args.rounds {
         for (kind, (name, ..)) in KINDS.iter().enumerate() {
+            eprintln!("round {round} of {}: {name} on {} paths", args.rounds, paths.len());
             for (index, path) in paths.iter().enumerate() {
                 results.entry((kind, index)).or_default().push(path.measure(name, args.seconds)?);
             }
