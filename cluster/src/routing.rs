@@ -42,7 +42,7 @@ const LAST_TASK_DRAIN: u64 = 5_000;
 /// Routes of a cluster at one moment.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Routing {
-    /// What proxies get.
+    /// Routing table for the proxies.
     pub table: Table,
     /// Origin of each route in the table.
     pub sources: Vec<RouteSource>,
@@ -59,7 +59,7 @@ pub struct Routing {
 pub struct RouteSource {
     /// Service with the labels.
     pub service: ServiceName,
-    /// What the labels say.
+    /// Declaration from the labels.
     pub router: Router,
 }
 

@@ -41,7 +41,7 @@ pub(crate) enum Action {
     Compress { min_bytes: u64, excluded_types: Vec<String> },
 }
 
-/// What middlewares keep of a request for its response.
+/// Details of a request that middlewares need for its response.
 #[derive(Default)]
 pub(crate) struct Notes {
     /// Number of actions that the request has passed.

@@ -62,7 +62,7 @@ impl Drop for Place {
     }
 }
 
-/// What the requests of a connection share. All of them run on one thread.
+/// State that the requests of a connection share. All of them run on one thread.
 pub(crate) struct Client {
     pub(crate) place: Place,
     pub(crate) address: IpAddr,

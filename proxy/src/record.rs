@@ -63,7 +63,7 @@ impl RouteCounts {
     }
 }
 
-/// What is known about a request. It is recorded when this is dropped, so also if the client leaves.
+/// Data of a request for the access log and metrics. It is recorded when this is dropped, so also if the client leaves.
 pub(crate) struct Record {
     activity: Activity,
     started: Instant,

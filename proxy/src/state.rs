@@ -1,4 +1,4 @@
-//! What all threads of the proxy share.
+//! State that all threads of the proxy share.
 
 use std::sync::{
     Arc,

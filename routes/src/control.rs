@@ -113,7 +113,7 @@ pub enum Challenge {
     Tls(Certificate),
 }
 
-/// What a proxy has counted since its start.
+/// Counters of a proxy since its start.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Counters {

@@ -55,12 +55,12 @@ impl fmt::Display for LabelProblem {
     }
 }
 
-/// What the labels of one service declare. All names are in lower case.
+/// Declarations in the labels of one service. All names are in lower case.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Declarations {
     /// Routers.
     pub routers: Vec<Router>,
-    /// What Traefik calls services, by name. Their pools name no tasks yet. The error is the reason why one is unusable.
+    /// Backends (Traefik's services), by name. Their pools name no tasks yet. The error is the reason why one is unusable.
     pub backends: BTreeMap<String, Result<Backend, String>>,
     /// Middlewares by name. The error is the reason why one is unusable.
     pub middlewares: BTreeMap<String, Result<Middleware, String>>,

@@ -1,4 +1,4 @@
-//! What middlewares do with a request and its response.
+//! Operations of middlewares on a request and its response.
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};

@@ -168,6 +168,6 @@ pub enum Scheme {
 pub struct StickyCookie {
     /// Its name.
     pub name: String,
-    /// What follows the value in `Set-Cookie`.
+    /// Attributes that follow the value in `Set-Cookie`.
     pub attributes: String,
 }

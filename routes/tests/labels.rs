@@ -1,4 +1,4 @@
-//! What labels declare, and how problems are reported.
+//! Tests the declarations in labels, and the reports of their problems.
 
 #![allow(clippy::unwrap_used, reason = "the whole crate is a test; clippy only sees that of test functions")]
 

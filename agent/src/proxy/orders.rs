@@ -1,4 +1,4 @@
-//! What the controllers have sent for the proxy. It is stored in memory, so that a restarted agent needs no controller to start one.
+//! Settings of the proxy from the controllers. They are stored in memory, so that a restarted agent needs no controller to start one.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -44,7 +44,7 @@ pub(super) struct Processes {
     failed_start: Option<(Instant, String)>,
 }
 
-/// What a process has received from this agent.
+/// Settings that a process has received from this agent.
 #[derive(Default)]
 struct Process {
     table: Option<Arc<Table>>,
@@ -52,7 +52,7 @@ struct Process {
     servers: Option<Servers>,
     /// `None` until the agent has asked for its sockets.
     ports: Option<Vec<(Entrance, u16)>>,
-    /// What it has said about the table and about the certificates.
+    /// Problems that it has reported for the table and for the certificates.
     problems: [String; 2],
 }
 

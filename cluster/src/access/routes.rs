@@ -1,7 +1,7 @@
 //! Decides which routes a user who is no admin may have. A route gets the requests, and so the cookies and passwords, of all visitors
 //! of its host.
 //!
-//! What a route needs can change without a request of its user. So the leader marks such services, and checks their permits each
+//! The permits that a route needs can change without a request of its user. So the leader marks such services, and checks their permits each
 //! time it derives the routes. The check of a command only tells the user early.
 
 use super::{

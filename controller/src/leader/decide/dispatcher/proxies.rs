@@ -1,4 +1,4 @@
-//! What the proxies of nodes get: routes, certificates, and answers to the challenges of ACME.
+//! Sends routes, certificates, and answers to the challenges of ACME to the proxies of nodes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -41,7 +41,7 @@ impl ProxyData {
     }
 }
 
-/// What one session has sent to the proxy of its node, and what the agent has answered.
+/// Settings that one session has sent to the proxy of its node, and the agent's response.
 #[derive(Debug, Default)]
 pub(super) struct SentToProxy {
     sequence: u64,
