@@ -154,18 +154,15 @@ impl Routing {
 #[must_use]
 pub fn read_declarations(name: &str, spec: &ServiceSpec, reads_traefik: bool) -> Option<Declarations> {
     let labels = [&spec.template.container.labels, &spec.labels];
-    (may_have_routes(spec) && has_route_labels(labels)).then(|| read_labels(name, labels, reads_traefik))
+    may_have_routes(spec).then(|| read_labels(name, labels, reads_traefik))
 }
 
 /// Returns the services whose labels may declare something, oldest first.
 pub fn list_declaring_services(state: &State) -> impl Iterator<Item = &Arc<Service>> {
-    let has_labels = |spec: &ServiceSpec| {
-        may_have_routes(spec) && has_route_labels([&spec.template.container.labels, &spec.labels])
-    };
-    state.services().filter(move |service| !service.removing && has_labels(&service.spec))
+    state.services().filter(|service| !service.removing && may_have_routes(&service.spec))
 }
 
-/// Returns whether the labels of a spec count. Jobs and single commands only have them as a copy from their service. Users of a
+/// Returns whether a spec has route labels that count. Jobs and single commands only have them as a copy from their service. Users of a
 /// node's socket have no rights in the cluster.
 fn may_have_routes(spec: &ServiceSpec) -> bool {
     let container = &spec.template.container;
@@ -175,6 +172,7 @@ fn may_have_routes(spec: &ServiceSpec) -> bool {
         && spec
             .run
             .is_none_or(|run| container.is_standalone() && !run.created_by_node_user && !is_single_command)
+        && has_route_labels([&container.labels, &spec.labels])
 }
 
 /// Returns the milliseconds for which a task that has to stop may finish the requests of proxies; 0 if it has no routes.
