@@ -36,9 +36,9 @@ impl Shims {
             }
             Err(error) => return Err(error),
         };
-        // With cgroup v1, a paused process does not even handle SIGKILL until it is resumed.
         if signal == libc::SIGKILL {
-            self.resume(id).await?;
+            let config = self.inner.shim_config(id)?;
+            self.run_blocking(move |inner| inner.kill_if_paused(&config)).await?;
         }
         Ok(has_replied)
     }

@@ -50,12 +50,27 @@ impl Inner {
     /// the container's own processes.
     pub(crate) fn kill_processes(&self, dir: &Path, config: &ShimConfig) -> Result<(), RuntimeError> {
         shim_processes::kill_all(dir).map_err(|e| io_error("cannot kill the shim's processes in", dir, e))?;
-        if freezer::is_frozen(&self.config.host, &config.cgroup_path) {
-            freezer::set_frozen(&self.config.host, &config.cgroup_path, false)
-                .map_err(|e| io_error("cannot resume the processes of", &config.cgroup_path, e))?;
-        }
+        self.kill_if_paused(config)?;
         processes::kill_all(&self.config.host, config)
             .map_err(|e| io_error("cannot kill the processes of", &config.cgroup_path, e))
+    }
+
+    /// Kills the processes of a paused container, so that none of them runs again. They may have been saved, and continue elsewhere.
+    pub(super) fn kill_if_paused(&self, config: &ShimConfig) -> Result<(), RuntimeError> {
+        let (host, cgroup) = (&self.config.host, &config.cgroup_path);
+        if !freezer::is_frozen(host, cgroup) {
+            return Ok(());
+        }
+        // With cgroup v1, a paused process handles SIGKILL only when it is resumed. Without a signal of its own, it would
+        // then run until the first process has exited.
+        processes::send_kill(&processes::list(host, config));
+        match self.set_frozen(&config.id, cgroup, false) {
+            // With cgroup v2, the processes exit at once, and their shim may have removed the cgroup.
+            Err(error) if freezer::is_frozen(host, cgroup) => {
+                Err(io_error("cannot resume the processes of", cgroup, error))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Removes the files and cgroups of a container whose shim has exited or could not be started. Kills processes that are

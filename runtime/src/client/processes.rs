@@ -55,15 +55,20 @@ pub(crate) fn kill_all(host: &HostFacts, config: &ShimConfig) -> io::Result<()> 
         if pids.is_empty() {
             return Ok(());
         }
-        for pid in &pids {
-            // Fails if the process has just exited.
-            let _ = kill(Pid::from_raw(*pid), Signal::SIGKILL);
-        }
+        send_kill(&pids);
         if Instant::now() > deadline {
             let message = format!("{} processes of {} cannot be killed", pids.len(), config.id);
             return Err(io::Error::new(io::ErrorKind::TimedOut, message));
         }
         std::thread::sleep(POLL_INTERVAL);
+    }
+}
+
+/// Sends SIGKILL to processes, without waiting for their exit.
+pub(crate) fn send_kill(pids: &BTreeSet<i32>) {
+    for pid in pids {
+        // Fails if the process has just exited.
+        let _ = kill(Pid::from_raw(*pid), Signal::SIGKILL);
     }
 }
 

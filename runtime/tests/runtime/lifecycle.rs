@@ -62,6 +62,30 @@ async fn a_stopping_container_exits_by_its_signal_or_is_killed_after_the_grace_p
 }
 
 #[tokio::test]
+async fn no_process_of_a_paused_container_runs_again_when_it_is_killed() {
+    let node = Node::new("wharf");
+    // The end of the first process would only reach the others after a moment, in which not every attempt sees them run.
+    for attempt in 0..5 {
+        let id = format!("writers-{attempt}");
+        let script = "for n in 1 2 3 4; do (while :; do echo >>/dev/shm/lines; done) & done; sleep 0.1; echo ready; wait";
+        let started = node.start(&node.script(&id, script)).await.unwrap();
+        node.wait_for_output(&id, "ready").await;
+        node.shims.set_paused(&id, true).await.unwrap();
+        let lines = std::fs::OpenOptions::new()
+            .append(true)
+            .create(true)
+            .open(format!("/proc/{}/root/dev/shm/lines", started.pid))
+            .unwrap();
+        let size = lines.metadata().unwrap().len();
+        node.shims.signal(&id, libc::SIGKILL).await.unwrap();
+        assert_eq!(with_timeout(node.shims.wait(&id)).await.unwrap().code, 137);
+        assert_eq!(lines.metadata().unwrap().len(), size);
+        node.shims.delete(&id).await.unwrap();
+    }
+    node.assert_clean().await;
+}
+
+#[tokio::test]
 async fn a_stopping_container_gets_one_signal_and_one_grace_period() {
     let mut node = Node::new("wharf");
     let script = "trap 'echo TERM' TERM; trap 'echo INT' INT; echo ready; while :; do sleep 0.05; done";

@@ -39,6 +39,7 @@ volumes:
 }
 
 /// Waits until a program prints more numbers, and checks that it has printed each one once, in order. Returns the last one.
+#[track_caller]
 fn wait_for_numbers(read: impl Fn() -> String) -> usize {
     let parse = || -> Vec<String> {
         read()
