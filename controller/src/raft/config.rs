@@ -56,7 +56,8 @@ pub struct RaftConfig {
 }
 
 impl RaftConfig {
-    /// Returns the defaults. An election starts 0.7 to 1.2 s after the last message from a leader.
+    /// Returns the defaults. An election starts 0.7 to 1.2 s after the last message from a leader, or at once when its
+    /// connection ends.
     #[must_use]
     pub fn new(id: u64) -> Self {
         Self {

@@ -359,6 +359,10 @@ impl<S: StateMachine, D: Store> Driver<S, D> {
         let stepped = match input {
             PeerInput::Message(message) => self.core.step(message),
             PeerInput::Snapshot(snapshot) => self.core.step_snapshot(snapshot),
+            PeerInput::Disconnected(peer) => {
+                self.core.report_disconnected(peer);
+                Ok(())
+            }
             PeerInput::Unreachable(peer) => {
                 self.core.report_unreachable(peer);
                 Ok(())

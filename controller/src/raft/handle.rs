@@ -34,6 +34,7 @@ pub(super) enum PeerInput {
     Message(Message),
     Snapshot(ArrivedSnapshot),
     Unreachable(u64),
+    Disconnected(u64),
 }
 
 /// Function that stores an encoded snapshot chunk from the peer with the given id. Returns the snapshot after
@@ -155,6 +156,12 @@ impl<T: Send + 'static> RaftHandle<T> {
     pub async fn report_unreachable(&self, peer: u64) {
         // The replica may have stopped.
         let _ = self.peers.send(PeerInput::Unreachable(peer)).await;
+    }
+
+    /// Reports that the connection on which a peer sent its messages has ended.
+    pub async fn report_disconnected(&self, peer: u64) {
+        // The replica may have stopped.
+        let _ = self.peers.send(PeerInput::Disconnected(peer)).await;
     }
 
     /// Returns a channel with the replica's status. Watchers are notified of changes at once, but of mere

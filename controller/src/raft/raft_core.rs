@@ -14,11 +14,13 @@
 //! - `ready`: turns the output of raft-rs into effects; `pending`: writes that are not durable yet
 //! - `apply`: applies committed entries; `membership`: changes the members
 //! - `snapshots`: creates, receives and restores snapshots
-//! - `transfer`: transfers leadership; `disk_space`: what happens when the disk is nearly full
+//! - `transfer`: transfers leadership; `leader_loss`: replaces a leader whose process has ended
+//! - `disk_space`: what happens when the disk is nearly full
 
 mod apply;
 mod disk_space;
 mod effects;
+mod leader_loss;
 mod membership;
 mod pending;
 mod proposals;

@@ -271,8 +271,8 @@ impl Peers {
     }
 }
 
-/// Guard of a stream that a peer has opened. When dropped, marks the peer as disconnected, unless it has
-/// opened another stream since.
+/// Guard of a stream that a peer has opened. When dropped, marks the peer as disconnected and informs the replica,
+/// unless the peer has opened another stream since.
 pub(super) struct StreamGuard {
     peers: Arc<Peers>,
     id: u64,
@@ -281,10 +281,15 @@ pub(super) struct StreamGuard {
 
 impl Drop for StreamGuard {
     fn drop(&mut self) {
-        if let Some(record) = self.peers.records.lock().get_mut(&self.id)
-            && record.latest_stream == self.stream
-        {
-            record.info.connected = false;
+        let mut records = self.peers.records.lock();
+        let Some(record) = records.get_mut(&self.id).filter(|record| record.latest_stream == self.stream)
+        else {
+            return;
+        };
+        record.info.connected = false;
+        if let Some(raft) = self.peers.raft.get().cloned() {
+            let peer = self.id;
+            self.peers.runtime.spawn(async move { raft.report_disconnected(peer).await });
         }
     }
 }

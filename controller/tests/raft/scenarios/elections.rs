@@ -20,6 +20,51 @@ fn a_crashed_leader_is_replaced_without_losing_acknowledged_commands() {
     assert_same_commands(&sim, &[1, 2, 3]);
 }
 
+/// Crashes the leader, closes its connections, and returns the number of ticks until another replica leads.
+fn count_ticks_after_closed_connections(sim: &mut Sim) -> usize {
+    sim.crash(1);
+    sim.reconnect_all();
+    for id in sim.running() {
+        sim.core(id).unwrap().report_disconnected(1);
+    }
+    let has_leader = |_: &usize| {
+        sim.run_round();
+        sim.run_until_idle();
+        sim.leader().is_some_and(|leader| leader != 1)
+    };
+    (1..100).find(has_leader).expect("a replica is elected")
+}
+
+#[test]
+fn a_leader_whose_connections_are_closed_is_replaced_before_the_timeout() {
+    for voters in [3, 5] {
+        let mut sim = Sim::with_voters(voters);
+        propose_commands(&mut sim, 1, 3);
+        assert_eq!(count_ticks_after_closed_connections(&mut sim), 1);
+    }
+}
+
+#[test]
+fn the_next_voter_is_elected_early_if_the_first_one_lacks_entries() {
+    let mut sim = Sim::with_voters(3);
+    sim.isolate(2);
+    propose_commands(&mut sim, 1, 3);
+    assert_eq!(count_ticks_after_closed_connections(&mut sim), 3);
+    assert_eq!(sim.leader(), Some(3));
+}
+
+#[test]
+fn a_closed_connection_of_one_follower_does_not_disturb_the_leader() {
+    let mut sim = Sim::with_voters(3);
+    let term = sim.status(1).term;
+    sim.cut(1, 2);
+    sim.core(2).unwrap().report_disconnected(1);
+    (0..5).for_each(|_| sim.run_round());
+    sim.reconnect_all();
+    (0..50).for_each(|_| sim.run_round());
+    assert_eq!((sim.leader(), sim.status(1).term, sim.status(2).leader), (Some(1), term, Some(1)));
+}
+
 #[test]
 fn a_disconnected_leader_steps_down_and_its_uncommitted_entries_are_replaced() {
     let mut sim = Sim::with_voters(3);

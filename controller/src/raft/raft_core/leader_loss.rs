@@ -1,0 +1,31 @@
+//! Starts an election early when the connection from the leader has ended. The kernel closes the connections of a process
+//! that has ended, but not those of a slow one. So this causes no elections on a busy machine, as a shorter timeout would.
+
+use ::raft::{INVALID_ID, StateRole};
+
+use super::RaftCore;
+use crate::raft::state_machine::StateMachine;
+use crate::raft::storage::Store;
+
+/// Ticks between the early elections of two voters. Elections at the same time would split the votes.
+const TICKS_PER_CANDIDATE: usize = 2;
+
+impl<S: StateMachine, D: Store> RaftCore<S, D> {
+    /// Reports that the connection on which a peer sent its messages has ended.
+    ///
+    /// A leader that still runs is not disturbed: its next message undoes this, and the voters that still hear it ignore the
+    /// candidate.
+    pub fn report_disconnected(&mut self, peer: u64) {
+        let raft = &mut self.raw.raft;
+        if raft.state != StateRole::Follower || raft.leader_id != peer {
+            return;
+        }
+        // A follower votes for others only if it knows no leader.
+        raft.leader_id = INVALID_ID;
+        // The voters take turns, because the first one may lack entries, or be down too.
+        let turn = self.members.voters.iter().filter(|id| **id != peer && **id < self.config.id).count();
+        let remaining = 1 + turn * TICKS_PER_CANDIDATE;
+        let elapsed = raft.randomized_election_timeout().saturating_sub(remaining);
+        raft.election_elapsed = raft.election_elapsed.max(elapsed);
+    }
+}
