@@ -89,6 +89,15 @@ impl Cluster {
         Cluster::start_with(Options::default())
     }
 
+    /// Like [`Cluster::start`], with a single controller. This saves processor time in tests that only concern the nodes.
+    ///
+    /// # Panics
+    /// If the programs do not become ready in time.
+    #[must_use]
+    pub fn start_with_one_controller() -> Self {
+        Cluster::start_with(Options { controllers: 1, ..Options::default() })
+    }
+
     /// Starts a cluster with `options` and waits until it is ready.
     ///
     /// # Panics

@@ -40,7 +40,7 @@ fn wait_for_message(cluster: &Cluster, service: &str, text: &str) -> String {
 
 #[test]
 fn a_database_stays_on_the_node_with_its_directory_until_a_user_moves_it() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::start_with_one_controller();
     let image = import_busybox(&cluster, "1");
     let directory = cluster.path("databases");
     cluster.apply(&database_stack(&image, &directory, 1));
@@ -94,7 +94,7 @@ volumes: {{ stuff: }}
 
 #[test]
 fn a_new_volume_binds_nothing_before_a_task_has_started() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::start_with_one_controller();
     let image = import_busybox(&cluster, "1");
     let directory = cluster.path("files");
     fs::create_dir_all(Path::new(&directory).join("a2")).expect("create a directory");

@@ -7,7 +7,7 @@ use wharf_tests::{Cluster, import_busybox, wait_until};
 
 #[test]
 fn compose_features_work_on_nodes() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::start_with_one_controller();
     let image = import_busybox(&cluster, "1");
     check_access_to_new_tasks(&cluster, &image);
     check_logs_of_shutdown(&cluster, &image);
@@ -43,7 +43,7 @@ fn check_access_to_new_tasks(cluster: &Cluster, image: &str) {
 /// next task of the slot gets the same volume.
 #[test]
 fn an_anonymous_volume_belongs_to_a_slot() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::start_with_one_controller();
     let image = import_busybox(&cluster, "1");
     let stack = |note: &str| {
         format!(

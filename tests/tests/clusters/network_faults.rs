@@ -16,7 +16,7 @@ fn print_duration(description: &str, start: Instant) {
 
 #[test]
 fn names_follow_the_replacement_of_a_container() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::start_with_one_controller();
     let image = import_hello(&cluster, "1");
     cluster.apply(&stack::shop(&image, 3, "stop-first"));
     let tasks = cluster.wait_for_running("shop/web", 3, 60);
@@ -104,7 +104,7 @@ fn no_request_fails_without_agents_and_controllers() {
 
 #[test]
 fn a_power_failure_only_breaks_connections_of_its_node() {
-    let mut cluster = Cluster::start();
+    let mut cluster = Cluster::start_with_one_controller();
     let image = import_hello(&cluster, "1");
     cluster.apply(&stack::shop(&image, 3, "stop-first"));
     cluster.wait_for_running("shop/web", 3, 60);
@@ -142,7 +142,7 @@ fn a_power_failure_only_breaks_connections_of_its_node() {
 
 #[test]
 fn disconnected_nodes_reconnect() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::start_with_one_controller();
     let image = import_hello(&cluster, "1");
     cluster.apply(&stack::shop(&image, 3, "stop-first"));
     let tasks = cluster.wait_for_running("shop/web", 3, 60);
@@ -173,7 +173,7 @@ fn disconnected_nodes_reconnect() {
 
 #[test]
 fn tasks_wait_for_a_free_address() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::start_with_one_controller();
     let image = import_hello(&cluster, "1");
     // Each of the three nodes gets five addresses of this subnet. Three tasks of `other` leave twelve for `web`.
     let stack = |web: u32, other: u32| {

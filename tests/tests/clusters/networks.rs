@@ -6,7 +6,7 @@ use wharf_tests::{Cluster, HttpLoad, Options, TaskView, fetch, import_hello, sta
 
 #[test]
 fn services_are_reachable_by_name_and_published_port() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::start_with_one_controller();
     let image = import_hello(&cluster, "1");
     let shop = stack::shop(&image, 3, "stop-first");
     cluster.apply(&shop.replace("  front:\n", "  front:\n    enable_ipv6: true\n"));
@@ -125,7 +125,7 @@ fn check_port_range(cluster: &Cluster, image: &str) {
 
 #[test]
 fn no_request_fails_during_an_update() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::start_with_one_controller();
     let one = import_hello(&cluster, "1");
     let two = import_hello(&cluster, "2");
     cluster.apply(&stack::shop(&one, 3, "stop-first"));
@@ -162,7 +162,7 @@ fn no_request_fails_during_an_update() {
 
 #[test]
 fn a_running_task_can_be_connected_and_disconnected() {
-    let mut cluster = Cluster::start();
+    let mut cluster = Cluster::start_with_one_controller();
     let image = import_hello(&cluster, "1");
     cluster.apply(&stack::shop(&image, 2, "stop-first"));
     cluster.wait_for_running("shop/web", 2, 60);

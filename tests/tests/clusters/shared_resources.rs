@@ -9,7 +9,7 @@ fn wait_for_logs(cluster: &Cluster, service: &str, is_complete: impl Fn(&str) ->
 
 #[test]
 fn templates_contain_values_of_each_task() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::start_with_one_controller();
     let image = import_busybox(&cluster, "1");
     // `normalize` is not a placeholder of Wharf. A text with an unknown placeholder is not changed, because
     // programs have their own templates.
@@ -46,7 +46,7 @@ type Locations = Vec<(String, String)>;
 
 #[test]
 fn tasks_that_share_namespaces_run_and_restart_together() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::start_with_one_controller();
     let image = import_busybox(&cluster, "1");
     cluster.apply(&format!(
         r#"
@@ -167,7 +167,7 @@ services:
 
 #[test]
 fn a_service_can_have_a_fixed_address() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::start_with_one_controller();
     let image = import_hello(&cluster, "1");
     cluster.apply(&format!(
         r#"

@@ -148,7 +148,7 @@ volumes:
 
 #[test]
 fn tasks_stay_on_the_node_of_their_volume() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::start_with_one_controller();
     let image = import_busybox(&cluster, "1");
     cluster.apply(&volume_stack(&image, "first"));
     let node = cluster.wait_for_running("keep/db", 1, 60)[0].node.clone();
@@ -196,7 +196,7 @@ fn tasks_stay_on_the_node_of_their_volume() {
 
 #[test]
 fn a_volume_moves_with_its_data_and_survives_a_reset_of_its_node() {
-    let mut cluster = Cluster::start();
+    let mut cluster = Cluster::start_with_one_controller();
     let image = import_busybox(&cluster, "1");
     cluster.apply(&volume_stack(&image, "noted"));
     let count_lines = |cluster: &Cluster, node: &str| {
@@ -315,7 +315,7 @@ services:
 
 #[test]
 fn services_wait_for_dependencies_and_run_hooks() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::start_with_one_controller();
     let image = import_busybox(&cluster, "1");
     let flags = cluster.path("flags");
     fs::create_dir_all(&flags).expect("create a directory");
