@@ -91,14 +91,6 @@ pub fn measure(args: &NetworkArgs, dir: &Path, report: &mut Report) -> anyhow::R
     if let Some(docker) = &docker {
         paths.extend(docker.paths()?);
     }
-    // Docker's services require IPVS, which some kernels lack.
-    paths.retain(|path| match path.measure("requests", 1) {
-        Ok(_) => true,
-        Err(error) => {
-            println!("skipped: {}", format!("{error:#}").replace('\n', " "));
-            false
-        }
-    });
     // Measured values by the indexes of their kind in `KINDS` and of their path in `paths`.
     let mut results: BTreeMap<(usize, usize), Vec<f64>> = BTreeMap::new();
     for round in 1..=args.rounds {
@@ -284,11 +276,17 @@ impl Swarm {
                 .with_context(|| format!("docker's service {name} has no address: {addresses}"))
         };
         let client = || one.command(&["exec", "client", "/bin/traffic"]);
-        Ok(vec![
+        let mut paths = vec![
             NetworkPath::new("Docker, one node, bridge", task_address(one, "here", "near")?, client),
             NetworkPath::new("Docker, two nodes, overlay", task_address(two, "there", "far")?, client),
-            NetworkPath::new("Docker, a service of 2", virtual_ip("two")?, client),
-            NetworkPath::new("Docker, the large service", virtual_ip("many")?, client),
-        ])
+        ];
+        // dockerd has loaded this part of the kernel if it exists. Without it, the addresses of services have no route.
+        if Path::new("/proc/net/ip_vs").exists() {
+            paths.push(NetworkPath::new("Docker, a service of 2", virtual_ip("two")?, client));
+            paths.push(NetworkPath::new("Docker, the large service", virtual_ip("many")?, client));
+        } else {
+            println!("Docker's services are not measured, because this kernel has no IPVS");
+        }
+        Ok(paths)
     }
 }

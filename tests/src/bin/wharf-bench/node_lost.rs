@@ -9,7 +9,10 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
-use std::time::Instant;
+use std::{
+    thread::sleep,
+    time::{Duration, Instant},
+};
 use wharf_tests::{Cluster, Options, TaskView, import_busybox, stack, wait_until};
 
 /// Arguments of `node-lost`.
@@ -26,8 +29,9 @@ pub struct NodeLostArgs {
 
 const SERVICE: &str = "idle/sleeper";
 const TIMEOUT_SECONDS: u64 = 120;
+const POLL_INTERVAL: Duration = Duration::from_millis(30);
 
-/// Type of failure.
+/// Type of failure. A machine without power looks like a disconnected one. After a kill, its kernel still answers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Loss {
     Disconnected,
@@ -52,6 +56,8 @@ pub fn measure(args: &NodeLostArgs, report: &mut Report) {
             cluster.run_ok(&["rollout", "restart", SERVICE]);
             continue;
         }
+        // A node can be lost at any moment between two heartbeats.
+        sleep(Duration::from_millis(fastrand::u64(..1000)));
         let start = Instant::now();
         match loss {
             Loss::Disconnected => cluster.agent_host(index).disconnect(),
@@ -60,12 +66,16 @@ pub fn measure(args: &NodeLostArgs, report: &mut Report) {
                 tasks_on_node.iter().filter_map(|task| task.pid).for_each(kill_with_shim);
             }
         }
-        wait_until(
-            "the lost node's tasks run elsewhere",
-            TIMEOUT_SECONDS,
-            || cluster.running_tasks(SERVICE),
-            |running| running.len() == args.tasks as usize && running.iter().all(|task| task.node != name),
-        );
+        // `wait_until` would pause for up to a tenth of the measured time.
+        while cluster.running_tasks(SERVICE).iter().filter(|task| task.node != name).count()
+            < args.tasks as usize
+        {
+            assert!(
+                start.elapsed().as_secs() < TIMEOUT_SECONDS,
+                "the lost node's tasks do not run elsewhere"
+            );
+            sleep(POLL_INTERVAL);
+        }
         let duration = start.elapsed();
         println!(
             "round {}: {name} {loss:?} with {} tasks: all run elsewhere after {:.2} s",
@@ -99,7 +109,7 @@ pub fn measure(args: &NodeLostArgs, report: &mut Report) {
     }
 }
 
-/// Kills a container's shim and then the container, as a power failure would.
+/// Kills a container's shim and then the container.
 fn kill_with_shim(pid: u32) {
     for victim in [parent_of(pid), Some(pid)].into_iter().flatten() {
         if let Err(error) = kill(Pid::from_raw(victim.cast_signed()), Signal::SIGKILL) {
