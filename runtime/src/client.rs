@@ -18,6 +18,7 @@ mod init_program;
 mod interact;
 mod limits;
 mod lost;
+mod mount_view;
 mod node_stats;
 mod oom_scores;
 mod process_info;
@@ -52,6 +53,7 @@ use crate::layout::{self, EXIT, ExitRecord, Reply, Request};
 use crate::runtimes::Runtimes;
 use crate::spec::{Resources, is_valid_id};
 use filters::FilterCache;
+use mount_view::EmptyNamespace;
 
 pub(crate) use create::SHIM_PATH;
 pub use init_program::unmount_run_dir;
@@ -92,6 +94,8 @@ struct Inner {
     config: ShimsConfig,
     /// Compiled system call filters (seccomp).
     filters: FilterCache,
+    /// Namespace in which containers are created. Without it, they start more slowly on a node that has many.
+    empty_namespace: Option<EmptyNamespace>,
     /// Permits for creating containers, see [`CREATES_PER_CPU`].
     create_permits: Semaphore,
     /// Set while `cgroup::warm_up_cgroup_moves` runs, so that parallel calls do not start it again.
@@ -116,7 +120,18 @@ impl Shims {
             Semaphore::new(CREATES_PER_CPU * usize::try_from(config.host.cpus).unwrap_or(1).max(1));
         let is_warming_up = AtomicBool::new(false);
         let filters = FilterCache::new(config.shim.clone());
-        let inner = Inner { filters, create_permits, is_warming_up, stop_locks: Mutex::default(), config };
+        let empty_namespace = EmptyNamespace::create(&config.run_dir)
+            .inspect_err(|error| tracing::debug!(%error, "cannot create an empty mount namespace"))
+            .ok();
+        let inner = Inner {
+            filters,
+            empty_namespace,
+            create_permits,
+            is_warming_up,
+            stop_locks: Mutex::default(),
+            config,
+        };
+        make_private_dir(&inner.oci_root())?;
         inner.remove_incomplete()?;
         inner.install_init()?;
         inner.reset_inherited_oom_scores();

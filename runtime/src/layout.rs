@@ -85,6 +85,18 @@ pub(crate) struct ShimConfig {
     /// Checkpoint whose processes the container gets instead of its command.
     #[serde(default)]
     pub(crate) restore: Option<RestoreConfig>,
+    /// Mounts that the embedded runtime sees while it creates the container; all of the machine if absent.
+    #[serde(default)]
+    pub(crate) mount_view: Option<MountView>,
+}
+
+/// Part of the machine's mounts.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct MountView {
+    /// Empty mount namespace, which the agent keeps open.
+    pub(crate) namespace: PathBuf,
+    /// Files and directories of the machine. None lies below another.
+    pub(crate) paths: Vec<PathBuf>,
 }
 
 /// Settings for the start of a container from a checkpoint.

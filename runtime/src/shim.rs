@@ -14,6 +14,7 @@ mod external;
 mod interactive;
 mod log;
 mod memory;
+mod mount_view;
 mod process;
 mod propagation;
 mod report;

@@ -64,6 +64,8 @@ impl Inner {
         config.restore =
             restore.map(|restore| self.plan_restore(restore, &oci, &config.cgroup_path)).transpose()?;
         let dir = self.config.run_dir.join(&spec.id);
+        let namespace = self.empty_namespace.as_ref().filter(|_| *runtime == Runtime::Embedded);
+        config.mount_view = namespace.and_then(|namespace| namespace.plan_view(&oci, &config, &dir));
         let listener = self.write_bundle(&dir, &oci, &config, filter.as_deref())?;
         cgroup::create_parent(&self.config.host, &config.cgroup_path);
         self.start_or_remove(&config, &dir, listener)
@@ -175,6 +177,7 @@ impl Inner {
             limit_files: settings.limit_files,
             command_in: None,
             restore: None,
+            mount_view: None,
         }
     }
 

@@ -20,7 +20,7 @@ use super::process::{fork_child, install_stdio, kill_children, read_text, reset_
 use super::propagation;
 use super::report::{Outcome, StatusReport};
 use super::seccomp::CompiledFilter;
-use super::{devices, user_namespace};
+use super::{devices, mount_view, user_namespace};
 use crate::layout::{CONSOLE_SOCKET, SECCOMP, ShimConfig};
 
 /// Creates and starts the container whose bundle is the current directory. Its first process gets `stdio` as stdin,
@@ -70,6 +70,9 @@ fn create(config: &ShimConfig, stdio: &[OwnedFd; 3], report: &StatusReport) -> a
     }
     report.collect_errors();
     enter_network_namespace(config)?;
+    if let Some(view) = &config.mount_view {
+        mount_view::enter(view).context("cannot change the mount namespace")?;
+    }
     let bundle = std::env::current_dir()?;
     let console = config.tty.then(|| bundle.join(CONSOLE_SOCKET));
     let mut container = ContainerBuilder::new(config.id.clone(), SyscallType::default())
