@@ -16,6 +16,10 @@ use wharf_controller::{
     program::settings::Settings,
 };
 
+/// Under many writes, the allocator of the C library would take a sixth of the controller's processor time.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> ExitCode {
     let Err(error) = execute() else { return ExitCode::SUCCESS };
     eprintln!("Error: {}", format_error(&error));
