@@ -16,6 +16,7 @@ use crate::{
     leader::dispatcher::{AgentStream, Sessions},
 };
 use wharf_cluster::ids::{ControllerId, NodeId};
+use wharf_identity::TcpMonitor;
 use wharf_proto::v1::{
     AgentMessage, ControllerMessage, Redirect, StreamData,
     agent_api_server::{AgentApi, AgentApiServer},
@@ -61,12 +62,14 @@ impl AgentApi for AgentService {
         request: Request<Streaming<AgentMessage>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
         let node = find_node_id(&request)?;
-        let remote = Caller::from_extensions(&request)?.remote_address();
+        let caller = Caller::from_extensions(&request)?;
+        let remote = caller.remote_address();
+        let connection = caller.peer().map(|peer| peer.connection().clone()).unwrap_or_default();
         let inbound = request.into_inner();
         let (outgoing, messages) = mpsc::channel(SESSION_QUEUE);
         let core = self.core.clone();
         tokio::spawn(async move {
-            let final_message = match run_session(&core, node, inbound, &outgoing).await {
+            let final_message = match run_session(&core, node, connection, inbound, &outgoing).await {
                 Ok(()) => Ok(create_redirect(&core)),
                 Err(status) => {
                     tracing::warn!(%node, %remote, reason = status.message(), "an agent's session failed");
@@ -105,6 +108,7 @@ impl AgentApi for AgentService {
 async fn run_session(
     core: &Core,
     node: NodeId,
+    connection: TcpMonitor,
     mut inbound: Streaming<AgentMessage>,
     outgoing: &mpsc::Sender<Result<ControllerMessage, Status>>,
 ) -> Result<(), Status> {
@@ -117,7 +121,7 @@ async fn run_session(
         return Err(Status::invalid_argument("the first message of a session must be hello"));
     };
     tracing::debug!(%node, term = sessions.term(), "an agent's session started");
-    let result = sessions.serve_session(node, hello, inbound, outgoing.clone()).await;
+    let result = sessions.serve_session(node, connection, hello, inbound, outgoing.clone()).await;
     tracing::debug!(%node, "an agent's session ended");
     result
 }

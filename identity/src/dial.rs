@@ -17,6 +17,7 @@ use crate::credentials::CredentialsCell;
 use crate::explain::{describe_tls_error, find_cause};
 use crate::pin::{PinError, find_pin_error};
 use crate::role::Role;
+use crate::tcp::reduce_delays;
 use crate::tls::client_config;
 
 /// Interval between keepalive messages on idle connections. Without them, a client does not notice a network partition.
@@ -90,7 +91,7 @@ impl Target {
         }
         let tcp = TcpStream::connect(&*self.address)
             .await
-            .and_then(|tcp| tcp.set_nodelay(true).map(|()| tcp))
+            .and_then(|tcp| reduce_delays(&tcp).map(|()| tcp))
             .map_err(|error| DialError::Unreachable { address: address(), reason: error.to_string() })?;
         TlsConnector::from(Arc::clone(&self.config))
             .connect(build_controller_name(), tcp)

@@ -9,6 +9,7 @@ use tonic::{Request, Status};
 
 use crate::certificate::{Leaf, format_time};
 use crate::role::{Identity, Role};
+use crate::tcp::TcpMonitor;
 
 /// Lifetime of an identity within a process, which needs no renewal.
 const LOCAL_LIFETIME: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
@@ -19,18 +20,19 @@ pub struct Peer {
     /// Shared, because each request of a connection gets a copy.
     leaf: Option<Arc<Leaf>>,
     remote_addr: SocketAddr,
+    connection: TcpMonitor,
 }
 
 impl Peer {
-    pub(crate) fn new(leaf: Option<Leaf>, remote_addr: SocketAddr) -> Self {
-        Self { leaf: leaf.map(Arc::new), remote_addr }
+    pub(crate) fn new(leaf: Option<Leaf>, remote_addr: SocketAddr, connection: TcpMonitor) -> Self {
+        Self { leaf: leaf.map(Arc::new), remote_addr, connection }
     }
 
     /// Returns a peer within this process, which needs no certificate.
     pub fn local(identity: Identity) -> Self {
         let now = SystemTime::now();
         let leaf = Leaf { identity, names: Vec::new(), not_before: now, not_after: now + LOCAL_LIFETIME };
-        Self::new(Some(leaf), SocketAddr::from(([127, 0, 0, 1], 0)))
+        Self::new(Some(leaf), SocketAddr::from(([127, 0, 0, 1], 0)), TcpMonitor::default())
     }
 
     /// Returns the identity if its role is allowed and its certificate is valid now.
@@ -46,6 +48,11 @@ impl Peer {
     /// Returns the content of the client certificate, or `None` without one.
     pub fn leaf(&self) -> Option<&Leaf> {
         self.leaf.as_deref()
+    }
+
+    /// Returns the monitor of the connection.
+    pub fn connection(&self) -> &TcpMonitor {
+        &self.connection
     }
 
     /// Returns the remote address.

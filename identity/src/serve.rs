@@ -21,6 +21,7 @@ use crate::credentials::CredentialsCell;
 use crate::dial::{CONNECTION_WINDOW, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, STREAM_WINDOW};
 use crate::explain::{describe_tls_error, find_cause};
 use crate::server_stream::ServerStream;
+use crate::tcp::reduce_delays;
 
 /// Timeout for a client's TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -122,7 +123,7 @@ async fn perform_handshake(
     tcp: TcpStream,
     remote: SocketAddr,
 ) -> Option<ServerStream> {
-    if let Err(error) = tcp.set_nodelay(true) {
+    if let Err(error) = reduce_delays(&tcp) {
         debug!(%remote, %error, "connection lost before its TLS handshake");
         return None;
     }

@@ -20,6 +20,7 @@ use crate::certificate::{CertificateError, Leaf};
 use crate::credentials::Credentials;
 use crate::peer::Peer;
 use crate::role::Role;
+use crate::tcp::TcpMonitor;
 
 /// Longest lifetime of a connection with a client certificate, even if the certificate expires later. The limit avoids
 /// an overflow in the timer.
@@ -42,6 +43,7 @@ pub struct ServerStream {
 
 impl Drop for ServerStream {
     fn drop(&mut self) {
+        self.peer.connection().detach();
         self.rotation.iter().for_each(JoinHandle::abort);
     }
 }
@@ -61,7 +63,8 @@ impl ServerStream {
                 leaf.not_after.duration_since(now).unwrap_or_default().min(MAX_CONNECTION_LIFETIME);
             Box::pin(sleep_until(Instant::now() + remaining))
         });
-        Ok(Self { inner, peer: Peer::new(leaf, remote_addr), expiry, rotation: None })
+        let peer = Peer::new(leaf, remote_addr, TcpMonitor::attach(inner.get_ref().0));
+        Ok(Self { inner, peer, expiry, rotation: None })
     }
 
     /// Lets the connection end with rotations. `own` are the server's credentials from before the handshake.

@@ -41,7 +41,9 @@ fn suitable_checks(bug: Bug) -> &'static [Check] {
         Bug::FailedVersionRestored => &[Check::FailedVersionRestored],
         Bug::DirectoriesIgnored => &[Check::EmptyDirectory],
         Bug::LostRunRepeated => &[Check::RunRepeated],
-        Bug::ArrivalUnmarked => &[Check::SlotHeldTwice, Check::TwoWriters, Check::DataLost],
+        Bug::ArrivalUnmarked => {
+            &[Check::SlotHeldTwice, Check::TwoWriters, Check::DataLost, Check::WantedTaskStopped]
+        }
         Bug::LateRunsDropped => &[Check::RunLost],
         Bug::MovingVolumeUsed => &[Check::DataLost, Check::TwoWriters],
     }
@@ -52,19 +54,20 @@ fn suitable_checks(bug: Bug) -> &'static [Check] {
 fn first_seed(bug: Bug) -> u64 {
     match bug {
         // Few seeds start the leader's loops twice in a term while agents connect.
-        Bug::SessionNumbersReused => 239,
+        Bug::SessionNumbersReused => 240,
         Bug::StoppedWithoutReplacement => 2,
         Bug::RequestsForgotten => 3,
-        Bug::MonitorIgnored => 4,
-        Bug::WritersOverlap => 9,
-        Bug::ReadUnconfirmed => 10,
-        Bug::PlacementUnchecked => 11,
-        Bug::ReportsGoBack => 13,
-        Bug::SentBeforeDurable | Bug::LateRunsDropped | Bug::MovingVolumeUsed | Bug::ArrivalUnmarked => 16,
-        Bug::FailedVersionRestored => 24,
+        Bug::MonitorIgnored => 6,
+        Bug::WritersOverlap => 10,
+        Bug::ReadUnconfirmed => 12,
+        Bug::SentBeforeDurable | Bug::LateRunsDropped => 16,
+        Bug::PlacementUnchecked | Bug::MovingVolumeUsed => 19,
+        Bug::ReportsGoBack => 24,
+        Bug::ArrivalUnmarked => 26,
         Bug::LostRunRepeated => 29,
-        Bug::VoteForgotten => 34,
-        Bug::NodeLossIgnored => 42,
+        Bug::VoteForgotten => 39,
+        Bug::NodeLossIgnored => 73,
+        Bug::FailedVersionRestored => 89,
         _ => 1,
     }
 }

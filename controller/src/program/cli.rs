@@ -178,10 +178,10 @@ struct TimingArgs {
     #[arg(long, env = "WHARF_HEARTBEAT", value_name = "TIME", default_value = "1s", value_parser = parse_duration)]
     heartbeat: Duration,
 
-    /// Number of consecutive missed heartbeats after which a node is down
-    #[arg(long, env = "WHARF_MISSED_HEARTBEATS", value_name = "NUMBER", default_value = "5",
+    /// Number of consecutive missed heartbeats after which a node is down [default: 5, or 3 if its machine is unreachable too]
+    #[arg(long, env = "WHARF_MISSED_HEARTBEATS", value_name = "NUMBER",
           value_parser = clap::value_parser!(u32).range(2..=1000))]
-    missed_heartbeats: u32,
+    missed_heartbeats: Option<u32>,
 
     /// Time to wait when more than a third of the nodes vanish at once. Their tasks are replaced only if
     /// nothing changes for this long, or after `wharf node down`
@@ -249,7 +249,14 @@ impl Cli {
             start,
             timings: Timings {
                 heartbeat: self.timings.heartbeat,
-                missed_heartbeats: self.timings.missed_heartbeats,
+                missed_heartbeats: self
+                    .timings
+                    .missed_heartbeats
+                    .unwrap_or(Timings::default().missed_heartbeats),
+                missed_if_unreachable: self
+                    .timings
+                    .missed_heartbeats
+                    .unwrap_or(Timings::default().missed_if_unreachable),
                 mass_loss_hold: self.timings.mass_loss_hold,
                 certificate_lifetime: self.timings.certificate_lifetime,
             },

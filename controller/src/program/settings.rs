@@ -65,6 +65,8 @@ pub struct Timings {
     pub heartbeat: Duration,
     /// Number of consecutive missed heartbeats after which a node is down.
     pub missed_heartbeats: u32,
+    /// The same number for a node whose machine does not acknowledge packets either.
+    pub missed_if_unreachable: u32,
     /// If many nodes vanish at once, the likely cause is the network. They count as down only after no node
     /// has changed its state for this long.
     pub mass_loss_hold: Duration,
@@ -77,6 +79,7 @@ impl Default for Timings {
         Timings {
             heartbeat: Duration::from_secs(1),
             missed_heartbeats: 5,
+            missed_if_unreachable: 3,
             mass_loss_hold: Duration::from_secs(120),
             certificate_lifetime: CERTIFICATE_LIFETIME,
         }

@@ -30,6 +30,7 @@ pub const TIMEOUT: Duration = Duration::from_secs(90);
 pub const TIMINGS: Timings = Timings {
     heartbeat: Duration::from_millis(200),
     missed_heartbeats: 10,
+    missed_if_unreachable: 10,
     // Delay before nodes that vanish together count as down. It is longer than any test. Tests about the end of this
     // time set a shorter one.
     mass_loss_hold: Duration::from_secs(600),

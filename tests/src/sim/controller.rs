@@ -52,6 +52,8 @@ pub enum ControllerEvent {
     },
     /// Retry this call, or fail it after its deadline.
     RetryCall(u64),
+    /// The connection from the controller with this Raft id has ended.
+    PeerDisconnected(u64),
     /// This stream of an agent has ended.
     StreamEnded(u64),
     /// A session on this stream has waited for a leader long enough.

@@ -277,6 +277,9 @@ impl World {
             FaultKind::DeclareDown => self.declare_down(),
             FaultKind::BadNetwork => {
                 self.stats.count_fault("bad network");
+                // It also resets the connections of a controller that continues.
+                let controller = self.choose_controller();
+                self.close_peer_connections(controller);
                 self.net.quality = NetworkQuality {
                     loss_probability: 0.3,
                     spike_probability: 0.2,

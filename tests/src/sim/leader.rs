@@ -177,7 +177,11 @@ impl World {
         let changes = process.published.subscribe();
         let state = process.published.state();
         let limits = Limits { orphan_after: self.options.orphan_after, ..Limits::default() };
-        let timings = Timings { mass_loss_hold: self.options.mass_loss_hold, ..Timings::default() };
+        let timings = Timings {
+            mass_loss_hold: self.options.mass_loss_hold,
+            missed_if_unreachable: self.options.missed_if_unreachable,
+            ..Timings::default()
+        };
         let last_session = process.last_session;
         process.leader_state = Some(LeaderState {
             number,

@@ -6,6 +6,7 @@ use super::{
 };
 use std::time::Duration;
 use wharf_cluster::level::Level;
+use wharf_controller::program::settings::Timings;
 
 /// Settings of a run.
 #[derive(Clone, Debug)]
@@ -47,6 +48,10 @@ pub struct Options {
     pub orphan_after: u64,
     /// Time without changes after which nodes that failed together are declared down.
     pub mass_loss_hold: Duration,
+    /// Number of missed heartbeats after which a node with an unreachable machine is down.
+    pub missed_if_unreachable: u32,
+    /// Number of retransmissions of a frame before their interval begins to double.
+    pub linear_retries: u32,
     /// Feature level of the cluster.
     pub level: Level,
     /// True if pulls and containers can fail.
@@ -90,6 +95,9 @@ impl Options {
             max_clock_offset_millis: i64::try_from(choose(rng, max_clock_offsets)).unwrap_or(0),
             orphan_after: choose(rng, &[20_000, 24 * 60 * 60 * 1_000]),
             mass_loss_hold: Duration::from_secs(choose(rng, &[12, 30, 120])),
+            missed_if_unreachable: Timings::default().missed_if_unreachable,
+            // `TCP_THIN_LINEAR_RETRIES` of Linux.
+            linear_retries: 6,
             level,
             failures_enabled: true,
             has_schedules_and_moves: level == Level::NEWEST && rng.chance(0.6),

@@ -20,6 +20,11 @@ use wharf_cluster::{
 /// Creates a cluster of three controllers and `node_count` nodes without faults. It runs a service with two
 /// tasks per node.
 fn start_cluster(node_count: usize) -> World {
+    start_cluster_with(node_count, &Options::choose(&mut Rng::new(1)))
+}
+
+/// Like [`start_cluster`], with the timings of `base`.
+fn start_cluster_with(node_count: usize, base: &Options) -> World {
     let options = Options {
         controllers: 3,
         nodes: node_count,
@@ -30,7 +35,7 @@ fn start_cluster(node_count: usize) -> World {
         level: Level::NEWEST,
         failures_enabled: false,
         has_schedules_and_moves: false,
-        ..Options::choose(&mut Rng::new(1))
+        ..base.clone()
     };
     let mut world = World::new(1, options, TraceMode::Off);
     // This prevents random faults.
@@ -95,5 +100,7 @@ pub fn run_deposed_leader_scenario() -> Option<Violation> {
     world.violation
 }
 
+#[cfg(test)]
+mod lost_nodes;
 #[cfg(test)]
 mod tests;

@@ -29,6 +29,8 @@ pub struct Stats {
     pub task_moves: u64,
     /// Opened sessions.
     pub sessions: u64,
+    /// Nodes that were declared down although their agent ran and the network connected them.
+    pub false_alarms: u64,
     /// Created snapshots.
     pub snapshots: u64,
     /// Snapshots received from a leader.
@@ -57,6 +59,7 @@ impl Stats {
         self.volume_moves += other.volume_moves;
         self.task_moves += other.task_moves;
         self.sessions += other.sessions;
+        self.false_alarms += other.false_alarms;
         self.snapshots += other.snapshots;
         self.installs += other.installs;
         for (kind, count) in &other.faults {
@@ -76,6 +79,7 @@ impl fmt::Display for Stats {
         writeln!(f, "writes and reads   {} acknowledged, {} completed", self.writes, self.reads)?;
         writeln!(f, "leaders            {}", self.terms)?;
         writeln!(f, "sessions           {}", self.sessions)?;
+        writeln!(f, "false alarms       {}", self.false_alarms)?;
         writeln!(f, "containers started {}", self.containers)?;
         writeln!(f, "runs of schedules  {}", self.runs)?;
         writeln!(f, "moves              {} volumes, {} running tasks", self.volume_moves, self.task_moves)?;

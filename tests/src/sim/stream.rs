@@ -1,6 +1,6 @@
 //! Streams of agents' sessions. Each has two lanes that deliver frames in order. Frames wait while the
-//! network is disconnected, until a timeout breaks the stream. So an agent can receive old messages of a
-//! controller.
+//! network is disconnected or loses them, until a timeout breaks the stream. So an agent can receive old messages of a
+//! controller. Frames are sent again as Linux does it, and the kernel of a paused machine acknowledges them.
 
 use super::{
     controller::ControllerEvent,
@@ -9,10 +9,11 @@ use super::{
     time::{MILLI, Micros, SECOND},
     world::{Event, World, trace},
 };
-use std::{collections::VecDeque, mem, ops::RangeInclusive};
+use std::{collections::VecDeque, mem, ops::RangeInclusive, time::Duration};
 use wharf_cluster::ids::NodeId;
+use wharf_identity::TcpState;
 
-/// Interval at which waiting frames are sent again.
+/// Shortest interval at which waiting frames are sent again.
 const RETRY_INTERVAL: Micros = 200 * MILLI;
 /// Range of the time after which a disconnected stream breaks.
 const DISCONNECTION_TIMEOUT: RangeInclusive<Micros> = 2 * SECOND..=20 * SECOND;
@@ -55,6 +56,8 @@ pub struct LaneState {
     pub waiting_frames: VecDeque<Frame>,
     /// Time since which frames wait.
     pub waiting_since: Micros,
+    /// Number of times that the waiting frames were sent again.
+    pub retransmissions: u32,
 }
 
 /// Stream of a session.
@@ -80,9 +83,21 @@ pub struct Stream {
     pub to_node: LaneState,
     /// Time after which a disconnected stream breaks.
     pub timeout: Micros,
+    /// Time of the last packet that the controller's machine got from the agent's.
+    pub last_packet: Micros,
 }
 
 impl Stream {
+    /// Returns what the controller's kernel knows about the stream.
+    #[must_use]
+    pub fn tcp_state(&self, now: Micros) -> TcpState {
+        TcpState {
+            silence: Duration::from_micros(now - self.last_packet),
+            awaits_acknowledgement: !self.to_node.waiting_frames.is_empty(),
+            retransmissions: self.to_node.retransmissions,
+        }
+    }
+
     /// Returns the sender and the receiver of a lane.
     #[must_use]
     pub fn ends(&self, lane: Lane) -> (Machine, Machine) {
@@ -118,6 +133,7 @@ impl World {
             to_controller: LaneState::default(),
             to_node: LaneState::default(),
             timeout: self.rng.range(DISCONNECTION_TIMEOUT),
+            last_packet: self.now,
         };
         self.streams.insert(number, stream);
         number
@@ -133,39 +149,47 @@ impl World {
         self.queue.push(arrival, Event::Frame { stream: number, lane, frame });
     }
 
-    /// Delivers a frame, or keeps it while the machines are disconnected or earlier frames wait.
+    /// Delivers a frame, or keeps it if it is lost or earlier frames wait.
     pub(super) fn handle_frame(&mut self, number: u64, lane: Lane, frame: Frame) {
-        let Some(stream) = self.streams.get_mut(&number) else { return };
-        let (from, to) = stream.ends(lane);
-        let is_disconnected = self.net.is_disconnected(from, to);
         let now = self.now;
+        let Some(stream) = self.streams.get_mut(&number) else { return };
         let lane_state = stream.lane_mut(lane);
-        if is_disconnected || !lane_state.waiting_frames.is_empty() {
-            if lane_state.waiting_frames.is_empty() {
-                lane_state.waiting_since = now;
-                self.queue.push(now + RETRY_INTERVAL, Event::Retry { stream: number, lane });
-            }
-            lane_state.waiting_frames.push_back(frame);
-            return;
+        lane_state.waiting_frames.push_back(frame);
+        if lane_state.waiting_frames.len() == 1 {
+            lane_state.waiting_since = now;
+            self.transmit_frames(number, lane);
         }
-        self.deliver_frame(number, lane, frame);
     }
 
-    /// Sends the waiting frames of a lane if its machines are connected again. Breaks the stream after its timeout.
+    /// Sends the waiting frames of a lane again.
     pub(super) fn retry_lane(&mut self, number: u64, lane: Lane) {
         let Some(stream) = self.streams.get_mut(&number) else { return };
-        let (from, to) = stream.ends(lane);
-        let timeout = stream.timeout;
-        let lane_state = stream.lane_mut(lane);
-        if !self.net.is_disconnected(from, to) {
-            for frame in mem::take(&mut lane_state.waiting_frames) {
-                self.queue.push(self.now, Event::Frame { stream: number, lane, frame });
+        stream.lane_mut(lane).retransmissions += 1;
+        self.transmit_frames(number, lane);
+    }
+
+    /// Delivers the waiting frames of a lane, or schedules the next attempt. Breaks the stream after its timeout.
+    fn transmit_frames(&mut self, number: u64, lane: Lane) {
+        let Some(stream) = self.streams.get_mut(&number) else { return };
+        let ((from, to), timeout) = (stream.ends(lane), stream.timeout);
+        // Either a message to an agent or its acknowledgement can be lost.
+        let packets = if lane == Lane::ToNode { 2 } else { 1 };
+        let is_lost = (0..packets).any(|_| self.rng.chance(self.net.quality.loss_probability));
+        if !is_lost && !self.net.is_disconnected(from, to) {
+            if lane == Lane::ToController || !self.net.is_disconnected(to, from) {
+                stream.last_packet = self.now;
             }
-        } else if self.now >= lane_state.waiting_since + timeout {
+            let lane_state = stream.lane_mut(lane);
+            lane_state.retransmissions = 0;
+            for frame in mem::take(&mut lane_state.waiting_frames) {
+                self.queue.push(self.now, Event::Delivery { stream: number, lane, frame });
+            }
+        } else if self.now >= stream.lane_mut(lane).waiting_since + timeout {
             trace!(self, "stream {number} breaks");
             self.break_stream(number);
         } else {
-            self.queue.push(self.now + RETRY_INTERVAL, Event::Retry { stream: number, lane });
+            let doublings = stream.lane_mut(lane).retransmissions.saturating_sub(self.options.linear_retries);
+            self.queue.push(self.now + (RETRY_INTERVAL << doublings), Event::Retry { stream: number, lane });
         }
     }
 
@@ -189,7 +213,7 @@ impl World {
 
     /// Gives a frame to its receiver. If the process that opened or accepted the stream has stopped, the sender notices
     /// this instead.
-    fn deliver_frame(&mut self, number: u64, lane: Lane, frame: Frame) {
+    pub(super) fn deliver_frame(&mut self, number: u64, lane: Lane, frame: Frame) {
         let Some(stream) = self.streams.get_mut(&number) else { return };
         let (controller, node) = (stream.controller, stream.node);
         match lane {

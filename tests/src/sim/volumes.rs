@@ -24,6 +24,7 @@ impl World {
             return false;
         }
         machine.volumes.insert(name.to_owned(), VolumeCopy { writes, brought_by: Some(number) });
+        self.checks.volumes.record_copy(name, writes);
         trace!(self, "machine {node} stores {writes} writes to {name} of move {number}");
         self.report_volumes(node);
         true

@@ -32,8 +32,17 @@ pub enum Event {
         /// Content.
         packet: Packet,
     },
-    /// A frame of a session arrives.
+    /// A frame of a session reaches the other machine, unless it is lost.
     Frame {
+        /// Number of the stream.
+        stream: u64,
+        /// Direction of the stream.
+        lane: Lane,
+        /// Content.
+        frame: Frame,
+    },
+    /// The receiving process reads a frame.
+    Delivery {
         /// Number of the stream.
         stream: u64,
         /// Direction of the stream.
@@ -221,7 +230,7 @@ impl World {
         let machine = match &event {
             Event::Packet { to, .. } => *to,
             // A frame is lost if its stream was removed.
-            Event::Frame { stream, lane, .. } => self.streams.get(stream)?.ends(*lane).1,
+            Event::Delivery { stream, lane, .. } => self.streams.get(stream)?.ends(*lane).1,
             Event::Controller { controller, .. } => Machine::Controller(*controller),
             Event::Node { node, .. } => Machine::Node(*node),
             // Only controllers and agents can be paused. Containers continue without their agent.
@@ -249,6 +258,7 @@ impl World {
         match event {
             Event::Packet { from, to, packet } => self.deliver_packet(from, to, packet),
             Event::Frame { stream, lane, frame } => self.handle_frame(stream, lane, frame),
+            Event::Delivery { stream, lane, frame } => self.deliver_frame(stream, lane, frame),
             Event::Retry { stream, lane } => self.retry_lane(stream, lane),
             Event::Controller { controller, incarnation, event } => {
                 if self.controllers[controller].incarnation == incarnation {

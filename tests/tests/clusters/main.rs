@@ -35,6 +35,7 @@ mod images;
 mod interactive;
 mod linearizability;
 mod logins;
+mod lost_machines;
 mod mass_loss;
 mod metrics;
 mod network_faults;

@@ -15,8 +15,8 @@ fn have_state(nodes: &[NodeView], names: &[&str], state: &str) -> bool {
 
 #[test]
 fn tasks_move_after_lost_nodes_are_declared_down() {
-    // With the last option, the controller does not declare the nodes down by itself during the test.
-    let args = ["--heartbeat", "1s", "--missed-heartbeats", "5", "--mass-loss-hold", "1h"];
+    // With this option, the controller does not declare the nodes down by itself during the test.
+    let args = ["--mass-loss-hold", "1h"];
     let controller_args = args.map(str::to_owned).to_vec();
     let mut cluster =
         Cluster::start_with(Options { controllers: 1, agents: 5, controller_args, ..Options::default() });

@@ -24,6 +24,7 @@
 //!
 //! States of nodes:
 //! * `failure_detector`: finds silent nodes by their `deadlines`; `mass_loss`: what happens if many are silent
+//! * `late_nodes`: earlier deadlines for nodes whose machine is unreachable
 //! * `returning_nodes`: when a node that was down becomes ready; `expected_nodes`: the tasks of others that may return
 //! * `nodes`, `node_updates`: commands that change the state
 //!
@@ -41,6 +42,7 @@ mod failure_detector;
 #[cfg(test)]
 mod fixture;
 mod kept_addresses;
+mod late_nodes;
 mod mass_loss;
 mod messages;
 mod network_updates;

@@ -15,6 +15,7 @@ pub(super) async fn run(sessions: Arc<Sessions>) -> LoopResult {
     let mut pending = FuturesUnordered::new();
     loop {
         let (proposals, deadline) = sessions.with_dispatcher(|dispatcher, state, now| {
+            dispatcher.check_late_nodes(now, |key| sessions.read_connection(key));
             (dispatcher.take_proposals(state, now), dispatcher.next_deadline())
         });
         for proposal in proposals {

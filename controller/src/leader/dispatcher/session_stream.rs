@@ -11,6 +11,7 @@ use super::{
     sessions::{SessionSignals, Sessions},
 };
 use wharf_cluster::ids::NodeId;
+use wharf_identity::TcpMonitor;
 use wharf_proto::{
     convert::parse_file_kind,
     v1::{
@@ -36,6 +37,7 @@ impl Sessions {
     pub async fn serve_session(
         &self,
         node: NodeId,
+        connection: TcpMonitor,
         hello: Hello,
         inbound: Streaming<AgentMessage>,
         outgoing: mpsc::Sender<Result<ControllerMessage, Status>>,
@@ -43,7 +45,7 @@ impl Sessions {
         let opened = loop {
             let opened: Result<_, SessionRefusal> = self.with_dispatcher(|dispatcher, state, now| {
                 let key = dispatcher.open_session(node, hello.clone(), state, now)?;
-                Ok((key, self.add_session(key)))
+                Ok((key, self.add_session(key, connection.clone())))
             });
             if !matches!(opened, Err(SessionRefusal::Undecided)) {
                 break opened;

@@ -16,6 +16,7 @@ use super::{
 };
 use crate::core::Core;
 use wharf_cluster::{ids::NodeId, state::State};
+use wharf_identity::{TcpMonitor, TcpState};
 
 /// Agents' sessions during one term of this controller as leader.
 pub struct Sessions {
@@ -41,6 +42,7 @@ pub(super) struct SessionSignals {
     /// Cancelled when the session has ended.
     ended: CancellationToken,
     end_reason: OnceLock<EndReason>,
+    connection: TcpMonitor,
 }
 
 impl SessionSignals {
@@ -147,10 +149,15 @@ impl Sessions {
         self.signals.lock().get(&key).cloned()
     }
 
+    /// Returns the state of a session's connection, unless it has ended.
+    pub(super) fn read_connection(&self, key: SessionKey) -> Option<TcpState> {
+        self.session(key)?.connection.read_state()
+    }
+
     /// Adds the signals of a session that was just opened. Must be called before the dispatcher's state changes again,
     /// because the session would miss the notification of that change.
-    pub(super) fn add_session(&self, key: SessionKey) -> Arc<SessionSignals> {
-        let session = Arc::new(SessionSignals::default());
+    pub(super) fn add_session(&self, key: SessionKey, connection: TcpMonitor) -> Arc<SessionSignals> {
+        let session = Arc::new(SessionSignals { connection, ..SessionSignals::default() });
         self.signals.lock().insert(key, session.clone());
         session
     }

@@ -12,6 +12,8 @@ use wharf_cluster::{command::Command, ids::NodeId, model::NodeState, state::Stat
 /// Shortest time without messages before a node may be declared down: its timeout of 5 s minus 4 %, because
 /// the clock of the leader may be fast.
 const MIN_SILENCE: Micros = 4_800 * SECOND / 1_000;
+/// The same for a node whose machine has sent no packets: 3 s minus 4 %.
+const MIN_MACHINE_SILENCE: Micros = 2_880 * SECOND / 1_000;
 /// Losses within this time after the last message of a lost node count as simultaneous. The leader uses twice
 /// the timeout of 5 s. The check uses less, because the clock of the leader may be fast.
 const MASS_LOSS_WINDOW: Micros = 9 * SECOND;
@@ -56,17 +58,26 @@ impl FailureDetection {
         now.saturating_sub(since.unwrap_or_default())
     }
 
-    /// Checks a command that the leader of a term proposes, based on `state`.
+    /// Checks a command that the leader of a term proposes, based on `state`. `last_packet` returns when the leader's
+    /// machine last got a packet of a node's session.
     ///
     /// # Errors
     /// If it declares nodes down too soon.
-    pub fn check_proposal(&mut self, term: u64, command: &Command, state: &State, now: Micros) -> Checked {
+    pub fn check_proposal(
+        &mut self,
+        term: u64,
+        command: &Command,
+        state: &State,
+        now: Micros,
+        last_packet: impl Fn(NodeId) -> Option<Micros>,
+    ) -> Checked {
         let Command::SetNodeStates { nodes } = command else { return Ok(()) };
         let declared_down =
             nodes.iter().filter(|(_, to, _)| *to == NodeState::Down).map(|(node, _, _)| *node);
         for node in declared_down.clone() {
             let silence = self.measure_silence(term, node, now);
-            ensure(silence >= MIN_SILENCE, Check::DeclaredDownTooSoon, || {
+            let is_unreachable = last_packet(node).is_some_and(|time| now >= time + MIN_MACHINE_SILENCE);
+            ensure(silence >= MIN_SILENCE || is_unreachable, Check::DeclaredDownTooSoon, || {
                 format!("node {node} is declared down in term {term} after {} ms", silence / 1_000)
             })?;
         }

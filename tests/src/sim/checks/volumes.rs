@@ -93,6 +93,11 @@ impl Volumes {
         copy.writes == self.writes.get(name).copied().unwrap_or(0)
     }
 
+    /// Records a copy that a move has stored. It brings the data back if an operator has deleted the original meanwhile.
+    pub fn record_copy(&mut self, name: &str, writes: u64) {
+        self.writes.entry(name.to_owned()).or_insert(writes);
+    }
+
     /// Records that an operator has deleted the data of a volume together with its node.
     pub fn forget(&mut self, name: &str) {
         self.writes.remove(name);

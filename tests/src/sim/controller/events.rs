@@ -66,6 +66,7 @@ impl World {
                 self.check_chunk_timeout(controller, transfer, chunk);
             }
             ControllerEvent::RetryCall(call) => self.retry_call(controller, call),
+            ControllerEvent::PeerDisconnected(peer) => process.core.report_disconnected(peer),
             ControllerEvent::StreamEnded(stream) => self.close_agent_session(controller, stream),
             ControllerEvent::WaitingSessionTimeout(stream) => self.end_waiting_session(controller, stream),
             ControllerEvent::ExchangeStatus => self.exchange_status(controller),

@@ -88,6 +88,17 @@ impl World {
         self.process_effects(controller);
     }
 
+    /// Lets the controllers that a controller reaches notice the end of its connections.
+    pub fn close_peer_connections(&mut self, controller: usize) {
+        let id = self.controllers[controller].id;
+        for peer in (0..self.controllers.len()).filter(|peer| *peer != controller) {
+            if !self.net.is_disconnected(Machine::Controller(controller), Machine::Controller(peer)) {
+                let delay = self.net.draw_delay(&mut self.rng);
+                self.schedule_controller_event(peer, delay, ControllerEvent::PeerDisconnected(id));
+            }
+        }
+    }
+
     /// Stops a controller. A transaction in progress is either written completely or lost.
     pub fn stop_controller(&mut self, controller: usize) {
         let machine = &mut self.controllers[controller];
@@ -109,6 +120,10 @@ impl World {
         }
         disk.crash();
         trace!(self, "controller {controller} stops");
+        // A machine that loses its power closes no connections.
+        if self.rng.chance(0.5) {
+            self.close_peer_connections(controller);
+        }
         let streams: Vec<u64> = self
             .streams
             .iter()

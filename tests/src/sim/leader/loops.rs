@@ -5,10 +5,12 @@ use super::LeaderState;
 use crate::sim::{
     checks::{check_batches, check_replacements},
     controller::{ControllerEvent, Process, Proposer},
+    net::{Machine, Net},
+    node::NodeMachine,
     time::{MILLI, Micros},
     world::World,
 };
-use wharf_cluster::{command::Command, ids::Timestamp};
+use wharf_cluster::{command::Command, ids::Timestamp, model::NodeState};
 use wharf_controller::replica::{Change, PublishedState};
 
 impl LeaderState {
@@ -33,6 +35,19 @@ impl LeaderState {
             }
         }
     }
+}
+
+/// Counts the nodes that a leader's command declares down although their agent runs and the network connects them.
+fn count_false_alarms(command: &Command, machines: &[NodeMachine], net: &Net, leader: usize) -> u64 {
+    let Command::SetNodeStates { nodes } = command else { return 0 };
+    let is_false_alarm = |(index, machine): &(usize, &NodeMachine)| {
+        let (node, leader) = (Machine::Node(*index), Machine::Controller(leader));
+        nodes.iter().any(|(id, state, _)| machine.id == Some(*id) && *state == NodeState::Down)
+            && machine.agent.is_some()
+            && !net.is_disconnected(node, leader)
+            && !net.is_disconnected(leader, node)
+    };
+    machines.iter().enumerate().filter(is_false_alarm).count() as u64
 }
 
 impl World {
@@ -79,11 +94,27 @@ impl World {
         // Collect the dispatcher's proposals, its messages to agents, and the sessions that it has ended.
         let effects = leader_state.dispatcher.take_effects();
         if effects.has_commands || elapsed >= leader_state.dispatcher.next_deadline() {
+            let find_stream = |key| self.streams.get(leader_state.streams_by_session.get(&key)?);
+            leader_state
+                .dispatcher
+                .check_late_nodes(elapsed, |key| Some(find_stream(key)?.tcp_state(self.now)));
+            let last_packet = |node| {
+                let key = leader_state.streams_by_session.keys().find(|key| key.node == node)?;
+                Some(find_stream(*key)?.last_packet)
+            };
             for proposal in leader_state.dispatcher.take_proposals(&state, elapsed) {
                 for command in &proposal.commands {
                     checked = checked.and_then(|()| {
-                        self.checks.failure_detection.check_proposal(term, command, &state, self.now)
+                        self.checks.failure_detection.check_proposal(
+                            term,
+                            command,
+                            &state,
+                            self.now,
+                            last_packet,
+                        )
                     });
+                    self.stats.false_alarms +=
+                        count_false_alarms(command, &self.nodes, &self.net, controller);
                 }
                 self.last_number += 1;
                 leader_state

@@ -21,21 +21,39 @@ pub(super) struct Deadlines {
 struct Deadline {
     last_message: Duration,
     until: Duration,
+    /// Earlier deadline, which applies while the node's machine is unreachable.
+    early: Option<Duration>,
+}
+
+impl Deadline {
+    fn due(self) -> Duration {
+        self.early.map_or(self.until, |early| early.min(self.until))
+    }
 }
 
 impl Deadlines {
     /// Records the time of a node's last message, and the deadline `until` of the next one.
     pub(super) fn set(&mut self, node: NodeId, last_message: Duration, until: Duration) {
-        if let Some(previous) = self.nodes.insert(node, Deadline { last_message, until }) {
-            self.order.remove(&(previous.until, node));
+        self.replace(node, Deadline { last_message, until, early: None });
+    }
+
+    /// Sets or removes the early deadline of a monitored node.
+    pub(super) fn set_early(&mut self, node: NodeId, early: Option<Duration>) {
+        if let Some(deadline) = self.nodes.get(&node) {
+            self.replace(node, Deadline { early, ..*deadline });
         }
-        self.order.insert((until, node));
+    }
+
+    fn replace(&mut self, node: NodeId, deadline: Deadline) {
+        self.remove(node);
+        self.nodes.insert(node, deadline);
+        self.order.insert((deadline.due(), node));
     }
 
     /// Removes a node's deadline. Returns the time of its last message.
     pub(super) fn remove(&mut self, node: NodeId) -> Option<Duration> {
         let deadline = self.nodes.remove(&node)?;
-        self.order.remove(&(deadline.until, node));
+        self.order.remove(&(deadline.due(), node));
         Some(deadline.last_message)
     }
 

@@ -87,6 +87,16 @@ impl FailureDetector {
         self.mass_loss_guard.forget(node, now)
     }
 
+    /// Returns the nodes whose deadline is not after `time`.
+    pub(super) fn list_due_by(&self, time: Duration) -> Vec<NodeId> {
+        self.deadlines.expired(time).collect()
+    }
+
+    /// Sets the earlier deadline of a node whose machine is unreachable. `None` restores its usual deadline.
+    pub(super) fn set_early_deadline(&mut self, node: NodeId, deadline: Option<Duration>) {
+        self.deadlines.set_early(node, deadline);
+    }
+
     /// Declares no node down before `until`, because agents are still connecting to a new leader.
     pub(super) fn postpone(&mut self, until: Duration) {
         self.not_before = self.not_before.max(until);

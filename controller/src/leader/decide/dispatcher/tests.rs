@@ -27,6 +27,7 @@ use wharf_proto::v1::{self, Generation, Heartbeat, Hello, TaskReports, agent_mes
 pub(super) const TIMINGS: Timings = Timings {
     heartbeat: Duration::from_secs(1),
     missed_heartbeats: 5,
+    missed_if_unreachable: 3,
     mass_loss_hold: Duration::from_secs(60),
     certificate_lifetime: Duration::from_secs(3600),
 };

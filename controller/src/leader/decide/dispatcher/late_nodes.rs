@@ -1,0 +1,47 @@
+//! Tells a lost machine from a slow agent, so that its tasks are replaced sooner.
+//!
+//! An agent whose heartbeat is late is sent a message. The kernel of its machine acknowledges that message even if the agent
+//! is stopped or gets no processor time. Only a node whose machine stays silent too gets an earlier deadline.
+
+use std::time::Duration;
+
+use super::{DispatcherState, SessionKey};
+use wharf_identity::TcpState;
+
+/// Number of unanswered retransmissions that show that a machine is unreachable. A long silence alone does not, because
+/// this controller may have asked late.
+const MIN_RETRANSMISSIONS: u32 = 3;
+
+impl DispatcherState {
+    /// Examines the connections of the agents whose heartbeat is late. Call this before each call of
+    /// [`DispatcherState::take_proposals`]. `read_connection` returns the current state of a session's connection.
+    pub fn check_late_nodes(
+        &mut self,
+        now: Duration,
+        read_connection: impl Fn(SessionKey) -> Option<TcpState>,
+    ) {
+        let heartbeat = self.heartbeat_interval();
+        // The intervals of agents differ by a tenth.
+        let late_after = heartbeat + heartbeat / 4;
+        let unreachable_timeout = heartbeat.saturating_mul(self.timings.missed_if_unreachable);
+        for node in self.failure_detector.list_due_by((now + self.node_timeout()).saturating_sub(late_after))
+        {
+            // Without a connection, nothing is known about the machine. Its agent may be restarting.
+            let connection = self.sessions.get(&node).and_then(|session| read_connection(session.key));
+            let deadline =
+                connection.filter(|connection| connection.awaits_acknowledgement).map(|connection| {
+                    let deadline = (now + unreachable_timeout).saturating_sub(connection.silence);
+                    match connection.retransmissions >= MIN_RETRANSMISSIONS {
+                        true => deadline,
+                        false => deadline.max(now + heartbeat / 4),
+                    }
+                });
+            self.failure_detector.set_early_deadline(node, deadline);
+            if deadline.is_none() && connection.is_some_and(|connection| connection.silence >= heartbeat / 2)
+            {
+                // Agents of all versions accept this message at any time.
+                self.update_outbox(node, |outbox| outbox.acknowledges_heartbeat = true);
+            }
+        }
+    }
+}
