@@ -19,7 +19,7 @@ use tonic::{
 use super::link::Link;
 use crate::{propose::Raft, replica::PublishedState};
 use wharf_cluster::{ids::ControllerId, level::Level};
-use wharf_identity::{CredentialsCell, DialError, channel};
+use wharf_identity::{CredentialsCell, DialError, channel, connect};
 use wharf_proto::v1::{Greeting, raft_api_client::RaftApiClient};
 
 // Metadata with which a controller introduces itself when it opens a stream.
@@ -124,6 +124,17 @@ impl Peers {
     pub(super) async fn report_unreachable_to_raft(&self, peer: u64) {
         if let Some(raft) = self.raft.get() {
             raft.report_unreachable(peer).await;
+        }
+    }
+
+    /// Informs the replica if a peer whose stream has ended is its leader, and accepts no connections. The streams of a running
+    /// leader can end too, and at all followers together: when its certificate expires, or the authority changes.
+    async fn report_lost_leader(&self, peer: u64) {
+        let raft = self.raft.get().filter(|raft| raft.status().borrow().leader == Some(peer));
+        if let (Some(raft), Some(address)) = (raft, self.address(peer))
+            && let Err(DialError::Unreachable { .. }) = connect(&address, &self.credentials).await
+        {
+            raft.report_disconnected(peer).await;
         }
     }
 
@@ -271,8 +282,8 @@ impl Peers {
     }
 }
 
-/// Guard of a stream that a peer has opened. When dropped, marks the peer as disconnected and informs the replica,
-/// unless the peer has opened another stream since.
+/// Guard of a stream that a peer has opened. When dropped, marks the peer as disconnected, unless it has
+/// opened another stream since.
 pub(super) struct StreamGuard {
     peers: Arc<Peers>,
     id: u64,
@@ -287,9 +298,7 @@ impl Drop for StreamGuard {
             return;
         };
         record.info.connected = false;
-        if let Some(raft) = self.peers.raft.get().cloned() {
-            let peer = self.id;
-            self.peers.runtime.spawn(async move { raft.report_disconnected(peer).await });
-        }
+        let (peers, peer) = (self.peers.clone(), self.id);
+        self.peers.runtime.spawn(async move { peers.report_lost_leader(peer).await });
     }
 }

@@ -223,6 +223,20 @@ async fn controllers_renew_before_their_certificates_expire() {
     cluster.wait_for_voters(2).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn streams_that_end_with_the_leaders_certificate_cause_no_elections() {
+    let timings = Timings { certificate_lifetime: Duration::from_secs(6), ..TIMINGS };
+    let cluster = Cluster::with_timings(3, timings).await;
+    let read_term = || cluster.controller(0).core().raft.status().borrow().term;
+    let first_term = read_term();
+    for _ in 0..4 {
+        let expiry = cluster.controller(cluster.leader().await).credentials().get().not_after();
+        wait_for("the certificate expires", || async { (SystemTime::now() > expiry).then_some(()) }).await;
+    }
+    // A busy machine can cause an election of its own.
+    assert!(read_term() <= first_term + 1, "the term rose from {first_term} to {}", read_term());
+}
+
 /// Shortest remaining lifetime of a new admin's certificate.
 const NEARLY_A_YEAR: Duration = Duration::from_secs(364 * 24 * 3600);
 
