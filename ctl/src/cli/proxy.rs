@@ -58,7 +58,7 @@ pub struct ProxySettings {
     /// Only nodes with this label run a proxy; "" for all nodes
     #[arg(long, value_name = "KEY[=VALUE]")]
     pub node_label: Option<String>,
-    /// Whether Traefik's labels declare routes
+    /// Serve the routes in Traefik's labels
     #[arg(long, value_name = "SWITCH", value_parser = ["on", "off"])]
     pub traefik_labels: Option<String>,
     /// Load balancers whose X-Forwarded-* headers are believed, separated by commas
