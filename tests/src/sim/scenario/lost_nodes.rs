@@ -91,7 +91,7 @@ fn packet_loss_causes_fewer_false_alarms() {
 fn paused_agents_cause_no_more_false_alarms() {
     // Pauses of 4 to 5 s are left out, because their outcome depends on the moment of the last heartbeat.
     let [waiting, real] = count_false_alarms(200, |world, rng| {
-        if world.now / SECOND % 20 == 0 {
+        if (world.now / SECOND).is_multiple_of(20) {
             let duration = [3_200 * MILLI, 3_700 * MILLI, 6 * SECOND][rng.index(3)];
             pause_agent(world, rng.index(NODES), duration);
         }
