@@ -1,4 +1,4 @@
-//! Compiles the .proto files without protoc.
+//! Compiles the .proto files.
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let files = [
@@ -13,10 +13,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "console",
         "proxy",
     ]
-    .map(|name| format!("wharf/v1/{name}.proto"));
-    let files = [&files[..], &["csi/v1/csi.proto".to_owned()]].concat();
+    .map(|name| format!("proto/wharf/v1/{name}.proto"));
+    let files = [&files[..], &["proto/csi/v1/csi.proto".to_owned()]].concat();
     println!("cargo:rerun-if-changed=proto");
-    let descriptors = protox::compile(&files, ["proto"])?;
     tonic_prost_build::configure()
         .bytes(".wharf.v1")
         .btree_map(".")
@@ -36,6 +35,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .type_attribute(".wharf.v1", "#[derive(serde::Serialize)] #[serde(rename_all = \"snake_case\")]")
         // Users' scripts read the field under this name.
         .field_attribute("kernel_settings", "#[serde(rename = \"bounds\")]")
-        .compile_fds(descriptors)?;
+        // Versions before 3.15, as in Ubuntu 22.04, need this for optional fields.
+        .protoc_arg("--experimental_allow_proto3_optional")
+        .compile_protos(&files, &["proto".to_owned()])?;
     Ok(())
 }

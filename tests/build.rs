@@ -1,8 +1,10 @@
-//! Compiles the client side of etcd's API without protoc. The benchmark uses it for comparison.
+//! Compiles the client side of etcd's API. The benchmark uses it for comparison.
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=proto");
-    let descriptors = protox::compile(["etcd.proto"], ["proto"])?;
-    tonic_prost_build::configure().build_server(false).bytes(".").compile_fds(descriptors)?;
+    tonic_prost_build::configure()
+        .build_server(false)
+        .bytes(".")
+        .compile_protos(&["proto/etcd.proto"], &["proto"])?;
     Ok(())
 }
