@@ -57,7 +57,7 @@ pub struct RaftConfig {
 
 impl RaftConfig {
     /// Returns the defaults. An election starts 0.7 to 1.2 s after the last message from a leader, or at once when its
-    /// connection ends.
+    /// process has ended.
     #[must_use]
     pub fn new(id: u64) -> Self {
         Self {
