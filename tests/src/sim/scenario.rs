@@ -103,4 +103,6 @@ pub fn run_deposed_leader_scenario() -> Option<Violation> {
 #[cfg(test)]
 mod lost_nodes;
 #[cfg(test)]
+mod support;
+#[cfg(test)]
 mod tests;

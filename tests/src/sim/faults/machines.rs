@@ -5,7 +5,7 @@ use crate::sim::{
     controller::ControllerEvent,
     net::Machine,
     node::NodeEvent,
-    time::{MILLI, SECOND},
+    time::{MILLI, Micros, SECOND},
     world::{Event, World},
 };
 
@@ -67,6 +67,16 @@ impl World {
 
     /// Pauses a machine for a random time. `kind` is the name of the fault in the statistics.
     pub(super) fn pause(&mut self, machine: Machine, kind: &'static str) {
+        self.pause_for(machine, kind, Self::draw_duration);
+    }
+
+    /// Like [`Self::pause`], for a chosen time. A machine that is paused already keeps its time.
+    pub(in crate::sim) fn pause_for(
+        &mut self,
+        machine: Machine,
+        kind: &'static str,
+        choose_duration: impl FnOnce(&mut Self) -> Micros,
+    ) {
         let paused_events = match machine {
             Machine::Controller(controller) => &mut self.controllers[controller].paused_events,
             Machine::Node(node) => &mut self.nodes[node].paused_events,
@@ -75,7 +85,7 @@ impl World {
         if paused_events.is_none() {
             *paused_events = Some(Vec::new());
             self.stats.count_fault(kind);
-            let duration = self.draw_duration();
+            let duration = choose_duration(self);
             self.schedule(duration, Event::EndFault(ActiveFault::Paused(machine)));
         }
     }

@@ -1,36 +1,33 @@
 //! Tests how soon a lost node is declared down, and how often a node that is not lost. The comparison is a cluster that
 //! only waits for five heartbeats, and whose retransmissions slow down at once.
 
-use super::{run_for, start_cluster, start_cluster_with};
+use super::{
+    run_for, start_cluster, start_cluster_with,
+    support::{disconnect_nodes, leader_state},
+};
 use crate::sim::{
-    faults::ActiveFault,
     net::Machine,
     options::Options,
     rng::Rng,
     time::{MILLI, Micros, SECOND},
-    world::{Event, World},
+    world::World,
 };
 use wharf_cluster::model::NodeState;
 
 const NODES: usize = 8;
 
 fn count_nodes(world: &World, state: NodeState) -> usize {
-    let leader = world.controllers[world.leader().expect("a leader")].process.as_ref().unwrap();
-    leader.published.state().nodes().filter(|node| node.status.state == state).count()
+    leader_state(world).nodes().filter(|node| node.status.state == state).count()
 }
 
 fn disconnect_node(world: &mut World, node: usize) {
-    for controller in (0..world.controllers.len()).map(Machine::Controller) {
-        world.net.disconnect(controller, Machine::Node(node));
-        world.net.disconnect(Machine::Node(node), controller);
+    for controller in 0..world.controllers.len() {
+        disconnect_nodes(world, controller, node..node + 1);
     }
 }
 
 fn pause_agent(world: &mut World, node: usize, duration: Micros) {
-    if world.nodes[node].paused_events.is_none() {
-        world.nodes[node].paused_events = Some(Vec::new());
-        world.schedule(duration, Event::EndFault(ActiveFault::Paused(Machine::Node(node))));
-    }
+    world.pause_for(Machine::Node(node), "agent paused", |_| duration);
 }
 
 /// Returns the false alarms in some seconds, with the comparison's timings and with the real ones. `disturb` runs once a second,

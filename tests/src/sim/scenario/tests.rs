@@ -1,8 +1,8 @@
 //! Tests of the leadership and of the cluster's clock while some machines are disconnected or have a wrong clock. Each
 //! test has three controllers, and nodes that run the service `shop/web`. `run_for` lets simulated seconds pass.
 
+use super::support::{disconnect_nodes, leader_state};
 use crate::sim::{
-    net::Machine,
     scenario::{run_deposed_leader_scenario, run_for, start_cluster},
     workload::Operation,
     world::World,
@@ -11,7 +11,6 @@ use wharf_cluster::{
     command::Command,
     ids::TaskId,
     model::{NodeState, TaskState},
-    state::State,
 };
 
 const HOUR_MILLIS: i64 = 3_600_000;
@@ -19,24 +18,10 @@ const HOUR_MILLIS: i64 = 3_600_000;
 /// which is up to a minute old.
 const MAX_DIFFERENCE_MILLIS: u64 = 100_000;
 
-/// Returns the state of the leader.
-fn leader_state(world: &World) -> State {
-    let leader = world.leader().expect("a leader");
-    (*world.controllers[leader].process.as_ref().unwrap().published.state()).clone()
-}
-
 fn running_tasks(world: &World) -> Vec<TaskId> {
     let state = leader_state(world);
     let running = state.tasks_newest_first().filter(|task| task.status.state == TaskState::Running);
     running.map(|task| task.id).collect()
-}
-
-/// Disconnects a controller from these nodes.
-fn disconnect_nodes(world: &mut World, controller: usize, nodes: std::ops::Range<usize>) {
-    for node in nodes {
-        world.net.disconnect(Machine::Controller(controller), Machine::Node(node));
-        world.net.disconnect(Machine::Node(node), Machine::Controller(controller));
-    }
 }
 
 #[test]
