@@ -41,9 +41,7 @@ fn suitable_checks(bug: Bug) -> &'static [Check] {
         Bug::FailedVersionRestored => &[Check::FailedVersionRestored],
         Bug::DirectoriesIgnored => &[Check::EmptyDirectory],
         Bug::LostRunRepeated => &[Check::RunRepeated],
-        Bug::ArrivalUnmarked => {
-            &[Check::SlotHeldTwice, Check::TwoWriters, Check::DataLost, Check::WantedTaskStopped]
-        }
+        Bug::ArrivalUnmarked => &[Check::SlotHeldTwice, Check::TwoWriters, Check::DataLost],
         Bug::LateRunsDropped => &[Check::RunLost],
         Bug::MovingVolumeUsed => &[Check::DataLost, Check::TwoWriters],
     }
@@ -63,10 +61,10 @@ fn first_seed(bug: Bug) -> u64 {
         Bug::SentBeforeDurable | Bug::LateRunsDropped => 16,
         Bug::PlacementUnchecked | Bug::MovingVolumeUsed => 19,
         Bug::ReportsGoBack => 24,
-        Bug::ArrivalUnmarked => 26,
         Bug::LostRunRepeated => 29,
         Bug::VoteForgotten => 39,
         Bug::NodeLossIgnored => 73,
+        Bug::ArrivalUnmarked => 77,
         Bug::FailedVersionRestored => 89,
         _ => 1,
     }
