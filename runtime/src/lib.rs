@@ -27,6 +27,7 @@ pub mod host;
 pub mod interactive;
 mod layout;
 pub mod logs;
+pub mod namespace_thread;
 pub mod runtimes;
 mod sessions;
 pub mod shim;

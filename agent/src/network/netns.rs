@@ -8,11 +8,9 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, setns, unshare};
 use wharf_cluster::ids::TaskId;
 use wharf_runtime::host::choose_ping_group_range;
+use wharf_runtime::namespace_thread::run_on_new_thread;
 
 use super::NetworkError;
-
-/// Size of the stack of threads that enter a namespace. They only run a few system calls.
-const THREAD_STACK_BYTES: usize = 128 << 10;
 
 /// Directory with one file per namespace.
 #[derive(Debug, Clone)]
@@ -96,16 +94,4 @@ pub(super) fn run_in_namespace<T: Send>(
         work()
     });
     result.map_err(NetworkError::io("enter the network namespace", path))
-}
-
-/// Runs a function on a new thread. Entering a namespace affects the whole thread, so nothing else may run on it
-/// afterwards.
-fn run_on_new_thread<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
-    std::thread::scope(|scope| {
-        let thread = std::thread::Builder::new()
-            .name("netns".into())
-            .stack_size(THREAD_STACK_BYTES)
-            .spawn_scoped(scope, work)?;
-        thread.join().unwrap_or_else(|_| Err(io::Error::other("the thread panicked")))
-    })
 }

@@ -14,6 +14,7 @@ use nix::sched::{CloneFlags, unshare};
 use nix::unistd::{chdir, pivot_root};
 
 use crate::layout::{MountView, ShimConfig};
+use crate::namespace_thread::run_on_new_thread;
 
 /// Directories of the kernel, which the runtime always needs.
 const KERNEL_DIRECTORIES: [&str; 3] = ["/dev", "/proc", "/sys"];
@@ -25,7 +26,7 @@ pub(super) struct EmptyNamespace(File);
 impl EmptyNamespace {
     /// Creates the namespace. `directory` is any directory, and stays as it is.
     pub(super) fn create(directory: &Path) -> io::Result<Self> {
-        let create = || -> io::Result<Self> {
+        run_on_new_thread(|| {
             unshare(CloneFlags::CLONE_NEWNS)?;
             mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>)?;
             let namespace = File::open("/proc/thread-self/ns/mnt")?;
@@ -35,11 +36,6 @@ impl EmptyNamespace {
             pivot_root(".", ".")?;
             umount2(".", MntFlags::MNT_DETACH)?;
             Ok(EmptyNamespace(namespace))
-        };
-        // Only this thread changes its namespace and its directories.
-        std::thread::scope(|scope| {
-            let thread = std::thread::Builder::new().spawn_scoped(scope, create)?;
-            thread.join().unwrap_or_else(|_| Err(io::Error::other("the thread panicked")))
         })
     }
 
