@@ -1,22 +1,23 @@
-//! Decisions about what users may do. Each known way to root on a node, or to the data of another stack, has a case.
+//! Decisions about what users may do. Each known way to the data of another stack has a case.
+
+mod permits;
+mod quotas;
 
 use crate::world::{
     World,
-    spec::{host_port, modify, replicated, volume_mount},
+    spec::{modify, replicated, volume_mount},
 };
-use std::sync::Arc;
 use wharf_cluster::{
     access::{
         Action, Privilege, Rights, SocketUpdate, assign_socket_account, check_command, check_entry,
-        check_new_limits, check_quotas, find_socket_rights,
+        find_socket_rights,
     },
     command::Command,
     docker_socket::CLUSTER_SOCKET,
     model::{
-        AccessKind, AccessValue, Account, AccountKind, BackupPolicy, CgroupNamespace, ContainerSpec,
-        CsiDriver, CsiRole, DeviceNode, FileKind, FileSpec, Group, Hook, IpcMode, KernelSettings, Lifecycle,
-        Mode, Mount, MountKind, NetworkDriver, NetworkMode, NetworkSpec, NetworkUse, Permit, Quota, Run,
-        Seccomp, ServiceSpec, StackSpec, Submounts, Ulimit, VolumeSpec,
+        AccessKind, AccessValue, Account, AccountKind, ContainerSpec, FileKind, FileSpec, Group, Lifecycle,
+        Mode, Mount, MountKind, NetworkSpec, NetworkUse, Permit, Run, ServiceSpec, StackSpec, Submounts,
+        VolumeSpec,
     },
     state::Rejection,
 };
@@ -125,187 +126,6 @@ fn a_pattern_matches_whole_names_unless_it_ends_with_a_star() {
     assert!(!parse_rights("deploy:*").allows(Action::Manage, "web"));
     for invalid in ["", "deploy", "deploy:", "admin:shop", "root:shop", "view:a*b", "view:a b", "view:**"] {
         assert!(invalid.parse::<wharf_cluster::model::Grant>().is_err(), "{invalid}");
-    }
-}
-
-#[test]
-fn each_way_to_root_on_a_node_needs_its_own_permit() {
-    type Change = fn(&mut ContainerSpec);
-    let cases: [(&str, Change); 33] = [
-        ("privileged", |c| c.isolation.privileged = true),
-        ("privileged", |c| c.hooks.pre_stop.push(Hook { privileged: true, ..Hook::default() })),
-        ("host-network", |c| c.network_mode = NetworkMode::Host),
-        ("host-namespaces", |c| c.isolation.host_pid = true),
-        ("host-namespaces", |c| c.isolation.ipc = IpcMode::Host),
-        ("host-namespaces", |c| c.isolation.host_uts = true),
-        ("host-namespaces", |c| c.isolation.host_users = true),
-        ("host-namespaces", |c| c.isolation.cgroup = CgroupNamespace::Host),
-        ("unconfined", |c| c.isolation.seccomp = Seccomp::Unconfined),
-        ("unconfined", |c| c.isolation.seccomp = Seccomp::Profile("{}".to_owned())),
-        ("unconfined", |c| c.isolation.has_unmasked_paths = true),
-        ("capability:SYS_ADMIN", |c| c.cap_add.push("cap_sys_admin".to_owned())),
-        ("capability:ALL", |c| c.cap_add.push("all".to_owned())),
-        ("sysctl:kernel.shmmax", |c| drop(c.sysctls.insert("kernel.shmmax".to_owned(), "1".to_owned()))),
-        ("bind:/", |c| c.mounts.push(bind("/", false))),
-        ("bind-ro:/run", |c| c.mounts.push(bind("/run", true))),
-        ("bind-ro:/run/wharf", |c| c.mounts.push(bind("/run/wharf", true))),
-        ("bind-ro:/run/wharf/docker.sock", |c| c.mounts.push(bind("/run/wharf/docker.sock", true))),
-        ("bind:/var/run/docker.sock", |c| c.mounts.push(bind("/var/run/docker.sock", false))),
-        ("tmpfs-option:dev", |c| {
-            c.mounts.push(Mount {
-                kind: MountKind::Tmpfs { size: None, mode: None, options: vec!["exec,dev".to_owned()] },
-                ..bind("", false)
-            });
-        }),
-        ("device:/dev/sda", |c| {
-            c.devices.nodes.push(DeviceNode {
-                source: "/dev/sda".to_owned(),
-                target: "/d".to_owned(),
-                permissions: "r".to_owned(),
-            });
-        }),
-        ("volume-subpath", |c| {
-            c.mounts.push(Mount {
-                kind: MountKind::Volume {
-                    name: Some("shop_data".to_owned()),
-                    nocopy: false,
-                    subpath: Some("a".to_owned()),
-                },
-                ..bind("", false)
-            });
-        }),
-        ("device-rules", |c| c.devices.rules.push("b 8:* rmw".to_owned())),
-        ("priority", |c| c.kernel_settings.oom_score_adj = -1000),
-        ("priority", |c| c.kernel_settings.cpu_rt_runtime = 950_000),
-        ("priority", |c| _ = c.ulimits.insert("RTPRIO".to_owned(), Ulimit { soft: 99, hard: 99 })),
-        ("runtime:runc", |c| c.runtime = Some("runc".to_owned())),
-        ("annotations", |c| {
-            drop(c.annotations.insert("org.systemd.property.ExecStopPost".to_owned(), "x".to_owned()));
-        }),
-        ("log-driver:syslog", |c| c.logging.driver = Some("syslog".to_owned())),
-        ("log-driver:default", |c| {
-            drop(c.logging.options.insert("syslog-address".to_owned(), "unix:///run/x".to_owned()));
-        }),
-        ("port:22", |c| c.ports.push(host_port(22))),
-        ("port:7400", |c| c.ports.push(host_port(7400))),
-        ("csi-driver:disks", |c| {
-            c.csi_driver = Some(CsiDriver { name: "disks".to_owned(), role: CsiRole::All });
-        }),
-    ];
-    for (needed, change) in cases {
-        let (mut world, service) = (World::at_newest_level(1), create_service(change));
-        let others: Vec<&str> =
-            cases.iter().map(|(other, _)| *other).filter(|other| *other != needed).collect();
-        permit(&mut world, "shop", &others);
-        permit(&mut world, "shop2", &["all"]);
-        let single = Command::ApplyService {
-            service: "shop/web".parse().unwrap(),
-            spec: service.clone().into(),
-            expected_version: 0,
-        };
-        let commands =
-            [apply(create_stack("shop", service.clone())), single, run(&world, "one", "shop", service)];
-        for command in &commands {
-            assert!(
-                refuse(&world, command).ends_with(&format!("wharf permit add shop {needed}")),
-                "{needed}: {}",
-                refuse(&world, command)
-            );
-        }
-        permit(&mut world, "sh*", &[needed]);
-        assert_eq!(commands.map(|command| refuse(&world, &command)), ["", "", ""]);
-    }
-}
-
-#[test]
-fn ordinary_settings_need_no_permit() {
-    let service = create_service(|container| {
-        container.cap_add = vec!["NET_BIND_SERVICE".to_owned(), "CAP_CHOWN".to_owned()];
-        container.sysctls.insert("net.core.somaxconn".to_owned(), "1024".to_owned());
-        container.ports = [1024, 8080, 8443].map(host_port).into();
-        container.mounts =
-            ["shop_data", "cache", "shop_db-{{.Task.Slot}}", "{{.Service.Name}}-{{.Task.Slot}}"]
-                .map(volume_mount)
-                .into();
-        container.logging.options.insert("tag".to_owned(), "web".to_owned());
-    });
-    let mut stack = create_stack("shop", service);
-    stack.volumes.insert("shop_data".to_owned(), create_volume(&[("size", "1g")]));
-    stack.networks.insert(
-        "shop_default".to_owned(),
-        NetworkSpec { subnet: "10.70.0.0/16".parse().ok(), ..NetworkSpec::default() },
-    );
-    assert_eq!(refuse(&World::at_newest_level(1), &apply(stack)), "");
-}
-
-#[test]
-fn a_permit_for_a_path_does_not_include_what_links_in_it_lead_to() {
-    let mut world = World::at_newest_level(1);
-    permit(&mut world, "shop", &["bind:/srv/shop/", "bind-ro:/etc/localtime"]);
-    let is_allowed = |mount: Mount| {
-        refuse(&world, &apply(create_stack("shop", create_service(|c| c.mounts.push(mount))))).is_empty()
-    };
-    assert!(
-        is_allowed(bind("/srv/shop", false))
-            && is_allowed(bind("/srv/shop", true))
-            && is_allowed(bind("/etc/localtime", true))
-    );
-    for path in
-        ["/srv/shop/link", "/srv/shop2", "/srv/shop/..", "/srv/shop/link/..", "/srv", "/etc/localtime"]
-    {
-        assert!(!is_allowed(bind(path, false)), "{path}");
-    }
-    let disguised =
-        create_service(|c| c.mounts.push(bind("/{{.Service.Labels.path}}/../run/wharf/cluster.sock", false)));
-    assert!(refuse(&world, &apply(create_stack("shop", disguised))).contains("needs 'bind:"));
-    assert!(Privilege::check_entry("bind:/srv/shop/*").unwrap_err().contains("links"));
-    let refusal = refuse(
-        &world,
-        &apply(create_stack("shop", create_service(|c| c.mounts.push(bind("/x'; rm -r /", false))))),
-    );
-    assert!(refusal.ends_with(r"shop 'bind:/x'\''; rm -r /'"), "admins copy this command: {refusal}");
-}
-
-#[test]
-fn volumes_and_networks_that_reach_the_node_need_permits() {
-    let mut world = World::at_newest_level(1);
-    permit(&mut world, "shop", &["volume-type:nfs"]);
-    let backup = BackupPolicy { repository: "/etc".to_owned(), ..BackupPolicy::default() };
-    for (needed, spec) in [
-        ("bind:/", create_volume(&[("type", "none"), ("o", "bind"), ("device", "/")])),
-        ("bind:/", create_volume(&[("type", "nfs"), ("o", "ro,rbind"), ("device", "/")])),
-        ("volume-type:ext4", create_volume(&[("type", "ext4"), ("device", "/dev/sda1")])),
-        ("volume-driver:rclone", VolumeSpec { driver: "rclone".to_owned(), ..VolumeSpec::default() }),
-        ("backup:/etc", VolumeSpec { backup: Some(Arc::new(backup)), ..VolumeSpec::default() }),
-    ] {
-        let stack = StackSpec {
-            name: "shop".to_owned(),
-            volumes: [("shop_data".to_owned(), spec.clone())].into(),
-            ..StackSpec::default()
-        };
-        // A volume that is created directly gets its options even if it claims to be external.
-        let spec = VolumeSpec {
-            labels: [("wharf.stack".to_owned(), "shop".to_owned())].into(),
-            external: true,
-            ..spec
-        };
-        for command in [apply(stack), Command::CreateVolume { name: "data".to_owned(), spec, node: None }] {
-            assert!(refuse(&world, &command).ends_with(needed), "{needed}: {}", refuse(&world, &command));
-        }
-    }
-    for (needed, spec) in [
-        (
-            "subnet:192.168.0.0/16",
-            NetworkSpec { subnet: "192.168.0.0/16".parse().ok(), ..NetworkSpec::default() },
-        ),
-        ("cni:shop_lan", NetworkSpec { driver: NetworkDriver::Cni, ..NetworkSpec::default() }),
-    ] {
-        let stack = StackSpec {
-            name: "shop".to_owned(),
-            networks: [("shop_lan".to_owned(), spec)].into(),
-            ..StackSpec::default()
-        };
-        assert!(refuse(&world, &apply(stack)).ends_with(needed), "{needed}");
     }
 }
 
@@ -491,87 +311,6 @@ fn a_new_group_does_not_get_the_members_of_a_removed_one() {
     assert_eq!(describe(&world), "view:blog");
     let late = Command::StoreAccess { name: "team".to_owned(), value: Box::new(group("")), expected_version };
     assert!(matches!(world.request(late), Err(Rejection::Conflict(_))));
-}
-
-#[test]
-fn a_quota_rejects_growth_and_names_what_uses_it() {
-    let mut world = World::at_newest_level(2);
-    let limited = |replicas: u32, mebibytes: u64| {
-        modify(replicated("web:1", replicas), |spec| spec.template.resources.limits.memory = mebibytes << 20)
-    };
-    world.apply("team-a", vec![("web", limited(2, 300))]).unwrap();
-    world.request(run(&world, "one", "team-b", limited(1, 100))).unwrap();
-    let quota = |memory: u64| {
-        AccessValue::Quota(Quota {
-            stacks: vec!["team-*".parse().unwrap()],
-            memory: Some(memory << 20),
-            ports: Some(1),
-            ..Quota::default()
-        })
-    };
-    store(&mut world, "teams", quota(1000));
-    let check = |world: &World, command: Command| {
-        check_quotas(&world.state, &command).err().map(|refusal| refusal.0).unwrap_or_default()
-    };
-    let scale =
-        |replicas: u32| Command::ScaleServices { replicas: vec![("team-a/web".parse().unwrap(), replicas)] };
-    assert_eq!(check(&world, scale(3)), "");
-    let expected = "quota teams limits memory to 1000 MiB, and this change needs 1300 MiB (team-a/web 1200 MiB, run/one 100 MiB)";
-    assert!(check(&world, scale(4)).starts_with(expected), "{}", check(&world, scale(4)));
-    assert!(
-        check(&world, run(&world, "two", "team-c", limited(1, 301))).starts_with("quota teams limits memory")
-    );
-    assert!(check(&world, run(&world, "two", "team-c", limited(1, 0))).contains("needs a limit"));
-    assert!(
-        check(
-            &world,
-            apply(create_stack("team-c", modify(limited(1, 200), |spec| spec.mode = Mode::Global)))
-        )
-        .contains("team-c/web 400 MiB")
-    );
-    let ports = modify(limited(1, 1), |spec| spec.template.container.ports = [80, 443].map(host_port).into());
-    assert!(check(&world, apply(create_stack("team-c", ports))).contains("published ports to 1"));
-    assert_eq!(check(&world, apply(create_stack("other", limited(9, 0)))), "");
-    // A service that replaces another one gets its share.
-    let replaced = StackSpec {
-        services: [("api".to_owned(), limited(3, 300))].into(),
-        name: "team-a".to_owned(),
-        ..StackSpec::default()
-    };
-    assert_eq!(check(&world, apply(replaced)), "");
-    let update = |mebibytes| {
-        check_new_limits(
-            &world.state,
-            &Rights::ADMIN,
-            world.service("run/one"),
-            Some(&limited(1, mebibytes).template.resources),
-            Some(&KernelSettings::default()),
-        )
-    };
-    assert!(update(50).is_ok() && update(101).is_err() && update(0).is_err());
-    store(&mut world, "teams", quota(100));
-    assert_eq!(check(&world, scale(1)), "", "stacks above their quota can shrink");
-}
-
-#[test]
-fn tasks_that_do_not_stop_keep_their_share_of_a_quota() {
-    let mut world = World::at_newest_level(1);
-    store(
-        &mut world,
-        "shop",
-        AccessValue::Quota(Quota {
-            stacks: vec!["shop".parse().unwrap()],
-            tasks: Some(2),
-            ..Quota::default()
-        }),
-    );
-    world.apply("shop", vec![("old", replicated("web:1", 2))]).unwrap();
-    world.run_until_idle();
-    world.request(Command::RemoveStack { stack: "shop".to_owned() }).unwrap();
-    let next = apply(create_stack("shop", replicated("web:1", 1)));
-    assert!(check_quotas(&world.state, &next).unwrap_err().0.contains("shop/old 2"));
-    world.run_until_idle();
-    assert_eq!(check_quotas(&world.state, &next), Ok(()));
 }
 
 #[test]
