@@ -31,6 +31,10 @@ type Failure = Box<dyn std::error::Error + Send + Sync>;
 /// Number of commands after the last snapshot, which a restart has to apply.
 const COMMANDS_AFTER_SNAPSHOT: usize = 20_000;
 
+/// The same allocator as in the controller.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> Result<(), Failure> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
