@@ -13,7 +13,7 @@ use crate::{
     },
 };
 use wharf_cluster::level::Level;
-use wharf_controller::{ControllerError, program::settings::StartMode};
+use wharf_controller::{ControllerError, program::settings::StartMode, raft::RaftConfig};
 use wharf_proto::v1::{
     self, ApplyStackRequest, GetRequest, Kind, RemoveControllerRequest, TransferLeadershipRequest, object,
 };
@@ -268,4 +268,25 @@ async fn a_controller_that_joins_late_gets_a_snapshot() {
     let second = get(&mut cluster.client(late).await, request_kind(Kind::Stack)).await.unwrap();
     assert_eq!(first, second);
     assert_eq!(first.len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_has_ended_is_replaced_before_the_election_timeout() {
+    let config = RaftConfig::new(1);
+    // The timeout starts with the last heartbeat, and the first tick may follow at once.
+    let ticks = config.election_ticks - config.heartbeat_ticks - 1;
+    let shortest_timeout = config.tick * u32::try_from(ticks).unwrap();
+    let mut cluster = Cluster::start(3).await;
+    // A busy machine can delay single elections.
+    for _ in 0..20 {
+        let (leader, killed_at) = (cluster.leader().await, Instant::now());
+        cluster.kill(leader).await;
+        cluster.leader().await;
+        if killed_at.elapsed() < shortest_timeout {
+            return;
+        }
+        cluster.restart(leader).await;
+        cluster.wait_for_voters(3).await;
+    }
+    panic!("each election took at least {shortest_timeout:?}");
 }
