@@ -130,7 +130,7 @@ pub(super) async fn wait(
     let last_exit = status.as_ref().and_then(|status| status.exit);
     // Tells the client that it will not miss an exit from now on. The caller notices if the client has disconnected.
     let _ = sender.send(Frame::Begun(task_handle.create_begun())).await;
-    // A container that is being removed has no status any more.
+    // The final status of a container that is being removed has no exit.
     let last_code = last_exit.map_or_else(|| *exits.borrow(), |exit| exit.code);
     let phase = status.and_then(|status| status.container).map(|record| record.state.phase);
     let is_running = matches!(phase, Some(ContainerPhase::Running | ContainerPhase::Restarting));

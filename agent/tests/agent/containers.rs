@@ -17,7 +17,7 @@ use wharf_proto::v1::{
 };
 
 use crate::support::fakes::{MISSING, Node};
-use crate::support::real_node::task;
+use crate::support::real_node::{task, with_desired_state};
 use crate::support::{wait_until, with_deadline};
 
 /// Creates a container whose program is restarted according to `restart`.
@@ -420,4 +420,19 @@ async fn clients_can_wait_for_the_next_exit() {
     waiting.wait_until_begun().await;
     node.assign(&[]).await;
     assert_eq!(waiting.wait_for_result().await, (0, String::new()));
+}
+
+#[tokio::test]
+async fn a_wait_that_begins_during_the_removal_gets_the_last_exit_code() {
+    let node = Node::new().await;
+    node.assign(&[container(1, "no")]).await;
+    start(&node, 1).await;
+    node.runtime.end(1, 7);
+    wait_for_phase(&node, 1, ContainerPhase::Exited).await;
+    node.assign(&[with_desired_state(&container(1, "no"), "remove")]).await;
+    node.wait_for_state(1, TaskState::Shutdown).await;
+    let mut waiting = node.interact(1, What::Wait(WaitContainer::default()));
+    waiting.wait_until_begun().await;
+    node.assign(&[]).await;
+    assert_eq!(waiting.wait_for_result().await, (7, String::new()));
 }
