@@ -10,6 +10,7 @@ mod registry;
 use crate::{
     host::{Host, Switch},
     process::Process,
+    run_directory::RunDirectory,
     wait::{wait_for, wait_until},
 };
 use nix::mount::{MsFlags, mount};
@@ -66,8 +67,8 @@ struct Member {
 #[derive(Debug)]
 pub struct Cluster {
     directory: TempDir,
-    /// Directory for the sockets of agents. Its path is short, because the path of a socket is limited to 108 bytes.
-    run: TempDir,
+    /// Contains the run directories of the agents.
+    run: RunDirectory,
     /// Directory of the programs under test.
     bin: PathBuf,
     options: Options,
@@ -109,11 +110,7 @@ impl Cluster {
             |name: String, last: u8| Member { host: switch.add_host(&name, last), name, process: None };
         let mut cluster = Cluster {
             directory: tempfile::tempdir().expect("a directory can be created"),
-            run: tempfile::Builder::new()
-                .prefix("wt")
-                .rand_bytes(4)
-                .tempdir_in("/run")
-                .expect("/run is writable"),
+            run: RunDirectory::create(),
             bin: program_directory(),
             client: switch.add_host("client", 2),
             controllers: (1..=options.controllers).map(|n| member(format!("c{n}"), 10 + n)).collect(),

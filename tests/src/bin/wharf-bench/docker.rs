@@ -10,7 +10,7 @@ use std::{
     process::{Command, Stdio},
     time::{Duration, Instant},
 };
-use wharf_tests::{Host, Process};
+use wharf_tests::{Host, Process, RunDirectory};
 
 /// Longest time for a program to start.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
@@ -80,6 +80,7 @@ impl DockerClient {
 pub struct Docker {
     daemon: Process,
     client: DockerClient,
+    _run: RunDirectory,
 }
 
 impl Deref for Docker {
@@ -110,12 +111,13 @@ impl Docker {
         let directory = directory.join("docker");
         fs::create_dir_all(&directory)?;
         let socket = directory.join("socket");
-        command.arg("--data-root").arg(directory.join("data")).arg("--exec-root").arg(directory.join("exec"));
+        let run = RunDirectory::create();
+        command.arg("--data-root").arg(directory.join("data")).arg("--exec-root").arg(run.path());
         command.arg("--pidfile").arg(directory.join("pid")).arg("--log-level=error");
         let client = DockerClient::new(socket);
         command.arg("--host").arg(client.url());
         let daemon = Process::spawn(command, &directory.join("log"));
-        let docker = Docker { daemon, client };
+        let docker = Docker { daemon, client, _run: run };
         let ready = || UnixStream::connect(&docker.client.socket).is_ok() && docker.run(&["version"]).is_ok();
         wait_until_ready("dockerd", ready).with_context(|| docker.daemon.output())?;
         Ok(docker)
