@@ -29,7 +29,12 @@ pub(super) fn supports_ipv6() -> bool {
     Path::new(DIRECTORY).join("ipv6").exists()
 }
 
-/// Enables IPv6 on a link, for systems that disable it on new links.
+/// Disables IPv6 on a link.
+pub(super) fn disable_ipv6(link: &str) -> Result<(), NetworkError> {
+    set_sysctl(&format!("ipv6/conf/{link}/disable_ipv6"), "1")
+}
+
+/// Enables IPv6 on a link.
 pub(super) fn enable_ipv6(link: &str) -> Result<(), NetworkError> {
     set_sysctl(&format!("ipv6/conf/{link}/disable_ipv6"), "0")
 }

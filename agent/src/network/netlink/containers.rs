@@ -14,7 +14,7 @@ use super::routes::{build_gateway_route, link_route, with_preferred_source};
 use super::{Netlink, derive_mac_address, failed, has_errno};
 use crate::network::address::{Cidr, DOCKER_DNS_ADDRESS, both_addresses, dual_stack_addresses};
 use crate::network::attachment::SourceRoute;
-use crate::network::sysctl::{enable_ipv6, set_sysctl};
+use crate::network::sysctl::{disable_ipv6, enable_ipv6, set_sysctl, supports_ipv6};
 use crate::network::{NetworkError, netns};
 
 /// Name of the interface inside a container, as container images expect it.
@@ -75,6 +75,9 @@ impl Netlink {
         // The loopback interface of a namespace always has the index 1.
         container.enable_link(1, "lo").await?;
         let interface = container.link_index(CONTAINER_INTERFACE).await?;
+        if !routes.iter().any(|route| route.source.is_ipv6()) {
+            disable_ipv6_on_both_ends(link)?;
+        }
         // The kernel sets an end up only after the other end exists.
         container.enable_link(interface, CONTAINER_INTERFACE).await?;
         self.add_container_routes(link, &container, interface, routes).await
@@ -202,4 +205,16 @@ impl Netlink {
         }
         Ok(())
     }
+}
+
+/// Spares the kernel from making up IPv6 addresses for a new link, and from sending several packets to check and announce them. A
+/// container that joins a network with IPv6 later gets it again.
+fn disable_ipv6_on_both_ends(link: &ContainerLink<'_>) -> Result<(), NetworkError> {
+    if !supports_ipv6() {
+        return Ok(());
+    }
+    disable_ipv6(link.name)?;
+    netns::run_in_namespace(link.namespace, || {
+        disable_ipv6(CONTAINER_INTERFACE).map_err(std::io::Error::other)
+    })
 }

@@ -107,6 +107,7 @@ fn a_task_has_an_ipv6_address_only_while_it_is_in_a_network_with_ipv6() {
         let web_task = b.attach(&router_b, 2, &["shop"]).await;
         let client_task = a.attach(&router_a, 1, &["other"]).await;
         assert_eq!(client_task.ipv6_address(), None);
+        assert_eq!(inside(&client_task.netns, || run("ip", &["-6", "addr", "show", "dev", "eth0"])), "");
 
         let client_task_ip = a.reconnect(&router_a, 1, &["other", "shop"]).await.ipv6_address().unwrap();
         serve_connections(&web_task, 80, 1);
