@@ -86,8 +86,11 @@ impl ConntrackCleaner {
 async fn delete_entries(changes: &Changes) -> std::io::Result<()> {
     let node_addresses = list_node_addresses()?;
     for family in ["ipv4", "ipv6"] {
-        delete_selected(family, UDP, |entry| changes.is_outdated(entry, &node_addresses)).await?;
-        if changes.stopped.iter().any(|address| address.is_ipv6() == (family == "ipv6")) {
+        let has_stopped = changes.stopped.iter().any(|address| address.is_ipv6() == (family == "ipv6"));
+        if has_stopped || !changes.targets.is_empty() {
+            delete_selected(family, UDP, |entry| changes.is_outdated(entry, &node_addresses)).await?;
+        }
+        if has_stopped {
             delete_selected(family, UNANSWERED_TCP, |entry| changes.stopped.contains(&entry.target)).await?;
         }
     }
