@@ -1,5 +1,7 @@
 //! Applies the packet filter rules that the module [`rules`](super::rules) computes to the kernel, through `nft`.
 
+mod listing;
+
 use std::io;
 use std::process::{Output, Stdio};
 
@@ -9,12 +11,14 @@ use tokio::sync::Mutex;
 
 use super::NetworkError;
 use super::rules::{BridgeConfig, GUARD_CHAIN, Rules, UdpTargets, delete_table_command};
+pub(super) use listing::Listing;
 
 /// The agent's table, and the rules that it contains.
 #[derive(Debug)]
 pub(super) struct PacketFilter {
     bridge: BridgeConfig,
     applied: Mutex<AppliedRules>,
+    guard_chain: Listing,
 }
 
 #[derive(Debug, Default)]
@@ -28,7 +32,8 @@ impl PacketFilter {
     /// Creates the table, replacing an existing one.
     pub(super) async fn open(bridge: BridgeConfig, version: u64, rules: Rules) -> Result<Self, NetworkError> {
         run_nft(&rules.render(&bridge)).await?;
-        Ok(PacketFilter { bridge, applied: Mutex::new(AppliedRules { version, rules }) })
+        let guard_chain = Listing::new(format!("list chain inet {} {GUARD_CHAIN}\n", bridge.name));
+        Ok(PacketFilter { bridge, applied: Mutex::new(AppliedRules { version, rules }), guard_chain })
     }
 
     /// Applies the current rules. `current` returns the rules with their version; `version` is the oldest version that
@@ -61,7 +66,7 @@ impl PacketFilter {
     pub(super) async fn restore_table(&self) -> Result<UdpTargets, NetworkError> {
         let applied = self.applied.lock().await;
         let name = &self.bridge.name;
-        let guard_chain = run_nft(&format!("list chain inet {name} {GUARD_CHAIN}\n")).await;
+        let guard_chain = self.guard_chain.read().await;
         // The guard chain always has rules that end with `accept`, so without them the table was flushed. (The line with
         // its policy ends with a semicolon.)
         if !guard_chain.is_ok_and(|rules| rules.contains("accept\n")) {

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use tokio::process::Command;
 
 use super::NetworkError;
-use super::filter::{run_nft, run_with_input};
+use super::filter::{Listing, run_nft, run_with_input};
 use super::rules::VXLAN_PORT;
 use super::wireguard::WIREGUARD_PORT;
 
@@ -53,6 +53,8 @@ const IPTABLES: [Iptables; 2] = [
 pub(super) struct Firewalls {
     /// Name of the agent's chain in iptables.
     chain: String,
+    /// Chains of all tables.
+    chains: Listing,
     /// Problems that were logged already, so that each is logged once.
     logged: Mutex<BTreeSet<String>>,
 }
@@ -70,13 +72,14 @@ struct ForeignFilters {
 impl Firewalls {
     /// Creates the manager for the node whose bridge has this name.
     pub(super) fn new(bridge: &str) -> Self {
-        Firewalls { chain: format!("WHARF-{bridge}"), logged: Mutex::default() }
+        let chains = Listing::new("list chains\n".to_owned());
+        Firewalls { chain: format!("WHARF-{bridge}"), chains, logged: Mutex::default() }
     }
 
     /// Makes the other packet filters accept the traffic of containers, or logs how to do so. `ipv6` states whether
     /// containers have IPv6 addresses.
     pub(super) async fn accept_containers(&self, ipv6: bool) -> Result<(), NetworkError> {
-        let found = find_filters(&run_nft("list chains\n").await?, ipv6);
+        let found = find_filters(&self.chains.read().await?, ipv6);
         for tool in IPTABLES {
             if (found.iptables.contains(&tool.program) || tool.is_legacy())
                 && let Err(error) = self.update_iptables(tool).await
@@ -121,7 +124,7 @@ impl Firewalls {
     /// Removes the agent's chain and the rules that jump to it, if they exist.
     async fn remove_iptables_chain(&self, tool: Iptables) -> Result<(), String> {
         let chain = &self.chain;
-        let known = run_nft("list chains\n").await.is_ok_and(|chains| has_chain(&chains, tool.table, chain));
+        let known = self.chains.read().await.is_ok_and(|chains| has_chain(&chains, tool.table, chain));
         if !known && !tool.is_legacy() {
             return Ok(());
         }
