@@ -15,6 +15,13 @@ need_root() {
     [ "$(id -u)" = 0 ] || die "$1 needs root to create network namespaces and containers; run: sudo $1"
 }
 
+# Updates apt's lists of packages, unless this script has done so.
+update_package_lists() {
+    [ -z "${has_package_lists:-}" ] || return 0
+    apt-get update -qq >/dev/null || die "apt-get update failed; run it yourself to see the cause"
+    has_package_lists=1
+}
+
 # install_packages NAME...: installs the Debian packages that are missing.
 install_packages() {
     local missing=() name
@@ -24,7 +31,7 @@ install_packages() {
     [ ${#missing[@]} -gt 0 ] || return 0
     command -v apt-get >/dev/null || die "cannot install packages without apt-get; install these yourself and run this script again: ${missing[*]}"
     print_step "Installing ${missing[*]}"
-    apt-get update -qq >/dev/null || die "apt-get update failed; run it yourself to see the cause"
+    update_package_lists
     DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${missing[@]}" >/dev/null ||
         die "apt-get cannot install ${missing[*]}; run it yourself to see the cause"
 }
@@ -40,7 +47,7 @@ install_docker_clients() {
     rm -rf "$docker_clients"
     mkdir -p "$docker_clients/bin" "$docker_clients/cli-plugins"
     work=$(mktemp -d)
-    apt-get update -qq >/dev/null || die "apt-get update failed; run it yourself to see the cause"
+    update_package_lists
     # Newer versions of Debian have the client in a package of its own.
     ! apt-cache show docker-cli >/dev/null 2>&1 || package=docker-cli
     (cd "$work" && apt-get download -qq -o APT::Sandbox::User=root "$package" >/dev/null && dpkg-deb -x "$package"_*.deb .) ||
@@ -90,9 +97,10 @@ install_prometheus() {
     print_step "Unpacking Prometheus in $prometheus"
     rm -rf "$prometheus"
     mkdir -p "$prometheus"
+    update_package_lists
     # Since Debian 13, promtool has a package of its own.
     # shellcheck disable=SC2046
-    (cd "$prometheus" && apt-get update -qq && apt-get -qq -o APT::Sandbox::User=root download prometheus $(apt-cache pkgnames promtool)) >/dev/null ||
+    (cd "$prometheus" && apt-get -qq -o APT::Sandbox::User=root download prometheus $(apt-cache pkgnames promtool)) >/dev/null ||
         die "cannot download Prometheus; see the messages of apt above"
     local package
     for package in "$prometheus"/*.deb; do dpkg-deb -x "$package" "$prometheus" && rm "$package"; done
@@ -131,7 +139,7 @@ unpack_packages() (
     release=$1 target=$2 work=$2.apt
     shift 2
     mkdir -p "$work"/{lists,cache/archives}/partial
-    apt-get update -qq >/dev/null || die "apt-get update failed; run it yourself to see the cause"
+    update_package_lists
     # shellcheck disable=SC2016 # apt replaces this.
     mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | sed -n 1p)
     echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror $release main" >"$work/sources.list"
