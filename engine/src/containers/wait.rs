@@ -24,8 +24,8 @@ use crate::{
 
 /// Delay before an interrupted watch or interaction is repeated.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// First delay between two checks whether a service without tasks is deleted. That takes one commit.
-const FIRST_DELETION_DELAY: Duration = Duration::from_millis(1);
+/// Interval between checks whether a service without tasks is deleted.
+const DELETION_INTERVAL: Duration = Duration::from_millis(5);
 /// Longest time without a controller before a wait fails.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Longest wait until a node has changed the networks of a container.
@@ -245,10 +245,8 @@ pub(super) async fn wait_for_removal(
         code = task.exit_code.or(code);
     }
     // The service is deleted right after its task.
-    let mut delay = FIRST_DELETION_DELAY;
     while lookup::has_service(engine, &container.task.service_id).await? {
-        sleep(delay).await;
-        delay = (delay * 2).min(RETRY_INTERVAL);
+        sleep(DELETION_INTERVAL).await;
     }
     Ok(code)
 }
