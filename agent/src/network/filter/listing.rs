@@ -1,5 +1,5 @@
-//! Listings of the packet filter that the agent reads every few seconds. Running `nft` for each would be most of the work of an
-//! idle node, so a listing is kept until the kernel counts another change.
+//! Listings of the packet filter that the agent reads every few seconds. Running `nft` for them would start two processes
+//! each time, so a listing is kept until the kernel counts another change.
 
 use std::os::fd::AsRawFd;
 
@@ -9,12 +9,9 @@ use parking_lot::Mutex;
 use super::run_nft;
 use crate::network::NetworkError;
 
-/// Types of the netlink messages: the subsystem of nftables (10) with `NFT_MSG_GETGEN` and `NFT_MSG_NEWGEN`. See
-/// `linux/netfilter/nf_tables.h`.
-const GET_GENERATION: u16 = 0x0a10;
-const NEW_GENERATION: u16 = 0x0a0f;
-/// `NLM_F_REQUEST`.
-const REQUEST_FLAG: u16 = 1;
+/// Types of the netlink messages. Their upper byte is the subsystem.
+const GET_GENERATION: u16 = (libc::NFNL_SUBSYS_NFTABLES << 8 | libc::NFT_MSG_GETGEN) as u16;
+const NEW_GENERATION: u16 = (libc::NFNL_SUBSYS_NFTABLES << 8 | libc::NFT_MSG_NEWGEN) as u16;
 /// `NFTA_GEN_ID`, the first attribute of the answer.
 const GENERATION_ATTRIBUTE: u16 = 1;
 /// Size of the headers `nlmsghdr` and `nfgenmsg`.
@@ -55,7 +52,7 @@ fn read_generation() -> Option<u32> {
     let request = [
         &HEADER_BYTES.to_ne_bytes()[..],
         &GET_GENERATION.to_ne_bytes(),
-        &REQUEST_FLAG.to_ne_bytes(),
+        &(libc::NLM_F_REQUEST as u16).to_ne_bytes(),
         &[0; 12],
     ];
     send(netlink.as_raw_fd(), &request.concat(), MsgFlags::empty()).ok()?;
