@@ -16,7 +16,7 @@ use crate::logs::TlsOptions;
 /// Returns a configuration that trusts the node's root certificates and those of the options.
 pub(super) fn load_config(options: &TlsOptions) -> io::Result<ClientConfig> {
     let builder = if options.skip_verify {
-        wharf_tls::configure_client_without_verification()
+        wharf_tls::configure_client_trusting(AnyCertificate)
     } else {
         let listed = options.ca_file.as_deref().map(read_certificates).transpose()?.unwrap_or_default();
         let mut roots = RootCertStore::empty();
@@ -45,6 +45,22 @@ fn read_certificates(path: &Path) -> io::Result<Vec<CertificateDer<'static>>> {
 
 fn describe_error(path: &Path, error: impl Display) -> io::Error {
     io::Error::other(format!("cannot use the PEM file {} of the node: {error}", path.display()))
+}
+
+/// Accepts every certificate. The server must still prove that it has the key.
+#[derive(Debug)]
+struct AnyCertificate;
+
+impl ServerTrust for AnyCertificate {
+    fn verify(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: UnixTime,
+    ) -> Result<(), Error> {
+        Ok(())
+    }
 }
 
 /// Checks the certificates of log servers.
