@@ -113,6 +113,13 @@ pub struct Router {
     pub receiver: Receiver,
 }
 
+impl Router {
+    /// Returns the names for which it needs certificates: the hosts in its rule, and its domains.
+    pub fn list_certificate_hosts(&self) -> impl Iterator<Item = &str> {
+        self.rule.list_hosts().into_iter().chain(self.domains.iter().map(String::as_str))
+    }
+}
+
 /// Use of TLS by a router.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tls {

@@ -59,7 +59,7 @@ pub(crate) fn may_borrow_middleware(state: &State, stack: &str, name: &str) -> b
 fn list_host_privileges(router: &Router) -> impl Iterator<Item = Privilege> {
     let mut hosts = BTreeSet::from_iter(router.rule.find_host_limit().unwrap_or_else(|| vec!["*"]));
     // The cluster gets certificates for all of these.
-    hosts.extend(router.rule.list_hosts().into_iter().chain(router.domains.iter().map(String::as_str)));
+    hosts.extend(router.list_certificate_hosts());
     hosts.into_iter().map(|host| Privilege::new("host", host))
 }
 

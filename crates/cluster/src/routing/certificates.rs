@@ -14,7 +14,7 @@ use std::{
 use wharf_routes::{
     control::Entrance,
     host::{covers, is_internal, is_within},
-    labels::Tls,
+    labels::{Router, Tls},
 };
 
 /// Name of the certificate for the names that have no other one. With it, clients can say what is wrong.
@@ -44,7 +44,7 @@ pub fn list_wanted(state: &State, routing: &Routing, now: Timestamp) -> WantedCe
     {
         hosts.entry((Issuer::Cluster, FALLBACK_NAME.to_owned())).or_default();
         let router = &source.router;
-        for host in router.rule.list_hosts().into_iter().chain(router.domains.iter().map(String::as_str)) {
+        for host in router.list_certificate_hosts() {
             hosts
                 .entry((choose_issuer(acme, router.tls, host), host.to_owned()))
                 .or_default()
@@ -133,9 +133,7 @@ pub fn list_private_hosts(routing: &Routing) -> BTreeSet<String> {
     let list = |tls| {
         let routers =
             routing.sources.iter().map(|source| &source.router).filter(move |router| router.tls == tls);
-        routers.flat_map(|router| {
-            router.rule.list_hosts().into_iter().chain(router.domains.iter().map(String::as_str))
-        })
+        routers.flat_map(Router::list_certificate_hosts)
     };
     let public: BTreeSet<&str> = list(Tls::Public).collect();
     list(Tls::Internal).filter(|host| !public.contains(host)).map(str::to_owned).collect()

@@ -171,9 +171,12 @@ impl Search<'_> {
 
 /// Returns whether a new name would make an admin's container the service that a middleware asks.
 pub(crate) fn would_be_asked(state: &State, container: &Service, new_name: &str) -> bool {
+    if !is_of_admin(container) {
+        return false;
+    }
     let stack = find_service_owner(&container.name, &container.spec);
     let name = local_name(new_name);
-    let names = [name.to_owned(), format!("{name}.{stack}"), format!("{stack}_{name}")];
+    let names = list_host_names(name, name, stack);
     let in_stack = list_declaring_services(state)
         .filter(|service| find_service_owner(&service.name, &service.spec) == stack && is_of_admin(service))
         .filter_map(|service| read_declarations(&service.name.service, &service.spec, true))
@@ -183,10 +186,10 @@ pub(crate) fn would_be_asked(state: &State, container: &Service, new_name: &str)
         .flat_map(
             |(_, middleware)| if let Ok(Middleware::Steps(steps)) = middleware { steps } else { Vec::new() },
         );
-    is_of_admin(container)
-        && steps.any(|step| {
-            matches!(step, Step::ForwardAuth(auth) if names.iter().any(|name| name.eq_ignore_ascii_case(find_host(&auth))))
-        })
+    steps.any(|step| match step {
+        Step::ForwardAuth(auth) => names.iter().any(|name| name.eq_ignore_ascii_case(find_host(&auth))),
+        _ => false,
+    })
 }
 
 fn find_host(auth: &ForwardAuth) -> &str {
@@ -200,8 +203,13 @@ fn has_name(service: &Service, host: &str) -> bool {
     let in_project =
         service.spec.run.and(container.labels.get("com.docker.compose.service")).map_or(name, String::as_str);
     let aliases = container.networks.values().flat_map(|network| network.aliases.iter().cloned());
-    let mut names = [name.to_owned(), format!("{in_project}.{stack}"), format!("{stack}_{name}")]
+    list_host_names(name, in_project, stack)
         .into_iter()
-        .chain(aliases);
-    names.any(|name| name.eq_ignore_ascii_case(host))
+        .chain(aliases)
+        .any(|name| name.eq_ignore_ascii_case(host))
+}
+
+/// Returns the names by which a middleware can ask a service, without its aliases. `in_project` is its name in Docker Compose.
+fn list_host_names(name: &str, in_project: &str, stack: &str) -> [String; 3] {
+    [name.to_owned(), format!("{in_project}.{stack}"), format!("{stack}_{name}")]
 }
