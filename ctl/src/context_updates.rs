@@ -1,4 +1,4 @@
-//! What `wharf` adds to the calls of its client: it keeps the context's addresses, certificate and login up to date, tells the
+//! Hooks of `wharf` for the calls of its client. It keeps the context's addresses, certificate and login up to date, tells the
 //! user of retries, and continues the command's trace.
 
 use crate::{certificate_renewal::CertificateRenewal, contexts::Contexts, login::EnvironmentLogin};

@@ -101,7 +101,7 @@ connect_messages! {
     Certificate(SiteCertificate),
 }
 
-/// What clients know of a kind without having an object of it.
+/// Names and calls of a kind, which clients need before they have an object of it.
 pub struct Description {
     /// Kind in the API.
     pub kind: Kind,

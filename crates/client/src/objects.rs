@@ -1,7 +1,7 @@
 //! Lists of objects, with the type of their kind.
 
 use crate::{Client, Result};
-pub use wharf_proto::kinds::FromObject as Listed;
+use wharf_proto::kinds::FromObject;
 use wharf_proto::v1::{self, GetRequest, Kind, Object};
 
 /// Returns a request for all objects of a kind.
@@ -10,7 +10,7 @@ pub fn list_request(kind: Kind) -> GetRequest {
 }
 
 /// Returns the objects of one type, and leaves out the others.
-pub fn into_listed<T: Listed>(objects: Vec<Object>) -> Vec<T> {
+pub fn into_listed<T: FromObject>(objects: Vec<Object>) -> Vec<T> {
     objects.into_iter().filter_map(T::from_object).collect()
 }
 
@@ -41,7 +41,7 @@ impl Client {
     ///
     /// # Errors
     /// As [`Client::call`].
-    pub async fn list<T: Listed>(&self, request: &GetRequest) -> Result<Vec<T>> {
+    pub async fn list<T: FromObject>(&self, request: &GetRequest) -> Result<Vec<T>> {
         self.get(request).await.map(into_listed)
     }
 }

@@ -38,7 +38,7 @@ pub struct Key {
 pub struct Unsupported {
     /// Name in the file.
     pub name: &'static str,
-    /// What to do instead.
+    /// Advice that names an alternative.
     pub hint: Option<&'static str>,
     /// Set if the service works without the key.
     pub is_ignored: bool,

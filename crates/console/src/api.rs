@@ -4,9 +4,10 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use tonic::{Code, Status};
 pub use wharf_client::Transport;
-pub(crate) use wharf_client::objects::{Listed, list_request as select};
+pub(crate) use wharf_client::objects::list_request as select;
 use wharf_client::{Api, Client, MAX_MESSAGE_BYTES, create_api};
 use wharf_cluster::access::{Action, Rights};
+use wharf_proto::kinds::FromObject;
 use wharf_proto::v1::{self, GetRequest, Kind, proxy_api_client::ProxyApiClient};
 
 /// Longest wait for nodes. A page is more important than the details that they know.
@@ -39,7 +40,7 @@ impl Visitor {
         self.rights.check_anywhere(action).map_err(|refusal| Status::permission_denied(refusal.0))
     }
 
-    pub(crate) async fn get<T: Listed>(&self, request: GetRequest) -> Result<Vec<T>> {
+    pub(crate) async fn get<T: FromObject>(&self, request: GetRequest) -> Result<Vec<T>> {
         Ok(self.client().list(&request).await?)
     }
 
@@ -55,7 +56,7 @@ impl Visitor {
     }
 
     /// Returns the object with this name or id.
-    pub(crate) async fn find<T: Listed>(&self, kind: Kind, name: &str) -> Result<T> {
+    pub(crate) async fn find<T: FromObject>(&self, kind: Kind, name: &str) -> Result<T> {
         let found =
             self.get(GetRequest { names: vec![name.to_owned()], ..select(kind) }).await?.into_iter().next();
         found.ok_or_else(|| Status::new(Code::NotFound, format!("there is no {name}")))

@@ -5,7 +5,8 @@ use std::{ops::Deref, sync::Arc};
 use http::HeaderMap;
 use tonic::{body::Body, transport::Channel};
 use tower::ServiceExt;
-use wharf_client::{Api, Client, Transport, create_api, objects::Listed};
+use wharf_client::{Api, Client, Transport, create_api};
+use wharf_proto::kinds::FromObject;
 use wharf_proto::v1::GetRequest;
 
 use crate::{buildkit::BuildKit, error::ApiError, events::Events, exec::Execs, volumes::Mountpoints};
@@ -111,7 +112,7 @@ impl Engine {
     }
 
     /// Reads objects of the cluster.
-    pub(crate) async fn get<T: Listed>(&self, request: GetRequest) -> Result<Vec<T>, ApiError> {
+    pub(crate) async fn get<T: FromObject>(&self, request: GetRequest) -> Result<Vec<T>, ApiError> {
         Ok(self.client().list(&request).await?)
     }
 }

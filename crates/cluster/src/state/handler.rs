@@ -1,4 +1,4 @@
-//! What the cluster knows about a command: its rules and its effects.
+//! The rules and the effects of a command.
 //!
 //! Each command has one function in its domain. Its parameters are the fields of the command, and it returns a
 //! [`Handler`]. A handler can only be made from [`Rules`], so a command without a feature level, a decision about rights

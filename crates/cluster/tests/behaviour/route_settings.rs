@@ -1,4 +1,4 @@
-//! Who issues the certificates of routes and when, which nodes and ports proxies have, and how they reach tasks.
+//! Tests the issuers and times of certificates, the nodes and ports of proxies, and their ways to tasks.
 
 use crate::{
     routes::{apply, change_services, create_stack},

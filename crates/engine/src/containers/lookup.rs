@@ -4,12 +4,12 @@
 use std::sync::Arc;
 
 use http::StatusCode;
-use wharf_client::objects::Listed;
 use wharf_cluster::{
     ids::{ServiceId, TaskId},
     local_name::SEPARATOR,
     model::RUN_STACK,
 };
+use wharf_proto::kinds::FromObject;
 use wharf_proto::v1::{self, GetRequest, Kind};
 
 use super::container::{Container, Status};
@@ -131,7 +131,7 @@ fn join_service(engine: &Engine, task: &v1::Task, services: Vec<v1::Service>) ->
 }
 
 /// Reads objects by name. Returns none if the cluster does not have them.
-async fn get<T: Listed>(engine: &Engine, request: GetRequest) -> Result<Vec<T>, ApiError> {
+async fn get<T: FromObject>(engine: &Engine, request: GetRequest) -> Result<Vec<T>, ApiError> {
     match engine.get(request).await {
         // The cluster rejects names that no object can have.
         Err(error) if matches!(error.status, StatusCode::NOT_FOUND | StatusCode::BAD_REQUEST) => {

@@ -1,4 +1,4 @@
-//! What the proxy sees of its machine, what it does not pass on, and whom it counts as one client.
+//! Tests the confinement of the proxy, the data that it drops, and its limits for each client.
 
 use std::{
     fs,

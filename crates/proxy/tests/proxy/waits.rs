@@ -1,4 +1,4 @@
-//! What the proxy waits for, and for how long.
+//! Tests the timeouts of the proxy.
 
 use std::{
     convert::Infallible,
