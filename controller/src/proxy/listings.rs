@@ -268,5 +268,6 @@ pub(super) fn describe_proxy(
         address: node.description.address.clone(),
         ports: status.map(|status| status.ports).unwrap_or_default(),
         problem: problems.join("; "),
+        has_floating_address: false,
     }
 }

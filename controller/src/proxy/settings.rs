@@ -42,8 +42,9 @@ pub(super) fn describe(settings: &ProxySettings) -> BTreeMap<String, String> {
     fn join(items: impl IntoIterator<Item = impl ToString>) -> String {
         items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(",")
     }
-    let ProxySettings { options, ignores_traefik_labels, prefers_https, traefik_file, node_label, acme } =
-        settings;
+    let ProxySettings {
+        options, ignores_traefik_labels, prefers_https, traefik_file, node_label, acme, ..
+    } = settings;
     let all = [
         ("http-port", options.http_port.to_string()),
         ("https-port", options.https_port.to_string()),

@@ -267,7 +267,7 @@ fn apply_message(state: &mut AgentState, message: Incoming, behavior: Behavior) 
         Incoming::File(_) | Incoming::RemoveVolumes(_) | Incoming::Registries(_) | Incoming::ProxyNews(_) => {
         }
         // Scripted agents have no networks, and stop tasks at once.
-        Incoming::NetworkNews(_) | Incoming::TasksReleased(_) => {}
+        Incoming::NetworkNews(_) | Incoming::TasksReleased(_) | Incoming::FloatingAddress(_) => {}
         Incoming::Redirect(_) | Incoming::OpenStream(_) | Incoming::HeartbeatTaken(_) | Incoming::Pace(_) => {
         }
     }

@@ -250,7 +250,10 @@ impl World {
                 Ok(())
             }
             // Simulated agents have no files or images.
-            Message::File(_) | Message::Registries(_) | Message::ProxyNews(_) => Ok(()),
+            Message::File(_)
+            | Message::Registries(_)
+            | Message::ProxyNews(_)
+            | Message::FloatingAddress(_) => Ok(()),
             // They open no streams, and keep the heartbeat settings of `Welcome`, which `Pace` would change.
             Message::OpenStream(_) | Message::HeartbeatTaken(_) | Message::Pace(_) => Ok(()),
         }

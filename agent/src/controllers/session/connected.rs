@@ -341,6 +341,7 @@ impl ConnectedSession<'_> {
                     proxy.apply_news(news).await;
                 }
             }
+            Some(Message::FloatingAddress(_)) => {}
             Some(Message::Registries(registries)) => worker.registries().update(registries),
             Some(Message::RemoveVolumes(remove)) => {
                 // Users can move a volume to another node. The volumes in `brought_by` are removed only if the move with the

@@ -3,7 +3,11 @@
 use super::{Blob, is_default};
 use crate::ids::Timestamp;
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    net::{Ipv4Addr, SocketAddr},
+    sync::Arc,
+};
 use wharf_routes::table::Options;
 
 /// Directory of the ACME authority that a cluster uses by default.
@@ -38,6 +42,9 @@ pub struct ProxySettings {
     pub traefik_file: BTreeMap<String, String>,
     /// Label of the nodes that run a proxy, as `KEY` or `KEY=VALUE`; empty for all nodes.
     pub node_label: String,
+    /// Address of the local network that one healthy node has at a time. (Since feature level 6.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub floating_address: Option<Ipv4Addr>,
     /// Settings for public certificates.
     pub acme: AcmeSettings,
 }

@@ -80,6 +80,7 @@ pub(crate) fn store(record: &ProxyRecord) -> Handler<'_> {
         ProxyRecord::Settings(settings)
             if settings.acme.needs_sixth_level()
                 || settings.prefers_https
+                || settings.floating_address.is_some()
                 || !settings.traefik_file.is_empty() =>
         {
             Level::SIXTH

@@ -22,6 +22,7 @@ fn list_kinds(messages: &[Message]) -> Vec<&'static str> {
         Message::TasksReleased(_) => "released",
         Message::Registries(_) => "registries",
         Message::ProxyNews(_) => "proxy",
+        Message::FloatingAddress(_) => "floating address",
     };
     messages.iter().map(kind).collect()
 }
