@@ -46,4 +46,4 @@ mod views;
 mod volume_jobs;
 
 pub use program::cli::Cli;
-pub use program::start::{Controller, ControllerError, StopReason};
+pub use program::start::{Controller, ControllerError, StopReason, find_exit_code};

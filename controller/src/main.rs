@@ -11,8 +11,9 @@ use tokio::signal::unix::{SignalKind, signal};
 use tracing_subscriber::EnvFilter;
 
 use wharf_controller::{
-    Cli, Controller, ControllerError, StopReason,
+    Cli, Controller, StopReason,
     disaster::{inspect, recover},
+    find_exit_code,
     program::settings::Settings,
 };
 
@@ -21,9 +22,12 @@ use wharf_controller::{
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    let Err(error) = execute() else { return ExitCode::SUCCESS };
+    let cli = Cli::parse();
+    // Only the supervisor of a running controller acts on the exit code.
+    let is_offline = cli.inspect_options().is_some() || cli.recover_options().is_some();
+    let Err(error) = execute(cli) else { return ExitCode::SUCCESS };
     eprintln!("Error: {}", format_error(&error));
-    ExitCode::from(error.downcast_ref().map_or(1, ControllerError::exit_code))
+    ExitCode::from(if is_offline { 1 } else { find_exit_code(&error) })
 }
 
 /// Formats an error with its causes. Skips causes that the text already contains.
@@ -37,8 +41,7 @@ fn format_error(error: &anyhow::Error) -> String {
     text
 }
 
-fn execute() -> anyhow::Result<()> {
-    let cli = Cli::parse();
+fn execute(cli: Cli) -> anyhow::Result<()> {
     if cli.is_parser() {
         return Ok(wharf_console::run_parser()?);
     }
@@ -54,10 +57,10 @@ fn execute() -> anyhow::Result<()> {
         .build()
         .context("cannot start the runtime")?;
     if let Some(options) = cli.inspect_options() {
-        return Ok(inspect::run(options, &mut BufWriter::new(stdout().lock()))?);
+        return inspect::run(options, &mut BufWriter::new(stdout().lock()));
     }
     if let Some((data_dir, skip_confirmation)) = cli.recover_options() {
-        return Ok(runtime.block_on(recover::run(&data_dir, skip_confirmation, &mut stdout()))?);
+        return runtime.block_on(recover::run(&data_dir, skip_confirmation, &mut stdout()));
     }
     let settings = cli.into_settings()?;
     runtime.block_on(async {
@@ -70,13 +73,13 @@ fn execute() -> anyhow::Result<()> {
             }
             tracing::info!("stopping");
         };
-        Ok(run(settings, stop).await?)
+        run(settings, stop).await
     })
 }
 
 /// Runs the controller until `stop` completes. Starts it again after its cluster was replaced by a restored
 /// one.
-async fn run(settings: Settings, stop: impl Future<Output = ()>) -> Result<(), ControllerError> {
+async fn run(settings: Settings, stop: impl Future<Output = ()>) -> anyhow::Result<()> {
     tokio::pin!(stop);
     loop {
         let controller = tokio::select! {

@@ -21,9 +21,10 @@ use crate::{
     registry_api::RegistryService,
     transport::RaftService,
 };
+use anyhow::{Context, Result};
+use futures::TryFutureExt;
 use wharf_identity::{
-    CredentialsCell, IdentityError, Protocols, TlsError, anonymous_grpc_server, grpc_server, server_config,
-    tls_incoming_of_member,
+    CredentialsCell, Protocols, anonymous_grpc_server, grpc_server, server_config, tls_incoming_of_member,
 };
 
 /// Serves until the controller stops and all connections are closed. `docker` are the listeners of the Docker
@@ -37,10 +38,11 @@ pub(crate) async fn serve(
     docker: engine::Listeners,
     (collector, metrics_port): (Arc<Collector>, Option<TcpListener>),
     credentials: CredentialsCell,
-) -> Result<(), ServeError> {
+) -> Result<()> {
     let config = server_config(&credentials, Protocols::Http2)?;
     let own_api = open_own_api(&core, &credentials);
-    let engine = Arc::new(engine::Endpoint::new(core.clone(), own_api.clone(), &credentials)?);
+    let engine = engine::Endpoint::new(core.clone(), own_api.clone(), &credentials);
+    let engine = Arc::new(engine.context("cannot create the endpoint of the Docker Engine API")?);
     let console = Console::new(core.clone(), own_api);
     let routes = Routes::new(IdentityService::server(core.clone()))
         .add_service(ControlService::server(core.clone()))
@@ -62,10 +64,9 @@ pub(crate) async fn serve(
     let stopped = || core.stopping.clone().cancelled_owned();
     let members = grpc_server().serve_with_incoming_shutdown(gate.clone(), members, stopped());
     let strangers = anonymous_grpc_server().serve_with_incoming_shutdown(gate, strangers, stopped());
-    let grpc = async { tokio::try_join!(members, strangers).map_err(ServeError::from) };
-    let endpoint =
-        async { engine::serve(engine, docker, &credentials, stopping).await.map_err(ServeError::from) };
-    let metrics = async { metrics::serve(collector, console, metrics_port).await.map_err(ServeError::from) };
+    let grpc = async { tokio::try_join!(members, strangers).context("the server failed") };
+    let endpoint = engine::serve(engine, docker, &credentials, stopping).err_into();
+    let metrics = metrics::serve(collector, console, metrics_port).err_into();
     tokio::try_join!(grpc, endpoint, metrics)?;
     Ok(())
 }
@@ -83,18 +84,4 @@ fn open_own_api(core: &Arc<Core>, credentials: &CredentialsCell) -> Channel {
             request
         },
     ))
-}
-
-/// Reasons why the server stopped.
-#[derive(Debug, thiserror::Error)]
-pub enum ServeError {
-    /// TLS cannot be configured.
-    #[error(transparent)]
-    Tls(#[from] TlsError),
-    /// The endpoint of the Docker Engine API cannot be created.
-    #[error("cannot create the endpoint of the Docker Engine API: {0}")]
-    Engine(#[from] IdentityError),
-    /// The server failed.
-    #[error("the server failed: {0}")]
-    Serve(#[from] tonic::transport::Error),
 }

@@ -8,7 +8,7 @@ mod service;
 mod snapshot;
 
 pub(crate) use error_message::describe_error;
-pub use peers::{OWN_VERSION, PeerInfo, Peers, PeersError};
+pub use peers::{OWN_VERSION, PeerInfo, Peers};
 pub use service::RaftService;
 
 use std::sync::Arc;

@@ -45,7 +45,7 @@ async fn commit_once(core: &Core, command: Command) -> Result<(), Status> {
         .leader
         .filter(|leader| *leader != core.id.0)
         .ok_or_else(|| Status::unavailable("no leader is known"))?;
-    let channel = core.peers.channel(leader).map_err(|error| Status::unavailable(error.to_string()))?;
+    let channel = core.peers.channel(leader)?;
     let command = encode_command(&Envelope { at: clock::now(), request: None, command, audit: None }).into();
     match AuditApiClient::new(channel).commit_record(CommitRecordRequest { command }).await {
         Ok(_) => Ok(()),

@@ -59,7 +59,7 @@ pub(super) async fn prepare_leader_request(
         Some(leader) if !current.leading => leader,
         _ => return Ok(None),
     };
-    let channel = core.peers.channel(leader).map_err(|error| Status::unavailable(error.to_string()))?;
+    let channel = core.peers.channel(leader)?;
     let mut headers = HeaderMap::new();
     caller.set_forwarded_for(&mut headers);
     let metadata = MetadataMap::from_headers(headers);

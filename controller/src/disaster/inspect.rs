@@ -6,19 +6,19 @@ mod table;
 
 use std::{
     io::{self, ErrorKind, Write},
-    path::{Path, PathBuf},
+    path::PathBuf,
 };
 
 use clap::{Args, ValueEnum};
-use thiserror::Error;
 
 use crate::{
-    disaster::replay::{ReplayError, replay},
-    program::data_dir::{DEFAULT_DATA_DIR, LOG_FILE},
-    raft::{EntryContent, LogMembers, LogStore, MemberChange, OfflineLog, StoreError},
+    disaster::replay::{find_log, replay},
+    program::data_dir::DEFAULT_DATA_DIR,
+    raft::{EntryContent, LogMembers, LogStore, MemberChange, OfflineLog},
 };
+use anyhow::{Context, Result, ensure};
 use wharf_cluster::{command::Envelope, level::Level, state::State};
-use wharf_proto::codec::{CodecError, decode_command};
+use wharf_proto::codec::decode_command;
 
 /// Options of `wharf-controller inspect`.
 #[derive(Args, Clone, Debug)]
@@ -47,39 +47,6 @@ pub enum OutputFormat {
     Table,
     /// JSON object with complete log entries and the complete state
     Json,
-}
-
-/// Reasons why a log cannot be printed.
-#[derive(Debug, Error)]
-pub enum InspectError {
-    /// The directory has no controller data.
-    #[error("no controller data in {}; use --data-dir to name the controller's data directory", .0.display())]
-    NoData(PathBuf),
-    /// The range of log indexes is empty.
-    #[error("--from {from} is higher than --to {to}")]
-    EmptyRange {
-        /// First index.
-        from: u64,
-        /// Last index.
-        to: u64,
-    },
-    /// The log cannot be read, or a controller is using it.
-    #[error(transparent)]
-    Log(#[from] StoreError),
-    /// The state cannot be computed from the log.
-    #[error(transparent)]
-    Replay(#[from] ReplayError),
-    /// An entry was written by a newer version, or is corrupt.
-    #[error("cannot read log entry {index}: {source}")]
-    Entry {
-        /// Log index.
-        index: u64,
-        /// Cause.
-        source: CodecError,
-    },
-    /// The output cannot be written.
-    #[error("cannot write the output: {0}")]
-    Output(#[from] io::Error),
 }
 
 /// Log and state to print.
@@ -113,12 +80,10 @@ enum Content {
 ///
 /// # Errors
 /// When a controller is running, or the log cannot be read.
-pub fn run(options: &InspectOptions, out: &mut dyn Write) -> Result<(), InspectError> {
+pub fn run(options: &InspectOptions, out: &mut dyn Write) -> Result<()> {
     let (from, to) = (options.from.unwrap_or(0), options.to.unwrap_or(u64::MAX));
-    if from > to {
-        return Err(InspectError::EmptyRange { from, to });
-    }
-    let store = open_log(&options.data_dir)?;
+    ensure!(from <= to, "--from {from} is higher than --to {to}");
+    let store = LogStore::open_read_only(&find_log(&options.data_dir)?)?;
     let log = OfflineLog::open(&store)?;
     let (state, members) = replay(&log)?;
     let inspection = Inspection { log, members, state, from, to };
@@ -126,32 +91,23 @@ pub fn run(options: &InspectOptions, out: &mut dyn Write) -> Result<(), InspectE
         OutputFormat::Table => table::print(&inspection, out),
         OutputFormat::Json => json::print(&inspection, out),
     };
-    match printed.and_then(|()| Ok(out.flush()?)) {
+    let Err(error) = printed.and_then(|()| Ok(out.flush()?)) else { return Ok(()) };
+    match error.downcast_ref().map(io::Error::kind) {
         // The reader, such as `head`, needs no more output.
-        Err(InspectError::Output(error)) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
-        result => result,
+        Some(ErrorKind::BrokenPipe) => Ok(()),
+        Some(_) => Err(error.context("cannot write the output")),
+        None => Err(error),
     }
-}
-
-fn open_log(data_dir: &Path) -> Result<LogStore, InspectError> {
-    let path = data_dir.join(LOG_FILE);
-    if !path.exists() {
-        return Err(InspectError::NoData(data_dir.to_owned()));
-    }
-    Ok(LogStore::open_read_only(&path)?)
 }
 
 impl Inspection<'_> {
     /// Passes the selected log entries to `visit`, without the secrets in them.
-    fn read_entries(
-        &self,
-        mut visit: impl FnMut(Entry) -> Result<(), InspectError>,
-    ) -> Result<(), InspectError> {
+    fn read_entries(&self, mut visit: impl FnMut(Entry) -> Result<()>) -> Result<()> {
         self.log.read_entries(self.from, self.to, |index, term, content| {
             let content = match content {
                 EntryContent::Command(bytes) => {
                     let mut envelope = decode_command(&bytes, Level::NEWEST)
-                        .map_err(|source| InspectError::Entry { index, source })?;
+                        .with_context(|| format!("cannot read log entry {index}"))?;
                     envelope.command.remove_secrets();
                     Content::Command(Box::new(envelope))
                 }

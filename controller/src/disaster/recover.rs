@@ -10,94 +10,36 @@ mod report;
 
 use std::{
     io::{self, BufRead, IsTerminal, Write},
-    path::{Path, PathBuf},
+    path::Path,
     time::Duration,
 };
 
 use futures::future::join_all;
-use thiserror::Error;
 
 use crate::{
     clock,
-    disaster::replay::{ReplayError, replay},
-    program::{
-        data_dir::{DataDir, DataDirError, LOG_FILE},
-        join::{self, JoinError},
-    },
-    raft::{LogMembers, LogStore, OfflineLog, StoreError as LogError, choose_recovery_term},
+    disaster::replay::{find_log, replay},
+    program::{data_dir::DataDir, join},
+    raft::{LogMembers, LogStore, OfflineLog, choose_recovery_term},
 };
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use wharf_cluster::{
     ids::{ControllerId, Timestamp},
     model::Controller,
     state::{RecoveryController, State},
 };
-use wharf_identity::{Credentials, CredentialsCell, StoreError, connect};
+use wharf_identity::{Credentials, CredentialsCell, connect};
 use wharf_proto::codec::encode_snapshot;
 
 /// Longest time that another controller has to answer before it counts as lost.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Reasons why a controller cannot be recovered.
-#[derive(Debug, Error)]
-pub enum RecoverError {
-    /// The directory has no controller data.
-    #[error("no controller data in {}; use --data-dir to name the controller's data directory", .0.display())]
-    NoData(PathBuf),
-    /// The data directory cannot be used.
-    #[error(transparent)]
-    DataDir(#[from] DataDirError),
-    /// The log cannot be used.
-    #[error(transparent)]
-    Log(#[from] LogError),
-    /// The identity cannot be read.
-    #[error(transparent)]
-    Identity(#[from] StoreError),
-    /// The identity belongs to another kind of member.
-    #[error(transparent)]
-    NotAController(#[from] JoinError),
-    /// Log and identity belong to different controllers, or one is missing.
-    #[error(
-        "the data directory is incomplete: its log and its identity do not belong to the same controller; recover another \
-         controller or restore a backup"
-    )]
-    Incomplete,
-    /// The data directory is being initialized. Contains the name of the file that shows this.
-    #[error(
-        "the data directory is still being initialized (it has the file \"{0}\"); start the controller as before, or \
-         recover another one"
-    )]
-    Unfinished(String),
-    /// The log has no cluster state.
-    #[error(
-        "this controller has never received the cluster's state; recover another one or restore a backup"
-    )]
-    NoState,
-    /// The controller is not in its own table of controllers.
-    #[error("controller {0} was removed from the cluster; recover one that was not")]
-    Removed(ControllerId),
-    /// The state cannot be read from the log.
-    #[error(transparent)]
-    Replay(#[from] ReplayError),
-    /// Another controller is still running.
-    #[error(
-        "{} answers, so not all other controllers are lost; if most of them run, remove the lost ones with `wharf \
-         controller rm`. Otherwise stop that controller first, or it and the recovered one become two separate clusters",
-        describe_controller(.0)
-    )]
-    Reachable(Controller),
-    /// There is no terminal on which to ask for confirmation.
-    #[error("nothing was changed: cannot ask for confirmation without a terminal; use --yes")]
-    Unconfirmed,
-    /// The user did not confirm.
-    #[error("nothing was changed")]
-    Declined,
-    /// The terminal failed.
-    #[error("cannot ask for confirmation: {0}")]
-    Terminal(#[from] io::Error),
-}
-
 fn describe_controller(controller: &Controller) -> String {
     format!("controller {} ({}, {})", controller.id, controller.name, controller.address)
+}
+
+fn removed_error(id: ControllerId) -> anyhow::Error {
+    anyhow!("controller {id} was removed from the cluster; recover one that was not")
 }
 
 /// Effects of a recovery.
@@ -135,24 +77,25 @@ impl Recovery {
     ///
     /// # Errors
     /// When another process uses the data, or it is not sufficient for a recovery.
-    pub fn open(path: &Path) -> Result<Self, RecoverError> {
+    pub fn open(path: &Path) -> Result<Self> {
         // Checked first, because `DataDir::open` creates a missing directory.
-        if !path.join(LOG_FILE).exists() {
-            return Err(RecoverError::NoData(path.to_owned()));
-        }
+        find_log(path)?;
         let data_dir = DataDir::open(path)?;
         let store = LogStore::open(data_dir.log())?;
         // Each of these files exists only during an initialization.
         for marker in [data_dir.init_command_file(), data_dir.join_marker(), data_dir.staged_backup()] {
-            if marker.exists()? {
-                return Err(RecoverError::Unfinished(marker.name()));
-            }
+            ensure!(
+                !marker.exists()?,
+                "the data directory is still being initialized (it has the file \"{}\"); start the controller as before, or \
+                 recover another one",
+                marker.name()
+            );
         }
-        let credentials = data_dir.identity().load()?.ok_or(RecoverError::Incomplete)?;
+        let incomplete = "the data directory is incomplete: its log and its identity do not belong to the same controller; \
+                          recover another controller or restore a backup";
+        let credentials = data_dir.identity().load()?.context(incomplete)?;
         let log = OfflineLog::open(&store)?;
-        if log.id() != join::get_controller_id(&credentials)?.0 {
-            return Err(RecoverError::Incomplete);
-        }
+        ensure!(log.id() == join::get_controller_id(&credentials)?.0, incomplete);
         let (state, members) = replay(&log)?;
         let plan = create_plan(&log, &state, &members)?;
         Ok(Recovery { store, credentials, state, plan })
@@ -181,9 +124,9 @@ impl Recovery {
     ///
     /// # Errors
     /// When the log cannot be written. It is unchanged then.
-    pub fn apply(mut self, now: Timestamp) -> Result<(), RecoverError> {
+    pub fn apply(mut self, now: Timestamp) -> Result<()> {
         let id = self.plan.survivor.id;
-        self.state.recover_with(&RecoveryController::Survivor(id), now).ok_or(RecoverError::Removed(id))?;
+        self.state.recover_with(&RecoveryController::Survivor(id), now).ok_or_else(|| removed_error(id))?;
         let log = OfflineLog::open(&self.store)?;
         let term = choose_recovery_term(log.term(), now.0);
         log.replace_with(term, |to| encode_snapshot(&self.state, to))?;
@@ -191,14 +134,12 @@ impl Recovery {
     }
 }
 
-fn create_plan(
-    log: &OfflineLog<'_>,
-    state: &State,
-    members: &LogMembers,
-) -> Result<RecoveryPlan, RecoverError> {
+fn create_plan(log: &OfflineLog<'_>, state: &State, members: &LogMembers) -> Result<RecoveryPlan> {
     let id = ControllerId(log.id());
-    let cluster_id = state.cluster().ok_or(RecoverError::NoState)?.id.clone();
-    let survivor = state.controller(id).ok_or(RecoverError::Removed(id))?.clone();
+    let no_state =
+        "this controller has never received the cluster's state; recover another one or restore a backup";
+    let cluster_id = state.cluster().context(no_state)?.id.clone();
+    let survivor = state.controller(id).ok_or_else(|| removed_error(id))?.clone();
     let removed: Vec<Controller> =
         state.controllers().filter(|controller| controller.id != id).cloned().collect();
     // A removed controller leaves the state first, and Raft's members later. The log may end in between.
@@ -220,31 +161,36 @@ fn create_plan(
 ///
 /// # Errors
 /// When the recovery is impossible or not confirmed.
-pub async fn run(data_dir: &Path, skip_confirmation: bool, out: &mut impl Write) -> Result<(), RecoverError> {
+pub async fn run(data_dir: &Path, skip_confirmation: bool, out: &mut impl Write) -> Result<()> {
     let recovery = Recovery::open(data_dir)?;
     if recovery.plan().is_alone {
         return Ok(report::print_nothing_to_do(out, recovery.plan())?);
     }
     if let Some(other) = recovery.find_reachable().await {
-        return Err(RecoverError::Reachable(other));
+        bail!(
+            "{} answers, so not all other controllers are lost; if most of them run, remove the lost ones with `wharf \
+             controller rm`. Otherwise stop that controller first, or it and the recovered one become two separate clusters",
+            describe_controller(&other)
+        );
     }
     let now = clock::now();
     report::print_plan(out, recovery.plan(), data_dir, now)?;
     if !skip_confirmation {
-        confirm(out)?;
+        ensure!(
+            io::stdin().is_terminal(),
+            "nothing was changed: cannot ask for confirmation without a terminal; use --yes"
+        );
+        ensure!(confirm(out).context("cannot ask for confirmation")?, "nothing was changed");
     }
     let survivor = recovery.plan().survivor.clone();
     recovery.apply(now)?;
     Ok(report::print_done(out, &survivor)?)
 }
 
-fn confirm(out: &mut impl Write) -> Result<(), RecoverError> {
-    if !io::stdin().is_terminal() {
-        return Err(RecoverError::Unconfirmed);
-    }
+fn confirm(out: &mut impl Write) -> io::Result<bool> {
     write!(out, "Continue? Type yes to recover this controller: ")?;
     out.flush()?;
     let mut answer = String::new();
     io::stdin().lock().read_line(&mut answer)?;
-    if answer.trim() == "yes" { Ok(()) } else { Err(RecoverError::Declined) }
+    Ok(answer.trim() == "yes")
 }

@@ -1,25 +1,21 @@
 //! Computes the cluster's state from the log of a stopped controller, for `wharf-controller inspect` and `--recover`.
 
-use thiserror::Error;
+use std::path::{Path, PathBuf};
 
-use crate::raft::{LogItem, LogMembers, OfflineLog, StoreError};
+use crate::program::data_dir::LOG_FILE;
+use crate::raft::{LogItem, LogMembers, OfflineLog};
+use anyhow::{Context, Result, ensure};
 use wharf_cluster::{level::Level, state::State};
-use wharf_proto::codec::{CodecError, decode_command, decode_snapshot};
+use wharf_proto::codec::{decode_command, decode_snapshot};
 
-/// Reasons why the state cannot be computed.
-#[derive(Debug, Error)]
-pub enum ReplayError {
-    /// The log cannot be read.
-    #[error(transparent)]
-    Log(#[from] StoreError),
-    /// A part of the log was written by a newer version, or is corrupt.
-    #[error("cannot read {part}: {source}")]
-    Decode {
-        /// Unreadable part.
-        part: String,
-        /// Cause.
-        source: CodecError,
-    },
+/// Returns the path of the log in a data directory, or an error if there is none.
+pub(super) fn find_log(data_dir: &Path) -> Result<PathBuf> {
+    let (path, shown) = (data_dir.join(LOG_FILE), data_dir.display());
+    ensure!(
+        path.exists(),
+        "no controller data in {shown}; use --data-dir to name the controller's data directory"
+    );
+    Ok(path)
 }
 
 /// Returns the state and the members at the end of the log, including entries that may not be committed. Each part of the
@@ -27,22 +23,21 @@ pub enum ReplayError {
 ///
 /// # Errors
 /// When the log cannot be read or decoded.
-pub fn replay(log: &OfflineLog<'_>) -> Result<(State, LogMembers), ReplayError> {
+pub fn replay(log: &OfflineLog<'_>) -> Result<(State, LogMembers)> {
     let mut state = State::default();
     let members = log.read(|item| {
         match item {
             LogItem::Snapshot(from) => {
-                state = decode_snapshot(from, Level::NEWEST)
-                    .map_err(|source| ReplayError::Decode { part: "the snapshot".to_owned(), source })?;
+                state = decode_snapshot(from, Level::NEWEST).context("cannot read the snapshot")?;
             }
             LogItem::Command { index, bytes } => {
                 let envelope = decode_command(bytes, Level::NEWEST)
-                    .map_err(|source| ReplayError::Decode { part: format!("log entry {index}"), source })?;
+                    .with_context(|| format!("cannot read log entry {index}"))?;
                 // Some commands were rejected when they were applied, and are rejected here again.
                 let _ = state.execute(&envelope);
             }
         }
-        Ok::<_, ReplayError>(())
+        anyhow::Ok(())
     })?;
     Ok((state, members))
 }

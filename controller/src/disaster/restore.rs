@@ -37,12 +37,13 @@ pub fn restore(
     settings: &Settings,
     data_dir: &DataDir,
     store: &LogStore,
-) -> Result<Option<Credentials>, RestoreError> {
+) -> anyhow::Result<Option<Credentials>> {
     let staged = match (data_dir.staged_backup().exists()?, &settings.start) {
         (true, _) => VerifiedBackup::open(data_dir)?,
         (false, StartMode::Restore { file, .. }) => {
             if has_controller_data(data_dir, store)? {
-                return check_same_backup(data_dir, file).map(|()| None);
+                check_same_backup(data_dir, file)?;
+                return Ok(None);
             }
             BackupStager::copy(data_dir, file)?
         }
@@ -53,7 +54,7 @@ pub fn restore(
 
 /// Returns whether a data directory already has a controller's data: a log or certificate, or a file that
 /// marks an interrupted bootstrap or join.
-fn has_controller_data(data_dir: &DataDir, store: &LogStore) -> Result<bool, RestoreError> {
+fn has_controller_data(data_dir: &DataDir, store: &LogStore) -> anyhow::Result<bool> {
     Ok(store.id()?.is_some()
         || data_dir.identity().load()?.is_some()
         || data_dir.init_command_file().exists()?

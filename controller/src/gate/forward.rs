@@ -153,7 +153,9 @@ impl Forwarder {
         };
         let mut channel = match self.peers.channel(leader) {
             Ok(channel) => channel,
-            Err(error) => return create_unavailable_response(&format!("cannot reach the leader: {error}")),
+            Err(error) => {
+                return create_unavailable_response(&format!("cannot reach the leader: {}", error.message()));
+            }
         };
         let response = async {
             let ready = channel.ready().await?;

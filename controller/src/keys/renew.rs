@@ -8,8 +8,6 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use thiserror::Error;
-
 use crate::{
     audit,
     core::Core,
@@ -23,14 +21,15 @@ use crate::{
     },
     replica::Change,
 };
+use anyhow::{Result, anyhow};
 use wharf_cluster::{
     event::Event,
     model::{AuditEntry, HolderRole},
     state::State,
 };
 use wharf_identity::{
-    AuthorityError, CaHash, ClientContext, Credentials, CredentialsCell, CredentialsError, Dialer,
-    IdentityDirectory, KeyAndRequest, KeyError, Leaf, StoreError, SubjectName, spawn_renewal,
+    CaHash, ClientContext, Credentials, CredentialsCell, Dialer, IdentityDirectory, KeyAndRequest, Leaf,
+    SubjectName, spawn_renewal,
 };
 
 /// Interval at which the controller checks whether the admin's context has to be renewed.
@@ -145,14 +144,9 @@ fn is_state_behind(in_state: &[CaHash], in_credentials: &[CaHash]) -> bool {
 /// also after years, or when their own certificate has expired. Writes one with a new identity if the file is missing, belongs to a
 /// cluster that this one has replaced, shares its identity with those of other controllers, or is revoked. So root on a controller
 /// can always become an admin.
-fn update_admin_context(
-    core: &Core,
-    own: &Credentials,
-    path: &Path,
-    controller: &str,
-) -> Result<(), RenewError> {
+fn update_admin_context(core: &Core, own: &Credentials, path: &Path, controller: &str) -> Result<()> {
     let state = core.published.state();
-    let authority = load_authority(&state).map_err(RenewError::Sign)?;
+    let authority = load_authority(&state).map_err(keep_message)?;
     if !own.is_issued_by(&authority.hashes()) {
         return Ok(());
     }
@@ -170,7 +164,7 @@ fn update_admin_context(
             (issue_certificate(core, &state, current.leaf())?, true)
         }
         Some(current) => (current, false),
-        None => (issue_admin_credentials::<RenewError>(&authority, controller)?, true),
+        None => (issue_admin_credentials(&authority, controller)?, true),
     };
     let id = &credentials.identity().id;
     // The context is of no use after all of its addresses have changed.
@@ -190,26 +184,17 @@ fn update_admin_context(
     Ok(())
 }
 
-#[derive(Debug, Error)]
-enum RenewError {
-    #[error(transparent)]
-    Key(#[from] KeyError),
-    #[error("{}", .0.message())]
-    Sign(tonic::Status),
-    #[error(transparent)]
-    Authority(#[from] AuthorityError),
-    #[error(transparent)]
-    Credentials(#[from] CredentialsError),
-    #[error(transparent)]
-    Context(#[from] StoreError),
+#[expect(clippy::needless_pass_by_value, reason = "the argument of `map_err`")]
+fn keep_message(status: tonic::Status) -> anyhow::Error {
+    anyhow!("{}", status.message())
 }
 
 /// Signs a certificate with the same identity and names as `leaf`, for a new key.
-fn issue_certificate(core: &Core, state: &State, leaf: &Leaf) -> Result<Credentials, RenewError> {
-    let authority = load_authority(state).map_err(RenewError::Sign)?;
+fn issue_certificate(core: &Core, state: &State, leaf: &Leaf) -> Result<Credentials> {
+    let authority = load_authority(state).map_err(keep_message)?;
     let key = KeyAndRequest::generate()?;
     let certificate =
-        renew_certificate(&authority, &core.timings, &key.csr_pem, leaf).map_err(RenewError::Sign)?;
+        renew_certificate(&authority, &core.timings, &key.csr_pem, leaf).map_err(keep_message)?;
     Ok(Credentials::from_pem(authority.certificate_pem(), &certificate, &key.key_pem)?)
 }
 

@@ -142,7 +142,7 @@ async fn exchange_key(
     to: ControllerId,
     key_to_send: Option<(&VaultKey, u64)>,
 ) -> Result<Option<VaultKey>, Status> {
-    let channel = core.peers.channel(to.0).map_err(|error| Status::unavailable(error.to_string()))?;
+    let channel = core.peers.channel(to.0)?;
     let message = match key_to_send {
         Some((key, term)) => Message { key: key.bytes().to_vec().into(), term },
         None => Message::default(),

@@ -9,19 +9,16 @@ use std::{
 };
 
 use ring::rand::{SecureRandom, SystemRandom};
-use thiserror::Error;
 
 use crate::{
     clock,
     core::Core,
     keys::authority::generate_token_secrets,
-    program::{
-        data_dir::{DataDir, DataDirError},
-        settings::Settings,
-    },
+    program::{data_dir::DataDir, settings::Settings},
     propose::WriteError,
-    raft::{self, LogStore, ProposeError, StoreError as LogError},
+    raft::{self, LogStore, ProposeError},
 };
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use wharf_cluster::{
     command::{Command, Envelope},
     ids::ControllerId,
@@ -29,10 +26,10 @@ use wharf_cluster::{
     state::Rejection,
 };
 use wharf_identity::{
-    Authority, AuthorityError, ClientContext, Credentials, CredentialsError, Identity, IdentityError,
-    KeyAndRequest, KeyError, Role, StoreError, SubjectName, TokenSecret, VaultError, VaultKey,
+    Authority, ClientContext, Credentials, Identity, KeyAndRequest, Role, SubjectName, TokenSecret,
+    VaultError, VaultKey,
 };
-use wharf_proto::codec::{CodecError, decode_command, encode_command};
+use wharf_proto::codec::{decode_command, encode_command};
 
 /// Id of a cluster's first controller.
 pub const FIRST_CONTROLLER: ControllerId = ControllerId(1);
@@ -47,62 +44,18 @@ pub(crate) const ADMIN_LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600)
 /// Longest time until the only controller is elected.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Reasons why a cluster cannot be created.
-#[derive(Debug, Error)]
-pub enum BootstrapError {
-    /// The data directory cannot be used.
-    #[error(transparent)]
-    DataDir(#[from] DataDirError),
-    /// The file with the first command is corrupt.
-    #[error(
-        "the file \"founding\" in the data directory is corrupt ({0}); move the directory away and start again"
-    )]
-    CorruptCommand(CodecError),
-    /// The file holds another command.
-    #[error(
-        "the file \"founding\" in the data directory holds no command that creates a cluster; move the directory away and \
-         start again"
-    )]
-    WrongCommand,
-    /// The certificate authority or a certificate cannot be created.
-    #[error(transparent)]
-    Authority(#[from] AuthorityError),
-    /// An identity is invalid.
-    #[error(transparent)]
-    Identity(#[from] IdentityError),
-    /// A key or secret cannot be generated.
-    #[error(transparent)]
-    Key(#[from] KeyError),
-    /// The system has no source of random numbers.
-    #[error("cannot read random numbers from the system")]
-    Random,
-    /// The key that encrypts secrets cannot be created.
-    #[error("cannot create the key that encrypts secrets: {0}")]
-    Vault(#[from] VaultError),
-    /// Certificate and key do not match.
-    #[error(transparent)]
-    Credentials(#[from] CredentialsError),
-    /// An identity or a context cannot be saved.
-    #[error(transparent)]
-    Save(#[from] StoreError),
-    /// The log cannot be created.
-    #[error(transparent)]
-    Log(#[from] LogError),
-    /// The first commands were rejected or not committed.
-    #[error("the cluster's first command failed: {0}")]
-    Write(#[from] WriteError),
-    /// The only controller was not elected in time.
-    #[error("the first controller did not become leader within {} s", ELECTION_TIMEOUT.as_secs())]
-    NoLeader,
-}
+const WRONG_COMMAND: &str = "the file \"founding\" in the data directory holds no command that creates a cluster; \
+                             move the directory away and start again";
 
 /// Generates the first command of a new cluster and saves it.
 ///
 /// # Errors
 /// When keys cannot be generated or the command cannot be saved.
-pub fn create_init_command(data_dir: &DataDir) -> Result<(), BootstrapError> {
+pub fn create_init_command(data_dir: &DataDir) -> Result<()> {
     let mut random = [0; 8];
-    SystemRandom::new().fill(&mut random).map_err(|_| BootstrapError::Random)?;
+    SystemRandom::new()
+        .fill(&mut random)
+        .map_err(|_| anyhow!("cannot read random numbers from the system"))?;
     let id = format!("{:016x}", u64::from_be_bytes(random));
     let authority = Authority::create(&id, SystemTime::now())?;
     let tokens = generate_token_secrets()?;
@@ -120,12 +73,13 @@ pub fn create_init_command(data_dir: &DataDir) -> Result<(), BootstrapError> {
 ///
 /// # Errors
 /// When the file cannot be read.
-pub fn load_init_command(data_dir: &DataDir) -> Result<Option<Command>, BootstrapError> {
+pub fn load_init_command(data_dir: &DataDir) -> Result<Option<Command>> {
     let Some(bytes) = data_dir.init_command_file().read()? else { return Ok(None) };
-    match decode_command(&bytes, Level::NEWEST).map_err(BootstrapError::CorruptCommand)?.command {
-        command @ Command::InitCluster { .. } => Ok(Some(command)),
-        _ => Err(BootstrapError::WrongCommand),
-    }
+    let envelope = decode_command(&bytes, Level::NEWEST).map_err(|error| {
+        anyhow!("the file \"founding\" in the data directory is corrupt ({error}); move the directory away and start again")
+    })?;
+    ensure!(matches!(envelope.command, Command::InitCluster { .. }), WRONG_COMMAND);
+    Ok(Some(envelope.command))
 }
 
 /// Creates the missing parts of the data directory: the first controller's certificate, the key that encrypts
@@ -140,27 +94,17 @@ pub fn prepare_data_dir(
     store: &LogStore,
     command: &Command,
     contexts: &[PathBuf],
-) -> Result<(), BootstrapError> {
-    let Command::InitCluster { ca_cert, ca_key, .. } = command else {
-        return Err(BootstrapError::WrongCommand);
-    };
+) -> Result<()> {
+    let Command::InitCluster { ca_cert, ca_key, .. } = command else { bail!(WRONG_COMMAND) };
     let authority = Authority::from_pem(ca_cert, ca_key)?;
     if data_dir.identity().load()?.is_none() {
-        // Clients such as `docker` check the address. Wharf's own programs check the fixed name of the controllers' role, so
-        // an address that cannot be in a certificate is left out.
-        let names: Vec<SubjectName> =
-            SubjectName::from_address(&settings.advertise).ok().into_iter().collect();
-        let identity = Identity::new(authority.cluster(), Role::Controller, &FIRST_CONTROLLER.to_string())?;
-        let lifetime = settings.timings.certificate_lifetime;
-        let credentials = issue_credentials::<BootstrapError>(&authority, &identity, &names, lifetime)?;
+        let credentials = issue_controller_credentials(&authority, FIRST_CONTROLLER, settings)?;
         data_dir.identity().save(&credentials)?;
     }
-    if VaultKey::load(&data_dir.vault_key())?.is_none() {
-        VaultKey::generate()?.save(&data_dir.vault_key())?;
-    }
+    create_vault_key(&data_dir.vault_key()).context("cannot create the key that encrypts secrets")?;
     let missing: Vec<&Path> = contexts.iter().map(PathBuf::as_path).filter(|path| !path.exists()).collect();
     if !missing.is_empty() {
-        let credentials = issue_admin_credentials::<BootstrapError>(&authority, &settings.name)?;
+        let credentials = issue_admin_credentials(&authority, &settings.name)?;
         let context = ClientContext::new(CONTEXT_NAME, vec![settings.advertise.clone()], &credentials);
         for path in missing {
             context.save(path)?;
@@ -174,19 +118,34 @@ pub fn prepare_data_dir(
     Ok(())
 }
 
+/// Creates the key that encrypts secrets, unless an interrupted start has done that.
+fn create_vault_key(path: &Path) -> Result<(), VaultError> {
+    if VaultKey::load(path)?.is_none() { VaultKey::generate()?.save(path) } else { Ok(()) }
+}
+
+/// Generates a key and signs a certificate for it, for the only controller of a new or restored cluster.
+pub(crate) fn issue_controller_credentials(
+    authority: &Authority,
+    id: ControllerId,
+    settings: &Settings,
+) -> Result<Credentials> {
+    // Clients such as `docker` check the address. Wharf's own programs check the fixed name of the controllers' role, so
+    // an address that cannot be in a certificate is left out.
+    let name = SubjectName::from_address(&settings.advertise).ok();
+    let identity = Identity::new(authority.cluster(), Role::Controller, &id.to_string())?;
+    issue_credentials(authority, &identity, name.as_slice(), settings.timings.certificate_lifetime)
+}
+
 /// Generates a key and signs a certificate for it.
 ///
 /// # Errors
 /// When the key or the certificate cannot be created.
-pub(crate) fn issue_credentials<E>(
+fn issue_credentials(
     authority: &Authority,
     identity: &Identity,
     names: &[SubjectName],
     lifetime: Duration,
-) -> Result<Credentials, E>
-where
-    E: From<KeyError> + From<AuthorityError> + From<CredentialsError>,
-{
+) -> Result<Credentials> {
     let key = KeyAndRequest::generate()?;
     let certificate = authority.issue(&key.csr_pem, identity, names, SystemTime::now(), lifetime)?;
     Ok(Credentials::from_pem(authority.certificate_pem(), &certificate, &key.key_pem)?)
@@ -196,10 +155,7 @@ where
 ///
 /// # Errors
 /// When the key or the certificate cannot be created.
-pub(crate) fn issue_admin_credentials<E>(authority: &Authority, controller: &str) -> Result<Credentials, E>
-where
-    E: From<KeyError> + From<AuthorityError> + From<CredentialsError>,
-{
+pub(crate) fn issue_admin_credentials(authority: &Authority, controller: &str) -> Result<Credentials> {
     let name: String =
         controller.chars().take_while(|c| c.is_ascii_alphanumeric() || *c == '-').take(32).collect();
     let id = format!(
@@ -207,7 +163,7 @@ where
         if name.is_empty() { "admin" } else { &name },
         &TokenSecret::generate()?.reveal()[..8]
     );
-    let identity = Identity::new(authority.cluster(), Role::Admin, &id).map_err(AuthorityError::from)?;
+    let identity = Identity::new(authority.cluster(), Role::Admin, &id)?;
     // `&[]`: an admin's certificate contains no host names.
     issue_credentials(authority, &identity, &[], ADMIN_LIFETIME)
 }
@@ -221,19 +177,18 @@ pub(crate) async fn commit_init_command(
     settings: &Settings,
     data_dir: &DataDir,
     command: Command,
-) -> Result<(), BootstrapError> {
+) -> Result<()> {
     let mut leadership = core.leadership.clone();
+    let failed = "the cluster's first command failed";
     match tokio::time::timeout(ELECTION_TIMEOUT, leadership.wait_for(|current| current.leading)).await {
         Ok(Ok(_)) => {}
-        Ok(Err(_)) => return Err(WriteError::Raft(ProposeError::Stopped).into()),
-        Err(_) => return Err(BootstrapError::NoLeader),
+        Ok(Err(_)) => return Err(WriteError::Raft(ProposeError::Stopped)).context(failed),
+        Err(_) => bail!("the first controller did not become leader within {} s", ELECTION_TIMEOUT.as_secs()),
     }
     match core.proposer.propose(None, command).await {
-        // The command was committed before a crash.
-        Err(WriteError::Rejected(Rejection::Conflict(_))) => {}
-        result => {
-            result?;
-        }
+        // A conflict means that the command was committed before a crash.
+        Ok(_) | Err(WriteError::Rejected(Rejection::Conflict(_))) => {}
+        Err(error) => return Err(error).context(failed),
     }
     // Adds this controller to the cluster's table of controllers.
     let set_address = Command::SetControllerAddress {
@@ -241,7 +196,7 @@ pub(crate) async fn commit_init_command(
         name: settings.name.clone(),
         address: settings.advertise.clone(),
     };
-    core.proposer.propose(None, set_address).await?;
+    core.proposer.propose(None, set_address).await.context(failed)?;
     data_dir.init_command_file().remove()?;
     let id = core.published.state().cluster().map(|info| info.id.clone()).unwrap_or_default();
     tracing::info!(cluster = id, "created a cluster");

@@ -1,37 +1,12 @@
 //! Joins a cluster: gets a certificate with a join token, then creates an empty log that the leader fills.
 
-use thiserror::Error;
-
 use crate::{
-    program::{
-        data_dir::{DataDir, DataDirError},
-        settings::Settings,
-    },
-    raft::{self, LogStore, StoreError as LogError},
+    program::{data_dir::DataDir, settings::Settings},
+    raft::{self, LogStore},
 };
+use anyhow::{Context, Result};
 use wharf_cluster::ids::ControllerId;
-use wharf_identity::{
-    Credentials, JoinDetails, JoinError as IdentityJoinError, JoinToken, Role, join_with_retries,
-};
-
-/// Reasons why a cluster cannot be joined.
-#[derive(Debug, Error)]
-pub enum JoinError {
-    /// No controller accepted this one.
-    #[error(transparent)]
-    Join(#[from] IdentityJoinError),
-    /// The data directory cannot be used.
-    #[error(transparent)]
-    DataDir(#[from] DataDirError),
-    /// The log cannot be created.
-    #[error(transparent)]
-    Log(#[from] LogError),
-    /// The certificate belongs to another kind of member.
-    #[error(
-        "the identity in the data directory is {0}, not a controller; give the controller a directory of its own (--data-dir)"
-    )]
-    NotAController(String),
-}
+use wharf_identity::{Credentials, JoinDetails, JoinToken, Role, join_with_retries};
 
 /// Joins through one of `addresses`, and retries as long as a retry can succeed.
 ///
@@ -42,7 +17,7 @@ pub(crate) async fn join_cluster(
     data_dir: &DataDir,
     addresses: &[String],
     token: &JoinToken,
-) -> Result<Credentials, JoinError> {
+) -> Result<Credentials> {
     // If this start is interrupted, the marker shows the next one that the log was not lost, but never created.
     data_dir.join_marker().write(b"")?;
     let details = JoinDetails {
@@ -61,7 +36,7 @@ pub(crate) async fn join_cluster(
 ///
 /// # Errors
 /// When the log cannot be created.
-pub fn create_log(data_dir: &DataDir, store: &LogStore, credentials: &Credentials) -> Result<(), JoinError> {
+pub fn create_log(data_dir: &DataDir, store: &LogStore, credentials: &Credentials) -> Result<()> {
     let id = get_controller_id(credentials)?;
     if store.id()?.is_none() {
         raft::join(store, id.0)?;
@@ -73,8 +48,13 @@ pub fn create_log(data_dir: &DataDir, store: &LogStore, credentials: &Credential
 ///
 /// # Errors
 /// When the certificate is not a controller's.
-pub fn get_controller_id(credentials: &Credentials) -> Result<ControllerId, JoinError> {
+pub fn get_controller_id(credentials: &Credentials) -> Result<ControllerId> {
     let identity = credentials.identity();
     let id = identity.id.parse().ok().filter(|_| identity.role == Role::Controller);
-    id.ok_or_else(|| JoinError::NotAController(identity.to_string()))
+    id.with_context(|| {
+        format!(
+            "the identity in the data directory is {identity}, not a controller; give the controller a directory of its \
+             own (--data-dir)"
+        )
+    })
 }

@@ -1,6 +1,6 @@
 //! Starts and stops a controller.
 
-use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use thiserror::Error;
 use tokio::{net::TcpListener, task::JoinHandle};
@@ -9,10 +9,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     audit,
     core::{Core, CoreFields},
-    disaster::{
-        replacement::ClusterReplacement,
-        restore::{self, RestoreError},
-    },
+    disaster::{replacement::ClusterReplacement, restore},
     engine,
     keys::{renew, vault::Vault},
     leader::{self, dispatcher::Dispatcher},
@@ -20,115 +17,51 @@ use crate::{
     peer_search::{self, PeerSearch},
     peer_status::{self, PeerStatuses},
     program::{
-        bootstrap::{self, BootstrapError},
-        data_dir::{DataDir, DataDirError},
-        join::{self, JoinError},
+        bootstrap,
+        data_dir::DataDir,
+        join,
         settings::{Settings, StartMode},
     },
     propose::Proposer,
     raft::{self, LogStore, RaftConfig, RaftFailure, RaftThread, StoreError as LogError},
     replica::Replica,
-    server::{self, ServeError},
+    server,
     transport::{GrpcTransport, Peers},
 };
+use anyhow::{Context, Result, anyhow, bail};
 use wharf_cluster::{command::Command, ids::ControllerId};
-use wharf_identity::{Credentials, CredentialsCell, StoreError, VaultError};
+use wharf_identity::{Credentials, CredentialsCell};
 
 /// Longest time that a stopping leader waits for its successor to take over.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Longest time that open connections may take to close when the controller stops.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Reasons why a controller cannot start, or stops by itself.
+const CANNOT_CREATE: &str = "cannot create the cluster";
+const CANNOT_JOIN: &str = "cannot join the cluster";
+
+/// Reasons why a controller cannot start or stops by itself, as far as callers tell them apart from others.
 #[derive(Debug, Error)]
 pub enum ControllerError {
-    /// The port cannot be opened.
-    #[error("cannot listen on {address}: {source}; is another controller running there?")]
-    Listen {
-        /// Address to listen on.
-        address: SocketAddr,
-        /// Cause.
-        source: std::io::Error,
-    },
-    /// The data directory cannot be used.
-    #[error(transparent)]
-    DataDir(#[from] DataDirError),
-    /// The identity cannot be read.
-    #[error(transparent)]
-    Identity(#[from] StoreError),
-    /// The key that encrypts secrets cannot be read.
-    #[error("cannot read the key that encrypts secrets: {0}")]
-    Vault(#[from] VaultError),
-    /// The Raft log cannot be used.
-    #[error(transparent)]
-    Log(#[from] LogError),
-    /// The cluster could not be created.
-    #[error("cannot create the cluster: {0}")]
-    Bootstrap(#[from] BootstrapError),
-    /// The cluster could not be joined.
-    #[error("cannot join the cluster: {0}")]
-    Join(#[from] JoinError),
-    /// The backup could not be restored.
-    #[error(transparent)]
-    Restore(#[from] RestoreError),
-    /// The data directory is empty, and no option says how to fill it.
-    #[error(
-        "no controller data in {}; use --bootstrap to create a cluster, --join HOST:PORT --token T to join one, or \
-         --restore FILE to restore one from a backup", .0.display()
-    )]
-    NoData(PathBuf),
-    /// A part of the data is missing.
-    #[error(
-        "the data directory {} has {present} but no {missing}, so it is damaged; remove this controller from the cluster \
-         (wharf controller rm), move the directory away and join again (or restore a backup if it is the only one)", path.display()
-    )]
-    Incomplete {
-        /// Data directory.
-        path: PathBuf,
-        /// Part that exists.
-        present: &'static str,
-        /// Part that is missing.
-        missing: &'static str,
-    },
-    /// The replica failed.
-    #[error(transparent)]
-    Raft(#[from] RaftFailure),
-    /// The gRPC server failed.
-    #[error(transparent)]
-    Serve(#[from] ServeError),
+    /// The port at this address cannot be opened.
+    #[error("cannot listen on {0}: {1}; is another controller running there?")]
+    Listen(SocketAddr, #[source] std::io::Error),
     /// The controller is no longer a member of the cluster.
     #[error(
         "this controller was removed from the cluster; to use its machine again, move its data directory away and join \
          again (wharf token show --role controller)"
     )]
     Removed,
-    /// An internal task panicked or was cancelled.
-    #[error("an internal task failed: {0}")]
-    Task(#[from] tokio::task::JoinError),
-    /// The replica stopped.
-    #[error("the replica stopped: {0}")]
-    Stopped(String),
 }
 
-impl ControllerError {
-    /// Returns the exit code of the program, as in sysexits.h. Supervisors can distinguish a full or failing
-    /// disk (74), which may recover, and a corrupt log (65), which an operator has to repair, from other
-    /// errors (1).
-    #[must_use]
-    pub fn exit_code(&self) -> u8 {
-        let log = match self {
-            ControllerError::Log(error)
-            | ControllerError::Bootstrap(BootstrapError::Log(error))
-            | ControllerError::Join(JoinError::Log(error))
-            | ControllerError::Restore(RestoreError::Log(error)) => Some(error),
-            ControllerError::Raft(failure) => failure.store_error(),
-            _ => None,
-        };
-        match log {
-            Some(error) if error.is_disk_error() => 74,
-            Some(LogError::Corrupted(_)) => 65,
-            _ => 1,
-        }
+/// Returns the exit code of a controller that has failed, as in sysexits.h. Supervisors can distinguish a full or
+/// failing disk (74), which may recover, and a corrupt log (65), which an operator has to repair, from other errors (1).
+#[must_use]
+pub fn find_exit_code(error: &anyhow::Error) -> u8 {
+    match error.downcast_ref::<LogError>().or_else(|| error.downcast_ref::<RaftFailure>()?.store_error()) {
+        Some(error) if error.is_disk_error() => 74,
+        Some(LogError::Corrupted(_)) => 65,
+        _ => 1,
     }
 }
 
@@ -148,7 +81,7 @@ pub struct Controller {
     address: SocketAddr,
     /// Current certificate and key. A renewal replaces them.
     credentials: CredentialsCell,
-    server: JoinHandle<Result<(), ServeError>>,
+    server: JoinHandle<Result<()>>,
     background_tasks: Vec<JoinHandle<()>>,
     raft: RaftThread,
 }
@@ -159,22 +92,19 @@ impl Controller {
     ///
     /// # Errors
     /// When the controller cannot start.
-    pub async fn start(settings: Settings) -> Result<Self, ControllerError> {
+    pub async fn start(settings: Settings) -> Result<Self> {
         let data_dir = DataDir::open(&settings.data_dir)?;
         // Bind before contacting other controllers, so that a port in use is found first.
-        let listener = TcpListener::bind(settings.listen)
-            .await
-            .map_err(|source| ControllerError::Listen { address: settings.listen, source })?;
-        let address = listener
-            .local_addr()
-            .map_err(|source| ControllerError::Listen { address: settings.listen, source })?;
+        let listen_error = |error| ControllerError::Listen(settings.listen, error);
+        let listener = TcpListener::bind(settings.listen).await.map_err(listen_error)?;
+        let address = listener.local_addr().map_err(listen_error)?;
         let log = data_dir.log();
         let store = tokio::task::spawn_blocking(move || LogStore::open(log)).await??;
         let (credentials, init_command) = load_credentials(&settings, &data_dir, &store).await?;
-        let id = join::get_controller_id(&credentials)?;
+        let id = join::get_controller_id(&credentials).context(CANNOT_JOIN)?;
         let credentials = CredentialsCell::new(credentials);
         let replacement = ClusterReplacement::new(data_dir.clone());
-        let vault = Vault::open(&data_dir)?;
+        let vault = Vault::open(&data_dir).context("cannot read the key that encrypts secrets")?;
         let (core, raft) =
             start_replica(&settings, id, store, credentials.clone(), vault, replacement).await?;
 
@@ -204,7 +134,7 @@ impl Controller {
         {
             // The new cluster has no other controller that could take over leadership.
             controller.stop_without_transfer().await?;
-            return Err(error.into());
+            return Err(error.context(CANNOT_CREATE));
         }
         tracing::info!(controller = %id, %address, advertise = controller.core.advertise, "this controller is running");
         Ok(controller)
@@ -232,15 +162,14 @@ impl Controller {
     ///
     /// # Errors
     /// When the controller fails.
-    pub async fn run_until(mut self, stop: impl Future<Output = ()>) -> Result<StopReason, ControllerError> {
+    pub async fn run_until(mut self, stop: impl Future<Output = ()>) -> Result<StopReason> {
         let ended = tokio::select! {
             () = stop => Ok(StopReason::Stopped),
             () = self.core.replacement.wait_until_complete() => Ok(StopReason::ClusterReplaced),
             failure = wait_for_failure(&self.core) => Err(failure),
             served = &mut self.server => match served {
-                Ok(Ok(())) => Ok(StopReason::Stopped),
-                Ok(Err(error)) => Err(error.into()),
-                Err(error) => Err(error.into()),
+                Ok(served) => served.map(|()| StopReason::Stopped),
+                Err(error) => Err(error).context("an internal task failed"),
             },
         };
         // The replica's own error is more specific than the one in `ended`.
@@ -252,7 +181,7 @@ impl Controller {
     ///
     /// # Errors
     /// When the replica failed.
-    pub async fn stop(self) -> Result<(), ControllerError> {
+    pub async fn stop(self) -> Result<()> {
         crate::audit::commit_before_stop(&self.core).await;
         self.transfer_leadership().await;
         self.stop_without_transfer().await
@@ -274,7 +203,7 @@ impl Controller {
     ///
     /// # Errors
     /// When the replica failed.
-    pub async fn stop_without_transfer(self) -> Result<(), ControllerError> {
+    pub async fn stop_without_transfer(self) -> Result<()> {
         let Controller { core, mut server, background_tasks, raft, .. } = self;
         core.stopping.cancel();
         if !server.is_finished() && tokio::time::timeout(CLOSE_TIMEOUT, &mut server).await.is_err() {
@@ -301,29 +230,39 @@ async fn load_credentials(
     settings: &Settings,
     data_dir: &DataDir,
     store: &LogStore,
-) -> Result<(Credentials, Option<Command>), ControllerError> {
-    let incomplete_error =
-        |present, missing| ControllerError::Incomplete { path: data_dir.path().to_owned(), present, missing };
+) -> Result<(Credentials, Option<Command>)> {
+    let incomplete_error = |present: &str, missing: &str| {
+        anyhow!(
+            "the data directory {} has {present} but no {missing}, so it is damaged; remove this controller from the \
+             cluster (wharf controller rm), move the directory away and join again (or restore a backup if it is the \
+             only one)",
+            data_dir.path().display()
+        )
+    };
     if let Some(credentials) = restore::restore(settings, data_dir, store)? {
         return Ok((credentials, None));
     }
     let credentials = data_dir.identity().load()?;
     let log_owner = store.id()?;
-    if credentials.is_none() && log_owner.is_none() && bootstrap::load_init_command(data_dir)?.is_none() {
+    let load_init_command = || bootstrap::load_init_command(data_dir).context(CANNOT_CREATE);
+    if credentials.is_none() && log_owner.is_none() && load_init_command()?.is_none() {
         match &settings.start {
             // In the mode `Restore`, an empty directory was already initialized above.
-            StartMode::Existing { .. } | StartMode::Restore { .. } => {
-                return Err(ControllerError::NoData(data_dir.path().to_owned()));
-            }
-            StartMode::Bootstrap { .. } => bootstrap::create_init_command(data_dir)?,
+            StartMode::Existing { .. } | StartMode::Restore { .. } => bail!(
+                "no controller data in {}; use --bootstrap to create a cluster, --join HOST:PORT --token T to join one, \
+                 or --restore FILE to restore one from a backup",
+                data_dir.path().display()
+            ),
+            StartMode::Bootstrap { .. } => bootstrap::create_init_command(data_dir).context(CANNOT_CREATE)?,
             StartMode::Join { addresses, token } => {
-                let credentials = join::join_cluster(settings, data_dir, addresses, token).await?;
-                join::create_log(data_dir, store, &credentials)?;
+                let credentials =
+                    join::join_cluster(settings, data_dir, addresses, token).await.context(CANNOT_JOIN)?;
+                join::create_log(data_dir, store, &credentials).context(CANNOT_JOIN)?;
                 return Ok((credentials, None));
             }
         }
     }
-    if let Some(command) = bootstrap::load_init_command(data_dir)? {
+    if let Some(command) = load_init_command()? {
         // Files for the context of the first admin. An interrupted start may be completed without `--bootstrap`.
         let contexts = match &settings.start {
             StartMode::Bootstrap { contexts } => contexts.clone(),
@@ -331,7 +270,7 @@ async fn load_credentials(
                 vec![data_dir.admin_context()]
             }
         };
-        bootstrap::prepare_data_dir(settings, data_dir, store, &command, &contexts)?;
+        bootstrap::prepare_data_dir(settings, data_dir, store, &command, &contexts).context(CANNOT_CREATE)?;
         let created = data_dir.identity().load()?.ok_or_else(|| incomplete_error("a log", "identity"))?;
         return Ok((created, Some(command)));
     }
@@ -341,7 +280,7 @@ async fn load_credentials(
         // it created the log. Without the marker file, the log was lost. It must not be replaced then,
         // because an empty log under the same id would break Raft's guarantees.
         (Some(credentials), None) if data_dir.join_marker().read()?.is_some() => {
-            join::create_log(data_dir, store, &credentials)?;
+            join::create_log(data_dir, store, &credentials).context(CANNOT_JOIN)?;
             Ok((credentials, None))
         }
         (Some(_), None) => Err(incomplete_error("an identity", "log")),
@@ -357,7 +296,7 @@ async fn start_replica(
     credentials: CredentialsCell,
     vault: Vault,
     replacement: ClusterReplacement,
-) -> Result<(Arc<Core>, RaftThread), ControllerError> {
+) -> Result<(Arc<Core>, RaftThread)> {
     let (replica, published) = Replica::new(settings.max_feature_level);
     let peers = Peers::new(&settings.advertise, settings.max_feature_level, credentials, published.clone());
     let transport = Arc::new(GrpcTransport::new(peers.clone()));
@@ -393,30 +332,30 @@ async fn start_replica(
 }
 
 /// Waits until the replica fails or this controller is removed from the cluster.
-async fn wait_for_failure(core: &Core) -> ControllerError {
+async fn wait_for_failure(core: &Core) -> anyhow::Error {
     let mut status = core.raft.status();
     let mut was_member = false;
     loop {
         {
             let current = status.borrow_and_update();
             if let Some(reason) = &current.failed {
-                return ControllerError::Stopped(reason.to_string());
+                return anyhow!("the replica stopped: {reason}");
             }
             // A new member that is still reading the log has not reached its own addition yet.
             if was_member && current.is_removed() {
-                return ControllerError::Removed;
+                return ControllerError::Removed.into();
             }
             was_member |= !current.voters.is_empty() && !current.is_removed();
         }
         tokio::select! {
             // A removed controller may not receive the log entry with its removal, but its peers report it.
-            () = core.peers.wait_until_removed() => return ControllerError::Removed,
+            () = core.peers.wait_until_removed() => return ControllerError::Removed.into(),
             changed = status.changed() => match changed {
                 Ok(()) => {}
                 // The replica was stopped to replace its data with a backup. `run_until`, which called this
                 // function, also waits for the end of the replacement.
                 Err(_) if core.replacement.has_started() => std::future::pending().await,
-                Err(_) => return ControllerError::Stopped("its thread exited".to_owned()),
+                Err(_) => return anyhow!("the replica stopped: its thread exited"),
             },
         }
     }
@@ -429,8 +368,7 @@ mod tests {
     #[test]
     fn a_corrupt_log_has_the_same_exit_code_in_every_start_mode() {
         let corrupt = || LogError::Corrupted("a record has a wrong checksum".to_owned());
-        let errors =
-            [ControllerError::Log(corrupt()), ControllerError::Restore(RestoreError::Log(corrupt()))];
-        assert_eq!(errors.map(|error| error.exit_code()), [65, 65]);
+        let errors = [anyhow!(corrupt()), anyhow!(corrupt()).context(CANNOT_JOIN)];
+        assert_eq!(errors.map(|error| find_exit_code(&error)), [65, 65]);
     }
 }

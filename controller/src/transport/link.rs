@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Status};
 
-use super::{MAX_GRPC_MESSAGE_BYTES, Peers, PeersError, error_message::describe_error};
+use super::{MAX_GRPC_MESSAGE_BYTES, Peers, error_message::describe_error};
 use crate::raft::{
     Unreachable,
     byte_budget::{ByteBudget, Reservation},
@@ -86,7 +86,7 @@ async fn send_queued_messages(peers: Arc<Peers>, to: u64, mut queue: mpsc::Recei
                 result = exchange(&peers, address, first, &mut queue) => result,
                 () = wait_for_other_address(&peers, to, address) => Err(Status::unavailable("its address has changed")),
             },
-            None => Err(Status::unavailable(PeersError::Unknown(controller).to_string())),
+            None => Err(super::peers::unknown_address_error(controller)),
         };
         let Err(reason) = result else { return };
         // Warn once, not at each attempt while the peer is down.

@@ -7,7 +7,6 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use thiserror::Error;
 use tokio::{runtime::Handle, sync::Notify};
 use tokio_util::sync::CancellationToken;
 use tonic::{
@@ -34,15 +33,9 @@ const MAX_METADATA_BYTES: usize = 300;
 /// Version of this program.
 pub const OWN_VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// Reasons why a peer cannot be contacted.
-#[derive(Debug, Clone, Error)]
-pub enum PeersError {
-    /// No address of the peer is known.
-    #[error("the address of controller {0} is not known")]
-    Unknown(ControllerId),
-    /// The peer's address or this controller's credentials are invalid.
-    #[error(transparent)]
-    Dial(#[from] DialError),
+/// Returns the error for a call to a controller without a known address.
+pub(super) fn unknown_address_error(id: ControllerId) -> Status {
+    Status::unavailable(format!("the address of controller {id} is not known"))
 }
 
 /// Metadata of a peer's latest stream.
@@ -149,8 +142,8 @@ impl Peers {
     ///
     /// # Errors
     /// When the address is unknown or invalid.
-    pub fn channel(&self, id: u64) -> Result<Channel, PeersError> {
-        let address = self.address(id).ok_or(PeersError::Unknown(ControllerId(id)))?;
+    pub fn channel(&self, id: u64) -> Result<Channel, Status> {
+        let address = self.address(id).ok_or_else(|| unknown_address_error(ControllerId(id)))?;
         let mut channels = self.channels.lock();
         if let Some((known, channel)) = channels.get(&id)
             && *known == address
@@ -159,7 +152,8 @@ impl Peers {
         }
         // The channel's background task runs on this runtime, whichever thread calls.
         let _runtime = self.runtime.enter();
-        let created = channel(&address, &self.credentials)?;
+        let created =
+            channel(&address, &self.credentials).map_err(|error| Status::unavailable(error.to_string()))?;
         channels.insert(id, (address, created.clone()));
         Ok(created)
     }
@@ -281,7 +275,7 @@ impl Peers {
     /// When the peer does not answer, or rejects the request because this controller was removed (see
     /// [`Peers::check_removal`]).
     pub async fn request_status(&self, id: u64) -> Result<Greeting, Status> {
-        let channel = self.channel(id).map_err(|error| Status::unavailable(error.to_string()))?;
+        let channel = self.channel(id)?;
         let status = self.greet(channel).await?;
         // Older versions do not report their id.
         if status.id != 0 && status.id != id {

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use thiserror::Error;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Status};
 
 use super::{MAX_GRPC_MESSAGE_BYTES, Peers, error_message::describe_error};
-use crate::raft::{OutgoingSnapshot, StoreError};
+use crate::raft::OutgoingSnapshot;
+use anyhow::{Context, Result, anyhow, bail};
 use wharf_cluster::ids::ControllerId;
 use wharf_proto::v1::{SnapshotChunk, raft_api_client::RaftApiClient};
 
@@ -26,24 +26,9 @@ pub(super) fn spawn_transfer(peers: Arc<Peers>, snapshot: OutgoingSnapshot) {
     });
 }
 
-#[derive(Debug, Error)]
-enum SendError {
-    #[error("{0}")]
-    Peer(String),
-    #[error(transparent)]
-    Store(#[from] StoreError),
-    #[error("reading the snapshot was interrupted")]
-    Interrupted,
-}
-
-impl From<Status> for SendError {
-    fn from(status: Status) -> Self {
-        SendError::Peer(describe_error(&status))
-    }
-}
-
-async fn transfer(peers: &Peers, mut snapshot: OutgoingSnapshot) -> Result<(), SendError> {
-    let channel = peers.channel(snapshot.to()).map_err(|error| SendError::Peer(error.to_string()))?;
+async fn transfer(peers: &Peers, mut snapshot: OutgoingSnapshot) -> Result<()> {
+    let peer_error = |status: Status| anyhow!(describe_error(&status));
+    let channel = peers.channel(snapshot.to()).map_err(peer_error)?;
     let mut client = RaftApiClient::new(channel).max_encoding_message_size(MAX_GRPC_MESSAGE_BYTES);
     let (chunks, stream) = mpsc::channel(CHUNK_QUEUE);
     let mut request = Request::new(ReceiverStream::new(stream));
@@ -52,10 +37,8 @@ async fn transfer(peers: &Peers, mut snapshot: OutgoingSnapshot) -> Result<(), S
     tokio::pin!(response);
     loop {
         // The other thread needs ownership of the snapshot, and returns it.
-        let (next, returned_snapshot) =
-            tokio::task::spawn_blocking(move || (snapshot.next_chunk(), snapshot))
-                .await
-                .map_err(|_| SendError::Interrupted)?;
+        let read = tokio::task::spawn_blocking(move || (snapshot.next_chunk(), snapshot));
+        let (next, returned_snapshot) = read.await.context("reading the snapshot was interrupted")?;
         snapshot = returned_snapshot;
         let Some(data) = next? else { break };
         let chunk = SnapshotChunk { data };
@@ -65,13 +48,13 @@ async fn transfer(peers: &Peers, mut snapshot: OutgoingSnapshot) -> Result<(), S
                 break;
             },
             result = &mut response => {
-                result?;
-                return Err(SendError::Peer("the peer ended the transfer before the last chunk".to_owned()));
+                result.map_err(peer_error)?;
+                bail!("the peer ended the transfer before the last chunk");
             }
         }
     }
     drop(chunks);
-    response.await?;
+    response.await.map_err(peer_error)?;
     snapshot.mark_delivered();
     Ok(())
 }

@@ -15,11 +15,9 @@ use crate::{
 };
 use wharf_controller::{
     ControllerError, StopReason,
-    disaster::{
-        recover::{self, RecoverError},
-        restore::RestoreError,
-    },
+    disaster::{recover, restore::RestoreError},
     program::settings::{Settings, StartMode, Timings},
+    raft::StoreError,
 };
 use wharf_identity::{ClientContext, Credentials, CredentialsCell, KeyAndRequest, connect};
 use wharf_proto::{
@@ -53,7 +51,7 @@ fn list_task_ids(tasks: &[wharf_proto::v1::Task]) -> BTreeSet<String> {
     tasks.iter().map(|task| task.id.clone()).collect()
 }
 
-async fn run_recovery(data_dir: &Path) -> (Result<(), RecoverError>, String) {
+async fn run_recovery(data_dir: &Path) -> (anyhow::Result<()>, String) {
     let mut out = Vec::new();
     let skip_confirmation = true;
     let result = recover::run(data_dir, skip_confirmation, &mut out).await;
@@ -61,7 +59,7 @@ async fn run_recovery(data_dir: &Path) -> (Result<(), RecoverError>, String) {
 }
 
 /// Runs a controller until it stops by itself, and returns the error.
-async fn run_until_error(settings: Settings) -> ControllerError {
+async fn run_until_error(settings: Settings) -> anyhow::Error {
     let controller = start_controller(settings).await.unwrap();
     let ended = tokio::time::timeout(crate::harness::TIMEOUT, controller.run_until(std::future::pending()));
     ended.await.expect("it must end").unwrap_err()
@@ -79,11 +77,14 @@ async fn one_controller_of_three_continues_alone() {
 
     // The running controller has locked its log.
     let (in_use, _) = run_recovery(&data_dir).await;
-    assert!(matches!(in_use, Err(RecoverError::Log(_))), "{in_use:?}");
+    assert!(in_use.as_ref().is_err_and(anyhow::Error::is::<StoreError>), "{in_use:?}");
     cluster.kill(survivor).await;
     // As long as the other controllers respond, recovery would create a second cluster.
     let (alive, output) = run_recovery(&data_dir).await;
-    assert!(matches!(alive, Err(RecoverError::Reachable(_))), "{alive:?}");
+    assert!(
+        alive.as_ref().is_err_and(|error| error.to_string().contains("not all other controllers are lost")),
+        "{alive:?}"
+    );
     assert_eq!(output, "");
 
     let lost_members: Vec<usize> = (0..3).filter(|member| *member != survivor).collect();
@@ -114,7 +115,7 @@ async fn one_controller_of_three_continues_alone() {
         .collect();
     for run in runs {
         let error = run.await.unwrap();
-        assert!(matches!(error, ControllerError::Removed), "{error}");
+        assert!(matches!(error.downcast_ref(), Some(ControllerError::Removed)), "{error}");
     }
     assert_eq!(list_controllers(&mut client).await.unwrap().len(), 1);
 
@@ -175,7 +176,7 @@ async fn agents_reconnect_to_a_cluster_restored_from_a_backup() {
 
     // A controller of the previous cluster stops, because the restored cluster does not contain it.
     let error = run_until_error(cluster.settings[1].clone()).await;
-    assert!(matches!(error, ControllerError::Removed), "{error}");
+    assert!(matches!(error.downcast_ref(), Some(ControllerError::Removed)), "{error}");
 
     // Starting with the same arguments keeps the data. Another backup is refused.
     cluster.kill(restored).await;
@@ -186,7 +187,7 @@ async fn agents_reconnect_to_a_cluster_restored_from_a_backup() {
     *other.last_mut().unwrap() ^= 1;
     fs::write(&file, other).unwrap();
     let refused = start_controller(settings).await.err().expect("another backup");
-    assert!(matches!(refused, ControllerError::Restore(RestoreError::NotEmpty(_))), "{refused}");
+    assert!(matches!(refused.downcast_ref(), Some(RestoreError::NotEmpty(_))), "{refused}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

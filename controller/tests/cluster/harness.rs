@@ -51,16 +51,20 @@ pub async fn wait_for<T, F: Future<Output = Option<T>>>(what: &str, mut probe: i
 
 /// Starts a controller. While another test starts a program, its process has copies of all open files of this one. So the log and the
 /// port of a controller that has just stopped can still be in use.
-pub async fn start_controller(settings: Settings) -> Result<Controller, ControllerError> {
+pub async fn start_controller(settings: Settings) -> anyhow::Result<Controller> {
     let deadline = Instant::now() + Duration::from_secs(10);
     loop {
         match Controller::start(settings.clone()).await {
-            Err(ControllerError::Listen { .. } | ControllerError::Log(StoreError::InUse(_)))
-                if Instant::now() < deadline => {}
+            Err(error) if is_still_in_use(&error) && Instant::now() < deadline => {}
             started => return started,
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
+}
+
+fn is_still_in_use(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(ControllerError::Listen(..)))
+        || matches!(error.downcast_ref(), Some(StoreError::InUse(_)))
 }
 
 pub type Client = ControlApiClient<Channel>;
@@ -119,14 +123,14 @@ impl Cluster {
         self.try_join(timings).await.unwrap()
     }
 
-    pub async fn try_join(&mut self, timings: Timings) -> Result<usize, ControllerError> {
+    pub async fn try_join(&mut self, timings: Timings) -> anyhow::Result<usize> {
         let token = self.token("controller").await.parse().unwrap();
         let addresses = self.addresses();
         self.add(StartMode::Join { addresses, token }, timings).await
     }
 
     /// Starts another controller at an unused port, and returns its index.
-    pub async fn add(&mut self, start: StartMode, timings: Timings) -> Result<usize, ControllerError> {
+    pub async fn add(&mut self, start: StartMode, timings: Timings) -> anyhow::Result<usize> {
         self.add_at(&format!("127.0.0.1:{}", find_free_port()), start, timings).await
     }
 
@@ -136,7 +140,7 @@ impl Cluster {
         address: &str,
         start: StartMode,
         timings: Timings,
-    ) -> Result<usize, ControllerError> {
+    ) -> anyhow::Result<usize> {
         let number = self.members.len() + 1;
         let settings = Settings {
             name: format!("c{number}"),

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::harness::{Cluster, apply, create_web_stack, wait_for};
 use wharf_controller::{
-    disaster::inspect::{self, InspectError, InspectOptions, OutputFormat},
+    disaster::inspect::{self, InspectOptions, OutputFormat},
     raft::StoreError,
 };
 use wharf_identity::JoinToken;
@@ -17,7 +17,7 @@ fn inspect(
     data_dir: &Path,
     output: OutputFormat,
     range: (Option<u64>, Option<u64>),
-) -> Result<String, InspectError> {
+) -> anyhow::Result<String> {
     let (from, to) = range;
     let mut text = Vec::new();
     inspect::run(&InspectOptions { data_dir: data_dir.to_owned(), from, to, output }, &mut text)?;
@@ -49,7 +49,7 @@ async fn a_stopped_controller_can_be_inspected_without_changing_it() {
     let token: JoinToken = cluster.token("agent").await.parse().unwrap();
     let data_dir = cluster.settings[0].data_dir.clone();
     let in_use = inspect(&data_dir, OutputFormat::Table, (None, None)).unwrap_err();
-    assert!(matches!(in_use, InspectError::Log(StoreError::InUse(_))), "{in_use}");
+    assert!(matches!(in_use.downcast_ref(), Some(StoreError::InUse(_))), "{in_use}");
 
     cluster.kill(0).await;
     let read_log = || fs::read(data_dir.join("raft.redb")).unwrap();
@@ -76,6 +76,6 @@ async fn a_stopped_controller_can_be_inspected_without_changing_it() {
 fn a_directory_without_a_log_is_an_error() {
     let directory = tempfile::tempdir().unwrap();
     let error = inspect(directory.path(), OutputFormat::Table, (None, None)).unwrap_err();
-    assert!(matches!(error, InspectError::NoData(_)), "{error}");
+    assert!(error.to_string().starts_with("no controller data in "), "{error}");
     assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0, "nothing may be created");
 }

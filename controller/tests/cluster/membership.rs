@@ -79,7 +79,8 @@ async fn wait_until_unreachable(client: &Client, name: &str) {
 async fn expect_removed(controller: Controller) {
     let ended = tokio::time::timeout(TIMEOUT, controller.run_until(std::future::pending())).await;
     let ended = ended.expect("a removed controller ends by itself");
-    assert!(matches!(ended, Err(ControllerError::Removed)), "{ended:?}");
+    let error = ended.unwrap_err();
+    assert!(matches!(error.downcast_ref(), Some(ControllerError::Removed)), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -182,7 +182,7 @@ async fn a_removed_controller_stops_and_the_others_continue() {
     let ended = tokio::spawn(controller.run_until(std::future::pending()));
     client.remove_controller(remove(&cluster.settings[removed_member].name)).await.unwrap();
     cluster.wait_for_voters(2).await;
-    assert!(matches!(ended.await.unwrap(), Err(ControllerError::Removed)));
+    assert!(matches!(ended.await.unwrap().unwrap_err().downcast_ref(), Some(ControllerError::Removed)));
 
     // While one of the last two is down, the other one cannot be removed.
     let follower = cluster.follower().await;

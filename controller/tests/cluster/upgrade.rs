@@ -9,7 +9,6 @@ use crate::{
     harness::{Client, Cluster, TIMEOUT, TIMINGS, list_controllers, list_services, new_request_id, wait_for},
 };
 use wharf_cluster::level::Level;
-use wharf_controller::ControllerError;
 use wharf_proto::v1::SetControllerVotesRequest;
 
 /// Returns the log entries that the first version wrote. Each line of the file is one entry in hexadecimal.
@@ -89,8 +88,9 @@ async fn a_cluster_is_upgraded_one_controller_at_a_time() {
 async fn check_downgrade(mut cluster: Cluster) {
     cluster.max_feature_level = Level::FIRST;
     let refused = cluster.try_join(TIMINGS).await.map(drop).unwrap_err();
-    assert!(matches!(refused, ControllerError::Join(_)), "{refused}");
-    assert!(refused.to_string().contains("upgrade it"), "{refused}");
+    let refused = format!("{refused:#}");
+    assert!(refused.starts_with("cannot join the cluster: "), "{refused}");
+    assert!(refused.contains("upgrade it"), "{refused}");
 
     let member = cluster.follower().await;
     cluster.kill(member).await;

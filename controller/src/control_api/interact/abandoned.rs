@@ -66,7 +66,7 @@ async fn request_removal(
     SystemRandom::new()
         .fill(&mut request_id)
         .map_err(|_| Status::unavailable("this controller cannot generate random numbers"))?;
-    let channel = core.peers.channel(leader).map_err(|error| Status::unavailable(error.to_string()))?;
+    let channel = core.peers.channel(leader)?;
     let message =
         RemoveServiceRequest { request_id: request_id.into(), service: name.to_string(), volumes: false };
     let mut headers = HeaderMap::new();

@@ -5,8 +5,9 @@ use std::io::Write;
 
 use serde::Serialize;
 
-use super::{Content, Entry, InspectError, Inspection, table::format_time};
+use super::{Content, Entry, Inspection, table::format_time};
 use crate::raft::{MemberChange, MemberChangeKind};
+use anyhow::Result;
 use wharf_cluster::{command::Command, state::SnapshotItem};
 
 #[derive(Serialize)]
@@ -48,7 +49,7 @@ struct MemberRecord {
 }
 
 /// Prints the log, its entries and the state.
-pub(super) fn print(inspection: &Inspection<'_>, out: &mut dyn Write) -> Result<(), InspectError> {
+pub(super) fn print(inspection: &Inspection<'_>, out: &mut dyn Write) -> Result<()> {
     let Inspection { log, members, state, .. } = inspection;
     let record = LogRecord {
         controller: log.id(),
@@ -85,8 +86,8 @@ pub(super) fn print(inspection: &Inspection<'_>, out: &mut dyn Write) -> Result<
     Ok(())
 }
 
-fn write_json(out: &mut dyn Write, value: &impl Serialize) -> Result<(), InspectError> {
-    serde_json::to_writer(out, value).map_err(|error| InspectError::Output(error.into()))
+fn write_json(out: &mut dyn Write, value: &impl Serialize) -> Result<()> {
+    Ok(serde_json::to_writer(out, value).map_err(std::io::Error::from)?)
 }
 
 impl From<Entry> for EntryRecord {

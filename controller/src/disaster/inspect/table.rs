@@ -8,11 +8,12 @@ use std::{
 
 use humantime::format_rfc3339_seconds;
 
-use super::{Content, InspectError, Inspection};
+use super::{Content, Inspection};
 use crate::{
     clock::to_system_time,
     raft::{MemberChange, MemberChangeKind},
 };
+use anyhow::Result;
 use wharf_cluster::{
     command::Command,
     ids::{ControllerId, NodeId, ServiceId, Timestamp},
@@ -24,7 +25,7 @@ use wharf_cluster::{
 const MAX_COMMAND_CHARS: usize = 160;
 
 /// Prints the log, its entries and a summary of the state.
-pub(super) fn print(inspection: &Inspection<'_>, out: &mut dyn Write) -> Result<(), InspectError> {
+pub(super) fn print(inspection: &Inspection<'_>, out: &mut dyn Write) -> Result<()> {
     print_log(inspection, out)?;
     print_entries(inspection, out)?;
     print_state(&inspection.state, inspection.log.last(), out)?;
@@ -56,7 +57,7 @@ fn list_controllers(ids: &BTreeSet<u64>) -> String {
     ids.iter().map(|id| ControllerId(*id).to_string()).collect::<Vec<_>>().join(", ")
 }
 
-fn print_entries(inspection: &Inspection<'_>, out: &mut dyn Write) -> Result<(), InspectError> {
+fn print_entries(inspection: &Inspection<'_>, out: &mut dyn Write) -> Result<()> {
     writeln!(out, "\n{:<10}  {:<14}  {:<20}  ENTRY", "INDEX", "TERM", "TIME")?;
     inspection.read_entries(|entry| {
         let (time, text) = match &entry.content {

@@ -7,8 +7,8 @@ use std::{
 
 use thiserror::Error;
 
-use crate::{program::data_dir::DataDirError, raft::StoreError as LogError};
-use wharf_identity::{AuthorityError, CredentialsError, IdentityError, KeyError, StoreError, VaultError};
+use crate::program::data_dir::DataDirError;
+use wharf_identity::AuthorityError;
 use wharf_proto::backup::BackupError;
 
 /// Reasons why a backup cannot be restored.
@@ -66,27 +66,9 @@ pub enum RestoreError {
     /// The data directory cannot be used.
     #[error(transparent)]
     DataDir(#[from] DataDirError),
-    /// The log cannot be written.
-    #[error(transparent)]
-    Log(#[from] LogError),
-    /// An identity or a context cannot be read or saved.
-    #[error(transparent)]
-    Save(#[from] StoreError),
     /// The certificate authority in the backup cannot be used.
     #[error("cannot use the certificate authority in the backup: {0}")]
     Authority(#[from] AuthorityError),
-    /// An identity is invalid.
-    #[error(transparent)]
-    Identity(#[from] IdentityError),
-    /// A key cannot be generated.
-    #[error(transparent)]
-    Key(#[from] KeyError),
-    /// The key that encrypts secrets cannot be saved.
-    #[error("cannot save the key that encrypts secrets: {0}")]
-    Vault(#[from] VaultError),
-    /// Certificate and key do not match.
-    #[error(transparent)]
-    Credentials(#[from] CredentialsError),
 }
 
 impl RestoreError {

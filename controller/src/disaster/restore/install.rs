@@ -13,11 +13,12 @@ use crate::{
     },
     raft::{LogStore, choose_recovery_term, replace_log, storage::LogPosition},
 };
+use anyhow::{Context, Result};
 use wharf_cluster::{
     command::{Command, Envelope},
     state::RecoveryController,
 };
-use wharf_identity::{Authority, ClientContext, Credentials, Identity, Role, SubjectName, VaultKey};
+use wharf_identity::{Authority, ClientContext, Credentials, VaultKey};
 use wharf_proto::codec::encode_snapshot;
 
 /// Replaces the contents of the data directory with those of a new controller of the restored cluster.
@@ -27,11 +28,11 @@ pub(super) fn install(
     data_dir: &DataDir,
     store: &LogStore,
     staged: VerifiedBackup,
-) -> Result<Credentials, RestoreError> {
+) -> Result<Credentials> {
     let VerifiedBackup { backup, mut state } = staged;
     let no_cluster = || RestoreError::NoCluster(data_dir.staged_backup().path().to_owned());
     let info = state.cluster().ok_or_else(no_cluster)?;
-    let authority = parse_authority(info)?;
+    let authority = parse_authority(info).map_err(RestoreError::Authority)?;
     // Before the credentials are replaced: they show to which cluster the existing contexts belong.
     write_contexts(settings, data_dir, &authority)?;
 
@@ -56,18 +57,12 @@ pub(super) fn install(
         LogPosition { index: backup.header.index + 1, term: choose_recovery_term(backup.header.term, now.0) };
     replace_log(store, id.0, position, |to| encode_snapshot(&state, to))?;
 
-    let names: Vec<SubjectName> = SubjectName::from_address(&settings.advertise).ok().into_iter().collect();
-    let identity = Identity::new(authority.cluster(), Role::Controller, &id.to_string())?;
-    let credentials = bootstrap::issue_credentials::<RestoreError>(
-        &authority,
-        &identity,
-        &names,
-        settings.timings.certificate_lifetime,
-    )?;
+    let credentials = bootstrap::issue_controller_credentials(&authority, id, settings)?;
     data_dir.identity().save(&credentials)?;
     // The key is empty if the cluster had none yet.
     if !backup.vault.0.is_empty() {
-        VaultKey::from_bytes(&backup.vault.0)?.save(&data_dir.vault_key())?;
+        let saved = VaultKey::from_bytes(&backup.vault.0).and_then(|key| key.save(&data_dir.vault_key()));
+        saved.context("cannot save the key that encrypts secrets")?;
     }
     // These files mark an interrupted bootstrap or join, which the restore replaces.
     data_dir.init_command_file().remove()?;
@@ -90,11 +85,7 @@ pub(super) fn install(
 /// directory is always overwritten. Another file is overwritten only if its context belongs to the restored
 /// cluster, or to the cluster that the backup replaces. If a file is kept, the context is also written to the
 /// data directory.
-fn write_contexts(
-    settings: &Settings,
-    data_dir: &DataDir,
-    authority: &Authority,
-) -> Result<(), RestoreError> {
+fn write_contexts(settings: &Settings, data_dir: &DataDir, authority: &Authority) -> Result<()> {
     let default_path = data_dir.admin_context();
     let mut paths: Vec<PathBuf> = match &settings.start {
         StartMode::Bootstrap { contexts } | StartMode::Restore { contexts, .. } => contexts.clone(),
@@ -113,7 +104,7 @@ fn write_contexts(
             cluster == authority.cluster() || Some(cluster) == previous_cluster
         })
     };
-    let credentials = bootstrap::issue_admin_credentials::<RestoreError>(authority, &settings.name)?;
+    let credentials = bootstrap::issue_admin_credentials(authority, &settings.name)?;
     let context = ClientContext::new(CONTEXT_NAME, vec![settings.advertise.clone()], &credentials);
     let path_count = paths.len();
     paths.retain(|path| *path == default_path || is_replaceable(path));
