@@ -24,11 +24,11 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use thiserror::Error;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::network::view::DnsData;
+use anyhow::anyhow;
 use responder::Responder;
 use sockets::ServerSockets;
 
@@ -41,20 +41,12 @@ pub struct DnsServer {
     shutdown: watch::Sender<bool>,
 }
 
-/// Reasons why the server cannot start.
-#[derive(Debug, Error)]
-pub enum DnsServerError {
-    /// The port is in use, or the address doesn't belong to the node.
-    #[error(
-        "cannot answer DNS queries on {address}: {source}; if another name server of this node listens on all \
+/// Describes why the server cannot listen: the port is in use, or the address doesn't belong to the node.
+fn bind_error((address, cause): (SocketAddr, io::Error)) -> anyhow::Error {
+    anyhow!(
+        "cannot answer DNS queries on {address}: {cause}; if another name server of this node listens on all \
          addresses, restrict it to its own"
-    )]
-    Bind {
-        /// Address and port to listen on.
-        address: SocketAddr,
-        /// The reason.
-        source: io::Error,
-    },
+    )
 }
 
 impl DnsServer {
@@ -68,16 +60,15 @@ impl DnsServer {
         addresses: &[SocketAddr],
         data: watch::Receiver<Arc<DnsData>>,
         upstream: PathBuf,
-    ) -> Result<DnsServer, DnsServerError> {
+    ) -> anyhow::Result<DnsServer> {
         let mut sockets = Vec::new();
         for &address in addresses {
             // Blocks while a previous server still has the address.
             let bound = tokio::task::spawn_blocking(move || ServerSockets::bind(address)).await;
             let bound = bound.unwrap_or_else(|error| Err(io::Error::other(error)));
-            sockets.push(bound.map_err(|source| DnsServerError::Bind { address, source })?);
+            sockets.push(bound.map_err(|error| bind_error((address, error)))?);
         }
-        let server = DnsServer::start_on_sockets(sockets, data, upstream);
-        server.map_err(|(address, source)| DnsServerError::Bind { address, source })
+        DnsServer::start_on_sockets(sockets, data, upstream).map_err(bind_error)
     }
 
     /// Starts a server on existing sockets.

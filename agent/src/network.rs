@@ -154,9 +154,6 @@ pub enum NetworkError {
     /// The task has no network namespace of its own, so that it cannot join a network.
     #[error("the task has no network namespace of its own")]
     NotAttached,
-    /// The controllers have not described the network to this node.
-    #[error("the controllers have not described network {0} to this node yet")]
-    UnknownNetwork(String),
     /// The port is in use by something other than a task of this node.
     #[error("port {port}/{protocol} of the node is in use by {owner}")]
     PortInUse {
@@ -188,38 +185,6 @@ pub enum NetworkError {
     /// The port's host address is not an IPv4 address of this node.
     #[error("cannot publish a port on {0}: only IPv4 addresses of the node are supported")]
     UnsupportedAddress(String),
-    /// The agent found no free subnet for the node.
-    #[error(
-        "every subnet that the agent could choose is in use on this node; choose one with --bridge-subnet"
-    )]
-    NoFreeSubnet,
-    /// Another agent process uses the bridge.
-    #[error("another agent uses bridge {0}; give each agent of a machine its own with --bridge")]
-    BridgeInUse(String),
-    /// The kernel rejected a change of links, addresses, routes or neighbour entries.
-    #[error("cannot {action}: {cause}")]
-    Netlink {
-        /// The attempted action.
-        action: String,
-        /// The kernel's reason.
-        cause: String,
-    },
-    /// `nft` failed.
-    #[error("nft: {0}")]
-    PacketFilter(String),
-    /// `conntrack` failed.
-    #[error("conntrack: {0}")]
-    Conntrack(String),
-    /// The agent's rules cannot be removed from `iptables` or `ip6tables`. The text names the program.
-    #[error("{0}")]
-    Iptables(String),
-    /// Encryption is not available, so that encrypted networks do not reach other nodes. They never fall back to
-    /// sending unencrypted packets.
-    #[error("cannot encrypt traffic to other nodes, so encrypted networks reach only this node: {0}")]
-    Encryption(String),
-    /// The DNS server cannot be started or updated.
-    #[error("{0}")]
-    DnsServer(String),
     /// A CNI network cannot be joined.
     #[error("network {network}: {cause}")]
     Plugin {
@@ -244,6 +209,12 @@ pub enum NetworkError {
     /// The agent is stopping.
     #[error("the agent is stopping")]
     Stopped,
+    /// The node has no part of the network with this name yet.
+    #[error("the controllers have not described network {0} to this node yet")]
+    UnknownNetwork(String),
+    /// Any other failure, such as one of the kernel or of a program. Callers only show it, and try again later.
+    #[error("{0}")]
+    Other(String),
 }
 
 impl NetworkError {

@@ -42,11 +42,11 @@ use wharf_proto::v1::{self, Generation};
 use wharf_runtime::api::{ContainerRuntime, LogDriver, RuntimeError};
 
 use crate::error::format_error;
-use crate::images::{ImageError, ImageSource};
+use crate::images::ImageSource;
 use crate::network::ports::NodePort;
 use crate::network::{Network, NetworkError};
 use crate::registries::RegistryAccess;
-use crate::store::{Store, StoreError};
+use crate::store::Store;
 use crate::tasks::next_step::{Step, next_steps};
 use crate::tasks::reports::Reports;
 use crate::tasks::secrets::Secrets;
@@ -151,28 +151,6 @@ pub enum AssignError {
     Malformed(String),
 }
 
-/// Reason why the worker cannot start.
-#[derive(Debug, Error)]
-pub enum WorkerStartError {
-    /// The database cannot be read.
-    #[error(transparent)]
-    Store(#[from] StoreError),
-    /// The node's containers cannot be listed.
-    #[error("cannot list this node's containers: {0}")]
-    Runtime(#[from] RuntimeError),
-    /// The root filesystems cannot be listed.
-    #[error(transparent)]
-    Images(#[from] ImageError),
-    /// A directory cannot be read.
-    #[error("cannot read {}: {source}", path.display())]
-    Directory {
-        /// The directory.
-        path: PathBuf,
-        /// The reason.
-        source: std::io::Error,
-    },
-}
-
 /// Change of the assignment.
 #[derive(Debug, Clone, Default)]
 pub struct AssignmentChange {
@@ -232,7 +210,7 @@ impl Worker {
     ///
     /// # Errors
     /// If the existing containers, files or records cannot be read.
-    pub async fn start(components: Components) -> Result<Arc<Self>, WorkerStartError> {
+    pub async fn start(components: Components) -> anyhow::Result<Arc<Self>> {
         let cpus = std::thread::available_parallelism().map_or(1, usize::from);
         let tasks = recover::recover(&components).await?;
         let generation = components.store.generation()?;

@@ -7,7 +7,6 @@ use http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
 use serde_json::{Value, json};
 
 use crate::access::{AccountError, PasswordError};
-use crate::manifest::ManifestError;
 use crate::name::NameError;
 use crate::route::RouteError;
 use crate::storage::StorageError;
@@ -172,12 +171,6 @@ impl From<NameError> for ApiError {
             NameError::Reference => Code::TagInvalid,
         };
         ApiError::new(code, error.to_string())
-    }
-}
-
-impl From<ManifestError> for ApiError {
-    fn from(error: ManifestError) -> Self {
-        ApiError::new(Code::ManifestInvalid, error.to_string())
     }
 }
 

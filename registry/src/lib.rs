@@ -49,7 +49,7 @@ pub use cluster::{Cluster, ControllerError};
 pub use in_use::fetch_images_in_use;
 pub use name::{NameError, RepoName};
 pub use pattern::{Pattern, PatternError};
-pub use server::{Server, Settings, StartError};
+pub use server::{Server, Settings};
 pub use storage::{
     GarbageOptions, GarbageStats, ImageInUse, Keep, Limits, Location, RetentionRule, RetentionRuleError,
     Storage, StorageError, UntaggedManifest,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use anyhow::{Result, anyhow, bail, ensure};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use wharf_image::formats::digest::Digest;
@@ -14,50 +15,6 @@ const IMAGE_TYPES: [&str; 2] =
 /// Media type of an OCI image index, which is also the format of a referrers list.
 pub const OCI_INDEX: &str = "application/vnd.oci.image.index.v1+json";
 const INDEX_TYPES: [&str; 2] = [OCI_INDEX, "application/vnd.docker.distribution.manifest.list.v2+json"];
-
-/// Errors in a pushed manifest.
-#[derive(Debug, thiserror::Error)]
-pub enum ManifestError {
-    /// The document is not valid JSON or lacks required fields.
-    #[error("the manifest is not valid: {0}")]
-    Json(serde_json::Error),
-    /// The media type is not supported.
-    #[error(
-        "manifest media type {0:?} is not supported: push an OCI image manifest or index, or a Docker \
-         schema 2 manifest or list"
-    )]
-    MediaType(String),
-    /// The media type is missing in both the Content-Type header and the document.
-    #[error("the manifest has no media type: set the Content-Type header")]
-    NoMediaType,
-    /// The header and the document have different media types.
-    #[error("Content-Type is {header:?} but the manifest's mediaType is {document:?}")]
-    MediaTypeMismatch {
-        /// Media type in the Content-Type header.
-        header: String,
-        /// `mediaType` in the document.
-        document: String,
-    },
-    /// The document has a schema version other than 2.
-    #[error("schemaVersion must be 2")]
-    SchemaVersion,
-    /// A required field is missing, or a forbidden field exists.
-    #[error("a manifest of type {media_type} {violation}")]
-    Fields {
-        /// Media type of the manifest.
-        media_type: String,
-        /// Description of the violation.
-        violation: &'static str,
-    },
-    /// A descriptor has an invalid digest.
-    #[error("descriptor of {what}: {violation}")]
-    Digest {
-        /// Name of the descriptor.
-        what: String,
-        /// Error in the digest.
-        violation: wharf_image::formats::digest::DigestError,
-    },
-}
 
 /// Blob or manifest that must exist in the repository of the manifest that refers to it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -130,15 +87,17 @@ struct Descriptor {
 
 impl Manifest {
     /// Parses `content`, which was sent with the Content-Type `content_type`.
-    pub fn parse(content: &[u8], content_type: Option<&str>) -> Result<Self, ManifestError> {
-        let document: Document = serde_json::from_slice(content).map_err(ManifestError::Json)?;
+    pub fn parse(content: &[u8], content_type: Option<&str>) -> Result<Self> {
+        let document: Document =
+            serde_json::from_slice(content).map_err(|error| anyhow!("the manifest is not valid: {error}"))?;
         let media_type = select_media_type(content_type, document.media_type.as_deref())?;
-        if document.schema_version != Some(2) || document.fs_layers.is_some() {
-            return Err(ManifestError::SchemaVersion);
-        }
+        ensure!(
+            document.schema_version == Some(2) && document.fs_layers.is_none(),
+            "schemaVersion must be 2"
+        );
         // Fields of the other type are rejected below. Otherwise clients could disagree whether the same document is an
         // image or an index (CVE-2021-41190).
-        let violation = |violation| ManifestError::Fields { media_type: media_type.clone(), violation };
+        let violation = |violation: &str| anyhow!("a manifest of type {media_type} {violation}");
         let mut dependencies = Vec::new();
         let mut artifact_type = document.artifact_type.filter(|kind| !kind.is_empty());
         if INDEX_TYPES.contains(&media_type.as_str()) {
@@ -182,32 +141,31 @@ impl Manifest {
     }
 }
 
-fn select_media_type(header: Option<&str>, document: Option<&str>) -> Result<String, ManifestError> {
+fn select_media_type(header: Option<&str>, document: Option<&str>) -> Result<String> {
     let header = header.map(|text| text.split(';').next().unwrap_or_default().trim());
     let media_type = match (header, document) {
         (Some(header), Some(document)) if header != document => {
-            let (header, document) = (header.to_owned(), document.to_owned());
-            return Err(ManifestError::MediaTypeMismatch { header, document });
+            bail!("Content-Type is {header:?} but the manifest's mediaType is {document:?}")
         }
         (Some(media_type), _) | (None, Some(media_type)) => media_type,
-        (None, None) => return Err(ManifestError::NoMediaType),
+        (None, None) => bail!("the manifest has no media type: set the Content-Type header"),
     };
-    if IMAGE_TYPES.contains(&media_type) || INDEX_TYPES.contains(&media_type) {
-        Ok(media_type.to_owned())
-    } else {
-        Err(ManifestError::MediaType(media_type.chars().take(100).collect()))
-    }
+    ensure!(
+        IMAGE_TYPES.contains(&media_type) || INDEX_TYPES.contains(&media_type),
+        "manifest media type {:?} is not supported: push an OCI image manifest or index, or a Docker schema 2 manifest or list",
+        media_type.chars().take(100).collect::<String>()
+    );
+    Ok(media_type.to_owned())
 }
 
 fn parse_dependency(
     descriptor: &Descriptor,
     is_manifest: bool,
     what: impl FnOnce() -> String,
-) -> Result<Dependency, ManifestError> {
-    match descriptor.digest.parse() {
-        Ok(digest) => Ok(Dependency { digest, size: descriptor.size, is_manifest }),
-        Err(violation) => Err(ManifestError::Digest { what: what(), violation }),
-    }
+) -> Result<Dependency> {
+    let digest =
+        descriptor.digest.parse::<Digest>().map_err(|error| anyhow!("descriptor of {}: {error}", what()))?;
+    Ok(Dependency { digest, size: descriptor.size, is_manifest })
 }
 
 /// Returns whether an entry of an index is a layer or the configuration of a build cache, and not a manifest.

@@ -28,7 +28,8 @@ use crate::access::{Access, AnonymousAccess};
 use crate::api::{Api, Client};
 use crate::cache::{CacheSettings, ImageCache};
 use crate::metrics::Metrics;
-use crate::storage::{Limits, Location, Storage, StorageError};
+use crate::storage::{Limits, Location, Storage};
+use anyhow::anyhow;
 pub(crate) use connections::RunningRequest;
 use connections::{Connection, Connections};
 
@@ -73,22 +74,6 @@ pub struct Settings {
     pub cache: CacheSettings,
 }
 
-/// Errors while starting a server.
-#[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    /// The server cannot listen on the address.
-    #[error("cannot listen on {addr}: {cause}")]
-    Listen {
-        /// Address.
-        addr: SocketAddr,
-        /// Cause of the failure.
-        cause: io::Error,
-    },
-    /// The store cannot be opened.
-    #[error(transparent)]
-    Storage(#[from] StorageError),
-}
-
 /// Registry server that is listening.
 pub struct Server {
     listener: TcpListener,
@@ -101,9 +86,9 @@ pub struct Server {
 
 impl Server {
     /// Opens the store and listens for connections, which are accepted by [`Server::run`].
-    pub async fn start(settings: Settings) -> Result<Self, StartError> {
+    pub async fn start(settings: Settings) -> anyhow::Result<Self> {
         let storage = Arc::new(Storage::open(&settings.location, settings.limits.clone()).await?);
-        let listen_error = |cause| StartError::Listen { addr: settings.listen, cause };
+        let listen_error = |cause: io::Error| anyhow!("cannot listen on {}: {cause}", settings.listen);
         let listener = TcpListener::bind(settings.listen).await.map_err(listen_error)?;
         let addr = listener.local_addr().map_err(listen_error)?;
         // Accepted connections inherit these options.

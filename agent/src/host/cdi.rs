@@ -5,13 +5,12 @@ mod format;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{self, Read};
+use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use anyhow::{Context, Result, bail};
-use thiserror::Error;
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use wharf_proto::v1::NodeDevice;
 use wharf_runtime::spec as runtime;
 
@@ -36,20 +35,6 @@ const UNIQUE_ID_PREFIXES: [&str; 2] = ["GPU-", "MIG-"];
 /// specification.
 const HOOK_POINTS: [&str; 6] =
     ["prestart", "createRuntime", "createContainer", "startContainer", "poststart", "poststop"];
-
-/// Reason why a specification or a device cannot be used.
-#[derive(Debug, Error)]
-pub enum CdiError {
-    /// The file cannot be read.
-    #[error("cannot read the file: {0}")]
-    Io(#[from] io::Error),
-    /// The content is not valid, or not supported.
-    #[error("{0}")]
-    Format(String),
-    /// A device that is assigned to a task no longer exists.
-    #[error("the device {0} no longer exists: no CDI specification on this node describes it")]
-    Missing(String),
-}
 
 /// Devices of this node. Those from later directories replace devices of the same name from earlier ones.
 #[derive(Debug, Clone, Default)]
@@ -77,7 +62,7 @@ impl DeviceCatalogue {
                 match load_specification(&path) {
                     Ok(specification) => catalogue.add(specification, priority, &path.into()),
                     Err(error) => {
-                        tracing::warn!(path = %path.display(), %error, "ignoring a CDI specification");
+                        tracing::warn!(path = %path.display(), error = format_error(&error), "ignoring a CDI specification");
                     }
                 }
             }
@@ -152,14 +137,12 @@ impl DeviceCatalogue {
     ///
     /// # Errors
     /// If a device no longer exists.
-    pub fn add_devices(
-        &self,
-        devices: &[String],
-        container: &mut runtime::ContainerSpec,
-    ) -> Result<(), CdiError> {
+    pub fn add_devices(&self, devices: &[String], container: &mut runtime::ContainerSpec) -> Result<()> {
         let mut specifications: Vec<&Arc<Specification>> = Vec::new();
         for name in devices {
-            let known = self.devices.get(name).ok_or_else(|| CdiError::Missing(name.clone()))?;
+            let known = self.devices.get(name).with_context(|| {
+                format!("the device {name} no longer exists: no CDI specification on this node describes it")
+            })?;
             if !specifications.iter().any(|other| Arc::ptr_eq(other, &known.specification)) {
                 specifications.push(&known.specification);
                 apply_edits(&known.specification.container_edits, container);
@@ -203,18 +186,18 @@ pub fn read_file_versions(directories: &[PathBuf]) -> Vec<(PathBuf, Option<Syste
         .collect()
 }
 
-fn load_specification(path: &Path) -> Result<Specification, CdiError> {
+fn load_specification(path: &Path) -> Result<Specification> {
     let mut text = String::new();
-    File::open(path)?.take(MAX_FILE_BYTES + 1).read_to_string(&mut text)?;
-    if text.len() as u64 > MAX_FILE_BYTES {
-        return Err(CdiError::Format(format!("the file is larger than {} MiB", MAX_FILE_BYTES >> 20)));
-    }
-    let specification: Specification = if path.extension().is_some_and(|end| end == "json") {
-        serde_json::from_str(&text).map_err(|error| CdiError::Format(error.to_string()))?
+    let read = File::open(path).and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_string(&mut text));
+    let size = read.context("cannot read the file")?;
+    ensure!(size as u64 <= MAX_FILE_BYTES, "the file is larger than {} MiB", MAX_FILE_BYTES >> 20);
+    let is_json = path.extension().is_some_and(|end| end == "json");
+    let specification = if is_json {
+        serde_json::from_str(&text)?
     } else {
-        serde_saphyr::from_str(&text).map_err(|error| CdiError::Format(error.to_string()))?
+        serde_saphyr::from_str(&text).map_err(|error| anyhow!("{error}"))?
     };
-    check_specification(&specification).map_err(|error| CdiError::Format(format_error(&error)))?;
+    check_specification(&specification)?;
     Ok(specification)
 }
 

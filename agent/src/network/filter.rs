@@ -90,15 +90,14 @@ impl PacketFilter {
 /// Runs an `nft` script in one transaction and returns its output.
 pub(super) async fn run_nft(script: &str) -> Result<String, NetworkError> {
     let output = run_with_input(Command::new("nft").args(["-f", "-"]), script).await.map_err(|error| {
-        NetworkError::PacketFilter(format!("cannot run it; install the package nftables: {error}"))
+        NetworkError::Other(format!("nft: cannot run it; install the package nftables: {error}"))
     })?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
     let message = String::from_utf8_lossy(&output.stderr);
-    Err(NetworkError::PacketFilter(
-        message.lines().next().unwrap_or("it failed without a message").to_owned(),
-    ))
+    let cause = message.lines().next().unwrap_or("it failed without a message");
+    Err(NetworkError::Other(format!("nft: {cause}")))
 }
 
 /// Runs a program with a string as its standard input.

@@ -70,7 +70,7 @@ fn failed(action: impl Into<String>) -> impl FnOnce(rtnetlink::Error) -> Network
             rtnetlink::Error::NetlinkError(message) => message.to_io().to_string(),
             other => other.to_string(),
         };
-        NetworkError::Netlink { action, cause }
+        NetworkError::Other(format!("cannot {action}: {cause}"))
     }
 }
 
@@ -117,10 +117,7 @@ impl Netlink {
 
     /// Returns the index of a link, or an error if the link is missing.
     pub(super) async fn link_index(&self, name: &str) -> Result<u32, NetworkError> {
-        let missing = || NetworkError::Netlink {
-            action: format!("find link {name}"),
-            cause: "it does not exist".into(),
-        };
+        let missing = || NetworkError::Other(format!("cannot find link {name}: it does not exist"));
         self.find_link(name).await?.ok_or_else(missing)
     }
 
@@ -174,7 +171,7 @@ impl Netlink {
             Err(error) if !has_errno(&error, libc::EEXIST) => return Err(failed(action)(error)),
             _ => {}
         }
-        let deleted = || NetworkError::Netlink { action, cause: "it was deleted immediately".into() };
+        let deleted = || NetworkError::Other(format!("cannot {action}: it was deleted immediately"));
         let index = self.find_link(name).await?.ok_or_else(deleted)?;
         let address = self.0.address().add(index, subnet.gateway().into(), subnet.prefix());
         let action = format!("add address {} to {name}", subnet.gateway());

@@ -234,7 +234,7 @@ impl Router {
             upstream,
         };
         let server = self.dns_server.get_or_init(|| Supervisor::new(options, self.dns_data()));
-        server.update().await.map_err(|error| NetworkError::DnsServer(format_error(&error)))?;
+        server.update().await.map_err(|error| NetworkError::Other(format_error(&error)))?;
         Ok(address)
     }
 
@@ -276,7 +276,7 @@ impl Router {
             encryption.stop(&self.netlink).await?;
         }
         self.packet_filter.delete_table().await?;
-        self.firewalls.remove().await.map_err(|error| NetworkError::Iptables(format_error(&error)))?;
+        self.firewalls.remove().await.map_err(|error| NetworkError::Other(format_error(&error)))?;
         self.netlink.delete_link(&self.bridge.name).await?;
         Ok(())
     }
@@ -448,7 +448,8 @@ async fn choose_subnet(
         (None, None) => {
             let routed = netlink.routed_subnets().await?;
             let is_free = |candidate: &Subnet| !routed.iter().any(|other| other.overlaps(*candidate));
-            (subnet_candidates().find(is_free).ok_or(NetworkError::NoFreeSubnet)?, false)
+            let in_use = "every subnet that the agent could choose is in use on this node; choose one with --bridge-subnet";
+            (subnet_candidates().find(is_free).ok_or_else(|| NetworkError::Other(in_use.to_owned()))?, false)
         }
     })
 }
@@ -472,7 +473,9 @@ const RESERVATION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Reserves the bridge for this process by an abstract socket. Abstract socket names belong to a network namespace.
 async fn reserve_bridge(bridge: &str) -> Result<UnixDatagram, NetworkError> {
-    let in_use = |_| NetworkError::BridgeInUse(bridge.to_owned());
+    let message =
+        format!("another agent uses bridge {bridge}; give each agent of a machine its own with --bridge");
+    let in_use = |_| NetworkError::Other(message.clone());
     let name = SocketAddr::from_abstract_name(format!("wharf-bridge/{bridge}")).map_err(in_use)?;
     let deadline = Instant::now() + RESERVATION_TIMEOUT;
     loop {

@@ -10,6 +10,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
+use anyhow::ensure;
 use nix::mount::{MsFlags, mount};
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 use tokio::sync::watch;
@@ -17,7 +18,7 @@ use wharf_cluster::ids::TaskId;
 use wharf_cluster::model::{FileKind, FileUse};
 use wharf_files::{Durability, write_atomically};
 use wharf_image::filesystem::fs_error::FsError;
-use wharf_proto::{Invalid, convert, v1::AssignedFile};
+use wharf_proto::{convert, v1::AssignedFile};
 use wharf_runtime::host::{allow_programs, unmount_programs};
 use wharf_runtime::spec::{Mount, MountKind, Submounts};
 
@@ -72,12 +73,12 @@ impl Secrets {
     ///
     /// # Errors
     /// If it is not valid, or cannot be written.
-    pub fn store(&self, file: &AssignedFile) -> Result<(), StoreSecretError> {
+    pub fn store(&self, file: &AssignedFile) -> anyhow::Result<()> {
         let kind = convert::parse_file_kind(&file.kind)?;
         convert::check_file_name(kind, &file.name)?;
-        if file.version.is_empty() || !file.version.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
-            return Err(StoreSecretError::Version(file.name.clone()));
-        }
+        let is_valid =
+            !file.version.is_empty() && file.version.bytes().all(|byte| byte.is_ascii_alphanumeric());
+        ensure!(is_valid, "the version of {} must consist of letters and digits", file.name);
         convert::check_content(kind, &file.data)?;
         let path = self.content_path(kind, &file.name, &file.version);
         // The content of a version never changes, so an existing file stays.
@@ -184,20 +185,6 @@ impl Secrets {
     fn task_dir(&self, task: TaskId) -> PathBuf {
         self.directory.join(TASKS_DIR).join(task.to_string())
     }
-}
-
-/// Reason why a secret or config was not stored.
-#[derive(Debug, thiserror::Error)]
-pub enum StoreSecretError {
-    /// Its kind, name or size is not valid.
-    #[error("{0}")]
-    Invalid(#[from] Invalid),
-    /// Its version is not valid.
-    #[error("the version of {0} must consist of letters and digits")]
-    Version(String),
-    /// Its file cannot be written.
-    #[error(transparent)]
-    File(#[from] FsError),
 }
 
 /// Unmounts what [`Secrets::open_in_memory`] has mounted, if anything: a tmpfs, or the directory itself without `noexec`.

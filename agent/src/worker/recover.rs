@@ -2,16 +2,17 @@
 //! for tasks that are no longer assigned.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use anyhow::{Context, Result};
 use wharf_cluster::ids::TaskId;
 use wharf_cluster::model::{ContainerPhase, NetworkMode};
+use wharf_files::if_exists;
 use wharf_runtime::api::{Started, Status as ContainerStatus};
 
 use super::ordering::slot::SlotWriter;
-use super::{Assignment, Components, PreparedContainer, TaskEntry, WorkerStartError};
+use super::{Assignment, Components, PreparedContainer, TaskEntry};
 use crate::error::format_error;
 use crate::spec::anonymous_volumes_dir;
 use crate::store::StoreError;
@@ -20,9 +21,7 @@ use crate::tasks::next_step::{Observed, ObservedContainer, ProgramGoal};
 use crate::tasks::task::TaskAssignment;
 
 /// Returns the state of every task that is assigned, or of which something exists on the node.
-pub(super) async fn recover(
-    components: &Components,
-) -> Result<BTreeMap<TaskId, TaskEntry>, WorkerStartError> {
+pub(super) async fn recover(components: &Components) -> Result<BTreeMap<TaskId, TaskEntry>> {
     let mut assigned = load_assigned_tasks(components)?;
     let mut observed: BTreeMap<TaskId, Observed> = assigned.keys().map(|id| (*id, Observed::EMPTY)).collect();
     for (id, status) in components.store.statuses()? {
@@ -42,19 +41,15 @@ pub(super) async fn recover(
         find_or_add(&mut observed, id).has_leftovers = true;
         rootfs_mounted.insert(id, is_mounted);
     }
-    let read_error = |path: &Path| {
-        let path = path.to_owned();
-        move |source| WorkerStartError::Directory { path, source }
-    };
     let tasks_dir = &components.node_config.tasks_dir;
-    for id in list_task_ids(tasks_dir).map_err(read_error(tasks_dir))? {
+    for id in list_task_ids(tasks_dir)? {
         find_or_add(&mut observed, id).has_leftovers = true;
     }
     // Anonymous volumes outlive the container, but not the task. So they are no leftovers of an ended task, but a task that
     // is no longer assigned needs an entry to be removed with them. All tasks have the same parent directory for them, so
     // any id finds it.
     if let Some(directory) = anonymous_volumes_dir(&components.node_config.volumes_dir, TaskId(0)).parent() {
-        for id in list_task_ids(directory).map_err(read_error(directory))? {
+        for id in list_task_ids(directory)? {
             find_or_add(&mut observed, id);
         }
     }
@@ -108,9 +103,9 @@ fn load_assigned_tasks(components: &Components) -> Result<BTreeMap<TaskId, TaskA
 async fn find_containers(
     components: &Components,
     observed: &mut BTreeMap<TaskId, Observed>,
-) -> Result<BTreeMap<TaskId, Option<Started>>, WorkerStartError> {
+) -> Result<BTreeMap<TaskId, Option<Started>>> {
     let mut found = BTreeMap::new();
-    for container in components.runtime.list().await? {
+    for container in components.runtime.list().await.context("cannot list this node's containers")? {
         let Ok(id) = container.id.parse::<TaskId>() else {
             tracing::warn!(container = container.id, "ignoring a container that belongs to no task");
             continue;
@@ -153,11 +148,9 @@ fn find_or_add(observed: &mut BTreeMap<TaskId, Observed>, id: TaskId) -> &mut Ob
 }
 
 /// Lists the tasks that have an entry in a directory.
-fn list_task_ids(directory: &Path) -> io::Result<Vec<TaskId>> {
-    let entries = match std::fs::read_dir(directory) {
-        Ok(entries) => entries,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        Err(error) => return Err(error),
-    };
+fn list_task_ids(directory: &Path) -> Result<Vec<TaskId>> {
+    let entries = if_exists(std::fs::read_dir(directory))
+        .with_context(|| format!("cannot read {}", directory.display()))?;
+    let Some(entries) = entries else { return Ok(Vec::new()) };
     Ok(entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect())
 }

@@ -1,9 +1,9 @@
 //! Protocol between client and node for builds. Messages are sent in a byte stream, each after its type and length.
 
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use thiserror::Error;
 use wharf_image::{Digest, Platform};
 
 use crate::context::Entry;
@@ -151,26 +151,16 @@ pub enum Message {
     SshClose(u32),
 }
 
-/// Error in the byte stream.
-#[derive(Debug, Clone, PartialEq, Eq, Error)]
-pub enum WireError {
-    /// The message type is unknown.
-    #[error("unknown message in the build protocol: use the same version of Wharf on both sides")]
-    UnknownKind,
-    /// The message is too long.
-    #[error("a message of the build protocol has {0} bytes, at most {MAX_MESSAGE_SIZE} are allowed")]
-    TooLong(usize),
-    /// The message does not have the format of its type.
-    #[error("cannot parse a message of the build protocol: {0}")]
-    Malformed(String),
-}
+const UNKNOWN_KIND: &str =
+    "unknown message in the build protocol: use the same version of Wharf on both sides";
+const MALFORMED: &str = "cannot parse a message of the build protocol";
 
 impl Message {
     /// Encodes the message.
     ///
     /// # Errors
     /// If the message is too long.
-    pub fn encode(&self) -> std::result::Result<Vec<u8>, WireError> {
+    pub fn encode(&self) -> Result<Vec<u8>> {
         let (kind, body) = match self {
             Message::Request(request) => (1, to_json(request)?),
             Message::Entries(entries) => (2, to_json(entries)?),
@@ -186,9 +176,7 @@ impl Message {
             Message::SshData(connection, bytes) => (12, [&connection.to_be_bytes()[..], bytes].concat()),
             Message::SshClose(connection) => (13, to_json(connection)?),
         };
-        if body.len() > MAX_MESSAGE_SIZE {
-            return Err(WireError::TooLong(body.len()));
-        }
+        check_size(body.len())?;
         let mut bytes = Vec::with_capacity(HEADER_SIZE + body.len());
         bytes.push(kind);
         bytes.extend_from_slice(&(body.len() as u32).to_be_bytes());
@@ -196,7 +184,7 @@ impl Message {
         Ok(bytes)
     }
 
-    fn decode(kind: u8, body: Vec<u8>) -> std::result::Result<Self, WireError> {
+    fn decode(kind: u8, body: Vec<u8>) -> Result<Self> {
         Ok(match kind {
             1 => Message::Request(Box::new(from_json(&body)?)),
             2 => Message::Entries(from_json(&body)?),
@@ -218,21 +206,29 @@ impl Message {
             12 => {
                 let (connection, bytes) = body
                     .split_first_chunk()
-                    .ok_or_else(|| WireError::Malformed("it has no connection number".into()))?;
+                    .with_context(|| format!("{MALFORMED}: it has no connection number"))?;
                 Message::SshData(u32::from_be_bytes(*connection), bytes.to_vec())
             }
             13 => Message::SshClose(from_json(&body)?),
-            _ => return Err(WireError::UnknownKind),
+            _ => bail!(UNKNOWN_KIND),
         })
     }
 }
 
-fn to_json(value: &impl Serialize) -> std::result::Result<Vec<u8>, WireError> {
-    serde_json::to_vec(value).map_err(|e| WireError::Malformed(e.to_string()))
+fn to_json(value: &impl Serialize) -> Result<Vec<u8>> {
+    serde_json::to_vec(value).map_err(|error| anyhow!("{MALFORMED}: {error}"))
 }
 
-fn from_json<T: DeserializeOwned>(bytes: &[u8]) -> std::result::Result<T, WireError> {
-    serde_json::from_slice(bytes).map_err(|e| WireError::Malformed(e.to_string()))
+fn from_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
+    serde_json::from_slice(bytes).map_err(|error| anyhow!("{MALFORMED}: {error}"))
+}
+
+fn check_size(size: usize) -> Result<()> {
+    ensure!(
+        size <= MAX_MESSAGE_SIZE,
+        "a message of the build protocol has {size} bytes, at most {MAX_MESSAGE_SIZE} are allowed"
+    );
+    Ok(())
 }
 
 /// Decodes messages from a byte stream.
@@ -258,17 +254,13 @@ impl Decoder {
     /// # Errors
     /// If the bytes are not a valid message.
     #[allow(clippy::should_implement_trait, reason = "an incomplete message is not the end of the stream")]
-    pub fn next(&mut self) -> std::result::Result<Option<Message>, WireError> {
+    pub fn next(&mut self) -> Result<Option<Message>> {
         let Some((head, rest)) = self.bytes[self.position..].split_at_checked(HEADER_SIZE) else {
             return Ok(None);
         };
         let size = u32::from_be_bytes([head[1], head[2], head[3], head[4]]) as usize;
-        if size > MAX_MESSAGE_SIZE {
-            return Err(WireError::TooLong(size));
-        }
-        if !(1..=LAST_KIND).contains(&head[0]) {
-            return Err(WireError::UnknownKind);
-        }
+        check_size(size)?;
+        ensure!((1..=LAST_KIND).contains(&head[0]), UNKNOWN_KIND);
         let Some(body) = rest.get(..size) else { return Ok(None) };
         let message = Message::decode(head[0], body.to_vec());
         self.position += HEADER_SIZE + size;

@@ -33,7 +33,7 @@ pub use diagnostic::{Diagnostic, Diagnostics, Severity};
 pub use find::{DEFAULT_FILE_NAMES, ProjectFiles, find_files};
 pub use load::{FileSource, LoadInput, Loaded, load};
 pub use model::*;
-pub use print::{PrintError, to_json, to_yaml};
+pub use print::{to_json, to_yaml};
 pub use schema::{find_misspelt, find_similar};
 
 #[cfg(test)]

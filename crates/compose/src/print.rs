@@ -11,26 +11,16 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::time::Duration;
 
+use anyhow::Context;
 use indexmap::IndexMap;
 use serde::Serialize;
 use wharf_units::format_duration;
 
 use crate::model::Project;
 
-/// Reason why a project cannot be printed.
-#[derive(Debug, thiserror::Error)]
-pub enum PrintError {
-    /// The JSON writer failed.
-    #[error("cannot print the project as json")]
-    Json(#[from] serde_json::Error),
-    /// The YAML writer failed.
-    #[error("cannot print the project as yaml")]
-    Yaml(#[from] serde_saphyr::ser::Error),
-}
-
 /// Formats the project as YAML.
-pub fn to_yaml(project: &Project) -> Result<String, PrintError> {
-    let mut text = serde_saphyr::to_string(&project.print())?;
+pub fn to_yaml(project: &Project) -> anyhow::Result<String> {
+    let mut text = serde_saphyr::to_string(&project.print()).context("cannot print the project as yaml")?;
     if !text.ends_with('\n') {
         text.push('\n');
     }
@@ -38,8 +28,8 @@ pub fn to_yaml(project: &Project) -> Result<String, PrintError> {
 }
 
 /// Formats the project as indented JSON.
-pub fn to_json(project: &Project) -> Result<String, PrintError> {
-    Ok(serde_json::to_string_pretty(&project.print())?)
+pub fn to_json(project: &Project) -> anyhow::Result<String> {
+    serde_json::to_string_pretty(&project.print()).context("cannot print the project as json")
 }
 
 /// Value in a Compose file. Mappings keep the order of their keys.

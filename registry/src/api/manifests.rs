@@ -58,7 +58,8 @@ pub(super) async fn put(
         }
     };
     let content_type = parts.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
-    let manifest = Manifest::parse(&content, content_type)?;
+    let manifest = Manifest::parse(&content, content_type)
+        .map_err(|error| ApiError::new(Code::ManifestInvalid, error.to_string()))?;
     storage.put_manifest(repo, &manifest, content, &digest, &tags).await?;
     let location = format!("/v2/{repo}/manifests/{digest}");
     let headers = [(LOCATION, location), (CONTENT_DIGEST, digest.to_string())];

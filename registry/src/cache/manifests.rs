@@ -9,7 +9,7 @@ use wharf_image::{ImageName, KeyedLocks};
 
 use super::records::{self, CachedImage};
 use crate::error::{ApiError, Code};
-use crate::manifest::{Manifest, ManifestError};
+use crate::manifest::Manifest;
 use crate::name::{Reference, RepoName};
 use crate::storage::{Storage, StorageError};
 
@@ -25,7 +25,7 @@ pub(super) enum CopyError {
     #[error("registry {registry} did not respond in time")]
     TimedOut { registry: String },
     #[error("cannot store image {image}: {cause}")]
-    Manifest { image: String, cause: ManifestError },
+    Manifest { image: String, cause: anyhow::Error },
     #[error(transparent)]
     Storage(#[from] StorageError),
 }

@@ -173,10 +173,8 @@ impl Netlink {
                 LinkAttribute::Address(address) => address.try_into().ok(),
                 _ => None,
             });
-        address.ok_or_else(|| NetworkError::Netlink {
-            action: format!("find the hardware address of link {CONTAINER_INTERFACE} of a container"),
-            cause: "it has none".to_owned(),
-        })
+        let action = format!("find the hardware address of link {CONTAINER_INTERFACE} of a container");
+        address.ok_or_else(|| NetworkError::Other(format!("cannot {action}: it has none")))
     }
 
     /// Sets the MTU of both ends of a container's link. The node's end, `name`, comes last, and so tells whether both have it.

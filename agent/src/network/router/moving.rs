@@ -137,8 +137,8 @@ pub(super) async fn set_blocked(namespace: &Path, is_blocked: bool) -> Result<()
     unsafe { nft.args(["-f", "-"]).pre_exec(move || Ok(setns(&file, CloneFlags::CLONE_NEWNET)?)) };
     match run_with_input(&mut nft, &format!("{UNBLOCK}{rules}")).await {
         Ok(output) if output.status.success() => Ok(()),
-        Ok(output) => Err(NetworkError::PacketFilter(read_first_error(&output))),
-        Err(error) => Err(NetworkError::PacketFilter(format!("cannot run it: {error}"))),
+        Ok(output) => Err(NetworkError::Other(format!("nft: {}", read_first_error(&output)))),
+        Err(error) => Err(NetworkError::Other(format!("nft: cannot run it: {error}"))),
     }
 }
 
@@ -183,13 +183,18 @@ async fn add_connection(
 async fn run_conntrack(args: &str) -> Result<Output, NetworkError> {
     let mut command = Command::new("conntrack");
     command.args(args.split_whitespace());
-    let missing =
-        |error| NetworkError::Conntrack(format!("cannot run it; install the package conntrack: {error}"));
+    let missing = |error| {
+        NetworkError::Other(format!("conntrack: cannot run it; install the package conntrack: {error}"))
+    };
     run_with_input(&mut command, "").await.map_err(missing)
 }
 
 fn check_conntrack(output: &Output) -> Result<(), NetworkError> {
-    if output.status.success() { Ok(()) } else { Err(NetworkError::Conntrack(read_first_error(output))) }
+    if output.status.success() {
+        Ok(())
+    } else {
+        Err(NetworkError::Other(format!("conntrack: {}", read_first_error(output))))
+    }
 }
 
 fn read_first_error(output: &Output) -> String {

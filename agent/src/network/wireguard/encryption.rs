@@ -152,7 +152,8 @@ pub(super) fn create_directory(directory: &Path) -> io::Result<()> {
 }
 
 pub(super) fn failed(error: impl Into<Box<dyn Error + Send + Sync>>) -> NetworkError {
-    NetworkError::Encryption(error.into().to_string())
+    let effect = "cannot encrypt traffic to other nodes, so encrypted networks reach only this node";
+    NetworkError::Other(format!("{effect}: {}", error.into()))
 }
 
 /// Stops the encryption process, and deletes the WireGuard device and the directory of its keys, if they exist.

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 
-use super::encryption::create_directory;
+use super::encryption::{create_directory, failed};
 use super::{EncryptionOptions, Key, Request, SOCKET};
 use crate::error::format_error;
 use crate::host::subprocess::{send_request, start};
@@ -33,10 +33,8 @@ impl ProcessClient<'_> {
         node_address: Ipv4Addr,
         request: &Request,
     ) -> Result<Key, NetworkError> {
-        self.start_process(node_address)
-            .await
-            .map_err(|error| NetworkError::Encryption(format_error(&error)))?;
-        self.send(request).await.map_err(|error| NetworkError::Encryption(error.to_string()))
+        self.start_process(node_address).await.map_err(|error| failed(format_error(&error)))?;
+        self.send(request).await.map_err(|error| failed(error.to_string()))
     }
 
     async fn send(&self, request: &Request) -> io::Result<Key> {

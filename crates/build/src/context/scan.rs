@@ -7,44 +7,24 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use anyhow::{Result, anyhow};
 use serde::{Deserialize, Serialize};
-use thiserror::Error;
-use wharf_files::{Durability, write_atomically};
+use wharf_files::{Durability, if_exists, write_atomically};
 use wharf_image::Digest;
 use wharf_image::formats::digest::Hasher;
 
 use super::{ContextManifest, Entry, EntryKind, MAX_FILES, ManifestError};
 use crate::ignore::IgnorePatterns;
 
-/// Reason why a directory cannot be used as a context.
-#[derive(Debug, Error)]
-pub enum ScanError {
-    /// A file cannot be read.
-    #[error("cannot read {}: {source}", path.display())]
-    Io {
-        /// Path of the file.
-        path: PathBuf,
-        /// Cause.
-        source: io::Error,
-    },
-    /// A file name is not valid UTF-8.
-    #[error("the name of {} is not valid UTF-8: rename the file, or exclude it with .dockerignore", .0.display())]
-    Name(PathBuf),
-    /// `.dockerignore` is invalid.
-    #[error("{}: {message}", path.display())]
-    Ignore {
-        /// Path of the file.
-        path: PathBuf,
-        /// Description of the error.
-        message: String,
-    },
-    /// The file list is invalid.
-    #[error(transparent)]
-    Manifest(#[from] ManifestError),
+fn read_error(path: &Path) -> impl FnOnce(io::Error) -> anyhow::Error + '_ {
+    move |error| anyhow!("cannot read {}: {error}", path.display())
 }
 
-fn read_error(path: &Path) -> impl FnOnce(io::Error) -> ScanError + '_ {
-    move |source| ScanError::Io { path: path.to_owned(), source }
+fn name_error(path: &Path) -> anyhow::Error {
+    anyhow!(
+        "the name of {} is not valid UTF-8: rename the file, or exclude it with .dockerignore",
+        path.display()
+    )
 }
 
 /// Digest of a file with the attributes that it had. If these attributes are unchanged, the digest is still valid.
@@ -100,17 +80,12 @@ pub struct Scan {
 ///
 /// # Errors
 /// If the file cannot be read or contains an invalid pattern.
-pub fn read_ignore_patterns(context: &Path, dockerfile: &Path) -> Result<IgnorePatterns, ScanError> {
+pub fn read_ignore_patterns(context: &Path, dockerfile: &Path) -> Result<IgnorePatterns> {
     let mut specific_file = dockerfile.as_os_str().to_owned();
     specific_file.push(".dockerignore");
     for path in [PathBuf::from(specific_file), context.join(".dockerignore")] {
-        match fs::read_to_string(&path) {
-            Ok(text) => {
-                return IgnorePatterns::parse(&text)
-                    .map_err(|error| ScanError::Ignore { path, message: format!("{error:#}") });
-            }
-            Err(e) if e.kind() == io::ErrorKind::NotFound => {}
-            Err(e) => return Err(read_error(&path)(e)),
+        if let Some(text) = if_exists(fs::read_to_string(&path)).map_err(read_error(&path))? {
+            return IgnorePatterns::parse(&text).map_err(|error| anyhow!("{}: {error:#}", path.display()));
         }
     }
     Ok(IgnorePatterns::default())
@@ -121,7 +96,7 @@ pub fn read_ignore_patterns(context: &Path, dockerfile: &Path) -> Result<IgnoreP
 ///
 /// # Errors
 /// If a file cannot be read.
-pub fn scan(root: &Path, ignore: &IgnorePatterns, digests: &mut DigestCache) -> Result<Scan, ScanError> {
+pub fn scan(root: &Path, ignore: &IgnorePatterns, digests: &mut DigestCache) -> Result<Scan> {
     let mut walk = Walk {
         ignore,
         previous: std::mem::take(&mut digests.known),
@@ -158,7 +133,7 @@ struct Walk<'a> {
 impl Walk<'_> {
     /// Scans a directory. `name` is its path in the context, and empty for the root. `excluded` is set if a pattern
     /// excludes the directory itself. An excluded directory is listed only if it contains files that are not excluded.
-    fn scan_directory(&mut self, path: &Path, name: &str, excluded: bool) -> Result<(), ScanError> {
+    fn scan_directory(&mut self, path: &Path, name: &str, excluded: bool) -> Result<()> {
         let mut children = Vec::new();
         for child in fs::read_dir(path).map_err(read_error(path))? {
             let child = child.map_err(read_error(path))?.path();
@@ -169,7 +144,7 @@ impl Walk<'_> {
                     if excluded {
                         continue;
                     }
-                    return Err(ScanError::Name(child));
+                    return Err(name_error(&child));
                 }
                 (Some(base), "") => base.to_owned(),
                 (Some(base), name) => format!("{name}/{base}"),
@@ -199,11 +174,10 @@ impl Walk<'_> {
         Ok(())
     }
 
-    fn scan_file(&mut self, path: &Path, name: String, metadata: &Metadata) -> Result<(), ScanError> {
+    fn scan_file(&mut self, path: &Path, name: String, metadata: &Metadata) -> Result<()> {
         let kind = if metadata.is_symlink() {
             let target = fs::read_link(path).map_err(read_error(path))?;
-            let target =
-                target.into_os_string().into_string().map_err(|_| ScanError::Name(path.to_owned()))?;
+            let target = target.into_os_string().into_string().map_err(|_| name_error(path))?;
             EntryKind::Link(target)
         } else if metadata.is_file() {
             let (digest, size) = self.find_digest(path, &name, metadata)?;
@@ -220,12 +194,7 @@ impl Walk<'_> {
         Ok(())
     }
 
-    fn find_digest(
-        &mut self,
-        path: &Path,
-        name: &str,
-        metadata: &Metadata,
-    ) -> Result<(Digest, u64), ScanError> {
+    fn find_digest(&mut self, path: &Path, name: &str, metadata: &Metadata) -> Result<(Digest, u64)> {
         let new_known_file = |digest| KnownFile {
             size: metadata.size(),
             mtime: (metadata.mtime(), metadata.mtime_nsec()),

@@ -7,9 +7,9 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use base64::Engine;
 use serde::Deserialize;
-use thiserror::Error;
 
 use crate::filesystem::fs_error::if_exists;
 use crate::formats::manifest::null_as_default;
@@ -50,44 +50,11 @@ struct HelperOutput {
     secret: String,
 }
 
-/// Errors while reading Docker's configuration. Callers continue without it, since the file belongs to another program.
-#[derive(Debug, Clone, PartialEq, Eq, Error)]
-pub enum DockerConfigError {
-    /// The file cannot be read or parsed.
-    #[error("cannot read Docker's configuration {}: {cause}", path.display())]
-    BadFile {
-        /// Path of the file.
-        path: PathBuf,
-        /// Cause of the failure.
-        cause: String,
-    },
-    /// The name of a helper is not a valid program name.
-    #[error("Docker's configuration contains the invalid credential helper name {0:?}")]
-    BadHelper(String),
-    /// A helper cannot be run.
-    #[error("cannot run {program}, the credential helper in Docker's configuration: {cause}")]
-    NoHelper {
-        /// Program name of the helper.
-        program: String,
-        /// Error of the operating system.
-        cause: String,
-    },
-    /// A helper fails.
-    #[error("{program}, the credential helper in Docker's configuration, failed for {registry}: {cause}")]
-    HelperFailed {
-        /// Program name of the helper.
-        program: String,
-        /// Registry.
-        registry: String,
-        /// Message of the helper.
-        cause: String,
-    },
-}
-
 /// Returns the credentials for a registry, if the file at `path` exists and contains some. Blocks until a credential
-/// helper exits.
-pub fn read_credentials(path: &Path, registry: &str) -> Result<Option<Credentials>, DockerConfigError> {
-    let file_error = |cause: String| DockerConfigError::BadFile { path: path.to_owned(), cause };
+/// helper exits. Callers continue after an error, since the file belongs to another program.
+pub fn read_credentials(path: &Path, registry: &str) -> Result<Option<Credentials>> {
+    let file_error =
+        |cause: String| anyhow!("cannot read Docker's configuration {}: {cause}", path.display());
     let Some(bytes) = if_exists(std::fs::read(path)).map_err(|e| file_error(e.to_string()))? else {
         return Ok(None);
     };
@@ -106,8 +73,8 @@ pub fn default_path() -> Option<PathBuf> {
 fn find_credentials(
     config: &Config,
     registry: &str,
-    run_helper: impl Fn(&str, &str) -> Result<Option<Credentials>, DockerConfigError>,
-) -> Result<Option<Credentials>, DockerConfigError> {
+    run_helper: impl Fn(&str, &str) -> Result<Option<Credentials>>,
+) -> Result<Option<Credentials>> {
     // Docker Hub has two host names, other registries have one.
     let (key, hosts) = match registry {
         "docker.io" => (DOCKER_HUB_KEY, ["docker.io", "index.docker.io"]),
@@ -148,34 +115,28 @@ fn decode_auth(auth: &Auth) -> Option<Credentials> {
 }
 
 /// Runs a credential helper.
-fn run_helper(helper: &str, key: &str) -> Result<Option<Credentials>, DockerConfigError> {
-    if !helper.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b)) {
-        return Err(DockerConfigError::BadHelper(helper.to_owned()));
-    }
+fn run_helper(helper: &str, key: &str) -> Result<Option<Credentials>> {
+    let is_valid = helper.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b));
+    ensure!(is_valid, "Docker's configuration contains the invalid credential helper name {helper:?}");
     let program = format!("docker-credential-{helper}");
     let mut command = Command::new(&program);
     command.arg("get").stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let failed =
-        |e: std::io::Error| DockerConfigError::NoHelper { program: program.clone(), cause: e.to_string() };
+    let described = format!("{program}, the credential helper in Docker's configuration");
+    let failed = |error: std::io::Error| anyhow!("cannot run {described}: {error}");
     let mut child = command.spawn().map_err(failed)?;
     if let Some(mut stdin) = child.stdin.take() {
         // A helper may exit without reading its input; its output decides.
         let _ = stdin.write_all(key.as_bytes());
     }
     let output = child.wait_with_output().map_err(failed)?;
-    parse_helper_output(&output).map_err(|cause| DockerConfigError::HelperFailed {
-        program,
-        registry: key.to_owned(),
-        cause,
-    })
+    parse_helper_output(&output).map_err(|cause| anyhow!("{described}, failed for {key}: {cause}"))
 }
 
 /// Returns the credentials in a helper's output. Returns none if the helper has no credentials, and an error message if
 /// the helper has failed.
-fn parse_helper_output(output: &Output) -> Result<Option<Credentials>, String> {
+fn parse_helper_output(output: &Output) -> Result<Option<Credentials>> {
     if output.status.success() {
-        let found: HelperOutput =
-            serde_json::from_slice(&output.stdout).map_err(|_| "its output is invalid".to_owned())?;
+        let found: HelperOutput = serde_json::from_slice(&output.stdout).context("its output is invalid")?;
         let credentials = Credentials { username: found.username, password: found.secret };
         return Ok((!credentials.username.is_empty()).then_some(credentials));
     }
@@ -183,10 +144,8 @@ fn parse_helper_output(output: &Output) -> Result<Option<Credentials>, String> {
     let message = if message.trim().is_empty() { log.trim() } else { message.trim() };
     match message {
         NOT_FOUND => Ok(None),
-        "" => Err(output.status.to_string()),
-        message => {
-            Err(message.chars().map(|c| if c.is_control() { ' ' } else { c }).take(MAX_MESSAGE).collect())
-        }
+        "" => bail!("{}", output.status),
+        message => bail!("{:.MAX_MESSAGE$}", message.replace(char::is_control, " ")),
     }
 }
 
@@ -244,6 +203,7 @@ mod tests {
         let parse = |code: i32, stdout: &str, stderr: &str| {
             let status = ExitStatus::from_raw(code << 8);
             parse_helper_output(&Output { status, stdout: stdout.into(), stderr: stderr.into() })
+                .map_err(|error| error.to_string())
         };
         assert_eq!(parse(1, "credentials not found in native keychain\n", ""), Ok(None));
         assert_eq!(parse(1, "the keychain is locked\n", "log"), Err("the keychain is locked".to_owned()));

@@ -273,7 +273,7 @@ pub(super) fn dockerfile_error(name: &str, error: &DockerfileError) -> Failure {
 
 /// Lists the files of a local context. An ignore file next to `dockerfile` has precedence over that of the context.
 fn scan_directory(name: Option<String>, root: &Path, dockerfile: &Path) -> Result<ContextFiles> {
-    let failed = |error: scan::ScanError| Failure::failed(error.to_string());
+    let failed = |error: anyhow::Error| Failure::failed(error.to_string());
     let root = root.canonicalize().map_err(|error| {
         Failure::failed(format!("cannot use {} as a build context: {error}", root.display()))
     })?;

@@ -26,7 +26,7 @@ use wharf_build::{
     context::EntryKind,
     dockerfile::DockerfileError,
     ssh::client::{LocalSshAgents, SshAgentConnections},
-    wire::{self, BATCH_SIZE, BuildRequest, Decoder, Message, WireError},
+    wire::{self, BATCH_SIZE, BuildRequest, Decoder, Message},
 };
 use wharf_image::Digest;
 use wharf_proto::{
@@ -115,14 +115,10 @@ async fn receive_messages(
             Frame::Ended(_) => return Ok(()),
             _ => continue,
         }
-        while let Some(message) = decoder.next().map_err(|error| wire_failure(&error))? {
+        while let Some(message) = decoder.next().map_err(|error| Failure::failed(error.to_string()))? {
             handler.handle(message).await?;
         }
     }
-}
-
-fn wire_failure(error: &WireError) -> Failure {
-    Failure::failed(error.to_string())
 }
 
 /// Converts the error of a build. The node reports errors in the Dockerfile as `line N: MESSAGE`, without the file
@@ -281,7 +277,7 @@ impl Upload {
     }
 
     async fn send(&self, message: &Message) -> Result<()> {
-        let bytes = Bytes::from(message.encode().map_err(|error| wire_failure(&error))?);
+        let bytes = Bytes::from(message.encode().map_err(|error| Failure::failed(error.to_string()))?);
         for start in (0..bytes.len()).step_by(FRAME_DATA_SIZE) {
             let chunk = bytes.slice(start..bytes.len().min(start + FRAME_DATA_SIZE));
             if self.sender.send(client_frame::Frame::Input(chunk).into()).await.is_err() {
