@@ -14,6 +14,7 @@ use wharf_build::dockerfile::RunNetwork;
 use wharf_build::exec::{Container, ContainerRunner, MountSource, NAME_PREFIX, Output};
 use wharf_cluster::ids::TaskId;
 use wharf_cluster::model::Dns;
+use wharf_files::if_exists;
 use wharf_runtime::api::{ContainerRuntime, CreateRequest, LogOptions, RuntimeError};
 use wharf_runtime::spec::{
     ContainerSpec, Mount, MountKind, Network as Namespace, Propagation, Submounts, User,
@@ -208,10 +209,8 @@ impl NodeContainers {
         self.runtime.delete(id).await?;
         self.runtime.remove_logs(id).await?;
         self.network.detach(task).await?;
-        match std::fs::remove_dir_all(self.node_config.task_dir(task)) {
-            Err(e) if e.kind() != std::io::ErrorKind::NotFound => Err(e.into()),
-            _ => Ok(()),
-        }
+        if_exists(std::fs::remove_dir_all(self.node_config.task_dir(task)))?;
+        Ok(())
     }
 }
 

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use prost::Message;
-use wharf_files::{Durability, write_atomically};
+use wharf_files::{Durability, if_exists, write_atomically};
 use wharf_image::registry::RegistryClient;
 use wharf_image::{Credentials, RegistrySettings};
 use wharf_proto::v1::{self, RegistryLogin};
@@ -40,11 +40,8 @@ impl RegistryAccess {
     /// `directory`. This directory must be in a tmpfs.
     pub fn open(client: RegistryClient, options: RegistrySettings, directory: &Path) -> Arc<Self> {
         let file = directory.join("registries");
-        let cluster_settings = match fs::read(&file) {
-            Ok(bytes) => v1::Registries::decode(bytes.as_slice()).map_err(io::Error::from),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(v1::Registries::default()),
-            Err(error) => Err(error),
-        };
+        let cluster_settings = if_exists(fs::read(&file))
+            .and_then(|bytes| Ok(v1::Registries::decode(bytes.unwrap_or_default().as_slice())?));
         let cluster_settings = cluster_settings.unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot read the stored registry settings; a controller sends them again");
             v1::Registries::default()

@@ -2,9 +2,10 @@
 
 use crate::failure::{Failure, Result};
 use std::{
-    env, fs, io,
+    env, fs,
     path::{Path, PathBuf},
 };
+use wharf_files::if_exists;
 use wharf_identity::{ClientContext, file::write_private};
 use wharf_image::Digest;
 
@@ -56,11 +57,7 @@ pub fn write_certificates(directory: &Path, context: &ClientContext) -> Result<(
 pub fn replace_certificates(old_certificate: &str, context: &ClientContext) -> Result<()> {
     // Without a home directory, `docker` has no contexts.
     let Ok(contexts) = contexts_directory() else { return Ok(()) };
-    let entries = match fs::read_dir(contexts.join("tls")) {
-        Ok(entries) => entries,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        Err(error) => return Err(error.into()),
-    };
+    let Some(entries) = if_exists(fs::read_dir(contexts.join("tls")))? else { return Ok(()) };
     for entry in entries {
         let directory = certificate_directory(&contexts, &entry?.file_name().to_string_lossy());
         let certificate = fs::read_to_string(directory.join(CERTIFICATE_FILE));

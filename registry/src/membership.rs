@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::SystemTime;
 
 use anyhow::{Context, Result, bail};
+use wharf_files::if_exists;
 use wharf_identity::{
     Credentials, CredentialsCell, Dialer, IdentityDirectory, JoinDetails, JoinResult, JoinToken, Role,
     SubjectName, is_foreign_token, join_with_retries, spawn_renewal,
@@ -160,11 +161,8 @@ fn warn_of_missing_names(credentials: &Credentials, args: &ServeArgs, directory:
 /// Returns the configured controllers, and those that the registry got when it joined.
 fn read_controllers(configured: &[String], directory: &Path) -> Result<Vec<String>> {
     let path = directory.join(CONTROLLERS_FILE);
-    let saved = match std::fs::read_to_string(&path) {
-        Ok(saved) => saved,
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => String::new(),
-        Err(error) => return Err(error).with_context(|| format!("cannot read {}", path.display())),
-    };
+    let saved = if_exists(std::fs::read_to_string(&path));
+    let saved = saved.with_context(|| format!("cannot read {}", path.display()))?.unwrap_or_default();
     let configured = configured.iter().map(String::as_str);
     let controllers: BTreeSet<_> = configured.chain(saved.lines()).filter(|line| !line.is_empty()).collect();
     Ok(controllers.into_iter().map(str::to_owned).collect())

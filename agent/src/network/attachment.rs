@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use wharf_cluster::ids::TaskId;
 use wharf_cluster::model::{self, Protocol};
-use wharf_files::{Durability, write_atomically};
+use wharf_files::{Durability, if_exists, write_atomically};
 
 use super::NetworkError;
 use super::address::{Cidr, dual_stack_addresses, ipv6_of};
@@ -177,9 +177,9 @@ impl AttachmentStore {
     /// their tasks.
     pub(super) fn load(&self) -> Result<BTreeMap<TaskId, Attachment>, NetworkError> {
         let mut attachments = BTreeMap::new();
-        let entries = match fs::read_dir(&self.0) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(attachments),
-            entries => entries.map_err(NetworkError::io("read", &self.0))?,
+        let Some(entries) = if_exists(fs::read_dir(&self.0)).map_err(NetworkError::io("read", &self.0))?
+        else {
+            return Ok(attachments);
         };
         for entry in entries {
             let path = entry.map_err(NetworkError::io("read", &self.0))?.path();
@@ -210,12 +210,7 @@ impl AttachmentStore {
 
     pub(super) fn remove(&self, task: TaskId) -> Result<(), NetworkError> {
         let path = self.path(task);
-        match fs::remove_file(&path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                Err(NetworkError::io("remove", &path)(error))
-            }
-            _ => Ok(()),
-        }
+        if_exists(fs::remove_file(&path)).map(drop).map_err(NetworkError::io("remove", &path))
     }
 
     fn path(&self, task: TaskId) -> PathBuf {

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use thiserror::Error;
 use wharf_cluster::ids::TaskId;
-use wharf_files::{Durability, write_atomically};
+use wharf_files::{Durability, if_exists, write_atomically};
 
 use super::view::CniNetwork;
 use list::PluginList;
@@ -226,9 +226,10 @@ impl CniRunner {
     /// Returns the task and VNI of every record.
     fn list_records(&self) -> Result<BTreeSet<(TaskId, u32)>, CniError> {
         let directory = &self.options.record_dir;
-        let entries = match fs::read_dir(directory) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(BTreeSet::new()),
-            entries => entries.map_err(|source| CniError::Io { path: directory.clone(), source })?,
+        let Some(entries) = if_exists(fs::read_dir(directory))
+            .map_err(|source| CniError::Io { path: directory.clone(), source })?
+        else {
+            return Ok(BTreeSet::new());
         };
         let key = |entry: fs::DirEntry| {
             let name = entry.file_name().into_string().ok()?;
@@ -258,9 +259,6 @@ fn write_record(path: &Path, record: &Record) -> Result<(), CniError> {
 /// Reads a record. Returns `None` if the file is missing or incomplete. An incomplete file means that the machine lost
 /// power while it was written, before plugins had added anything.
 fn read_record(path: &Path) -> Result<Option<Record>, CniError> {
-    match fs::read(path) {
-        Ok(bytes) => Ok(serde_json::from_slice(&bytes).ok()),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(source) => Err(CniError::Io { path: path.to_owned(), source }),
-    }
+    let bytes = if_exists(fs::read(path)).map_err(|source| CniError::Io { path: path.to_owned(), source })?;
+    Ok(bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok()))
 }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, setns, unshare};
 use wharf_cluster::ids::TaskId;
+use wharf_files::if_exists;
 use wharf_runtime::host::choose_ping_group_range;
 use wharf_runtime::namespace_thread::run_on_new_thread;
 
@@ -70,12 +71,7 @@ impl NetworkNamespaces {
             Ok(()) | Err(nix::errno::Errno::EINVAL | nix::errno::Errno::ENOENT) => {}
             Err(error) => return Err(NetworkError::io("unmount", &path)(error.into())),
         }
-        match fs::remove_file(&path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                Err(NetworkError::io("remove", &path)(error))
-            }
-            _ => Ok(()),
-        }
+        if_exists(fs::remove_file(&path)).map(drop).map_err(NetworkError::io("remove", &path))
     }
 }
 

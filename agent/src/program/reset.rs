@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use tokio::time::{Instant, sleep};
+use wharf_files::if_exists;
 use wharf_identity::{CredentialsCell, IdentityDirectory};
 use wharf_runtime::host::HostFacts;
 
@@ -175,11 +176,9 @@ fn remove_dir(path: &Path, kept: Option<&BTreeSet<String>>) -> Result<()> {
         let name = entry.file_name().and_then(|name| name.to_str());
         name.is_some_and(|name| kept.is_some_and(|kept| kept.contains(name)))
     };
-    let entries = match std::fs::read_dir(path) {
-        Ok(entries) => entries,
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
-        Err(error) => return Err(error).with_context(|| format!("cannot read {}", path.display())),
-    };
+    let entries =
+        if_exists(std::fs::read_dir(path)).with_context(|| format!("cannot read {}", path.display()))?;
+    let Some(entries) = entries else { return Ok(()) };
     for entry in entries {
         let entry = entry.with_context(|| format!("cannot read {}", path.display()))?.path();
         if is_kept(&entry) {

@@ -22,6 +22,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
+use wharf_files::if_exists;
 
 use super::holder_client::{HolderClient, Request, Response, SOCKET};
 use super::setup::Setup;
@@ -145,12 +146,7 @@ pub fn hold(args: &HoldArgs) -> Result<()> {
     unshare(kinds).context("cannot create namespaces")?;
     mount_filesystems(args).context("cannot create the agent's mounts")?;
     let path = args.directory.join(SOCKET);
-    match fs::remove_file(&path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            return Err(error).context("cannot remove an old socket");
-        }
-        _ => {}
-    }
+    if_exists(fs::remove_file(&path)).context("cannot remove an old socket")?;
     let listener =
         UnixListener::bind(&path).with_context(|| format!("cannot listen on {}", path.display()))?;
     listener.set_nonblocking(true)?;

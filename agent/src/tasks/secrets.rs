@@ -16,7 +16,7 @@ use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 use tokio::sync::watch;
 use wharf_cluster::ids::TaskId;
 use wharf_cluster::model::{FileKind, FileUse};
-use wharf_files::{Durability, write_atomically};
+use wharf_files::{Durability, if_exists, write_atomically};
 use wharf_image::filesystem::fs_error::FsError;
 use wharf_proto::{convert, v1::AssignedFile};
 use wharf_runtime::host::{allow_programs, unmount_programs};
@@ -154,10 +154,7 @@ impl Secrets {
     /// # Errors
     /// If they cannot be removed.
     pub fn remove_task_files(&self, task: TaskId) -> io::Result<()> {
-        match fs::remove_dir_all(self.task_dir(task)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            _ => Ok(()),
-        }
+        if_exists(fs::remove_dir_all(self.task_dir(task))).map(drop)
     }
 
     /// Removes the contents of all secrets and configs that are not in `used`.

@@ -12,6 +12,7 @@ use std::path::Path;
 
 use parking_lot::Mutex;
 use thiserror::Error;
+use wharf_files::if_exists;
 
 /// Magic numbers of file systems.
 const BTRFS: u32 = 0x9123_683e;
@@ -79,10 +80,7 @@ impl Method {
 
     /// Sets the limit of a directory. Returns false if the directory cannot have one.
     fn set_limit(self, parent: &File, directory: &Path, bytes: u64) -> io::Result<bool> {
-        let directory = match File::open(directory) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
-            opened => opened?,
-        };
+        let Some(directory) = if_exists(File::open(directory))? else { return Ok(false) };
         match self {
             Method::Project => project::set_limit(parent, &directory, bytes),
             Method::Subvolume => btrfs::set_limit(&directory, bytes),

@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use wharf_files::if_exists;
 use wharf_proto::convert::check_snapshot_name;
 use wharf_proto::v1::SavedCopy;
 
@@ -25,10 +26,7 @@ impl Snapshots {
 
     /// Returns the snapshots, the oldest first.
     pub(crate) fn list(&self) -> io::Result<Vec<SavedCopy>> {
-        let entries = match fs::read_dir(&self.directory) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-            entries => entries?,
-        };
+        let Some(entries) = if_exists(fs::read_dir(&self.directory))? else { return Ok(Vec::new()) };
         let describe = |entry: io::Result<fs::DirEntry>| {
             let entry = entry?;
             let (id, created) =

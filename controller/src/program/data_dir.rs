@@ -3,16 +3,17 @@
 
 use std::{
     fs::{self, Permissions},
-    io::{self, ErrorKind},
+    io,
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
 };
 
 use thiserror::Error;
 
+use wharf_files::{if_exists, sync_parent};
 use wharf_identity::{
     IdentityDirectory, VAULT_FILE,
-    file::{create_private_directory, sync_parent, write_private},
+    file::{create_private_directory, write_private},
 };
 
 /// The data directory cannot be used.
@@ -134,11 +135,7 @@ impl AtomicFile {
     /// # Errors
     /// When the file cannot be read.
     pub fn read(&self) -> Result<Option<Vec<u8>>, DataDirError> {
-        match fs::read(&self.path) {
-            Ok(bytes) => Ok(Some(bytes)),
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            Err(source) => Err(self.to_error(source)),
-        }
+        if_exists(fs::read(&self.path)).map_err(|source| self.to_error(source))
     }
 
     /// Replaces the contents and syncs them to the disk.
@@ -154,10 +151,8 @@ impl AtomicFile {
     /// # Errors
     /// When the file cannot be deleted.
     pub fn remove(&self) -> Result<(), DataDirError> {
-        match fs::remove_file(&self.path).and_then(|()| sync_parent(&self.path)) {
-            Err(error) if error.kind() != ErrorKind::NotFound => Err(self.to_error(error)),
-            _ => Ok(()),
-        }
+        let removed = fs::remove_file(&self.path).and_then(|()| sync_parent(&self.path));
+        if_exists(removed).map(drop).map_err(|source| self.to_error(source))
     }
 
     fn to_error(&self, source: io::Error) -> DataDirError {

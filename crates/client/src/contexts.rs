@@ -9,7 +9,7 @@ use std::{
     path::{Path, PathBuf},
 };
 use wharf_compose::find_similar;
-use wharf_files::{Durability, write_atomically};
+use wharf_files::{Durability, if_exists, write_atomically};
 use wharf_identity::{ClientContext, Credentials};
 
 /// Name of the context that is used if none is selected.
@@ -87,10 +87,8 @@ impl Contexts {
     /// # Errors
     /// If the directory cannot be read.
     pub fn names(&self) -> Result<Vec<String>> {
-        let entries = match fs::read_dir(self.directory.join("contexts")) {
-            Ok(entries) => entries,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-            Err(error) => return Err(error.into()),
+        let Some(entries) = if_exists(fs::read_dir(self.directory.join("contexts")))? else {
+            return Ok(Vec::new());
         };
         let mut names = Vec::new();
         for entry in entries {
@@ -207,13 +205,10 @@ impl Contexts {
     /// If the file cannot be read.
     pub fn settings(&self) -> Result<Settings> {
         let path = self.directory.join("settings.json");
-        match fs::read(&path) {
-            Ok(bytes) => serde_json::from_slice(&bytes).map_err(|error| {
-                Error::failed(format!("cannot read {}: {error}; correct or remove the file", path.display()))
-            }),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Settings::default()),
-            Err(error) => Err(error.into()),
-        }
+        let Some(bytes) = if_exists(fs::read(&path))? else { return Ok(Settings::default()) };
+        serde_json::from_slice(&bytes).map_err(|error| {
+            Error::failed(format!("cannot read {}: {error}; correct or remove the file", path.display()))
+        })
     }
 
     /// Changes the settings and saves them.

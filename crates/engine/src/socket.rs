@@ -12,6 +12,7 @@ use std::{
 };
 
 use tokio::net::{UnixListener, UnixStream};
+use wharf_files::if_exists;
 
 /// Delay after an accept error, which usually means that descriptors ran out.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -28,10 +29,7 @@ pub fn bind_socket(path: &Path, group: Option<u32>) -> io::Result<UnixListener> 
     // The socket is renamed when it has its permissions. So clients find either the previous socket or the complete new
     // one.
     let new: PathBuf = path.with_file_name(name);
-    match fs::remove_file(&new) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
+    if_exists(fs::remove_file(&new))?;
     let listener = UnixListener::bind(&new)?;
     if group.is_some() {
         chown(&new, None, group)?;
@@ -44,12 +42,8 @@ pub fn bind_socket(path: &Path, group: Option<u32>) -> io::Result<UnixListener> 
 
 /// Checks that nothing of value is at the path of a new socket.
 fn check_unused(path: &Path) -> io::Result<()> {
-    let file_type = match fs::symlink_metadata(path) {
-        Ok(metadata) => metadata.file_type(),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        Err(error) => return Err(error),
-    };
-    if !file_type.is_socket() {
+    let Some(metadata) = if_exists(fs::symlink_metadata(path))? else { return Ok(()) };
+    if !metadata.file_type().is_socket() {
         return Err(io::Error::new(io::ErrorKind::AlreadyExists, "the path has a file that is no socket"));
     }
     match BlockingStream::connect(path) {

@@ -1,5 +1,6 @@
 //! Atomic writes of small files: a reader sees either the previous content or the new content, never a part of it.
-//! [`descriptors`] sends open files to other processes, and [`set_mount_attributes`] changes mounts.
+//! [`descriptors`] sends open files to other processes, [`set_mount_attributes`] changes mounts, and [`if_exists`]
+//! accepts a missing file.
 
 pub mod descriptors;
 mod mount_attributes;
@@ -119,6 +120,17 @@ fn temporary_prefix(path: &Path) -> io::Result<OsString> {
 /// If the directory cannot be opened or synced.
 pub fn sync_parent(path: &Path) -> io::Result<()> {
     File::open(parent(path))?.sync_all()
+}
+
+/// Returns `None` instead of the error that a file or directory does not exist.
+///
+/// # Errors
+/// All other errors of `result`.
+pub fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
 }
 
 /// Returns the directory that contains `path`: `.` for a plain file name.

@@ -5,9 +5,9 @@ use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
-use wharf_files::{Durability, parent, remove_temporary_files, write_atomically};
+use wharf_files::{Durability, if_exists, parent, remove_temporary_files, write_atomically};
 
-pub use wharf_files::sync_parent;
+use wharf_files::sync_parent;
 
 /// Largest size of a file that is read, in bytes. Valid files are much smaller.
 const MAX_FILE_SIZE: u64 = 1024 * 1024;
@@ -42,11 +42,7 @@ pub(crate) fn rename(from: &Path, to: &Path) -> io::Result<()> {
 
 /// Returns the file's text, or `None` if the file does not exist.
 pub(crate) fn read_text(path: &Path) -> io::Result<Option<String>> {
-    let file = match File::open(path) {
-        Ok(file) => file,
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(error),
-    };
+    let Some(file) = if_exists(File::open(path))? else { return Ok(None) };
     let mut text = String::new();
     if file.take(MAX_FILE_SIZE + 1).read_to_string(&mut text)? as u64 > MAX_FILE_SIZE {
         return Err(io::Error::new(ErrorKind::FileTooLarge, format!("larger than {MAX_FILE_SIZE} bytes")));

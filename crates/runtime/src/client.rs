@@ -57,6 +57,7 @@ use crate::spec::{Resources, is_valid_id};
 use filters::FilterCache;
 use mount_view::EmptyNamespace;
 use shim_program::ShimProgram;
+use wharf_files::if_exists;
 
 pub(crate) use create::SHIM_PATH;
 pub use init_program::unmount_run_dir;
@@ -316,12 +317,8 @@ impl ContainerRuntime for Shims {
         if !is_valid_id(id) {
             return Ok(());
         }
-        match tokio::fs::remove_dir_all(&dir).await {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                Err(io_error("cannot remove", &dir, error))
-            }
-            _ => Ok(()),
-        }
+        let removed = if_exists(tokio::fs::remove_dir_all(&dir).await);
+        removed.map(drop).map_err(|error| io_error("cannot remove", &dir, error))
     }
 
     async fn list(&self) -> Result<Vec<ListedContainer>, RuntimeError> {

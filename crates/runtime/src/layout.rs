@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use wharf_files::Durability;
+use wharf_files::{Durability, if_exists};
 
 use crate::api::{Exit, LogOptions, Started};
 
@@ -251,11 +251,8 @@ fn from_nanos(nanos: u64) -> SystemTime {
 
 /// Reads a JSON file, or returns `None` if it does not exist.
 pub(crate) fn read_json<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
-    match fs::read(path) {
-        Ok(bytes) => serde_json::from_slice(&bytes).map(Some).map_err(io::Error::from),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(error),
-    }
+    let Some(bytes) = if_exists(fs::read(path))? else { return Ok(None) };
+    Ok(Some(serde_json::from_slice(&bytes)?))
 }
 
 /// Writes a file that only its owner may read.

@@ -7,6 +7,7 @@ use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 
 use nix::libc;
+use wharf_files::if_exists;
 
 use super::layout;
 
@@ -100,8 +101,7 @@ impl StagedFile {
 impl Drop for StagedFile {
     fn drop(&mut self) {
         if let Some(temporary) = &self.temporary
-            && let Err(error) = fs::remove_file(temporary)
-            && error.kind() != io::ErrorKind::NotFound
+            && let Err(error) = if_exists(fs::remove_file(temporary))
         {
             tracing::warn!(path = %temporary.display(), %error, "cannot delete an incomplete file");
         }

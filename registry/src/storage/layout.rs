@@ -37,6 +37,7 @@ use std::time::{Duration, SystemTime};
 
 use object_store::path::{Path, PathPart};
 use uuid::Uuid;
+use wharf_files::if_exists;
 use wharf_image::formats::digest::Digest;
 
 use super::objects::Objects;
@@ -330,10 +331,8 @@ pub(super) fn remove_incomplete_files(
         if age(metadata.modified()?, now) < min_age {
             continue;
         }
-        match std::fs::remove_file(entry.path()) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => removed += 1,
-        }
+        if_exists(std::fs::remove_file(entry.path()))?;
+        removed += 1;
     }
     Ok(removed)
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
+use wharf_files::if_exists;
 
 use super::{age, layout};
 
@@ -38,10 +39,8 @@ impl DirectoryNames {
         limit: usize,
     ) -> io::Result<Vec<String>> {
         let started = SystemTime::now();
-        let modified = match fs::metadata(directory) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-            metadata => metadata?.modified()?,
-        };
+        let Some(metadata) = if_exists(fs::metadata(directory))? else { return Ok(Vec::new()) };
+        let modified = metadata.modified()?;
         let is_current =
             |listing: &&Arc<Listing>| listing.directory == directory && listing.modified == modified;
         let known = self.0.lock().iter().find(is_current).map(Arc::clone);
@@ -77,10 +76,7 @@ impl Listing {
 
 /// Reads the names of all objects in a directory. Unlike `object_store`, it does not read the metadata of each file.
 fn read_names(directory: &Path) -> io::Result<Vec<String>> {
-    let entries = match fs::read_dir(directory) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries?,
-    };
+    let Some(entries) = if_exists(fs::read_dir(directory))? else { return Ok(Vec::new()) };
     let mut names = Vec::new();
     for entry in entries {
         let name = entry?.file_name().to_string_lossy().into_owned();

@@ -24,6 +24,7 @@ use object_store::path::Path;
 use object_store::{
     GetOptions, GetResult, MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutPayload,
 };
+use wharf_files::if_exists;
 
 use super::files::StagedFile;
 use super::names::DirectoryNames;
@@ -305,10 +306,8 @@ async fn run_blocking<T: Send + 'static>(
 
 /// Waits until a file and its name are on the disk. Another request may have deleted it.
 fn sync_if_exists(path: &FsPath) -> io::Result<()> {
-    match File::open(path).and_then(|file| file.sync_all()).and_then(|()| files::sync_name(path)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        result => result,
-    }
+    if_exists(File::open(path).and_then(|file| file.sync_all()).and_then(|()| files::sync_name(path)))
+        .map(drop)
 }
 
 /// Returns whether an entry of a directory is an object, and not a directory or an incomplete file.

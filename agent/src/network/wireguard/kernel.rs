@@ -2,7 +2,7 @@
 //! runs.
 
 use std::fs;
-use std::io::{self, ErrorKind};
+use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use netlink_packet_wireguard::{
 };
 use ring::rand::{SecureRandom, SystemRandom};
 use rtnetlink::packet_core::{NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
-use wharf_files::{Durability, write_atomically};
+use wharf_files::{Durability, if_exists, write_atomically};
 
 use super::encryption::failed;
 use super::peers::{Change, KernelPeer, KernelPeers, list_changes};
@@ -185,10 +185,7 @@ impl<'a> KernelDevice<'a> {
     /// `in_use`.
     fn read_next_key(&self, in_use: Option<Key>) -> io::Result<Option<(StaticSecret, Duration)>> {
         let file = self.directory.join(NEXT_KEY_FILE);
-        let bytes = match fs::read(&file) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-            bytes => bytes?,
-        };
+        let Some(bytes) = if_exists(fs::read(&file))? else { return Ok(None) };
         let secret = <[u8; 32]>::try_from(bytes).ok().map(StaticSecret::from);
         let secret = secret.filter(|secret| Some(derive_public_key(secret)) != in_use);
         // If the clock was set back, the key counts as new.

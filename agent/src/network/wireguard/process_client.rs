@@ -2,11 +2,12 @@
 
 use std::ffi::OsStr;
 use std::fs;
-use std::io::{self, ErrorKind};
+use std::io;
 use std::net::Ipv4Addr;
 use std::path::Path;
 
 use anyhow::{Context, Result};
+use wharf_files::if_exists;
 
 use super::encryption::{create_directory, failed};
 use super::{EncryptionOptions, Key, Request, SOCKET};
@@ -55,8 +56,6 @@ impl ProcessClient<'_> {
 
 /// Creates an empty directory. Files of a previous process, such as its socket, are deleted.
 fn create_empty_directory(directory: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(directory) {
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
-        _ => create_directory(directory),
-    }
+    if_exists(fs::remove_dir_all(directory))?;
+    create_directory(directory)
 }

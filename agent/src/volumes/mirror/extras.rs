@@ -14,6 +14,7 @@ use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
 use tokio_util::sync::CancellationToken;
 use tonic::codegen::Bytes;
+use wharf_files::if_exists;
 use wharf_proto::v1::file_update::Update;
 use wharf_proto::v1::{FileUpdate, FileUpdates};
 
@@ -136,11 +137,9 @@ pub(crate) fn restore(directory: &Path, is_sparse: bool, cancelled: &Cancellatio
 /// Reads and deletes the corrections. Whoever can write to the repository chooses the type and the content of their file.
 fn take_corrections(path: &Path) -> io::Result<Vec<FileUpdate>> {
     let invalid = || io::Error::other(format!("the file {EXTRAS_FILE} of the backup was not made by Wharf"));
-    match path.symlink_metadata() {
-        Ok(found) if found.is_file() && found.len() <= MAX_EXTRAS_SIZE => {}
-        Ok(_) => return Err(invalid()),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        Err(error) => return Err(error),
+    let Some(found) = if_exists(path.symlink_metadata())? else { return Ok(Vec::new()) };
+    if !found.is_file() || found.len() > MAX_EXTRAS_SIZE {
+        return Err(invalid());
     }
     let content = fs::read(path)?;
     fs::remove_file(path)?;

@@ -1,12 +1,12 @@
 //! Removes what tasks leave on the node: after they have ended, and when they are no longer assigned.
 
-use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow};
 use tokio::time::timeout;
 use wharf_cluster::ids::TaskId;
+use wharf_files::if_exists;
 
 use crate::spec::anonymous_volumes_dir;
 use crate::worker::ordering::permit::run_with_permit;
@@ -66,10 +66,6 @@ impl Worker {
 }
 
 pub(in crate::worker) fn remove_dir(path: &Path) -> Result<()> {
-    match wharf_image::remove_tree(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            bail!("cannot remove {}: {error}", path.display())
-        }
-        _ => Ok(()),
-    }
+    let removed = if_exists(wharf_image::remove_tree(path));
+    removed.map(drop).map_err(|error| anyhow!("cannot remove {}: {error}", path.display()))
 }

@@ -12,6 +12,7 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use rustix::fs::OFlags;
 use rustix::io::Errno as OpenError;
 use thiserror::Error;
+use wharf_files::if_exists;
 use wharf_image::open_in_root;
 use wharf_image::rootfs::file_copy::{FileHandle, IdMaps, fill_if_empty};
 use wharf_image::rootfs::mounts::UserNamespace;
@@ -151,10 +152,7 @@ pub(in crate::worker) fn create(
 /// Unmounts the volumes of a task. This must be done before anything in its directory is deleted. Blocks.
 pub(in crate::worker) fn unmount(task_dir: &Path) -> io::Result<()> {
     let mapped = task_dir.join(MAPPED_VOLUMES_DIR);
-    let entries = match fs::read_dir(&mapped) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        other => other?,
-    };
+    let Some(entries) = if_exists(fs::read_dir(&mapped))? else { return Ok(()) };
     for entry in entries {
         let mount_point = entry?.path();
         match umount2(&mount_point, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW) {

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use nix::mount::{MntFlags, umount2};
 use wharf_cluster::local_name::SEPARATOR;
+use wharf_files::if_exists;
 
 use crate::host::mount_table::read_mounts;
 
@@ -28,10 +29,7 @@ pub(in crate::worker) fn is_mounted(directory: &Path) -> io::Result<bool> {
 
 /// Returns the mount points at and below a directory, the latest first.
 pub(super) fn list_mounts_below(directory: &Path) -> io::Result<Vec<PathBuf>> {
-    let directory = match directory.canonicalize() {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        canonical => canonical?,
-    };
+    let Some(directory) = if_exists(directory.canonicalize())? else { return Ok(Vec::new()) };
     let mount_points = read_mounts("self")?.into_iter().map(|mount| PathBuf::from(mount.mount_point));
     let mut below: Vec<PathBuf> =
         mount_points.filter(|mount_point| mount_point.starts_with(&directory)).collect();
@@ -64,11 +62,8 @@ pub(super) fn mark_removed(volumes: &Path, name: &str, moved_by: Option<u64>) ->
     }
     let directory = volumes.join(name);
     if let Some(number) = moved_by {
-        match fs::read_to_string(directory.join(MOVE_NUMBER_FILE)) {
-            Ok(stored) if stored == number.to_string() => {}
-            Ok(_) => return Ok(()),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            Err(error) => return Err(error),
+        if if_exists(fs::read_to_string(directory.join(MOVE_NUMBER_FILE)))? != Some(number.to_string()) {
+            return Ok(());
         }
     }
     for mount_point in list_mounts_below(&directory)? {
@@ -79,7 +74,7 @@ pub(super) fn mark_removed(volumes: &Path, name: &str, moved_by: Option<u64>) ->
 
 /// Renames a directory, so that [`delete_removed_data`] deletes it. Blocks.
 pub(super) fn move_to_removed(volumes: &Path, directory: &Path) -> io::Result<()> {
-    ignore_missing(fs::rename(directory, volumes.join(create_unique_name(REMOVED_PREFIX))))
+    if_exists(fs::rename(directory, volumes.join(create_unique_name(REMOVED_PREFIX)))).map(drop)
 }
 
 fn create_unique_name(prefix: &str) -> String {
@@ -138,16 +133,12 @@ impl IncomingVolume {
     pub(in crate::worker) fn finish(self) -> io::Result<()> {
         let target = self.volumes.join(&self.name);
         // Remove the two entries that the directory of an empty volume may contain.
-        ignore_missing(fs::remove_dir(target.join("_data")))?;
-        ignore_missing(fs::remove_file(target.join(MOVE_NUMBER_FILE)))?;
-        ignore_missing(fs::remove_dir(&target))?;
+        if_exists(fs::remove_dir(target.join("_data")))?;
+        if_exists(fs::remove_file(target.join(MOVE_NUMBER_FILE)))?;
+        if_exists(fs::remove_dir(&target))?;
         renameat2(AT_FDCWD, &self.directory, AT_FDCWD, &target, RenameFlags::RENAME_NOREPLACE)?;
         File::open(&self.volumes)?.sync_all()
     }
-}
-
-fn ignore_missing(removed: io::Result<()>) -> io::Result<()> {
-    removed.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
 
 impl Drop for IncomingVolume {
@@ -187,9 +178,7 @@ pub(super) fn delete_removed_data(volumes: &Path) {
             Ok(_) => Err(io::Error::new(io::ErrorKind::ResourceBusy, "a file system is mounted in it")),
             Err(error) => Err(error),
         };
-        if let Err(error) = deleted
-            && error.kind() != io::ErrorKind::NotFound
-        {
+        if let Err(error) = if_exists(deleted) {
             tracing::warn!(path = %path.display(), %error, "cannot delete all data of a removed volume; it is retried later");
         }
     }

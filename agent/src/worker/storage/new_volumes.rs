@@ -13,6 +13,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
 use wharf_cluster::ids::TaskId;
+use wharf_files::if_exists;
 
 use super::named_volumes::{is_mounted, mark_removed};
 use super::volume_inventory::has_entries;
@@ -51,10 +52,7 @@ impl VolumeUse {
 
 /// Returns whether a directory, or anything in it, was changed after `time`.
 fn has_changes_since(path: &Path, time: SystemTime) -> io::Result<bool> {
-    let metadata = match fs::symlink_metadata(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
-        metadata => metadata?,
-    };
+    let Some(metadata) = if_exists(fs::symlink_metadata(path))? else { return Ok(false) };
     let seconds = Duration::from_secs(u64::try_from(metadata.ctime()).unwrap_or_default());
     let changed = UNIX_EPOCH + seconds + Duration::from_nanos(metadata.ctime_nsec().unsigned_abs());
     if changed > time {

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use wharf_cluster::model::{ContainerSpec, DesiredState};
+use wharf_files::if_exists;
 
 use super::named_volumes::{self, is_volume_name, list_mounts_below};
 use super::new_volumes::VolumeUsers;
@@ -166,10 +167,7 @@ pub(crate) fn list_volumes_with_data(directory: &Path) -> io::Result<BTreeSet<St
 }
 
 fn list_volume_names(directory: &Path) -> io::Result<Vec<String>> {
-    let entries = match fs::read_dir(directory) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries?,
-    };
+    let Some(entries) = if_exists(fs::read_dir(directory))? else { return Ok(Vec::new()) };
     let names =
         entries.map(|entry| Ok(entry?.file_name().into_string().ok().filter(|name| is_volume_name(name))));
     names.filter_map(Result::transpose).collect()

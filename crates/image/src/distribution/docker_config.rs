@@ -10,8 +10,8 @@ use std::process::{Command, Output, Stdio};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use base64::Engine;
 use serde::Deserialize;
+use wharf_files::if_exists;
 
-use crate::filesystem::fs_error::if_exists;
 use crate::formats::manifest::null_as_default;
 use crate::registry::Credentials;
 

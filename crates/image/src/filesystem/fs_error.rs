@@ -53,12 +53,3 @@ impl<T, E: Into<io::Error>> Context<T> for Result<T, E> {
         self.map_err(|e| FsError::new(action, path, e.into()))
     }
 }
-
-/// Converts a "not found" error to none.
-pub(crate) fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Ok(value) => Ok(Some(value)),
-        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(e) => Err(e),
-    }
-}

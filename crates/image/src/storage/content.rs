@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use rustix::fs::{FlockOperation, flock};
 use thiserror::Error;
+use wharf_files::if_exists;
 
 mod ingest;
 mod writer;
@@ -17,7 +18,7 @@ pub(crate) use crate::storage::content::ingest::GrowingBlob;
 pub use crate::storage::content::ingest::Ingest;
 pub use crate::storage::content::writer::BlobWriter;
 
-use crate::filesystem::fs_error::{Context, FsError, if_exists};
+use crate::filesystem::fs_error::{Context, FsError};
 use crate::formats::digest::{Digest, Hasher, Hashing, Mismatch};
 use crate::storage::unsynced::UnsyncedFiles;
 

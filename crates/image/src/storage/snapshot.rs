@@ -17,8 +17,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::RwLock;
 use rustix::fs::{FlockOperation, flock};
 use thiserror::Error;
+use wharf_files::if_exists;
 
-use crate::filesystem::fs_error::{Context, FsError, if_exists};
+use crate::filesystem::fs_error::{Context, FsError};
 use crate::filesystem::remove::{TempDirectory, remove_tree};
 use crate::formats::digest::Digest;
 use crate::rootfs::mounts::{Mounter, OverlayMount, UserNamespace};

@@ -11,9 +11,9 @@ use parking_lot::RwLock;
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, UTIME_NOW, utimensat};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
-use wharf_files::{Durability, sync_parent, write_atomically};
+use wharf_files::{Durability, if_exists, sync_parent, write_atomically};
 
-use crate::filesystem::fs_error::{Context, FsError, if_exists};
+use crate::filesystem::fs_error::{Context, FsError};
 use crate::formats::config::{ConfigFile, ImageConfig};
 use crate::formats::digest::Digest;
 use crate::formats::manifest::{Descriptor, MAX_DOCUMENT_SIZE, Manifest};

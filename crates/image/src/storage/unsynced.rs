@@ -8,8 +8,9 @@ use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
 use rustix::fs::syncfs;
+use wharf_files::if_exists;
 
-use crate::filesystem::fs_error::{Context, FsError, if_exists};
+use crate::filesystem::fs_error::{Context, FsError};
 
 /// Name of the journal's directory. It stays the same as in earlier versions, so that their journals are found.
 const DIRECTORY: &str = "unsettled";

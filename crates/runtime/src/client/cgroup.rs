@@ -6,6 +6,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use wharf_files::if_exists;
+
 use super::process_info::ticks_to_time;
 use crate::api::{CpuDetails, Stats};
 use crate::host::{CgroupMount, HostFacts};
@@ -225,11 +227,7 @@ pub(crate) fn remove(host: &HostFacts, cgroup_path: &Path) -> io::Result<()> {
 
 fn remove_dir(dir: &Path, deadline: Instant) -> io::Result<()> {
     loop {
-        let error = match fs::remove_dir(dir) {
-            Ok(()) => return Ok(()),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            Err(error) => error,
-        };
+        let Err(error) = if_exists(fs::remove_dir(dir)) else { return Ok(()) };
         for child in list_subdirectories(dir) {
             remove_dir(&child, deadline)?;
         }

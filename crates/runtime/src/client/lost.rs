@@ -1,12 +1,11 @@
 //! Cleans up containers without a shim: those whose shim was killed, and those that have exited.
 
 use std::fs;
-use std::io;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::SystemTime;
 
-use wharf_files::Durability;
+use wharf_files::{Durability, if_exists};
 
 use super::{Inner, cgroup, freezer, io_error, processes, shim_processes};
 use crate::api::{RuntimeError, Status};
@@ -117,11 +116,8 @@ impl Inner {
             }
         }
         let state = config.oci_root.join(&config.id);
-        match fs::remove_dir_all(&state) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                Err(io_error("cannot remove", &state, error))
-            }
-            _ => Ok(()),
-        }
+        if_exists(fs::remove_dir_all(&state))
+            .map(drop)
+            .map_err(|error| io_error("cannot remove", &state, error))
     }
 }

@@ -6,13 +6,12 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
-use wharf_files::Durability;
+use wharf_files::{Durability, if_exists};
 
 use super::exec::list_descendants;
 use super::{Inner, io_error, processes};
@@ -86,9 +85,10 @@ pub(super) fn kill_commands(inner: &Inner, id: &str, owner: &str) -> Result<(), 
 fn read_records(inner: &Inner, id: &str) -> Result<Vec<(PathBuf, Record)>, RuntimeError> {
     // A container that does not exist has no commands.
     let Ok(dir) = inner.dir(id).map(|dir| dir.join(DIRECTORY)) else { return Ok(Vec::new()) };
-    let entries = match fs::read_dir(&dir) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries.map_err(|error| io_error("cannot read", &dir, error))?,
+    let Some(entries) =
+        if_exists(fs::read_dir(&dir)).map_err(|error| io_error("cannot read", &dir, error))?
+    else {
+        return Ok(Vec::new());
     };
     // Other files are being written.
     let paths = entries

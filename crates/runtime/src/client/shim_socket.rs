@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use nix::fcntl::OFlag;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
+use wharf_files::if_exists;
 
 use crate::layout::{Reply, Request, SOCKET};
 
@@ -137,11 +138,7 @@ pub(crate) async fn connect(dir: &Path) -> io::Result<Option<UnixStream>> {
 /// Connects to the shim of the container in `dir`. Returns `None` if the shim has exited, and the error `WouldBlock` if
 /// its queue of connections is full.
 async fn try_connect(dir: &Path) -> io::Result<Option<UnixStream>> {
-    let dir = match open_dir(dir) {
-        Ok(dir) => dir,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(error),
-    };
+    let Some(dir) = if_exists(open_dir(dir))? else { return Ok(None) };
     loop {
         return match UnixStream::connect(build_short_path(&dir)).await {
             Ok(stream) => Ok(Some(stream)),

@@ -4,6 +4,8 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use wharf_files::if_exists;
+
 use super::json_cursor::JsonCursor;
 use super::local_cursor::LocalCursor;
 use super::{ELSEWHERE_FILE, Entry, JSON_FILE, parse_file_name};
@@ -66,10 +68,7 @@ impl Cursor {
     }
 
     fn detect_format(&self) -> io::Result<Option<Format>> {
-        let entries = match fs::read_dir(&self.dir) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            other => other?,
-        };
+        let Some(entries) = if_exists(fs::read_dir(&self.dir))? else { return Ok(None) };
         for entry in entries {
             let name = entry?.file_name();
             let Some(name) = name.to_str() else { continue };

@@ -8,6 +8,8 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use wharf_files::if_exists;
+
 use super::archive::{self, Block};
 use super::cursor::{MAX_BYTES, MAX_ENTRIES, Start};
 use super::frame::{self, CHUNK_SIZE, DecodeResult};
@@ -237,13 +239,6 @@ fn find_last_lines(
         }
     }
     Ok(None)
-}
-
-fn if_exists<T>(opened: io::Result<T>) -> io::Result<Option<T>> {
-    match opened {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        other => other.map(Some),
-    }
 }
 
 /// Returns the numbers of the log's files, oldest first.

@@ -14,6 +14,7 @@ use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::sched::{CloneFlags, setns};
 use nix::sys::wait::WaitStatus;
 use nix::unistd::pipe2;
+use wharf_files::if_exists;
 
 use super::executor::CommandExecutor;
 use super::process::{fork_child, install_stdio, kill_children, read_text, reset_signals, wait_for};
@@ -119,11 +120,8 @@ pub(crate) fn delete(config: &ShimConfig) -> Result<()> {
 }
 
 fn create_executor(config: &ShimConfig, bundle: &Path, report: &StatusReport) -> Result<CommandExecutor> {
-    let filter = match CompiledFilter::read(&bundle.join(SECCOMP)) {
-        Ok(program) => Some(program),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
-        Err(error) => return Err(error).context("cannot read the compiled seccomp filter"),
-    };
+    let filter = if_exists(CompiledFilter::read(&bundle.join(SECCOMP)))
+        .context("cannot read the compiled seccomp filter")?;
     let capabilities = config.capabilities.clone();
     Ok(CommandExecutor { filter, capabilities, report: report.clone(), is_init: false })
 }

@@ -7,6 +7,7 @@ use std::path::Path;
 
 use rustix::fs::{Mode, OFlags, ResolveFlags, open};
 use rustix::io::Errno;
+use wharf_files::if_exists;
 
 use super::{CopyPath, FileHandle, IdMaps};
 use crate::filesystem::root_path::open_resolved;
@@ -95,11 +96,7 @@ impl Root {
     pub fn resolve_links(&self, path: CopyPath) -> io::Result<CopyPath> {
         let mut current = path;
         for _ in 0..MAX_LINKS {
-            let file = match self.open_file(&current.path, false) {
-                Ok(file) => file,
-                Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(current),
-                Err(error) => return Err(error),
-            };
+            let Some(file) = if_exists(self.open_file(&current.path, false))? else { return Ok(current) };
             let Some((directory, _)) = current.split().filter(|_| file.metadata().is_symlink()) else {
                 return Ok(current);
             };

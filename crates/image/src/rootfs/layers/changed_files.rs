@@ -7,8 +7,9 @@ use std::io::{self, BufReader, BufWriter, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
+use wharf_files::if_exists;
+
 use super::{Change, ChangeKind};
-use crate::filesystem::fs_error::if_exists;
 use crate::formats::archive::writer::{Times, TreeWriter};
 use crate::remove_tree;
 use crate::rootfs::file_copy::{NameMapping, Ownership, Root, unpack};

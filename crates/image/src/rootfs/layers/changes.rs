@@ -7,6 +7,8 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use wharf_files::if_exists;
+
 use super::diff::find_lower_directories;
 use super::{check_depth, owner_or_mode_differs};
 use crate::rootfs::file_copy::{FileHandle, IdMaps};
@@ -84,12 +86,8 @@ impl Comparison<'_> {
                 return Err(io::Error::other(format!("more than {MAX_CHANGES} files have changed")));
             }
             let below = find_in_layers(lowers, &file_name)?;
-            let child = match directory.open_child(&file_name) {
-                Ok(child) if !is_whiteout(child.metadata()) => Some(child),
-                Ok(_) => None,
-                Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-                Err(error) => return Err(error),
-            };
+            let child =
+                if_exists(directory.open_child(&file_name))?.filter(|child| !is_whiteout(child.metadata()));
             match (child, below) {
                 (None, Some(_)) => found.push(Change { kind: ChangeKind::Deleted, path }),
                 (None, None) => {}
@@ -150,11 +148,8 @@ impl Comparison<'_> {
 /// Returns the metadata of the file `file_name` in the layers' directories `lowers`, or none if they do not contain it.
 fn find_in_layers(lowers: &[PathBuf], file_name: &OsStr) -> io::Result<Option<Metadata>> {
     for lower in lowers {
-        match fs::symlink_metadata(lower.join(file_name)) {
-            Ok(found) if is_whiteout(&found) => return Ok(None),
-            Ok(found) => return Ok(Some(found)),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(error),
+        if let Some(found) = if_exists(fs::symlink_metadata(lower.join(file_name)))? {
+            return Ok((!is_whiteout(&found)).then_some(found));
         }
     }
     Ok(None)

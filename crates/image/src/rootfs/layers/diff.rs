@@ -7,6 +7,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, utimensat};
+use wharf_files::if_exists;
 
 use super::{ContainerView, check_depth, owner_or_mode_differs};
 use crate::filesystem::fs_error::{Context, FsError};
@@ -181,11 +182,7 @@ pub(super) fn find_lower_directories(lowers: &[PathBuf], file_name: &Path) -> io
     let mut found = Vec::new();
     for lower in lowers {
         let path = lower.join(file_name);
-        let metadata = match fs::symlink_metadata(&path) {
-            Ok(metadata) => metadata,
-            Err(e) if e.kind() == io::ErrorKind::NotFound => continue,
-            Err(e) => return Err(e),
-        };
+        let Some(metadata) = if_exists(fs::symlink_metadata(&path))? else { continue };
         // A file or a whiteout hides everything in the layers below.
         if !metadata.is_dir() {
             break;

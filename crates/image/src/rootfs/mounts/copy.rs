@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{AtFlags, CWD, FileType, Mode, Timespec, Timestamps, ioctl_ficlone, mknodat, utimensat};
 use walkdir::WalkDir;
+use wharf_files::if_exists;
 
-use crate::filesystem::fs_error::if_exists;
 use crate::filesystem::remove::remove_tree;
 use crate::rootfs::mounts::{Mounter, OverlayMount};
 use crate::rootfs::overlay;

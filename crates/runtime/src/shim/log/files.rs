@@ -6,6 +6,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use nix::unistd::Pid;
+use wharf_files::if_exists;
 
 use super::Driver;
 use crate::layout::LogConfig;
@@ -82,9 +83,9 @@ impl JsonFile {
             return Ok(());
         }
         for n in (1..max_rotated).rev() {
-            ignore_missing(fs::rename(numbered(n), numbered(n + 1)))?;
+            if_exists(fs::rename(numbered(n), numbered(n + 1)))?;
         }
-        ignore_missing(fs::rename(&self.path, numbered(1)))?;
+        if_exists(fs::rename(&self.path, numbered(1)))?;
         self.file = LogFile::open(&self.path, json::complete_length)?;
         Ok(())
     }
@@ -130,7 +131,7 @@ impl LocalFile {
         let max_files = u64::from(self.config.options.max_files.max(1));
         if let Some(old) = self.number.checked_sub(max_files).filter(|old| *old > 0) {
             for name in [plain_file_name(old), compressed_file_name(old)] {
-                ignore_missing(fs::remove_file(self.config.dir.join(name)))?;
+                if_exists(fs::remove_file(self.config.dir.join(name)))?;
             }
         }
         // If only one file is kept, the full file was removed above.
@@ -175,13 +176,6 @@ impl Driver for LocalFile {
         if let Some(compression) = self.compression.take() {
             let _ = wait_for(compression);
         }
-    }
-}
-
-fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
-    match result {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        other => other,
     }
 }
 
