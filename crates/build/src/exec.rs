@@ -41,6 +41,7 @@ use crate::ssh::node::SshAgents;
 use cache::Cache;
 pub use error::BuildError;
 pub use events::{Event, EventHandler};
+use jiff::Timestamp;
 pub use limits::UserLimits;
 use locks::NamedLocks;
 pub use remote::{CacheExport, CacheMode};
@@ -346,20 +347,8 @@ impl Builder {
 
 /// Formats seconds since 1970 in the format of the image spec.
 pub fn rfc3339(seconds: i64) -> String {
-    let days = seconds.div_euclid(86_400);
-    let rest = seconds.rem_euclid(86_400);
-    // Algorithm "civil from days" by Howard Hinnant. Its years start on 1 March, so that a leap day is the last day of
-    // a year. An era is a cycle of 400 years.
-    let days_since_year_0 = days + 719_468;
-    let era = days_since_year_0.div_euclid(146_097);
-    let day_of_era = days_since_year_0.rem_euclid(146_097);
-    let year_of_era = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let months_since_march = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * months_since_march + 2) / 5 + 1;
-    let month = if months_since_march < 10 { months_since_march + 3 } else { months_since_march - 9 };
-    let year = year_of_era + era * 400 + i64::from(month <= 2);
-    format!("{year:04}-{month:02}-{day:02}T{:02}:{:02}:{:02}Z", rest / 3600, rest / 60 % 60, rest % 60)
+    let limit = if seconds < 0 { Timestamp::MIN } else { Timestamp::MAX };
+    format!("{:.0}", Timestamp::from_second(seconds).unwrap_or(limit))
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, Metadata};
-use std::io::{self, Read};
+use std::io::{self, BufReader, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -11,7 +11,7 @@ use anyhow::{Result, anyhow};
 use serde::{Deserialize, Serialize};
 use wharf_files::{Durability, if_exists, write_atomically};
 use wharf_image::Digest;
-use wharf_image::formats::digest::Hasher;
+use wharf_image::formats::digest::{Hasher, Hashing};
 
 use super::{ContextManifest, Entry, EntryKind, MAX_FILES, ManifestError};
 use crate::ignore::IgnorePatterns;
@@ -225,20 +225,11 @@ fn new_entry(path: String, kind: EntryKind, metadata: &Metadata) -> Entry {
 }
 
 /// Returns the digest and the size of a file.
-pub(crate) fn hash_content(mut file: impl Read) -> io::Result<(Digest, u64)> {
-    let mut hasher = Hasher::sha256();
-    let mut buffer = vec![0; 256 << 10];
-    let mut size = 0;
-    loop {
-        let length = match file.read(&mut buffer) {
-            Ok(0) => return Ok((hasher.finish(), size)),
-            Ok(length) => length,
-            Err(e) if e.kind() == io::ErrorKind::Interrupted => continue,
-            Err(e) => return Err(e),
-        };
-        hasher.update(&buffer[..length]);
-        size += length as u64;
-    }
+pub(crate) fn hash_content(file: impl Read) -> io::Result<(Digest, u64)> {
+    let mut hashing = Hashing::new(io::sink(), Hasher::sha256());
+    io::copy(&mut BufReader::with_capacity(256 << 10, file), &mut hashing)?;
+    let (_, digest, size) = hashing.finish();
+    Ok((digest, size))
 }
 
 #[cfg(test)]

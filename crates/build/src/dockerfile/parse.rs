@@ -67,7 +67,8 @@ pub(crate) fn parse_trigger(text: &str) -> Result<LocatedInstruction> {
 /// Parses the arguments `rest` of the instruction `keyword`. `heredocs` are the heredocs in these arguments, in order.
 fn parse_arguments(keyword: &str, rest: &str, heredocs: &[Heredoc], escape: char) -> Result<Instruction> {
     if !KEYWORDS.contains(&keyword) {
-        let meant = KEYWORDS.iter().find(|known| is_similar(known, keyword));
+        // Similar words differ by one inserted, deleted, changed or swapped character.
+        let meant = KEYWORDS.iter().find(|known| strsim::osa_distance(known, keyword) <= 1);
         let hint = meant.map_or_else(String::new, |known| format!("; did you mean {known}?"));
         bail!("unknown instruction {keyword:.40}{hint}");
     }
@@ -331,21 +332,4 @@ fn parse_healthcheck(flags: Vec<Flag>, rest: &str) -> Result<HealthcheckInstruct
 fn unknown_flag_message(keyword: &str, name: &str, known: &[&str]) -> String {
     let known: Vec<String> = known.iter().map(|name| format!("--{name}")).collect();
     format!("{keyword} does not support --{name:.40}; supported flags are {}", known.join(", "))
-}
-
-/// Returns whether two words differ by one inserted, deleted, changed or swapped character.
-fn is_similar(a: &str, b: &str) -> bool {
-    let (a, b): (Vec<char>, Vec<char>) = (a.chars().collect(), b.chars().collect());
-    if a.len().abs_diff(b.len()) > 1 {
-        return false;
-    }
-    // Lengths of the common start and of the common end.
-    let front = a.iter().zip(&b).take_while(|(x, y)| x == y).count();
-    let back = a[front..].iter().rev().zip(b[front..].iter().rev()).take_while(|(x, y)| x == y).count();
-    let swapped = a.len() == b.len()
-        && front + 2 <= a.len()
-        && a[front] == b[front + 1]
-        && a[front + 1] == b[front]
-        && a[front + 2..] == b[front + 2..];
-    swapped || a.len().max(b.len()) - front - back <= 1
 }

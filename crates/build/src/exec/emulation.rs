@@ -77,7 +77,7 @@ fn read_emulators(directory: &Path) -> Vec<Emulator> {
 /// Parses the description of an emulator. Returns `None` if it is disabled, or not for programs of an architecture.
 fn parse_emulator(text: &str) -> Option<Emulator> {
     let field = |name: &str| text.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
-    let magic = decode_hex(field("magic ")?)?;
+    let magic = hex::decode(field("magic ")?).ok()?;
     // Class and byte order are at positions 4 and 5 of an ELF file, and the machine at 18 and 19.
     let (class, order) = (*magic.get(4)?, *magic.get(5)?);
     let machine = [*magic.get(18)?, *magic.get(19)?];
@@ -87,14 +87,6 @@ fn parse_emulator(text: &str) -> Option<Emulator> {
     let found = MACHINES.iter().find(|known| (known.0, known.1, known.2) == (class, order, machine))?;
     let is_open = field("flags:").is_some_and(|flags| flags.contains('F'));
     is_usable.then_some(Emulator { architecture: found.3, is_open })
-}
-
-fn decode_hex(text: &str) -> Option<Vec<u8>> {
-    let digits: Vec<u32> = text.chars().map(|digit| digit.to_digit(16)).collect::<Option<_>>()?;
-    digits
-        .chunks(2)
-        .map(|pair| u8::try_from(pair.iter().fold(0, |value, digit| value * 16 + digit)).ok())
-        .collect()
 }
 
 #[cfg(test)]

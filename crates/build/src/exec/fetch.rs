@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result, anyhow, bail};
 use futures::StreamExt;
+use jiff::fmt::rfc2822::DateTimeParser;
 use parking_lot::Mutex;
 use wharf_image::Digest;
 use wharf_tls::http::{find_cause, prepare_client};
@@ -118,24 +119,8 @@ fn time_path(store: &FileStore, digest: &Digest, url: &str) -> PathBuf {
 
 /// Parses a date such as `Wed, 21 Oct 2015 07:28:00 GMT`, and returns seconds since 1970.
 fn parse_http_date(text: &str) -> Option<i64> {
-    let fields: Vec<&str> = text.split_whitespace().collect();
-    let [_, day, month, year, time, "GMT"] = fields.as_slice() else { return None };
-    let months = ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
-    let month = months.iter().position(|name| name == month)? as i64 + 1;
-    let (day, year): (i64, i64) = (day.parse().ok()?, year.parse().ok()?);
-    let parts: Vec<i64> = time.split(':').map(|part| part.parse().ok()).collect::<Option<_>>()?;
-    let [hours, minutes, seconds] = parts.as_slice() else { return None };
-    if !(1970..=9999).contains(&year) {
-        return None;
-    }
-    // Algorithm "days from civil" by Howard Hinnant. Its years begin in March, so that a leap day ends a year.
-    let march_year = if month <= 2 { year - 1 } else { year };
-    let era = march_year.div_euclid(400);
-    let year_of_era = march_year.rem_euclid(400);
-    let day_of_year = (153 * (if month > 2 { month - 3 } else { month + 9 }) + 2) / 5 + day - 1;
-    let days =
-        era * 146_097 + year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + day_of_year - 719_468;
-    Some(days * 86_400 + hours * 3600 + minutes * 60 + seconds)
+    let time = DateTimeParser::new().relaxed_weekday(true).parse_timestamp(text).ok()?;
+    Some(time.as_second()).filter(|seconds| *seconds >= 0)
 }
 
 #[cfg(test)]

@@ -180,12 +180,8 @@ impl From<reqwest::Error> for Failure {
 
 /// Returns the innermost cause. reqwest wraps causes several levels deep, and only the last one is specific.
 fn find_innermost_cause(e: &reqwest::Error) -> String {
-    let mut cause: &dyn std::error::Error = e;
-    while let Some(source) = cause.source() {
-        cause = source;
-    }
     // The URL may contain a signature, so it is never shown.
-    if e.source().is_none() { "the request failed".to_owned() } else { cause.to_string() }
+    if e.source().is_none() { "the request failed".to_owned() } else { wharf_tls::find_cause(e) }
 }
 
 impl Failure {
