@@ -6,14 +6,7 @@ use std::io::{self, ErrorKind};
 ///
 /// The format `{:#}` would repeat the cause of most of our errors, because their messages contain it.
 pub(crate) fn format_error(error: &anyhow::Error) -> String {
-    let mut text = error.to_string();
-    for cause in error.chain().skip(1).map(ToString::to_string) {
-        if text.contains(&cause) {
-            break;
-        }
-        text = format!("{text}: {cause}");
-    }
-    text
+    wharf_proto::display::format_error(error.as_ref())
 }
 
 /// Returns whether an operation has failed because a disk or a quota was full.

@@ -16,6 +16,7 @@ use wharf_controller::{
     find_exit_code,
     program::settings::Settings,
 };
+use wharf_proto::display::format_error;
 
 /// Under many writes, the allocator of the C library would take a sixth of the controller's processor time.
 #[global_allocator]
@@ -26,19 +27,8 @@ fn main() -> ExitCode {
     // Only the supervisor of a running controller acts on the exit code.
     let is_offline = cli.inspect_options().is_some() || cli.recover_options().is_some();
     let Err(error) = execute(cli) else { return ExitCode::SUCCESS };
-    eprintln!("Error: {}", format_error(&error));
+    eprintln!("Error: {}", format_error(error.as_ref()));
     ExitCode::from(if is_offline { 1 } else { find_exit_code(&error) })
-}
-
-/// Formats an error with its causes. Skips causes that the text already contains.
-fn format_error(error: &anyhow::Error) -> String {
-    let mut text = error.to_string();
-    for cause in error.chain().skip(1).map(ToString::to_string) {
-        if !text.contains(&cause) {
-            text = format!("{text}: {cause}");
-        }
-    }
-    text
 }
 
 fn execute(cli: Cli) -> anyhow::Result<()> {

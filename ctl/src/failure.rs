@@ -1,9 +1,9 @@
 //! Errors of commands: a message for the user and the exit code for scripts.
 
 use tonic::Status;
-pub use wharf_client::format_error;
 use wharf_client::{Error, ErrorKind};
 use wharf_identity::DialError;
+pub use wharf_proto::display::format_error;
 
 /// Exit code if the command failed.
 pub const FAILED: u8 = 1;

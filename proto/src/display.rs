@@ -173,3 +173,15 @@ pub fn remove_escapes(text: &str) -> String {
     }
     plain
 }
+
+/// Formats an error with its causes, separated by colons. Many messages contain their cause, which is not repeated.
+#[must_use]
+pub fn format_error(error: &dyn std::error::Error) -> String {
+    let mut text = error.to_string();
+    for cause in std::iter::successors(error.source(), |cause| (*cause).source()).map(ToString::to_string) {
+        if !text.contains(&cause) {
+            text = format!("{text}: {cause}");
+        }
+    }
+    text
+}

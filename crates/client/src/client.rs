@@ -1,10 +1,11 @@
 //! Calls of the control API.
 
-use crate::{Controllers, Error, Result, contexts::Contexts, format_error};
+use crate::{Controllers, Error, Result, contexts::Contexts};
 use bytes::Bytes;
 use std::sync::Arc;
 use tonic::{Request, Response, Status};
 use wharf_identity::{Credentials, CredentialsCell};
+use wharf_proto::display::format_error;
 use wharf_proto::v1::{GetRequest, Object, control_api_client::ControlApiClient};
 
 /// Largest accepted message. Lists of many tasks are long.

@@ -1,7 +1,7 @@
 //! Contexts: the clusters that the user can connect to. The configuration directory has a file for each context in
 //! `contexts/`, and `settings.json` with the current context, and the registry and the login of each context.
 
-use crate::{Error, ErrorKind, Result, format_error};
+use crate::{Error, ErrorKind, Result};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,
@@ -11,6 +11,7 @@ use std::{
 use wharf_compose::find_similar;
 use wharf_files::{Durability, if_exists, write_atomically};
 use wharf_identity::{ClientContext, Credentials};
+use wharf_proto::display::format_error;
 
 /// Name of the context that is used if none is selected.
 pub const DEFAULT_CONTEXT: &str = "default";

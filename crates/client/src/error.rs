@@ -1,6 +1,5 @@
 //! Errors of calls: a kind to which programs react, and a message for people.
 
-use std::error::Error as _;
 use tonic::{Code, Status};
 use wharf_identity::DialError;
 
@@ -123,10 +122,4 @@ pub fn is_transient(status: &Status) -> bool {
         Code::Cancelled | Code::Unknown | Code::Internal => status.source().is_some(),
         _ => false,
     }
-}
-
-/// Formats an error with all its sources, separated by colons.
-pub fn format_error(error: &dyn std::error::Error) -> String {
-    let chain = std::iter::successors(Some(error), |error| (*error).source());
-    chain.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }

@@ -18,7 +18,7 @@ pub mod watch;
 
 pub use client::{Api, Client, MAX_MESSAGE_BYTES, Transport, create_api, request_id};
 pub use controllers::{Controllers, Hooks, retry_delays};
-pub use error::{Error, ErrorKind, Result, format_error, is_transient};
+pub use error::{Error, ErrorKind, Result, is_transient};
 pub use session::{Frames, SEND_QUEUE, Session};
 pub use tonic;
 pub use wharf_compose::LoadInput;

@@ -285,9 +285,7 @@ async fn kill_exec(
 
 /// Returns `true` if a process has not exited. An exited process stays in `/proc` until its parent reaps it.
 pub(super) fn is_running(pid: i32) -> bool {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    // The process name in parentheses may contain any character.
-    stat.rsplit_once(") ").is_some_and(|(_, rest)| !rest.starts_with(['Z', 'X']))
+    read_group_and_session(pid).is_some()
 }
 
 /// Returns all children of a process and their descendants.

@@ -49,16 +49,23 @@ pub(crate) fn read_stats(host: &HostFacts, config: &ShimConfig) -> Stats {
 
 /// Kills all processes of a container and waits until they have exited.
 pub(crate) fn kill_all(host: &HostFacts, config: &ShimConfig) -> io::Result<()> {
+    kill_listed(|| Ok(list(host, config)), &format!("processes of {}", config.id))
+}
+
+/// Kills the processes that `list` returns, until there are none. `what` names them in the error.
+pub(super) fn kill_listed(list: impl Fn() -> io::Result<BTreeSet<i32>>, what: &str) -> io::Result<()> {
     let deadline = Instant::now() + KILL_TIMEOUT;
     loop {
-        let pids = list(host, config);
+        let pids = list()?;
         if pids.is_empty() {
             return Ok(());
         }
         send_kill(&pids);
         if Instant::now() > deadline {
-            let message = format!("{} processes of {} cannot be killed", pids.len(), config.id);
-            return Err(io::Error::new(io::ErrorKind::TimedOut, message));
+            return Err(io::Error::new(
+                io::ErrorKind::TimedOut,
+                format!("{} {what} cannot be killed", pids.len()),
+            ));
         }
         std::thread::sleep(POLL_INTERVAL);
     }

@@ -5,33 +5,10 @@
 use std::fs;
 use std::io;
 use std::path::Path;
-use std::time::{Duration, Instant};
-
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
-
-/// Longest wait for killed processes to exit.
-const KILL_TIMEOUT: Duration = Duration::from_secs(10);
-const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Kills all processes with this working directory and waits until they have exited.
 pub(crate) fn kill_all(dir: &Path) -> io::Result<()> {
-    let deadline = Instant::now() + KILL_TIMEOUT;
-    loop {
-        let pids = list(dir)?;
-        if pids.is_empty() {
-            return Ok(());
-        }
-        for pid in &pids {
-            // Fails if the process has just exited.
-            let _ = kill(Pid::from_raw(*pid), Signal::SIGKILL);
-        }
-        if Instant::now() > deadline {
-            let message = format!("{} processes cannot be killed", pids.len());
-            return Err(io::Error::new(io::ErrorKind::TimedOut, message));
-        }
-        std::thread::sleep(POLL_INTERVAL);
-    }
+    super::processes::kill_listed(|| Ok(list(dir)?.into_iter().collect()), "processes")
 }
 
 /// Returns the processes with this working directory: a container's shim and its helpers.

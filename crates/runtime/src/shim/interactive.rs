@@ -39,10 +39,13 @@ pub fn interact(bundle: &Path, process: &Path, pid_file: &Path, socket: RawFd) -
     fcntl(&socket, FcntlArg::F_SETFD(FdFlag::FD_CLOEXEC)).context("the socket is not open")?;
     // A signal to the agent's session must not kill the command.
     setsid().context("cannot create a session")?;
-    let mut signals = SigSet::empty();
-    for signal in [Signal::SIGCHLD, Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP, Signal::SIGQUIT] {
-        signals.add(signal);
-    }
+    let signals = SigSet::from_iter([
+        Signal::SIGCHLD,
+        Signal::SIGTERM,
+        Signal::SIGINT,
+        Signal::SIGHUP,
+        Signal::SIGQUIT,
+    ]);
     sigprocmask(SigmaskHow::SIG_BLOCK, Some(&signals), None)?;
     // Opened before the command starts: if its client disconnects, the command must not be killed when it writes.
     let pipes = vec![open_reading_end(1)?, open_reading_end(2)?];

@@ -54,10 +54,13 @@ fn supervise_container() -> Result<()> {
     // The container's processes inherit this mask, which is Docker's.
     umask(Mode::from_bits_truncate(0o022));
     // Signals are received through a descriptor, so that a signal to the agent's session does not stop a container.
-    let mut signals = SigSet::empty();
-    for signal in [Signal::SIGCHLD, Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP, Signal::SIGQUIT] {
-        signals.add(signal);
-    }
+    let signals = SigSet::from_iter([
+        Signal::SIGCHLD,
+        Signal::SIGTERM,
+        Signal::SIGINT,
+        Signal::SIGHUP,
+        Signal::SIGQUIT,
+    ]);
     sigprocmask(SigmaskHow::SIG_BLOCK, Some(&signals), None)?;
     let config: ShimConfig = read_json(Path::new(SHIM_CONFIG))?.context("shim.json is missing")?;
     let driver = config.log.options.driver;
