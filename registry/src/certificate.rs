@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, ensure};
 use parking_lot::RwLock;
 use rustls::ServerConfig;
 use rustls::server::{ClientHello, ResolvesServerCert, WebPkiClientVerifier};
@@ -90,9 +90,7 @@ impl Files {
         let chain: Vec<_> = CertificateDer::pem_file_iter(&self.certificate)
             .and_then(Iterator::collect)
             .with_context(|| format!("cannot read the certificate {certificate}"))?;
-        if chain.is_empty() {
-            bail!("{certificate} contains no PEM certificate");
-        }
+        ensure!(!chain.is_empty(), "{certificate} contains no PEM certificate");
         let private = PrivateKeyDer::from_pem_file(&self.key)
             .with_context(|| format!("cannot read the private key {key}"))?;
         CertifiedKey::from_der(chain, private, &wharf_tls::crypto_provider())

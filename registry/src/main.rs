@@ -10,7 +10,7 @@ use std::io::IsTerminal;
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, ensure};
 use clap::Parser;
 use rustls::ServerConfig;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -126,14 +126,13 @@ fn build_tls_config(args: &ServeArgs, cluster: Option<&Cluster>) -> Result<Optio
     if let Some(credentials) = credentials {
         return Ok(Some(wharf_identity::server_config(credentials, Protocols::Http2AndHttp1)?));
     }
-    if !args.listen.ip().is_loopback() {
-        bail!(
-            "{} can be reached from other machines, but there is no certificate: use --join and --token to get \
+    ensure!(
+        args.listen.ip().is_loopback(),
+        "{} can be reached from other machines, but there is no certificate: use --join and --token to get \
              one from your cluster, --tls-cert and --tls-key to set your own, --listen 127.0.0.1:5000 to serve only \
              this machine, or --plain-http to accept the risk",
-            args.listen
-        );
-    }
+        args.listen
+    );
     Ok(None)
 }
 

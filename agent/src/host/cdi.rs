@@ -211,9 +211,7 @@ fn check_specification(specification: &Specification) -> Result<()> {
     }
     check_edits(&specification.container_edits)?;
     for device in &specification.devices {
-        if !is_name(&device.name) {
-            bail!("{:?} is not a valid device name", device.name);
-        }
+        ensure!(is_name(&device.name), "{:?} is not a valid device name", device.name);
         check_edits(&device.container_edits).with_context(|| format!("device {}", device.name))?;
     }
     Ok(())

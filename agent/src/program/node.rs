@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, ensure};
 use nix::fcntl::Flock;
 use tokio::sync::watch;
 use wharf_build::exec::Builder;
@@ -56,12 +56,11 @@ pub(crate) struct LocalState {
 impl LocalState {
     /// Opens the node's local state, creating what is missing, and locks it for this process.
     pub(crate) fn open(settings: &Settings) -> Result<Self> {
-        if !settings.shim.is_file() {
-            bail!(
-                "{} does not exist: install wharf-shim there, or give its path with --shim",
-                settings.shim.display()
-            );
-        }
+        ensure!(
+            settings.shim.is_file(),
+            "{} does not exist: install wharf-shim there, or give its path with --shim",
+            settings.shim.display()
+        );
         let data_dir = directories::create(&settings.data_dir)?;
         let run_dir = directories::create(&settings.run_dir)?;
         let lock = directories::lock(&data_dir)?;

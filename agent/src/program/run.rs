@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 use wharf_identity::{CredentialsCell, Dialer, IdentityDirectory, spawn_renewal};
@@ -40,11 +40,10 @@ impl Action {
     // This is a method because the compiler adds every `pub async fn` outside of an `impl` to the unit tests. With this one,
     // which needs most of the crate, they would take twice as long to build.
     pub async fn run(self, settings: &Settings, namespaces: Option<&Namespaces>) -> Result<()> {
-        if !nix::unistd::geteuid().is_root() {
-            bail!(
-                "wharf-agent creates namespaces, mounts and network links: run it as root, or with --rootless"
-            );
-        }
+        ensure!(
+            nix::unistd::geteuid().is_root(),
+            "wharf-agent creates namespaces, mounts and network links: run it as root, or with --rootless"
+        );
         let mut signals = StopSignals::listen()?;
         let worker = OnceLock::new();
         let action = async {

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use nix::unistd::Pid;
@@ -186,9 +186,7 @@ impl Processes {
                 call(&self.paths.sockets.join(&self.active_name), request, copies).await
             };
             let problem = send.await.map_or_else(|error| error.to_string(), |(reply, _)| reply.problem);
-            if !problem.is_empty() {
-                bail!("the proxy does not listen: {problem}");
-            }
+            ensure!(problem.is_empty(), "the proxy does not listen: {problem}");
             active.ports = Some(ports);
         }
         Ok(true)

@@ -12,7 +12,7 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
@@ -130,9 +130,7 @@ pub fn hold(args: &HoldArgs) -> Result<()> {
     setsid().context("cannot create a session")?;
     unshare(CloneFlags::CLONE_NEWUSER).context("cannot create a user namespace")?;
     print_line(UNMAPPED)?;
-    if io::stdin().lock().read_line(&mut String::new())? == 0 {
-        bail!("the agent has exited");
-    }
+    ensure!(io::stdin().lock().read_line(&mut String::new())? != 0, "the agent has exited");
     setgroups(&[]).context("cannot drop the user's supplementary groups")?;
     let mut kinds = CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWCGROUP;
     let socket_opener = if args.network {

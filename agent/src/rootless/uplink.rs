@@ -9,7 +9,7 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, FdFlag, OFlag, fcntl};
 use nix::sys::signal::{Signal, kill};
@@ -128,11 +128,10 @@ fn start_slirp4netns(pid: i32, pid_file: &Path) -> Result<()> {
     let mut status = Vec::new();
     // The program closes its end of the pipe after writing to it.
     fs::File::from(reader).read_to_end(&mut status).context("cannot read from slirp4netns")?;
-    if status.is_empty() {
-        bail!(
-            "slirp4netns cannot connect the agent's network; run slirp4netns -c {pid} {DEVICE} to see the reason"
-        );
-    }
+    ensure!(
+        !status.is_empty(),
+        "slirp4netns cannot connect the agent's network; run slirp4netns -c {pid} {DEVICE} to see the reason"
+    );
     fs::write(pid_file, child.id().to_string())
         .with_context(|| format!("cannot write {}", pid_file.display()))
 }

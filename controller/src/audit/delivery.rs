@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use backon::{BackoffBuilder, ExponentialBuilder};
 use reqwest::{
     Client, Url,
@@ -120,11 +120,10 @@ pub(super) fn check_settings(url: &str, ca_pem: &str, authorization: &str) -> Re
     }
     let url = Url::parse(url).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
     let url = url.context("url: must be a URL that begins with https:// or http://")?;
-    if !url.username().is_empty() || url.password().is_some() {
-        bail!(
-            "url: must have no user and no password, because it is stored unencrypted; use --authorization-file"
-        );
-    }
+    ensure!(
+        url.username().is_empty() && url.password().is_none(),
+        "url: must have no user and no password, because it is stored unencrypted; use --authorization-file"
+    );
     HeaderValue::from_str(authorization).ok().context("authorization: must be one line")?;
     Ok(parse_authorities(ca_pem).map(drop)?)
 }

@@ -1,6 +1,6 @@
 //! Adds the claims that a provider leaves out of its identity tokens, and gives only at its UserInfo endpoint.
 
-use anyhow::bail;
+use anyhow::{bail, ensure};
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use ring::digest::{SHA256, digest};
 use serde_json::Value;
@@ -24,9 +24,7 @@ pub(super) async fn add_user_info(
     let Value::Object(mut more) = client.get(&url, Some(access_token)).await? else {
         bail!("its answer is no JSON object");
     };
-    if more.get("sub") != claims.get("sub") {
-        bail!("it describes another person (claim sub)");
-    }
+    ensure!(more.get("sub") == claims.get("sub"), "it describes another person (claim sub)");
     // A verification applies only to the address that comes with it.
     if !claims.contains_key("email") {
         claims.remove("email_verified");

@@ -1,6 +1,6 @@
 //! Reads and checks certificates for host names.
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use base64::{Engine, prelude::BASE64_STANDARD};
 use ring::digest::{SHA256, digest};
 use rustls::sign::CertifiedKey;
@@ -79,11 +79,10 @@ pub(super) fn check_pair(chain: &str, key: &str) -> Result<CheckedPair> {
         bail!("the certificate or the key has more than {MAX_PEM_BYTES} bytes");
     }
     let (leaf, validity, names) = read_leaf(chain)?;
-    if names.is_empty() {
-        bail!(
-            "the first certificate has no host names (subjectAltName); that of the server must come before its issuers"
-        );
-    }
+    ensure!(
+        !names.is_empty(),
+        "the first certificate has no host names (subjectAltName); that of the server must come before its issuers"
+    );
     let parsed_key =
         PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|_| match key.contains("ENCRYPTED") {
             true => anyhow!("the key has a passphrase; to remove it: openssl pkey -in FILE -out NEW"),

@@ -2,7 +2,7 @@
 
 mod value_pattern;
 
-use anyhow::{Result, anyhow, bail};
+use anyhow::{Result, anyhow, bail, ensure};
 use value_pattern::{Edge, Preference, ValuePattern};
 
 /// Largest size of the result in bytes. Without a limit, variables that repeat other variables could fill the memory.
@@ -146,13 +146,9 @@ impl Scanner<'_, '_> {
 
     fn read_braced_variable(&mut self) -> Result<String> {
         self.depth += 1;
-        if self.depth > MAX_DEPTH {
-            bail!("variables are nested too deeply");
-        }
+        ensure!(self.depth <= MAX_DEPTH, "variables are nested too deeply");
         let name = self.read_name();
-        if name.is_empty() {
-            bail!("${{}} contains no variable name");
-        }
+        ensure!(!name.is_empty(), "${{}} contains no variable name");
         let value = (self.expander.lookup)(&name);
         let replaced = match self.next() {
             Some('}') => {
@@ -219,9 +215,7 @@ fn apply_modifier(name: &str, value: Option<String>, modifier: char, word: Strin
 }
 
 fn check_size(result: &str) -> Result<()> {
-    if result.len() > MAX_RESULT_SIZE {
-        bail!("the result is longer than {MAX_RESULT_SIZE} bytes");
-    }
+    ensure!(result.len() <= MAX_RESULT_SIZE, "the result is longer than {MAX_RESULT_SIZE} bytes");
     Ok(())
 }
 

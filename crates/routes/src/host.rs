@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 
 /// Endings of names for which no public authority issues certificates.
 const INTERNAL_DOMAINS: [&str; 15] = [
@@ -32,9 +32,7 @@ pub fn parse_host(text: &str) -> Result<String> {
     if let Ok(address) = host.trim_matches(['[', ']']).parse::<IpAddr>() {
         return Ok(address.to_string());
     }
-    if !host.is_ascii() {
-        bail!("{text:.80?} has characters beyond ASCII, so it needs its form with xn--");
-    }
+    ensure!(host.is_ascii(), "{text:.80?} has characters beyond ASCII, so it needs its form with xn--");
     let is_label = |label: &str| {
         (1..=63).contains(&label.len())
             && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))

@@ -6,7 +6,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::prefix::PrefixStore;
 use object_store::{BackoffConfig, ClientConfigKey, ObjectStore, RetryConfig};
@@ -55,9 +55,7 @@ impl FromStr for Location {
             return Ok(Location::Directory(PathBuf::from(text)));
         };
         let (bucket, prefix) = address.split_once('/').unwrap_or((address, ""));
-        if bucket.is_empty() {
-            bail!("{text:?} has no bucket: use {S3_SCHEME}BUCKET/PREFIX");
-        }
+        ensure!(!bucket.is_empty(), "{text:?} has no bucket: use {S3_SCHEME}BUCKET/PREFIX");
         Ok(Location::S3 { bucket: bucket.to_owned(), prefix: prefix.trim_end_matches('/').to_owned() })
     }
 }

@@ -7,7 +7,7 @@ mod prose;
 mod purity;
 mod sources;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use cargo_metadata::MetadataCommand;
 use std::{os::unix::process::CommandExt, path::Path, process::Command};
 
@@ -88,9 +88,7 @@ fn tidy() -> Result<()> {
     for problem in &problems {
         eprintln!("tidy: {problem}");
     }
-    if !problems.is_empty() {
-        bail!("{} problem(s) found", problems.len());
-    }
+    ensure!(problems.is_empty(), "{} problem(s) found", problems.len());
     println!("tidy: no problems in {} crates and in the documentation", metadata.packages.len());
     Ok(())
 }

@@ -7,7 +7,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -61,9 +61,7 @@ impl Worker {
         sender: &mpsc::Sender<StreamData>,
         stream: &mut Streaming<StreamData>,
     ) -> Result<()> {
-        if !is_volume_name(&name) {
-            bail!("{name:?} is not a valid volume name");
-        }
+        ensure!(is_volume_name(&name), "{name:?} is not a valid volume name");
         let (cancelled, progress) = (CancellationToken::new(), Arc::<Progress>::default());
         let files = Some(Arc::new(Mutex::new(JobFiles::new(
             self.clone(),

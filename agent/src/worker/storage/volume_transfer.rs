@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
 use tonic::Streaming;
@@ -37,9 +37,7 @@ impl Worker {
         request: VolumeOut,
         sender: &mpsc::Sender<StreamData>,
     ) -> Result<()> {
-        if !is_volume_name(&request.name) {
-            bail!("{:?} is not a valid volume name", request.name);
-        }
+        ensure!(is_volume_name(&request.name), "{:?} is not a valid volume name", request.name);
         self.wait_until_unused(&request.name).await?;
         let directory = volume_data_dir(&self.components.node_config.volumes_dir, &request.name);
         let (measured, snapshots) = (directory.clone(), Snapshots::of(self.volumes_dir(), &request.name));
@@ -188,9 +186,7 @@ async fn wait_for_no_task(volume: &str, find_task: impl Fn() -> Option<String>) 
     let deadline = Instant::now() + UNUSED_TIMEOUT;
     loop {
         let Some(task) = find_task() else { return Ok(()) };
-        if Instant::now() > deadline {
-            bail!("task {task} still uses volume {volume}");
-        }
+        ensure!(Instant::now() <= deadline, "task {task} still uses volume {volume}");
         sleep(POLL_INTERVAL).await;
     }
 }

@@ -1,6 +1,6 @@
 //! Parses the instructions of a Dockerfile.
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 
 use super::error::{DockerfileError, DockerfileResult};
 use super::instruction::{
@@ -72,9 +72,7 @@ fn parse_arguments(keyword: &str, rest: &str, heredocs: &[Heredoc], escape: char
         let hint = meant.map_or_else(String::new, |known| format!("; did you mean {known}?"));
         bail!("unknown instruction {keyword:.40}{hint}");
     }
-    if rest.is_empty() {
-        bail!("{keyword} requires an argument");
-    }
+    ensure!(!rest.is_empty(), "{keyword} requires an argument");
     let (flags, rest) = match keyword {
         "RUN" | "COPY" | "ADD" | "HEALTHCHECK" => words::take_flags(rest, escape),
         _ => (Vec::new(), rest),
@@ -222,9 +220,7 @@ fn parse_copy(
     let known: &[&str] = if keyword == "COPY" { &COPY } else { &ADD };
     let mut copy = CopyInstruction::default();
     for Flag { name, value } in flags {
-        if !known.contains(&name.as_str()) {
-            bail!(unknown_flag_message(keyword, &name, known));
-        }
+        ensure!(known.contains(&name.as_str()), unknown_flag_message(keyword, &name, known));
         let is_enabled = match value.as_deref() {
             None | Some("true" | "1") => Some(true),
             Some("false" | "0") => Some(false),

@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::path::PathBuf;
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use futures::StreamExt;
 use jiff::fmt::rfc2822::DateTimeParser;
 use parking_lot::Mutex;
@@ -88,9 +88,7 @@ impl Fetcher {
         }
         let response =
             self.client()?.get(url).send().await.map_err(|e| anyhow!("{url}: {}", find_cause(&e)))?;
-        if !response.status().is_success() {
-            bail!("{url}: the server returned {}", response.status());
-        }
+        ensure!(response.status().is_success(), "{url}: the server returned {}", response.status());
         let header = response.headers().get("last-modified").and_then(|value| value.to_str().ok());
         let mtime = header.and_then(parse_http_date).unwrap_or(0);
         let mut incoming = store.create_file().with_context(|| format!("cannot store {url}"))?;

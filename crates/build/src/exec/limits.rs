@@ -1,6 +1,6 @@
 //! Limits of builds: use of the node's network, and separate caches for users who do not trust each other.
 
-use anyhow::{Result, anyhow, bail};
+use anyhow::{Result, anyhow, bail, ensure};
 use wharf_image::Digest;
 
 use super::BuildSpec;
@@ -29,11 +29,10 @@ impl BuildSpec {
                         (in a Compose file: entitlements: [network.host])"
             );
         }
-        if !self.may_use_host_network() {
-            bail!(
-                "you may not use the node's network; an admin can allow it: wharf permit add STACK host-network"
-            );
-        }
+        ensure!(
+            self.may_use_host_network(),
+            "you may not use the node's network; an admin can allow it: wharf permit add STACK host-network"
+        );
         Ok(())
     }
 

@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use tokio::sync::OwnedMutexGuard;
 use wharf_image::{Digest, TempDirectory};
 
@@ -88,9 +88,7 @@ fn select_files(tree: &FileTree<'_>, source: &str) -> Result<TargetFiles> {
     add_source(&selection, source, &mut target_files)?;
     // Unlike with `COPY`, the directory itself is part of the result, so it keeps its attributes.
     target_files.files.iter_mut().for_each(|file| file.is_source_root = false);
-    if target_files.files.is_empty() {
-        bail!("{source} does not exist");
-    }
+    ensure!(!target_files.files.is_empty(), "{source} does not exist");
     Ok(target_files)
 }
 

@@ -1,7 +1,7 @@
 //! Patterns in `${x#pattern}`, `${x%pattern}` and `${x/pattern/text}`. As in BuildKit, `?` matches any character, `*`
 //! matches any text, and a backslash makes the next character a normal one. `[` has no special meaning.
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 
 /// Largest product of the lengths of a value and a pattern. The time for a match grows with this product, which stays far
 /// below this limit unless both are very long.
@@ -93,9 +93,7 @@ impl ValuePattern {
             out.extend(&text[rest..start]);
             out.push_str(replacement);
             rest = end;
-            if out.len() > max_size {
-                bail!("the result is longer than {max_size} bytes");
-            }
+            ensure!(out.len() <= max_size, "the result is longer than {max_size} bytes");
             // At the end of the value, a pattern such as `*` would match the empty rest again.
             if !all || rest == text.len() {
                 break;

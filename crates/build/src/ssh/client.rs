@@ -6,7 +6,7 @@ use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, anyhow, ensure};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
 use tokio::process::{Child, Command};
@@ -125,9 +125,7 @@ async fn start_ssh_agent(keys: &[PathBuf]) -> Result<SshAgent> {
         .wait_with_output()
         .await
         .map_err(|e| run_error("ssh-add", &e))?;
-    if !added.status.success() {
-        bail!("ssh-add: {}", String::from_utf8_lossy(&added.stderr).trim());
-    }
+    ensure!(added.status.success(), "ssh-add: {}", String::from_utf8_lossy(&added.stderr).trim());
     Ok(SshAgent { socket, _process: Some(KeySshAgent { _child: child, _directory: directory }) })
 }
 

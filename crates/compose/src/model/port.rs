@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, ensure};
 use wharf_cluster::model::{PortMode, PortRange, Protocol};
 
 /// Largest number of ports in a range.
@@ -35,12 +35,8 @@ pub(crate) fn parse_port_range(text: &str) -> Result<PortRange> {
     };
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     let (first, last) = (port(first)?, port(last)?);
-    if first > last {
-        bail!("the port range {first}-{last} is reversed");
-    }
+    ensure!(first <= last, "the port range {first}-{last} is reversed");
     let range = PortRange { first, last };
-    if range.numbers().len() > MAX_PORTS {
-        bail!("the port range {range} has more than {MAX_PORTS} ports");
-    }
+    ensure!(range.numbers().len() <= MAX_PORTS, "the port range {range} has more than {MAX_PORTS} ports");
     Ok(range)
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use indexmap::IndexMap;
 use wharf_cluster::keywords::Keyword;
 use wharf_cluster::model::{Propagation, Submounts};
@@ -285,9 +285,7 @@ fn parse_target(field: &Field<'_>, report: &mut Report) -> Option<String> {
 
 /// Checks that a path in the container can be a mount point. Only paths of `volumes` have no `.` and `..` any more.
 pub(super) fn check_target(path: &str) -> Result<()> {
-    if !path.starts_with('/') {
-        bail!("the target {path:?} is not an absolute path");
-    }
+    ensure!(path.starts_with('/'), "the target {path:?} is not an absolute path");
     if path.split('/').any(|part| part == "..") || path.contains('\0') {
         bail!("the target {path:?} must not contain .. or a NUL character");
     }

@@ -2,7 +2,7 @@
 
 use std::num::NonZeroU32;
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 
 use super::{
     LabelProblem, Middleware,
@@ -231,11 +231,10 @@ fn parse_user(text: &str) -> Result<(String, String)> {
         [only] => only.starts_with("{SHA}") && only.len() == 33,
         _ => false,
     };
-    if !is_known {
-        bail!(
-            "{name:.40?} has no hash of htpasswd with MD5, SHA-1 or bcrypt; in Compose files, write each $ as $$"
-        );
-    }
+    ensure!(
+        is_known,
+        "{name:.40?} has no hash of htpasswd with MD5, SHA-1 or bcrypt; in Compose files, write each $ as $$"
+    );
     Ok((name.to_owned(), hash.to_owned()))
 }
 

@@ -64,9 +64,7 @@ fn guess_hosts(text: &str) -> impl Iterator<Item = Rule> {
 /// # Errors
 /// Returns the cause if it is invalid.
 pub fn check_regex(text: &str) -> Result<String> {
-    if text.len() > MAX_LENGTH {
-        bail!("a regular expression is longer than {MAX_LENGTH} bytes");
-    }
+    ensure!(text.len() <= MAX_LENGTH, "a regular expression is longer than {MAX_LENGTH} bytes");
     let translated = translate_regex(text);
     let cause = match regex_syntax::Parser::new().parse(&translated) {
         Ok(_) => return Ok(translated),
@@ -97,9 +95,7 @@ struct Parser<'a> {
 
 impl Parser<'_> {
     fn parse_all(mut self) -> Result<Rule> {
-        if self.rest.len() > MAX_LENGTH {
-            bail!("it is longer than {MAX_LENGTH} bytes");
-        }
+        ensure!(self.rest.len() <= MAX_LENGTH, "it is longer than {MAX_LENGTH} bytes");
         let rule = self.parse_any(0)?;
         if self.rest.trim().is_empty() { Ok(rule) } else { Err(self.describe_unexpected("&& or ||")) }
     }
@@ -133,9 +129,7 @@ impl Parser<'_> {
     }
 
     fn parse_condition(&mut self, depth: usize) -> Result<Rule> {
-        if depth > MAX_DEPTH {
-            bail!("it is nested more than {MAX_DEPTH} times");
-        }
+        ensure!(depth <= MAX_DEPTH, "it is nested more than {MAX_DEPTH} times");
         if self.accept("!") {
             self.is_negated = !self.is_negated;
             let rule = self.parse_condition(depth + 1)?;

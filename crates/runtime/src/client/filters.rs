@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, ensure};
 use libcontainer::oci_spec::runtime::LinuxSeccomp;
 
 /// Largest number of cached filters. Each combination of capabilities and profile needs one.
@@ -55,9 +55,7 @@ impl FilterCache {
         // why.
         let written = child.stdin.take().map_or(Ok(()), |mut stdin| stdin.write_all(source));
         let output = child.wait_with_output().with_context(run_error)?;
-        if !output.status.success() {
-            bail!("{}", String::from_utf8_lossy(&output.stderr).trim());
-        }
+        ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr).trim());
         written.with_context(run_error)?;
         Ok(output.stdout)
     }

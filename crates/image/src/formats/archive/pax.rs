@@ -1,7 +1,7 @@
 //! Parses PAX extended headers, which precede an entry of a tar archive. They consist of records `LENGTH KEY=VALUE\n`
 //! whose values may be any bytes. `LENGTH` is the size of the whole record in bytes, including its own digits.
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 
 use crate::formats::archive::Segment;
 use crate::formats::archive::sparse::PaxSparse;
@@ -124,9 +124,7 @@ fn parse_sparse_map(value: &[u8]) -> Result<Vec<Segment>> {
         .map(|n| parse_number(n)?.context("a PAX header has an invalid sparse map"))
         .collect::<Result<_, _>>()?;
     let (pairs, odd) = numbers.as_chunks::<2>();
-    if !odd.is_empty() {
-        bail!("a PAX header has an invalid sparse map");
-    }
+    ensure!(odd.is_empty(), "a PAX header has an invalid sparse map");
     Ok(pairs.iter().map(|&[offset, length]| Segment { offset, length }).collect())
 }
 
