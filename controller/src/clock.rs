@@ -14,12 +14,16 @@ pub fn now() -> Timestamp {
 /// Converts a system time to a timestamp of the cluster's state, in milliseconds since the Unix epoch.
 #[must_use]
 pub fn to_timestamp(at: SystemTime) -> Timestamp {
-    let elapsed = at.duration_since(UNIX_EPOCH).unwrap_or_default();
-    Timestamp(u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX))
+    Timestamp(millis(at.duration_since(UNIX_EPOCH).unwrap_or_default()))
 }
 
 /// Converts a timestamp of the cluster's state to a system time.
 #[must_use]
 pub fn to_system_time(at: Timestamp) -> SystemTime {
     UNIX_EPOCH + std::time::Duration::from_millis(at.0)
+}
+
+/// Converts a duration to milliseconds, the unit of the cluster's state and of messages.
+pub(crate) fn millis(duration: std::time::Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

@@ -18,7 +18,8 @@ use parking_lot::Mutex;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use crate::{
-    clock, core::Core, leader::decide::find_median_clock, raft::RaftStatus, transport::describe_error,
+    clock, clock::millis, core::Core, leader::decide::find_median_clock, raft::RaftStatus,
+    transport::describe_error,
 };
 use wharf_cluster::ids::{ControllerId, NodeId, Timestamp};
 use wharf_proto::v1::Greeting;
@@ -223,10 +224,6 @@ async fn request_status(core: &Core, id: u64) {
         }
         Err(_) => core.peer_search.record_failure(id, "no response".to_owned(), requested_at),
     }
-}
-
-fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

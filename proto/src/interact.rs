@@ -214,6 +214,17 @@ fn check_data(field: &str, size: usize) -> Result<(), Invalid> {
     Ok(())
 }
 
+impl From<v1::Refusal> for tonic::Status {
+    fn from(refusal: v1::Refusal) -> Self {
+        let code = match tonic::Code::from(refusal.code) {
+            // A status with the code `Ok` would not be an error for the client.
+            tonic::Code::Ok => tonic::Code::Unknown,
+            code => code,
+        };
+        tonic::Status::new(code, refusal.message)
+    }
+}
+
 impl From<client_frame::Frame> for v1::ClientFrame {
     fn from(frame: client_frame::Frame) -> Self {
         v1::ClientFrame { frame: Some(frame) }

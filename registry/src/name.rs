@@ -7,6 +7,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use wharf_image::formats::digest::Digest;
+use wharf_image::formats::reference::is_valid_component;
 
 /// Maximum length of a repository name, the same as in other registries. Clients and file systems have this limit too.
 pub const MAX_NAME_LENGTH: usize = 255;
@@ -45,7 +46,7 @@ impl FromStr for RepoName {
     type Err = NameError;
 
     fn from_str(text: &str) -> Result<Self, NameError> {
-        if text.len() <= MAX_NAME_LENGTH && text.split('/').all(is_component) {
+        if text.len() <= MAX_NAME_LENGTH && text.split('/').all(is_valid_component) {
             Ok(RepoName(text.to_owned()))
         } else {
             Err(NameError::Repository)
@@ -57,19 +58,6 @@ impl fmt::Display for RepoName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
-}
-
-/// Checks a component: `[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*`
-fn is_component(text: &str) -> bool {
-    let alphanumeric = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit();
-    let (Some(first), Some(last)) = (text.bytes().next(), text.bytes().last()) else {
-        return false;
-    };
-    alphanumeric(first)
-        && alphanumeric(last)
-        && text.split(|c: char| c.is_ascii_lowercase() || c.is_ascii_digit()).all(|separator| {
-            matches!(separator, "" | "." | "_" | "__") || separator.bytes().all(|b| b == b'-')
-        })
 }
 
 /// Valid tag.

@@ -8,12 +8,12 @@ use futures::{Stream, StreamExt, future, stream};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Code, Response, Status, Streaming};
+use tonic::{Response, Status, Streaming};
 use wharf_build::exec::Builder;
 use wharf_proto::v1::client_frame::Frame as FromClient;
 use wharf_proto::v1::server_frame::Frame;
 use wharf_proto::v1::stream_data::Data;
-use wharf_proto::v1::{ClientFrame, LogEntry, LogsRequest, Refusal, ServerFrame, TaskInteraction};
+use wharf_proto::v1::{ClientFrame, LogEntry, LogsRequest, ServerFrame, TaskInteraction};
 use wharf_runtime::logs::Entry;
 
 use crate::worker::Worker;
@@ -55,22 +55,13 @@ pub(super) async fn interact(
         let _ = &response_exists;
         future::ready(match message.data {
             Some(Data::Server(ServerFrame { frame: Some(Frame::Refusal(refusal)) })) => {
-                Some(Err(to_status(refusal)))
+                Some(Err(Status::from(refusal)))
             }
             Some(Data::Server(frame)) => Some(Ok(frame)),
             _ => None,
         })
     });
     Ok(Response::new(Box::pin(responses)))
-}
-
-fn to_status(refusal: Refusal) -> Status {
-    let code = match Code::from(refusal.code) {
-        // A status with the code `Ok` would not be an error for the client.
-        Code::Ok => Code::Unknown,
-        code => code,
-    };
-    Status::new(code, refusal.message)
 }
 
 /// Sends the log of a task. The engine does not need the names of the task and the node in each line.

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::runtime::Handle;
-use tokio::task::JoinHandle;
 use tokio::time::sleep;
+use tokio_util::task::AbortOnDropHandle;
 use wharf_cluster::model::Protocol;
 
 use crate::network::forward::{forward_tcp, forward_udp};
@@ -20,20 +20,15 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Listener for one port. Once it is dropped, no new connections are accepted, but existing ones continue.
 #[derive(Debug)]
-pub struct LoopbackListener(JoinHandle<()>);
+pub struct LoopbackListener {
+    _task: AbortOnDropHandle<()>,
+}
 
 impl LoopbackListener {
     /// Listens on a published port. Returns `None` outside of an async runtime.
     pub(super) fn start(protocol: Protocol, port: u16) -> Option<Self> {
-        Handle::try_current()
-            .ok()
-            .map(|runtime| LoopbackListener(runtime.spawn(forward_port(protocol, port))))
-    }
-}
-
-impl Drop for LoopbackListener {
-    fn drop(&mut self) {
-        self.0.abort();
+        let task = Handle::try_current().ok()?.spawn(forward_port(protocol, port));
+        Some(LoopbackListener { _task: AbortOnDropHandle::new(task) })
     }
 }
 

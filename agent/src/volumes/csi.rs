@@ -9,18 +9,16 @@ mod client;
 mod grants;
 mod mounts;
 
-use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedMutexGuard};
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 use wharf_cluster::ids::TaskId;
 use wharf_cluster::model::mask_mount_options;
+use wharf_image::KeyedLocks;
 use wharf_proto::v1::csi_call::Action;
 use wharf_proto::v1::{CsiCall, CsiMount, CsiReply};
 
@@ -39,7 +37,7 @@ pub(crate) struct CsiVolumes {
     /// Notified when tasks were admitted.
     pub(crate) granted: Notify,
     /// A call of a previous leader may still run when the next leader repeats or undoes it.
-    locks: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
+    locks: KeyedLocks<String>,
 }
 
 impl CsiVolumes {
@@ -49,7 +47,7 @@ impl CsiVolumes {
             volumes_dir,
             grants: Grants::new(grants_dir),
             granted: Notify::new(),
-            locks: Mutex::default(),
+            locks: KeyedLocks::default(),
         }
     }
 
@@ -71,12 +69,7 @@ impl CsiVolumes {
 
     /// Waits until no other call concerns a volume.
     pub(crate) async fn lock(&self, volume: &str) -> OwnedMutexGuard<()> {
-        let lock = {
-            let mut locks = self.locks.lock();
-            locks.retain(|_, lock| Arc::strong_count(lock) > 1);
-            locks.entry(volume.to_owned()).or_default().clone()
-        };
-        lock.lock_owned().await
+        self.locks.lock(volume.to_owned()).await
     }
 
     /// Makes a call while the caller has the volume's lock. `plugin` is `None` if the node has none. `is_active` tells whether a

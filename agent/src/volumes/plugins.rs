@@ -13,13 +13,13 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
 use parking_lot::Mutex;
 use tokio::sync::OwnedMutexGuard;
 use wharf_cluster::ids::TaskId;
 use wharf_cluster::local_name::SEPARATOR;
+use wharf_image::KeyedLocks;
 
 use crate::spec::volume_data_dir;
 use crate::tasks::task::PluginVolume;
@@ -40,7 +40,7 @@ pub(crate) struct PluginVolumes {
     plugin_dirs: Vec<PathBuf>,
     volumes_dir: PathBuf,
     /// A plugin gets one call for a volume at a time.
-    locks: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
+    locks: KeyedLocks<String>,
     /// Mounts that no task needs any more, and that their plugin has not undone, with the number of its refusals.
     abandoned: Mutex<BTreeMap<(String, TaskId), u32>>,
     /// Directory and device of each mount that this agent has made.
@@ -57,7 +57,7 @@ impl PluginVolumes {
         let volumes = PluginVolumes {
             plugin_dirs,
             volumes_dir,
-            locks: Mutex::default(),
+            locks: KeyedLocks::default(),
             abandoned: Mutex::default(),
             mounted: Mutex::default(),
         };
@@ -83,12 +83,7 @@ impl PluginVolumes {
 
     /// Waits until no other call concerns a volume.
     async fn lock(&self, name: &str) -> OwnedMutexGuard<()> {
-        let lock = {
-            let mut locks = self.locks.lock();
-            locks.retain(|_, lock| Arc::strong_count(lock) > 1);
-            locks.entry(name.to_owned()).or_default().clone()
-        };
-        lock.lock_owned().await
+        self.locks.lock(name.to_owned()).await
     }
 
     /// Creates a volume unless its plugin has it, mounts it for a task, and returns its directory.

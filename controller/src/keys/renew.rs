@@ -22,6 +22,7 @@ use crate::{
     replica::Change,
 };
 use anyhow::{Result, anyhow};
+use tokio_util::task::AbortOnDropHandle;
 use wharf_cluster::{
     event::Event,
     model::{AuditEntry, HolderRole},
@@ -48,7 +49,8 @@ pub(crate) async fn run(core: Arc<Core>, credentials: CredentialsCell, data_dir:
     }
     update_own_certificate(&core, &credentials, &data_dir.identity());
     let dialer = Dialer::new(list_controller_addresses(&core), credentials.clone());
-    let _renewal = AbortOnDrop(spawn_renewal(credentials.clone(), data_dir.identity(), dialer.clone()));
+    let _renewal =
+        AbortOnDropHandle::new(spawn_renewal(credentials.clone(), data_dir.identity(), dialer.clone()));
     let mut context_check = tokio::time::interval(CONTEXT_CHECK_INTERVAL);
     let mut renewals = credentials.subscribe();
     loop {
@@ -81,15 +83,6 @@ fn concerns_certificates(event: &Event) -> bool {
                 | Event::RotationStarted { .. }
                 | Event::RotationFinished
         ),
-    }
-}
-
-/// Ends the renewal task when [`run`] is cancelled.
-struct AbortOnDrop(tokio::task::JoinHandle<()>);
-
-impl Drop for AbortOnDrop {
-    fn drop(&mut self) {
-        self.0.abort();
     }
 }
 

@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     sync::{Arc, Weak},
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::Duration,
 };
 
 use anyhow::{Error, Result, anyhow, bail};
@@ -56,7 +56,8 @@ impl RunningJobs {
         stack: Option<&str>,
     ) -> Arc<RunningJob> {
         let owners = volumes.iter().map(|name| Subject::Volume(name).find_owner(state).unwrap_or(RUN_STACK));
-        let (stacks, started) = (stack.into_iter().chain(owners).map(str::to_owned).collect(), read_clock());
+        let (stacks, started) =
+            (stack.into_iter().chain(owners).map(str::to_owned).collect(), crate::clock::now().0);
         let mut jobs = self.0.lock();
         jobs.retain(|job| job.strong_count() > 0);
         // With ids from the clock, that of an earlier leader's job does not cancel another one.
@@ -92,18 +93,18 @@ impl RunningJob {
     pub(super) fn begin_step(&self, step: &str) {
         let mut status = self.status.lock();
         step.clone_into(&mut status.step);
-        (status.progress, status.advanced) = (BTreeMap::new(), read_clock());
+        (status.progress, status.advanced) = (BTreeMap::new(), crate::clock::now().0);
     }
 
     pub(super) fn note_activity(&self) {
-        self.status.lock().advanced = read_clock();
+        self.status.lock().advanced = crate::clock::now().0;
     }
 
     pub(super) fn record_progress(&self, volume: &str, progress: StepProgress) {
         let mut status = self.status.lock();
         status.progress.insert(volume.to_owned(), progress);
         if !progress.waits_for_lock {
-            status.advanced = read_clock();
+            status.advanced = crate::clock::now().0;
         }
     }
 
@@ -143,7 +144,7 @@ impl RunningJob {
     /// Returns the note for a job that waits for this one. It names no volume, which may belong to another stack.
     pub(super) fn describe_wait(&self) -> String {
         let age = humantime::format_duration(Duration::from_secs(
-            read_clock().saturating_sub(self.started) / 1_000,
+            crate::clock::now().0.saturating_sub(self.started) / 1_000,
         ));
         let RunningJob { id, kind, .. } = self;
         format!(
@@ -173,10 +174,4 @@ impl RunningJob {
             advanced: status.advanced,
         }
     }
-}
-
-/// Returns the milliseconds since the Unix epoch.
-fn read_clock() -> u64 {
-    let elapsed = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(elapsed.as_millis()).unwrap_or_default()
 }

@@ -10,7 +10,6 @@ mod fetch;
 mod git;
 mod job;
 mod limits;
-mod locks;
 mod mount_points;
 mod owners;
 mod platforms;
@@ -30,7 +29,7 @@ use anyhow::Result;
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 use wharf_image::formats::manifest::Descriptor;
-use wharf_image::{Credentials, ImageName, ImageRecord, Images, Pins};
+use wharf_image::{Credentials, ImageName, ImageRecord, Images, KeyedLocks, Pins};
 
 use crate::context::ContextManifest;
 use crate::context::store::FileStore;
@@ -43,7 +42,6 @@ pub use error::BuildError;
 pub use events::{Event, EventHandler};
 use jiff::Timestamp;
 pub use limits::UserLimits;
-use locks::NamedLocks;
 pub use remote::{CacheExport, CacheMode};
 use temporary_rootfs::TemporaryRootFs;
 
@@ -205,9 +203,9 @@ struct Inner {
     /// File with the keys of SSH servers.
     known_hosts: PathBuf,
     /// Locks by cache key. Equal steps of parallel builds run only once.
-    step_locks: NamedLocks,
+    step_locks: KeyedLocks<String>,
     /// Locks by name of the cache in `--mount=type=cache`.
-    cache_mount_locks: NamedLocks,
+    cache_mount_locks: KeyedLocks<String>,
     fetcher: fetch::Fetcher,
     /// Fetcher for users who may not use the node's network.
     remote_fetcher: fetch::Fetcher,
@@ -252,8 +250,8 @@ impl Builder {
                 cache_mounts,
                 scratch: scratch.to_owned(),
                 known_hosts: root.join("known_hosts"),
-                step_locks: NamedLocks::default(),
-                cache_mount_locks: NamedLocks::default(),
+                step_locks: KeyedLocks::default(),
+                cache_mount_locks: KeyedLocks::default(),
                 fetcher: fetch::Fetcher::default(),
                 remote_fetcher: fetch::Fetcher::without_local_addresses(),
             }),

@@ -2,7 +2,6 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::env_file::Format;
 use crate::interpolate::Variables;
 use crate::load::{FileSource, LoadInput};
 use crate::paths::resolve_path;
@@ -77,20 +76,8 @@ pub fn find_files(input: &LoadInput, source: &dyn FileSource) -> Option<ProjectF
 fn read_variables(input: &LoadInput, source: &dyn FileSource) -> Variables {
     let mut session = Session::new(source, input.working_dir.clone());
     let files = input.named_env_files().unwrap_or_else(|| vec![PathBuf::from(".env")]);
-    let mut variables = Variables::new();
-    for file in files {
-        let path = resolve_path(&input.working_dir, &file);
-        let parsed = session.read_env_file(
-            &path,
-            Pos::UNKNOWN,
-            MissingFile::Ignore,
-            Format::Dotenv,
-            &input.environment,
-        );
-        variables.extend(parsed.into_iter().flat_map(crate::env_file::EnvFile::into_pairs));
-    }
-    variables.extend(input.environment.clone());
-    variables
+    let files = files.iter().map(|file| (resolve_path(&input.working_dir, file), Pos::UNKNOWN));
+    session.read_variables(files, MissingFile::Ignore, &input.environment)
 }
 
 /// Chooses the env files of a project in another directory: `.env` there, and `.env` in the current directory, which

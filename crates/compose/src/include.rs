@@ -2,7 +2,6 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::env_file::Format;
 use crate::interpolate::Variables;
 use crate::paths::{display_path, resolve_path};
 use crate::project_files::{ProjectSettings, load_files};
@@ -142,14 +141,7 @@ fn read_variables(session: &mut Session<'_>, include: &Include, outer: &Variable
         Some(files) => (files.clone(), MissingFile::Error),
         None => (vec![(include.dir.join(".env"), Pos::UNKNOWN)], MissingFile::Ignore),
     };
-    let mut variables = Variables::new();
-    for (file, pos) in &files {
-        if let Some(parsed) = session.read_env_file(file, *pos, missing, Format::Dotenv, outer) {
-            variables.extend(parsed.into_pairs());
-        }
-    }
-    variables.extend(outer.iter().map(|(name, value)| (name.clone(), value.clone())));
-    variables
+    session.read_variables(files, missing, outer)
 }
 
 /// Adds the entries of an included project. Two projects can define the same entry only if both definitions are

@@ -5,7 +5,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::diagnostic::{Diagnostic, Diagnostics};
-use crate::env_file::{EnvFile, Format};
 use crate::implied_dependencies;
 use crate::interpolate::Variables;
 use crate::merge;
@@ -149,11 +148,5 @@ fn read_variables(session: &mut Session<'_>, input: &LoadInput, project_dir: &Pa
         }
         None => (vec![project_dir.join(".env")], MissingFile::Ignore),
     };
-    let mut variables = Variables::new();
-    for file in &files {
-        let parsed = session.read_env_file(file, Pos::UNKNOWN, missing, Format::Dotenv, &input.environment);
-        variables.extend(parsed.into_iter().flat_map(EnvFile::into_pairs));
-    }
-    variables.extend(input.environment.iter().map(|(name, value)| (name.clone(), value.clone())));
-    variables
+    session.read_variables(files.into_iter().map(|file| (file, Pos::UNKNOWN)), missing, &input.environment)
 }

@@ -115,6 +115,19 @@ impl<'a> Session<'a> {
         }
     }
 
+    /// Returns the variables of `.env` files. Those of `outer` take precedence, and the files may refer to them.
+    pub(crate) fn read_variables(
+        &mut self,
+        files: impl IntoIterator<Item = (PathBuf, Pos)>,
+        missing: MissingFile,
+        outer: &Variables,
+    ) -> Variables {
+        let parsed = files
+            .into_iter()
+            .filter_map(|(file, pos)| self.read_env_file(&file, pos, missing, Format::Dotenv, outer));
+        parsed.flat_map(EnvFile::into_pairs).chain(outer.clone()).collect()
+    }
+
     /// Reads a file that is referred to at `pos`. Returns `None` after an error, or if an optional file does not exist.
     pub(crate) fn read_text(&mut self, path: &Path, pos: Pos, missing: MissingFile) -> Option<String> {
         let name = display_path(&self.working_dir, path);

@@ -9,9 +9,9 @@ use std::time::{Duration, SystemTime};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
 use tokio::time::{Instant, Sleep, sleep_until};
 use tokio_rustls::server::TlsStream;
+use tokio_util::task::AbortOnDropHandle;
 use tonic::transport::server::Connected;
 
 use crate::certificate::{CertificateError, Leaf};
@@ -36,13 +36,7 @@ pub struct ServerStream {
     /// Timer that ends the connection when the client certificate expires. None without a client certificate.
     expiry: Option<Pin<Box<Sleep>>>,
     /// Task that finishes when a rotation ends the connection. Polling it is cheaper than polling a channel.
-    rotation: Option<JoinHandle<()>>,
-}
-
-impl Drop for ServerStream {
-    fn drop(&mut self) {
-        self.rotation.iter().for_each(JoinHandle::abort);
-    }
+    rotation: Option<AbortOnDropHandle<()>>,
 }
 
 impl ServerStream {
@@ -71,7 +65,7 @@ impl ServerStream {
     ) {
         let Some(client) = self.peer.identity() else { return };
         let needs_notice = client.role == Role::Agent && own.identity().role == Role::Controller;
-        self.rotation = Some(tokio::spawn(async move {
+        let rotation = tokio::spawn(async move {
             let mut trusted = own.ca_hashes().to_vec();
             let ends_connection = |next: &Arc<Credentials>| {
                 let previous = std::mem::replace(&mut trusted, next.ca_hashes().to_vec());
@@ -81,7 +75,8 @@ impl ServerStream {
                 // The credentials cannot change any more.
                 std::future::pending::<()>().await;
             }
-        }));
+        });
+        self.rotation = Some(AbortOnDropHandle::new(rotation));
     }
 
     /// Returns the identity of the client.

@@ -18,15 +18,15 @@ pub(crate) async fn confirm(question: &str, yes: bool) -> Result<()> {
     }
     eprint!("{question} [y/N] ");
     stderr().flush()?;
-    // A separate thread reads the answer, so that connections stay alive and Ctrl+C is handled.
-    let answer = tokio::task::spawn_blocking(|| {
-        let mut answer = String::new();
-        stdin().read_line(&mut answer).map(|_| answer)
-    });
-    let answer = answer.await.map_err(|error| Failure::failed(error.to_string()))??;
-    if matches!(answer.trim().to_lowercase().as_str(), "y" | "yes") {
+    if matches!(read_line().await?.trim().to_lowercase().as_str(), "y" | "yes") {
         Ok(())
     } else {
         Err(Failure::failed("cancelled; nothing was changed"))
     }
+}
+
+/// Reads a line of standard input on a separate thread, so that connections stay alive and Ctrl+C is handled.
+pub(super) async fn read_line() -> Result<String> {
+    let line = tokio::task::spawn_blocking(|| stdin().lines().next().transpose());
+    Ok(line.await??.unwrap_or_default())
 }

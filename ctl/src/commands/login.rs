@@ -166,13 +166,9 @@ pub(super) async fn prompt(question: &str, echo: Echo) -> Result<String> {
     stderr().flush()?;
     // The guard is held here and not in the thread, so that the terminal is restored after Ctrl+C.
     let hidden = if echo == Echo::Hidden { Some(HiddenInput::start()?) } else { None };
-    let read = tokio::task::spawn_blocking(|| {
-        let mut answer = String::new();
-        stdin().read_line(&mut answer).map(|_| answer)
-    });
-    let answer = read.await.map_err(|error| Failure::failed(error.to_string()))??;
+    let answer = super::confirm::read_line().await?;
     drop(hidden);
-    Ok(answer.trim_end_matches(['\r', '\n']).to_owned())
+    Ok(answer.trim_end_matches('\r').to_owned())
 }
 
 /// Disables the echo of the terminal until it is dropped.

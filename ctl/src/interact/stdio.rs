@@ -1,7 +1,7 @@
 //! Standard input and output of this process. Blocking calls run on separate threads, so that the connection stays
 //! responsive: the controller would otherwise consider this client dead.
 
-use crate::failure::{Failure, Result};
+use crate::failure::Result;
 use std::io::{Read, Write};
 use tokio::sync::mpsc;
 use tonic::codegen::Bytes;
@@ -32,6 +32,5 @@ pub fn read_stdin() -> mpsc::Receiver<Bytes> {
 /// Writes and flushes all bytes.
 pub(super) async fn write_output(mut output: impl Write + Send + 'static, bytes: Bytes) -> Result<()> {
     let write = move || output.write_all(&bytes).and_then(|()| output.flush());
-    let written = tokio::task::spawn_blocking(write).await;
-    written.map_err(|error| Failure::failed(error.to_string()))?.map_err(Failure::from)
+    Ok(tokio::task::spawn_blocking(write).await??)
 }

@@ -21,7 +21,7 @@ use crate::{
 use wharf_proto::{
     interact,
     v1::{
-        ClientFrame, Refusal, ServerFrame, StreamData, client_frame, open_stream::What, server_frame,
+        ClientFrame, ServerFrame, StreamData, client_frame, open_stream::What, server_frame,
         stream_data::Data,
     },
 };
@@ -141,7 +141,7 @@ impl Relay {
                 return Some(self.describe_connection_loss(&invalid.to_string(), started));
             }
             let is_final = match &frame.frame {
-                Some(server_frame::Frame::Refusal(refusal)) => return Some(convert_refusal(refusal)),
+                Some(server_frame::Frame::Refusal(refusal)) => return Some(Status::from(refusal.clone())),
                 Some(server_frame::Frame::Ended(_)) => {
                     started.store(true, Ordering::Relaxed);
                     true
@@ -217,13 +217,4 @@ async fn relay_to_agent(
             Err(_) => return None,
         }
     }
-}
-
-fn convert_refusal(refusal: &Refusal) -> Status {
-    let code = match Code::from(refusal.code) {
-        // A status with the code `Ok` would not be an error for the client.
-        Code::Ok => Code::Unknown,
-        code => code,
-    };
-    Status::new(code, refusal.message.clone())
 }

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use wharf_cluster::ids::Timestamp;
 
+use crate::clock::millis;
+
 /// While the cluster's time is ahead of the controllers' clocks, it passes more slowly: by a tenth, if this is 10.
 const SLOWDOWN_DIVISOR: u32 = 10;
 
@@ -50,10 +52,6 @@ impl LeaderClock {
         *self = LeaderClock::new(self.base.plus(passed), self.base_elapsed + Duration::from_millis(passed));
         self.base
     }
-}
-
-fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Returns the median of the controllers' clocks, so that a single wrong clock among three or more changes nothing. Of

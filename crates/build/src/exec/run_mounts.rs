@@ -191,13 +191,14 @@ impl PreparedMounts {
         let name = match sharing {
             Sharing::Shared => name,
             Sharing::Locked => {
-                self.locks.push(inner.cache_mount_locks.lock(&name).await);
+                self.locks.push(inner.cache_mount_locks.lock(name.clone()).await);
                 name
             }
             Sharing::Private => {
                 let mut names = (0..MAX_PRIVATE_CACHES)
                     .map(|n| if n == 0 { name.clone() } else { format!("{name}.{n}") });
-                let free = names.find_map(|name| Some((inner.cache_mount_locks.try_lock(&name)?, name)));
+                let free =
+                    names.find_map(|name| Some((inner.cache_mount_locks.try_lock(name.clone())?, name)));
                 let (lock, name) = free.context("too many builds use this cache at the same time")?;
                 self.locks.push(lock);
                 name

@@ -234,7 +234,7 @@ impl StageBuild {
         let last = keys.last().context("the step has no cache key")?;
         // Equal steps of parallel builds run only once. They always have the last key in common. The others can differ,
         // for example if equal files come from different layers.
-        let _lock = inner.step_locks.lock(&self.state.spec.apply_cache_scope(last).to_string()).await;
+        let _lock = inner.step_locks.lock(self.state.spec.apply_cache_scope(last).to_string()).await;
         for key in keys {
             if let Some(step_result) = self.find_cached(key).await {
                 self.store_record(keys, &step_result);

@@ -67,19 +67,23 @@ fn parse_retention(field: &Field<'_>, report: &mut Report) -> BTreeMap<String, u
 }
 
 fn parse_secrets(section: &Object<'_>, root: &Object<'_>, report: &mut Report) -> BTreeMap<String, String> {
-    let declared = root.field("secrets").and_then(|field| field.as_object());
     let parse_secret = |purpose: &str| {
-        let field = section.field(purpose)?;
-        let key = field.parse_non_empty_text(report)?;
-        // The message does not repeat the value, which may be the password itself.
-        if declared.as_ref().is_none_or(|declared| declared.raw_field(&key).is_none()) {
-            field.error_hint(
-                report,
-                "is not the name of a secret",
-                "declare the secret in secrets at the top level",
-            );
-        }
-        Some((purpose.to_owned(), key))
+        Some((purpose.to_owned(), parse_secret_name(&section.field(purpose)?, root, report)?))
     };
     REPOSITORY_SECRETS.into_iter().filter_map(parse_secret).collect()
+}
+
+/// Parses the name of a secret, and reports it if the project does not declare it.
+pub(super) fn parse_secret_name(field: &Field<'_>, root: &Object<'_>, report: &mut Report) -> Option<String> {
+    let name = field.parse_non_empty_text(report)?;
+    let declared = root.field("secrets").and_then(|field| field.as_object());
+    // The message does not repeat the value, which may be the password itself.
+    if declared.is_none_or(|declared| declared.raw_field(&name).is_none()) {
+        field.error_hint(
+            report,
+            "is not the name of a secret",
+            "declare the secret in secrets at the top level",
+        );
+    }
+    Some(name)
 }

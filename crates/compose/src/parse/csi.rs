@@ -104,7 +104,6 @@ fn parse_places(field: &Field<'_>, report: &mut Report) -> Vec<Topology> {
 }
 
 fn parse_secrets(field: &Field<'_>, root: &Object<'_>, report: &mut Report) -> BTreeMap<String, String> {
-    let declared = root.field("secrets").and_then(|field| field.as_object());
     let items = field.parse_items(report).into_iter();
     let parse_secret = |item: Field<'_>| {
         let entry = item.parse_object(report)?;
@@ -116,15 +115,7 @@ fn parse_secrets(field: &Field<'_>, root: &Object<'_>, report: &mut Report) -> B
             );
             return None;
         };
-        let name = secret.parse_non_empty_text(report)?;
-        // The message does not repeat the value, which may be the password itself.
-        if declared.as_ref().is_none_or(|declared| declared.raw_field(&name).is_none()) {
-            secret.error_hint(
-                report,
-                "is not the name of a secret",
-                "declare the secret in secrets at the top level",
-            );
-        }
+        let name = super::backup::parse_secret_name(&secret, root, report)?;
         Some((key.parse_non_empty_text(report)?, name))
     };
     items.filter_map(parse_secret).collect()

@@ -186,9 +186,9 @@ fn parse_limit(entry: &str) -> Result<(String, Ulimit), ApiError> {
 fn parse_caches(images: Option<&str>, entries: Option<&str>) -> Result<Vec<String>, ApiError> {
     #[derive(Deserialize, Default)]
     #[serde(default, rename_all = "PascalCase")]
-    struct Entry {
-        r#type: String,
-        attrs: Attributes,
+    pub(super) struct Entry {
+        pub(super) r#type: String,
+        pub(super) attrs: Attributes,
     }
     let mut caches: Vec<String> = split_list(images).map(str::to_owned).collect();
     let entries: Vec<Entry> = json::parse(entries.unwrap_or("[]").as_bytes())?;

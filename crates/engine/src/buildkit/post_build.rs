@@ -9,7 +9,6 @@ use futures::{StreamExt, stream};
 use http::StatusCode;
 use parking_lot::Mutex;
 use prost::Message;
-use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
 use wharf_proto::v1::BuildImage;
@@ -18,6 +17,7 @@ use super::{
     api::control::{Exporter, StatusResponse},
     build::{self, Build},
     jobs::ActiveJob,
+    options::Entry,
     options::{Attributes, Definition, Directory, Source},
     output::{CacheExport, Output},
     progress::CANCELLED,
@@ -128,12 +128,6 @@ async fn receive_upload(engine: &Arc<Engine>, id: &str, body: Body) -> Reply {
 
 /// Parses the parameter `outputs`. Without it, the image is stored.
 fn parse_output(outputs: Option<&str>, names: &[String]) -> Result<Output, ApiError> {
-    #[derive(Deserialize, Default)]
-    #[serde(default, rename_all = "PascalCase")]
-    struct Entry {
-        r#type: String,
-        attrs: Attributes,
-    }
     let entries: Vec<Entry> = go_json::parse(outputs.unwrap_or("null").as_bytes())?;
     let mut exporters: Vec<Exporter> =
         entries.into_iter().map(|entry| Exporter { r#type: entry.r#type, attributes: entry.attrs }).collect();

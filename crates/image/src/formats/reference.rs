@@ -263,7 +263,7 @@ pub fn check_repository(path: &str) -> Result<(), ImageNameError> {
 }
 
 /// Checks one component: runs of letters and digits, separated by one `.`, one or two `_`, or any number of `-`.
-fn is_valid_component(component: &str) -> bool {
+pub fn is_valid_component(component: &str) -> bool {
     let alphanumeric = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit();
     let bytes = component.as_bytes();
     let has_valid_edges =

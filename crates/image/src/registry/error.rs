@@ -181,7 +181,7 @@ impl From<reqwest::Error> for Failure {
 /// Returns the innermost cause. reqwest wraps causes several levels deep, and only the last one is specific.
 fn find_innermost_cause(e: &reqwest::Error) -> String {
     // The URL may contain a signature, so it is never shown.
-    if e.source().is_none() { "the request failed".to_owned() } else { wharf_tls::find_cause(e) }
+    if e.source().is_none() { "the request failed".to_owned() } else { wharf_tls::http::find_cause(e) }
 }
 
 impl Failure {

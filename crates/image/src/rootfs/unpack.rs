@@ -1,7 +1,7 @@
 //! Unpacks layers for overlayfs, without accessing anything outside the target directory.
 
 mod attributes;
-mod directory;
+pub(super) mod directory;
 mod name;
 mod whiteout;
 

@@ -174,7 +174,7 @@ fn parse_load_arguments(
 
 /// Runs work with files on another thread, so that connections stay alive.
 async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
-    tokio::task::spawn_blocking(work).await.unwrap_or_else(|error| Err(Failure::failed(error.to_string())))
+    tokio::task::spawn_blocking(work).await?
 }
 
 #[cfg(test)]

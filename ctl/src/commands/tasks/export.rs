@@ -28,9 +28,7 @@ pub(crate) async fn export(client: &Client, args: Export) -> Result<()> {
     let mut file = tempfile::NamedTempFile::new_in(directory.unwrap_or(std::path::Path::new(".")))?;
     while let Some(frame) = session.next_frame().await? {
         if let Frame::Output(bytes) = frame {
-            file = tokio::task::spawn_blocking(move || file.write_all(&bytes).map(|()| file))
-                .await
-                .map_err(|error| Failure::failed(error.to_string()))??;
+            file = tokio::task::spawn_blocking(move || file.write_all(&bytes).map(|()| file)).await??;
         }
     }
     file.persist(&path)

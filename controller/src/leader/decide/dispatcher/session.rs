@@ -10,6 +10,7 @@ use super::{
     proxies::{ProxyData, SentToProxy},
     registries::SentSettings,
 };
+use crate::clock::millis;
 use wharf_cluster::{
     ids::{NodeId, TaskId},
     level::Level,
@@ -243,8 +244,4 @@ impl Session {
         let percent = node.0.wrapping_mul(31).wrapping_add(number) % 21 + 80;
         heartbeat * u32::try_from(percent).unwrap_or(100) / 100
     }
-}
-
-fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

@@ -9,7 +9,7 @@ use std::os::unix::fs::FileExt;
 
 use rustix::fs::{
     AtFlags, FileType, Gid, Mode, OFlags, Stat, Timespec, Timestamps, Uid, XattrFlags, chmod, chownat,
-    fchmod, fchown, fsetxattr, fstat, ftruncate, futimens, linkat, makedev, mkdirat, mknodat, openat, statat,
+    fchmod, fchown, fsetxattr, fstat, ftruncate, futimens, linkat, makedev, mkdirat, mknodat, openat,
     symlinkat, unlinkat, utimensat,
 };
 use rustix::io::Errno;
@@ -18,6 +18,7 @@ use super::{CopyError, NameMapping, Root};
 use crate::formats::archive::writer::{DEFAULT_ACL, is_image_attribute};
 use crate::formats::archive::{ArchiveError, ArchiveReader, Entry, EntryKind};
 use crate::formats::compression::decompress;
+use crate::rootfs::unpack::directory::{file_type, stat_entry};
 use crate::rootfs::unpack::{join_name, split_name};
 
 const BUFFER_SIZE: usize = 128 * 1024;
@@ -447,15 +448,7 @@ fn remove_existing(target: &TargetFile<'_>) -> CopyResult<()> {
 }
 
 fn stat_existing(target: &TargetFile<'_>) -> CopyResult<Option<Stat>> {
-    match statat(&target.parent, &*target.file_name, AtFlags::SYMLINK_NOFOLLOW) {
-        Ok(stat) => Ok(Some(stat)),
-        Err(Errno::NOENT) => Ok(None),
-        Err(error) => Err(target.system_error(error)),
-    }
-}
-
-fn file_type(stat: &Stat) -> FileType {
-    FileType::from_raw_mode(stat.st_mode)
+    stat_entry(&target.parent, &target.file_name).map_err(|error| target.system_error(error))
 }
 
 fn build_timestamps(entry: &Entry) -> Timestamps {

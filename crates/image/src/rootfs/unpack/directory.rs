@@ -359,7 +359,7 @@ fn open_lower_file(lower: &OwnedFd, path: &[u8]) -> Option<File> {
     open_in_root(lower, path, OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK).ok().map(File::from)
 }
 
-pub(super) fn stat_entry(parent: &OwnedFd, name: &[u8]) -> Result<Option<Stat>, Errno> {
+pub(in crate::rootfs) fn stat_entry(parent: &OwnedFd, name: &[u8]) -> Result<Option<Stat>, Errno> {
     match statat(parent, name, AtFlags::SYMLINK_NOFOLLOW) {
         Ok(stat) => Ok(Some(stat)),
         Err(Errno::NOENT) => Ok(None),
@@ -367,7 +367,7 @@ pub(super) fn stat_entry(parent: &OwnedFd, name: &[u8]) -> Result<Option<Stat>, 
     }
 }
 
-pub(super) fn file_type(stat: &Stat) -> FileType {
+pub(in crate::rootfs) fn file_type(stat: &Stat) -> FileType {
     FileType::from_raw_mode(stat.st_mode)
 }
 

@@ -65,7 +65,7 @@ impl OutputWriter {
     /// Waits until everything is written. Without this call, the output is incomplete.
     pub(super) async fn finish(self) -> Result<()> {
         drop(self.chunks);
-        let written = self.writer.await.map_err(|error| Failure::failed(error.to_string()))?;
+        let written = self.writer.await?;
         written.map_err(|error| Failure::failed(format!("cannot write the build output: {error}")))
     }
 }
