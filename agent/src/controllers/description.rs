@@ -1,6 +1,5 @@
 //! Describes this node to the controllers, and keeps the description up to date while the agent runs.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -52,21 +51,8 @@ pub fn describe_node(
         runtimes,
         labels: settings.labels.clone(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        // These are set by the background updates that `spawn_updates` starts. `trouble` is the reason why the node cannot take new
-        // tasks, such as a full disk.
-        wireguard_key: String::new(),
-        conf_lists: Vec::new(),
-        trouble: String::new(),
-        addresses: Vec::new(),
-        devices: Vec::new(),
-        // Set when the network of containers is known.
-        host_network_only: false,
-        shutting_down: false,
-        volume_plugins: BTreeMap::new(),
-        csi_plugins: Vec::new(),
-        taken_ports: Vec::new(),
-        address_lost: false,
-        translated_address: String::new(),
+        // The background updates that `spawn_updates` starts set the other fields.
+        ..NodeDescription::default()
     }
 }
 

@@ -36,6 +36,7 @@ const MOUNTS_DIR: &str = ".plugin-mounts";
 const MAX_REFUSALS: u32 = 12;
 
 /// Volumes of plugins on this node.
+#[derive(Default)]
 pub(crate) struct PluginVolumes {
     plugin_dirs: Vec<PathBuf>,
     volumes_dir: PathBuf,
@@ -54,13 +55,7 @@ impl PluginVolumes {
         volumes_dir: PathBuf,
         is_active: impl Fn(TaskId) -> bool,
     ) -> Self {
-        let volumes = PluginVolumes {
-            plugin_dirs,
-            volumes_dir,
-            locks: KeyedLocks::default(),
-            abandoned: Mutex::default(),
-            mounted: Mutex::default(),
-        };
+        let volumes = PluginVolumes { plugin_dirs, volumes_dir, ..PluginVolumes::default() };
         let tasks = list_names(&volumes.volumes_dir.join(MOUNTS_DIR))
             .into_iter()
             .filter_map(|name| name.parse().ok());

@@ -46,7 +46,7 @@ pub struct Project {
 }
 
 /// Named volume of the project.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Volume {
     /// Name in the cluster: the value of `name:`, or `<project>_<key>`, or the key of an external volume.
     pub name: String,
@@ -73,14 +73,6 @@ impl Volume {
 
     /// Creates a volume with default settings.
     pub(crate) fn named(name: String) -> Self {
-        Volume {
-            name,
-            driver: None,
-            driver_opts: BTreeMap::new(),
-            external: false,
-            labels: BTreeMap::new(),
-            backup: None,
-            csi: None,
-        }
+        Volume { name, ..Volume::default() }
     }
 }

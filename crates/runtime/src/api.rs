@@ -214,7 +214,7 @@ pub enum Status {
 }
 
 /// Command to run in a container.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ExecSpec {
     /// Command and arguments.
     pub args: Vec<String>,
@@ -237,15 +237,7 @@ impl ExecSpec {
     /// Returns a command with the container's environment, working directory and user.
     #[must_use]
     pub fn new(args: Vec<String>) -> Self {
-        Self {
-            args,
-            env: Vec::new(),
-            cwd: None,
-            user: None,
-            privileged: false,
-            is_read_only: false,
-            owner: None,
-        }
+        Self { args, ..Self::default() }
     }
 }
 

@@ -45,8 +45,8 @@ pub use wharf_cluster::model::{
 };
 
 /// Description of a container. [`ContainerSpec::new`] sets Docker's defaults, except that processes cannot gain
-/// privileges.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+/// privileges. `default()` is only the empty description that it starts from.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct ContainerSpec {
     /// Container id: letters, digits and `_.-`, at most 64 bytes. Unique on the node.
     pub id: String,
@@ -163,48 +163,11 @@ impl ContainerSpec {
         Self {
             id: id.into(),
             rootfs: rootfs.into(),
-            read_only: false,
             args,
-            env: Vec::new(),
             cwd: PathBuf::from("/"),
-            user: User::root(),
-            group_add: Vec::new(),
-            hostname: None,
-            domainname: None,
-            mounts: Vec::new(),
-            cap_add: Vec::new(),
-            cap_drop: Vec::new(),
-            ulimits: Vec::new(),
-            sysctls: BTreeMap::new(),
-            resources: Resources::default(),
-            block_io: BlockIo::default(),
-            network: Network::Isolated,
-            ipc: IpcMode::Private,
-            host_pid: false,
-            host_uts: false,
-            cgroup_namespace: CgroupNamespace::Default,
-            devices: Vec::new(),
-            device_rules: Vec::new(),
-            privileged: false,
             cgroup_parent: "/wharf".into(),
             no_new_privileges: true,
-            seccomp: Seccomp::Default,
-            unmasked: false,
-            init: false,
-            hosts_file: None,
-            resolv_conf_file: None,
-            hostname_file: None,
-            shm_size: None,
-            annotations: BTreeMap::new(),
-            oom_score_adj: None,
-            tty: false,
-            stdin_open: false,
-            awaits_client: false,
-            terminal_size: None,
-            users: None,
-            device_mounts: Vec::new(),
-            device_hooks: Vec::new(),
-            shared_namespaces: SharedNamespaces::default(),
+            ..Self::default()
         }
     }
 
@@ -229,6 +192,12 @@ pub enum User {
     },
     /// Text of the form `name|uid[:group|gid]`, resolved with the container's `/etc/passwd` and `/etc/group`.
     Name(String),
+}
+
+impl Default for User {
+    fn default() -> Self {
+        User::root()
+    }
 }
 
 impl User {
@@ -275,12 +244,13 @@ pub enum MountKind {
 }
 
 /// Network namespace of a container.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Network {
     /// Namespace of the host.
     Host,
     /// Existing namespace, such as `/run/netns/NAME`.
     Path(PathBuf),
     /// New namespace with only a loopback interface (`network_mode: none`).
+    #[default]
     Isolated,
 }

@@ -23,7 +23,7 @@ const KEY_BYTES: usize = 32;
 pub(crate) const TOKEN_LIFETIME: Duration = Duration::from_secs(5 * 60);
 
 /// Content of a token.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Claims {
     /// Account, or none for a client without an identity.
     pub(super) account: Option<TokenAccount>,
@@ -63,13 +63,7 @@ impl Claims {
 
     /// Returns the claims of a password.
     pub(super) fn for_password(user: ClusterUser, expires: SystemTime) -> Self {
-        Claims {
-            account: None,
-            user: Some(user),
-            is_password: true,
-            scopes: Vec::new(),
-            expires: to_seconds(expires),
-        }
+        Claims { user: Some(user), is_password: true, expires: to_seconds(expires), ..Claims::default() }
     }
 
     /// Returns these claims for a user of the cluster.

@@ -18,6 +18,7 @@ use crate::volumes::snapshots::Snapshots;
 use crate::worker::Worker;
 
 /// Names of the volumes on this node, as of the last refresh.
+#[derive(Default)]
 pub(in crate::worker) struct VolumeInventory {
     directory: PathBuf,
     names: watch::Sender<BTreeSet<String>>,
@@ -28,11 +29,7 @@ pub(in crate::worker) struct VolumeInventory {
 
 impl VolumeInventory {
     pub(in crate::worker) fn new(directory: &Path) -> Self {
-        VolumeInventory {
-            directory: directory.to_owned(),
-            names: watch::Sender::default(),
-            removals: Mutex::default(),
-        }
+        VolumeInventory { directory: directory.to_owned(), ..VolumeInventory::default() }
     }
 
     pub(in crate::worker) fn subscribe(&self) -> watch::Receiver<BTreeSet<String>> {

@@ -156,10 +156,9 @@ impl Owner {
         let attach = interaction::What::Attach(Attach { input, owner: true });
         let interaction = Interaction { target: task.clone(), what: Some(attach) };
         let what = What::Interaction(TaskInteraction {
-            limits: None,
-            owner: String::new(),
             task: target.task.map(|task| task.to_string()).unwrap_or_default(),
             interaction: Some(interaction),
+            ..TaskInteraction::default()
         });
         match relay::open_stream(&sessions, &target, what).await {
             Ok(agent_stream) => {

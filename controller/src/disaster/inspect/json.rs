@@ -23,7 +23,7 @@ struct LogRecord<'a> {
     learners: Vec<u64>,
 }
 
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 struct EntryRecord {
     index: u64,
     term: u64,
@@ -93,16 +93,7 @@ fn write_json(out: &mut dyn Write, value: &impl Serialize) -> Result<()> {
 impl From<Entry> for EntryRecord {
     fn from(entry: Entry) -> Self {
         let Entry { index, term, committed, content } = entry;
-        let record = Self {
-            index,
-            term,
-            committed,
-            time: None,
-            request: None,
-            command: None,
-            user: None,
-            members: Vec::new(),
-        };
+        let record = Self { index, term, committed, ..Self::default() };
         match content {
             Content::Command(envelope) => Self {
                 time: Some(format_time(envelope.at)),

@@ -30,6 +30,7 @@ struct Round {
 }
 
 /// Pending reads, by stage: waiting for a round, in a round, and confirmed but not applied yet.
+#[derive(Default)]
 pub(super) struct Reads {
     /// Id of this replica.
     id: u64,
@@ -51,16 +52,7 @@ pub(super) struct Reads {
 impl Reads {
     /// `election_ticks` is the election timeout. Reads wait for several of them, to survive an election.
     pub(super) fn new(id: u64, incarnation: u64, election_ticks: u64) -> Self {
-        Self {
-            id,
-            incarnation,
-            timeout_ticks: 4 * election_ticks,
-            sequence: 0,
-            now: 0,
-            waiting: Vec::new(),
-            rounds: VecDeque::new(),
-            confirmed: VecDeque::new(),
-        }
+        Self { id, incarnation, timeout_ticks: 4 * election_ticks, ..Self::default() }
     }
 
     /// Adds a read. It succeeds with a log index when the state machine has applied all writes that were committed before

@@ -14,6 +14,7 @@ use crate::raft::storage::{LogPosition, SnapshotRecord, Store, StoreError};
 const RETRY_TICKS: u64 = 100;
 
 /// State of the snapshots of a replica.
+#[derive(Default)]
 pub(super) struct Snapshots {
     /// Size of the newest snapshot in bytes.
     bytes: u64,
@@ -40,18 +41,7 @@ pub(super) struct Snapshots {
 
 impl Snapshots {
     pub(super) fn new(bytes: u64) -> Self {
-        Self {
-            bytes,
-            entries_since: 0,
-            bytes_since: 0,
-            entry_bytes: 0,
-            building: false,
-            is_requested: false,
-            retry_at: 0,
-            arrived: Vec::new(),
-            installed: None,
-            restoring: false,
-        }
+        Self { bytes, ..Self::default() }
     }
 
     pub(super) fn count_entry(&mut self, entry: &Entry) {

@@ -8,7 +8,7 @@ use ipnet::Ipv4Net;
 use wharf_cluster::model::{NetworkDriver, NetworkUse};
 
 /// Network of the project.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Network {
     /// Name in the cluster: the value of `name:`, or `<project>_<key>`, or the key of an external network.
     pub name: String,
@@ -41,21 +41,7 @@ pub struct Network {
 impl Network {
     /// Creates a network with default settings.
     pub(crate) fn named(name: String) -> Self {
-        Network {
-            name,
-            driver: NetworkDriver::Overlay,
-            encrypted: false,
-            conf_list: None,
-            mtu: None,
-            external: false,
-            internal: false,
-            attachable: false,
-            enable_ipv6: false,
-            subnet: None,
-            ip_range: None,
-            gateway: None,
-            labels: BTreeMap::new(),
-        }
+        Network { name, ..Network::default() }
     }
 }
 

@@ -26,6 +26,7 @@ const INDEX_SERVER: &str = "https://index.docker.io/v1/";
 
 /// Data for the response. Parts that cannot be read stay empty, because many clients request this information at their
 /// start.
+#[derive(Default)]
 struct Facts {
     nodes: Vec<v1::Node>,
     controllers: Vec<v1::Controller>,
@@ -216,13 +217,9 @@ mod tests {
     #[test]
     fn required_fields_are_present_without_any_facts() {
         let facts = Facts {
-            nodes: Vec::new(),
-            controllers: Vec::new(),
-            containers: Vec::new(),
-            images: 0,
-            details: NodeDetails::default(),
-            cluster_id: String::new(),
-        };
+
+..Facts::default()
+};
         let info = describe(&Scope::Node("a1".to_owned()), &facts);
         for field in ["ID", "Name", "KernelVersion", "OperatingSystem", "CgroupVersion", "DefaultRuntime"] {
             assert!(info[field].as_str().is_some_and(|text| !text.is_empty()), "{field}");

@@ -52,6 +52,7 @@ struct Instruction {
 
 /// Used part of `union bpf_attr` for `BPF_PROG_LOAD`. The kernel takes the rest as zero.
 #[repr(C)]
+#[derive(Default)]
 struct LoadAttributes {
     prog_type: u32,
     insn_cnt: u32,
@@ -161,9 +162,7 @@ fn load(program: &[Instruction]) -> io::Result<OwnedFd> {
         insn_cnt: u32::try_from(program.len()).map_err(io::Error::other)?,
         insns: program.as_ptr() as u64,
         license: license.as_ptr() as u64,
-        log_level: 0,
-        log_size: 0,
-        log_buf: 0,
+        ..LoadAttributes::default()
     };
     let fd = bpf(PROG_LOAD, &attributes)?;
     // SAFETY: the kernel has just created this descriptor, and nothing else owns it.

@@ -48,7 +48,7 @@ struct Layer {
 }
 
 /// Entry in the history of an image.
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 struct HistoryEntry {
     #[serde(skip_serializing_if = "Option::is_none")]
     created: Option<String>,
@@ -118,12 +118,7 @@ pub(crate) async fn history(client: Option<&Client>, args: InspectImage) -> Resu
         });
     }
     // Images from some tools have layers without history entries.
-    entries.extend(layers.map(|layer| HistoryEntry {
-        created: None,
-        created_by: String::new(),
-        size: Some(layer.size),
-        comment: String::new(),
-    }));
+    entries.extend(layers.map(|layer| HistoryEntry { size: Some(layer.size), ..HistoryEntry::default() }));
     entries.reverse();
     let format = args.output.unwrap_or(Format::Table);
     match format {

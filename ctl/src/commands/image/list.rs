@@ -16,7 +16,7 @@ use wharf_image::{ImageName, Images, ImagesOptions, formats::manifest::Document,
 const MAX_PARALLEL_REQUESTS: usize = 8;
 
 /// Image in a registry or in the local store.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
 struct ListedImage {
     name: String,
     tag: String,
@@ -87,13 +87,7 @@ async fn list_registry(
         // Skip a repository whose name is not a valid image name, because its tags cannot be requested.
         let Ok(image) = name.parse::<ImageName>() else { continue };
         for tag in connection.client.list_tags(&image, credentials).await? {
-            found.push(ListedImage {
-                name: name.clone(),
-                tag,
-                digest: None,
-                size: None,
-                platforms: Vec::new(),
-            });
+            found.push(ListedImage { name: name.clone(), tag, ..ListedImage::default() });
         }
     }
     // These formats show no details, which need a request for each image.

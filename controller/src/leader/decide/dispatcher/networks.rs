@@ -51,7 +51,7 @@ pub(super) struct NetworkIndex {
 }
 
 /// Nodes and services in a network.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct NetworkMembers {
     pub(super) name: Arc<str>,
     /// Tasks in the network can be reached from their own node only.
@@ -90,6 +90,7 @@ impl NetworkIndex {
                     .filter(|_| network.spec.driver == NetworkDriver::Overlay)
                     .filter_map(|service| Some((*service, state.find_routed_address(*service, network)?)))
                     .collect(),
+                ..NetworkMembers::default()
             };
             for service in &members.services {
                 networks.services.entry(*service).or_default().insert(network.vni);

@@ -86,12 +86,7 @@ impl TestCluster {
     }
 
     pub(super) fn hello(&self, node: NodeId, process: &str) -> Hello {
-        Hello {
-            description: Some(self.describe(node)),
-            held: None,
-            process: process.to_owned(),
-            volumes: None,
-        }
+        Hello { description: Some(self.describe(node)), process: process.to_owned(), ..Hello::default() }
     }
 
     pub(super) fn open_session_with(
