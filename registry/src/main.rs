@@ -13,7 +13,7 @@ use std::sync::Arc;
 use anyhow::{Context, Result, ensure};
 use clap::Parser;
 use rustls::ServerConfig;
-use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::signal::unix::{SignalKind, signal};
 use wharf_identity::Protocols;
 use wharf_registry::{AnonymousAccess, CacheSettings, Cluster, Limits, Server, Settings};
 
@@ -52,11 +52,11 @@ fn report_failure(error: &anyhow::Error) -> ExitCode {
 }
 
 async fn serve(args: ServeArgs) -> Result<()> {
-    let mut signals = Signals::register()?;
+    let mut stop = std::pin::pin!(listen_for_stop()?);
     let cluster = tokio::select! {
         cluster = membership::join_or_load(&args) => cluster?,
         // Joining waits until a controller responds. A signal stops the registry during this time, too.
-        () = signals.wait() => return Ok(()),
+        () = &mut stop => return Ok(()),
     };
     let tls = build_tls_config(&args, cluster.as_ref())?;
     let scheme = if tls.is_some() { "https" } else { "http" };
@@ -72,7 +72,7 @@ async fn serve(args: ServeArgs) -> Result<()> {
     }
     let storage = args.store.location();
     tracing::info!(listen = %server.local_addr(), scheme, %storage, "registry is ready");
-    server.run(signals.wait()).await;
+    server.run(stop).await;
     tracing::info!("registry stopped");
     Ok(())
 }
@@ -136,25 +136,14 @@ fn build_tls_config(args: &ServeArgs, cluster: Option<&Cluster>) -> Result<Optio
     Ok(None)
 }
 
-/// Signals that stop the registry.
-struct Signals {
-    terminate: Signal,
-    interrupt: Signal,
-}
-
-impl Signals {
-    fn register() -> Result<Self> {
-        let register = |kind| signal(kind).context("cannot handle signals");
-        Ok(Signals {
-            terminate: register(SignalKind::terminate())?,
-            interrupt: register(SignalKind::interrupt())?,
-        })
-    }
-
-    async fn wait(&mut self) {
+/// Returns a future that completes at the first signal that stops the registry.
+fn listen_for_stop() -> Result<impl Future<Output = ()>> {
+    let listen = |kind| signal(kind).context("cannot handle signals");
+    let (mut terminate, mut interrupt) = (listen(SignalKind::terminate())?, listen(SignalKind::interrupt())?);
+    Ok(async move {
         tokio::select! {
-            _ = self.terminate.recv() => {}
-            _ = self.interrupt.recv() => {}
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
         }
-    }
+    })
 }

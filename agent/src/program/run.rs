@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use wharf_identity::{CredentialsCell, Dialer, IdentityDirectory, spawn_renewal};
 use wharf_proto::v1::NodeDescription;
@@ -44,7 +44,7 @@ impl Action {
             nix::unistd::geteuid().is_root(),
             "wharf-agent creates namespaces, mounts and network links: run it as root, or with --rootless"
         );
-        let mut signals = StopSignals::listen()?;
+        let stop_signal = listen_for_stop()?;
         let worker = OnceLock::new();
         let action = async {
             match self {
@@ -57,7 +57,7 @@ impl Action {
         };
         // The session continues while containers are stopped: controllers receive the status of each stopped container.
         let stop = async {
-            signals.wait().await;
+            stop_signal.await;
             stop_containers_on_shutdown(worker.get(), settings.shutdown_timeout).await;
         };
         tokio::select! {
@@ -67,27 +67,16 @@ impl Action {
     }
 }
 
-/// Signals that stop the agent.
-struct StopSignals {
-    terminate: Signal,
-    interrupt: Signal,
-}
-
-impl StopSignals {
-    fn listen() -> Result<Self> {
-        let listen = |kind| signal(kind).context("cannot listen for signals");
-        Ok(StopSignals {
-            terminate: listen(SignalKind::terminate())?,
-            interrupt: listen(SignalKind::interrupt())?,
-        })
-    }
-
-    async fn wait(&mut self) {
+/// Returns a future that completes at the first signal that stops the agent.
+fn listen_for_stop() -> Result<impl Future<Output = ()>> {
+    let listen = |kind| signal(kind).context("cannot listen for signals");
+    let (mut terminate, mut interrupt) = (listen(SignalKind::terminate())?, listen(SignalKind::interrupt())?);
+    Ok(async move {
         tokio::select! {
-            _ = self.terminate.recv() => {}
-            _ = self.interrupt.recv() => {}
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
         }
-    }
+    })
 }
 
 /// Stops the containers if the machine shuts down and `timeout` is not 0. Otherwise they keep running. `worker` is absent

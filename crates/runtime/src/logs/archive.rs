@@ -46,18 +46,18 @@ pub fn compress(from: &Path, to: &Path) -> io::Result<()> {
     let mut source = File::open(from)?;
     let target = File::options().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
     let mut target = BufWriter::new(target);
-    let mut block = vec![0; CHUNK_SIZE * CHUNKS_PER_BLOCK];
+    let mut content = Vec::with_capacity(CHUNK_SIZE * CHUNKS_PER_BLOCK);
     let (mut index, mut blocks) = (Vec::new(), 0u32);
     loop {
-        let length = read_up_to_end(&mut source, &mut block)?;
+        content.clear();
+        let length = (&mut source).take((CHUNK_SIZE * CHUNKS_PER_BLOCK) as u64).read_to_end(&mut content)?;
         if length == 0 {
             break;
         }
-        let content = &block[..length];
         let summaries: Vec<_> = content.chunks(CHUNK_SIZE).map(frame::summarize).collect();
         let lines: u64 = summaries.iter().map(|(count, _)| count).sum();
         let first_time = summaries.iter().find_map(|(_, first)| *first).unwrap_or(0);
-        let compressed = zstd::bulk::compress(content, COMPRESSION_LEVEL)?;
+        let compressed = zstd::bulk::compress(&content, COMPRESSION_LEVEL)?;
         target.write_all(&compressed)?;
         index.extend_from_slice(&first_time.to_le_bytes());
         for number in [usize::try_from(lines).unwrap_or(0), compressed.len(), length] {
@@ -72,20 +72,6 @@ pub fn compress(from: &Path, to: &Path) -> io::Result<()> {
     // The caller deletes the plain file next. After a power failure, the compressed one must not be empty.
     target.sync_data()?;
     fs::rename(temporary, to)
-}
-
-/// Fills the block unless the file ends before. Returns the number of bytes.
-fn read_up_to_end(from: &mut File, block: &mut [u8]) -> io::Result<usize> {
-    let mut length = 0;
-    while length < block.len() {
-        match from.read(&mut block[length..]) {
-            Ok(0) => break,
-            Ok(count) => length += count,
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(length)
 }
 
 /// Reads the index of a compressed file.

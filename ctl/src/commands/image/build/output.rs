@@ -2,16 +2,15 @@
 
 use super::Output;
 use crate::failure::{Failure, Result};
+use bytes::Bytes;
 use std::{
     collections::BTreeMap,
     fs::File,
-    io::{Read, Write, stdout},
+    io::{Write, stdout},
     path::{Path, PathBuf},
 };
 use tokio::{sync::mpsc, task::JoinHandle};
-
-/// Maximum number of received chunks that wait to be written.
-const WRITE_QUEUE: usize = 16;
+use wharf_image::rootfs::file_copy::{ChunkReader, chunk_reader};
 
 /// Parses `type=local|tar|oci,dest=PATH`, or a directory alone. `-` alone stands for a tar archive on standard output.
 /// Without a text or with `type=registry`, the image is pushed.
@@ -38,15 +37,14 @@ pub(super) fn parse(text: Option<&str>) -> Result<Output> {
 
 /// Writer for the archive that the node sends. It runs on a separate thread.
 pub(super) struct OutputWriter {
-    chunks: mpsc::Sender<Vec<u8>>,
+    chunks: mpsc::Sender<Option<Bytes>>,
     writer: JoinHandle<std::io::Result<()>>,
 }
 
 impl OutputWriter {
     /// Starts the writer. Returns `None` if the image is pushed, so that the node sends no archive.
     pub(super) fn open(output: &Output) -> Option<Self> {
-        let (chunks, queue) = mpsc::channel(WRITE_QUEUE);
-        let source = ChunkReader { queue, chunk: Vec::new(), position: 0 };
+        let (chunks, source) = chunk_reader();
         let writer = match output.clone() {
             Output::Push => return None,
             Output::Local(directory) => tokio::task::spawn_blocking(move || unpack(source, &directory)),
@@ -59,35 +57,15 @@ impl OutputWriter {
 
     pub(super) async fn write(&self, chunk: Vec<u8>) {
         // `finish` reports the error of a writer that has failed.
-        let _ = self.chunks.send(chunk).await;
+        let _ = self.chunks.send(Some(chunk.into())).await;
     }
 
     /// Waits until everything is written. Without this call, the output is incomplete.
     pub(super) async fn finish(self) -> Result<()> {
-        drop(self.chunks);
+        // Fails if the writer has ended, whose result follows.
+        let _ = self.chunks.send(None).await;
         let written = self.writer.await?;
         written.map_err(|error| Failure::failed(format!("cannot write the build output: {error}")))
-    }
-}
-
-/// Reader for queued chunks.
-struct ChunkReader {
-    queue: mpsc::Receiver<Vec<u8>>,
-    chunk: Vec<u8>,
-    position: usize,
-}
-
-impl Read for ChunkReader {
-    fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
-        while self.position == self.chunk.len() {
-            let Some(chunk) = self.queue.blocking_recv() else { return Ok(0) };
-            (self.chunk, self.position) = (chunk, 0);
-        }
-        let remaining = &self.chunk[self.position..];
-        let count = remaining.len().min(buffer.len());
-        buffer[..count].copy_from_slice(&remaining[..count]);
-        self.position += count;
-        Ok(count)
     }
 }
 
