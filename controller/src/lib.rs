@@ -39,6 +39,8 @@ pub mod raft;
 mod registry_api;
 pub mod replica;
 mod server;
+#[cfg(test)]
+mod test_commands;
 mod traces;
 pub mod transport;
 mod tunnel;

@@ -54,6 +54,10 @@ fn context(rootfs: &Path) -> NodeContext<'_> {
     }
 }
 
+fn convert(spec: &ContainerSpec) -> Result<runtime::ContainerSpec, SpecError> {
+    create_container_spec(&task(spec.clone()), spec, &image(), context(Path::new("/r")))
+}
+
 #[test]
 fn commands_are_merged_as_in_docker() {
     let merged = |entrypoint: Option<&str>, command: Option<&str>| {
@@ -136,8 +140,7 @@ fn a_container_has_the_settings_of_its_task() {
 #[test]
 fn containers_in_the_nodes_network_have_its_host_name() {
     let spec = ContainerSpec { network_mode: NetworkMode::Host, ..ContainerSpec::default() };
-    let created =
-        create_container_spec(&task(spec.clone()), &spec, &image(), context(Path::new("/r"))).unwrap();
+    let created = convert(&spec).unwrap();
     assert_eq!((created.network, created.hostname), (runtime::Network::Host, None));
 }
 
@@ -155,20 +158,13 @@ fn isolation_and_limits_are_applied() {
         mac_address: Some("02:42:ac:11:00:02".into()),
         ..ContainerSpec::default()
     };
-    let created =
-        create_container_spec(&task(spec.clone()), &spec, &image(), context(Path::new("/r"))).unwrap();
+    let created = convert(&spec).unwrap();
     assert!(created.privileged && created.host_uts && !created.no_new_privileges);
     assert_eq!((created.hostname, created.shm_size), (None, Some(1 << 20)));
     assert_eq!((created.resources.cpu_shares, created.resources.memory_swap), (Some(7), Some(-1)));
     assert_eq!(created.group_add, ["audio"]);
     assert_eq!(parse_mac_address(&spec), Ok(Some([2, 0x42, 0xac, 0x11, 0, 2])));
-    let plain = create_container_spec(
-        &task(ContainerSpec::default()),
-        &ContainerSpec::default(),
-        &image(),
-        context(Path::new("/r")),
-    );
-    assert!(plain.unwrap().no_new_privileges);
+    assert!(convert(&ContainerSpec::default()).unwrap().no_new_privileges);
     let spec = ContainerSpec { network_mode: NetworkMode::Host, ..spec };
     assert!(parse_mac_address(&spec).unwrap_err().to_string().contains("mac_address"));
 }
@@ -179,8 +175,7 @@ fn invalid_limits_are_rejected() {
         ulimits: BTreeMap::from([("nofile".to_owned(), Ulimit { soft: -5, hard: 1 })]),
         ..ContainerSpec::default()
     };
-    let error =
-        create_container_spec(&task(spec.clone()), &spec, &image(), context(Path::new("/r"))).unwrap_err();
+    let error = convert(&spec).unwrap_err();
     assert!(error.to_string().contains("-5"), "{error}");
 }
 

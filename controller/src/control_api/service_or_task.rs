@@ -73,15 +73,12 @@ pub(super) fn has_container(task: &Task) -> bool {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
+    use crate::test_commands::{apply_shop, create_task, execute};
     use wharf_cluster::{
-        command::{Command, Envelope, NewTask, TaskReport},
+        command::{Command, NewTask, TaskReport},
         ids::Timestamp,
-        model::{DesiredState, Mode, NodeDescription, NodeState, ServiceSpec, Slot, StackSpec},
+        model::{DesiredState, Mode, NodeDescription, NodeState, ServiceSpec, Slot},
     };
-
-    fn execute(state: &mut State, command: Command) {
-        state.execute(&Envelope { at: Timestamp(1), request: None, command, audit: None }).0.unwrap();
-    }
 
     fn report(state: &mut State, task: TaskId, reached: TaskState) {
         let report = TaskReport {
@@ -111,12 +108,7 @@ pub(super) mod tests {
         execute(&mut state, Command::RegisterNode { description: NodeDescription::default() });
         let node = state.nodes().next().unwrap().id;
         execute(&mut state, Command::SetNodeStates { nodes: vec![(node, NodeState::Ready, String::new())] });
-        let spec = StackSpec {
-            name: "shop".to_owned(),
-            services: [("web".to_owned(), ServiceSpec::default())].into(),
-            ..StackSpec::default()
-        };
-        execute(&mut state, Command::ApplyStack { spec, expected_version: None });
+        execute(&mut state, apply_shop([("web", ServiceSpec::default())]));
         let mut add_task = |reached: TaskState| {
             let service = state.services().next().unwrap();
             let (service, template_version) = (service.id, service.template_version);
@@ -158,21 +150,13 @@ pub(super) mod tests {
             // This service has no tasks, but its name is the beginning of the name of a task of `agent`.
             ("agent.a1", ServiceSpec::default()),
         ];
-        let spec = StackSpec {
-            name: "shop".to_owned(),
-            services: services.map(|(name, spec)| (name.to_owned(), spec)).into(),
-            ..StackSpec::default()
-        };
-        execute(&mut state, Command::ApplyStack { spec, expected_version: None });
+        execute(&mut state, apply_shop(services));
         for (service, slot, task_name) in [
             ("shop/agent", Slot::Node(node), "shop/agent.a1.example.com"),
             ("shop/my.app", Slot::Replica(1), "shop/my.app.1"),
         ] {
-            let service = state.service_named(&service.parse().unwrap()).unwrap();
-            let (service, template_version) = (service.id, service.template_version);
-            let task =
-                NewTask { service, slot, template_version, desired: DesiredState::Running, hold_until: None };
-            execute(&mut state, Command::CreateTasks { tasks: vec![task] });
+            let service = state.service_named(&service.parse().unwrap()).unwrap().id;
+            execute(&mut state, create_task(service, slot));
             let created = state.slot_tasks(service, slot).next().unwrap().id;
             assert_eq!(
                 ServiceOrTask::find(&state, task_name).unwrap(),

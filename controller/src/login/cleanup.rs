@@ -44,10 +44,8 @@ mod tests {
         super::claims::tests::{create_provider, create_state, log_in},
         *,
     };
-    use wharf_cluster::{
-        command::Envelope,
-        model::{ServiceSpec, StackSpec},
-    };
+    use crate::test_commands::{apply_shop, execute};
+    use wharf_cluster::model::ServiceSpec;
 
     #[test]
     fn old_logins_are_removed_unless_a_container_has_their_rights() {
@@ -60,13 +58,7 @@ mod tests {
         };
         let mut service = ServiceSpec::default();
         service.template.container.socket_account = Some(account.id.to_string());
-        let spec = StackSpec {
-            name: "shop".to_owned(),
-            services: [("web".to_owned(), service)].into(),
-            ..StackSpec::default()
-        };
-        let command = Command::ApplyStack { spec, expected_version: None };
-        state.execute(&Envelope { at: Timestamp(1), request: None, command, audit: None }).0.unwrap();
+        execute(&mut state, apply_shop([("web", service)]));
         assert_eq!(plan_removals(&state, Timestamp(100 + RETENTION)), []);
         let expected = Command::RemoveAccess { kind: AccessKind::Account, name: unused };
         assert_eq!(plan_removals(&state, Timestamp(101 + RETENTION)), [expected]);

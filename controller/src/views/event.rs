@@ -126,29 +126,20 @@ impl<'a> EventConverter<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::test_commands::{apply_shop, execute};
     use wharf_cluster::{
-        command::{Command, Envelope},
-        ids::Timestamp,
-        model::{NodeDescription, ServiceSpec, StackSpec},
+        command::Command,
+        model::{NodeDescription, ServiceSpec},
     };
 
     #[test]
     fn the_service_of_a_task_is_found_although_names_contain_dots() {
         let mut state = State::default();
-        let mut execute = |command| {
-            state.execute(&Envelope { at: Timestamp(1), request: None, command, audit: None }).0.unwrap();
-        };
         let description =
             NodeDescription { hostname: "a1.example.com".to_owned(), ..NodeDescription::default() };
-        execute(Command::RegisterNode { description });
-        let spec = StackSpec {
-            name: "shop".to_owned(),
-            services: ["my", "my.app", "agent", "agent.a1"]
-                .map(|name| (name.to_owned(), ServiceSpec::default()))
-                .into(),
-            ..StackSpec::default()
-        };
-        execute(Command::ApplyStack { spec, expected_version: None });
+        execute(&mut state, Command::RegisterNode { description });
+        let services = ["my", "my.app", "agent", "agent.a1"].map(|name| (name, ServiceSpec::default()));
+        execute(&mut state, apply_shop(services));
         let converter = EventConverter::new(&state);
         for (task, service) in [
             ("shop/my.1", "shop/my"),

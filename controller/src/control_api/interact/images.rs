@@ -145,12 +145,9 @@ fn limit_build(state: &State, rights: &Rights) -> ImageLimits {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::test_commands::execute;
     use image_action::What as Image;
-    use wharf_cluster::{
-        command::{Command, Envelope},
-        ids::Timestamp,
-        level::Level,
-    };
+    use wharf_cluster::{command::Command, level::Level};
     use wharf_proto::v1::{
         BuildImage, BuildPushes, Commit, ImportImage, LoadImages, PruneBuilds, PullImage, PushImage,
         RemoveImages, TagImage,
@@ -163,9 +160,8 @@ mod tests {
         let host = STORE.to_owned();
         let set =
             Command::SetRegistry { host, mirrors: None, plain_http: None, default: None, cache: Some(true) };
-        for command in [Command::RaiseLevel { to: Level::NEWEST }, set] {
-            state.execute(&Envelope { at: Timestamp(1), request: None, command, audit: None }).0.unwrap();
-        }
+        execute(&mut state, Command::RaiseLevel { to: Level::NEWEST });
+        execute(&mut state, set);
         state
     }
 

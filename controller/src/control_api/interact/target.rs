@@ -131,9 +131,9 @@ fn is_standalone(state: &State, task: &Task) -> bool {
 mod tests {
     use super::*;
     use crate::control_api::service_or_task::tests::create_slot_with_failed_task;
+    use crate::test_commands::execute;
     use wharf_cluster::{
-        command::{Command, Envelope},
-        ids::Timestamp,
+        command::Command,
         level::Level,
         model::{DesiredState, Lifecycle, Mode, NodeDescription, NodeState, Run, ServiceSpec},
         state::Reply,
@@ -146,8 +146,7 @@ mod tests {
         assert_eq!(find(&state, "shop/web.1").unwrap(), Some(running));
         assert!(find(&state, &failed.to_string()).is_err());
         // This also holds while it stops, for example to kill it.
-        let command = Command::SetDesired { tasks: vec![(running, DesiredState::Shutdown)] };
-        state.execute(&Envelope { at: Timestamp(1), request: None, command, audit: None }).0.unwrap();
+        execute(&mut state, Command::SetDesired { tasks: vec![(running, DesiredState::Shutdown)] });
         for name in ["shop/web.1", "shop/web"] {
             assert_eq!(find(&state, name).unwrap(), Some(running));
         }
@@ -156,12 +155,7 @@ mod tests {
     #[test]
     fn the_container_of_a_removed_node_is_lost() {
         let mut state = State::default();
-        let mut execute = |command| {
-            state
-                .execute(&Envelope { at: Timestamp(1), request: None, command, audit: None })
-                .0
-                .expect("it is accepted")
-        };
+        let mut execute = |command| execute(&mut state, command);
         execute(Command::RaiseLevel { to: Level::NEWEST });
         let description = NodeDescription { hostname: "a1".to_owned(), ..NodeDescription::default() };
         let Reply::Node(node) = execute(Command::RegisterNode { description }) else { panic!("no node") };

@@ -63,43 +63,30 @@ fn sort_key(line: &Result<LogEntry, Status>) -> u64 {
 mod tests {
     use super::*;
 
-    #[tokio::test]
-    async fn lines_are_merged_in_the_order_of_their_timestamps() {
-        let mut logs = Vec::new();
-        for times in [vec![1, 4, 6], vec![], vec![2, 3, 9]] {
+    /// Merges logs whose entries are a time and whether the line is partial. Returns the times in the merged order.
+    async fn merge(logs: &[&[(u64, bool)]]) -> Vec<u64> {
+        let mut receivers = Vec::new();
+        for entries in logs {
             let (sender, lines) = mpsc::channel(READ_AHEAD);
-            for at in times {
-                sender.send(Ok(LogEntry { at, ..LogEntry::default() })).await.unwrap();
+            for &(at, partial) in *entries {
+                sender.send(Ok(LogEntry { at, partial, ..LogEntry::default() })).await.unwrap();
             }
-            logs.push(lines);
+            receivers.push(lines);
         }
         let (client, mut merged) = mpsc::channel(16);
-        merge_lines(logs, &client).await;
-        drop(client);
-        let mut times = Vec::new();
-        while let Some(line) = merged.recv().await {
-            times.push(line.unwrap().at);
-        }
-        assert_eq!(times, [1, 2, 3, 4, 6, 9]);
+        merge_lines(receivers, &client).await;
+        std::iter::from_fn(|| merged.try_recv().ok()).map(|line| line.unwrap().at).collect()
+    }
+
+    #[tokio::test]
+    async fn lines_are_merged_in_the_order_of_their_timestamps() {
+        let [first, second] = [[1, 4, 6], [2, 3, 9]].map(|times| times.map(|at| (at, false)));
+        assert_eq!(merge(&[&first, &[], &second]).await, [1, 2, 3, 4, 6, 9]);
     }
 
     #[tokio::test]
     async fn parts_of_a_line_stay_together() {
-        let mut logs = Vec::new();
-        for entries in [vec![(1, true), (5, true), (7, false), (8, false)], vec![(2, false), (9, false)]] {
-            let (sender, lines) = mpsc::channel(READ_AHEAD);
-            for (at, partial) in entries {
-                sender.send(Ok(LogEntry { at, partial, ..LogEntry::default() })).await.unwrap();
-            }
-            logs.push(lines);
-        }
-        let (client, mut merged) = mpsc::channel(16);
-        merge_lines(logs, &client).await;
-        drop(client);
-        let mut times = Vec::new();
-        while let Some(line) = merged.recv().await {
-            times.push(line.unwrap().at);
-        }
-        assert_eq!(times, [1, 5, 7, 2, 8, 9]);
+        let parts = [(1, true), (5, true), (7, false), (8, false)];
+        assert_eq!(merge(&[&parts, &[(2, false), (9, false)]]).await, [1, 5, 7, 2, 8, 9]);
     }
 }

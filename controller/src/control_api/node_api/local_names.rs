@@ -87,15 +87,11 @@ fn has_data(state: &State, node: NodeId, volume: &Volume) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::test_commands::execute;
     use wharf_cluster::{
-        command::{Command, Envelope},
-        ids::Timestamp,
+        command::Command,
         model::{NodeDescription, VolumeSpec},
     };
-
-    fn execute(state: &mut State, command: Command) {
-        state.execute(&Envelope { at: Timestamp(1), request: None, command, audit: None }).0.unwrap();
-    }
 
     fn create_volume(state: &mut State, name: &str, node: Option<NodeId>, kind: &str) {
         let options = [("type".to_owned(), kind.to_owned())].into();

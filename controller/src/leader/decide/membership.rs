@@ -170,14 +170,8 @@ pub(crate) fn is_majority(state: &State, is_selected: impl Fn(ControllerId) -> b
 mod tests {
     use super::*;
     use crate::raft::PeerProgress;
-    use wharf_cluster::{
-        command::{Command, Envelope},
-        ids::Timestamp,
-    };
-
-    fn execute(state: &mut State, command: Command) {
-        state.execute(&Envelope { at: Timestamp(1), request: None, command, audit: None }).0.unwrap();
-    }
+    use crate::test_commands::execute;
+    use wharf_cluster::command::Command;
 
     /// Creates a table of these controllers; those in `learners` do not vote.
     fn table(ids: &[u64], learners: &[u64]) -> State {

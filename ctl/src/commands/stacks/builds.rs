@@ -224,7 +224,7 @@ fn read_secrets(project: &Project, build: &Build) -> Result<BTreeMap<String, Vec
 #[cfg(test)]
 mod tests {
     use super::*;
-    use wharf_compose::{LoadInput, load};
+    use crate::commands::stacks::project::load_text;
 
     #[test]
     fn caches_have_a_name_and_a_mode() {
@@ -247,14 +247,7 @@ mod tests {
         let text = "name: a\nsecrets: {one: {content: '1'}, two: {content: '2'}, far: {external: true}}\nservices:\n  \
                     web: {build: {context: ., secrets: [one, {source: two, target: other}]}, secrets: [two]}\n  \
                     bad: {build: {context: ., secrets: [far]}}\n";
-        let files = |_: &Path| Ok(text.as_bytes().to_vec());
-        let input = LoadInput {
-            files: vec!["compose.yaml".into()],
-            working_dir: "/srv".into(),
-            env_files: Some(Vec::new()),
-            ..LoadInput::default()
-        };
-        let project = load(&input, &files).unwrap().project;
+        let project = load_text(text);
         let read = |name: &str| read_secrets(&project, project.services[name].build.as_ref().unwrap());
         let expected = [("one".to_owned(), b"1".to_vec()), ("other".to_owned(), b"2".to_vec())];
         assert_eq!(read("web").unwrap(), expected.into());

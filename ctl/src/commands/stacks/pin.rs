@@ -129,18 +129,12 @@ impl Resolver for LocalResolver<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::commands::stacks::project::load_text;
 
     #[test]
     fn missing_images_are_rejected_with_a_hint_to_build_them() {
         let text = "name: a\nservices:\n  web: {build: ., image: web}\n  db: {image: db}\n";
-        let files = |_: &std::path::Path| Ok(text.as_bytes().to_vec());
-        let input = wharf_compose::LoadInput {
-            files: vec!["compose.yaml".into()],
-            working_dir: "/srv".into(),
-            env_files: Some(Vec::new()),
-            ..wharf_compose::LoadInput::default()
-        };
-        let project = wharf_compose::load(&input, &files).unwrap().project;
+        let project = load_text(text);
         let missing =
             |name: &str| MissingImage { services: vec![name.to_owned()], cause: format!("no {name}") };
         assert!(reject_missing(&[], &project).is_ok());

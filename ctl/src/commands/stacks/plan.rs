@@ -188,6 +188,7 @@ fn format_placements(placements: &[PlannedPlacement]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::commands::stacks::project::load_text;
     use wharf_compose::convert;
     use wharf_proto::plans::add_notes;
     use wharf_proto::v1::{PlannedChange, PlannedFailure, PlannedNote, PlannedObject};
@@ -280,15 +281,8 @@ Note on shop/api: each task stops before its successor starts
     fn notes_explain_docker_sockets_and_programs_that_end() {
         let text = "name: shop\nservices:\n  seed: {image: a}\n  proxy: {image: a, restart: always, volumes: \
                     ['/var/run/docker.sock:/var/run/docker.sock:ro']}\n";
-        let input = wharf_compose::LoadInput {
-            files: vec!["compose.yaml".into()],
-            working_dir: "/srv".into(),
-            env_files: Some(Vec::new()),
-            ..wharf_compose::LoadInput::default()
-        };
-        let loaded =
-            wharf_compose::load(&input, &|_: &std::path::Path| Ok(text.as_bytes().to_vec())).unwrap();
-        let spec = convert::to_stack_spec(&loaded.project).unwrap();
+        let project = load_text(text);
+        let spec = convert::to_stack_spec(&project).unwrap();
         let change = |service: &str, action: &str| PlannedChange {
             service: format!("shop/{service}"),
             action: action.to_owned(),

@@ -76,3 +76,12 @@ fn read_file(path: &Path) -> io::Result<Vec<u8>> {
     }
     Ok(bytes)
 }
+
+/// Loads a project from the text of its only file.
+#[cfg(test)]
+pub(super) fn load_text(text: &str) -> wharf_compose::Project {
+    let files = vec!["compose.yaml".into()];
+    let input =
+        LoadInput { files, working_dir: "/srv".into(), env_files: Some(Vec::new()), ..LoadInput::default() };
+    wharf_compose::load(&input, &|_: &std::path::Path| Ok(text.as_bytes().to_vec())).unwrap().project
+}

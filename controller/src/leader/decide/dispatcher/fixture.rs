@@ -2,7 +2,7 @@
 //! dispatcher sends to the node, and a variable with placeholders, which the dispatcher replaces.
 
 use wharf_cluster::{
-    command::{Command, Envelope, NewTask, TaskReport},
+    command::{Command, TaskReport},
     ids::{NodeId, TaskId, Timestamp},
     model::{
         DesiredState, FileKind, FileSpec, FileUse, NodeDescription, NodeState, ServiceName, ServiceSpec,
@@ -10,6 +10,8 @@ use wharf_cluster::{
     },
     state::{Reply, State},
 };
+
+use crate::test_commands::{create_task, execute};
 
 pub(super) struct Fixture {
     pub(super) state: State,
@@ -57,7 +59,7 @@ impl Fixture {
     }
 
     pub(super) fn execute(&mut self, command: Command) -> Reply {
-        self.state.execute(&Envelope { at: Timestamp(1), request: None, command, audit: None }).0.unwrap()
+        execute(&mut self.state, command)
     }
 
     /// Creates a task and places it on the node.
@@ -65,9 +67,7 @@ impl Fixture {
         self.slot += 1;
         let service = self.state.service_named(&ServiceName::new("shop", "web")).unwrap().id;
         let slot = Slot::Replica(self.slot);
-        let task =
-            NewTask { service, slot, template_version: 1, desired: DesiredState::Running, hold_until: None };
-        self.execute(Command::CreateTasks { tasks: vec![task] });
+        self.execute(create_task(service, slot));
         let id = self.state.slot_tasks(service, slot).next().unwrap().id;
         self.execute(Command::PlaceTasks { placements: vec![(id, self.node)] });
         id

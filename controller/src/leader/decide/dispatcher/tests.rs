@@ -14,10 +14,11 @@ mod sessions;
 mod volumes;
 
 use super::*;
+use crate::test_commands::{apply_shop, create_task};
 use wharf_cluster::{
-    command::{Envelope, NewTask},
+    command::Envelope,
     ids::{TaskId, Timestamp},
-    model::{DesiredState, NodeDescription, ServiceName, ServiceSpec, Slot, StackSpec},
+    model::{NodeDescription, ServiceName, ServiceSpec, Slot},
     state::Reply,
 };
 use wharf_proto::v1::{self, Generation, Heartbeat, Hello, TaskReports, agent_message};
@@ -111,15 +112,19 @@ impl TestCluster {
         if !self.dispatcher.sessions.contains_key(&node) {
             self.open_session(node).unwrap();
         }
-        let beat = agent_message::Message::Heartbeat(Heartbeat::default());
-        self.dispatcher.handle_message(self.key(node), beat, self.now).unwrap();
+        self.send(node, agent_message::Message::Heartbeat(Heartbeat::default()));
     }
 
     pub(super) fn report(&mut self, node: NodeId, sequence: u64, task: TaskId, state: &str) {
-        let report =
-            v1::TaskReport { task: task.to_string(), state: state.to_owned(), ..v1::TaskReport::default() };
-        let reports = TaskReports { sequence, reports: vec![report] };
-        let message = agent_message::Message::Reports(reports);
+        self.send_report(node, sequence, create_report(task, state));
+    }
+
+    pub(super) fn send_report(&mut self, node: NodeId, sequence: u64, report: v1::TaskReport) {
+        self.send(node, agent_message::Message::Reports(TaskReports { sequence, reports: vec![report] }));
+    }
+
+    /// Sends a message in the current session of a node.
+    pub(super) fn send(&mut self, node: NodeId, message: agent_message::Message) {
         self.dispatcher.handle_message(self.key(node), message, self.now).unwrap();
     }
 
@@ -131,9 +136,9 @@ impl TestCluster {
                 return;
             }
             for Proposal { kind, commands } in proposals {
-                commands.into_iter().for_each(|command| {
+                for command in commands {
                     self.execute(command);
-                });
+                }
                 self.dispatcher.mark_applied(kind);
             }
         }
@@ -165,15 +170,11 @@ impl TestCluster {
     /// Creates a task and places it on a node.
     pub(super) fn place(&mut self, node: NodeId) -> TaskId {
         if self.state.stack("shop").is_none() {
-            let services = [("web".to_owned(), ServiceSpec::default())].into();
-            let spec = StackSpec { name: "shop".to_owned(), services, ..StackSpec::default() };
-            self.execute(Command::ApplyStack { spec, expected_version: None });
+            self.execute(apply_shop([("web", ServiceSpec::default())]));
         }
         let service = self.state.service_named(&ServiceName::new("shop", "web")).unwrap().id;
         let slot = Slot::Replica(u32::try_from(self.state.task_count()).unwrap() + 1);
-        let task =
-            NewTask { service, slot, template_version: 1, desired: DesiredState::Running, hold_until: None };
-        self.execute(Command::CreateTasks { tasks: vec![task] });
+        self.execute(create_task(service, slot));
         let id = self.state.tasks_newest_first().next().unwrap().id;
         self.execute(Command::PlaceTasks { placements: vec![(id, node)] });
         id
@@ -187,6 +188,10 @@ impl TestCluster {
 /// Returns the generation of an assignment that an agent has received from the leader of `term`.
 pub(super) fn generation_of(term: u64) -> Option<Generation> {
     Some(Generation { term, session: 1, sequence: 1 })
+}
+
+pub(super) fn create_report(task: TaskId, state: &str) -> v1::TaskReport {
+    v1::TaskReport { task: task.to_string(), state: state.to_owned(), ..v1::TaskReport::default() }
 }
 
 pub(super) fn seconds(seconds: u64) -> Duration {

@@ -29,14 +29,8 @@ fn report_phase(
     phase: &str,
 ) -> Vec<u32> {
     let container = v1::ContainerState { phase: phase.to_owned(), ..v1::ContainerState::default() };
-    let report = v1::TaskReport {
-        task: task.to_string(),
-        state: "running".to_owned(),
-        container: Some(container),
-        ..v1::TaskReport::default()
-    };
-    let message = agent_message::Message::Reports(TaskReports { sequence: 1, reports: vec![report] });
-    cluster.dispatcher.handle_message(cluster.key(node), message, cluster.now).unwrap();
+    let report = v1::TaskReport { container: Some(container), ..create_report(task, "running") };
+    cluster.send_report(node, 1, report);
     cluster.apply_proposals();
     list_published_ports(&cluster.take_messages(other))
 }

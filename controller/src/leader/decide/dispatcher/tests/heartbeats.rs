@@ -25,7 +25,7 @@ fn agents_are_informed_when_the_heartbeat_interval_changes() {
 
     let beat = |interval| agent_message::Message::Heartbeat(Heartbeat { sequence: 0, interval });
     for node in &nodes {
-        cluster.dispatcher.handle_message(cluster.key(*node), beat(pace.heartbeat), cluster.now).unwrap();
+        cluster.send(*node, beat(pace.heartbeat));
     }
     cluster.remove_node(more[0]);
     let [pace] = read_heartbeat_settings(&cluster.take_messages(nodes[0]))[..] else { panic!("not once") };
@@ -36,7 +36,7 @@ fn agents_are_informed_when_the_heartbeat_interval_changes() {
 fn an_agent_may_keep_its_longer_interval_until_it_knows_the_new_one() {
     let (mut cluster, nodes) = TestCluster::new(3);
     let slow = agent_message::Message::Heartbeat(Heartbeat { sequence: 0, interval: 4000 });
-    cluster.dispatcher.handle_message(cluster.key(nodes[0]), slow, cluster.now).unwrap();
+    cluster.send(nodes[0], slow);
     // Five missed heartbeats at an interval of 4 s take 20 s. Meanwhile, only the other nodes send heartbeats.
     cluster.advance(seconds(19), &nodes[1..]);
     assert_eq!(cluster.count(NodeState::Ready), 3);
@@ -45,7 +45,7 @@ fn an_agent_may_keep_its_longer_interval_until_it_knows_the_new_one() {
     // The reported interval is limited, so no agent can be silent forever.
     cluster.open_session(nodes[0]).unwrap();
     let excessive = agent_message::Message::Heartbeat(Heartbeat { sequence: 0, interval: u64::MAX });
-    cluster.dispatcher.handle_message(cluster.key(nodes[0]), excessive, cluster.now).unwrap();
+    cluster.send(nodes[0], excessive);
     // Five missed heartbeats at the longest interval of 60 s take 300 s.
     cluster.advance(seconds(301), &nodes[1..]);
     assert!(cluster.has_state(nodes[0], NodeState::Down));

@@ -46,14 +46,8 @@ pub(super) fn report_state(cluster: &mut TestCluster, node: NodeId, task: TaskId
     let offset = cluster.state.task_count() as u32;
     let address = network.nodes[&node].gateway().to_bits() + offset;
     let address = std::net::Ipv4Addr::from_bits(address).to_string();
-    let report = v1::TaskReport {
-        task: task.to_string(),
-        state: state.to_owned(),
-        addresses: [(network.vni, address)].into(),
-        ..v1::TaskReport::default()
-    };
-    let message = agent_message::Message::Reports(TaskReports { sequence: 1, reports: vec![report] });
-    cluster.dispatcher.handle_message(cluster.key(node), message, cluster.now).unwrap();
+    let report = v1::TaskReport { addresses: [(network.vni, address)].into(), ..create_report(task, state) };
+    cluster.send_report(node, 1, report);
     cluster.apply_proposals();
 }
 
@@ -88,7 +82,7 @@ fn list_released_tasks(messages: &[Message]) -> Vec<String> {
 fn confirm(cluster: &mut TestCluster, node: NodeId, messages: &[Message]) {
     let sequence = find_network_update(messages).expect("a network update").sequence;
     let followed = agent_message::Message::NetworkNewsFollowed(NetworkNewsFollowed { sequence });
-    cluster.dispatcher.handle_message(cluster.key(node), followed, cluster.now).unwrap();
+    cluster.send(node, followed);
 }
 
 fn stop(cluster: &mut TestCluster, task: TaskId) {
@@ -132,7 +126,7 @@ fn a_nodes_key_is_sent_only_for_encrypted_networks() {
     let describe = |cluster: &mut TestCluster, key: &str| {
         let message = v1::NodeDescription { wireguard_key: key.to_owned(), ..cluster.describe(nodes[1]) };
         let message = agent_message::Message::Description(message);
-        cluster.dispatcher.handle_message(cluster.key(nodes[1]), message, cluster.now).unwrap();
+        cluster.send(nodes[1], message);
         cluster.apply_proposals();
         let messages = cluster.take_messages(nodes[0]);
         find_network_update(&messages).unwrap().networks[0].peers[0].wireguard_key.clone()
@@ -164,13 +158,10 @@ fn tasks_are_announced_in_their_networks_while_they_can_be_reached() {
 
     // An agent can report only addresses of its own node.
     let foreign = v1::TaskReport {
-        task: task.to_string(),
-        state: "running".to_owned(),
         addresses: [(4096, "10.64.4.7".to_owned())].into(),
-        ..v1::TaskReport::default()
+        ..create_report(task, "running")
     };
-    let message = agent_message::Message::Reports(TaskReports { sequence: 2, reports: vec![foreign] });
-    cluster.dispatcher.handle_message(cluster.key(nodes[0]), message, cluster.now).unwrap();
+    cluster.send_report(nodes[0], 2, foreign);
     cluster.apply_proposals();
     assert_eq!(find_network_update(&cluster.take_messages(nodes[1])).unwrap().gone_tasks, [task.to_string()]);
 }
@@ -351,14 +342,8 @@ fn a_task_that_joins_a_network_is_announced_after_its_agent_reports_the_address(
         (back.vni, cluster.state.task(task).unwrap().status.addresses[0].1.to_string()),
         (lab.vni, own_subnet.gateway().to_string()),
     ];
-    let report = v1::TaskReport {
-        task: task.to_string(),
-        state: "running".to_owned(),
-        addresses: addresses.into(),
-        ..v1::TaskReport::default()
-    };
-    let message = agent_message::Message::Reports(TaskReports { sequence: 2, reports: vec![report] });
-    cluster.dispatcher.handle_message(cluster.key(nodes[0]), message, cluster.now).unwrap();
+    let report = v1::TaskReport { addresses: addresses.into(), ..create_report(task, "running") };
+    cluster.send_report(nodes[0], 2, report);
     cluster.apply_proposals();
     let messages = cluster.take_messages(nodes[0]);
     let endpoint = &find_network_update(&messages).unwrap().tasks[0];

@@ -179,10 +179,7 @@ fn agents_wait_when_too_many_reports_are_waiting() {
     while cluster.dispatcher.has_room() {
         sequence += 1;
         let reports = TaskReports { sequence, reports: vec![report.clone(); 1000] };
-        cluster
-            .dispatcher
-            .handle_message(cluster.key(nodes[0]), agent_message::Message::Reports(reports), cluster.now)
-            .unwrap();
+        cluster.send(nodes[0], agent_message::Message::Reports(reports));
     }
     assert!(sequence > 10 && sequence < 1000);
     cluster.apply_proposals();
@@ -194,10 +191,7 @@ fn a_changed_description_is_recorded() {
     let (mut cluster, nodes) = TestCluster::new(1);
     assert!(!cluster.dispatcher.take_effects().has_commands);
     let description = v1::NodeDescription { memory: 5, ..cluster.describe(nodes[0]) };
-    cluster
-        .dispatcher
-        .handle_message(cluster.key(nodes[0]), agent_message::Message::Description(description), cluster.now)
-        .unwrap();
+    cluster.send(nodes[0], agent_message::Message::Description(description));
     assert!(cluster.dispatcher.take_effects().has_commands);
     cluster.apply_proposals();
     assert_eq!(cluster.state.node(nodes[0]).unwrap().description.memory, 5);

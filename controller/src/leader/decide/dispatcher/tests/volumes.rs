@@ -46,7 +46,7 @@ fn reported_volumes_are_recorded_once_the_level_supports_it() {
     let proposed = cluster.dispatcher.take_proposals(&cluster.state, cluster.now);
     assert_eq!(proposed, []);
     let message = agent_message::Message::VolumesHeld(create_volume_report(&["shop_data", "more"]));
-    cluster.dispatcher.handle_message(cluster.key(nodes[0]), message, cluster.now).unwrap();
+    cluster.send(nodes[0], message);
     cluster.apply_proposals();
     assert!(cluster.state.volume("more").is_some());
 }
@@ -66,14 +66,9 @@ fn a_reconnecting_node_deletes_volumes_that_were_removed_meanwhile() {
     assert_eq!(list_volumes_to_delete(&mut cluster, nodes[0]).0, ["shop_data"]);
 
     // A report from before the deletion is outdated.
-    let key = cluster.key(nodes[0]);
-    let message = agent_message::Message::VolumesHeld(create_volume_report(&["shop_data"]));
-    cluster.dispatcher.handle_message(key, message, cluster.now).unwrap();
+    cluster.send(nodes[0], agent_message::Message::VolumesHeld(create_volume_report(&["shop_data"])));
     let removed = VolumesRemoved { names: vec!["shop_data".to_owned()] };
-    cluster
-        .dispatcher
-        .handle_message(key, agent_message::Message::VolumesRemoved(removed), cluster.now)
-        .unwrap();
+    cluster.send(nodes[0], agent_message::Message::VolumesRemoved(removed));
     cluster.apply_proposals();
     assert!(cluster.state.volume("shop_data").is_none());
     cluster.dispatcher.resync(&cluster.state);
