@@ -41,23 +41,14 @@ pub(crate) use wharf_image::create_temporary_name;
 
 /// Reason why an image cannot be used.
 #[derive(Debug, Error)]
+#[allow(missing_docs, reason = "the messages explain the fields")]
 pub enum ImageError {
     /// The name in the spec is not valid.
     #[error("image {name:?}: {cause}")]
-    Name {
-        /// The name.
-        name: String,
-        /// The problem.
-        cause: ImageNameError,
-    },
+    Name { name: String, cause: ImageNameError },
     /// The image cannot be pulled.
     #[error("cannot pull image {name}: {cause}{}", describe_login(cause))]
-    Pull {
-        /// The image's name.
-        name: String,
-        /// The reason.
-        cause: PullError,
-    },
+    Pull { name: String, cause: PullError },
     /// The stored images cannot be listed or deleted.
     #[error("cannot manage the node's images: {0}")]
     Manage(ImagesError),

@@ -133,6 +133,7 @@ pub trait Network: Send + Sync + 'static {
 
 /// Reasons why a task has no network, or a node's networks cannot be set up.
 #[derive(Debug, Error)]
+#[allow(missing_docs, reason = "the messages explain the fields")]
 pub enum NetworkError {
     /// No address is free in the node's own subnet.
     #[error("no address is free in the node's subnet {0}; start the agent with a larger --bridge-subnet")]
@@ -187,22 +188,10 @@ pub enum NetworkError {
     UnsupportedAddress(String),
     /// A CNI network cannot be joined.
     #[error("network {network}: {cause}")]
-    Plugin {
-        /// Name of the network.
-        network: String,
-        /// The reason.
-        cause: cni::CniError,
-    },
+    Plugin { network: String, cause: cni::CniError },
     /// A file operation failed.
     #[error("cannot {action} {}: {source}", path.display())]
-    Io {
-        /// The attempted action.
-        action: &'static str,
-        /// The file.
-        path: PathBuf,
-        /// The reason.
-        source: std::io::Error,
-    },
+    Io { action: &'static str, path: PathBuf, source: std::io::Error },
     /// The agent is rootless, and neither `pasta` nor `slirp4netns` is installed.
     #[error("this node has no network for containers: it runs only services with network_mode: host or none")]
     HostNetworkOnly,

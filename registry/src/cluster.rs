@@ -26,30 +26,20 @@ pub struct Cluster {
 
 /// Reason why controllers did not answer a request.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages explain the fields")]
 pub enum ControllerError {
     /// No controller can be reached.
     #[error(transparent)]
     Unreachable(#[from] DialError),
     /// The controller rejected the request.
     #[error("the controller {address} refused: {message}")]
-    Refused {
-        /// Address of the controller.
-        address: String,
-        /// Message of the controller.
-        message: String,
-    },
+    Refused { address: String, message: String },
     /// The controller has an older version, which does not know the request.
     #[error("the controller {address} has an older version, which does not support this request: upgrade it")]
-    Unsupported {
-        /// Address of the controller.
-        address: String,
-    },
+    Unsupported { address: String },
     /// The controller did not respond in time.
     #[error("the controller {address} did not respond within {} s", RESPONSE_TIMEOUT.as_secs())]
-    TimedOut {
-        /// Address of the controller.
-        address: String,
-    },
+    TimedOut { address: String },
 }
 
 /// Returns the names of the images that the cluster's services and single containers (`wharf run` or `docker run`) use.

@@ -68,6 +68,7 @@ impl Default for Limits {
 
 /// Errors of the storage.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages explain the fields")]
 pub enum StorageError {
     /// The repository does not contain the blob.
     #[error("the repository does not contain blob {0}")]
@@ -133,12 +134,7 @@ pub enum StorageError {
     Store(object_store::Error),
     /// A file operation failed.
     #[error("{what}: {cause}")]
-    Io {
-        /// Failed operation.
-        what: String,
-        /// Error of the operating system.
-        cause: std::io::Error,
-    },
+    Io { what: String, cause: std::io::Error },
     /// The tag cannot be changed.
     #[error("tag {0} is immutable in this registry: push another tag")]
     ImmutableTag(String),

@@ -55,6 +55,7 @@ pub struct Session {
 
 /// Reason why a session ended or could not start.
 #[derive(Debug, Error)]
+#[allow(missing_docs, reason = "the messages explain the fields")]
 pub enum SessionError {
     /// No controller could be reached.
     #[error(transparent)]
@@ -66,12 +67,7 @@ pub enum SessionError {
     #[error(
         "the controller leads in term {controller_term}, but the agent has an assignment of term {assignment_term}"
     )]
-    Deposed {
-        /// The controller's term.
-        controller_term: u64,
-        /// The assignment's term.
-        assignment_term: u64,
-    },
+    Deposed { controller_term: u64, assignment_term: u64 },
     /// A change of the assignment was lost or sent twice.
     #[error("the controller skipped or repeated a change of the assignment after change {0}")]
     Gap(u64),

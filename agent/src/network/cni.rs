@@ -37,42 +37,23 @@ pub struct CniOptions {
 
 /// Reasons why a container cannot join a CNI network.
 #[derive(Debug, Error)]
+#[allow(missing_docs, reason = "the messages explain the fields")]
 pub enum CniError {
     /// The node has no configuration list for the network.
     #[error("this node has no plugins for it: no *.conflist in {} is named {name:?}", directory.display())]
-    MissingList {
-        /// Expected name of the list.
-        name: String,
-        /// Directory that was searched.
-        directory: PathBuf,
-    },
+    MissingList { name: String, directory: PathBuf },
     /// A plugin is not installed.
     #[error("the plugin {name} is not in {directories}; install it (Debian: containernetworking-plugins)")]
-    MissingPlugin {
-        /// Name of the plugin.
-        name: String,
-        /// Directories that were searched.
-        directories: String,
-    },
+    MissingPlugin { name: String, directories: String },
     /// A plugin failed.
     #[error("plugin {name}: {cause}")]
-    PluginFailed {
-        /// Name of the plugin.
-        name: String,
-        /// The plugin's error message.
-        cause: String,
-    },
+    PluginFailed { name: String, cause: String },
     /// The container has just left the network, and the plugins have yet to finish.
     #[error("the plugins are still removing the previous connection")]
     Disconnecting,
     /// A record cannot be read or written.
     #[error("cannot access {}: {source}", path.display())]
-    Io {
-        /// Path of the record.
-        path: PathBuf,
-        /// The reason.
-        source: io::Error,
-    },
+    Io { path: PathBuf, source: io::Error },
 }
 
 /// Runs the plugins of configuration lists.

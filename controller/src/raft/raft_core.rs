@@ -59,6 +59,7 @@ pub const COMMIT_BROADCAST_DELAY: Duration = Duration::from_millis(2);
 
 /// Errors after which the replica cannot continue.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages explain the fields")]
 pub enum CoreError {
     /// The store failed.
     #[error(transparent)]
@@ -84,12 +85,7 @@ pub enum CoreError {
     Raft(#[from] ::raft::Error),
     /// A committed entry is invalid.
     #[error("cannot apply log entry {index}: {reason}")]
-    Entry {
-        /// Log index.
-        index: u64,
-        /// Cause.
-        reason: String,
-    },
+    Entry { index: u64, reason: String },
 }
 
 /// Reasons why a message is rejected.

@@ -135,22 +135,17 @@ pub(crate) fn format_time(time: SystemTime) -> String {
 
 /// Reason why a certificate does not belong to a Wharf cluster.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages explain the fields")]
 pub enum CertificateError {
     /// The certificate is larger than any valid one.
     #[error("the certificate is larger than {MAX_CERTIFICATE_SIZE} bytes")]
     TooLarge,
     /// The data is not a certificate.
     #[error("not a certificate: {reason}")]
-    Malformed {
-        /// Message of the parser.
-        reason: String,
-    },
+    Malformed { reason: String },
     /// A field of the subject is missing or repeated.
     #[error("the certificate's subject needs exactly one {field}: it was not issued by a Wharf cluster")]
-    Subject {
-        /// Name of the field.
-        field: &'static str,
-    },
+    Subject { field: &'static str },
     /// The fields of the subject are not a valid identity.
     #[error(transparent)]
     Identity(#[from] IdentityError),

@@ -162,6 +162,7 @@ fn create_endpoint(address: &str) -> Result<Endpoint, DialError> {
 
 /// Reason why there is no connection to a controller.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages explain the fields")]
 pub enum DialError {
     /// The text is not an address.
     #[error("{address:?} is not an address: write host:port")]
@@ -171,29 +172,16 @@ pub enum DialError {
     },
     /// The address does not respond.
     #[error("cannot reach {address}: {reason}")]
-    Unreachable {
-        /// Address.
-        address: String,
-        /// Cause.
-        reason: String,
-    },
+    Unreachable { address: String, reason: String },
     /// The server responds, but one side does not trust the other.
     #[error("no trusted connection to {address}: {reason}")]
-    Tls {
-        /// Address.
-        address: String,
-        /// Cause.
-        reason: String,
-    },
+    Tls { address: String, reason: String },
     /// The controller belongs to another cluster than the token.
     #[error(
         "the controller at {address} does not belong to this token's cluster, or its authority was rotated; check the \
          address, or get a token from that cluster with `wharf token show`"
     )]
-    OtherCluster {
-        /// Address.
-        address: String,
-    },
+    OtherCluster { address: String },
     /// The certificate of this machine has expired.
     #[error(
         "this machine's certificate expired at {since}, and its clock shows {now}: correct the clock if it is wrong, \
@@ -207,19 +195,13 @@ pub enum DialError {
     },
     /// The credentials of this machine cannot be used for TLS.
     #[error("{reason}")]
-    Setup {
-        /// Cause.
-        reason: String,
-    },
+    Setup { reason: String },
     /// No addresses are configured.
     #[error("no controller address is known")]
     NoAddress,
     /// Several controllers were tried, and none could be reached.
     #[error("no controller can be reached:{}", format_attempts(.attempts))]
-    All {
-        /// Error of each attempt.
-        attempts: Vec<DialError>,
-    },
+    All { attempts: Vec<DialError> },
 }
 
 fn format_attempts(attempts: &[DialError]) -> String {

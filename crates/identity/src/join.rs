@@ -189,6 +189,7 @@ pub enum InvalidResponse {
 
 /// Reason why a join failed.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages explain the fields")]
 pub enum JoinError {
     /// The token is for another role. No request was sent.
     #[error(
@@ -206,28 +207,13 @@ pub enum JoinError {
     Dial(#[from] DialError),
     /// The controller rejected the request.
     #[error("the controller at {address} refused: {message}")]
-    Refused {
-        /// Address of the controller.
-        address: String,
-        /// Message of the controller.
-        message: String,
-    },
+    Refused { address: String, message: String },
     /// The controller cannot handle the request now.
     #[error("the controller at {address} cannot handle the request: {message}")]
-    Unavailable {
-        /// Address of the controller.
-        address: String,
-        /// Message of the controller.
-        message: String,
-    },
+    Unavailable { address: String, message: String },
     /// The certificate in the response cannot be used.
     #[error("the controller at {address} sent a certificate that cannot be used: {reason}")]
-    Response {
-        /// Address of the controller.
-        address: String,
-        /// Problem with the certificate.
-        reason: InvalidResponse,
-    },
+    Response { address: String, reason: InvalidResponse },
     /// No key could be generated.
     #[error(transparent)]
     Key(#[from] KeyError),
@@ -242,10 +228,7 @@ pub enum JoinError {
     Directory(#[from] StoreError),
     /// Several controllers were tried, and none accepted the join request.
     #[error("cannot join through any controller:{}", format_attempts(.attempts))]
-    All {
-        /// Error of each attempt.
-        attempts: Vec<JoinError>,
-    },
+    All { attempts: Vec<JoinError> },
 }
 
 impl JoinError {

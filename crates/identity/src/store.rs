@@ -130,37 +130,18 @@ impl IdentityDirectory {
 /// Reason why an identity or a context cannot be loaded or saved. A context is a client's file with everything that it
 /// needs to connect to a cluster.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages explain the fields")]
 pub enum StoreError {
     /// A file cannot be read.
     #[error("cannot read {path}: {source}", path = path.display())]
-    Read {
-        /// Path of the file.
-        path: PathBuf,
-        /// Cause.
-        source: io::Error,
-    },
+    Read { path: PathBuf, source: io::Error },
     /// A file cannot be written.
     #[error("cannot write {path}: {source}", path = path.display())]
-    Write {
-        /// Path of the file.
-        path: PathBuf,
-        /// Cause.
-        source: io::Error,
-    },
+    Write { path: PathBuf, source: io::Error },
     /// The files exist, but do not form an identity.
     #[error("the identity in {path} cannot be used: {source}; restore it from a copy, or remove only {path} and join or log in again (a node keeps its volumes; `wharf node replace` assigns them to the new node)", path = path.display())]
-    Unusable {
-        /// Path of the directory or file.
-        path: PathBuf,
-        /// Cause.
-        source: CredentialsError,
-    },
+    Unusable { path: PathBuf, source: CredentialsError },
     /// The file is not a context.
     #[error("{path} is not a context: {reason}", path = path.display())]
-    NotAContext {
-        /// Path of the file.
-        path: PathBuf,
-        /// Message of the parser.
-        reason: String,
-    },
+    NotAContext { path: PathBuf, reason: String },
 }

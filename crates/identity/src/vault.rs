@@ -49,6 +49,7 @@ impl PartialEq for VaultKey {
 
 /// Reason why a value cannot be encrypted or decrypted, or a key cannot be read.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages explain the fields")]
 pub enum VaultError {
     /// The system returned no random bytes.
     #[error(transparent)]
@@ -61,12 +62,7 @@ pub enum VaultError {
     NotAKey,
     /// The file cannot be read or written.
     #[error("{path}: {source}", path = path.display())]
-    File {
-        /// Path of the file.
-        path: PathBuf,
-        /// Cause.
-        source: io::Error,
-    },
+    File { path: PathBuf, source: io::Error },
     /// The file has another content.
     #[error("{path} is not a vault key: restore the file; if another controller has the key, remove the file to fetch it from there. Without any copy of the key, all secrets are lost", path = .0.display())]
     Corrupt(PathBuf),

@@ -68,15 +68,11 @@ impl Default for ImportSpec {
 
 /// Errors while importing an image.
 #[derive(Debug, Clone, Error)]
+#[allow(missing_docs, reason = "the messages explain the fields")]
 pub enum ImportError {
     /// The archive is invalid.
     #[error("{}: {cause}", path.display())]
-    BadArchive {
-        /// Path of the archive.
-        path: PathBuf,
-        /// Cause of the failure.
-        cause: UnpackError,
-    },
+    BadArchive { path: PathBuf, cause: UnpackError },
     /// The image cannot be created, stored or unpacked.
     #[error(transparent)]
     Make(#[from] LayerError),

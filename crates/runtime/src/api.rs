@@ -389,18 +389,14 @@ pub struct RunningContainer {
 
 /// Reason why a container was not created.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages explain the fields")]
 pub enum CreateError {
     /// The spec is invalid or not supported on this host. A retry cannot help.
     #[error("{0}")]
     Invalid(String),
     /// No runtime has this name.
     #[error("no runtime named {name:?} on this node; it has {known}")]
-    UnknownRuntime {
-        /// Requested name.
-        name: String,
-        /// Configured names.
-        known: String,
-    },
+    UnknownRuntime { name: String, known: String },
     /// A container with this id exists.
     #[error("a container with id {0:?} exists already")]
     Exists(String),
@@ -415,12 +411,7 @@ pub enum CreateError {
     Runtime(String),
     /// A file or process operation failed.
     #[error("{action}: {source}")]
-    Io {
-        /// Description of the failed operation.
-        action: String,
-        /// Cause.
-        source: std::io::Error,
-    },
+    Io { action: String, source: std::io::Error },
 }
 
 impl CreateError {
@@ -433,6 +424,7 @@ impl CreateError {
 
 /// Reason why a call on a container failed.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages explain the fields")]
 pub enum RuntimeError {
     /// No container has this id.
     #[error("no container with id {0:?}")]
@@ -461,10 +453,5 @@ pub enum RuntimeError {
     Runtime(String),
     /// A file or process operation failed.
     #[error("{action}: {source}")]
-    Io {
-        /// Description of the failed operation.
-        action: String,
-        /// Cause.
-        source: std::io::Error,
-    },
+    Io { action: String, source: std::io::Error },
 }

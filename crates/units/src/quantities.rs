@@ -7,6 +7,7 @@ const NANOS_PER_CPU: u64 = 1_000_000_000;
 
 /// Reason why a string is not a valid value. The caller adds the text to the message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages explain the fields")]
 pub enum UnitError {
     /// The number is missing or malformed.
     #[error("expected {expected}")]
@@ -19,12 +20,7 @@ pub enum UnitError {
     MissingUnit(String),
     /// The unit is unknown.
     #[error("unknown unit {unit:?}, expected one of {known}")]
-    UnknownUnit {
-        /// Unknown unit.
-        unit: String,
-        /// Valid units.
-        known: &'static str,
-    },
+    UnknownUnit { unit: String, known: &'static str },
     /// The value is out of range.
     #[error("the value is too large")]
     TooLarge,

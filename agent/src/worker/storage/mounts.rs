@@ -46,12 +46,7 @@ pub(in crate::worker) enum MountError {
          the service, or store volumes on ext4, xfs or btrfs with Linux 5.19 or newer",
         directory.display()
     )]
-    Owners {
-        /// Directory of the volume.
-        directory: PathBuf,
-        /// Error of the kernel.
-        source: io::Error,
-    },
+    Owners { directory: PathBuf, source: io::Error },
     /// A volume's plugin or size limit cannot be used.
     #[error("node {node}: volume {name}: {}", format_error(source))]
     Volume {
@@ -69,14 +64,7 @@ pub(in crate::worker) enum MountError {
     NoSubpath(PathBuf),
     /// A file system operation failed.
     #[error("volumes: cannot {action} {}: {source}", path.display())]
-    Io {
-        /// The operation.
-        action: &'static str,
-        /// The path.
-        path: PathBuf,
-        /// The reason.
-        source: io::Error,
-    },
+    Io { action: &'static str, path: PathBuf, source: io::Error },
 }
 
 impl MountError {

@@ -13,15 +13,11 @@ use wharf_proto::backup::BackupError;
 
 /// Reasons why a backup cannot be restored.
 #[derive(Debug, Error)]
+#[allow(missing_docs, reason = "the messages explain the fields")]
 pub enum RestoreError {
     /// The file is not a backup, or is corrupt.
     #[error("cannot restore {}: {source}", file.display())]
-    Backup {
-        /// Backup file.
-        file: PathBuf,
-        /// Cause.
-        source: BackupError,
-    },
+    Backup { file: PathBuf, source: BackupError },
     /// The state in the backup has no cluster.
     #[error("cannot restore {}: it has no complete cluster", .0.display())]
     NoCluster(PathBuf),
@@ -30,12 +26,7 @@ pub enum RestoreError {
         "cannot restore the staged backup {}: {source}; delete it to start from the other data in the directory, or move \
          the directory away and restore again", file.display()
     )]
-    Staged {
-        /// Staged backup.
-        file: PathBuf,
-        /// Cause.
-        source: BackupError,
-    },
+    Staged { file: PathBuf, source: BackupError },
     /// The data directory has other data.
     #[error(
         "{} already has a controller's data, which is not from this backup; --restore needs an empty data directory. Stop \
@@ -47,22 +38,10 @@ pub enum RestoreError {
     TooLong(u64),
     /// The disk has too little free space.
     #[error("{} has {free} bytes free, but restoring the backup needs {needed}; free some space first", path.display())]
-    NoSpace {
-        /// Data directory.
-        path: PathBuf,
-        /// Free bytes.
-        free: u64,
-        /// Required bytes.
-        needed: u64,
-    },
+    NoSpace { path: PathBuf, free: u64, needed: u64 },
     /// A file cannot be written.
     #[error("cannot write {}: {source}", path.display())]
-    Disk {
-        /// File.
-        path: PathBuf,
-        /// Cause.
-        source: io::Error,
-    },
+    Disk { path: PathBuf, source: io::Error },
     /// The data directory cannot be used.
     #[error(transparent)]
     DataDir(#[from] DataDirError),

@@ -5,35 +5,23 @@ use std::path::Path;
 
 /// Error of the store for the Raft log.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages explain the fields")]
 pub enum StoreError {
     /// The file cannot be opened.
     #[error("cannot open the raft log {path}: {source}")]
-    Open {
-        /// File.
-        path: String,
-        /// Cause.
-        source: io::Error,
-    },
+    Open { path: String, source: io::Error },
     /// The file system is full.
     #[error(
         "no space is left for the raft log {path}; free some space on its file system and start this controller again, \
          which loses no acknowledged change"
     )]
-    Full {
-        /// File.
-        path: String,
-    },
+    Full { path: String },
     /// The disk fails.
     #[error(
         "the disk fails under the raft log {path} ({source}); see the kernel's log for the cause, repair the disk and \
          start this controller again, which loses no acknowledged change"
     )]
-    Disk {
-        /// File.
-        path: String,
-        /// Error from the operating system.
-        source: io::Error,
-    },
+    Disk { path: String, source: io::Error },
     /// The database reports another error.
     #[error("the raft log failed: {0}")]
     Database(#[source] Box<redb::Error>),

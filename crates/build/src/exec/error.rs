@@ -7,6 +7,7 @@ use crate::dockerfile::DockerfileError;
 
 /// Reason why a build failed.
 #[derive(Debug, Clone, Error)]
+#[allow(missing_docs, reason = "the messages explain the fields")]
 pub enum BuildError {
     /// Error in the Dockerfile or in one of its steps.
     #[error(transparent)]
@@ -16,20 +17,10 @@ pub enum BuildError {
     Layer(#[from] LayerError),
     /// The cache cannot be exported to its registry.
     #[error("cannot export the cache to {name}: {cause}")]
-    Cache {
-        /// Name of the cache image.
-        name: String,
-        /// Cause.
-        cause: String,
-    },
+    Cache { name: String, cause: String },
     /// The image cannot be uploaded to its registry.
     #[error("cannot push {name}: {cause}")]
-    Push {
-        /// Name of the image.
-        name: String,
-        /// Cause.
-        cause: String,
-    },
+    Push { name: String, cause: String },
     /// Error of the local image store.
     #[error(transparent)]
     Images(#[from] ImagesError),

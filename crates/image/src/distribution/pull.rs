@@ -49,6 +49,7 @@ pub struct PullOptions {
 
 /// Errors while pulling an image.
 #[derive(Debug, Clone, Error)]
+#[allow(missing_docs, reason = "the messages explain the fields")]
 pub enum PullError {
     /// The policy is [`PullPolicy::Never`] and the image does not exist locally.
     #[error("image {0} is not on this node, and the pull policy is \"never\"")]
@@ -58,38 +59,16 @@ pub enum PullError {
     Registry(#[from] RegistryError),
     /// The image does not support the platform.
     #[error("image {name} does not support {wanted}, only {}", format_platforms(available))]
-    WrongPlatform {
-        /// Name of the image.
-        name: String,
-        /// Requested platform.
-        wanted: Platform,
-        /// Available platforms.
-        available: Vec<Platform>,
-    },
+    WrongPlatform { name: String, wanted: Platform, available: Vec<Platform> },
     /// The image configuration is invalid.
     #[error("image {name}: {cause}")]
-    BadConfig {
-        /// Name of the image.
-        name: String,
-        /// Cause of the failure.
-        cause: ConfigError,
-    },
+    BadConfig { name: String, cause: ConfigError },
     /// A layer could not be stored, or its data is wrong.
     #[error("layer {layer}: {cause}")]
-    Layer {
-        /// Digest of the layer's blob.
-        layer: Digest,
-        /// Cause of the failure.
-        cause: Box<ContentError>,
-    },
+    Layer { layer: Digest, cause: Box<ContentError> },
     /// A layer could not be unpacked.
     #[error("layer {layer}: {cause}")]
-    Unpack {
-        /// Digest of the layer's blob.
-        layer: Digest,
-        /// Cause of the failure.
-        cause: Box<UnpackError>,
-    },
+    Unpack { layer: Digest, cause: Box<UnpackError> },
     /// The unpacked layer does not match the image configuration.
     #[error("the content of layer {layer} does not match the image config: {cause}")]
     DiffId {

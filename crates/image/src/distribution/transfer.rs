@@ -26,6 +26,7 @@ const MAX_MANIFESTS: usize = 256;
 
 /// Errors while transferring an image.
 #[derive(Debug, Clone, Error)]
+#[allow(missing_docs, reason = "the messages explain the fields")]
 pub enum TransferError {
     /// A registry returned an error or is unreachable.
     #[error(transparent)]
@@ -35,20 +36,10 @@ pub enum TransferError {
     Content(#[from] ContentError),
     /// The manifest is invalid.
     #[error("image {name}: {cause}")]
-    BadManifest {
-        /// Name of the image.
-        name: String,
-        /// Cause of the failure.
-        cause: ManifestError,
-    },
+    BadManifest { name: String, cause: ManifestError },
     /// The image does not support the platform.
     #[error("image {name} does not support {wanted}")]
-    WrongPlatform {
-        /// Name of the image.
-        name: String,
-        /// Requested platform.
-        wanted: Platform,
-    },
+    WrongPlatform { name: String, wanted: Platform },
     /// A worker thread exited early.
     #[error("the transfer was interrupted")]
     Stopped,

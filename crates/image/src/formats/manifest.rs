@@ -129,6 +129,7 @@ pub enum Document {
 
 /// Errors in a manifest or index.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
+#[allow(missing_docs, reason = "the messages explain the fields")]
 pub enum ManifestError {
     /// The document is not valid JSON or lacks required fields.
     #[error("not a valid image manifest: {0}")]
@@ -147,12 +148,7 @@ pub enum ManifestError {
     TooManyEntries(usize),
     /// A layer has a format that cannot be unpacked.
     #[error("layer {digest} has the type {media_type}, which cannot be unpacked on Linux")]
-    UnsupportedLayer {
-        /// Digest of the layer.
-        digest: Digest,
-        /// Media type of the layer.
-        media_type: String,
-    },
+    UnsupportedLayer { digest: Digest, media_type: String },
 }
 
 /// Fields that show which kind of document this is.

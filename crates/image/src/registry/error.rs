@@ -12,15 +12,11 @@ use crate::formats::reference::ImageName;
 
 /// Errors of a registry request.
 #[derive(Debug, Clone, Error)]
+#[allow(missing_docs, reason = "the messages explain the fields")]
 pub enum RegistryError {
     /// The repository, tag or digest does not exist.
     #[error("image {name} does not exist in registry {registry}: check its name and tag")]
-    NotFound {
-        /// Name of the image.
-        name: String,
-        /// Registry.
-        registry: String,
-    },
+    NotFound { name: String, registry: String },
     /// Credentials are missing, wrong or not sufficient.
     #[error("registry {registry} refuses access to {name}{}: {}", format_detail(.detail), if *with_credentials { "check the credentials given for it" } else { "it may need credentials, or the image does not exist" })]
     Unauthorized {
@@ -35,32 +31,13 @@ pub enum RegistryError {
     },
     /// Connections fail or time out, after all retries.
     #[error("registry {registry} is unreachable ({attempts} attempts): {cause}")]
-    Unreachable {
-        /// Registry.
-        registry: String,
-        /// Number of attempts.
-        attempts: u32,
-        /// Cause of the last failure.
-        cause: String,
-    },
+    Unreachable { registry: String, attempts: u32, cause: String },
     /// The TLS handshake fails: one side does not trust the other's certificate, or the registry does not support TLS.
     #[error("cannot establish a TLS connection to registry {registry}: {cause}{}", find_tls_advice(cause))]
-    Tls {
-        /// Registry.
-        registry: String,
-        /// Cause of the failure.
-        cause: String,
-    },
+    Tls { registry: String, cause: String },
     /// The registry returned an error status.
     #[error("registry {registry} returned status {status}{}", format_detail(.detail))]
-    Refused {
-        /// Registry.
-        registry: String,
-        /// HTTP status.
-        status: u16,
-        /// Message from the registry.
-        detail: String,
-    },
+    Refused { registry: String, status: u16, detail: String },
     /// The registry cannot delete a single tag, and other tags refer to the same manifest.
     #[error("registry {registry} cannot delete a single tag, and other tags refer to the same image ({}): to delete the image with all its tags, delete {image}", .tags.join(", "))]
     SharedManifest {
@@ -76,20 +53,10 @@ pub enum RegistryError {
     DigestMismatch(#[from] Box<Mismatch>),
     /// The manifest is invalid.
     #[error("image {name}: {cause}")]
-    BadManifest {
-        /// Name of the image.
-        name: String,
-        /// Cause of the failure.
-        cause: ManifestError,
-    },
+    BadManifest { name: String, cause: ManifestError },
     /// The registry violated the protocol.
     #[error("registry {registry} violated the protocol: {what}")]
-    Protocol {
-        /// Registry.
-        registry: String,
-        /// Description of the violation.
-        what: String,
-    },
+    Protocol { registry: String, what: String },
     /// The trusted certificates or the client certificate cannot be read.
     #[error("cannot set up TLS: {0}")]
     Setup(String),

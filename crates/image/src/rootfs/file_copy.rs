@@ -33,15 +33,11 @@ pub use unpack::{Ownership, unpack};
 
 /// Errors while copying files.
 #[derive(Debug, Clone, Error)]
+#[allow(missing_docs, reason = "the messages explain the fields")]
 pub enum CopyError {
     /// A file could not be copied.
     #[error("{name}: {reason}")]
-    File {
-        /// Name of the file.
-        name: String,
-        /// Cause of the failure.
-        reason: String,
-    },
+    File { name: String, reason: String },
     /// The archive cannot be read.
     #[error("{0}")]
     Archive(String),

@@ -46,18 +46,14 @@ pub struct UnpackedLayer {
 
 /// Errors while unpacking a layer. The caller must remove the files written so far.
 #[derive(Debug, Clone, Error)]
+#[allow(missing_docs, reason = "the messages explain the fields")]
 pub enum UnpackError {
     /// A file operation failed, usually because the disk is full.
     #[error(transparent)]
     Fs(#[from] FsError),
     /// An entry cannot be created, or its path is outside the root.
     #[error("invalid archive: entry {entry}: {reason}")]
-    BadEntry {
-        /// Name of the entry.
-        entry: String,
-        /// Cause of the failure.
-        reason: String,
-    },
+    BadEntry { entry: String, reason: String },
     /// The archive is malformed.
     #[error("invalid archive: {0}")]
     BadArchive(String),

@@ -34,6 +34,7 @@ pub struct ContentStore {
 
 /// Errors of the content store.
 #[derive(Debug, Clone, Error)]
+#[allow(missing_docs, reason = "the messages explain the fields")]
 pub enum ContentError {
     /// A file operation failed.
     #[error(transparent)]
@@ -58,14 +59,7 @@ pub enum ContentError {
     NotFound(Digest),
     /// The blob is too large to read into memory.
     #[error("blob {digest} has {size} bytes, the maximum is {limit}")]
-    TooLarge {
-        /// Digest of the blob.
-        digest: Digest,
-        /// Size of the blob.
-        size: u64,
-        /// Maximum size.
-        limit: u64,
-    },
+    TooLarge { digest: Digest, size: u64, limit: u64 },
 }
 
 impl ContentStore {

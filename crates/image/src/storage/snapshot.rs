@@ -76,6 +76,7 @@ pub struct Snapshot {
 
 /// Errors of the snapshotter.
 #[derive(Debug, Clone, Error)]
+#[allow(missing_docs, reason = "the messages explain the fields")]
 pub enum SnapshotError {
     /// A file operation failed.
     #[error(transparent)]
@@ -91,12 +92,7 @@ pub enum SnapshotError {
     KeyInUse(SnapshotKey),
     /// The overlay cannot be mounted.
     #[error("cannot mount an overlay at {}: {cause}", target.display())]
-    Mount {
-        /// Mount point.
-        target: PathBuf,
-        /// Error of the kernel.
-        cause: Arc<io::Error>,
-    },
+    Mount { target: PathBuf, cause: Arc<io::Error> },
 }
 
 /// Overlayfs snapshotter. Its methods block, usually for about a millisecond, or longer if files are deleted.

@@ -90,18 +90,14 @@ impl ImageRecord {
 
 /// Errors of the image store.
 #[derive(Debug, Clone, Error)]
+#[allow(missing_docs, reason = "the messages explain the fields")]
 pub enum StoreError {
     /// A file operation failed.
     #[error(transparent)]
     Fs(#[from] FsError),
     /// A record cannot be encoded as JSON.
     #[error("cannot write the record of image {name}: {cause}")]
-    Encode {
-        /// Name of the image.
-        name: String,
-        /// Cause of the failure.
-        cause: String,
-    },
+    Encode { name: String, cause: String },
 }
 
 /// Store of image records. Reads use only memory, except for [`ImageStore::used_at`].

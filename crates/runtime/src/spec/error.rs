@@ -2,6 +2,7 @@
 
 /// Reason why a container spec cannot be used on this host.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages explain the fields")]
 pub enum SpecError {
     /// A field has an invalid value.
     #[error("{field}: {reason}")]
@@ -17,9 +18,7 @@ pub enum SpecError {
     /// A file named in the spec cannot be used.
     #[error("{path}: {reason}")]
     File {
-        /// Path of the file.
         path: String,
-        /// Reason.
         #[source]
         reason: Box<dyn std::error::Error + Send + Sync>,
     },
