@@ -2,11 +2,9 @@
 
 use thiserror::Error;
 use tonic::Code;
-use wharf_image::import::ImportError;
 use wharf_image::registry::RegistryError;
 use wharf_image::{
-    BundleError, FindImageError, ImageNameError, ImagesError, LayerError, LoadError, PullError, PushError,
-    TransferError,
+    BundleError, FindImageError, ImageNameError, ImagesError, LayerError, PullError, PushError, TransferError,
 };
 use wharf_proto::v1::Refusal;
 
@@ -120,27 +118,13 @@ impl From<BundleError> for UserImageError {
     }
 }
 
-impl From<LoadError> for UserImageError {
-    fn from(error: LoadError) -> Self {
-        match error {
-            LoadError::Archive(error) => error.into(),
-            LoadError::Store(error) => error.into(),
-        }
-    }
-}
-
-impl From<ImportError> for UserImageError {
-    fn from(error: ImportError) -> Self {
-        match error {
-            ImportError::BadArchive { .. } => UserImageError::invalid(error),
-            ImportError::Make(error) => error.into(),
-        }
-    }
-}
-
 impl From<LayerError> for UserImageError {
     fn from(error: LayerError) -> Self {
-        UserImageError::internal(error)
+        match error {
+            LayerError::BadArchive(..) => UserImageError::invalid(error),
+            LayerError::Bundle(error) => error.into(),
+            error => UserImageError::internal(error),
+        }
     }
 }
 

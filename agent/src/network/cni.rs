@@ -207,9 +207,8 @@ impl CniRunner {
     /// Returns the task and VNI of every record.
     fn list_records(&self) -> Result<BTreeSet<(TaskId, u32)>, CniError> {
         let directory = &self.options.record_dir;
-        let Some(entries) = if_exists(fs::read_dir(directory))
-            .map_err(|source| CniError::Io { path: directory.clone(), source })?
-        else {
+        let failed = |source| CniError::Io { path: directory.clone(), source };
+        let Some(entries) = if_exists(fs::read_dir(directory)).map_err(failed)? else {
             return Ok(BTreeSet::new());
         };
         let key = |entry: fs::DirEntry| {

@@ -10,11 +10,8 @@ use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use thiserror::Error;
-
 use crate::create::{LayerWriter, create_layer_writer, store_image_documents, store_layer};
 use crate::distribution::progress::Listeners;
-use crate::distribution::pull::PullError;
 use crate::filesystem::fs_error::{Context, FsError};
 use crate::formats::archive::writer::Times;
 use crate::formats::archive::{ArchiveError, ArchiveReader};
@@ -66,36 +63,6 @@ impl Default for ImportSpec {
     }
 }
 
-/// Errors while importing an image.
-#[derive(Debug, Clone, Error)]
-#[allow(missing_docs, reason = "the messages explain the fields")]
-pub enum ImportError {
-    /// The archive is invalid.
-    #[error("{}: {cause}", path.display())]
-    BadArchive { path: PathBuf, cause: UnpackError },
-    /// The image cannot be created, stored or unpacked.
-    #[error(transparent)]
-    Make(#[from] LayerError),
-}
-
-impl From<FsError> for ImportError {
-    fn from(e: FsError) -> Self {
-        ImportError::Make(e.into())
-    }
-}
-
-impl From<ImagesError> for ImportError {
-    fn from(e: ImagesError) -> Self {
-        ImportError::Make(e.into())
-    }
-}
-
-impl From<PullError> for ImportError {
-    fn from(e: PullError) -> Self {
-        ImportError::Make(e.into())
-    }
-}
-
 const EPOCH: &str = "1970-01-01T00:00:00Z";
 /// Maximum number of bytes after the end of an archive. Tools pad archives to their record size.
 const MAX_TRAILER: u64 = 64 << 20;
@@ -107,14 +74,14 @@ impl Images {
         source: ImportSource,
         spec: ImportSpec,
         name: &ImageName,
-    ) -> Result<Arc<ImageRecord>, ImportError> {
+    ) -> Result<Arc<ImageRecord>, LayerError> {
         let (images, name) = (self.clone(), name.clone());
         let created = tokio::task::spawn_blocking(move || {
             let mut pinned = images.inner.pins.new_guard();
             let mut record = create_image(&images.inner, &source, spec, name, &mut pinned)?;
             // Without snapshots, images are only stored, and `unpack` below does nothing.
             record.unpacked = images.inner.snapshots.is_some();
-            Ok::<_, ImportError>((record, pinned))
+            Ok::<_, LayerError>((record, pinned))
         });
         let (record, pinned) = created.await.unwrap_or(Err(ImagesError::Stopped.into()))?;
         let pinned = Arc::new(pinned);
@@ -138,7 +105,7 @@ fn create_image(
     spec: ImportSpec,
     name: ImageName,
     pinned: &mut PinGuard,
-) -> Result<ImageRecord, ImportError> {
+) -> Result<ImageRecord, LayerError> {
     let mut layer = create_layer_writer(inner)?;
     match source {
         ImportSource::Tar(path) => copy_archive(path, &mut layer)?,
@@ -163,7 +130,7 @@ fn create_image(
 }
 
 /// Copies an archive unchanged and checks it, so that an invalid archive fails here and not on a node.
-fn copy_archive(path: &Path, layer: &mut LayerWriter) -> Result<(), ImportError> {
+fn copy_archive(path: &Path, layer: &mut LayerWriter) -> Result<(), LayerError> {
     let file = File::open(path).context("open", path)?;
     let mut failed = None;
     let checked = check_archive(file, layer, &mut failed);
@@ -171,7 +138,7 @@ fn copy_archive(path: &Path, layer: &mut LayerWriter) -> Result<(), ImportError>
     if let Some(e) = failed {
         return Err(FsError::new("write the layer of", path, e).into());
     }
-    checked.map_err(|cause| ImportError::BadArchive { path: path.to_owned(), cause })
+    checked.map_err(|cause| LayerError::BadArchive(path.to_owned(), cause))
 }
 
 /// Copies the decompressed archive to `layer` and checks its entries. An error of `layer` is stored in `failed`.

@@ -39,7 +39,6 @@ pub use formats::shared_name::{
 pub use images::{Images, ImagesError, ImagesOptions};
 pub use import::{ImportSource, ImportSpec};
 pub use keyed_locks::KeyedLocks;
-pub use load::LoadError;
 pub use registry::{Credentials, RegistryOptions, RegistrySettings};
 pub use rootfs::layers::{
     Change, ChangeKind, ContainerView, CreatedLayer, LayerError, load_changed_files, save_changed_files,

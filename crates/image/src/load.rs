@@ -19,29 +19,6 @@ use crate::storage::local::{build_placeholder_name, is_unnamed};
 use crate::storage::pins::PinGuard;
 use crate::storage::store::ImageRecord;
 
-/// Errors while loading images.
-#[derive(Debug, Clone, thiserror::Error)]
-pub enum LoadError {
-    /// The archive is invalid.
-    #[error(transparent)]
-    Archive(#[from] BundleError),
-    /// An image cannot be stored or unpacked.
-    #[error(transparent)]
-    Store(#[from] LayerError),
-}
-
-impl From<ImagesError> for LoadError {
-    fn from(error: ImagesError) -> Self {
-        LoadError::Store(error.into())
-    }
-}
-
-impl From<ContentError> for LoadError {
-    fn from(error: ContentError) -> Self {
-        LoadError::Store(error.into())
-    }
-}
-
 impl Images {
     /// Loads the images of an archive, as `docker save` and OCI tools write it. Of an image for several platforms,
     /// loads the one that suits this machine best. The images are stored without a name, and returned with their names
@@ -52,7 +29,7 @@ impl Images {
     pub async fn load(
         &self,
         source: impl Read + Send + 'static,
-    ) -> Result<Vec<(Arc<ImageRecord>, Vec<ImageName>)>, LoadError> {
+    ) -> Result<Vec<(Arc<ImageRecord>, Vec<ImageName>)>, LayerError> {
         let images = self.clone();
         let extracted = tokio::task::spawn_blocking(move || {
             let directory = images.create_temporary_directory()?;
@@ -63,7 +40,7 @@ impl Images {
             let mut pinned = images.inner.pins.new_guard();
             let extracted =
                 loaded.into_iter().map(|image| extract_image(&images.inner, &archive, image, &mut pinned));
-            Ok::<_, LoadError>((extracted.collect::<Result<Vec<_>, _>>()?, Arc::new(pinned)))
+            Ok::<_, LayerError>((extracted.collect::<Result<Vec<_>, _>>()?, Arc::new(pinned)))
         });
         let (extracted, pinned) = extracted.await.unwrap_or(Err(ImagesError::Stopped.into()))?;
         let mut stored = Vec::with_capacity(extracted.len());
@@ -100,7 +77,7 @@ fn extract_image(
     archive: &ContentStore,
     image: LoadedImage,
     pinned: &mut PinGuard,
-) -> Result<ExtractedImage, LoadError> {
+) -> Result<ExtractedImage, LayerError> {
     let (descriptor, manifest) = find_manifest(archive, &image.top)?;
     let config = archive.read(&manifest.config.digest, MAX_DOCUMENT_SIZE)?;
     let config = ConfigFile::parse_for_manifest(&config, manifest.layers.len())
@@ -118,7 +95,7 @@ fn extract_image(
 }
 
 /// Returns the manifest for this machine's platform, or if there is none, for any other platform.
-fn find_manifest(archive: &ContentStore, top: &Descriptor) -> Result<(Descriptor, Manifest), LoadError> {
+fn find_manifest(archive: &ContentStore, top: &Descriptor) -> Result<(Descriptor, Manifest), LayerError> {
     let others = match search_manifest(archive, top, &Platform::host()) {
         Ok(found) => return Ok(found),
         Err(others) => others,

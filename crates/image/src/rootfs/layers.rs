@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 
 use thiserror::Error;
 
+use crate::bundle::BundleError;
 use crate::create::{create_layer_writer, store_layer};
 use crate::distribution::pull::PullError;
 use crate::filesystem::fs_error::{Context, FsError};
@@ -25,6 +26,7 @@ use crate::import::directory;
 use crate::registry::FetchError;
 use crate::rootfs::file_copy::IdMaps;
 use crate::rootfs::mounts::is_copy;
+use crate::rootfs::unpack::UnpackError;
 use crate::storage::content::ContentError;
 use crate::storage::pins::Pins;
 use crate::storage::snapshot::{Snapshot, SnapshotKey};
@@ -72,6 +74,12 @@ pub struct CreatedLayer {
 /// Errors while creating a layer or an image.
 #[derive(Debug, Clone, Error)]
 pub enum LayerError {
+    /// The archive at this path cannot be imported.
+    #[error("{path}: {1}", path = .0.display())]
+    BadArchive(PathBuf, UnpackError),
+    /// The archive of `docker save` cannot be loaded.
+    #[error(transparent)]
+    Bundle(#[from] BundleError),
     /// A file operation failed.
     #[error(transparent)]
     Fs(#[from] FsError),
