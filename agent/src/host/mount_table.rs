@@ -48,25 +48,8 @@ fn parse_mount(line: &str) -> Option<MountEntry> {
     })
 }
 
-/// Decodes the octal escapes that the kernel uses for spaces and similar characters.
 fn unescape(text: &str) -> String {
-    let mut decoded = Vec::new();
-    let mut bytes = text.as_bytes();
-    while let [first, rest @ ..] = bytes {
-        let digits =
-            rest.get(..3).filter(|_| *first == b'\\').and_then(|digits| std::str::from_utf8(digits).ok());
-        match digits.and_then(|digits| u8::from_str_radix(digits, 8).ok()) {
-            Some(byte) => {
-                decoded.push(byte);
-                bytes = &rest[3..];
-            }
-            None => {
-                decoded.push(*first);
-                bytes = rest;
-            }
-        }
-    }
-    String::from_utf8_lossy(&decoded).into_owned()
+    String::from_utf8_lossy(&wharf_image::rootfs::mounts::unescape_mount_field(text.as_bytes())).into_owned()
 }
 
 #[cfg(test)]

@@ -1,13 +1,11 @@
 //! Formats and parses times.
 
 use jiff::Timestamp;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
 /// Returns the current time in milliseconds since the epoch.
 fn now_millis() -> u64 {
-    SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .map_or(0, |time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX))
+    u64::try_from(UNIX_EPOCH.elapsed().unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Formats the time since `millis` (since the epoch) in short form: `42s`, `5m`, `3h`, `12d`. Returns an empty string

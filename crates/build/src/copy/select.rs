@@ -108,7 +108,7 @@ fn describe_missing_source(source: &str) -> String {
 
 /// Returns a path relative to the root, without `.`, `..` and empty components.
 fn normalise_path(path: &str) -> String {
-    crate::graph::evaluate::resolve_path("/", path)[1..].to_owned()
+    wharf_units::resolve_in_root("", path)
 }
 
 fn join_path(directory: &str, name: &str) -> String {

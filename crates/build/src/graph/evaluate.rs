@@ -248,16 +248,7 @@ fn set_env(env: &mut Vec<String>, name: &str, value: &str) {
 
 /// Resolves `path` relative to a directory, without `.` and `..`.
 pub(crate) fn resolve_path(directory: &str, path: &str) -> String {
-    let mut parts: Vec<&str> = Vec::new();
-    let base = if path.starts_with('/') { "" } else { directory };
-    for part in base.split('/').chain(path.split('/')) {
-        match part {
-            "" | "." => {}
-            ".." => drop(parts.pop()),
-            part => parts.push(part),
-        }
-    }
-    format!("/{}", parts.join("/"))
+    format!("/{}", wharf_units::resolve_in_root(directory, path))
 }
 
 /// Converts `80`, `80/udp` and `80-90` to the format of the image config.

@@ -297,18 +297,11 @@ pub(super) fn check_target(path: &str) -> Result<()> {
 
 /// Removes `.`, `..`, and repeated and trailing slashes from a path.
 fn clean_path(path: &str) -> String {
-    if !path.starts_with('/') {
-        return path.to_owned();
+    if path.starts_with('/') {
+        format!("/{}", wharf_units::resolve_in_root("", path))
+    } else {
+        path.to_owned()
     }
-    let mut parts: Vec<&str> = Vec::new();
-    for part in path.split('/') {
-        match part {
-            "" | "." => {}
-            ".." => drop(parts.pop()),
-            part => parts.push(part),
-        }
-    }
-    format!("/{}", parts.join("/"))
 }
 
 fn parse_tmpfs_line(field: &Field<'_>, text: &str, report: &mut Report) -> Option<Tmpfs> {

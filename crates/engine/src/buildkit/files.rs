@@ -14,6 +14,7 @@ use tonic::{
     Request, Streaming,
     metadata::{AsciiMetadataKey, AsciiMetadataValue, MetadataMap},
 };
+use wharf_units::resolve_in_root;
 
 use super::{
     api::files::{Packet, Stat, file_sync_client::FileSyncClient, packet::Kind},
@@ -168,7 +169,7 @@ impl Transfer {
 
     /// Returns the position of a file. Symbolic links are followed within the directory.
     fn find(&self, path: &str) -> Option<usize> {
-        let mut path = normalize("", path);
+        let mut path = resolve_in_root("", path);
         for _ in 0..MAX_LINKS {
             let position = self.files.iter().position(|file| file.path == path)?;
             let file = self.files.get(position)?;
@@ -176,7 +177,7 @@ impl Transfer {
                 return file.is_regular().then_some(position);
             }
             let parent = path.rsplit_once('/').map_or("", |(parent, _)| parent);
-            path = normalize(parent, &file.link);
+            path = resolve_in_root(parent, &file.link);
         }
         None
     }
@@ -275,20 +276,6 @@ fn unexpected_packet() -> ApiError {
     ApiError::invalid("the client does not follow the protocol for the transfer of files")
 }
 
-/// Returns a path relative to the directory, without links and dots. Paths stay in the directory.
-fn normalize(parent: &str, path: &str) -> String {
-    let parent = if path.starts_with('/') { "" } else { parent };
-    let mut parts: Vec<&str> = Vec::new();
-    for part in parent.split('/').chain(path.split('/')) {
-        match part {
-            "" | "." => {}
-            ".." => drop(parts.pop()),
-            part => parts.push(part),
-        }
-    }
-    parts.join("/")
-}
-
 /// Adds the values of an option to a request. Headers contain only ASCII. If a value has other characters, all values
 /// are encoded, and the option `KEY-encoded` tells the client to decode them.
 fn add_values<'a>(
@@ -336,7 +323,7 @@ mod tests {
         for (parent, path, expected) in
             [("a/b", "../c", "a/c"), ("a", "/x", "x"), ("", "../../x", "x"), ("a", "./b//c", "a/b/c")]
         {
-            assert_eq!(normalize(parent, path), expected);
+            assert_eq!(resolve_in_root(parent, path), expected);
         }
     }
 }

@@ -235,11 +235,12 @@ fn parse_mount_points(table: &[u8]) -> Vec<PathBuf> {
     table
         .split(|&b| b == b'\n')
         .filter_map(|line| line.split(|&b| b == b' ').nth(4))
-        .map(|field| PathBuf::from(std::ffi::OsString::from_vec(unescape(field))))
+        .map(|field| PathBuf::from(std::ffi::OsString::from_vec(unescape_mount_field(field))))
         .collect()
 }
 
-fn unescape(field: &[u8]) -> Vec<u8> {
+/// Decodes the octal escapes with which the kernel writes spaces and similar characters in a table of mounts.
+pub fn unescape_mount_field(field: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(field.len());
     let mut rest = field;
     while let Some((&b, tail)) = rest.split_first() {
