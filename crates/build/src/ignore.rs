@@ -72,11 +72,6 @@ impl IgnorePatterns {
         Ok(ignore)
     }
 
-    /// Returns whether there are no patterns.
-    pub fn is_empty(&self) -> bool {
-        self.rules.is_empty()
-    }
-
     /// Returns whether a path is excluded. The path is relative to the context and separated by `/`.
     pub fn excludes(&self, path: &str) -> bool {
         let mut excluded = false;

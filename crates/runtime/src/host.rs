@@ -40,8 +40,6 @@ pub struct HostFacts {
     pub io_weights: IoWeights,
     /// The kernel can filter system calls.
     pub seccomp: bool,
-    /// AppArmor is active.
-    pub apparmor: bool,
     /// CPU architecture.
     pub arch: Arch,
     /// Kernel version: major and minor.
@@ -103,8 +101,6 @@ impl HostFacts {
             io_weights: detect_io_weights(&mounts, &own_cgroup),
             cgroup_mounts: mounts,
             seccomp: status.lines().any(|l| l.starts_with("Seccomp:")),
-            apparmor: fs::read_to_string("/sys/module/apparmor/parameters/enabled")
-                .is_ok_and(|s| s.starts_with('Y')),
             arch: match std::env::consts::ARCH {
                 "x86_64" => Arch::Amd64,
                 "aarch64" => Arch::Arm64,
@@ -163,7 +159,6 @@ impl HostFacts {
             rt_scheduling: cgroup_mode != CgroupMode::V2,
             io_weights: IoWeights { total: true, by_device: true },
             seccomp: true,
-            apparmor: false,
             arch: Arch::Amd64,
             kernel: (6, 1),
             cpus: 4,

@@ -149,12 +149,6 @@ impl LogStore {
         })
     }
 
-    /// Path of the file.
-    #[must_use]
-    pub fn path(&self) -> &Path {
-        &self.path
-    }
-
     /// Creates the tables, checks the format, stores the batches that only the journal has, and deletes
     /// unused snapshots. `journal` is the file, if it has a journal.
     fn prepare(&self, journal: Option<&SharedFile>) -> Result<(), StoreError> {

@@ -31,12 +31,6 @@ pub struct CacheExport {
     pub mode: CacheMode,
 }
 
-impl From<ImageName> for CacheExport {
-    fn from(name: ImageName) -> Self {
-        CacheExport { name, mode: CacheMode::default() }
-    }
-}
-
 /// Steps whose results are exported.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CacheMode {
