@@ -24,11 +24,11 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use anyhow::anyhow;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::network::view::DnsData;
-use anyhow::anyhow;
 use responder::Responder;
 use sockets::ServerSockets;
 

@@ -18,7 +18,10 @@ use parking_lot::Mutex;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use crate::{
-    clock, clock::millis, core::Core, leader::decide::find_median_clock, raft::RaftStatus,
+    clock::{self, millis},
+    core::Core,
+    leader::decide::find_median_clock,
+    raft::RaftStatus,
     transport::describe_error,
 };
 use wharf_cluster::ids::{ControllerId, NodeId, Timestamp};

@@ -3,6 +3,8 @@
 
 use std::sync::Arc;
 
+use anyhow::{Context, Result};
+use futures::TryFutureExt;
 use tokio::net::TcpListener;
 use tonic::{body::Body, service::Routes, transport::Channel};
 use tower::ServiceExt;
@@ -21,8 +23,6 @@ use crate::{
     registry_api::RegistryService,
     transport::RaftService,
 };
-use anyhow::{Context, Result};
-use futures::TryFutureExt;
 use wharf_identity::{
     CredentialsCell, Protocols, anonymous_grpc_server, grpc_server, server_config, tls_incoming_of_member,
 };

@@ -10,6 +10,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use anyhow::anyhow;
 use futures::StreamExt;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
@@ -29,7 +30,6 @@ use crate::api::{Api, Client};
 use crate::cache::{CacheSettings, ImageCache};
 use crate::metrics::Metrics;
 use crate::storage::{Limits, Location, Storage};
-use anyhow::anyhow;
 pub(crate) use connections::RunningRequest;
 use connections::{Connection, Connections};
 

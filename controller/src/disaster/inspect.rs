@@ -9,6 +9,7 @@ use std::{
     path::PathBuf,
 };
 
+use anyhow::{Context, Result, ensure};
 use clap::{Args, ValueEnum};
 
 use crate::{
@@ -16,7 +17,6 @@ use crate::{
     program::data_dir::DEFAULT_DATA_DIR,
     raft::{EntryContent, LogMembers, LogStore, MemberChange, OfflineLog},
 };
-use anyhow::{Context, Result, ensure};
 use wharf_cluster::{command::Envelope, level::Level, state::State};
 use wharf_proto::codec::decode_command;
 

@@ -14,6 +14,7 @@ use std::{
     time::Duration,
 };
 
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use futures::future::join_all;
 
 use crate::{
@@ -22,7 +23,6 @@ use crate::{
     program::{data_dir::DataDir, join},
     raft::{LogMembers, LogStore, OfflineLog, choose_recovery_term},
 };
-use anyhow::{Context, Result, anyhow, bail, ensure};
 use wharf_cluster::{
     ids::{ControllerId, Timestamp},
     model::Controller,

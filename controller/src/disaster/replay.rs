@@ -2,9 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::program::data_dir::LOG_FILE;
-use crate::raft::{LogItem, LogMembers, OfflineLog};
 use anyhow::{Context, Result, ensure};
+
+use crate::{
+    program::data_dir::LOG_FILE,
+    raft::{LogItem, LogMembers, OfflineLog},
+};
 use wharf_cluster::{level::Level, state::State};
 use wharf_proto::codec::{decode_command, decode_snapshot};
 

@@ -8,6 +8,9 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use anyhow::{Result, anyhow};
+use tokio_util::task::AbortOnDropHandle;
+
 use crate::{
     audit,
     core::Core,
@@ -21,8 +24,6 @@ use crate::{
     },
     replica::Change,
 };
-use anyhow::{Result, anyhow};
-use tokio_util::task::AbortOnDropHandle;
 use wharf_cluster::{
     event::Event,
     model::{AuditEntry, HolderRole},

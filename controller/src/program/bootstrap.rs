@@ -8,6 +8,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use ring::rand::{SecureRandom, SystemRandom};
 
 use crate::{
@@ -18,7 +19,6 @@ use crate::{
     propose::WriteError,
     raft::{self, LogStore, ProposeError},
 };
-use anyhow::{Context, Result, anyhow, bail, ensure};
 use wharf_cluster::{
     command::{Command, Envelope},
     ids::ControllerId,

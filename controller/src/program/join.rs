@@ -1,10 +1,11 @@
 //! Joins a cluster: gets a certificate with a join token, then creates an empty log that the leader fills.
 
+use anyhow::{Context, Result};
+
 use crate::{
     program::{data_dir::DataDir, settings::Settings},
     raft::{self, LogStore},
 };
-use anyhow::{Context, Result};
 use wharf_cluster::ids::ControllerId;
 use wharf_identity::{Credentials, JoinDetails, JoinToken, Role, join_with_retries};
 

@@ -2,6 +2,7 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
+use anyhow::{Context, Result, anyhow, bail};
 use thiserror::Error;
 use tokio::{net::TcpListener, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
@@ -28,7 +29,6 @@ use crate::{
     server,
     transport::{GrpcTransport, Peers},
 };
-use anyhow::{Context, Result, anyhow, bail};
 use wharf_cluster::{command::Command, ids::ControllerId};
 use wharf_identity::{Credentials, CredentialsCell};
 

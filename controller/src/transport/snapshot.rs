@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use anyhow::{Context, Result, anyhow, bail};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Status};
 
 use super::{MAX_GRPC_MESSAGE_BYTES, Peers, error_message::describe_error};
 use crate::raft::OutgoingSnapshot;
-use anyhow::{Context, Result, anyhow, bail};
 use wharf_cluster::ids::ControllerId;
 use wharf_proto::v1::{SnapshotChunk, raft_api_client::RaftApiClient};
 

@@ -27,6 +27,7 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use async_trait::async_trait;
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use wharf_image::formats::manifest::Descriptor;
 use wharf_image::{Credentials, ImageName, ImageRecord, Images, KeyedLocks, Pins};
@@ -40,7 +41,6 @@ use crate::ssh::node::SshAgents;
 use cache::Cache;
 pub use error::BuildError;
 pub use events::{Event, EventHandler};
-use jiff::Timestamp;
 pub use limits::UserLimits;
 pub use remote::{CacheExport, CacheMode};
 use temporary_rootfs::TemporaryRootFs;

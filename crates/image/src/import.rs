@@ -126,7 +126,7 @@ fn create_image(
         rootfs: RootFs { kind: "layers".to_owned(), diff_ids: vec![diff_id] },
         history: vec![History { created: Some(created), comment: spec.comment, ..History::default() }],
     };
-    Ok(store_image_documents(inner, config, vec![blob], name, |digests| pinned.add(digests))?)
+    store_image_documents(inner, config, vec![blob], name, |digests| pinned.add(digests))
 }
 
 /// Copies an archive unchanged and checks it, so that an invalid archive fails here and not on a node.

@@ -42,6 +42,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
+use wharf_files::if_exists;
 
 use crate::api::{
     AttachOptions, CommandRequest, ContainerRuntime, CreateError, CreateRequest, ExecOutput, ExecSpec, Exit,
@@ -57,7 +58,6 @@ use crate::spec::{Resources, is_valid_id};
 use filters::FilterCache;
 use mount_view::EmptyNamespace;
 use shim_program::ShimProgram;
-use wharf_files::if_exists;
 
 pub(crate) use create::SHIM_PATH;
 pub use init_program::unmount_run_dir;

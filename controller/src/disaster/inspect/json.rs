@@ -3,11 +3,11 @@
 
 use std::io::Write;
 
+use anyhow::Result;
 use serde::Serialize;
 
 use super::{Content, Entry, Inspection, table::format_time};
 use crate::raft::{MemberChange, MemberChangeKind};
-use anyhow::Result;
 use wharf_cluster::{command::Command, state::SnapshotItem};
 
 #[derive(Serialize)]

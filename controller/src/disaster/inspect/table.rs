@@ -6,6 +6,7 @@ use std::{
     io::{self, Write},
 };
 
+use anyhow::Result;
 use humantime::format_rfc3339_seconds;
 
 use super::{Content, Inspection};
@@ -13,7 +14,6 @@ use crate::{
     clock::to_system_time,
     raft::{MemberChange, MemberChangeKind},
 };
-use anyhow::Result;
 use wharf_cluster::{
     command::Command,
     ids::{ControllerId, NodeId, ServiceId, Timestamp},

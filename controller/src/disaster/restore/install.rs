@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use anyhow::{Context, Result};
+
 use super::{RestoreError, VerifiedBackup};
 use crate::{
     audit, clock,
@@ -13,7 +15,6 @@ use crate::{
     },
     raft::{LogStore, choose_recovery_term, replace_log, storage::LogPosition},
 };
-use anyhow::{Context, Result};
 use wharf_cluster::{
     command::{Command, Envelope},
     state::RecoveryController,

@@ -111,7 +111,7 @@ pub enum CopyInstructionSource {
 }
 
 /// Arguments of `HEALTHCHECK`. Durations are in nanoseconds.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HealthcheckInstruction {
     /// Command of the check.
     pub test: HealthTest,

@@ -293,7 +293,14 @@ fn parse_healthcheck(flags: Vec<Flag>, rest: &str) -> Result<HealthcheckInstruct
         "CMD" => HealthTest::Command(parse_command(tail)),
         other => bail!("HEALTHCHECK requires CMD or NONE, not {other:.40}"),
     };
-    let mut health = HealthcheckInstruction { test, ..HealthcheckInstruction::default() };
+    let mut health = HealthcheckInstruction {
+        test,
+        interval: None,
+        timeout: None,
+        start_period: None,
+        start_interval: None,
+        retries: None,
+    };
     for Flag { name, value } in flags {
         let value = value.unwrap_or_default();
         let parse_duration = || {

@@ -216,10 +216,7 @@ mod tests {
 
     #[test]
     fn required_fields_are_present_without_any_facts() {
-        let facts = Facts {
-
-..Facts::default()
-};
+        let facts = Facts::default();
         let info = describe(&Scope::Node("a1".to_owned()), &facts);
         for field in ["ID", "Name", "KernelVersion", "OperatingSystem", "CgroupVersion", "DefaultRuntime"] {
             assert!(info[field].as_str().is_some_and(|text| !text.is_empty()), "{field}");
