@@ -14,7 +14,7 @@ use futures::StreamExt;
 use monitor::TaskMonitor;
 pub use removal::wait_until_removed;
 pub use status::{ServiceStatus, count_reached, is_final};
-use status::{has_health_check, monitor_time, scheduled_job_status, service_status};
+use status::{monitor_time, scheduled_job_status, service_status};
 use std::{
     collections::{BTreeMap, BTreeSet},
     pin::pin,
@@ -271,8 +271,7 @@ impl Follower<'_> {
                 let running: Vec<&Task> =
                     tasks.into_iter().filter(|task| task.state() == Some(TaskState::Running)).collect();
                 let is_known_to_work = |task: &Task| {
-                    has_health_check(&service)
-                        || self.monitor.has_passed_health_check(task)
+                    self.monitor.has_passed_health_check(&service, task)
                         || self.before.running.contains(&task.id)
                 };
                 let monitored: Vec<&Task> =

@@ -10,6 +10,7 @@ mod repair;
 mod stream;
 
 pub(crate) use limits::Limits;
+pub use limits::compute_capacity;
 pub(crate) use listener::{Listener, set_tcp_options};
 pub use proxy_protocol::parse_proxy_header;
 pub use repair::{repair_frame, repair_head};

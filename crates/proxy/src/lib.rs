@@ -22,6 +22,6 @@ mod state;
 mod upstream;
 
 pub use confine::confine;
-pub use connection::{parse_proxy_header, repair_frame, repair_head};
+pub use connection::{compute_capacity, parse_proxy_header, repair_frame, repair_head};
 pub use control::serve;
 pub use request::{NormalPath, normalize_path};

@@ -4,7 +4,7 @@
 use crate::support::{Cluster, plan, service, task};
 use std::time::{Duration, Instant};
 use wharf_proto::v1::{
-    ContainerSpec, HealthCheck, LogEntry, Object, Rollout, Service, ServiceSpec, Task, TaskTemplate,
+    ContainerSpec, HealthCheck, Hook, Hooks, LogEntry, Object, Rollout, Service, ServiceSpec, Task, TaskTemplate,
     UpdateConfig, object,
 };
 
@@ -88,6 +88,28 @@ fn tasks_that_have_passed_a_health_check_are_not_monitored() {
         });
     });
     apply(&cluster);
+}
+
+#[test]
+fn tasks_that_were_starting_for_their_hooks_are_monitored() {
+    let add_hook = |service: &mut Service| {
+        let hooks = Hooks { post_start: vec![Hook::default()], ..Hooks::default() };
+        let container = ContainerSpec { hooks: Some(hooks), ..ContainerSpec::default() };
+        let template = TaskTemplate { container: Some(container), ..TaskTemplate::default() };
+        service.spec.as_mut().unwrap().template = Some(template);
+    };
+    let cluster = start_cluster();
+    cluster.script.on_next_write(move |objects| {
+        let objects = objects.clone();
+        tokio::spawn(async move {
+            objects.send_replace(vec![monitored(0, 1_000, add_hook), attempt(1, "starting")]);
+            tokio::time::sleep(Duration::from_millis(500)).await;
+            objects.send_replace(vec![monitored(1, 1_000, add_hook), attempt(1, "running")]);
+        });
+    });
+    let outcome = cluster.run(&["apply", "--yes", "-f", "stack.yaml", "--timeout", "20s"]);
+    assert!(outcome.err.contains("monitoring new tasks for 1s"), "{}", outcome.err);
+    outcome.expect_success();
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::{
 };
 use tokio::time::Instant;
 use wharf_cluster::model::TaskState;
-use wharf_proto::v1::Task;
+use wharf_proto::v1::{Service, Task};
 
 /// Monitoring periods of the tasks that a change has started.
 #[derive(Default)]
@@ -15,24 +15,27 @@ pub struct TaskMonitor {
     running_since: BTreeMap<String, Instant>,
     /// End of the monitoring period that ends next.
     next_end: Option<Instant>,
-    /// IDs of the tasks that have been `starting`, which only those with a health check are.
-    health_checked: BTreeSet<String>,
+    /// IDs of the tasks that have been `starting`.
+    seen_starting: BTreeSet<String>,
 }
-
-/// Reason for which tasks without a health check are `starting`, too.
-const HOOKS_MESSAGE: &str = "running its post_start hooks";
 
 impl TaskMonitor {
     /// Records the state of a task.
     pub fn observe(&mut self, task: &Task) {
-        if task.state() == Some(TaskState::Starting) && task.message != HOOKS_MESSAGE {
-            self.health_checked.insert(task.id.clone());
+        if task.state() == Some(TaskState::Starting) {
+            self.seen_starting.insert(task.id.clone());
         }
     }
 
-    /// Returns whether a running task has passed a health check of its image, as far as its states were observed.
-    pub fn has_passed_health_check(&self, task: &Task) -> bool {
-        self.health_checked.contains(&task.id)
+    /// Returns whether a running task is known to have passed a health check. One of its image shows only in the state
+    /// `starting`. That state proves nothing if the service has `post_start` hooks, because they cause it, too.
+    pub fn has_passed_health_check(&self, service: &Service, task: &Task) -> bool {
+        let template = service.spec.as_ref().and_then(|spec| spec.template.as_ref());
+        let container = template.and_then(|template| template.container.as_ref());
+        let check = container.and_then(|container| container.healthcheck.as_ref()?.test.first());
+        let hooks = container.and_then(|container| container.hooks.as_ref());
+        check.is_some_and(|kind| kind != "NONE")
+            || hooks.is_none_or(|hooks| hooks.post_start.is_empty()) && self.seen_starting.contains(&task.id)
     }
 
     /// Returns whether any of these running tasks is still in its monitoring period.

@@ -116,14 +116,6 @@ pub fn monitor_time(service: &Service) -> Option<Duration> {
     time.filter(|_| !is_monitored && !service.is_job())
 }
 
-/// Returns whether a service has a health check of its own. If not, its image may have one.
-pub fn has_health_check(service: &Service) -> bool {
-    let template = service.spec.as_ref().and_then(|spec| spec.template.as_ref());
-    let container = template.and_then(|template| template.container.as_ref());
-    let check = container.and_then(|container| container.healthcheck.as_ref());
-    check.and_then(|check| check.test.first()).is_some_and(|first| first != "NONE")
-}
-
 /// Returns the reason why the cluster starts no further task, if a slot has no restart attempts left.
 fn explain_exhausted_attempts(service: &Service, tasks: &[&Task]) -> Option<String> {
     // `given_up` contains the IDs of failed tasks that the cluster does not replace.

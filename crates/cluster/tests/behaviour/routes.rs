@@ -244,6 +244,8 @@ fn another_authority_does_not_replace_a_certificate_with_a_worse_one() {
     }
     let rank = |name, directory| rank_certificate(&create_certificate(name, directory));
     assert!(rank("*.shop.org", LETS_ENCRYPT_STAGING) < rank("eu.shop.org", LETS_ENCRYPT));
+    let own = SiteCertificate { issuer: Issuer::Cluster, ..create_certificate("eu.shop.org", "") };
+    assert!(rank_certificate(&own) < rank("*.shop.org", LETS_ENCRYPT));
 }
 
 #[test]

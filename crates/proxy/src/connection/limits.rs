@@ -36,8 +36,7 @@ impl Limits {
     /// Derives the capacity from the limit for open files and from the machine's memory.
     pub(crate) fn detect() -> nix::Result<Self> {
         let (files, _) = getrlimit(Resource::RLIMIT_NOFILE)?;
-        let by_files = files.saturating_sub(RESERVED_FILES) / FILES_PER_CONNECTION;
-        let capacity = by_files.min(sysinfo()?.ram_total() / MEMORY_PER_CONNECTION);
+        let capacity = compute_capacity(files, sysinfo()?.ram_total());
         Ok(Limits { capacity, total: 0, by_client: HashMap::new(), last_logged: None })
     }
 
@@ -88,6 +87,11 @@ impl Limits {
         }
         is_due
     }
+}
+
+/// Returns the largest number of connections for a limit of open files, and a memory in bytes.
+pub fn compute_capacity(files: u64, memory: u64) -> u64 {
+    (files.saturating_sub(RESERVED_FILES) / FILES_PER_CONNECTION).min(memory / MEMORY_PER_CONNECTION)
 }
 
 /// Returns the address under which a client is counted. With IPv6, it can choose any address of a /64.

@@ -151,3 +151,9 @@ fn a_busy_proxy_limits_each_ipv6_network_that_a_load_balancer_names() {
     let clients = [1, 2].map(|network| Vec::from_iter((1..100).map_while(|host| open(network, host))));
     assert_eq!(clients.each_ref().map(Vec::len), [64, 8]);
 }
+
+#[test]
+fn the_number_of_connections_follows_memory_and_open_files() {
+    assert_eq!(wharf_proxy::compute_capacity(1 << 20, 1 << 30), 16_384);
+    assert!((9_900..=10_000).contains(&wharf_proxy::compute_capacity(30_000, 1 << 30)));
+}

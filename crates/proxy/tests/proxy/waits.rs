@@ -64,7 +64,7 @@ fn a_request_waits_for_a_new_task_to_listen() {
     assert!(read_head(&mut stream).starts_with("HTTP/1.1 200"));
 }
 
-/// The checks only wait, so they share their minute.
+/// The checks only wait, so they share their three minutes.
 #[test]
 fn waits_end_at_their_limits() {
     let checks = [
@@ -74,6 +74,8 @@ fn waits_end_at_their_limits() {
         check_uploads,
         check_download,
         check_http2_download,
+        check_idle_connection,
+        check_slow_answer,
     ];
     thread::scope(|scope| checks.into_iter().for_each(|check| drop(scope.spawn(check))));
 }
@@ -174,4 +176,27 @@ fn check_http2_download() {
     let bench = Bench::start(Scheme::Http, answer_endlessly);
     // The method is GET.
     assert_duration(60, || drop(begin_http2_request(&bench, b"\x82", false).read_to_end(&mut Vec::new())));
+}
+
+fn check_idle_connection() {
+    let bench = Bench::start(Scheme::Http, echo);
+    let mut stream = Bench::connect(bench.http_port);
+    stream.set_read_timeout(Some(Duration::from_secs(300))).unwrap();
+    assert_duration(180, || {
+        stream.write_all(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n").unwrap();
+        assert!(read_head(&mut stream).starts_with("HTTP/1.1 200"));
+        stream.read_to_end(&mut Vec::new()).unwrap();
+    });
+}
+
+/// The task is silent for longer than any limit of the proxy.
+fn check_slow_answer() {
+    let bench = Bench::start(Scheme::Http, |stream| {
+        thread::sleep(Duration::from_secs(183));
+        echo(stream);
+    });
+    let mut stream = Bench::connect(bench.http_port);
+    stream.set_read_timeout(Some(Duration::from_secs(300))).unwrap();
+    stream.write_all(POST).unwrap();
+    assert!(read_head(&mut stream).starts_with("HTTP/1.1 200"));
 }

@@ -79,6 +79,10 @@ fn a_wildcard_is_issued_within_the_rules_of_a_company() {
     let ca_file = cluster.path("pebble.pem");
 
     set(&format!("--acme https://10.88.0.2:14001/seconds --acme-ca-file {ca_file} --email admin@shop.test"));
+    let key_file = cluster.write_file("update.key", &format!("wharf:{UPDATE_KEY}"));
+    set(&format!("--dns-provider rfc2136 --dns-url dns://10.88.0.2:8053 --dns-credentials-file {key_file}"));
+    let shown = cluster.run_ok(&["proxy", "show"]);
+    assert!(shown.lines().any(|line| line.contains("dns-delay") && line.ends_with(" 1m")), "{shown}");
     set_key("d3Jvbmc=");
     setup.apply("'*.shop.test'");
     assert!((3400..=3600).contains(&count_seconds(wait_for_problem("too many requests for /seconds"))));
@@ -108,6 +112,23 @@ fn a_wildcard_is_issued_within_the_rules_of_a_company() {
     cluster.wait_for_route(0, "https://eu.shop.test/version", &["--cacert", &authority]);
 
     check_warnings(cluster);
+    check_direct_access(setup, &forward_proxy);
+}
+
+/// A host in `NO_PROXY` is reached without the forward proxy.
+fn check_direct_access(mut setup: Setup, forward_proxy: &Process) {
+    setup.cluster.kill_controller(0);
+    let variables = [("HTTPS_PROXY", "http://10.88.0.2:3128"), ("NO_PROXY", "10.88.0.2")];
+    setup.cluster.start_controller_with_env(0, &variables);
+    let count_tunnels = || forward_proxy.output().matches("CONNECT 10.88.0.2:14001").count();
+    let before = count_tunnels();
+    let (directory, ca_file) = ("https://10.88.0.2:14001/seconds", setup.cluster.path("pebble.pem"));
+    setup.cluster.run_ok(&["proxy", "set", "--acme", directory, "--acme-ca-file", &ca_file]);
+    setup.apply("direct.test");
+    setup.wait_for_certificate("direct.test", |found| {
+        found["problem"].as_str().unwrap().contains("too many requests for /seconds")
+    });
+    assert_eq!(count_tunnels(), before);
 }
 
 /// An added certificate ends in two days.
