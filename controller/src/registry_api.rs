@@ -69,6 +69,7 @@ impl RegistryApi for RegistryService {
             nodes: nodes.collect(),
             revoked_admins: list_revoked(HolderRole::Admin),
             revoked_registries: list_revoked(HolderRole::Registry),
+            controller_addresses: state.controllers().map(|controller| controller.address.clone()).collect(),
         }))
     }
 

@@ -1,5 +1,6 @@
 //! Access to the cluster that the registry is a member of, and requests to its controllers.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tonic::{Code, Status};
@@ -58,12 +59,18 @@ pub(crate) async fn fetch_registries(dialer: &Dialer) -> Result<Registries, Cont
     Ok(receive(dialer, address, response).await?.into_inner())
 }
 
-/// Returns the members of the cluster, and what the nodes push.
+/// Returns the members of the cluster, and what the nodes push. Gives the dialer the current addresses of the controllers.
 pub(crate) async fn fetch_members(dialer: &Dialer) -> Result<Members, ControllerError> {
     let Connected { address, channel } = dialer.connect().await?;
     let mut client = RegistryApiClient::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES);
     let response = client.get_members(GetMembersRequest {});
-    Ok(receive(dialer, address, response).await?.into_inner())
+    let members = receive(dialer, address.clone(), response).await?.into_inner();
+    if !members.controller_addresses.is_empty() {
+        // The address in use stays, because this machine may reach none of those that the controllers advertise.
+        let addresses: BTreeSet<_> = members.controller_addresses.iter().cloned().chain([address]).collect();
+        dialer.set_addresses(addresses.into_iter().collect());
+    }
+    Ok(members)
 }
 
 /// Returns what a user of the cluster may do.

@@ -2,11 +2,11 @@
 //! certificate.
 
 use std::collections::BTreeSet;
-use std::path::Path;
-use std::time::SystemTime;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, bail};
-use wharf_files::if_exists;
+use wharf_files::{Durability, if_exists, write_atomically};
 use wharf_identity::{
     Credentials, CredentialsCell, Dialer, IdentityDirectory, JoinDetails, JoinResult, JoinToken, Role,
     SubjectName, is_foreign_token, join_with_retries, spawn_renewal,
@@ -16,8 +16,10 @@ use wharf_registry::Cluster;
 use crate::args::ServeArgs;
 
 const IDENTITY_DIRECTORY: &str = "identity";
-/// File with the addresses of the cluster's controllers, one per line, as received when the registry joined.
+/// File with the addresses of the cluster's controllers, one per line.
 const CONTROLLERS_FILE: &str = "controllers";
+/// Interval between checks whether these addresses have changed.
+const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns the registry's identity and the cluster's controllers, and renews the certificate while the process is
 /// running. Joins the cluster first if necessary. Returns `None` if the registry is not a member of a cluster and the
@@ -64,7 +66,8 @@ pub(crate) async fn join_or_load(args: &ServeArgs) -> Result<Option<Cluster>> {
     };
     tracing::info!(identity = %credentials.identity(), "the registry is a member of a cluster");
     let cluster = create_cluster(credentials, &args.join, directory.path())?;
-    // The renewal runs until the process exits.
+    // Both tasks run until the process exits.
+    tokio::spawn(save_changed_controllers(cluster.dialer.clone(), directory.path().to_owned()));
     drop(spawn_renewal(cluster.credentials.clone(), directory, cluster.dialer.clone()));
     Ok(Some(cluster))
 }
@@ -104,9 +107,7 @@ async fn join_cluster(
     };
     let joined =
         join_with_retries(&args.join, token, &details, directory).await.context("cannot join the cluster")?;
-    let path = directory.path().join(CONTROLLERS_FILE);
-    std::fs::write(&path, joined.controllers.join("\n"))
-        .with_context(|| format!("cannot write {}", path.display()))?;
+    save_controllers(&joined.controllers, directory.path())?;
     Ok(joined)
 }
 
@@ -158,7 +159,29 @@ fn warn_of_missing_names(credentials: &Credentials, args: &ServeArgs, directory:
     }
 }
 
-/// Returns the configured controllers, and those that the registry got when it joined.
+/// Stores the addresses of the controllers after each change, so that the next start finds those that have joined or moved.
+async fn save_changed_controllers(dialer: Dialer, directory: PathBuf) {
+    let mut saved = Vec::new();
+    loop {
+        let mut current = dialer.addresses();
+        current.sort();
+        if current != saved {
+            if let Err(error) = save_controllers(&current, &directory) {
+                tracing::warn!("{error:#}: after a restart, the registry may need --join");
+            }
+            saved = current;
+        }
+        tokio::time::sleep(SAVE_INTERVAL).await;
+    }
+}
+
+fn save_controllers(addresses: &[String], directory: &Path) -> Result<()> {
+    let path = directory.join(CONTROLLERS_FILE);
+    write_atomically(&path, addresses.join("\n").as_bytes(), 0o600, Durability::Full)
+        .with_context(|| format!("cannot write {}", path.display()))
+}
+
+/// Returns the configured controllers, and the stored ones.
 fn read_controllers(configured: &[String], directory: &Path) -> Result<Vec<String>> {
     let path = directory.join(CONTROLLERS_FILE);
     let saved = if_exists(std::fs::read_to_string(&path));

@@ -38,6 +38,7 @@ async fn a_registry_learns_which_machines_are_members_and_what_they_push() {
     let node = list_nodes(&mut admin).await.unwrap().remove(0);
     let members = registry.get_members(GetMembersRequest {}).await.unwrap().into_inner();
     assert_eq!(members.controllers, ["1"]);
+    assert_eq!(members.controller_addresses, cluster.addresses());
     assert_eq!(members.nodes, [MemberNode { id: node.id.clone(), pushes: Vec::new() }]);
 
     // The agent of this test does not open the requested stream, so the request waits until its client is gone.

@@ -18,6 +18,7 @@ use wharf_identity::{
     KeyAndRequest, Protocols, Role, TokenSecret, check_token, grpc_server, server_config, tls_incoming,
 };
 use wharf_proto::v1::identity_api_server::{IdentityApi, IdentityApiServer};
+use wharf_proto::v1::registry_api_server::RegistryApiServer;
 use wharf_proto::v1::{
     JoinRequest, JoinResponse, MemberNode, Members, PushRequest, RenewRequest, RenewResponse, VaultKey,
 };
@@ -232,6 +233,52 @@ async fn garbage_is_only_collected_by_members_of_the_cluster_that_uses_the_image
     registry.kill();
 }
 
+/// Starts a controller that has revoked the certificate of an admin. Returns its answers and its address.
+async fn start_revoking_controller(authority: &Authority, admin: &str) -> (controller::Controller, String) {
+    let answers = controller::Controller::default();
+    *answers.members.lock() = Some(Members { revoked_admins: vec![admin.to_owned()], ..Members::default() });
+    let address = answers.clone().start(authority).await.dialer.addresses().remove(0);
+    (answers, address)
+}
+
+/// Waits until the registry refuses an admin, which shows that it has reached the controller that has revoked the certificate.
+async fn wait_for_refusal(registry: &Process, authority: &Authority, admin: &str) {
+    let client = cluster_client(authority, Some(&issue_credentials(authority, Role::Admin, admin, &[])));
+    let (url, start) = (format!("https://{}/v2/", registry.addr), Instant::now());
+    while client.get(&url).send().await.unwrap().status() != StatusCode::UNAUTHORIZED {
+        assert!(start.elapsed() < DEADLINE, "{admin} still has access");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_registry_finds_controllers_that_have_joined_or_moved() {
+    let first = Controller::start().await;
+    let (second, second_address) = start_revoking_controller(&first.authority, "a2").await;
+    let (token, address) = (first.token.to_string(), first.address.to_string());
+    let controller_addresses = vec![address.clone(), second_address.clone()];
+    *first.answers.members.lock() = Some(Members { controller_addresses, ..Members::default() });
+    let dir = TempDir::new().unwrap();
+    let registry =
+        start_process(dir.path(), &["--join", &address, "--token", &token, "--advertise", "127.0.0.1"]).await;
+    wait_until("the second controller is stored", || {
+        std::fs::read_to_string(dir.path().join("identity/controllers")).unwrap().contains(&second_address)
+    });
+    let authority = first.stop();
+    wait_for_refusal(&registry, &authority, "a2").await;
+    registry.kill();
+    let registry = start_process(dir.path(), &[]).await;
+    wait_for_refusal(&registry, &authority, "a2").await;
+    registry.kill();
+
+    // All controllers have new addresses.
+    *second.members.lock() = None;
+    let (_, third_address) = start_revoking_controller(&authority, "a3").await;
+    let registry = start_process(dir.path(), &["--join", &third_address]).await;
+    wait_for_refusal(&registry, &authority, "a3").await;
+    registry.kill();
+}
+
 #[test]
 fn a_registry_with_an_expired_certificate_does_not_leave_its_cluster() {
     let authority = Authority::create("c1", SystemTime::now()).unwrap();
@@ -385,9 +432,10 @@ async fn start_and_fail(dir: &Path, args: &[&str]) -> String {
     String::from_utf8(output.stderr).unwrap()
 }
 
-/// Identity service of a controller.
+/// Controller at which a registry can join.
 struct Controller {
     authority: Arc<Authority>,
+    answers: controller::Controller,
     address: SocketAddr,
     token: JoinToken,
     task: tokio::task::JoinHandle<()>,
@@ -404,9 +452,12 @@ impl Controller {
         let address = listener.local_addr().unwrap();
         let incoming = tls_incoming(listener, server_config(&cell, Protocols::Http2).unwrap());
         let service = IdentityService { authority: authority.clone(), issued_token, address };
-        let server = grpc_server().add_service(IdentityApiServer::new(service));
+        let answers = controller::Controller::default();
+        let server = grpc_server()
+            .add_service(IdentityApiServer::new(service))
+            .add_service(RegistryApiServer::new(answers.clone()));
         let task = tokio::spawn(async move { server.serve_with_incoming(incoming).await.unwrap() });
-        Controller { authority, address, token, task }
+        Controller { authority, answers, address, token, task }
     }
 
     /// Stops the server. Returns its certificate authority.
