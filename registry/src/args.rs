@@ -291,6 +291,16 @@ mod tests {
     use super::*;
 
     #[test]
+    fn unused_data_is_kept_as_long_as_the_manual_says() {
+        let serve = Args::parse_from(["wharf-registry"]).serve;
+        let Some(Command::Gc(gc)) = Args::parse_from(["wharf-registry", "gc"]).command else {
+            panic!("not gc")
+        };
+        let times = [serve.upload_ttl, gc.grace, serve.gc_grace, serve.retention.cache_ttl];
+        assert_eq!(times.map(|time| time.as_secs() / 3600), [1, 1, 24, 30 * 24]);
+    }
+
+    #[test]
     fn the_command_line_is_consistent() {
         Args::command().debug_assert();
         let parse = |line: &str| Args::try_parse_from(line.split(' ')).map(|_| ()).map_err(|e| e.to_string());

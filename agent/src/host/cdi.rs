@@ -390,8 +390,11 @@ devices:
             r#"{"cdiVersion": "9.0.0", "kind": "x.org/y", "devices": [{"name": "0", "magic": true}]}"#;
         let unsupported = r#"{"cdiVersion": "1.1.0", "kind": "x.org/z",
             "devices": [{"name": "0", "containerEdits": {"netDevices": [{"hostInterfaceName": "eth0", "name": "eth1"}]}}]}"#;
+        let with_rdt = r#"{"cdiVersion": "1.1.0", "kind": "x.org/r",
+            "devices": [{"name": "0", "containerEdits": {"intelRdt": {"closID": "a"}}}]}"#;
         let catalogue = catalogue(&[
             ("etc/a.json", WIDGETS),
+            ("etc/r.json", with_rdt),
             ("etc/b.json", unknown),
             ("etc/c.yaml", "kind: ["),
             ("etc/d.json", unsupported),

@@ -121,6 +121,11 @@ mod tests {
         let disk = FreeSpace { inodes: 99, total_inodes: 10_000, ..space(1 << 29) };
         assert!(disk.is_below(1) && !FreeSpace { inodes: 100, ..disk }.is_below(1));
         assert!(!space(1 << 29).is_below(2), "file systems without a number of inodes have enough");
-        assert!(FreeSpace { bytes: MAX_MIN_BYTES - 1, total_bytes: 1 << 50, ..disk }.is_below(1));
+    }
+
+    #[test]
+    fn a_large_disk_is_full_below_256_mib() {
+        let is_full = |bytes| FreeSpace { total_bytes: 1 << 50, ..space(bytes) }.is_below(1);
+        assert!(is_full((256 << 20) - 1) && !is_full(256 << 20));
     }
 }

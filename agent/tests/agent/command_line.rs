@@ -39,6 +39,9 @@ fn containers_have_a_minute_when_the_machine_shuts_down() {
     for (line, seconds) in [("", 60), ("--shutdown-seconds 200", 200)] {
         assert_eq!(parse(line).unwrap().settings().unwrap().shutdown_timeout.as_secs(), seconds, "{line}");
     }
+    let unit = include_str!("../../../deploy/systemd/wharf-agent.service");
+    let timeout = unit.lines().find_map(|line| line.strip_prefix("TimeoutStopSec=")).unwrap();
+    assert!(timeout.parse::<u64>().unwrap() > 60, "systemd would kill the agent first");
 }
 
 #[test]

@@ -396,6 +396,23 @@ async fn containers_stop_before_those_that_they_depend_on_when_the_machine_shuts
 }
 
 #[tokio::test]
+async fn a_shutdown_runs_hooks_and_does_not_wait_for_a_container_beyond_its_time() {
+    let node = Node::new().await;
+    *node.runtime.check.lock() = Some(passed_check());
+    node.runtime.ignoring_stop.lock().insert("1".into());
+    let pre_stop = vec![Hook { command: vec!["save".into()], ..Hook::default() }];
+    let task = web_task_with(1, |spec| {
+        (spec.hooks, spec.stop_grace_period) = (Some(Hooks { post_start: Vec::new(), pre_stop }), 3_600_000);
+    });
+    node.assign(&[task]).await;
+    node.wait_for_state(1, TaskState::Running).await;
+    let shutdown = node.worker.shut_down(Duration::from_secs(1));
+    tokio::time::timeout(Duration::from_secs(60), shutdown).await.unwrap();
+    wait_until("the stop signal", || !node.runtime.stopped.lock().is_empty()).await;
+    assert_eq!(*node.runtime.commands.lock(), ["save"]);
+}
+
+#[tokio::test]
 async fn cancelling_a_move_removes_only_the_volume_that_it_brought() {
     let node = Node::new().await;
     let volumes = node.dir.path().join("volumes");

@@ -386,6 +386,28 @@ mod tests {
     }
 
     #[test]
+    fn options_change_when_a_node_is_down() {
+        let read = |args: &[&str]| {
+            let timings = parse_settings(args).unwrap().timings;
+            let Timings { heartbeat, missed_if_unreachable, mass_loss_hold, .. } = timings;
+            [heartbeat * missed_if_unreachable, timings.node_timeout(3), mass_loss_hold]
+                .map(|time| time.as_secs())
+        };
+        assert_eq!(read(&[]), [3, 5, 120]);
+        assert_eq!(read(&["--missed-heartbeats", "20", "--mass-loss-hold", "1m"]), [20, 20, 60]);
+    }
+
+    #[test]
+    fn the_ports_for_docker_and_metrics_can_be_moved_and_disabled() {
+        let read = |docker: &str, metrics: &str| {
+            let settings = parse_settings(&["--docker-listen", docker, "--metrics-listen", metrics]).unwrap();
+            [settings.docker_listen, settings.metrics_listen].map(|address| Some(address?.port()))
+        };
+        assert_eq!(read("127.0.0.1:1000", "127.0.0.1:0"), [Some(1000), None]);
+        assert_eq!(read("127.0.0.1:0", "127.0.0.1:1000"), [None, Some(1000)]);
+    }
+
+    #[test]
     fn missing_options_get_defaults_from_others() {
         let settings =
             parse_settings(&["--bootstrap", "--listen", "127.0.0.1:7411", "--data-dir", "/d"]).unwrap();

@@ -10,6 +10,7 @@ mod background_writer;
 mod certificates;
 mod containers;
 mod disaster;
+mod distance;
 mod harness;
 mod identity;
 mod inspect;

@@ -208,6 +208,7 @@ fn errors_contain_the_line() {
         ("FROM --platform=$P x\nRUN y", ""),
         ("FROM --platform=what x", "line 1: \"what\" is not a platform"),
         ("FROM a\0", "line 1: unexpected NUL byte"),
+        ("FROM a\nRUN --security=insecure x", "line 2: --security must be sandbox"),
     ] {
         match create_graph(text) {
             Ok(_) => assert_eq!(wanted, "", "{text:?} was read"),

@@ -25,7 +25,8 @@ fn lines_start_with_the_task_and_go_to_standard_output() {
         entry("shop/web.2", "stderr", 2, "oh no"),
         entry("shop/web.3", "wharf", 3, "cannot read the log"),
     ]);
-    let outcome = cluster.run(&["logs", "web", "-t", "--tail", "5", "--since", "1970-01-01T00:00:01Z"]);
+    let times = ["--since", "1970-01-01T00:00:01Z", "--until", "1970-01-01T00:00:09Z"];
+    let outcome = cluster.run(&[&["logs", "web", "-t", "--tail", "5"], &times[..]].concat());
     assert_eq!(outcome.code, 0, "{outcome:#?}");
     let expected = "shop/web.1 | 1970-01-01T00:00:01.000000000Z up\n\
                     shop/web.2 | 1970-01-01T00:00:02.000000000Z oh no\n";
@@ -34,6 +35,7 @@ fn lines_start_with_the_task_and_go_to_standard_output() {
     // The time in the request is in milliseconds.
     let request = &cluster.script.log_requests.lock().unwrap()[0];
     assert_eq!((request.target.as_str(), request.tail, request.since), ("shop/web", Some(5), 1000));
+    assert_eq!(request.until, 9000);
     cluster.run(&["logs", "web", "--since", "yesterday"]).expect_failure(2, &["yesterday"]);
 }
 

@@ -1,4 +1,4 @@
-//! Completion in bash, and colours on a terminal.
+//! Completion in shells, and colours on a terminal.
 
 use crate::support::{Cluster, command, node, service};
 use nix::pty::openpty;
@@ -9,40 +9,62 @@ use std::{
     process::{Command, Stdio},
 };
 
-/// Returns the completions of bash for a line. Bash passes the line and the position of the cursor to the function
-/// `_wharf` in `COMP_LINE` and `COMP_POINT`, and reads the completions from `COMPREPLY`.
-fn complete(cluster: &Cluster, line: &str) -> Vec<String> {
+/// Shells, each with a script that prints its completions for the line in `LINE`. Bash and zsh complete only on a terminal, so
+/// their scripts pass the line and take the result as the shell would.
+const SHELLS: [(&str, &str); 3] = [
+    (
+        "bash",
+        r#"eval "$(wharf completion bash)"; COMP_LINE=$LINE COMP_POINT=${#LINE} _wharf; printf '%s\n' "${COMPREPLY[@]}""#,
+    ),
+    (
+        "zsh",
+        r#"compdef() {}; _files() {}; compadd() { print -l -- ${(P)@[-1]} }; eval "$(wharf completion zsh)"
+        words=("${(@s: :)LINE}"); CURRENT=$#words; _wharf"#,
+    ),
+    ("fish", "wharf completion fish | source; complete -C $LINE | cut -f1"),
+];
+
+/// Returns the completions of a shell for a line.
+fn complete(cluster: &Cluster, (shell, script): (&str, &str), line: &str) -> Vec<String> {
     let program = Path::new(env!("CARGO_BIN_EXE_wharf"));
     let directory = cluster.directory.path();
-    let script = "eval \"$(wharf completion bash)\"; COMP_LINE=$1 COMP_POINT=${#1} _wharf; printf '%s\\n' \"${COMPREPLY[@]}\"";
-    let output = Command::new("bash")
-        .args(["-c", script, "bash", line])
+    let output = Command::new(shell)
+        .args(["-c", script])
         .env_clear()
+        .env("LINE", line)
+        .env("HOME", directory)
         .env("WHARF_CONFIG_DIR", directory)
         .env("PATH", format!("{}:/usr/bin:/bin", program.parent().unwrap().display()))
         .output()
-        .unwrap();
+        .expect("install bash, zsh and fish");
     let (out, err) = (String::from_utf8(output.stdout).unwrap(), String::from_utf8(output.stderr).unwrap());
     assert!(output.status.success() && err.is_empty(), "{err}");
     out.lines().filter(|line| !line.is_empty()).map(str::to_owned).collect()
 }
 
 #[test]
-fn bash_completes_commands_options_and_names() {
+fn shells_complete_commands_options_and_names() {
     let cluster = Cluster::start(1);
     cluster.script.set_objects(vec![
         service("shop/web", 1, 1),
         service("shop/db", 1, 1),
         node("a1", "ready"),
     ]);
-    assert_eq!(complete(&cluster, "wharf roll"), ["rollout"]);
-    assert_eq!(complete(&cluster, "wharf logs --ta"), ["--tail"]);
-    assert_eq!(complete(&cluster, "wharf scale shop/"), ["shop/db", "shop/web"]);
-    assert_eq!(complete(&cluster, "wharf node drain "), ["a1"]);
-    assert_eq!(complete(&cluster, "wharf context use t"), ["test"]);
-    // Bash splits words at equals signs, and only replaces the last part.
-    assert_eq!(complete(&cluster, "wharf get tasks --node=a"), ["a1"]);
-    assert_eq!(complete(&cluster, "wharf scale nothing"), [""; 0]);
+    for shell in SHELLS {
+        // Bash splits words at equals signs, and only replaces the last part.
+        let after_option = if shell.0 == "bash" { "a1" } else { "--node=a1" };
+        for (line, expected) in [
+            ("wharf roll", &["rollout"][..]),
+            ("wharf logs --ta", &["--tail"]),
+            ("wharf scale shop/", &["shop/db", "shop/web"]),
+            ("wharf node drain ", &["a1"]),
+            ("wharf context use t", &["test"]),
+            ("wharf get tasks --node=a", &[after_option]),
+            ("wharf scale nothing", &[]),
+        ] {
+            assert_eq!(complete(&cluster, shell, line), expected, "{}: {line}", shell.0);
+        }
+    }
 }
 
 /// Runs `wharf get nodes` on a terminal and returns the output. An empty `no_color` has no effect.

@@ -194,8 +194,10 @@ async fn writes_to_a_full_disk_are_retried() {
     report_status(&store, &mut content, 1, "running");
     assign_tasks(&store, &mut content, &[2], &[]);
     assert!(matches!(store.flush().await, Err(StoreError::NotDurable(_))));
+    assert!(store.write_error().is_some(), "the node must report its trouble");
     file.repair();
     // A flush can still report a write that failed before the repair.
     while store.flush().await.is_err() {}
+    assert_eq!(store.write_error(), None);
     assert_eq!(Content::read(&store).unwrap(), content);
 }

@@ -97,6 +97,8 @@ fn an_image_is_built_on_a_node_pushed_and_run() {
         assert_eq!(run(&[]), format!("{text}\n"));
     }
 
+    check_options_of_builds(&cluster, &base);
+
     // Errors contain the file and the line, whether the client or the node finds them.
     for (dockerfile, expected) in [
         ("FROM a\nRUNN x\n".to_owned(), "Dockerfile:2: unknown instruction RUNN"),
@@ -114,6 +116,51 @@ fn an_image_is_built_on_a_node_pushed_and_run() {
         // A quiet build shows the output of a command that fails.
         assert_eq!(output.contains("before\n"), dockerfile.contains("exit 3"), "{output}");
     }
+}
+
+/// Checks that the options for caches, platforms, SSH keys and the node's network reach the builder.
+fn check_options_of_builds(cluster: &Cluster, base: &str) {
+    let build = |dockerfile: &str, options: &str| {
+        let mut args = vec!["build", "-t", "options:1", "--progress", "plain", "-"];
+        args.extend(options.split_whitespace());
+        let output = cluster.run_with_input(&args, dockerfile.as_bytes());
+        let text = String::from_utf8_lossy(&output.stderr).into_owned();
+        if output.status.success() { Ok(text) } else { Err(text) }
+    };
+    let cached = format!("FROM {base}\nRUN echo shared >/shared");
+    build(&cached, "--node a1 --cache-to cache:1").expect("the cache is pushed");
+    let output = build(&cached, "--node a2 --cache-from cache:1").expect("the cache is pulled");
+    assert!(output.contains("CACHED"), "{output}");
+
+    let compiled = format!(
+        "FROM --platform=$BUILDPLATFORM {base} AS build\nARG TARGETARCH\nRUN echo $TARGETARCH >/app\n\
+         FROM scratch\nCOPY --from=build /app /"
+    );
+    build(&compiled, "--platform linux/amd64,linux/arm64").expect("no emulator is needed");
+    for architecture in ["amd64", "arm64"] {
+        let image = cluster.run_ok(&[
+            "image",
+            "inspect",
+            "--platform",
+            &format!("linux/{architecture}"),
+            "options:1",
+        ]);
+        assert!(image.contains(architecture), "{image}");
+    }
+
+    let key = cluster.path("key");
+    let generated = Command::new("ssh-keygen").args(["-q", "-t", "ed25519", "-N", "", "-f", &key]).status();
+    assert!(generated.expect("run ssh-keygen").success());
+    let with_ssh = format!("FROM {base}\nRUN --mount=type=ssh,required test -S $SSH_AUTH_SOCK");
+    build(&with_ssh, &format!("--ssh default={key}")).expect("the command has the SSH agent");
+
+    let find_node = "ip address | grep 10.88.0.3";
+    let (plain, asking) =
+        (format!("FROM {base}\nRUN {find_node}"), format!("FROM {base}\nRUN --network=host {find_node}"));
+    build(&plain, "").expect_err("commands have a network of their own");
+    build(&plain, "--network host").expect("all commands are in the node's network");
+    assert!(build(&asking, "").expect_err("it is not allowed").contains("--allow network.host"));
+    build(&asking, "--allow network.host").expect("the command is in the node's network");
 }
 
 #[test]
@@ -139,9 +186,11 @@ services:
     image: {registry}/derived:1
     build:
       context: ./shared
+      network: host
       additional_contexts: {{web: "service:web", shared: ./shared, "base:latest": "docker-image://{base}"}}
       dockerfile_inline: |
         FROM base
+        RUN ip address | grep 10.88.0.31
         COPY --from=web /text /text
         COPY --from=shared words /
         RUN --mount=type=bind,from=shared,target=/mnt cat /mnt/words >> /text

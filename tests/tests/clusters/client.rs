@@ -45,6 +45,7 @@ fn lists_distinguish_crashed_finished_and_running_tasks() {
         || line("tasks", "mixed/crash.1"),
         |line| line.contains(" waiting "),
     );
+    check_states_and_causes(&cluster, &image);
     // Only five ended tasks of a slot are stored. The count also includes restarts whose tasks are no longer stored.
     let restarts = || json(&cluster, &["get", "tasks", "mixed/crash"])[0]["restarts"].as_u64().unwrap_or(0);
     wait_until("restarts are counted", 120, restarts, |count| *count >= 6);
@@ -54,6 +55,95 @@ fn lists_distinguish_crashed_finished_and_running_tasks() {
     let events = cluster.run_ok(&["events", "--since", "10m", "--tail", "3", "mixed/crash"]);
     // Three events and the header.
     assert!(events.lines().count() == 4 && events.contains("mixed/crash.1"), "{events}");
+}
+
+/// Options of a service, and the state and a part of the message that the manual names for its task.
+const CAUSES: [(&str, &str, &str); 15] = [
+    (
+        "deploy: {placement: {constraints: [node.labels.disk == ssd]}}",
+        "pending",
+        "constraint node.labels.disk",
+    ),
+    ("deploy: {resources: {reservations: {memory: 100000G}}}", "pending", "not enough memory"),
+    ("deploy: {resources: {reservations: {cpus: '999'}}}", "pending", "not enough cpus"),
+    (
+        "ports: [{target: 80, published: 80, mode: host}], deploy: {replicas: 2}",
+        "pending",
+        "port 80/tcp is taken",
+    ),
+    (
+        "deploy: {replicas: 2, placement: {max_replicas_per_node: 1}}",
+        "pending",
+        "max_replicas_per_node reached",
+    ),
+    ("depends_on: [s0]", "pending", "waiting for s0"),
+    ("healthcheck: {test: 'false', start_period: 1h}", "starting", ""),
+    ("restart: 'no', volumes: ['/nothing/here:/here:ro']", "rejected", "/nothing/here does not exist"),
+    ("restart: 'no', command: [sh, -c, 'exit 3']", "failed", "exit code 3"),
+    ("restart: 'no', image: 'IMAGE-missing'", "failed", "cannot pull image"),
+    ("restart: 'no', command: [nothing], init: false", "failed", "executable file not found"),
+    (
+        "restart: 'no', command: [tail, /dev/zero], mem_limit: 16M, memswap_limit: 16M",
+        "failed",
+        "out of memory",
+    ),
+    (
+        "restart: 'no', healthcheck: {test: echo no luck; false, interval: 1s, retries: 1}",
+        "failed",
+        "unhealthy",
+    ),
+    (
+        "restart: 'no', healthcheck: {test: echo no luck; false, interval: 1s, retries: 1}",
+        "failed",
+        "no luck",
+    ),
+    ("restart: 'no', command: ['true']", "complete", ""),
+];
+
+/// Checks the table "When a task does not run" of the manual, and that ended tasks keep the reason for their end.
+fn check_states_and_causes(cluster: &Cluster, image: &str) {
+    let mut yaml =
+        "name: faults\nx-base: &base {image: IMAGE, command: [sleep, '1000000'], init: true}\nservices:\n"
+            .to_owned();
+    for (index, (options, ..)) in CAUSES.iter().enumerate() {
+        yaml += &format!("  s{index}: {{<<: *base, {options}}}\n");
+    }
+    yaml += "  deaf: {<<: *base, init: false, stop_grace_period: 1h}\n  good: *base\n";
+    let file = cluster.write_file("faults.yaml", &yaml.replace("IMAGE", image));
+    cluster.run_ok(&["apply", "--yes", "--detach", "--resolve-image", "never", "-f", &file]);
+    let wait_for_line = |service: &str, state: &str, message: &str| {
+        let list = || cluster.run_ok(&["get", "tasks", &format!("faults/{service}"), "--all", "-o", "wide"]);
+        wait_until(&format!("{service} is {state}: {message}"), 60, list, |list| {
+            list.lines().any(|line| {
+                line.split_whitespace().take(3).any(|cell| cell == state) && line.contains(message)
+            })
+        });
+    };
+    for (index, (_, state, message)) in CAUSES.iter().enumerate() {
+        wait_for_line(&format!("s{index}"), state, message);
+    }
+    let [deaf, good] =
+        ["faults/deaf", "faults/good"].map(|name| cluster.wait_for_running(name, 1, 60).remove(0));
+    cluster.run_ok(&["pause", "faults/good"]);
+    wait_for_line("good", "paused", "");
+    cluster.run_ok(&["unpause", "faults/good"]);
+    cluster.run_ok(&["scale", "--detach", "faults/deaf=0"]);
+    wait_for_line("deaf", "stopping", "");
+    cluster.run(&["kill", "--signal", "KILL", &deaf.id]);
+
+    cluster.run_ok(&["restart", "faults/good"]);
+    let (reason, end) = ("replaced by a restart; ", "after SIGTERM");
+    wait_for_line("good", "shutdown", reason);
+    let by_docker = cluster.docker().run_ok(&["service", "ps", "--no-trunc", "faults_good"]);
+    for text in [
+        cluster.run_ok(&["describe", "task", &good.id]),
+        cluster.run_ok(&["events", "faults/good"]),
+        by_docker,
+    ] {
+        assert!(text.contains(reason) && text.contains(end), "{text}");
+    }
+    assert!(cluster.read_log("a1").contains(end));
+    cluster.run_ok(&["rm", "stack", "faults", "--yes"]);
 }
 
 #[test]

@@ -16,7 +16,7 @@ fn words(line: &str) -> Vec<&str> {
 
 #[test]
 fn log_drivers_name_containers_as_docker_ps_does_and_reject_unknown_options() {
-    let (cluster, image) = start_cluster();
+    let (mut cluster, image) = start_cluster();
     cluster.run_ok(&["registry", "set", &cluster.registry_address(), "--cache"]);
     let socket = cluster.path("syslog");
     let server = UnixDatagram::bind(&socket).expect("a socket can be created");
@@ -48,6 +48,16 @@ fn log_drivers_name_containers_as_docker_ps_does_and_reject_unknown_options() {
             wait_until("it is listed", 60, || docker.run_ok(&words(&list)), |listed| !listed.is_empty());
         assert!(line.ends_with(&format!(" {listed}: hello")), "{line} names {listed}");
     }
+
+    // The default of the node applies to containers that select no driver.
+    cluster.kill_agent(0);
+    cluster.start_agent_with_options(0, &["--log-driver", "none"]);
+    let docker = cluster.docker_on_node(0);
+    let run = || docker.run(&words(&format!("run -d {image} echo hello")));
+    let id = wharf_tests::wait_until("the agent is back", 60, run, |output| output.status.success()).stdout;
+    let id = String::from_utf8_lossy(&id);
+    assert_eq!(docker.run_ok(&["inspect", "-f", "{{.HostConfig.LogConfig.Type}}", id.trim()]), "none");
+    docker.run_err(&["logs", id.trim()]);
 }
 
 #[test]

@@ -1,9 +1,9 @@
-//! Changes of services with `docker service`, and registries that are only reachable through a mirror.
+//! Changes of services with `docker service`, and registries that need a mirror or a password.
 
 mod differences;
 
 use std::fs;
-use wharf_tests::{Cluster, Options, import_busybox, wait_until};
+use wharf_tests::{Cluster, Options, PasswordRegistry, import_busybox, wait_until};
 
 fn start_cluster() -> (Cluster, String) {
     let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
@@ -82,4 +82,19 @@ fn a_mirror_answers_for_a_registry_that_is_not_reachable() {
     docker.run_ok(&["pull", "--all-tags", &repository]);
     let tags = docker.run_ok(&["images", "--format", "{{.Tag}}", &repository]);
     assert!(["1", "2"].iter().all(|tag| tags.lines().any(|line| line == *tag)), "{tags}");
+    check_registry_auth(&cluster, &image);
+}
+
+/// Checks that the image of `--with-registry-auth` is stored in the cluster, so that nodes need neither password nor registry.
+fn check_registry_auth(cluster: &Cluster, image: &str) {
+    let (docker, registry) = (cluster.docker(), PasswordRegistry::start(cluster, image, "ann", "word"));
+    cluster.run_ok(&["registry", "set", &registry.address, "--plain-http"]);
+    docker.run_ok(&["login", "-u", "ann", "-p", "word", &registry.address]);
+    let private = format!("{}/team/app:1", registry.address);
+    let create = ["service", "create", "-d", "--with-registry-auth", "--replicas=0", "--name=private"];
+    docker.run_ok(&[&create[..], &[&private, "sleep", "1000"]].concat());
+    drop(registry);
+    cluster.run_ok(&["scale", "--detach", "docker/private=1"]);
+    let task = cluster.wait_for_running("docker/private", 1, 60).remove(0);
+    assert!(task.image.starts_with(&cluster.registry_address()), "{task:?}");
 }

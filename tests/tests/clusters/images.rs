@@ -92,6 +92,21 @@ fn images_can_be_copied_saved_loaded_and_pruned() {
     cluster.run_ok(&["image", "load", "-i", archive]);
     assert_eq!(find_digest(&cluster, &copy), digest);
 
+    // The local store of the user keeps an image without the registry's copy.
+    let run_locally = |args: &[&str]| {
+        let output = cluster.client_command(args).env("XDG_DATA_HOME", directory.path()).output();
+        let output = output.expect("run the client");
+        assert!(output.status.success(), "{args:?}: {output:?}");
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    };
+    run_locally(&["image", "pull", &copy]);
+    cluster.run_ok(&["image", "rm", "--yes", &copy]);
+    assert!(run_locally(&["image", "ls", "--local"]).contains("team/copy"));
+    run_locally(&["image", "push", &copy]);
+    run_locally(&["image", "rm", "--local", "--yes", &copy]);
+    assert!(!run_locally(&["image", "ls", "--local"]).contains("team/copy"));
+    assert_eq!(find_digest(&cluster, &copy), digest);
+
     cluster.run_ok(&["image", "pull", &copy, "--nodes"]);
     cluster.apply(&stack(&image));
     cluster.wait_for_running("pinned/main", 2, 60);

@@ -66,6 +66,7 @@ mod stored_data;
 mod stores;
 mod task_moves;
 mod traces;
+mod tutorials;
 mod untrusted_layers;
 mod unusual_files;
 mod volume_backups;

@@ -162,10 +162,31 @@ fn start_prometheus(cluster: &Cluster, controller: usize, token: &str) -> Proces
         .replace("/run/secrets/token", &token_file)
         .replace("/etc/prometheus/ca.pem", &format!("{authority}, server_name: controller.wharf.internal"))
         .replace("/etc/prometheus/alerts.yml", &cluster.path("monitoring/alerts.yml"));
+    let configuration = format!("{}\n{}", configuration.trim_end(), create_docker_jobs(cluster, &address));
     let mut command = cluster.client_host().command(&find_program("prometheus"));
     command.args(["--config.file", &cluster.write_file("prometheus.yml", &configuration)]);
     command.args(["--storage.tsdb.path", &cluster.path("tsdb"), "--web.listen-address", "127.0.0.1:9090"]);
     Process::spawn(command, Path::new(&cluster.path("prometheus.log")))
+}
+
+/// Returns jobs that find their targets at the endpoint of Docker's API of a controller, as the manual describes it.
+fn create_docker_jobs(cluster: &Cluster, address: &str) -> String {
+    let printed =
+        cluster.client_command(&["context", "docker"]).env("DOCKER_CONFIG", cluster.path("docker")).output();
+    let printed = String::from_utf8_lossy(&printed.expect("nsenter can be run").stdout).into_owned();
+    let directory = printed.split_whitespace().find_map(|word| word.strip_prefix("DOCKER_CERT_PATH="));
+    let directory = directory.expect("the command prints the directory").trim_matches(['"', '\'']);
+    let endpoint = format!(
+        "host: 'https://{address}:2376', refresh_interval: 2s, \
+         tls_config: {{ca_file: {directory}/ca.pem, cert_file: {directory}/cert.pem, key_file: {directory}/key.pem}}"
+    );
+    // Prometheus is in no network of the targets, so it scrapes itself for each of them.
+    let itself =
+        "relabel_configs: [{target_label: __address__, replacement: '127.0.0.1:9090'}], sample_limit: 1";
+    format!(
+        "  - {{job_name: swarm, dockerswarm_sd_configs: [{{{endpoint}, role: tasks}}], {itself}}}\n  \
+         - {{job_name: docker, docker_sd_configs: [{{{endpoint}}}], {itself}}}\n"
+    )
 }
 
 /// Waits until a query returns a series.
@@ -203,6 +224,8 @@ fn check_series(cluster: &Cluster, prometheus: &Process) {
         "count(wharf_raft_disk_write_seconds_count > 0) == 2 and sum(wharf_raft_is_leader) == 1",
         "wharf_api_calls_total{method='ControlApi/ApplyStack', code='OK'} > 0",
         "orders_total{job='shop/web', instance='shop/web.1'} == 7",
+        "up{job='swarm'}",
+        "up{job='docker'}",
     ] {
         wait_for_result(cluster, prometheus, query);
     }

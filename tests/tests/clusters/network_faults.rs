@@ -16,7 +16,7 @@ fn print_duration(description: &str, start: Instant) {
 
 #[test]
 fn names_follow_the_replacement_of_a_container() {
-    let cluster = Cluster::start_with_one_controller();
+    let mut cluster = Cluster::start_with_one_controller();
     let image = import_hello(&cluster, "1");
     cluster.apply(&stack::shop(&image, 3, "stop-first"));
     let tasks = cluster.wait_for_running("shop/web", 3, 60);
@@ -54,6 +54,37 @@ fn names_follow_the_replacement_of_a_container() {
             "a request was sent to the killed task"
         );
     }
+    check_restart_without_controllers(&mut cluster);
+}
+
+/// Kills a container while no controller runs. Its node avoids it, and starts it again with the same address after 30 s.
+fn check_restart_without_controllers(cluster: &mut Cluster) {
+    let tasks = cluster.wait_for_running("shop/web", 3, 60);
+    let task = &tasks[0];
+    let own_node = format!("10.88.0.3{}:8080", &task.node[1..]);
+    let other_node = if task.node == "a1" { "10.88.0.32:8080" } else { "10.88.0.31:8080" };
+    let loss = Instant::now();
+    cluster.kill_controller(0);
+    let pid = task.pid.expect("a running task has a process").cast_signed();
+    kill(Pid::from_raw(pid), Signal::SIGKILL).expect("kill the container");
+    let is_from_task = |response: &String| response.starts_with("web-1 ");
+    wait_for("the node sends requests only to the other tasks", 25, || {
+        let is_avoided = |_| fetch(cluster.client_host(), &own_node).is_ok_and(|text| !is_from_task(&text));
+        (0..6).all(is_avoided).then_some(())
+    });
+    wait_for("another node reaches the task again", 120, || {
+        fetch(cluster.client_host(), other_node).ok().filter(is_from_task)
+    });
+    assert!(loss.elapsed().as_secs() >= 30, "{:?}", loss.elapsed());
+
+    cluster.start_controller(0);
+    wait_for("a leader", 60, || cluster.find_leader("20s"));
+    wait_until(
+        "the task reports its restart",
+        60,
+        || cluster.running_tasks("shop/web"),
+        |now| now.iter().any(|same| same.id == task.id && same.message.contains("restarted by its node")),
+    );
 }
 
 #[test]

@@ -36,6 +36,12 @@ fn services_are_reachable_by_name_and_published_port() {
     }
 
     check_port_range(&cluster, &image);
+    check_options_of_networks_and_ports(&cluster, &image);
+
+    // `db` is only in an internal network, and `api` also in another one.
+    let reaches_outside =
+        |task, seconds| cluster.run(&["exec", task, "ping", "-c1", seconds, "10.88.0.2"]).status.success();
+    assert!(reaches_outside("shop/api.1", "-W30") && !reaches_outside("shop/db.1", "-W1"));
 
     // Each service reaches the services in its networks by name, and no others.
     // Names in the network `front` have an IPv4 and an IPv6 address, those in `back` only an IPv4 address.
@@ -121,6 +127,63 @@ fn check_port_range(cluster: &Cluster, image: &str) {
         wait_for("a response", 10, || fetch(cluster.client_host(), &format!("10.88.0.31:{port}")).ok());
     }
     cluster.run_ok(&["rm", "stack", "near", "--yes"]);
+}
+
+/// Checks the options that change which tasks a name, an address or a port leads to.
+fn check_options_of_networks_and_ports(cluster: &Cluster, image: &str) {
+    cluster.apply(&format!(
+        "name: kinds
+x-web: &web {{image: {image}}}
+x-first: &first {{placement: {{constraints: [node.hostname == a1]}}, update_config: {{monitor: 1s}}}}
+services:
+  all:
+    <<: *web
+    ports: ['8090:80']
+    x-wharf-traffic: local
+    networks: {{default: {{aliases: [any]}}, local: }}
+    deploy: {{mode: global, update_config: {{monitor: 1s}}}}
+  direct: {{<<: *web, deploy: {{<<: *first, replicas: 2, endpoint_mode: dnsrr}}}}
+  fixed: {{<<: *web, ports: ['127.0.0.1:8091:80'], networks: {{local: {{ipv4_address: 172.28.0.10}}}}, deploy: *first}}
+  host: {{<<: *web, command: [/bin/hello, '8092'], networks: [host], deploy: *first}}
+  none: {{<<: *web, networks: [none], deploy: *first}}
+networks:
+  local: {{driver: bridge, ipam: {{config: [{{subnet: 172.28.0.0/24}}]}}}}
+  host: {{driver: host}}
+  none: {{driver: none}}
+"
+    ));
+    let resolve = |name: &str, count: usize| {
+        wait_until(name, 30, || cluster.resolve_name("kinds/direct.1", name), |all| all.len() == count)
+    };
+    assert_eq!(resolve("direct", 2), resolve("tasks.direct", 2));
+    assert_eq!(resolve("any", 1), resolve("all", 1));
+
+    // Each node answers with its own task.
+    let list_answers = |node: u8| {
+        let address = format!("10.88.0.3{node}:8090");
+        BTreeSet::from_iter((0..6).filter_map(|_| fetch(cluster.client_host(), &address).ok()))
+    };
+    wait_until(
+        "each node prefers its own task",
+        30,
+        || [1, 2, 3].map(list_answers),
+        |answers| answers.iter().all(|own| own.len() == 1) && BTreeSet::from_iter(answers).len() == 3,
+    );
+
+    // A port with an address is open only there, and only on the node of the task.
+    wait_for("a response", 30, || fetch(cluster.agent_host(0), "127.0.0.1:8091").ok());
+    fetch(cluster.agent_host(1), "127.0.0.1:8091").expect_err("a2 has no task");
+    fetch(cluster.client_host(), "10.88.0.31:8091").expect_err("the port has another address");
+
+    // Each node has a bridge network of its own, in which a container has its fixed address itself.
+    let list_addresses = |service| cluster.run_ok(&["exec", service, "ip", "-o", "-4", "address"]);
+    assert!(list_addresses("kinds/fixed").contains(" 172.28.0.10/"));
+    for task in cluster.running_tasks("kinds/all").iter().filter(|task| task.node != "a3") {
+        assert_eq!(cluster.fetch_from_task(&task.id, "172.28.0.10").is_some(), task.node == "a1", "{task:?}");
+    }
+    wait_for("a response", 30, || fetch(cluster.client_host(), "10.88.0.31:8092").ok());
+    assert_eq!(list_addresses("kinds/none").lines().count(), 1, "only the loopback interface has an address");
+    cluster.run_ok(&["rm", "stack", "kinds", "--yes"]);
 }
 
 #[test]
@@ -267,6 +330,9 @@ networks:
     assert!([&one, &two].contains(&&address("web")));
     assert!([&one, &two].iter().all(|address| address.starts_with("10.89.")), "{one} {two}");
     assert_eq!(cluster.fetch_from_task("shop/web.1", &two), Some(format!("web-2 {one}\n")));
+    assert!(cluster.run_ok(&["describe", "node", "a1"]).contains("office"));
+    let find_route = |to: &str| cluster.run_ok(&["exec", "shop/web.1", "ip", "route", "get", to]);
+    assert!(find_route(&two).contains("dev eth1") && find_route("10.88.0.2").contains("dev eth0"));
     // Published ports work as in other networks.
     for node in ["10.88.0.31:8080", "10.88.0.32:8080"] {
         let response = wait_for("a response", 10, || fetch(cluster.client_host(), node).ok());

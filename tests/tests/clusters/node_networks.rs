@@ -110,11 +110,16 @@ fn find_task(cluster: &Cluster, service: &str, node: &str) -> String {
 fn wait_until_connected(cluster: &Cluster) {
     for name in ["plain", "secret"] {
         let task = find_task(cluster, &format!("net/{name}"), "a1");
-        let resolve = || cluster.resolve_name(&task, &format!("tasks.{name}"));
-        for address in wait_until("both tasks have addresses", 60, resolve, |all| all.len() == 2) {
-            let ping = || cluster.run(&["exec", &task, "ping", "-c1", "-W1", "-s3000", &address]);
-            wait_until(&format!("{address} answers in {name}"), 60, ping, |output| output.status.success());
-        }
+        wait_for_large_packets(cluster, &task, &format!("tasks.{name}"), 2);
+    }
+}
+
+/// Waits until a name has `count` addresses, and a task reaches each of them with large packets.
+fn wait_for_large_packets(cluster: &Cluster, task: &str, name: &str, count: usize) {
+    let resolve = || cluster.resolve_name(task, name);
+    for address in wait_until("all tasks have addresses", 60, resolve, |all| all.len() == count) {
+        let ping = || cluster.run(&["exec", task, "ping", "-c1", "-W1", "-s3000", &address]);
+        wait_until(&format!("{address} of {name} answers"), 60, ping, |output| output.status.success());
     }
 }
 
@@ -132,6 +137,26 @@ fn list_task_ids(cluster: &Cluster) -> BTreeSet<String> {
     tasks.into_iter().flatten().map(|task| task.id).collect()
 }
 
+/// Checks that a container has the smallest MTU of its networks, but not less than IPv6 needs. The links have 1280 bytes.
+fn check_several_networks_and_ipv6(cluster: &Cluster, image: &str) {
+    cluster.run_ok(&["network", "create", "--mtu", "1100", "made"]);
+    cluster.apply(&format!(
+        "name: more
+services:
+  both: {{image: {image}, networks: [default, made], deploy: {{update_config: {{monitor: 1s}}}}}}
+  six: {{image: {image}, networks: [six], deploy: {{mode: global, update_config: {{monitor: 1s}}}}}}
+networks:
+  made: {{external: true}}
+  six: {{enable_ipv6: true}}
+"
+    ));
+    let six = find_task(cluster, "more/six", "a1");
+    for (task, mtu) in [("more/both", "1100\n"), (&six, "1280\n")] {
+        assert_eq!(cluster.run_ok(&["exec", task, "cat", "/sys/class/net/eth0/mtu"]), mtu);
+    }
+    wait_for_large_packets(cluster, &six, "tasks.six", 4);
+}
+
 #[test]
 fn containers_fit_into_a_small_mtu() {
     let (mut cluster, image) = start_cluster();
@@ -144,6 +169,7 @@ fn containers_fit_into_a_small_mtu() {
     wait_for_mtus(&cluster, [1230, 1150, 1000]);
     wait_until_connected(&cluster);
     let tasks = list_task_ids(&cluster);
+    check_several_networks_and_ipv6(&cluster, &image);
 
     // Running containers follow the link, the option of the agent, and that of their network.
     cluster.apply(&create_stack(&image, 1300));
@@ -215,18 +241,53 @@ fn a_node_takes_its_new_address_or_gets_no_traffic() {
     assert_eq!(list_task_ids(&cluster), tasks);
 }
 
+/// Moves the address of a2 to the client's host, which becomes a router with NAT in front of a2.
+fn put_behind_router(cluster: &Cluster) {
+    let (node, router) = (cluster.agent_host(1), cluster.client_host());
+    node.run_ip("address del 10.88.0.32/24 dev eth0");
+    node.run_ip("address add 10.88.7.2/24 dev eth0");
+    node.run_ip("route add default via 10.88.7.1");
+    router.run_ip("address add 10.88.0.32/24 dev eth0");
+    router.run_ip("address add 10.88.7.1/24 dev eth0");
+    // Both sides of the router are on one switch. With redirects, packets would pass it by.
+    let script = "cd /proc/sys/net/ipv4; echo 1 >ip_forward; echo 0 | tee conf/*/send_redirects; nft 'table ip router {
+        chain in { type nat hook prerouting priority -100; ip daddr 10.88.0.32 udp dport {7481, 7482} dnat to 10.88.7.2; }
+        chain out { type nat hook postrouting priority 100; ip saddr 10.88.7.2 snat to 10.88.0.32; }
+    }'";
+    let output = router.command("sh").args(["-ec", script]).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    for host in [router, cluster.controller_host(0), cluster.agent_host(0)] {
+        host.run_ip("neighbour flush all");
+    }
+}
+
 #[test]
-fn a_node_behind_nat_says_which_address_to_advertise() {
-    let mut cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
-    cluster.kill_agent(0);
-    // For the controller, this looks like a router in front of the node.
-    let rules = "table ip router { chain in { type nat hook input priority 100; ip saddr 10.88.0.31 snat to 10.88.0.60; }; }";
-    assert!(cluster.controller_host(0).command("nft").arg(rules).status().unwrap().success());
-    cluster.start_agent(0);
-    wait_for_node(&cluster, "a1", |node| {
-        node.state == "ready" && node.message.ends_with("--advertise 10.88.0.60")
+fn a_node_behind_nat_is_reached_at_the_address_of_its_router() {
+    let (mut cluster, image) = start_cluster();
+    cluster.kill_agent(1);
+    put_behind_router(&cluster);
+    cluster.start_agent_with_options(1, &[]);
+    wait_for_node(&cluster, "a2", |node| {
+        node.state == "ready" && node.message.ends_with("--advertise 10.88.0.32")
     });
-    cluster.kill_agent(0);
-    cluster.start_agent_with_options(0, &["--advertise", "10.88.0.60"]);
-    wait_for_node(&cluster, "a1", |node| node.state == "ready" && node.message.is_empty());
+
+    // The machine had this address itself, and has to forget that.
+    cluster.kill_agent(1);
+    cluster.start_agent(1);
+    wait_for_node(&cluster, "a2", |node| node.message.contains("no longer has the address 10.88.0.32"));
+    cluster.kill_agent(1);
+    std::fs::remove_file(cluster.agent_dirs(1).1.join("advertised-address")).unwrap();
+    cluster.start_agent(1);
+    wait_for_node(&cluster, "a2", |node| node.state == "ready" && node.message.is_empty());
+    cluster.apply(&create_stack(&image, 0));
+    wait_until_connected(&cluster);
+
+    // The only node of a cluster needs no address at which others reach it.
+    cluster.kill_agent(1);
+    cluster.run_ok(&["node", "rm", "a2", "--force", "--yes"]);
+    cluster.agent_host(0).run_ip("address del 10.88.0.31/24 dev eth0");
+    cluster.agent_host(0).run_ip("address add 10.88.0.41/24 dev eth0");
+    wait_for_node(&cluster, "a1", |node| node.message.contains("no longer has the address 10.88.0.31"));
+    let task = find_task(&cluster, "net/plain", "a1");
+    wait_for("a1 runs commands", 60, || cluster.run(&["exec", &task, "true"]).status.success().then_some(()));
 }

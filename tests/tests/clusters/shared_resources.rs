@@ -163,6 +163,14 @@ services:
         || cluster.run_ok(&["get", "tasks", "-o", "json"]),
         |tasks| tasks.contains("2 of 2 nodes: not enough free devices gpu"),
     );
+
+    // Running agents read the changed file.
+    fs::write(specs.path().join("gpu.json"), specification.replace(r#""name": "1""#, r#""name": "new""#))
+        .expect("write a file");
+    let list_nodes = || cluster.run_ok(&["get", "nodes", "-o", "yaml"]);
+    wait_until("both nodes list the device", 60, list_nodes, |nodes| {
+        nodes.matches("example.com/gpu=new").count() == 2
+    });
 }
 
 #[test]

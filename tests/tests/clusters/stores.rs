@@ -247,14 +247,7 @@ fn a_volume_moves_with_its_data_and_survives_a_reset_of_its_node() {
         );
     };
     remove_node(&mut cluster);
-    let (run, data) = cluster.agent_dirs(index);
-    let program = cluster.program_path("wharf-agent");
-    let mut reset = cluster.agent_host(index).command(program.to_str().expect("the path is valid UTF-8"));
-    reset.args(["reset", "--yes", "--data-dir"]).arg(&data).arg("--run-dir").arg(&run);
-    let reset = reset.output().expect("run the agent");
-    let output = String::from_utf8_lossy(&reset.stdout).into_owned();
-    assert!(reset.status.success() && output.contains("keep_data"), "{reset:?}");
-    assert!(!data.join("identity").exists());
+    assert!(reset_agent(&cluster, index).contains("keep_data"));
     cluster.join_agent(index);
     assert_eq!(cluster.wait_for_running("keep/db", 1, 60)[0].node, second);
     wait_until(
@@ -270,6 +263,48 @@ fn a_volume_moves_with_its_data_and_survives_a_reset_of_its_node() {
     let new_node = cluster.wait_for_running("keep/db", 1, 60)[0].node.clone();
     assert_ne!(new_node, second);
     wait_until("the volume is empty at first", 60, || count_lines(&cluster, &new_node), |lines| *lines == 1);
+    replace_machine(&mut cluster, &new_node);
+    wait_until("the new machine has the data", 60, || count_lines(&cluster, &new_node), |lines| *lines == 2);
+}
+
+/// Resets a stopped agent, and returns what that prints.
+fn reset_agent(cluster: &Cluster, index: usize) -> String {
+    let (run, data) = cluster.agent_dirs(index);
+    let program = cluster.program_path("wharf-agent");
+    let mut reset = cluster.agent_host(index).command(program.to_str().expect("the path is valid UTF-8"));
+    reset.args(["reset", "--yes", "--data-dir"]).arg(&data).arg("--run-dir").arg(&run);
+    let reset = reset.output().expect("run the agent");
+    assert!(reset.status.success() && !data.join("identity").exists(), "{reset:?}");
+    String::from_utf8_lossy(&reset.stdout).into_owned()
+}
+
+/// Replaces the node with the volume of `keep/db` by a new one with the same host name, in the steps of the manual.
+fn replace_machine(cluster: &mut Cluster, node: &str) {
+    let index = node[1..].parse::<usize>().expect("the node has a number") - 1;
+    cluster.run_ok(&["node", "label", node, "disk=ssd"]);
+    cluster.run_ok(&["node", "drain", node]);
+    cluster.kill_agent(index);
+    let (volume, old_disk) =
+        (cluster.agent_dirs(index).1.join("volumes/keep_data"), cluster.path("old-disk"));
+    fs::rename(&volume, &old_disk).expect("move the volume");
+    reset_agent(cluster, index);
+    cluster.join_agent(index);
+    let new_node = format!("{node}-2");
+    wait_until(
+        "both nodes are listed",
+        60,
+        || cluster.nodes(),
+        |nodes| {
+            let has =
+                |name: &str, state| nodes.iter().any(|found| found.name == name && found.state == state);
+            has(node, "down") && has(&new_node, "ready")
+        },
+    );
+    fs::create_dir_all(cluster.agent_dirs(index).1.join("volumes")).expect("create a directory");
+    fs::rename(&old_disk, &volume).expect("move the volume");
+    cluster.run_ok(&["node", "replace", node, &new_node, "--volumes", "--yes"]);
+    assert_eq!(cluster.wait_for_running("keep/db", 1, 60)[0].node, node);
+    assert!(cluster.run_ok(&["describe", "node", node]).contains("disk=ssd"));
 }
 
 #[test]
@@ -292,6 +327,7 @@ fn a_careful_drain_leaves_a_database_running_or_moves_all_its_volumes() {
         format!("volumes keep_data, keep_log move to {to}\nkeep/db.1 restarts on {to}\n")
     );
     assert_eq!(cluster.wait_for_running("keep/db", 1, 60)[0].id, task.id);
+    assert!(cluster.nodes().iter().all(|node| node.availability == "active"));
 
     cluster.run_ok(&["node", "drain", from, "--live", "--volumes"]);
     assert_eq!(cluster.wait_for_running("keep/db", 1, 60)[0].node, to);

@@ -101,6 +101,36 @@ async fn copies_through_a_link_create_its_missing_target() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn only_two_stars_exclude_files_at_any_depth() {
+    let test = BuildTest::new(prepare);
+    let dockerfile = "FROM scratch
+COPY <<EOF /context/top.env
+EOF
+COPY <<EOF /context/deep/inner.env
+EOF
+FROM scratch
+COPY --from=0 --exclude=*.env /context /one
+COPY --from=0 --exclude=**.env /context /two
+COPY --from=0 --exclude=**/*.env /context /slash
+";
+    let built = test.build(new_spec(dockerfile)).await.unwrap();
+    let check = |root: &Path| {
+        let find = |copy: &str| ["top.env", "deep/inner.env"].map(|file| root.join(copy).join(file).exists());
+        assert_eq!(["one", "two", "slash"].map(find), [[false, true], [false, false], [false, false]]);
+    };
+    test.inspect(&built, check).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_quoted_heredoc_keeps_its_backslashes() {
+    let test = BuildTest::new(prepare);
+    let dockerfile = "FROM scratch\nCOPY <<EOF /plain\n\\\\d\nEOF\nCOPY <<\"EOF\" /quoted\n\\\\d\nEOF\n";
+    let built = test.build(new_spec(dockerfile)).await.unwrap();
+    let read = |root: &Path| ["plain", "quoted"].map(|name| fs::read_to_string(root.join(name)).unwrap());
+    assert_eq!(test.inspect(&built, read).await, ["\\d\n", "\\\\d\n"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_maintainer_is_the_author_of_the_image() {
     let test = BuildTest::new(prepare);
     let dockerfile =

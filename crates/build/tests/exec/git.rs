@@ -99,6 +99,7 @@ async fn errors_name_the_repository_without_its_password() {
         (format!("{secret_url}#main:none"), "has no directory none"),
         (secret_url.replace("app", "none"), "not found"),
         (format!("--checksum=123456789 {secret_url}"), "and not to 123456789"),
+        (format!("{secret_url}?ref=main&commit=123456789"), "and not to 123456789"),
     ] {
         let error =
             test.build(new_spec(&format!("FROM scratch\nADD {source} /x\n"))).await.map(drop).unwrap_err();

@@ -42,6 +42,8 @@ async fn users_get_neither_local_downloads_nor_a_higher_priority() {
     test.build(limit(download.clone(), "a", true)).await.unwrap();
     let refused = test.build(limit(download, "a", false)).await.map(drop).unwrap_err();
     assert!(refused.contains("host-network"), "{refused}");
+    let repository = new_spec(&format!("FROM scratch\nADD {} /app\n", server.url("app")));
+    test.build(limit(repository, "a", false)).await.expect("addresses of repositories are not checked");
 
     let mut urgent = new_spec("FROM scratch\nRUN x\n");
     urgent.command_settings.ulimits.insert("rtprio".to_owned(), (99, 99));

@@ -1,16 +1,17 @@
-//! Tests of `RUN --mount=type=ssh`. The closure of a `BuildTest` takes the place of the command, and returns its exit code.
+//! Tests of `RUN --mount=type=ssh`, and of `ADD` with SSH. The closure of a `BuildTest` takes the place of the command, and returns its exit code.
 
 use std::fs;
 use std::io::{Read, Write};
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
-use std::path::Path;
-use std::process::Command;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixListener;
+use tokio::process::Child;
 use wharf_build::exec::{Container, MountSource};
 use wharf_build::ssh::client::LocalSshAgents;
 use wharf_build::ssh::node::SshAgents;
@@ -133,13 +134,19 @@ async fn only_required_agents_must_exist() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn key_files_stay_on_the_client() {
-    let directory = tempfile::tempdir().unwrap();
-    let key = directory.path().join("key");
+/// Creates a pair of keys, and returns the path of the private one.
+fn generate_key(directory: &Path, name: &str) -> PathBuf {
+    let key = directory.join(name);
     let generated =
         Command::new("ssh-keygen").args(["-q", "-t", "ed25519", "-N", "", "-f"]).arg(&key).status();
     assert!(generated.expect("install openssh-client").success());
+    key
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn key_files_stay_on_the_client() {
+    let directory = tempfile::tempdir().unwrap();
+    let key = generate_key(directory.path(), "key");
     let public_key = fs::read_to_string(key.with_extension("pub")).unwrap();
     let test = BuildTest::new(|container| {
         let mut agent = UnixStream::connect(socket(container, "/agent")).unwrap();
@@ -157,4 +164,45 @@ async fn key_files_stay_on_the_client() {
     // The comment of the key follows the key itself.
     let comment = public_key.trim().rsplit(' ').next().unwrap();
     assert!(reply.ends_with(comment.as_bytes()), "{public_key}");
+}
+
+/// Starts an SSH server with a new key, which accepts only `user_key`. It refuses to run Git. Returns it with its address.
+async fn start_ssh_server(address: &str, name: &str, user_key: &Path) -> (Child, String) {
+    let directory = user_key.parent().unwrap();
+    let mut rclone = tokio::process::Command::new("rclone");
+    rclone
+        .args(["serve", "sftp", "--config=", "--addr", address, "--key"])
+        .arg(generate_key(directory, name));
+    rclone.arg("--authorized-keys").arg(user_key.with_extension("pub")).arg(directory);
+    let mut server = rclone.stderr(Stdio::piped()).kill_on_drop(true).spawn().expect("install rclone");
+    let mut log = BufReader::new(server.stderr.as_mut().unwrap()).lines();
+    loop {
+        let line = log.next_line().await.unwrap().expect("the server runs");
+        if let Some((_, address)) = line.split_once("listening on ") {
+            return (server, address.trim().to_owned());
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn git_logs_in_with_the_keys_of_the_client_at_a_server_that_keeps_its_key() {
+    let directory = tempfile::tempdir().unwrap();
+    let key = generate_key(directory.path(), "user");
+    let (mut server, address) = start_ssh_server("127.0.0.1:0", "first", &key).await;
+    let test = BuildTest::new(|_| 0);
+    let add = async |options: &[String]| {
+        let mut spec = new_spec(&format!("FROM scratch\nADD ssh://git@{address}/app.git /app\n"));
+        spec.ssh = connect(LocalSshAgents::open(options, None).await.unwrap());
+        test.build(spec).await.map(drop).unwrap_err()
+    };
+    let error = add(&[]).await;
+    assert!(error.contains("Permission denied") && error.contains("--ssh default"), "{error}");
+    let with_key = [format!("default={}", key.display())];
+    let error = add(&with_key).await;
+    assert!(error.contains(r#""git-upload-pack" not implemented"#), "the login must succeed: {error}");
+
+    server.kill().await.unwrap();
+    let _server = start_ssh_server(&address, "second", &key).await;
+    let error = add(&with_key).await;
+    assert!(error.contains("Host key verification failed"), "{error}");
 }

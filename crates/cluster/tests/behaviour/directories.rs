@@ -204,3 +204,18 @@ fn a_preview_names_the_node_of_the_data() {
     report_directories(&mut world, true);
     assert_eq!(notes(&world, 2), ["the task stays on node-1, which has the data in /srv/db"]);
 }
+
+#[test]
+fn a_node_that_replaces_another_one_gets_its_directories_only_if_they_were_copied() {
+    for volumes in [false, true] {
+        let mut world = World::at_newest_level(1);
+        apply(&mut world, db(1, 1));
+        let (node, by) = (world.node(0), world.add_node(4_000_000_000, 1_000));
+        world.lose_node(node);
+        world.run_for(60_000);
+        assert!(world.unplaced_reason("shop/db").contains("the data of shop/db.1 in /srv/db is on node-1"));
+        world.request(Command::ReplaceNode { node, by, volumes }).unwrap();
+        world.run_until_idle();
+        assert_eq!(list_nodes(&world), Vec::from_iter(volumes.then_some(by)));
+    }
+}

@@ -191,3 +191,30 @@ fn a_volume_stays_if_its_task_would_not_start_again() {
         assert!(matches!(list_fates(&plan)[..], [Fate::Stranded(_), Fate::Stops]), "{plan:?}");
     }
 }
+
+#[test]
+fn unused_volumes_and_those_of_global_services_do_not_move() {
+    let logs = modify(global("web:1"), |spec| spec.template.container.mounts = vec![volume_mount("logs")]);
+    let services = vec![("db", database(0, &["data"])), ("logs", logs.clone())];
+    let (mut world, [from, ..]) = start_on_first_node(services);
+    world.apply("shop", vec![("logs", logs)]).unwrap();
+    world.run_until_idle();
+    assert!(["data", "logs"].iter().all(|name| world.state.volume(name).unwrap().nodes.contains_key(&from)));
+    assert_eq!(plan_drain(&world.state, from, true).unwrap().moves, []);
+}
+
+#[test]
+fn tasks_return_to_an_activated_node_only_by_a_restart() {
+    let mut world = World::at_newest_level(2);
+    world.apply("shop", vec![("web", replicated("web:1", 4))]).unwrap();
+    world.run_until_idle();
+    let node = drain_node_of(&mut world, "shop/web");
+    world.run_until_idle();
+    let mut count_tasks_after = |command| {
+        world.request(command).unwrap();
+        world.run_until_idle();
+        world.running("shop/web").iter().filter(|task| task.node == Some(node)).count()
+    };
+    assert_eq!(count_tasks_after(Command::SetAvailability { node, availability: Availability::Active }), 0);
+    assert_eq!(count_tasks_after(Command::RestartService { service: "shop/web".parse().unwrap() }), 2);
+}

@@ -48,6 +48,8 @@ fn tasks_do_not_start_if_volumes_were_not_copied() {
     let has_volume_data = false;
     let (world, previous, _) = replace_lost_node(has_volume_data);
     assert!(world.running("shop/db").is_empty());
+    let reason = world.unplaced_reason("shop/db");
+    assert!(reason.contains("volume shop_data") && reason.contains("left the cluster"), "{reason}");
     assert_eq!(world.state.volume("shop_data").unwrap().nodes.keys().collect::<Vec<_>>(), [&previous]);
 }
 

@@ -97,6 +97,23 @@ fn the_tasks_that_are_spread_better_are_kept() {
 }
 
 #[test]
+fn a_healthy_successor_is_kept_instead_of_a_returned_task_that_still_starts() {
+    let mut world = World::at_newest_level(2);
+    world.apply("shop", vec![("web", replicated("web:1", 1))]).unwrap();
+    while !world.tasks("shop/web").iter().any(|task| task.status.state == TaskState::Starting) {
+        world.run_round();
+    }
+    let node = world.tasks("shop/web")[0].node.unwrap();
+    world.lose_node(node);
+    world.run_for(5_000);
+    let successor = list_task_ids(&world, "shop/web");
+    // The agent reports nothing new.
+    world.set_node(node, NodeState::Ready);
+    world.run_for(1_000);
+    assert_eq!((successor.len(), list_task_ids(&world, "shop/web")), (1, successor));
+}
+
+#[test]
 fn a_task_that_ended_on_a_lost_node_is_replaced() {
     let mut world = World::at_newest_level(1);
     world.apply("shop", vec![("web", replicated("web:1", 2))]).unwrap();

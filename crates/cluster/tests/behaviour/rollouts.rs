@@ -79,6 +79,11 @@ fn an_update_follows_order_and_parallelism() {
 }
 
 #[test]
+fn by_default_an_update_replaces_one_task_at_a_time_and_pauses_after_a_failure() {
+    assert_eq!(ServiceSpec::default().update, update_config(1, Order::StopFirst, FailureAction::Pause));
+}
+
+#[test]
 fn a_task_with_a_volume_stops_before_its_successor_starts() {
     let mut world = World::with_nodes(1);
     let config = update_config(1, Order::StartFirst, FailureAction::Pause);

@@ -99,6 +99,7 @@ fn a_task_that_writes_data_ends_before_its_successor_starts_despite_start_first(
     let specs = [
         with_mount(replicated("web:1", 1), volume_mount("shop_db")),
         with_mount(replicated("web:1", 1), bind_mount("/srv/db")),
+        with_mount(replicated("web:1", 1), bind_mount("/dev/shm/db")),
         with_mount(global("web:1"), volume_mount("shop_db")),
     ];
     for spec in specs {
@@ -124,8 +125,9 @@ fn tasks_with_read_only_or_socket_mounts_start_first() {
         propagation: None,
         submounts: Submounts::Included,
     };
-    let socket = Mount { kind: kind("/var/run/docker.sock"), ..volume_mount("") };
-    for mount in [read_only, socket] {
+    let bind = |source| Mount { kind: kind(source), ..volume_mount("") };
+    let without_data = ["/var/run/docker.sock", "/proc", "/sys/fs/cgroup", "/dev/fuse"].map(bind);
+    for mount in without_data.into_iter().chain([read_only]) {
         let mut world = World::at_newest_level(1);
         apply(&mut world, with_mount(replicated("web:1", 1), mount.clone()));
         world.run_until_idle();
@@ -210,10 +212,10 @@ fn a_run_waits_for_a_removed_run_of_the_same_name() {
     assert_eq!(world.running("run/once").len(), 1);
 }
 
-/// Returns a cluster with a database on an NFS volume whose node is lost, the node and the previous task.
-fn lose_node_with_shared_data() -> (World, NodeId, TaskId) {
+/// Returns a cluster with a database on a network file system whose node is lost, the node and the previous task.
+fn lose_node_with_shared_data(file_system: &str) -> (World, NodeId, TaskId) {
     let mut world = World::at_newest_level(2);
-    let options = [("type".to_owned(), "nfs".to_owned())].into();
+    let options = [("type".to_owned(), file_system.to_owned())].into();
     let spec = StackSpec {
         name: "shop".to_owned(),
         services: [("db".to_owned(), with_mount(replicated("web:1", 1), volume_mount("shop_db")))].into(),
@@ -232,7 +234,7 @@ fn lose_node_with_shared_data() -> (World, NodeId, TaskId) {
 
 #[test]
 fn a_task_with_shared_data_waits_while_a_lost_node_may_write_it() {
-    let (mut world, _, previous) = lose_node_with_shared_data();
+    let (mut world, _, previous) = lose_node_with_shared_data("cifs");
     let next = find_waiting_task(&world);
     assert_eq!(next.status.state, TaskState::Ready);
     let reason = world.state.explain_wait(&next).unwrap();
@@ -245,11 +247,11 @@ fn a_task_with_shared_data_waits_while_a_lost_node_may_write_it() {
     world.run_for(MINUTE);
     assert_eq!(world.running("shop/db")[0].id, next.id);
 
-    // The node returns and ends its task.
-    let (mut world, node, _) = lose_node_with_shared_data();
+    // If the node returns, its task continues.
+    let (mut world, node, previous) = lose_node_with_shared_data("nfs");
     world.return_node(node);
     world.run_until_idle();
-    assert_eq!(world.running("shop/db").len(), 1);
+    assert_eq!(Vec::from_iter(world.running("shop/db").iter().map(|task| task.id)), [previous]);
 }
 
 /// The lost task may still run, but it writes to the disk of its own node.

@@ -19,6 +19,20 @@ fn der(pem: &str) -> Vec<u8> {
 }
 
 #[test]
+fn a_certificate_is_valid_from_a_day_before_it_is_issued() {
+    let (authority, now) = (authority("c1"), SystemTime::now());
+    let identity = Identity::new("c1", Role::Agent, "n1").unwrap();
+    let request = KeyAndRequest::generate().unwrap().csr_pem;
+    let issued =
+        authority.issue(&request, &identity, &[], now, wharf_identity::CERTIFICATE_LIFETIME).unwrap();
+    let yesterday = (now - 24 * HOUR).duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs();
+    for pem in [&issued, authority.certificate_pem()] {
+        let start = X509Certificate::from_der(&der(pem)).unwrap().1.validity().not_before.timestamp();
+        assert!(start.unsigned_abs() <= yesterday, "{start} is after {yesterday}");
+    }
+}
+
+#[test]
 fn a_certificate_contains_the_given_identity_and_nothing_from_the_request() {
     let authority = authority("c1");
     let rcgen_key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();

@@ -1,0 +1,207 @@
+//! Types the commands of the manual's tutorials into a terminal, as a new user would.
+
+#![allow(clippy::unwrap_used, reason = "this is a test; clippy only sees that of test functions")]
+
+use std::{fs, path::PathBuf, process::Command};
+use wharf_tests::{Cluster, Options, Terminal, import_busybox, wait_for, wait_until};
+
+/// Questions of the commands, and the prompt of a container's shell, with what the user types then.
+const ANSWERS: [(&str, &str); 2] = [("[y/N] ", "y\n"), ("/ # ", "exit\n")];
+
+/// Stands for the official image, with the same program, port and directory.
+const NGINX: &str = r#"FROM web:1
+COPY <<"EOF" /etc/nginx/nginx.conf
+daemon off;
+user root;
+events {}
+http { access_log /dev/stdout; server { listen 80; root /usr/share/nginx/html; } }
+EOF
+RUN mkdir -p /usr/share/nginx/html /var/lib/nginx /var/log/nginx /run && echo Welcome >/usr/share/nginx/html/index.html
+CMD ["nginx"]
+"#;
+
+/// Stands for the official image, with the same program, directory and variable.
+const POSTGRES: &str = r#"FROM database:1
+COPY <<"EOF" /start
+data=/var/lib/postgresql/data/db
+if [ ! -e $data ]; then
+  initdb --username=postgres --pwfile="$POSTGRES_PASSWORD_FILE" --auth=md5 --no-locale --no-sync $data
+  echo "host all all all md5" >>$data/pg_hba.conf
+fi
+exec postgres -D $data -h '*' -k /tmp
+EOF
+USER nobody
+WORKDIR /var/lib/postgresql/data
+STOPSIGNAL SIGINT
+CMD ["sh", "-e", "/start"]
+"#;
+
+/// Project of Docker Compose that adds a line to its volume at each start.
+const PROJECT: &str = "name: shop
+services:
+  db:
+    image: app:1
+    command: sh -c 'cat /files/line >>/data/lines; exec sleep 1000000'
+    init: true
+    volumes: [data:/data, ./files:/files]
+    deploy: {placement: {constraints: [node.labels.shop == true]}, update_config: {monitor: 1s}}
+volumes:
+  data:
+";
+
+/// Reader of a page, with a directory and a shell on the client's host.
+struct Reader<'a> {
+    cluster: &'a Cluster,
+    page: String,
+    directory: PathBuf,
+}
+
+impl<'a> Reader<'a> {
+    /// Opens a page, in which the second text of each pair replaces the first.
+    fn open(cluster: &'a Cluster, name: &str, replacements: &[(&str, &str)]) -> Self {
+        let mut page = fs::read_to_string(format!("{}/../docs/{name}", env!("CARGO_MANIFEST_DIR"))).unwrap();
+        for (text, replacement) in replacements {
+            assert!(page.contains(text), "{name} no longer contains {text}");
+            page = page.replace(text, replacement);
+        }
+        let directory = PathBuf::from(cluster.path("reader"));
+        fs::create_dir(&directory).unwrap();
+        Reader { cluster, page, directory }
+    }
+
+    /// Saves the files of a section, and runs its commands. Returns what they have printed.
+    fn follow(&self, heading: &str) -> String {
+        let (_, rest) = self.page.split_once(&format!("\n## {heading}\n")).expect(heading);
+        let section = rest.split("\n## ").next().unwrap().replace("|\n    ", "|");
+        let (mut lines, mut file_name, mut printed) = (section.lines(), "", String::new());
+        while let Some(line) = lines.next() {
+            if line == "```yaml" {
+                let content: Vec<&str> = lines.by_ref().take_while(|line| *line != "```").collect();
+                fs::write(self.directory.join(file_name), content.join("\n")).unwrap();
+            } else if line.starts_with("    ") {
+                printed += &self.run(line.trim());
+            } else if let Some(name) = line.strip_prefix('`').and_then(|line| line.strip_suffix("`:")) {
+                file_name = name;
+            }
+        }
+        printed
+    }
+
+    /// Runs a command, which must succeed, and returns what it has printed.
+    fn run(&self, line: &str) -> String {
+        let mut terminal =
+            Terminal::start(self.create_shell(&format!("{line}\necho \"[exit $?]\"")), 50, 200);
+        let mut is_answered = false;
+        let read = || {
+            let screen = terminal.screen();
+            if let Some((_, answer)) =
+                ANSWERS.iter().find(|(prompt, _)| !is_answered && screen.contains(prompt))
+            {
+                terminal.send_keys(answer.as_bytes());
+                is_answered = true;
+            }
+            screen
+        };
+        let screen =
+            wait_until(line, 300, read, |screen| screen.contains("[exit ") && screen.ends_with("]\r\n"));
+        assert!(screen.ends_with("[exit 0]\r\n"), "{line}\n{screen}");
+        screen
+    }
+
+    /// Returns a shell with the programs `wharf` and `docker`. The socket of the node `a2` stands for a daemon of Docker.
+    fn create_shell(&self, script: &str) -> Command {
+        let (wharf, docker) = (self.cluster.client_command(&[]), self.cluster.docker_on_node(1).command(&[]));
+        let mut shell = self.cluster.client_host().command("bash");
+        let mut path = std::env::var("PATH").unwrap();
+        for client in [&wharf, &docker] {
+            let program = PathBuf::from(client.get_args().last().unwrap());
+            path = format!("{}:{path}", program.parent().unwrap().display());
+            shell.envs(client.get_envs().filter_map(|(name, value)| Some((name, value?))));
+        }
+        shell.args(["-o", "pipefail", "-c", script]).env("PATH", path).current_dir(&self.directory);
+        shell
+    }
+}
+
+fn start_cluster() -> Cluster {
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::default() });
+    // So no name of an image means Docker Hub.
+    cluster.run_ok(&["registry", "set", &cluster.registry_address(), "--default"]);
+    cluster
+}
+
+fn build_image(cluster: &Cluster, name: &str, dockerfile: &str) {
+    let output = cluster.run_with_input(&["build", "-t", name, "-"], dockerfile.as_bytes());
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+}
+
+fn assert_contains(printed: &str, expected: &str) {
+    assert!(printed.contains(expected), "{expected} is missing in {printed}");
+}
+
+#[test]
+fn the_steps_from_a_first_service_to_updates_work() {
+    let cluster = start_cluster();
+    cluster.import_servers();
+    build_image(&cluster, "nginx:1.27-alpine", NGINX);
+    build_image(&cluster, "nginx:1.28-alpine", &format!("{NGINX}ENV VERSION=1.28"));
+    build_image(&cluster, "postgres:17", POSTGRES);
+    let reader = Reader::open(&cluster, "services.md", &[("//NODE:", "//10.88.0.32:")]);
+    let list_nodes =
+        |service| Vec::from_iter(cluster.running_tasks(service).into_iter().map(|task| task.node));
+
+    let printed = reader.follow("A first service");
+    for expected in ["[y/N]", "Welcome", "site/web.1", "GET / HTTP/1.1"] {
+        assert_contains(&printed, expected);
+    }
+    reader.follow("Replicas and health checks");
+    let nodes = list_nodes("site/web");
+    assert!(nodes.len() == 5 && nodes.iter().any(|node| *node != nodes[0]), "{nodes:?}");
+    assert_contains(&reader.follow("Configs"), "Hello from Wharf");
+    assert_eq!(list_nodes("site/web").len(), 1, "apply undoes the scaling");
+
+    assert_contains(&reader.follow("Secrets and volumes"), "shop_data");
+    let printed = reader.follow("Jobs and start order");
+    assert_contains(&printed, "| CREATE TABLE");
+    assert_contains(&printed, "psql (PostgreSQL)");
+    reader.run("wharf apply -f shop.yaml");
+    let runs = cluster.all_tasks("shop/migrate");
+    assert_eq!(runs.iter().filter(|task| task.state == "complete").count(), 2, "{runs:#?}");
+
+    reader.follow("Choose nodes with labels");
+    assert_eq!((list_nodes("tools/cache"), list_nodes("tools/status").len()), (vec!["a1".to_owned()], 2));
+    assert_contains(&reader.follow("Updates"), "nginx:1.28-alpine");
+    let tasks = cluster.wait_for_running("site/web", 3, 60);
+    assert!(tasks.iter().all(|task| task.image.contains("nginx:1.27-alpine")), "{tasks:#?}");
+
+    reader.follow("When a task does not run");
+    reader.follow("Remove stacks");
+    for kind in ["stacks", "volumes"] {
+        wait_until("nothing is left", 60, || cluster.run_ok(&["get", kind, "-o", "name"]), String::is_empty);
+    }
+}
+
+#[test]
+fn a_project_of_docker_compose_moves_with_its_data_and_back() {
+    let cluster = start_cluster();
+    let (image, registry) = (import_busybox(&cluster, "latest"), cluster.registry_address());
+    // A volume that the user has created survives even `--volumes`.
+    let replacements = [("192.0.2.1:5000", registry.as_str()), ("wharf down\n", "wharf down --volumes\n")];
+    let reader = Reader::open(&cluster, "from-compose.md", &replacements);
+    fs::write(reader.directory.join("compose.yaml"), PROJECT).unwrap();
+    reader.run(&format!("docker pull {image} && docker tag {image} busybox && docker tag {image} app:1"));
+    reader.run("mkdir files && echo docker >files/line && docker compose up -d");
+    let wait_for_lines = |command: &str, expected: &str| {
+        let read = || reader.create_shell(command).output().unwrap().stdout;
+        wait_for(expected, 60, || (read() == expected.as_bytes()).then_some(()));
+    };
+    wait_for_lines("docker exec shop-db-1 cat /data/lines", "docker\n");
+
+    reader.run("echo wharf >files/line");
+    reader.follow("How do I move a project, with its data?");
+    wait_for_lines("wharf exec shop/db cat /data/lines", "docker\nwharf\n");
+
+    reader.run("echo back >files/line");
+    reader.follow("How do I go back?");
+    wait_for_lines("docker exec shop-db-1 cat /data/lines", "docker\nwharf\nback\n");
+}
