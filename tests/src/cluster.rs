@@ -31,6 +31,8 @@ pub struct Options {
     pub agent_args: Vec<String>,
     /// `PATH` of the agents. If empty, they inherit the `PATH` of the test.
     pub agent_path: String,
+    /// Additional environment variables of every agent.
+    pub agent_env: Vec<(&'static str, String)>,
     /// Additional arguments of every controller.
     pub controller_args: Vec<String>,
     /// Size in bytes of a separate disk for each agent's data.
@@ -46,6 +48,7 @@ impl Default for Options {
             agents: 3,
             agent_args: Vec::new(),
             agent_path: String::new(),
+            agent_env: Vec::new(),
             controller_args: Vec::new(),
             agent_disk_size: None,
             controller_disk_size: None,

@@ -44,7 +44,7 @@ exit ${{status:-0}}
         format!("{}:{}", self.directory.path().display(), std::env::var("PATH").unwrap_or_default())
     }
 
-    /// Makes each run of CRIU with this action (`dump`, `restore`) fail, until [`Criu::reset`].
+    /// Makes each run of CRIU with this action (`cpuinfo`, `dump`, `restore`) fail, until [`Criu::reset`].
     pub fn fail(&self, action: &str) {
         self.set_flag(&format!("fail-{action}"));
     }
@@ -61,9 +61,19 @@ exit ${{status:-0}}
 
     /// Lets CRIU work as usual.
     pub fn reset(&self) {
-        for flag in ["fail-dump", "fail-restore", "hold-dump", "hold-restore"] {
+        self.remove_flags("fail");
+        self.release();
+    }
+
+    /// Lets the runs end that are held.
+    pub fn release(&self) {
+        self.remove_flags("hold");
+    }
+
+    fn remove_flags(&self, kind: &str) {
+        for action in ["cpuinfo", "dump", "restore"] {
             // Most flags are not set.
-            let _ = fs::remove_file(self.directory.path().join(flag));
+            let _ = fs::remove_file(self.directory.path().join(format!("{kind}-{action}")));
         }
     }
 

@@ -5,7 +5,7 @@
 . "$(dirname "${BASH_SOURCE[0]}")/../../deploy/lib/common.sh"
 
 test_packages=(git openssh-client python3-venv runc skopeo procps strace util-linux iptables containernetworking-plugins ceph-mon ceph-osd radosgw
-    "${rootless_packages[@]}" mmdebstrap systemd-container restic rclone fuse3 e2fsprogs btrfs-progs chromium fonts-dejavu-core openssl zsh fish)
+    "${rootless_packages[@]}" mmdebstrap systemd-container restic rclone fuse3 e2fsprogs btrfs-progs xfsprogs chromium fonts-dejavu-core openssl zsh fish)
 
 # Cargo options for tests and fuzz targets. They are the same everywhere, because cargo builds the libraries again for other
 # packages or features. The feature adds the bugs that the simulation must find; all of them are off by default.

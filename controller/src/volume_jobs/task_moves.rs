@@ -29,7 +29,7 @@ use crate::{core::Core, leader::dispatcher::Sessions, propose::WriteError};
 use wharf_cluster::{
     command::Command,
     ids::{NodeId, RequestId, TaskId},
-    model::{CopyMode, NodeState},
+    model::{CopyMode, Mode, NodeState},
     state::{State, derive_events},
 };
 use wharf_proto::v1::{
@@ -75,11 +75,14 @@ impl TaskMover {
         let state = self.core.published.state();
         let is_local = |name: &String| state.volume(name).is_some_and(|volume| !volume.is_shared());
         let volumes: Vec<String> = self.list_volumes().into_iter().filter(is_local).collect();
+        let service = state.task(self.task).and_then(|task| state.service(task.service));
+        let is_replicated = service.is_some_and(|service| matches!(service.spec.mode, Mode::Replicated { .. }));
+        // This command rejects the tasks of other services. The move of their volume would stop them, maybe for good.
+        if volumes.is_empty() || !is_replicated {
+            let command = Command::RestartTaskOn { task: self.task, node: to };
+            return Ok(self.core.proposer.propose(Some(self.request_id), command).await.map(drop)?);
+        }
         match &volumes[..] {
-            [] => {
-                let command = Command::RestartTaskOn { task: self.task, node: to };
-                Ok(self.core.proposer.propose(Some(self.request_id), command).await.map(drop)?)
-            }
             // The successor follows the volume.
             [name] => {
                 let (core, sessions, client) = (self.core.clone(), self.sessions.clone(), self.client.clone());

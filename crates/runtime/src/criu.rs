@@ -140,6 +140,8 @@ fn find_cause(log: &str) -> Option<String> {
         // Since Linux 6.16, only Unix sockets have the option SO_PASSCRED.
         ("Can't get 1:16 opt", "; on this kernel, sockets need CRIU 4.2"),
         ("Can't get rlimit", "; for programs of other users than root, the agent needs CAP_SYS_RESOURCE"),
+        // The kernel passes all descriptors to CRIU but these.
+        ("send_fds failed (-22)", "; a program uses io_uring"),
     ];
     let advice = advice.into_iter().find(|(sign, _)| cause.contains(sign)).map_or("", |(_, advice)| advice);
     Some(format!("{cause}{advice}"))

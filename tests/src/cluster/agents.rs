@@ -47,6 +47,7 @@ impl Cluster {
         let path = self.options.agent_path.as_str();
         let mut env = vec![("WHARF_TOKEN", token), ("PATH", path)];
         env.retain(|(_, value)| !value.is_empty());
+        env.extend(self.options.agent_env.iter().map(|(name, value)| (*name, value.as_str())));
         let log = self.log_path(&member.name);
         let process = Process::start(&member.host, &self.bin.join("wharf-agent"), &args, &env, &log);
         self.agents[index].process = Some(process);

@@ -98,6 +98,21 @@ impl Cluster {
         (output.status.code().unwrap_or(-1), text)
     }
 
+    /// Like [`Cluster::run_ok`], with arguments that are separated by spaces.
+    pub fn run_line(&self, line: &str) -> String {
+        self.run_ok(&Vec::from_iter(line.split(' ')))
+    }
+
+    /// Runs `wharf` with arguments that are separated by spaces.
+    ///
+    /// # Panics
+    /// Unless it fails with a message that contains `expected`.
+    #[track_caller]
+    pub fn expect_refusal(&self, line: &str, expected: &str) {
+        let (_, output) = self.run_err(&Vec::from_iter(line.split(' ')));
+        assert!(output.contains(expected), "wharf {line}: {output}");
+    }
+
     /// Applies a Compose file and waits until the stack runs.
     pub fn apply(&self, yaml: &str) -> String {
         let file = self.write_file("stack.yaml", yaml);

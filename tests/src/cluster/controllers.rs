@@ -51,6 +51,11 @@ impl Cluster {
         self.spawn_controller(index, &mode_args, env);
     }
 
+    /// Replaces [`Options::controller_args`](super::Options) for the controllers that start from now on.
+    pub fn set_controller_args(&mut self, args: &[&str]) {
+        self.options.controller_args = args.iter().map(ToString::to_string).collect();
+    }
+
     /// Starts a controller with its existing data, if any, and these arguments instead of the usual ones.
     pub fn start_controller_with_args(&mut self, index: usize, mode_args: &[&str]) {
         let mode_args: Vec<String> = mode_args.iter().map(ToString::to_string).collect();

@@ -10,19 +10,8 @@ use std::{
 };
 use wharf_tests::{Cluster, Options, import_busybox, wait_for, wait_until};
 
-fn run(cluster: &Cluster, line: &str) -> String {
-    cluster.run_ok(&Vec::from_iter(line.split(' ')))
-}
-
-/// Checks that a command fails with a message that contains `expected`.
-#[track_caller]
-fn refuse(cluster: &Cluster, line: &str, expected: &str) {
-    let (_, output) = cluster.run_err(&Vec::from_iter(line.split(' ')));
-    assert!(output.contains(expected), "{line}: {output}");
-}
-
 fn read_json(cluster: &Cluster, line: &str) -> Value {
-    serde_json::from_str(&run(cluster, line)).expect("the output is JSON")
+    serde_json::from_str(&cluster.run_line(line)).expect("the output is JSON")
 }
 
 /// Applies a stack whose volume `data` has backups with these settings.
@@ -52,20 +41,20 @@ fn find_orders(cluster: &Cluster, agent: usize) -> PathBuf {
 
 fn lose_node(cluster: &mut Cluster, agent: usize) {
     cluster.kill_agent(agent);
-    run(cluster, &format!("node rm a{} --force --yes", agent + 1));
+    cluster.run_line(&format!("node rm a{} --force --yes", agent + 1));
 }
 
 #[test]
 fn the_volume_of_a_lost_node_is_restored_and_an_empty_one_gets_no_backup() {
     let mut cluster = Cluster::start_with(Options { controllers: 1, agents: 3, ..Options::default() });
     let (image, repository) = (import_busybox(&cluster, "1"), create_repository(&cluster));
-    run(&cluster, "volume create shop_data --node a1");
+    cluster.run_line("volume create shop_data --node a1");
     apply(&cluster, "shop", &image, &format!("repository: {repository}, keep: {{daily: 7}}"));
     fs::write(find_orders(&cluster, 0), "precious").expect("write a file");
-    run(&cluster, "volume backup shop_data");
-    let good = run(&cluster, "volume backups shop_data -o name");
+    cluster.run_line("volume backup shop_data");
+    let good = cluster.run_line("volume backups shop_data -o name");
     let restore = "volume restore shop_data --backup latest --yes";
-    refuse(&cluster, &format!("{restore} --node a2"), "if that node is lost: wharf node rm a1");
+    cluster.expect_refusal(&format!("{restore} --node a2"), "if that node is lost: wharf node rm a1");
 
     lose_node(&mut cluster, 0);
     let advice = "wharf volume restore shop_data --backup latest --node NODE";
@@ -75,29 +64,30 @@ fn the_volume_of_a_lost_node_is_restored_and_an_empty_one_gets_no_backup() {
         || cluster.tasks("shop/db"),
         |tasks| tasks.iter().any(|task| task.message.contains(advice)),
     );
-    assert_eq!(run(&cluster, "volume backups shop_data -o name"), good);
-    refuse(&cluster, restore, advice);
+    assert_eq!(cluster.run_line("volume backups shop_data -o name"), good);
+    assert_eq!(cluster.run_line("volume backups shop_data --node a3 -o name"), good);
+    cluster.expect_refusal(restore, advice);
     // A restore that fails must not let the service start with an empty volume.
-    refuse(&cluster, "volume restore shop_data --backup none --node a2 --yes", "nothing was restored");
+    cluster.expect_refusal("volume restore shop_data --backup none --node a2 --yes", "nothing was restored");
     assert_eq!(read_json(&cluster, "volume inspect shop_data")[0]["homes"][0]["state"], "gone");
-    run(&cluster, &format!("{restore} --node a2"));
-    assert_eq!(run(&cluster, "exec shop/db -- cat /data/orders"), "precious");
+    cluster.run_line(&format!("{restore} --node a2"));
+    assert_eq!(cluster.run_line("exec shop/db -- cat /data/orders"), "precious");
 
     lose_node(&mut cluster, 1);
-    run(&cluster, "volume use shop_data --node a3");
+    cluster.run_line("volume use shop_data --node a3");
     wait_until(
         "the task starts",
         60,
         || cluster.wait_for_running("shop/db", 1, 60),
         |tasks| tasks[0].node == "a3",
     );
-    refuse(&cluster, "volume backup shop_data", "are paused");
-    assert!(run(&cluster, "volume ls").contains("paused"));
-    run(&cluster, restore);
+    cluster.expect_refusal("volume backup shop_data", "are paused");
+    assert!(cluster.run_line("volume ls").contains("paused"));
+    cluster.run_line(restore);
     assert_eq!(fs::read_to_string(find_orders(&cluster, 2)).expect("the file was restored"), "precious");
-    run(&cluster, "volume backup shop_data");
+    cluster.run_line("volume backup shop_data");
     assert!(
-        run(&cluster, "volume backups shop_data -o name").starts_with(&good),
+        cluster.run_line("volume backups shop_data -o name").starts_with(&good),
         "a backup by hand stays for a day"
     );
 }
@@ -113,7 +103,7 @@ fn trouble_with_a_repository_is_visible_and_blocks_nothing() {
     apply(&cluster, "idle", &image, &format!("repository: 's3:http://{address}/idle'"));
     thread::scope(|scope| {
         // This takes a minute, in which the other checks run.
-        scope.spawn(|| refuse(&cluster, "volume backup idle_data", "no progress for 60 s"));
+        scope.spawn(|| cluster.expect_refusal("volume backup idle_data", "no progress for 60 s"));
         check_cancellation(&cluster, &image, &format!("s3:http://{address}/hang"));
         let repository = create_repository(&cluster);
         check_lost_repository(&cluster, &image, &repository);
@@ -124,7 +114,7 @@ fn trouble_with_a_repository_is_visible_and_blocks_nothing() {
 
 fn check_cancellation(cluster: &Cluster, image: &str, repository: &str) {
     apply(cluster, "hang", image, &format!("repository: '{repository}'"));
-    run(cluster, "volume snapshot hang_data --name good");
+    cluster.run_line("volume snapshot hang_data --name good");
     apply(cluster, "hang", image, &format!("repository: '{repository}', schedule: '* * * * * *'"));
     let find_job = |kind: &str| {
         let jobs = read_json(cluster, "volume jobs -o json");
@@ -137,18 +127,18 @@ fn check_cancellation(cluster: &Cluster, image: &str, repository: &str) {
         [("vera", "view:hang", "role deploy"), ("ann", "deploy:shop", "there is no job")]
     {
         let file = cluster.path(&format!("{user}.json"));
-        run(cluster, &format!("user add {user} --role {role} --context-file {file}"));
-        run(cluster, &format!("context add {file} --name {user}"));
-        refuse(cluster, &format!("--context {user} volume cancel {id}"), refusal);
+        cluster.run_line(&format!("user add {user} --role {role} --context-file {file}"));
+        cluster.run_line(&format!("context add {file} --name {user}"));
+        cluster.expect_refusal(&format!("--context {user} volume cancel {id}"), refusal);
     }
-    assert_eq!(run(cluster, "--context ann volume jobs -o name"), "");
+    assert_eq!(cluster.run_line("--context ann volume jobs -o name"), "");
     thread::scope(|scope| {
-        let restore = scope.spawn(|| run(cluster, "volume restore hang_data --snapshot good --yes --detach"));
+        let restore = scope.spawn(|| cluster.run_line("volume restore hang_data --snapshot good --yes --detach"));
         let names_backup = |job: &Value| {
             job["step"].as_str().is_some_and(|step| step.contains(&format!("wharf volume cancel {id}")))
         };
         wait_for("the restore to wait", 60, || find_job("restore").filter(names_backup));
-        run(cluster, &format!("volume cancel {id}"));
+        cluster.run_line(&format!("volume cancel {id}"));
         restore.join().expect("the restore is successful");
     });
     let read_failure =
@@ -158,17 +148,23 @@ fn check_cancellation(cluster: &Cluster, image: &str, repository: &str) {
 
 fn check_lost_repository(cluster: &Cluster, image: &str, repository: &str) {
     apply(cluster, "shop_eu", image, &format!("repository: {repository}"));
-    run(cluster, "volume backup shop_eu_data");
+    cluster.run_line("volume backup shop_eu_data");
     for index in fs::read_dir(format!("{repository}/index")).expect("the repository has an index").flatten() {
         fs::remove_file(index.path()).expect("remove a file");
     }
-    refuse(cluster, "volume check shop_eu_data", "restic check");
+    cluster.expect_refusal("volume check shop_eu_data", "restic check");
     assert!(cluster.events().iter().any(|event| event.action == "repository check failed"));
+    let listed = cluster.run(&["volume", "ls"]);
+    assert!(String::from_utf8_lossy(&listed.stderr).contains("restic check"), "{listed:?}");
+    let token = cluster.run_line("auth token add metrics --role view:*");
+    let (_, metrics) = cluster.read_metrics_port(0, "/metrics", token.trim());
+    let is_failure = |line: &str| line.starts_with("wharf_volume_backup_check_failed") && line.ends_with(" 1");
+    assert!(metrics.lines().any(|line| is_failure(line) && line.contains("shop_eu_data")), "{metrics}");
     fs::remove_dir_all(repository).and_then(|()| fs::create_dir(repository)).expect("empty the directory");
-    refuse(cluster, "volume backup shop_eu_data", "has had backups, but is missing now");
+    cluster.expect_refusal("volume backup shop_eu_data", "has had backups, but is missing now");
     assert_eq!(fs::read_dir(repository).expect("the directory exists").count(), 0);
-    run(cluster, "volume backup shop_eu_data --new-repository");
-    run(cluster, "volume check shop_eu_data");
+    cluster.run_line("volume backup shop_eu_data --new-repository");
+    cluster.run_line("volume check shop_eu_data");
 }
 
 fn check_foreign_lock(cluster: &Cluster, repository: &str) {
@@ -184,8 +180,8 @@ fn check_foreign_lock(cluster: &Cluster, repository: &str) {
     wait_for("a lock of restic", 60, find_lock);
     thread::scope(|scope| {
         let input = other.stdin.take();
-        scope.spawn(|| run(cluster, "volume check shop_eu_data"));
-        let list_jobs = || run(cluster, "volume jobs -o json");
+        scope.spawn(|| cluster.run_line("volume check shop_eu_data"));
+        let list_jobs = || cluster.run_line("volume jobs -o json");
         wait_until("the check waits", 60, list_jobs, |jobs| jobs.contains("has locked the repository"));
         drop(input);
     });
@@ -193,28 +189,28 @@ fn check_foreign_lock(cluster: &Cluster, repository: &str) {
 }
 
 fn check_other_stacks(cluster: &Cluster, image: &str, repository: &str) {
-    let id = run(cluster, "volume backups shop_eu_data -o name");
+    let id = cluster.run_line("volume backups shop_eu_data -o name");
     let moved = format!("{repository}-moved");
     fs::rename(repository, &moved).expect("rename a directory");
-    refuse(cluster, "volume backup shop_eu_data", "does not exist");
+    cluster.expect_refusal("volume backup shop_eu_data", "does not exist");
     fs::rename(&moved, repository).expect("rename a directory");
-    run(cluster, "rm shop_eu --yes");
+    cluster.run_line("rm shop_eu --yes");
     let failure = &read_json(cluster, "volume inspect shop_eu_data")[0]["failed_backup"];
     assert!(failure.is_null(), "a failure ends with its stack: {failure}");
     // A later secret has the name of the one that went with the stack.
-    run(cluster, &format!("secret create shop_eu_word {}", cluster.write_file("other", "other")));
-    refuse(cluster, "volume backup shop_eu_data", "no stack declares these backups");
-    run(cluster, "volume rm shop_eu_data --yes");
+    cluster.run_line(&format!("secret create shop_eu_word {}", cluster.write_file("other", "other")));
+    cluster.expect_refusal("volume backup shop_eu_data", "no stack declares these backups");
+    cluster.run_line("volume rm shop_eu_data --yes");
     wait_until(
         "the volume is gone",
         60,
-        || run(cluster, "volume ls -o name"),
+        || cluster.run_line("volume ls -o name"),
         |names| !names.contains("shop_eu"),
     );
 
     apply(cluster, "shop", image, &format!("repository: {repository}"));
-    assert_eq!(run(cluster, "volume backups shop_data --of shop_eu_data -o name"), id);
+    assert_eq!(cluster.run_line("volume backups shop_data --of shop_eu_data -o name"), id);
     let restore =
         format!("--context ann volume restore shop_data --backup {} --of shop_eu_data --yes", id.trim());
-    refuse(cluster, &restore, "there is no such backup");
+    cluster.expect_refusal(&restore, "there is no such backup");
 }

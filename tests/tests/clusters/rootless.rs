@@ -276,6 +276,9 @@ fn containers_of_rootless_and_other_nodes_are_connected() {
         let response = fetch_from_outside(&format!("10.88.0.2:{port}"));
         assert!(response.starts_with(task), "{response}");
     }
+    cluster.apply(&stack::sleeper(&image, 2));
+    let at_home = cluster.running_tasks("idle/sleeper").into_iter().find(|task| task.node == "home").unwrap();
+    cluster.expect_refusal(&format!("move {} --to a1", at_home.name), "a rootless agent cannot save");
     cluster.run_ok(&["rm", "stack", "shop", "--yes"]);
     agent.reset();
 }

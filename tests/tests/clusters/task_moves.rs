@@ -1,13 +1,15 @@
 //! Moves running containers with their memory, and saves them in checkpoints.
 
 use crate::audit_entries::expect_entries;
-use std::{fs::File, process::Stdio};
-use wharf_tests::{Cluster, Criu, Options, import_busybox, is_running, wait_for, wait_until};
+use std::{fs::File, os::unix::fs::MetadataExt, process::Stdio};
+use wharf_tests::{Cluster, Criu, Options, import_busybox, is_running, share_root_mount, wait_for, wait_until};
 
 /// Counts in its memory, and writes each number to its log, to its root filesystem, to a tmpfs and to a volume.
 const COUNTER: &str = "rm /etc/group; while n=$((n + 1)); do echo $n | tee -a /numbers /dev/shm/numbers /data/numbers; usleep 50000; done";
 
-fn start_cluster(agents: u8) -> (Cluster, Criu) {
+/// Starts nodes that have CRIU. Their mounts are shared, as under systemd, which makes a difference to it.
+pub(crate) fn start_cluster(agents: u8) -> (Cluster, Criu) {
+    share_root_mount();
     let criu = Criu::install();
     let options = Options { controllers: 1, agents, agent_path: criu.search_path(), ..Options::default() };
     (Cluster::start_with(options), criu)
@@ -105,6 +107,24 @@ fn a_database_and_its_client_keep_their_connection_through_moves_and_failures() 
         assert!(is_expected, "{error}");
         wait_for_answers(&cluster);
     }
+
+    // It also stays if the command is interrupted. Only root can read its memory, which is deleted afterwards.
+    criu.hold("restore");
+    let mut moving = cluster.client_command(&["move", "shop/client", "--to", third]).spawn().unwrap();
+    criu.wait_until_held();
+    let checkpoints = [&*client.node, third].map(|node| cluster.path(&format!("{node}/moves/{}", client.id)));
+    for directory in &checkpoints {
+        assert_eq!(std::fs::metadata(directory).unwrap().mode() & 0o777, 0o700);
+    }
+    cluster.expect_refusal(&format!("cp {} shop/client.1:/tmp", cluster.path("stack.yaml")), "is being moved");
+    moving.kill().and_then(|()| moving.wait()).unwrap();
+    wait_until("the move ends", 60, || cluster.run_line("volume jobs -o name"), String::is_empty);
+    criu.reset();
+    wait_for_answers(&cluster);
+    assert_eq!(find(&cluster, "shop/client").node, client.node);
+    wait_for("the memory is deleted", 60, || {
+        checkpoints.iter().all(|directory| std::fs::metadata(directory).is_err()).then_some(())
+    });
 
     // The database stays if one of the three programs is killed while the task exists twice.
     let index = |node: &str| usize::from(node.as_bytes()[1] - b'1');
@@ -226,9 +246,14 @@ fn containers_are_saved_drained_and_restarted_elsewhere() {
     wait_for("the old container is killed", 60, || (!is_running(before.pid.unwrap())).then_some(()));
 
     wait_for_numbers(read_followed);
+    docker.run_ok(&["checkpoint", "create", "--leave-running", "counter", "last"]);
     docker.run_ok(&["kill", "counter"]);
     assert_eq!(waiting.wait_with_output().unwrap().stdout, b"137\n");
     following.wait().unwrap();
+    let checkpoints = std::path::PathBuf::from(cluster.path(&format!("{to}/checkpoints/{}", before.id)));
+    assert!(checkpoints.join("last").exists());
+    docker.run_ok(&["rm", "counter"]);
+    wait_until("checkpoints are deleted with their container", 60, || checkpoints.exists(), |exists| !exists);
 
     assert_eq!(cluster.wait_for_running("shop/shell", 1, 60)[0].node, to);
     cluster.run_ok(&["node", "activate", from]);

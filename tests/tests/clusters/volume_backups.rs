@@ -229,7 +229,6 @@ fn a_backup_by_schedule_is_restored_on_another_cluster_and_by_restic() {
     wait_until("no backup runs", 180, || cluster.run_ok(&["volume", "jobs", "-o", "name"]), String::is_empty);
     let kept = list();
     assert!(!kept.contains(&id) && !kept.contains(&first_id), "{kept}");
-    let id = read_id(&cluster).expect("the backup is recorded");
     assert!(!wharf_tests::directory_contains(&repository, "secret orders"));
     drop(cluster);
 
@@ -249,7 +248,9 @@ fn a_backup_by_schedule_is_restored_on_another_cluster_and_by_restic() {
         "--password-file",
         &password,
         "restore",
-        &id,
+        "latest",
+        "--tag",
+        "shop_first",
         "--target",
         &target,
     ]);

@@ -103,12 +103,22 @@ fn rclone_has_the_data_of_services_and_containers() {
         docker.run_err(&["run", "--rm", "--volume-driver", "rclone", "-v", "bare:/data", &image, "true"]);
     assert!(output.contains("plugin rclone: VolumeDriver.Create"), "{output}");
 
+    let read_state =
+        || fs::read_to_string(cache.join("docker-plugin.state")).expect("rclone stores its volumes");
+    assert!(read_state().contains("\"box.at.a1\""), "{}", read_state());
+
+    // A copy from a stopped container mounts its volume until the container is removed.
+    let is_mounted = || !list_mounts(&mounts.join("box.at.a1")).is_empty();
+    wait_until("the volume is not mounted", 60, is_mounted, |is_mounted| !is_mounted);
+    docker.run_ok(&["create", "--name", "stopped", "-v", "box:/data", &image, "true"]);
+    docker.run_ok(&["cp", "stopped:/data/lines", &cluster.path("lines")]);
+    assert!(is_mounted());
+    docker.run_ok(&["rm", "stopped"]);
+
     cluster.run_ok(&["rm", "stack", "shop", "--volumes", "--yes"]);
     wait_for("the removal of the volume", 60, || {
         docker.run(&["volume", "rm", "box"]).status.success().then_some(())
     });
-    let read_state =
-        || fs::read_to_string(cache.join("docker-plugin.state")).expect("rclone stores its volumes");
     wait_until("the plugin has no volumes", 60, read_state, |state| state.trim() == "[]");
     assert_eq!(list_mounts(&mounts), [""; 0]);
 }

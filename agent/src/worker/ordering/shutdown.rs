@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 use std::future::pending;
 use std::time::Duration;
 
+use futures::future::join_all;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use wharf_cluster::ids::TaskId;
@@ -22,6 +23,8 @@ use crate::worker::runner::Runner;
 
 /// Part of the time for the shutdown in which the controllers ask tasks to stop: one divided by this number.
 const RELEASE_DIVISOR: u32 = 2;
+/// The same for the last part, in which the remaining containers are killed and their ends are reported.
+const KILL_DIVISOR: u32 = 20;
 /// Status message of a task that the agent has stopped because the machine shuts down. The task counts as failed, whatever
 /// its exit code, as it should have continued to run.
 pub(in crate::worker) const SHUTDOWN_REASON: &str = "the node was shut down";
@@ -39,6 +42,7 @@ impl Worker {
     /// however long the previous groups took.
     pub async fn shut_down(&self, time: Duration) {
         let deadline = Instant::now() + time;
+        let kill_time = deadline - time / KILL_DIVISOR;
         let running_tasks = self.running_tasks();
         tracing::info!(containers = running_tasks.len(), "the machine shuts down: stopping containers");
         // From now on, nothing starts. Controllers do not move standalone containers, which stop at once.
@@ -54,7 +58,7 @@ impl Worker {
             stop_later.retain(|id| !group.contains(id));
             self.stop_later.send_replace(Some(stop_later.clone()));
             let ended = self.wait_until(|| group.iter().all(|id| self.has_ended(*id)).then_some(()));
-            let group_timeout = deadline.saturating_duration_since(Instant::now()) / remaining_groups;
+            let group_timeout = kill_time.saturating_duration_since(Instant::now()) / remaining_groups;
             if timeout(group_timeout, ended).await.is_err() {
                 tracing::warn!(
                     ?group_timeout,
@@ -65,9 +69,13 @@ impl Worker {
         }
         // Stop containers that were being started, too.
         self.stop_later.send_replace(Some(BTreeSet::new()));
-        let all_stopped = self.wait_until(|| self.running_tasks().is_empty().then_some(()));
-        if timeout_at(deadline, all_stopped).await.is_err() {
-            tracing::warn!("some containers did not stop in time: the machine will kill them");
+        let wait_for_all = || self.wait_until(|| self.running_tasks().is_empty().then_some(()));
+        if timeout_at(kill_time, wait_for_all()).await.is_err() {
+            // systemd would send SIGTERM, which their shims ignore, and wait another 90 seconds.
+            tracing::warn!("some containers did not stop in time: killing them");
+            join_all(self.running_tasks().iter().map(|task| self.kill_for_shutdown(task.id))).await;
+            // The reports below say which ones have ended.
+            let _ = timeout_at(deadline, wait_for_all()).await;
         }
         // Successors on other nodes may wait for these reports.
         let reports = self.reports();
@@ -81,6 +89,12 @@ impl Worker {
         }
         if let Err(error) = self.components.store.flush().await {
             tracing::warn!(%error, "cannot store how containers have ended");
+        }
+    }
+
+    async fn kill_for_shutdown(&self, task: TaskId) {
+        if let Err(error) = self.components.runtime.signal(&task.to_string(), libc::SIGKILL).await {
+            tracing::warn!(%task, %error, "cannot kill a container");
         }
     }
 

@@ -144,7 +144,12 @@ fn directories_without_data_of_the_task_bind_nothing() {
     for spec in [service("/etc/ssl", false), service("/srv/www", true), service("/srv/{{.Task.ID}}", false)] {
         assert!(moves(&mut World::at_newest_level(2), &spec), "{spec:?}");
     }
-    assert!(!moves(&mut World::at_newest_level(2), &service("/srv/www", false)));
+    for source in ["/tmp", "/var/log", "/var/tmp", "/usr/share/www", "/run/app", "/dev/shm", "/proc/1", "/sys/fs"] {
+        assert!(moves(&mut World::at_newest_level(2), &service(source, false)), "{source}");
+    }
+    for source in ["/srv/www", "/tmp/www", "/var/log/www"] {
+        assert!(!moves(&mut World::at_newest_level(2), &service(source, false)), "{source}");
+    }
     let mut world = World::at_newest_level(2);
     apply(&mut world, with_directory(global("web:1"), PATH, false));
     assert_eq!(world.running("shop/db").len(), 2);

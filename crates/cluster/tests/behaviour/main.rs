@@ -25,6 +25,7 @@ mod files;
 mod ids;
 mod image_rights;
 mod jobs;
+mod level_six;
 mod levels;
 mod move_obstacles;
 mod namespaces;

@@ -153,7 +153,8 @@ fn labels_of_other_backup_programs_stop_a_service_and_run_its_commands() {
         let spec = modify(with_volume(replicated("db:1", 1)), |spec| spec.template.container.labels = labels);
         world.apply("shop", vec![("db", spec)]).unwrap();
         world.run_until_idle();
-        let commands = find_commands(&world.state, VOLUME, CommandTime::Before).into_iter();
+        let times = [CommandTime::Before, CommandTime::After].into_iter();
+        let commands = times.flat_map(|time| find_commands(&world.state, VOLUME, time));
         (
             choose_copy_mode(&world.state, VOLUME),
             commands.map(|found| format!("{}: {}", found.user, found.command)).collect(),
@@ -168,6 +169,8 @@ fn labels_of_other_backup_programs_stop_a_service_and_run_its_commands() {
         ("docker-volume-backup.archive-pre.user", "git"),
     ];
     assert_eq!(inspect(&offen), (CopyMode::Stop, "git: dump".to_owned()));
+    let after = [("docker-volume-backup.archive-post", "tidy"), ("docker-volume-backup.archive-post.user", "git")];
+    assert_eq!(inspect(&after), (CopyMode::Pause, "git: tidy".to_owned()));
 }
 
 #[test]

@@ -1,18 +1,19 @@
 //! Starts a real S3 server: Ceph's gateway, with one monitor, and one storage daemon that keeps all objects in memory.
+//! The tests on clusters include this file, too, so it uses nothing else of this crate.
 
 use std::fs::File;
 use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use sha2::{Digest, Sha256};
 use tempfile::TempDir;
 
-use crate::support::{sha256, wait_until};
-
-const ACCESS_KEY: &str = "test-key";
-const SECRET_KEY: &str = "test-secret";
+pub const ACCESS_KEY: &str = "test-key";
+pub const SECRET_KEY: &str = "test-secret";
 /// Bucket that exists from the start.
 pub const BUCKET: &str = "images";
 
@@ -29,10 +30,15 @@ pub struct S3Server {
 impl S3Server {
     /// Starts the server and creates the bucket.
     pub fn start() -> Self {
+        S3Server::start_with("")
+    }
+
+    /// Starts the server with further options of its web server, such as `ssl_endpoint`.
+    pub fn start_with(options: &str) -> Self {
         let directory = TempDir::new().unwrap();
         let (monitor_port, port) = (free_port(), free_port());
         let root = directory.path().to_str().unwrap();
-        let cluster = uuid::Uuid::new_v4().to_string();
+        let cluster = create_uuid();
         let monitor_address = format!("[v2:127.0.0.1:{monitor_port}/0]");
         let configuration = format!(
             "[global]
@@ -60,7 +66,7 @@ osd class default list = *
 mon data avail crit = 0
 mon allow pool size one = true
 auth allow insecure global id reclaim = false
-rgw frontends = beast endpoint=127.0.0.1:{port}
+rgw frontends = beast endpoint=127.0.0.1:{port} {options}
 "
         );
         std::fs::write(directory.path().join("ceph.conf"), configuration).unwrap();
@@ -81,7 +87,7 @@ rgw frontends = beast endpoint=127.0.0.1:{port}
         run("monmaptool", &["--create", "--fsid", &cluster, "--addv", "a", &monitor_address, &monitors]);
         run("ceph-mon", &["-i", "a", "--mkfs", "--monmap", &monitors, "--keyring", &keys]);
         let monitor = Daemon::start(directory.path(), "ceph-mon", &["-i", "a"]);
-        let disk = uuid::Uuid::new_v4().to_string();
+        let disk = create_uuid();
         run("ceph", &["--connect-timeout", "30", "osd", "new", &disk]);
         run("ceph-osd", &["-i", "0", "--mkfs", "--osd-uuid", &disk]);
         let storage = Daemon::start(directory.path(), "ceph-osd", &["-i", "0"]);
@@ -94,7 +100,7 @@ rgw frontends = beast endpoint=127.0.0.1:{port}
         let signature = ["--aws-sigv4", "aws:amz:us-east-1:s3", "--user", &credentials];
         // S3 servers need the digest of the request's body. Some versions of curl, such as 7.88, do not send it
         // themselves.
-        let digest = format!("x-amz-content-sha256: {}", sha256(b"").trim_start_matches("sha256:"));
+        let digest = format!("x-amz-content-sha256: {}", hex::encode(Sha256::digest(b"")));
         let request = ["--silent", "--show-error", "--fail", "--noproxy", "*", "--request", "PUT", &bucket];
         run_in(&server, "curl", &[&signature[..], &["--header", &digest], &request].concat());
         server
@@ -127,8 +133,11 @@ rgw frontends = beast endpoint=127.0.0.1:{port}
     /// Starts the gateway and waits until it accepts connections.
     pub fn start_gateway(&mut self) {
         self.gateway = Some(Daemon::start(self.directory.path(), "radosgw", &[]));
-        let port = self.port;
-        wait_until("the S3 server accepts connections", || TcpStream::connect(("127.0.0.1", port)).is_ok());
+        let deadline = Instant::now() + Duration::from_secs(120);
+        while TcpStream::connect(("127.0.0.1", self.port)).is_err() {
+            assert!(Instant::now() < deadline, "the S3 server accepts no connections");
+            std::thread::sleep(Duration::from_millis(20));
+        }
     }
 
     /// Stops the gateway without closing its connections, or lets it continue.
@@ -188,6 +197,10 @@ fn command(directory: &Path, program: &str) -> Command {
 
 fn explain(program: &str, error: &std::io::Error) -> String {
     format!("this test needs {program} (apt-get install ceph-mon ceph-osd radosgw curl): {error}")
+}
+
+fn create_uuid() -> String {
+    std::fs::read_to_string("/proc/sys/kernel/random/uuid").unwrap().trim().to_owned()
 }
 
 fn free_port() -> u16 {
