@@ -8,6 +8,7 @@ mod conntrack;
 pub(crate) mod dns_supervisor;
 mod filter;
 mod firewalls;
+pub mod floating;
 pub mod forward;
 mod loopback;
 pub mod moving;

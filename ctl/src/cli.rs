@@ -190,6 +190,11 @@ mod tests {
     }
 
     #[test]
+    fn the_command_of_an_image_may_begin_with_a_hyphen() {
+        Cli::try_parse_from(["wharf", "image", "import", "root", "app", "--cmd", "--flag"]).unwrap();
+    }
+
+    #[test]
     fn kinds_have_short_names() {
         for (word, plural) in [("svc", "services"), ("task", "tasks"), ("ps", "tasks"), ("no", "nodes")] {
             let command = Cli::try_parse_from(["wharf", "get", word]).unwrap().command;

@@ -16,7 +16,7 @@ dev_tools=$root_dir/target/dev-tools
 PATH=$PATH:$dev_tools/bin
 
 # install_dev_tools NAME=VERSION...: installs the programs that are missing. Needs no root. conda-forge has all of them ready to run.
-# Without micromamba, each one comes from its makers' registry, and those in Rust take minutes to compile.
+# Without micromamba, they come from their makers' registries, and those in Rust take minutes to compile. ShellCheck has none.
 install_dev_tools() {
     local tool name version
     mkdir -p "$dev_tools/bin"

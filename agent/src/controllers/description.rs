@@ -15,6 +15,7 @@ use crate::controllers::csi_plugins::update_csi_plugins;
 use crate::controllers::trouble::update_trouble;
 use crate::host::cdi;
 use crate::network::cni::PluginLists;
+use crate::network::floating::FloatingAddress;
 use crate::network::ports::{NodePort, protocol_name};
 use crate::network::router::Router;
 use crate::settings::Settings;
@@ -63,6 +64,7 @@ pub(crate) fn spawn_updates(
     store: Store,
     router: Option<&Arc<Router>>,
     worker: &Arc<Worker>,
+    floating_address: &FloatingAddress,
     description: &watch::Sender<NodeDescription>,
 ) {
     tokio::spawn(update_trouble(data_dir, store, worker.clone(), description.clone()));
@@ -74,7 +76,7 @@ pub(crate) fn spawn_updates(
     set_field(description, |description| &mut description.host_network_only, router.is_none());
     if let Some(router) = router {
         tokio::spawn(update_wireguard_key(router.clone(), description.clone()));
-        tokio::spawn(update_addresses(router.clone(), description.clone()));
+        tokio::spawn(update_addresses(router.clone(), floating_address.watch(), description.clone()));
         tokio::spawn(update_conf_lists(PluginLists::new(settings.cni_lists.clone()), description.clone()));
     }
 }
@@ -117,7 +119,11 @@ async fn update_taken_ports(worker: Arc<Worker>, description: watch::Sender<Node
     }
 }
 
-async fn update_addresses(router: Arc<Router>, description: watch::Sender<NodeDescription>) {
+async fn update_addresses(
+    router: Arc<Router>,
+    mut has_floating_address: watch::Receiver<bool>,
+    description: watch::Sender<NodeDescription>,
+) {
     loop {
         match router.source_addresses().await {
             Ok(addresses) => {
@@ -126,7 +132,10 @@ async fn update_addresses(router: Arc<Router>, description: watch::Sender<NodeDe
             }
             Err(error) => tracing::debug!(%error, "cannot read this machine's addresses"),
         }
-        sleep(READ_INTERVAL).await;
+        tokio::select! {
+            () = sleep(READ_INTERVAL) => {}
+            Ok(()) = has_floating_address.changed() => {}
+        }
     }
 }
 

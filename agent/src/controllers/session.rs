@@ -19,6 +19,7 @@ use wharf_proto::v1::NodeDescription;
 use wharf_proto::v1::agent_api_client::AgentApiClient;
 
 use crate::controllers::streams::Streams;
+use crate::network::floating::FloatingAddress;
 use crate::store::Store;
 use crate::tasks::reports::Reports;
 use crate::worker::{AssignError, Worker};
@@ -34,6 +35,8 @@ const MAX_MESSAGE_BYTES: usize = 64 << 20;
 pub struct Session {
     /// Supervisor of the proxy; `None` if the node has no networks.
     pub proxy: Option<Arc<crate::proxy::Proxy>>,
+    /// This node's part in keeping the floating address.
+    pub floating_address: Arc<FloatingAddress>,
     /// Runs the assigned tasks.
     pub worker: Arc<Worker>,
     /// Task states that are still to be sent.
@@ -122,6 +125,7 @@ impl Session {
                 // The node was removed from the cluster.
                 SessionError::Failed { code: Code::PermissionDenied, .. } => {
                     self.worker.mark_refused();
+                    self.floating_address.resign().await;
                     tracing::error!(%end, "no session");
                 }
                 SessionError::Failed { code: Code::AlreadyExists, .. } => {
@@ -172,6 +176,7 @@ impl Session {
             Err(end) => end,
         };
         self.worker.set_connected(false);
+        self.floating_address.set_connected(false);
         (Some(connected.address), end)
     }
 }

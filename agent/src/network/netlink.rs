@@ -2,6 +2,7 @@
 //! decides what to change.
 
 mod containers;
+mod leases;
 mod reply_routes;
 mod routes;
 mod tunnels;
@@ -198,16 +199,8 @@ impl Netlink {
 
     /// Returns the IPv4 subnets of a link.
     pub(super) async fn subnets(&self, link: u32) -> Result<Vec<Subnet>, NetworkError> {
-        let mut found = Vec::new();
-        let mut addresses = self.0.address().get().set_link_index_filter(link).execute();
-        while let Some(message) = addresses.try_next().await.map_err(failed("list addresses"))? {
-            let local = message.attributes.iter().find_map(|attribute| match attribute {
-                AddressAttribute::Local(IpAddr::V4(address)) => Some(*address),
-                _ => None,
-            });
-            found.extend(local.map(|address| Subnet::new(address, message.header.prefix_len)));
-        }
-        Ok(found)
+        let of_link = self.list_addresses().await?.into_iter().filter(|(.., index)| *index == link);
+        Ok(of_link.map(|(address, prefix, _)| Subnet::new(address, prefix)).collect())
     }
 
     /// Returns the addresses that this machine may use as the source of connections to other machines. Ignores links

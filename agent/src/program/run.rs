@@ -21,6 +21,7 @@ use crate::host::local_address::{find_address, find_inner_address};
 use crate::host::{directories, machine};
 use crate::local_api::LocalObjects;
 use crate::metrics_port::{MeasuredNode, MetricsPort};
+use crate::network::floating::FloatingAddress;
 use crate::network::router;
 use crate::program::node::{self, LocalState, Node};
 use crate::program::node_identity::{self, load_or_join};
@@ -46,9 +47,10 @@ impl Action {
         );
         let stop_signal = listen_for_stop()?;
         let worker = OnceLock::new();
+        let floating_address = Arc::new(FloatingAddress::load(&settings.run_dir));
         let action = async {
             match self {
-                Action::Run => run_agent(settings, namespaces, &worker).await,
+                Action::Run => run_agent(settings, namespaces, &worker, floating_address.clone()).await,
                 Action::PrintNetworkPlan => print_network_plan(settings).await,
                 Action::Reset { yes, delete_volumes } => {
                     reset(settings, namespaces, yes, delete_volumes).await
@@ -59,6 +61,7 @@ impl Action {
         let stop = async {
             stop_signal.await;
             stop_containers_on_shutdown(worker.get(), settings.shutdown_timeout).await;
+            floating_address.hold_for_restart().await;
         };
         tokio::select! {
             result = action => result,
@@ -97,8 +100,12 @@ async fn run_agent(
     settings: &Settings,
     namespaces: Option<&Namespaces>,
     started_worker: &OnceLock<Arc<Worker>>,
+    floating_address: Arc<FloatingAddress>,
 ) -> Result<()> {
     let local = LocalState::open(settings)?;
+    // The address that the previous agent has left would expire while many containers are examined.
+    let renewed = floating_address.clone();
+    tokio::spawn(async move { renewed.run().await });
     // The sockets of Docker's API are open from the start: clients that connect before the agent is ready wait.
     let sockets = Sockets::open(settings, &local.run_dir, namespaces.is_some());
     let metrics_port = match &settings.metrics {
@@ -137,7 +144,15 @@ async fn run_agent(
     let _ = started_worker.set(worker.clone());
     let (description_sender, description) = watch::channel(description);
     let (data_dir, store) = (local.data_dir.clone(), local.store.clone());
-    description::spawn_updates(settings, data_dir, store, router.as_ref(), &worker, &description_sender);
+    description::spawn_updates(
+        settings,
+        data_dir,
+        store,
+        router.as_ref(),
+        &worker,
+        &floating_address,
+        &description_sender,
+    );
     let (seen_address, seen) = watch::channel(None);
     if let Some(address) = followed {
         tokio::spawn(address.follow(dialer.clone(), router.clone(), seen, description_sender));
@@ -167,6 +182,7 @@ async fn run_agent(
         reports: worker.reports(),
         streams: Streams::new(worker.clone(), Some(builder), proxy.clone()),
         proxy,
+        floating_address,
         worker,
         dialer,
         store: local.store.clone(),

@@ -55,6 +55,9 @@ impl Agent {
             // The tests build no images.
             streams: Streams::new(node.worker.clone(), None, None),
             proxy: None,
+            floating_address: Arc::new(wharf_agent::network::floating::FloatingAddress::load(
+                node.dir.path(),
+            )),
         };
         Agent { node, dialer, description_sender, session: tokio::spawn(session.run()) }
     }

@@ -174,6 +174,7 @@ impl ProxyApi for ProxyService {
                 .map_err(|status| anyhow::anyhow!("{}", status.message()))
         };
         let changed = settings::change(state.proxy_settings().clone(), &request.settings, &encrypt)
+            .and_then(|changed| settings::check_floating_address(&state, &changed).map(|()| changed))
             .map_err(|error| Status::invalid_argument(format!("{error:#}")))?;
         write(
             &call,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::leader::decide::dispatcher::has_floating_address;
 use wharf_cluster::{
     access::{Action, Rights, find_service_owner},
     ids::{ServiceId, Timestamp},
@@ -268,6 +269,6 @@ pub(super) fn describe_proxy(
         address: node.description.address.clone(),
         ports: status.map(|status| status.ports).unwrap_or_default(),
         problem: problems.join("; "),
-        has_floating_address: false,
+        has_floating_address: node.status.state != NodeState::Down && has_floating_address(state, node),
     }
 }

@@ -1,6 +1,10 @@
 //! Settings of the proxies as text, under the names of the options of `wharf proxy set`.
 
-use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
+use std::{
+    collections::BTreeMap,
+    net::{Ipv4Addr, SocketAddr},
+    time::Duration,
+};
 
 use anyhow::{Context, Result, bail};
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
@@ -9,9 +13,10 @@ use reqwest::Url;
 use super::dns::{DNS_PORT, UpdateKey};
 use crate::keys::vault::ProxySecret;
 use wharf_cluster::model::{
-    Blob, ChallengeKind, DnsApi, DnsProvider, ExternalAccount, LETS_ENCRYPT, LETS_ENCRYPT_STAGING,
-    ProxySettings,
+    Blob, ChallengeKind, DnsApi, DnsProvider, ExternalAccount, LETS_ENCRYPT, LETS_ENCRYPT_STAGING, Node,
+    NodeState, ProxySettings,
 };
+use wharf_cluster::state::State;
 use wharf_routes::{labels::FileDeclarations, rule::parse_range, table::AccessLog};
 use wharf_tls::parse_authorities;
 
@@ -43,7 +48,13 @@ pub(super) fn describe(settings: &ProxySettings) -> BTreeMap<String, String> {
         items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(",")
     }
     let ProxySettings {
-        options, ignores_traefik_labels, prefers_https, traefik_file, node_label, acme, ..
+        options,
+        ignores_traefik_labels,
+        prefers_https,
+        traefik_file,
+        node_label,
+        floating_address,
+        acme,
     } = settings;
     let all = [
         ("http-port", options.http_port.to_string()),
@@ -56,6 +67,7 @@ pub(super) fn describe(settings: &ProxySettings) -> BTreeMap<String, String> {
         ("default-scheme", name_choice(&SCHEMES, prefers_https)),
         ("traefik-file", describe_file(&FileDeclarations::read(traefik_file))),
         ("node-label", node_label.clone()),
+        ("floating-address", join(floating_address)),
         ("acme", if acme.directory.is_empty() { "off".to_owned() } else { acme.directory.clone() }),
         ("acme-ca-file", if acme.ca_pem.is_empty() { "" } else { "(set)" }.to_owned()),
         ("eab-kid", join(acme.external_account.iter().map(|account| &account.id))),
@@ -111,6 +123,23 @@ pub(super) fn change(
     Ok(settings)
 }
 
+/// Refuses a new floating address that belongs to a node. The others would take it as soon as that node is drained or down.
+pub(super) fn check_floating_address(state: &State, changed: &ProxySettings) -> Result<()> {
+    let new = changed.floating_address.filter(|new| Some(*new) != state.proxy_settings().floating_address);
+    let Some(new) = new.map(|new| new.to_string()) else { return Ok(()) };
+    // The description of a node that is down may still have an earlier floating address.
+    let is_owner = |node: &Node| {
+        node.description.address == new
+            || node.status.state != NodeState::Down && node.description.addresses.contains(&new)
+    };
+    match state.nodes().find(|node| is_owner(node)) {
+        Some(node) => {
+            bail!("--floating-address: {new} is an address of node {}; choose a free one", node.name)
+        }
+        None => Ok(()),
+    }
+}
+
 fn change_one(settings: &mut ProxySettings, name: &str, value: &str) -> Result<()> {
     let (options, acme) = (&mut settings.options, &mut settings.acme);
     let items = || value.split(',').map(str::trim).filter(|item| !item.is_empty());
@@ -132,6 +161,14 @@ fn change_one(settings: &mut ProxySettings, name: &str, value: &str) -> Result<(
             }
         }
         "node-label" => value.clone_into(&mut settings.node_label),
+        "floating-address" if value.is_empty() => settings.floating_address = None,
+        "floating-address" => {
+            let is_usable = |address: &Ipv4Addr| matches!(address.octets()[0], 1..=126 | 128..=223);
+            let address = value.parse().ok().filter(is_usable);
+            settings.floating_address = Some(
+                address.context("must be a free IPv4 address of the nodes' network, such as 192.168.1.50")?,
+            );
+        }
         "acme" => {
             let directory = match value {
                 "off" => String::new(),

@@ -137,7 +137,7 @@ async fn a_revoked_identity_loses_its_streams_and_renewals() {
             break status;
         }
     };
-    assert!(end.message().contains("was revoked"), "{end}");
+    assert!(end.message().contains("was revoked") && end.message().contains("wharf context docker"), "{end}");
     assert!(renew(&renewed, channel).await.unwrap_err().to_string().contains("was revoked"));
     assert!(!is_admin(&cluster, 0, &leaked).await && !is_admin(&cluster, 1, &renewed).await);
     let replaced =

@@ -59,6 +59,9 @@ pub struct ProxySettings {
     /// Only nodes with this label run a proxy; "" for all nodes
     #[arg(long, value_name = "KEY[=VALUE]")]
     pub node_label: Option<String>,
+    /// Free address of the nodes' network that one healthy node has at a time, for routes and published ports; "" for none
+    #[arg(long, value_name = "IPV4")]
+    pub floating_address: Option<String>,
     /// Serve the routes in Traefik's labels
     #[arg(long, value_name = "SWITCH", value_parser = ["on", "off"])]
     pub traefik_labels: Option<String>,

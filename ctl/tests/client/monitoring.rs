@@ -4,8 +4,8 @@
 use crate::support::{Cluster, plan, service, task};
 use std::time::{Duration, Instant};
 use wharf_proto::v1::{
-    ContainerSpec, HealthCheck, Hook, Hooks, LogEntry, Object, Rollout, Service, ServiceSpec, Task, TaskTemplate,
-    UpdateConfig, object,
+    ContainerSpec, HealthCheck, Hook, Hooks, LogEntry, Object, Rollout, Service, ServiceSpec, Task,
+    TaskTemplate, UpdateConfig, object,
 };
 
 /// Starts a cluster whose plan creates the service `shop/web` with one task.

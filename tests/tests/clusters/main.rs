@@ -32,6 +32,7 @@ mod docker_user_images;
 mod durable_writes;
 mod failing_disks;
 mod feature_levels;
+mod floating_address;
 mod full_disk;
 mod heartbeats;
 mod images;

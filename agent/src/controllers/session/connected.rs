@@ -59,6 +59,8 @@ struct ConnectedSession<'a> {
     /// Set unless the controller still has to acknowledge the message `last_report_sequence`. Until then, no other
     /// reports are sent.
     reports_acknowledged: bool,
+    /// Set once this session has named the node's part in the floating address.
+    has_floating_part: bool,
 }
 
 impl Session {
@@ -96,6 +98,7 @@ impl Session {
         let seen = headers.get(wharf_proto::SEEN_ADDRESS_HEADER);
         self.seen_address.send_replace(seen.and_then(|address| address.to_str().ok()?.parse().ok()));
         self.worker.set_connected(true);
+        self.floating_address.set_connected(true);
         tracing::info!(
             term = welcome.term,
             session = welcome.session,
@@ -126,6 +129,7 @@ impl Session {
             to_controller,
             last_report_sequence: 0,
             reports_acknowledged: true,
+            has_floating_part: false,
         };
         tokio::select! {
             ended = connected.run(inbound, &welcome) => ended,
@@ -270,6 +274,9 @@ impl ConnectedSession<'_> {
         match message {
             Some(Message::Full(full)) => {
                 let generation = self.position.accept_full(full.generation)?;
+                if !self.has_floating_part {
+                    self.session.floating_address.resign().await;
+                }
                 let change = AssignmentChange {
                     generation,
                     is_complete: true,
@@ -341,7 +348,10 @@ impl ConnectedSession<'_> {
                     proxy.apply_news(news).await;
                 }
             }
-            Some(Message::FloatingAddress(_)) => {}
+            Some(Message::FloatingAddress(part)) => {
+                self.has_floating_part = true;
+                self.session.floating_address.assign(&part).await;
+            }
             Some(Message::Registries(registries)) => worker.registries().update(registries),
             Some(Message::RemoveVolumes(remove)) => {
                 // Users can move a volume to another node. The volumes in `brought_by` are removed only if the move with the

@@ -20,6 +20,7 @@
 //!   parts
 //! * `reports`: task reports until they are committed
 //! * `proxies`: routes and certificates for the proxies of nodes
+//! * `floating_address`: the nodes that may have this address
 //! * `pushes`: images that a node pushes for a request
 //!
 //! States of nodes:
@@ -41,6 +42,7 @@ mod expected_nodes;
 mod failure_detector;
 #[cfg(test)]
 mod fixture;
+mod floating_address;
 mod kept_addresses;
 mod late_nodes;
 mod mass_loss;
@@ -59,6 +61,7 @@ mod session;
 #[cfg(test)]
 mod tests;
 
+pub use floating_address::has_floating_address;
 pub use messages::SessionRefusal;
 pub use pushes::find_pushes;
 pub use registries::{create_registry_settings, select_stream_logins};
@@ -73,6 +76,7 @@ use crate::program::settings::Timings;
 use draining::DrainingTasks;
 use duplicate_agents::DuplicateAgents;
 use failure_detector::FailureDetector;
+use floating_address::{FloatingParts, assign_parts};
 use network_updates::NetworkSource;
 use networks::NetworkIndex;
 use node_tasks::NodeTasks;
@@ -153,6 +157,7 @@ pub struct DispatcherState {
     /// Tasks that have to stop once no node sends them new connections.
     draining: DrainingTasks,
     proxies: ProxyData,
+    floating_parts: FloatingParts,
     failure_detector: FailureDetector,
     node_updates: NodeUpdates,
     returning_nodes: ReturningNodes,
@@ -211,6 +216,7 @@ impl DispatcherState {
             networks,
             expected_until: Duration::ZERO,
             proxies: ProxyData::default(),
+            floating_parts: assign_parts(state),
             failure_detector,
             node_updates,
             returning_nodes: ReturningNodes::default(),
@@ -283,6 +289,7 @@ impl DispatcherState {
         self.proxies.refresh(state);
         current.take_messages(&SessionContext {
             proxies: &self.proxies,
+            floating_part: self.floating_parts.get(&session.node),
             term: self.term,
             heartbeat,
             node_timeout,

@@ -221,3 +221,18 @@ fn render_remedy(remedy: &Remedy, rights: &Rights) -> Markup {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_task_on_a_node_that_is_down_has_no_shell() {
+        let has_shell = |node_state: &str| {
+            let task =
+                Task { state: "running".to_owned(), node_state: node_state.to_owned(), ..Task::default() };
+            render_tasks(&[task], &Rights::ADMIN).into_string().contains("Shell")
+        };
+        assert!(has_shell("ready") && !has_shell("down"));
+    }
+}

@@ -134,6 +134,16 @@ async fn requires_a_trusted_ca() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_certificate_for_another_name_needs_no_other_ca() {
+    let (registry, ca) = (start_registry().await, Authority::new("one"));
+    let port = start_tls_proxy(registry.address, &ca, ClientCertificates::None).await;
+    let options = RegistryOptions { extra_roots: vec![ca.pem()], attempts: 1, ..RegistryOptions::default() };
+    let name = format!("localhost:{port}/app").parse().unwrap();
+    let text = RegistryClient::new(options).resolve(&name, None).await.unwrap_err().to_string();
+    assert!(text.contains("wharf-registry --advertise") && !text.contains("--registry-ca"), "{text}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn sends_a_client_certificate_when_requested() {
     let (registry, ca) = (start_registry().await, Authority::new("own"));
     let port = start_tls_proxy(registry.address, &ca, ClientCertificates::Required(&ca)).await;

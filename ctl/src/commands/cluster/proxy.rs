@@ -47,6 +47,13 @@ async fn show(client: &Client, format: Format) -> Result<()> {
         }
         Format::Table | Format::Wide => {}
     }
+    let floating = proxy.settings.get("floating-address").cloned().unwrap_or_default();
+    if !floating.is_empty() && !proxy.nodes.iter().any(|node| node.has_floating_address) {
+        eprintln!(
+            "warning: no node has {floating}; it must be free, and in the subnet of a node that runs a proxy. The agents' logs \
+             say more"
+        );
+    }
     let mut settings = Table::new(&["SETTING", "VALUE"]);
     for (name, value) in
         proxy.settings.into_iter().filter(|(_, value)| format == Format::Wide || !value.is_empty())
@@ -58,7 +65,7 @@ async fn show(client: &Client, format: Format) -> Result<()> {
         let ports: Vec<String> = node.ports.iter().map(u32::to_string).collect();
         nodes.add_row(vec![
             node.name,
-            node.address,
+            if node.has_floating_address { format!("{},{floating}", node.address) } else { node.address },
             if ports.is_empty() { "none".to_owned() } else { ports.join(",") },
             node.problem,
         ]);
@@ -71,6 +78,7 @@ async fn set(client: &Client, args: ProxySettings) -> Result<()> {
         ("http-port", args.http_port.map(|port| port.to_string())),
         ("https-port", args.https_port.map(|port| port.to_string())),
         ("node-label", args.node_label),
+        ("floating-address", args.floating_address),
         ("traefik-labels", args.traefik_labels),
         ("default-scheme", args.default_scheme),
         (

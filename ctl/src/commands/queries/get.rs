@@ -22,9 +22,15 @@ use wharf_proto::{
 /// If the request fails, or a name is unknown.
 pub(crate) async fn get(client: &Client, args: Get) -> Result<()> {
     if [&ROUTES, &CERTIFICATES].contains(&args.kind) {
-        return super::routes::list(client, &args).await;
-    }
-    if args.kind.has_own_call {
+        if args.node.is_some() || args.service.is_some() {
+            return Err(Failure::usage(
+                "routes and certificates can only be selected by their names and by --stack",
+            ));
+        }
+        if !args.watch {
+            return super::routes::list(client, &args).await;
+        }
+    } else if args.kind.has_own_call {
         if args.watch || !args.names.is_empty() {
             return Err(Failure::usage(
                 "images cannot be selected by name or watched; to list them, use: wharf image ls",

@@ -17,11 +17,6 @@ const PROBLEM_WIDTH: usize = 70;
 /// # Errors
 /// If the request fails, or a name is unknown.
 pub(super) async fn list(client: &Client, args: &Get) -> Result<()> {
-    if args.watch || args.node.is_some() || args.service.is_some() {
-        return Err(Failure::usage(
-            "routes and certificates can only be selected by their names and by --stack, and cannot be watched",
-        ));
-    }
     let stack = args.stack.as_deref().unwrap_or_default();
     if *args.kind == ROUTES {
         let Routes { routes, problems, .. } = fetch_routes(client, stack).await?;

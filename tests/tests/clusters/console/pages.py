@@ -244,6 +244,8 @@ def read_lists(console):
     ]:
         console.follow(name, within="nav")
         console.shows("main", expected)
+        if name == "Audit log":
+            console.shows("main thead", "Stack")
         console.inspect(name.split()[0].lower())
     console.follow("a1")
     console.confirm("Cordon")

@@ -22,6 +22,7 @@ impl DispatcherState {
         }
         self.observe_networks(state, event);
         self.observe_proxies(state, event);
+        self.observe_floating_address(state, event);
         match event {
             Event::NodeRegistered { node } => {
                 self.failure_detector.expect_first_session(node.id, JOIN_TIMEOUT.max(self.node_timeout()));
@@ -74,6 +75,7 @@ impl DispatcherState {
     pub fn resync(&mut self, state: &State) {
         self.node_updates.set_level(state.level());
         self.resync_proxies();
+        self.update_floating_parts(state);
         self.node_tasks = NodeTasks::from_state(state);
         let expected_nodes = self.networks.expected_nodes().clone();
         self.networks = NetworkIndex::from_state(state, expected_nodes);

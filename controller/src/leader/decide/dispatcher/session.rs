@@ -17,8 +17,8 @@ use wharf_cluster::{
     state::State,
 };
 use wharf_proto::v1::{
-    Controllers, HeartbeatTaken, OpenStream, Pace, RemoveVolumes, ReportsTaken, TasksReleased, Welcome,
-    controller_message::Message,
+    Controllers, FloatingAddress, HeartbeatTaken, OpenStream, Pace, RemoveVolumes, ReportsTaken,
+    TasksReleased, Welcome, controller_message::Message,
 };
 
 /// Largest number of stream requests that wait for an agent.
@@ -51,6 +51,8 @@ pub(super) struct Outbox {
     pub(super) registry_settings: bool,
     /// True if the routes, certificates or challenges may have changed.
     pub(super) proxy: bool,
+    /// True if the node's part in the floating address has changed.
+    pub(super) floating_address: bool,
     pub(super) changed_tasks: BTreeSet<TaskId>,
     /// True if everything about the node's networks has to be sent, instead of `changed_networks` only.
     pub(super) all_networks: bool,
@@ -84,6 +86,7 @@ pub(super) struct SessionContext<'a> {
     pub(super) node_tasks: &'a NodeTasks,
     pub(super) networks: NetworkSource<'a>,
     pub(super) proxies: &'a ProxyData,
+    pub(super) floating_part: Option<&'a FloatingAddress>,
     pub(super) state: &'a State,
 }
 
@@ -156,6 +159,9 @@ impl Session {
             // Below feature level 5, the state does not contain that a node shuts down.
             let releases_tasks = context.state.level() >= Level::FIFTH;
             messages.push(Message::HeartbeatTaken(HeartbeatTaken { releases_tasks }));
+        }
+        if outbox.floating_address || outbox.welcome && context.floating_part.is_some() {
+            messages.push(Message::FloatingAddress(context.floating_part.cloned().unwrap_or_default()));
         }
         // A proxy has to give up a port before a service gets it.
         if outbox.proxy || outbox.full_assignment {

@@ -5,6 +5,7 @@ mod directories;
 mod duplicate_agents;
 mod expected_nodes;
 mod failure_detection;
+mod floating_address;
 mod heartbeats;
 mod mass_loss;
 mod moves;

@@ -1,0 +1,225 @@
+//! Keeps the cluster's floating address on one of the nodes in its network.
+//!
+//! The leader only names the nodes that may have the address. They agree among themselves by ARP, so the address also survives
+//! the loss of a machine that has the only controller. The kernel removes it when its agent stops renewing it.
+
+mod arp;
+mod claim;
+
+use std::fs;
+use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+use tokio::sync::{Mutex, Notify, watch};
+use tokio::time::sleep;
+use wharf_files::{Durability, write_atomically};
+use wharf_proto::v1;
+
+use super::address::Subnet;
+use super::format_mac_address;
+use super::netlink::Netlink;
+use arp::ArpSocket;
+use claim::{Action, Claim, Situation, TICK};
+
+/// File in the run directory with the address and the rank, so that a restarted agent needs no controller.
+const FILE: &str = "floating-address";
+/// Seconds for which the address stays after its last renewal, and after the agent was asked to stop.
+const LEASE_SECONDS: u32 = 2;
+const RESTART_SECONDS: u32 = 5;
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// This node's part in keeping the floating address.
+#[derive(Debug)]
+pub struct FloatingAddress {
+    file: PathBuf,
+    part: Mutex<Option<Part>>,
+    has_new_part: Notify,
+    is_connected: AtomicBool,
+    /// True while this node has the address.
+    is_held: watch::Sender<bool>,
+}
+
+#[derive(Debug)]
+struct Part {
+    address: Ipv4Addr,
+    rank: u32,
+    takes_over: bool,
+    link: Option<Link>,
+    /// Last message about the address, so that it is logged once.
+    status: String,
+}
+
+/// Link in whose subnet the address is.
+#[derive(Debug)]
+struct Link {
+    netlink: Netlink,
+    index: u32,
+    socket: ArpSocket,
+    claim: Claim,
+}
+
+impl FloatingAddress {
+    /// Continues with the part that the previous agent had in this run directory.
+    #[must_use]
+    pub fn load(run_dir: &Path) -> Self {
+        let file = run_dir.join(FILE);
+        let parse = |text: String| {
+            let (address, rank) = text.split_once(' ')?;
+            Some(Part::new(address.parse().ok()?, rank.parse().ok()?))
+        };
+        FloatingAddress {
+            part: Mutex::new(fs::read_to_string(&file).ok().and_then(parse)),
+            file,
+            has_new_part: Notify::new(),
+            is_connected: AtomicBool::new(false),
+            is_held: watch::Sender::new(false),
+        }
+    }
+
+    pub(crate) fn set_connected(&self, is_connected: bool) {
+        self.is_connected.store(is_connected, Relaxed);
+    }
+
+    /// Returns whether this node has the address, now and after each change.
+    pub(crate) fn watch(&self) -> watch::Receiver<bool> {
+        self.is_held.subscribe()
+    }
+
+    /// Takes the part that the leader has given this node. Without an address, the node has none.
+    pub(crate) async fn assign(&self, order: &v1::FloatingAddress) {
+        let (mut part, address) = (self.part.lock().await, order.address.parse().ok());
+        if address.is_none() && part.is_none() {
+            return;
+        }
+        if let Some(Part { address, link: Some(link), .. }) = part.take_if(|old| Some(old.address) != address)
+        {
+            if let Err(error) = link.netlink.remove_address(link.index, address.into()).await {
+                tracing::warn!(%error, "the floating address stays until its lifetime ends");
+            }
+            self.is_held.send_replace(false);
+        }
+        if let Some(address) = address {
+            let part = part.get_or_insert_with(|| Part::new(address, order.rank));
+            (part.rank, part.takes_over) = (order.rank, order.takes_over);
+            self.has_new_part.notify_one();
+        }
+        let text = format!("{} {}", order.address, order.rank);
+        if let Err(error) = write_atomically(&self.file, text.as_bytes(), 0o600, Durability::None) {
+            tracing::warn!(%error, file = %self.file.display(), "cannot store the floating address");
+        }
+    }
+
+    /// Gives up this node's part, and the address if it has it.
+    pub(crate) async fn resign(&self) {
+        self.assign(&v1::FloatingAddress::default()).await;
+    }
+
+    /// Watches or holds the address, for as long as the agent runs.
+    pub(crate) async fn run(&self) {
+        loop {
+            let is_connected = self.is_connected.load(Relaxed);
+            let delay = match self.part.lock().await.as_mut() {
+                Some(part) => {
+                    let delay = part.step(is_connected).await;
+                    let is_held = part.link.as_ref().is_some_and(|link| link.claim.is_held());
+                    self.is_held.send_if_modified(|old| std::mem::replace(old, is_held) != is_held);
+                    delay
+                }
+                None => Duration::MAX,
+            };
+            tokio::select! {
+                () = sleep(delay) => {}
+                () = self.has_new_part.notified() => {}
+            }
+        }
+    }
+
+    /// Leaves the address to the next agent for a few seconds, because a move would end all its connections.
+    pub(crate) async fn hold_for_restart(&self) {
+        if let Some(Part { address, link: Some(link), .. }) = self.part.lock().await.take()
+            && link.claim.is_held()
+            && let Err(error) = link.netlink.lease_address(link.index, address, RESTART_SECONDS).await
+        {
+            tracing::warn!(%error, "cannot keep the floating address for a restart");
+        }
+    }
+}
+
+impl Part {
+    fn new(address: Ipv4Addr, rank: u32) -> Self {
+        Part { address, rank, takes_over: false, link: None, status: String::new() }
+    }
+
+    /// Runs a tick, and returns the time until the next one.
+    async fn step(&mut self, is_connected: bool) -> Duration {
+        let (status, delay) = match self.tick(is_connected).await {
+            Ok(status) => (status, TICK),
+            Err(error) => {
+                // The address ends with its lifetime, unless the next attempt finds it.
+                self.link = None;
+                (Some(format!("this node cannot have it: {error:#}")), RETRY_DELAY)
+            }
+        };
+        if let Some(status) = status.filter(|status| *status != self.status) {
+            tracing::info!("floating address {}: {status}", self.address);
+            self.status = status;
+        }
+        delay
+    }
+
+    /// Returns who has the address, if this tick shows it.
+    async fn tick(&mut self, is_connected: bool) -> Result<Option<String>> {
+        // The leader's request is out of date if it cannot be followed now.
+        let (address, takes_over) = (self.address, std::mem::take(&mut self.takes_over));
+        let link = match &mut self.link {
+            Some(link) => link,
+            missing => missing.insert(Link::find(address).await?),
+        };
+        let Some(own) = link.netlink.find_mac_address(link.index).await? else {
+            bail!("its link is disconnected, or does not use ARP");
+        };
+        let other = link.socket.find_other_user(own, address);
+        if takes_over {
+            link.claim = Claim::take();
+        }
+        let ask = |socket: &ArpSocket, sender| {
+            socket.ask(own, sender, address).context("cannot send an ARP packet")
+        };
+        match link.claim.tick(Situation { has_heard_other: other.is_some(), is_connected, rank: self.rank }) {
+            Action::Wait => {}
+            Action::Probe => ask(&link.socket, Ipv4Addr::UNSPECIFIED)?,
+            Action::Hold => {
+                link.netlink.lease_address(link.index, address, LEASE_SECONDS).await?;
+                ask(&link.socket, address)?;
+            }
+            Action::Release => link.netlink.remove_address(link.index, address.into()).await?,
+        }
+        if link.claim.is_held() {
+            return Ok(Some("this node has it".to_owned()));
+        }
+        Ok(other
+            .map(|other| format!("the machine with the MAC address {} has it", format_mac_address(other))))
+    }
+}
+
+impl Link {
+    async fn find(address: Ipv4Addr) -> Result<Self> {
+        let netlink = Netlink::open().context("cannot open a netlink socket")?;
+        let (same, others): (Vec<_>, Vec<_>) =
+            netlink.list_addresses().await?.into_iter().partition(|(own, ..)| *own == address);
+        if same.iter().any(|(_, prefix, _)| *prefix < 32) {
+            bail!("it is an ordinary address of this machine; choose a free one");
+        }
+        let around =
+            others.into_iter().filter(|(own, prefix, _)| Subnet::new(*own, *prefix).contains(address));
+        let (.., index) = around.max_by_key(|(_, prefix, _)| *prefix).context("no link is in its subnet")?;
+        let socket = ArpSocket::open(index).context("cannot open a socket for ARP")?;
+        // The previous agent has left the address.
+        let claim =
+            if same.iter().any(|(.., link)| *link == index) { Claim::take() } else { Claim::default() };
+        Ok(Link { netlink, index, socket, claim })
+    }
+}

@@ -1,0 +1,73 @@
+//! Probes and announces an IPv4 address on a link, with the packets of RFC 5227.
+
+use std::net::Ipv4Addr;
+use std::os::fd::{AsRawFd, OwnedFd};
+
+use nix::errno::Errno;
+use nix::sys::socket::{
+    AddressFamily, LinkAddr, MsgFlags, SockFlag, SockType, SockaddrLike, bind, recv, sendto, socket,
+};
+
+/// Start of a packet: hardware addresses of Ethernet have 6 bytes, and addresses of IPv4 have 4.
+const FORMAT: [u8; 6] = [0, 1, 8, 0, 6, 4];
+const REQUEST: [u8; 2] = [0, 1];
+/// Largest number of packets that are read at once, so that a flood cannot occupy the agent.
+const MAX_PACKETS: usize = 1000;
+
+/// Socket for the ARP packets of one link.
+#[derive(Debug)]
+pub(super) struct ArpSocket {
+    socket: OwnedFd,
+    broadcast: LinkAddr,
+}
+
+impl ArpSocket {
+    pub(super) fn open(link: u32) -> nix::Result<Self> {
+        let raw = libc::sockaddr_ll {
+            sll_family: libc::AF_PACKET as u16,
+            sll_protocol: (libc::ETH_P_ARP as u16).to_be(),
+            sll_ifindex: link.cast_signed(),
+            sll_hatype: 0,
+            sll_pkttype: 0,
+            sll_halen: 6,
+            sll_addr: [0xff; 8],
+        };
+        // SAFETY: the pointer refers to a whole `sockaddr_ll`, which is copied.
+        let broadcast = unsafe { LinkAddr::from_raw((&raw const raw).cast(), None) }.ok_or(Errno::EINVAL)?;
+        let flags = SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC;
+        let socket = socket(AddressFamily::Packet, SockType::Datagram, flags, None)?;
+        bind(socket.as_raw_fd(), &broadcast)?;
+        Ok(ArpSocket { socket, broadcast })
+    }
+
+    /// Asks who has `target`. With `target` as the sender, this is an announcement, which corrects the tables of all neighbours.
+    /// With the unspecified address, it is a probe, which changes none.
+    pub(super) fn ask(&self, mac_address: [u8; 6], sender: Ipv4Addr, target: Ipv4Addr) -> nix::Result<()> {
+        let packet =
+            [&FORMAT[..], &REQUEST, &mac_address, &sender.octets(), &[0; 6], &target.octets()].concat();
+        match sendto(self.socket.as_raw_fd(), &packet, &self.broadcast, MsgFlags::empty()) {
+            // A busy link loses the packet, and another one follows.
+            Ok(_) | Err(Errno::EAGAIN | Errno::ENOBUFS) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Reads the waiting packets. Returns the hardware address of a machine other than `own` that has sent one as `address`.
+    pub(super) fn find_other_user(&self, own: [u8; 6], address: Ipv4Addr) -> Option<[u8; 6]> {
+        let mut found = None;
+        for _ in 0..MAX_PACKETS {
+            let mut packet = [0; 28];
+            // Besides an empty queue, the only error is that the link was down, which the caller checks itself.
+            let Ok(length) = recv(self.socket.as_raw_fd(), &mut packet, MsgFlags::empty()) else { break };
+            let sender: [u8; 6] = std::array::from_fn(|index| packet[8 + index]);
+            if length == packet.len()
+                && packet[..6] == FORMAT
+                && packet[14..18] == address.octets()
+                && sender != own
+            {
+                found = Some(sender);
+            }
+        }
+        found
+    }
+}

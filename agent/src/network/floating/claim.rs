@@ -1,0 +1,149 @@
+//! Decides when a node takes the floating address, and when it gives it up.
+//!
+//! All times are numbers of ticks. An agent that was not scheduled for a while has sent no probes meanwhile, so that time must
+//! not count as silence.
+
+use std::time::Duration;
+
+/// Interval at which [`Claim::tick`] is called.
+pub(super) const TICK: Duration = Duration::from_millis(100);
+/// Interval at which the holder renews and announces the address.
+const RENEWAL_TICKS: u32 = 5;
+/// Silence after which the node with the rank 0 takes the address.
+const SILENCE_TICKS: u32 = 12;
+/// Additional silence for each further rank, in which the node hears the announcement of an earlier one.
+const RANK_TICKS: u32 = 2;
+/// Additional silence for a node without a session. Its view of the tasks may be old, so it comes after all others.
+const DISCONNECTED_TICKS: u32 = 7;
+/// Duration of a conflict after which the holder with the rank 0 yields. Those with other ranks yield sooner.
+const CONFLICT_TICKS: u32 = 20;
+
+/// Circumstances of a tick.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Situation {
+    /// True if another machine has used the address since the last tick.
+    pub(super) has_heard_other: bool,
+    /// True if the agent has a session with the leader.
+    pub(super) is_connected: bool,
+    pub(super) rank: u32,
+}
+
+/// Work of a tick.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Action {
+    Wait,
+    /// Asks who has the address. A kernel also answers while its agent restarts.
+    Probe,
+    /// Adds or renews the address, and announces it.
+    Hold,
+    Release,
+}
+
+/// Relation of this node to the address.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Claim {
+    /// Time since this node took the address; `None` if it does not have it.
+    held: Option<u32>,
+    /// Time since another machine was heard.
+    silence: u32,
+    /// Time for which another machine has had the address, too.
+    conflict: u32,
+}
+
+impl Claim {
+    /// Creates the claim of a node that has the address, or takes it at the next tick.
+    pub(super) fn take() -> Self {
+        Claim { held: Some(0), silence: RENEWAL_TICKS, conflict: 0 }
+    }
+
+    pub(super) fn is_held(&self) -> bool {
+        self.held.is_some()
+    }
+
+    pub(super) fn tick(&mut self, Situation { has_heard_other, is_connected, rank }: Situation) -> Action {
+        self.silence = if has_heard_other { 0 } else { self.silence.saturating_add(1) };
+        let Some(held) = self.held else {
+            let delay = rank.saturating_mul(RANK_TICKS) + if is_connected { 0 } else { DISCONNECTED_TICKS };
+            if self.silence.saturating_sub(SILENCE_TICKS) > delay {
+                *self = Claim { held: Some(1), ..Claim::take() };
+                return Action::Hold;
+            }
+            return if self.silence > RENEWAL_TICKS { Action::Probe } else { Action::Wait };
+        };
+        self.conflict = if self.silence < RENEWAL_TICKS { self.conflict + 1 } else { 0 };
+        // One packet may be the last one of the previous holder, so a connected node waits whether the conflict lasts.
+        let patience = CONFLICT_TICKS.saturating_sub(rank.saturating_mul(RENEWAL_TICKS));
+        if has_heard_other && (!is_connected || self.conflict > patience) {
+            *self = Claim::default();
+            return Action::Release;
+        }
+        self.held = Some(held.wrapping_add(1));
+        match (held % RENEWAL_TICKS, self.conflict) {
+            (0, _) => Action::Hold,
+            (_, 0) => Action::Wait,
+            _ => Action::Probe,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Nodes in one network, by their ranks: the claim of each, and whether it has a session.
+    type Nodes = Vec<(Claim, bool)>;
+
+    /// Runs the nodes for five seconds, and returns the ranks of the holders after each tick. `has_stranger` adds a machine that
+    /// has the address, and only answers probes.
+    fn simulate(nodes: &mut Nodes, has_stranger: bool) -> Vec<Vec<usize>> {
+        let mut heard = vec![false; nodes.len()];
+        let list_holders =
+            |nodes: &Nodes| Vec::from_iter((0..nodes.len()).filter(|at| nodes[*at].0.is_held()));
+        let run_tick = |_| {
+            let mut next = vec![false; nodes.len()];
+            for rank in 0..nodes.len() {
+                let (claim, is_connected) = &mut nodes[rank];
+                let (has_heard_other, is_connected) = (heard[rank], *is_connected);
+                match claim.tick(Situation { has_heard_other, is_connected, rank: rank as u32 }) {
+                    Action::Hold => (0..next.len()).for_each(|other| next[other] |= other != rank),
+                    Action::Probe => {
+                        next[rank] |= has_stranger || list_holders(nodes).iter().any(|other| *other != rank);
+                    }
+                    Action::Wait | Action::Release => {}
+                }
+            }
+            heard = next;
+            list_holders(nodes)
+        };
+        (0..50).map(run_tick).collect()
+    }
+
+    #[test]
+    fn one_node_takes_a_free_address_within_three_seconds_and_connected_ones_first() {
+        for (sessions, holder) in [([true; 3], 0), ([false, false, true], 2), ([false; 3], 0)] {
+            let holders = simulate(&mut sessions.map(|session| (Claim::default(), session)).to_vec(), false);
+            assert!(holders.iter().all(|all| all.len() < 2), "{holders:?}");
+            assert!(holders[29..].iter().all(|all| *all == [holder]), "{holders:?}");
+        }
+    }
+
+    #[test]
+    fn a_holder_keeps_the_address_whatever_its_rank_and_session() {
+        let mut nodes = vec![(Claim::default(), true), (Claim::default(), true), (Claim::take(), false)];
+        assert!(simulate(&mut nodes, false).iter().all(|all| *all == [2]));
+    }
+
+    #[test]
+    fn two_holders_become_one_without_a_gap() {
+        for (sessions, holder) in [([true, true], 0), ([false, true], 1)] {
+            let holders = simulate(&mut sessions.map(|session| (Claim::take(), session)).to_vec(), false);
+            assert!(holders.iter().all(|all| all.contains(&holder)), "{holders:?}");
+            assert!(holders[20..].iter().all(|all| *all == [holder]), "{holders:?}");
+        }
+    }
+
+    #[test]
+    fn the_address_of_another_machine_is_left_alone() {
+        assert!(simulate(&mut vec![(Claim::default(), true); 3], true).iter().all(Vec::is_empty));
+    }
+}

@@ -1,0 +1,57 @@
+//! Addresses that the kernel removes unless they are renewed, and the links on which they belong.
+
+use std::net::{IpAddr, Ipv4Addr};
+
+use futures::TryStreamExt;
+use rtnetlink::packet_route::address::{AddressAttribute, CacheInfo};
+use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags};
+
+use super::{Netlink, NetworkError, failed};
+
+impl Netlink {
+    /// Returns the machine's IPv4 addresses, each with the length of its prefix and the index of its link.
+    pub(in crate::network) async fn list_addresses(&self) -> Result<Vec<(Ipv4Addr, u8, u32)>, NetworkError> {
+        let mut found = Vec::new();
+        let mut addresses = self.0.address().get().execute();
+        while let Some(message) = addresses.try_next().await.map_err(failed("list addresses"))? {
+            for attribute in message.attributes {
+                if let AddressAttribute::Local(IpAddr::V4(address)) = attribute {
+                    found.push((address, message.header.prefix_len, message.header.index));
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    /// Returns the hardware address of a link if it is connected, and uses ARP.
+    pub(in crate::network) async fn find_mac_address(
+        &self,
+        link: u32,
+    ) -> Result<Option<[u8; 6]>, NetworkError> {
+        let found = self.0.link().get().match_index(link).execute().try_next().await;
+        let found = found.map_err(failed("read the link of the floating address"))?.filter(|link| {
+            link.header.flags.contains(LinkFlags::LowerUp) && !link.header.flags.contains(LinkFlags::Noarp)
+        });
+        Ok(found.into_iter().flat_map(|link| link.attributes).find_map(|attribute| match attribute {
+            LinkAttribute::Address(bytes) => bytes.try_into().ok(),
+            _ => None,
+        }))
+    }
+
+    /// Adds a single address for some seconds, or renews it. Without a subnet, it is never the source of the machine's own
+    /// connections.
+    pub(in crate::network) async fn lease_address(
+        &self,
+        link: u32,
+        address: Ipv4Addr,
+        seconds: u32,
+    ) -> Result<(), NetworkError> {
+        let mut lifetime = CacheInfo::default();
+        (lifetime.ifa_preferred, lifetime.ifa_valid) = (seconds, seconds);
+        let mut add = self.0.address().add(link, address.into(), 32).replace();
+        let attributes = &mut add.message_mut().attributes;
+        attributes.retain(|attribute| !matches!(attribute, AddressAttribute::Broadcast(_)));
+        attributes.push(AddressAttribute::CacheInfo(lifetime));
+        add.execute().await.map_err(failed(format!("add address {address}")))
+    }
+}
