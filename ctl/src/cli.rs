@@ -9,6 +9,7 @@ mod command;
 #[cfg(test)]
 mod help_snapshot;
 mod image;
+mod machine;
 #[cfg(test)]
 mod manual;
 mod network;
@@ -37,6 +38,7 @@ pub use image::{
     BuildImage, ImageCommand, Import, InspectImage, ListImages, Load, NodeSelection, PullImage, PushImage,
     RegistryArgs, Save,
 };
+pub use machine::{AddMachines, Doctor, JoinCommand, MachineCommand, RemoveMachine, Upgrade};
 pub use network::{CreateNetwork, NetworkCommand};
 pub use proxy::{ProxyCommand, ProxySettings};
 pub use query::{Describe, Events, Get, Logs};

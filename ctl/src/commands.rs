@@ -1,5 +1,5 @@
 //! Implementation of the commands. The folders `stacks`, `services`, `tasks`, `queries` and `cluster` have one module for each
-//! command. `access`, `image`, `network`, `volume`, `store` and `registry` have the subcommands of these words, and `confirm` asks the user.
+//! command. `access`, `image`, `machine`, `network`, `volume`, `store` and `registry` have the subcommands of these words, and `confirm` asks the user.
 
 mod access;
 mod cluster;
@@ -7,6 +7,7 @@ mod confirm;
 mod console;
 mod image;
 mod login;
+mod machine;
 mod move_progress;
 mod network;
 mod queries;
@@ -124,6 +125,9 @@ async fn execute<'a>(
         Command::Logs(args) => tasks::logs::print_logs(open_client()?, args).await,
         Command::Node(command) => cluster::node::run(open_client()?, command, wait_timeout).await,
         Command::Controller(command) => cluster::controller::run(open_client()?, command).await,
+        Command::Machine(command) => machine::run(open_client, options, command, wait_timeout).await,
+        Command::Upgrade(args) => machine::upgrade::upgrade(open_client()?, &args).await,
+        Command::Doctor(args) => machine::doctor::diagnose(open_client, options, &args).await,
         Command::Backup(args) => cluster::backup::backup(open_client, args).await,
         Command::Restore(args) => cluster::restore::restore(open_client()?, args, given_timeout).await,
         Command::Audit(args) => cluster::audit::run(open_client()?, args).await,

@@ -291,6 +291,36 @@ Examples:
   wharf controller rm c3            Remove it permanently"
     )]
     Controller(ControllerCommand),
+    /// Add machines to the cluster and remove them, through SSH
+    #[command(
+        subcommand,
+        after_help = "\
+Examples:
+  wharf machine add root@203.0.113.7 --from target/package
+  wharf machine rm a3 --volumes"
+    )]
+    Machine(super::MachineCommand),
+    /// Upgrade all machines of the cluster through SSH, one after the other
+    ///
+    /// Shows a plan, backs up the cluster, and restarts a controller only while all others are healthy. No container stops.
+    /// The command stops at the first trouble, and continues when you run it again. Until its last step, you can go back: run
+    /// it with the previous release.
+    #[command(after_help = "\
+Examples:
+  wharf upgrade --from releases/new
+  wharf upgrade --from releases/new --no-finish    Try the new version first
+  wharf upgrade --from releases/old                Go back")]
+    Upgrade(super::Upgrade),
+    /// Check the cluster or machines, and say how to correct each problem
+    ///
+    /// Without a machine, checks the controllers and nodes, and starts a small container on the nodes to test their network.
+    /// Exits with 1 if it finds a problem.
+    #[command(after_help = "\
+Examples:
+  wharf doctor
+  wharf doctor a1 root@203.0.113.9
+  wharf doctor --all --archive report.tar")]
+    Doctor(super::Doctor),
     /// Back up the state of the running cluster to a file
     ///
     /// The file contains the private key of the cluster's certificate authority: anyone who can read it can control the

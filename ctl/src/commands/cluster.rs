@@ -5,7 +5,7 @@ pub(super) mod backup;
 pub(super) mod certificate;
 pub(super) mod context;
 pub(super) mod controller;
-mod drain;
+pub(super) mod drain;
 pub(super) mod node;
 pub(super) mod proxy;
 pub(super) mod restore;

@@ -4,7 +4,7 @@ use jiff::Timestamp;
 use std::time::UNIX_EPOCH;
 
 /// Returns the current time in milliseconds since the epoch.
-fn now_millis() -> u64 {
+pub fn now_millis() -> u64 {
     u64::try_from(UNIX_EPOCH.elapsed().unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
 }
 

@@ -19,7 +19,7 @@ enum Work {
 }
 
 /// Name, description and work of each chore.
-const CHORES: [(&str, &str, Work); 10] = [
+const CHORES: [(&str, &str, Work); 11] = [
     (
         "check",
         "check the format, all lints, the libraries and the manual",
@@ -32,6 +32,11 @@ const CHORES: [(&str, &str, Work); 10] = [
     ("pictures", "renew the pictures of the console (root)", Work::Script("tools/scripts/pictures")),
     ("emulate", "run a command under another kernel: COMMAND (root)", Work::Script("tools/scripts/emulate")),
     ("package", "build the packages (root)", Work::Script("deploy/package")),
+    (
+        "test-machines",
+        "test adding, upgrading and removing machines (root)",
+        Work::Script("tools/scripts/test-machines"),
+    ),
     (
         "test-package",
         "test the Debian package with systemd (root)",

@@ -22,16 +22,16 @@ const DELETION_TIME: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Drain of one node, with the options of the command.
-pub(super) struct Drain<'a> {
-    pub(super) client: &'a Client,
-    pub(super) node: &'a str,
-    pub(super) live: bool,
-    pub(super) volumes: bool,
+pub(crate) struct Drain<'a> {
+    pub(crate) client: &'a Client,
+    pub(crate) node: &'a str,
+    pub(crate) live: bool,
+    pub(crate) volumes: bool,
 }
 
 impl Drain<'_> {
     /// Returns whether tasks without a successor keep running.
-    pub(super) fn is_careful(&self) -> bool {
+    pub(crate) fn is_careful(&self) -> bool {
         self.live || self.volumes
     }
 
@@ -39,7 +39,7 @@ impl Drain<'_> {
     ///
     /// # Errors
     /// If the cluster rejects the request.
-    pub(super) async fn print_plan(&self) -> Result<()> {
+    pub(crate) async fn print_plan(&self) -> Result<()> {
         let plan = self.request_plan(self.volumes).await?;
         let moves = plan.moves.iter().map(|planned| self.describe_move(planned));
         let tasks = plan.tasks.iter().map(|task| self.describe_task(task));
@@ -50,18 +50,14 @@ impl Drain<'_> {
     ///
     /// # Errors
     /// If the node must not be drained afterwards.
-    pub(super) async fn prepare(&self) -> Result<()> {
+    pub(crate) async fn prepare(&self) -> Result<()> {
         self.print_plan().await?;
         if self.live {
             moves::move_all_from(self.client, self.node).await?;
         }
         // Each step is planned again, because any move before it may have failed.
         if self.volumes {
-            for planned in
-                self.request_plan(true).await?.moves.iter().filter(|planned| !planned.to.is_empty())
-            {
-                self.move_together(planned).await?;
-            }
+            self.move_volumes().await?;
         }
         let tasks = self.request_plan(false).await?.tasks;
         let stranded = tasks.iter().filter_map(|task| match &task.fate {
@@ -83,7 +79,15 @@ impl Drain<'_> {
         )))
     }
 
-    async fn request_plan(&self, volumes: bool) -> Result<PlanDrainResponse> {
+    /// Moves the volumes that services use, and that fit on another node.
+    pub(crate) async fn move_volumes(&self) -> Result<()> {
+        for planned in self.request_plan(true).await?.moves.iter().filter(|planned| !planned.to.is_empty()) {
+            self.move_together(planned).await?;
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn request_plan(&self, volumes: bool) -> Result<PlanDrainResponse> {
         let explain = |status: Status| match status.code() {
             Code::Unimplemented => {
                 Status::failed_precondition("this cluster cannot plan a drain: upgrade all controllers first")

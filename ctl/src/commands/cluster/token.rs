@@ -15,12 +15,7 @@ use wharf_proto::v1::{RotateTokenRequest, ShowTokenRequest, TokenResponse};
 /// If the request fails.
 pub(crate) async fn run(client: &Client, command: TokenCommand) -> Result<()> {
     let response: TokenResponse = match command {
-        TokenCommand::Show { role } => {
-            let request = |mut api: crate::client::Api| async move {
-                api.show_token(ShowTokenRequest { role: role_name(role).to_owned() }).await
-            };
-            client.call(request).await?
-        }
+        TokenCommand::Show { role } => fetch(client, role_name(role)).await?,
         TokenCommand::Rotate { role, ttl } => {
             let request = RotateTokenRequest {
                 request_id: request_id(),
@@ -35,6 +30,13 @@ pub(crate) async fn run(client: &Client, command: TokenCommand) -> Result<()> {
         eprintln!("valid until {}", format_timestamp(expires));
     }
     print_line(&response.token)
+}
+
+/// Returns the current join token of a role.
+pub(crate) async fn fetch(client: &Client, role: &str) -> Result<TokenResponse> {
+    client
+        .call(|mut api| async move { api.show_token(ShowTokenRequest { role: role.to_owned() }).await })
+        .await
 }
 
 fn role_name(role: TokenRole) -> &'static str {

@@ -1,0 +1,130 @@
+//! Arguments of `wharf machine`, `wharf upgrade` and `wharf doctor`.
+
+use clap::{
+    Args, Subcommand,
+    builder::{PossibleValuesParser, TypedValueParser},
+};
+use std::{net::Ipv4Addr, path::PathBuf};
+
+#[derive(Debug, Subcommand)]
+pub enum MachineCommand {
+    /// Install Wharf on machines, and add them to the cluster
+    ///
+    /// Logs in with the program ssh, as root or as a user whose sudo needs no password. Checks the machines, shows a plan,
+    /// installs, joins, and tests that their containers reach those of other nodes. Running it again is safe.
+    ///
+    /// If you have no context, or --context names a new one, the first machine creates the cluster and the context.
+    #[command(after_help = "\
+Examples:
+  wharf machine add root@203.0.113.7 --from target/package
+  wharf machine add admin@web1 admin@web2 --address 10.0.0.11 --address 10.0.0.12
+  wharf machine add ssh://pi@home.example.org:2222 --context home")]
+    Add(AddMachines),
+    /// Print a command that adds a machine as a node, without SSH
+    ///
+    /// Run the command on the machine, in a shell of root. It contains the join token.
+    #[command(after_help = "\
+Examples:
+  wharf machine command --from https://files.example.org/wharf
+  wharf machine command --from https://files.example.org/wharf --cloud-init > user-data")]
+    Command(JoinCommand),
+    /// Drain a machine, remove it from the cluster, and clean it up
+    ///
+    /// Refuses to leave data behind, to stop tasks that cannot run elsewhere, and to endanger the majority of the
+    /// controllers. It deletes the machine's containers, images and keys, but no volume.
+    #[command(visible_alias = "remove")]
+    Rm(RemoveMachine),
+}
+
+#[derive(Debug, Args)]
+pub struct AddMachines {
+    /// Machines, as ssh names them
+    #[arg(required = true, value_name = "[USER@]HOST")]
+    pub machines: Vec<String>,
+    /// Release to install: a directory on this computer, or a URL that the machines can reach
+    #[arg(long, env = "WHARF_RELEASE", value_name = "DIR|URL")]
+    pub from: Option<String>,
+    /// Address at which other machines reach a new one; once for each machine, in their order [default: detected]
+    #[arg(long, value_name = "IP")]
+    pub address: Vec<Ipv4Addr>,
+    /// Start controllers until the cluster has this many [default: offer 3 if there are three machines]
+    #[arg(long, value_name = "NUMBER",
+          value_parser = PossibleValuesParser::new(["1", "3", "5"]).try_map(|number| number.parse::<usize>()))]
+    pub controllers: Option<usize>,
+    /// Check the machines, print the plan, and change nothing
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Do not prompt for confirmation
+    #[arg(short, long)]
+    pub yes: bool,
+}
+
+#[derive(Debug, Args)]
+pub struct JoinCommand {
+    /// Release to install: a URL, or a directory on the machine
+    #[arg(long, env = "WHARF_RELEASE", value_name = "DIR|URL")]
+    pub from: String,
+    /// Print user data for cloud-init
+    #[arg(long)]
+    pub cloud_init: bool,
+}
+
+#[derive(Debug, Args)]
+pub struct RemoveMachine {
+    /// Name of the node, or the machine as ssh names it
+    #[arg(value_name = "NODE")]
+    pub machine: String,
+    /// First move the volumes that services use to other nodes
+    #[arg(long)]
+    pub volumes: bool,
+    /// Leave data on the machine, and stop tasks that cannot run elsewhere
+    #[arg(long)]
+    pub force: bool,
+    /// Print the plan, and change nothing
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Do not prompt for confirmation
+    #[arg(short, long)]
+    pub yes: bool,
+}
+
+#[derive(Debug, Args)]
+pub struct Upgrade {
+    /// Release to install: a directory on this computer, or a URL that the machines can reach
+    #[arg(long, env = "WHARF_RELEASE", value_name = "DIR|URL")]
+    pub from: String,
+    /// Machine that was not added with wharf machine add, or that you reach differently; can be repeated
+    #[arg(long, value_name = "[USER@]HOST")]
+    pub ssh: Vec<String>,
+    /// Node without a controller to leave as it is; can be repeated
+    #[arg(long, value_name = "NODE")]
+    pub skip: Vec<String>,
+    /// Stop before the last step, so that you can still go back
+    #[arg(long)]
+    pub no_finish: bool,
+    /// Directory for the backup
+    #[arg(long, value_name = "DIR", default_value = ".")]
+    pub backup_dir: PathBuf,
+    /// Print the plan, and change nothing
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Do not prompt for confirmation
+    #[arg(short, long)]
+    pub yes: bool,
+}
+
+#[derive(Debug, Args)]
+pub struct Doctor {
+    /// Machines to check through SSH instead of the cluster: names of nodes, or as ssh names them
+    #[arg(value_name = "NODE")]
+    pub machines: Vec<String>,
+    /// Check this machine instead of the cluster
+    #[arg(long, conflicts_with = "machines")]
+    pub local: bool,
+    /// Check the cluster, and also every machine that was added with wharf machine add
+    #[arg(long, conflicts_with_all = ["machines", "local"])]
+    pub all: bool,
+    /// Write a tar archive for a bug report, with the results and the logs of the checked machines, and without secrets
+    #[arg(long, value_name = "FILE")]
+    pub archive: Option<PathBuf>,
+}

@@ -1,0 +1,67 @@
+//! `wharf machine`, `wharf upgrade` and `wharf doctor`: the commands that work on machines through SSH.
+//!
+//! `shell` runs the functions of `actions.sh` there. Each command reads `facts` first, and derives its steps from them. It keeps no
+//! record of its own, so running it again continues after an interruption.
+
+mod add;
+mod checks;
+pub(super) mod doctor;
+mod facts;
+mod join_command;
+mod members;
+mod probe;
+mod release;
+mod remove;
+mod shell;
+pub(super) mod upgrade;
+
+use crate::{
+    cli::MachineCommand,
+    client::Client,
+    failure::{Failure, Result},
+    login::GlobalOptions,
+};
+use futures::{StreamExt, stream};
+use std::time::Duration;
+
+/// Number of machines on which a command works at the same time.
+const PARALLEL_MACHINES: usize = 16;
+/// Longest time until a started program does its work in the cluster.
+const START_TIMEOUT: Duration = Duration::from_secs(90);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Runs a subcommand of `wharf machine`.
+///
+/// # Errors
+/// If a check or a step fails.
+pub(crate) async fn run<'a>(
+    open_client: impl Fn() -> Result<&'a Client>,
+    options: GlobalOptions<'_>,
+    command: MachineCommand,
+    wait_timeout: Duration,
+) -> Result<()> {
+    match command {
+        MachineCommand::Add(args) => add::add(open_client, options, &args).await,
+        MachineCommand::Command(args) => join_command::print(open_client()?, &args).await,
+        MachineCommand::Rm(args) => remove::remove(open_client()?, &args, wait_timeout).await,
+    }
+}
+
+/// Runs steps at the same time, and returns their results in order. A failure does not interrupt the other steps.
+async fn run_all<T>(steps: impl IntoIterator<Item = impl Future<Output = Result<T>>>) -> Result<Vec<T>> {
+    let results: Vec<Result<T>> = stream::iter(steps).buffered(PARALLEL_MACHINES).collect().await;
+    let failures: Vec<&str> =
+        results.iter().filter_map(|result| Some(result.as_ref().err()?.message.as_str())).collect();
+    if failures.len() > 1 {
+        return Err(Failure::failed(failures.join("\nerror: ")));
+    }
+    results.into_iter().collect()
+}
+
+/// Adds a line with the next step to a failure.
+fn advise(failure: Failure, advice: &str) -> Failure {
+    if failure.is_broken_pipe() {
+        return failure;
+    }
+    Failure { message: format!("{}\n{advice}", failure.message), ..failure }
+}

@@ -1,0 +1,173 @@
+# What `wharf` does on a machine, as root. The shell first reads deploy/install.sh, then this file, and then the call of one function.
+# These functions must also work with the programs of older versions.
+# shellcheck shell=bash disable=SC2154 # install.sh sets the variables.
+
+data=/var/lib/wharf
+settings=/etc/wharf
+roles=(controller agent registry)
+# Exists during an upgrade. It has the version to which the machine can go back, and is empty once it cannot.
+upgrade_mark=$data/upgrade
+level_hold=/etc/systemd/system/wharf-controller.service.d/upgrade.conf
+
+# read_unit ROLE PROPERTY
+read_unit() { systemctl show --value --property "$2" "wharf-$1"; }
+has_joined() { [ -s "$data/$1/identity/key.pem" ]; }
+# Somebody has stopped an inactive unit on purpose.
+is_wanted() { [ "$(read_unit "$1" ActiveState)" != inactive ]; }
+# A second call waits for an action whose connection was lost.
+lock_machine() { exec 9>/run/wharf-machine.lock && flock 9; }
+
+find_version() {
+    case $(find_installation) in
+        # The files of a package that is not configured may be of two versions.
+        deb) dpkg-query -W -f '${db:Status-Status} ${Version}\n' wharf | sed -n 's/^installed //p' ;;
+        archive) cat /usr/local/share/wharf/version ;;
+    esac 2>/dev/null || true
+}
+
+# list_ports PROTOCOL STATE: prints the ports of the sockets in this state.
+list_ports() {
+    local address state
+    cat "/proc/net/$1" "/proc/net/${1}6" | while read -r _ address _ state _; do
+        [ "$state" != "$2" ] || echo "port=$((16#${address##*:}))/$1"
+    done | sort -u
+}
+
+# print_facts [CONTROLLER...]: prints NAME=VALUE for what the checks need. Changes nothing.
+print_facts() {
+    local role controller host route=192.0.2.1 directory=$data
+    # A fact that cannot be read is empty.
+    set +e
+    exec 2>/dev/null
+    echo "time=$(date +%s)"
+    echo "hostname=$(uname -n)"
+    echo "boot=$(cat /proc/sys/kernel/random/boot_id)"
+    echo "system=$(uname -s)"
+    echo "kernel=$(uname -r)"
+    echo "bits=$(getconf LONG_BIT)"
+    [ ! -d /run/systemd/system ] || echo feature=systemd
+    { grep -qw overlay /proc/filesystems || modprobe --dry-run overlay; } && echo feature=overlay
+    grep -qw 'cgroup2\?' /proc/mounts && echo feature=cgroups
+    { grep -qw memory /sys/fs/cgroup/cgroup.controllers || [ -d /sys/fs/cgroup/memory ]; } && echo feature=memory
+    systemctl is-active --quiet firewalld && echo firewall=firewalld
+    grep -q '^ENABLED=yes' /etc/ufw/ufw.conf && echo firewall=ufw
+    [ -d "$directory" ] || directory=/var/lib
+    echo "free_kib=$(df -Pk "$directory" | { read -r _ && read -r _ _ _ free _ && echo "$free"; })"
+    list_ports tcp 0A
+    list_ports udp 07
+    echo "installation=$(find_installation)"
+    echo "version=$(find_version)"
+    [ ! -e "$upgrade_mark" ] || echo "upgraded_from=$(cat "$upgrade_mark")"
+    grep -q -e --bootstrap "$settings/controller.env" && echo feature=bootstrap
+    for role in "${roles[@]}"; do
+        echo "$role.state=$(read_unit "$role" ActiveState)"
+        echo "$role.process=$(read_unit "$role" MainPID)"
+        echo "$role.program=$(read_unit "$role" ExecStart | sed -n 's/^{ path=\([^ ]*\) .*/\1/p')"
+        [[ $(readlink "/proc/$(read_unit "$role" MainPID)/exe") != *" (deleted)" ]] || echo "outdated=$role"
+        has_joined "$role" && echo "$role.certificate=$(sed -n '/^-----END/q;/^-----/!p' "$data/$role/identity/cert.pem" | tr -d '\n')"
+    done
+    for controller in "$@"; do
+        host=${controller%:*} host=${host#[} host=${host%]}
+        timeout 3 bash -c ': </dev/tcp/"$1"/"$2"' bash "$host" "${controller##*:}" || echo "unreachable=$controller" &
+    done
+    wait
+    # Other machines reach this one at the address with which it reaches them. Asking for a route sends no packet.
+    [[ ! ${1:-} =~ ^[0-9.]+:[0-9]+$ || $1 == 127.* ]] || route=${1%:*}
+    echo "address=$(ip -4 route get "$route" | sed -n 's/.* src \([0-9.]*\).*/\1/p')"
+}
+
+# print_log ROLE LINES: prints the end of a program's log. The unit's log may also have the output of containers.
+print_log() { journalctl --no-pager --quiet --lines "$2" --identifier "wharf-$1"; }
+
+print_package_state() { if has_package "$@"; then echo stored; fi; }
+
+install_programs() {
+    lock_machine
+    install_package "$1"
+}
+
+# create_cluster ADDRESS
+create_cluster() { wharf-setup --no-example ${1:+--address "$1"} </dev/null; }
+
+print_admin_context() { cat "$data/controller/admin.json"; }
+
+# join_cluster ROLE TOKEN CONTROLLERS ADDRESS
+join_cluster() {
+    local options=(${4:+--address "$4"})
+    [ "$1" = agent ] || options+=(--controller)
+    WHARF_TOKEN=$2 wharf-setup join "$3" "${options[@]}" </dev/null
+}
+
+# stop_programs ROLE...: containers continue.
+stop_programs() { systemctl disable --quiet --now "${@/#/wharf-}"; }
+
+# clean_up CLUSTER: removes the containers, identities and settings. Prints which data stays.
+clean_up() {
+    local user
+    lock_machine
+    stop_programs "${roles[@]}"
+    if [ -d "$data/agent" ]; then
+        wharf-agent --log warn reset --yes --data-dir "$data/agent" --run-dir /run/wharf </dev/null
+    fi
+    # wharf-setup has given these users the rights of an admin.
+    for user in root ${SUDO_USER:-}; do
+        runuser -u "$user" -- sh -c 'cd / && if wharf context show default 2>/dev/null | grep -qx "cluster: $1"; then
+            wharf context rm default --yes; fi' sh "$1" </dev/null
+    done
+    # The directory of a controller has the keys of the cluster. It may be a mount point.
+    [ ! -d "$data/controller" ] || find "$data/controller/" -mindepth 1 -delete
+    rm -rf "$data/registry/identity" "$settings"/{controller,agent,registry}.env "$upgrade_mark" "$level_hold" "$downloads"
+    systemctl daemon-reload
+    [ ! -d "$data/registry" ] || echo "kept the images of the registry in $data/registry"
+}
+
+# lock_cluster: prints a line, and holds the lock until standard input ends.
+lock_cluster() {
+    local file=/run/wharf-upgrade.lock
+    exec 9>>"$file"
+    flock --wait 3 9 || die "another wharf upgrade is running; wait for it. If its client is lost, end process $(cat "$file") on this machine"
+    echo $$ >"$file"
+    echo locked
+    read -r _ || true
+}
+
+# try_package NAME LEVEL: checks that the programs of a stored package run on this machine, and know the feature level.
+try_package() {
+    local trial=$downloads/trial
+    rm -rf "$trial" && mkdir "$trial"
+    if [[ $1 == *.deb ]]; then dpkg-deb --fsys-tarfile "$downloads/$1"; else gzip -dc "$downloads/$1"; fi |
+        tar -C "$trial" --strip-components=2 --wildcards -xf - '*/bin/wharf-controller' '*/bin/wharf-agent'
+    local status=0 program
+    program=$(find "$trial" -name wharf-controller)
+    { "$program" --max-level "$2" --version && "${program%controller}agent" --version; } >/dev/null || status=$?
+    rm -rf "$trial"
+    [ "$status" = 0 ] || die "the programs of $1 do not run here at feature level $2; see the cause above, and use another release"
+}
+
+# upgrade_programs NAME VERSION LEVEL: installs a stored package, and restarts the controller and the agent. The controller keeps the
+# feature level, and the registry waits for finish_upgrade, because both would write data that the previous version cannot read.
+upgrade_programs() {
+    local role previous
+    lock_machine
+    previous=$(find_version)
+    [ -s "$upgrade_mark" ] || echo "${previous:-unknown}" >"$upgrade_mark"
+    if has_joined controller; then
+        mkdir -p "${level_hold%/*}"
+        printf '# wharf upgrade removes this file when it has finished.\n[Service]\nEnvironment=WHARF_MAX_LEVEL=%s\n' "$3" >"$level_hold"
+        systemctl daemon-reload
+    fi
+    [ "$previous" = "$2" ] || WHARF_NO_RESTART=1 install_package "$1"
+    for role in controller agent; do
+        ! is_wanted "$role" || systemctl restart "wharf-$role"
+    done
+}
+
+finish_upgrade() {
+    lock_machine
+    : >"$upgrade_mark"
+    rm -f "$level_hold"
+    systemctl daemon-reload
+    ! is_wanted controller || systemctl restart wharf-controller
+    ! is_wanted registry || systemctl restart wharf-registry
+    rm "$upgrade_mark"
+}

@@ -1,0 +1,251 @@
+//! `wharf machine add`: checks machines, installs Wharf on them, and joins them. The first one creates the cluster.
+
+mod controllers;
+mod first;
+
+use super::{
+    POLL_INTERVAL, START_TIMEOUT, advise,
+    checks::{self, Finding},
+    facts::{AGENT, CONTROLLER, Facts, Machine, REGISTRY},
+    members::{Members, SSH_LABEL, fetch_token},
+    probe,
+    release::{Package, Release},
+    run_all,
+};
+use crate::{
+    cli::AddMachines,
+    client::{Client, request_id},
+    commands::confirm,
+    failure::{Failure, Result},
+    login::GlobalOptions,
+    output::{print_line, sanitize},
+};
+use tokio::time::{Instant, sleep};
+use wharf_cluster::model::NodeState;
+use wharf_proto::v1::{Node, SetNodeLabelsRequest};
+
+/// Number of existing nodes with which the network of the new ones is tested.
+const TESTED_OLD_NODES: usize = 3;
+const REPEAT_ADVICE: &str =
+    "When you have corrected that, run this command again: it continues where it has stopped";
+
+/// Machine to add.
+struct Addition {
+    machine: Machine,
+    /// Address at which other machines reach it. If it is empty, `wharf-setup` finds one.
+    address: String,
+    /// Package to install, unless the machine has its programs.
+    package: Option<Package>,
+}
+
+pub(super) async fn add<'a>(
+    open_client: impl Fn() -> Result<&'a Client>,
+    options: GlobalOptions<'_>,
+    args: &AddMachines,
+) -> Result<()> {
+    if !args.address.is_empty() && args.address.len() != args.machines.len() {
+        return Err(Failure::usage("give --address once for each machine, in their order"));
+    }
+    let new_context = first::find_new_context(options)?;
+    let members = match new_context {
+        Some(_) => None,
+        None => Some(Members::fetch(open_client()?).await?),
+    };
+    let mut additions = inspect(args, members.as_ref()).await?;
+    reject_problems(&check(&additions, members.as_ref()))
+        .map_err(|failure| advise(failure, "Nothing was changed"))?;
+    let release = args.from.as_deref().map(Release::new);
+    run_all(additions.iter_mut().map(|addition| addition.choose_package(release.as_ref()))).await?;
+    for (position, addition) in additions.iter().enumerate() {
+        print_line(&addition.describe(new_context.as_deref().filter(|_| position == 0)))?;
+    }
+    if let Some(line) = controllers::describe_plan(args, &additions, members.as_ref())? {
+        print_line(&line)?;
+    }
+    if args.dry_run {
+        return Ok(());
+    }
+    confirm("Continue?", args.yes).await?;
+
+    let steps = async {
+        run_all(additions.iter().map(|addition| addition.install(release.as_ref()))).await?;
+        if let (Some(context), Some(first)) = (&new_context, additions.first()) {
+            first::create_cluster(first, context).await?;
+        }
+        let client = open_client()?;
+        let controllers = Members::fetch(client).await.map_err(first::explain_unreachable)?.list_addresses();
+        let nodes = run_all(additions.iter_mut().map(|addition| addition.join(client, &controllers))).await?;
+        test_network(client, &nodes).await?;
+        controllers::add_controllers(
+            client,
+            args,
+            additions.into_iter().map(|addition| addition.machine).collect(),
+        )
+        .await
+    };
+    steps.await.map_err(|failure| advise(failure, REPEAT_ADVICE))
+}
+
+async fn inspect(args: &AddMachines, members: Option<&Members>) -> Result<Vec<Addition>> {
+    let choose_address = |position: usize, machine: &Machine| {
+        args.address
+            .get(position)
+            .map_or_else(|| machine.facts.get("address").to_owned(), ToString::to_string)
+    };
+    let mut controllers = members.map(Members::list_addresses).unwrap_or_default();
+    let mut machines = Vec::new();
+    // The addresses of the others depend on their routes to the first controller.
+    if let (None, Some(destination)) = (members, args.machines.first()) {
+        let first = Machine::inspect(destination, &[]).await?;
+        let address = choose_address(0, &first);
+        controllers.extend((!address.is_empty()).then(|| format!("{address}:{}", first::CONTROLLER_PORT)));
+        machines.push(first);
+    }
+    machines.extend(Machine::inspect_all(&args.machines[machines.len()..], &controllers).await?);
+    let create = |(position, machine)| Addition {
+        address: choose_address(position, &machine),
+        machine,
+        package: None,
+    };
+    Ok(machines.into_iter().enumerate().map(create).collect())
+}
+
+/// `members` is `None` if the first machine creates the cluster, or has done so in an earlier attempt.
+fn check(additions: &[Addition], members: Option<&Members>) -> Vec<Finding> {
+    let first = additions
+        .first()
+        .map(|first| &first.machine.facts)
+        .filter(|facts| facts.find_id(CONTROLLER).is_some());
+    let mut findings = Vec::new();
+    for (position, Addition { machine, .. }) in additions.iter().enumerate() {
+        let (name, facts) = (&machine.shell.name, &machine.facts);
+        let creates_cluster = members.is_none() && position == 0;
+        let roles: &[&str] = if creates_cluster { &[CONTROLLER, AGENT, REGISTRY] } else { &[AGENT] };
+        findings.extend(checks::check_system(name, facts, roles));
+        match members {
+            Some(members) => {
+                findings.extend(checks::check_membership(name, facts, members));
+                findings.extend(checks::check_connections(name, facts, &members.list_addresses()));
+            }
+            None => findings.extend(checks::check_cluster_id(
+                name,
+                facts,
+                first.and_then(|first| first.list_clusters().next()),
+            )),
+        }
+        if let Some(same) = additions[..position].iter().find(|other| other.machine.is_same(machine)) {
+            findings.push(Finding::problem(
+                name,
+                &format!("it is the same machine as {}; name it once", same.machine.shell.name),
+            ));
+        }
+    }
+    findings
+}
+
+/// Prints the warnings, and fails with the problems.
+fn reject_problems(findings: &[Finding]) -> Result<()> {
+    let (problems, warnings): (Vec<_>, Vec<_>) = findings.iter().partition(|finding| finding.is_problem);
+    warnings.iter().for_each(|warning| eprintln!("{warning}"));
+    let problems: Vec<&str> = problems.iter().map(|problem| problem.text.as_str()).collect();
+    if problems.is_empty() { Ok(()) } else { Err(Failure::failed(problems.join("\nerror: "))) }
+}
+
+impl Addition {
+    async fn choose_package(&mut self, release: Option<&Release>) -> Result<()> {
+        let Machine { shell, facts } = &self.machine;
+        let is_installed = !facts.get("installation").is_empty();
+        self.package = match release {
+            // Only `wharf upgrade` replaces the programs of a member, because it looks after the cluster.
+            _ if is_installed && facts.is_member() => None,
+            Some(release) => Some(release.find_package(shell).await?)
+                .filter(|package| package.version != facts.get("version")),
+            None if is_installed => None,
+            None => {
+                return Err(Failure::usage(format!(
+                    "{}: Wharf is not installed there; build a release with deploy/package, and name its directory or URL with \
+                     --from or WHARF_RELEASE",
+                    shell.name
+                )));
+            }
+        };
+        Ok(())
+    }
+
+    /// `new_context` is set for the machine that creates the cluster.
+    fn describe(&self, new_context: Option<&str>) -> String {
+        let Machine { shell, facts } = &self.machine;
+        let install = self
+            .package
+            .as_ref()
+            .map_or_else(String::new, |package| format!("install {}, and ", package.name));
+        let place = if self.address.is_empty() { "its default address" } else { &self.address };
+        let step = match new_context {
+            Some(context) if facts.is_member() => format!("add its cluster as the context {context}"),
+            Some(context) => format!(
+                "create a cluster at {place}, with a controller, a registry, a node and the context {context}"
+            ),
+            None if facts.find_id(AGENT).is_some() => "test its node, which has joined already".to_owned(),
+            None => format!("join as a node at {place}"),
+        };
+        format!("{} ({}): {install}{step}", shell.name, facts.get("hostname"))
+    }
+
+    async fn install(&self, release: Option<&Release>) -> Result<()> {
+        let (Some(release), Some(package), shell) = (release, &self.package, &self.machine.shell) else {
+            return Ok(());
+        };
+        eprintln!("{}: installing version {}", shell.name, package.version);
+        release.store(shell, package).await?;
+        shell.call(&["install_programs", &package.name]).await.map(drop)
+    }
+
+    /// Joins as a node, and returns the node when it is ready.
+    async fn join(&mut self, client: &Client, controllers: &[String]) -> Result<Node> {
+        let Machine { shell, facts } = &mut self.machine;
+        // A new cluster could not be tried before.
+        *facts = Facts::read(shell, controllers).await?;
+        if let Some(finding) =
+            checks::check_connections(&shell.name, facts, controllers).filter(|found| found.is_problem)
+        {
+            return Err(Failure::failed(finding.text));
+        }
+        let token =
+            if facts.find_id(AGENT).is_some() { String::new() } else { fetch_token(client, AGENT).await? };
+        shell.call(&["join_cluster", AGENT, &token, &controllers.join(","), &self.address]).await?;
+        *facts = Facts::read(shell, controllers).await?;
+
+        let deadline = Instant::now() + START_TIMEOUT;
+        let node = loop {
+            match Members::fetch(client).await?.find_node(facts) {
+                Some(node) if node.state() == Some(NodeState::Ready) => break node.clone(),
+                _ if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
+                _ => return Err(shell.fail_with_log(AGENT, "its node does not become ready").await),
+            }
+        };
+        let set = [(SSH_LABEL.to_owned(), shell.name.clone())].into();
+        let request =
+            SetNodeLabelsRequest { request_id: request_id(), node: node.id.clone(), set, remove: Vec::new() };
+        client.write(request, |mut api, request| async move { api.set_node_labels(request).await }).await?;
+        print_line(&sanitize(&format!("{}: node {} is ready", shell.name, node.name)))?;
+        Ok(node)
+    }
+}
+
+async fn test_network(client: &Client, added: &[Node]) -> Result<()> {
+    let members = Members::fetch(client).await?;
+    let (new, old): (Vec<&Node>, Vec<&Node>) =
+        members.nodes.iter().partition(|node| added.iter().any(|new| new.id == node.id));
+    let (mut nodes, untested): (Vec<&Node>, Vec<&Node>) =
+        new.into_iter().partition(|node| probe::can_test(node));
+    for Node { name, .. } in untested {
+        eprintln!(
+            "warning: node {} was not tested, because it accepts no tasks; see: wharf get nodes",
+            sanitize(name)
+        );
+    }
+    nodes.extend(old.into_iter().filter(|node| probe::can_test(node)).take(TESTED_OLD_NODES));
+    let outcome = probe::test_network(client, &nodes).await?;
+    reject_problems(&outcome.findings)?;
+    outcome.describe_success().map_or(Ok(()), |line| print_line(&sanitize(&line)))
+}

@@ -1,0 +1,80 @@
+//! The first machine: creates a cluster, and a context for it on this computer.
+
+use super::{Addition, advise};
+use crate::{
+    commands::machine::facts::{CONTROLLER, Machine},
+    contexts::{Contexts, DEFAULT_CONTEXT},
+    failure::{Failure, Result, UNREACHABLE},
+    login::{EnvironmentLogin, GlobalOptions},
+    output::print_line,
+};
+use wharf_identity::ClientContext;
+
+pub(super) const CONTROLLER_PORT: u16 = 7400;
+const REGISTRY_PORT: u16 = 5000;
+
+/// Returns the name of the context to create, or `None` if the user has selected a cluster.
+pub(super) fn find_new_context(options: GlobalOptions<'_>) -> Result<Option<String>> {
+    if options.context.is_none() && EnvironmentLogin::is_requested() {
+        return Ok(None);
+    }
+    let contexts = Contexts::open()?;
+    Ok(match options.context {
+        Some(name) => (!contexts.contains(name)?).then(|| name.to_owned()),
+        None => contexts.names()?.is_empty().then(|| DEFAULT_CONTEXT.to_owned()),
+    })
+}
+
+/// Creates the cluster unless it exists, and saves its context.
+pub(super) async fn create_cluster(first: &Addition, name: &str) -> Result<()> {
+    let Machine { shell, facts } = &first.machine;
+    // A controller that has joined others must not get a registry.
+    let is_founder = facts.find_id(CONTROLLER).is_none() || facts.has("feature", "bootstrap");
+    if is_founder {
+        eprintln!("{}: starting the cluster", shell.name);
+        shell.call(&["create_cluster", &first.address]).await?;
+    }
+    let text = shell.call(&["print_admin_context"]).await?;
+    // The parser's message could quote the key.
+    let context =
+        serde_json::from_str::<ClientContext>(&text).ok().filter(|context| context.credentials().is_ok());
+    let mut context = context.ok_or_else(|| {
+        Failure::failed(format!(
+            "{}: /var/lib/wharf/controller/admin.json is damaged; delete it, and restart wharf-controller",
+            shell.name
+        ))
+    })?;
+    name.clone_into(&mut context.name);
+    let host = context.addresses.first().and_then(|address| address.rsplit_once(':')).map(|(host, _)| host);
+    let registry = host.filter(|_| is_founder).map(|host| format!("{host}:{REGISTRY_PORT}"));
+    // In a cloud, this computer often reaches only the public address, which the machine does not know.
+    let public = shell.find_host().await.map(|host| match host.contains(':') {
+        true => format!("[{host}]:{CONTROLLER_PORT}"),
+        false => format!("{host}:{CONTROLLER_PORT}"),
+    });
+    if let Some(public) = public.filter(|address| !context.addresses.contains(address)) {
+        context.addresses.insert(0, public);
+    }
+
+    let contexts = Contexts::open()?;
+    // Commands without --context must not begin to use another cluster.
+    let current = contexts.select(None).ok().filter(|current| contexts.contains(current).unwrap_or(false));
+    contexts.save(&context)?;
+    contexts.update_settings(|settings| {
+        settings.current = current.or_else(|| Some(name.to_owned()));
+        settings.registries.extend(registry.map(|registry| (name.to_owned(), registry)));
+    })?;
+    print_line(&format!("context {name} added"))
+}
+
+pub(super) fn explain_unreachable(failure: Failure) -> Failure {
+    match failure.exit_code {
+        UNREACHABLE => advise(
+            failure,
+            &format!(
+                "This computer must reach port {CONTROLLER_PORT}/tcp of the controller; open it in the firewalls"
+            ),
+        ),
+        _ => failure,
+    }
+}

@@ -1,0 +1,320 @@
+//! Decides what is wrong with a machine or a cluster, and how to correct it. Pure.
+
+use super::{
+    facts::{AGENT, CONTROLLER, Facts, REGISTRY},
+    members::Members,
+};
+use crate::output::sanitize;
+use std::{collections::BTreeSet, fmt};
+use wharf_cluster::model::NodeState;
+
+const MIN_KERNEL: (u32, u32) = (5, 12);
+const MIN_FREE_MIB: u64 = 1024;
+/// Free space below which few images fit.
+const LOW_FREE_MIB: u64 = 5 * 1024;
+const TOLERATED_CLOCK_ERROR: u64 = 5;
+/// Certificates are valid from one day before they are issued.
+const MAX_CLOCK_ERROR: u64 = 12 * 3600;
+/// Number of log entries that a healthy controller may lack while the cluster is busy.
+const MAX_BEHIND: u64 = 1000;
+const PORTS: [(&str, &[&str]); 3] = [
+    (CONTROLLER, &["7400/tcp", "2376/tcp", "7480/tcp"]),
+    (AGENT, &["7481/udp", "7482/udp"]),
+    (REGISTRY, &["5000/tcp"]),
+];
+/// Features that a machine must have, with the problem if it does not.
+const FEATURES: [(&str, &str); 3] = [
+    ("systemd", "it does not run systemd; use a system that does"),
+    (
+        "overlay",
+        "its kernel has no overlayfs; install the kernel's modules, or restart after an upgrade of the kernel",
+    ),
+    ("cgroups", "it has no cgroups; remove the kernel's options that disable them, and restart"),
+];
+
+/// Result of a check that needs a person.
+#[derive(Debug)]
+pub(super) struct Finding {
+    /// False for a warning, which stops no command.
+    pub(super) is_problem: bool,
+    /// Place, cause and next step.
+    pub(super) text: String,
+}
+
+impl Finding {
+    pub(super) fn problem(place: &str, text: &str) -> Self {
+        Finding { is_problem: true, text: sanitize(&format!("{place}: {text}")) }
+    }
+
+    pub(super) fn warning(place: &str, text: &str) -> Self {
+        Finding { is_problem: false, ..Finding::problem(place, text) }
+    }
+}
+
+impl fmt::Display for Finding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", if self.is_problem { "problem" } else { "warning" }, self.text)
+    }
+}
+
+/// Checks that a machine can run the programs of `roles`.
+pub(super) fn check_system(name: &str, facts: &Facts, roles: &[&str]) -> Vec<Finding> {
+    if facts.get("system") != "Linux" {
+        return vec![Finding::problem(name, "it does not run Linux, which Wharf's machines need")];
+    }
+    let mut findings = Vec::new();
+    let mut add =
+        |is_problem, text: &str| findings.push(Finding { is_problem, ..Finding::problem(name, text) });
+    let kernel = facts.get("kernel");
+    let mut numbers = kernel.split(|c: char| !c.is_ascii_digit()).map(|part| part.parse().unwrap_or(0));
+    if (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0)) < MIN_KERNEL {
+        add(
+            true,
+            &format!(
+                "its kernel {kernel} is too old; install Linux {}.{} or newer",
+                MIN_KERNEL.0, MIN_KERNEL.1
+            ),
+        );
+    }
+    if facts.get("bits") == "32" {
+        add(true, "it has a 32-bit system; install a 64-bit one");
+    }
+    FEATURES
+        .iter()
+        .filter(|(feature, _)| !facts.has("feature", feature))
+        .for_each(|(_, text)| add(true, text));
+    if !facts.has("feature", "memory") {
+        add(
+            false,
+            "memory limits have no effect; add cgroup_enable=memory to the kernel's options, and restart",
+        );
+    }
+    if let Some(free) =
+        facts.get("free_kib").parse::<u64>().ok().map(|kib| kib / 1024).filter(|free| *free < LOW_FREE_MIB)
+    {
+        add(free < MIN_FREE_MIB, &format!("only {free} MiB are free for /var/lib/wharf; free some space"));
+    }
+    if facts.clock_error > TOLERATED_CLOCK_ERROR {
+        let error = humantime::format_duration(std::time::Duration::from_secs(facts.clock_error));
+        let text = format!(
+            "its clock differs from this computer's by {error}; on the wrong one, run: timedatectl set-ntp true"
+        );
+        add(facts.clock_error > MAX_CLOCK_ERROR, &text);
+    }
+    for (role, ports) in PORTS.iter().filter(|(role, _)| roles.contains(role) && !facts.is_wanted(role)) {
+        for port in ports.iter().filter(|port| facts.has("port", port)) {
+            add(
+                true,
+                &format!(
+                    "another program uses port {port}, which the {role} needs; stop it (ss -tulpn names it)"
+                ),
+            );
+        }
+    }
+    if let Some(firewall) = facts.find("firewall") {
+        add(
+            false,
+            &format!(
+                "{firewall} is active; if you have not, open the ports in \"Firewalls\" of docs/install.md"
+            ),
+        );
+    }
+    findings
+}
+
+/// Checks that a machine has reached the controllers that it was asked to try.
+pub(super) fn check_connections(name: &str, facts: &Facts, controllers: &[String]) -> Option<Finding> {
+    let lost: Vec<&str> =
+        controllers.iter().map(String::as_str).filter(|address| facts.has("unreachable", address)).collect();
+    let text = format!(
+        "it cannot connect to a controller at {}; check the firewalls and routes between them",
+        lost.join(", ")
+    );
+    (!lost.is_empty())
+        .then(|| Finding { is_problem: lost.len() == controllers.len(), ..Finding::problem(name, &text) })
+}
+
+/// Checks that a machine belongs to no other cluster. `cluster` is `None` if it has yet to be created.
+pub(super) fn check_cluster_id(name: &str, facts: &Facts, cluster: Option<&str>) -> Option<Finding> {
+    let other = facts.list_clusters().find(|found| Some(*found) != cluster)?;
+    let text = format!(
+        "it belongs to another cluster ({other}); select that one with --context, or remove it there with wharf machine rm"
+    );
+    Some(Finding::problem(name, &text))
+}
+
+/// Checks that a machine belongs to no other cluster, and was not removed from this one.
+pub(super) fn check_membership(name: &str, facts: &Facts, members: &Members) -> Option<Finding> {
+    let is_removed = (facts.find_id(AGENT).is_some() && members.find_node(facts).is_none())
+        || (facts.find_id(CONTROLLER).is_some() && members.find_controller(facts).is_none());
+    let text = format!(
+        "it has an identity that was removed from the cluster; to clean it up, run: wharf machine rm {name}"
+    );
+    check_cluster_id(name, facts, Some(&members.cluster))
+        .or_else(|| is_removed.then(|| Finding::problem(name, &text)))
+}
+
+/// Checks that the programs that have joined a cluster run.
+pub(super) fn check_programs(name: &str, facts: &Facts) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for program in facts.programs.iter().filter(|program| program.identity.is_some()) {
+        let unit = format!("wharf-{}", program.role);
+        if program.is_failing() {
+            findings.push(Finding::problem(
+                name,
+                &format!("{unit} keeps failing; for the cause, run there: journalctl -u {unit}"),
+            ));
+        } else if !program.is_wanted() {
+            findings.push(Finding::problem(
+                name,
+                &format!("{unit} is stopped; run there: systemctl enable --now {unit}"),
+            ));
+        } else if program.is_outdated && facts.find("upgraded_from").is_none() {
+            findings.push(Finding::warning(
+                name,
+                &format!("{unit} is not the installed version; run there: systemctl restart {unit}"),
+            ));
+        }
+    }
+    if facts.find("upgraded_from").is_some() {
+        findings.push(Finding::warning(name, "its upgrade is not finished; run wharf upgrade again"));
+    }
+    findings
+}
+
+/// Checks that each controller but the one with the id `except` follows the leader.
+pub(super) fn check_controllers(members: &Members, except: Option<&str>) -> Vec<Finding> {
+    let others = members.controllers.iter().filter(|controller| Some(controller.id.as_str()) != except);
+    let problems = others.filter_map(|controller| {
+        let text = if !controller.message.is_empty() {
+            controller.message.clone()
+        } else if !controller.reachable {
+            format!(
+                "the leader does not reach it at {}; check its machine with wharf doctor, and its firewall",
+                controller.address
+            )
+        } else if controller.behind > MAX_BEHIND || (controller.role == "learner" && !controller.demoted) {
+            "it has not caught up with the leader; wait, or check its disk and network".to_owned()
+        } else {
+            return None;
+        };
+        Some(Finding::problem(&format!("controller {}", controller.name), &text))
+    });
+    problems.collect()
+}
+
+/// Checks what the controllers know about the cluster's machines.
+pub(super) fn check_cluster(members: &Members) -> Vec<Finding> {
+    let mut findings = check_controllers(members, None);
+    let voters = members.count_voters();
+    if voters == 2 || (voters == 1 && members.nodes.len() >= 3) {
+        let text = "it accepts no changes after the loss of one controller; to have three, use: wharf machine add --controllers 3";
+        findings.push(Finding::warning("the cluster", text));
+    }
+    let mut versions: BTreeSet<&str> =
+        members.controllers.iter().map(|controller| controller.version.as_str()).collect();
+    for node in &members.nodes {
+        let (place, description) = (format!("node {}", node.name), node.description.as_ref());
+        let trouble = description.map_or("", |description| &description.trouble);
+        if node.state() != Some(NodeState::Ready) {
+            let text = format!(
+                "it is {} ({}); check its machine: wharf doctor {}",
+                node.state, node.message, node.name
+            );
+            findings.push(Finding::problem(&place, &text.replace(" ()", "")));
+        } else if !trouble.is_empty() {
+            findings.push(Finding::problem(&place, trouble));
+        } else if !node.message.is_empty() {
+            findings.push(Finding::warning(&place, &node.message));
+        }
+        versions.extend(description.map(|description| description.version.as_str()));
+    }
+    versions.remove("");
+    if versions.len() > 1 {
+        findings.push(Finding::warning(
+            "the cluster",
+            "its machines have different versions (see wharf version); run wharf upgrade",
+        ));
+    }
+    findings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn show(findings: impl IntoIterator<Item = Finding>) -> String {
+        findings.into_iter().map(|finding| finding.to_string()).collect::<Vec<_>>().join("\n")
+    }
+
+    #[test]
+    fn each_fault_of_a_system_is_found() {
+        for (changes, expected) in [
+            ("kernel=5.12.0\ntime=1007\nport=7400/tcp\nport=7481/tcp", ""),
+            ("port=7481/udp\nagent.state=active", ""),
+            ("system=Darwin", "problem: m: it does not run Linux"),
+            ("kernel=5.4.0-150-generic", "problem: m: its kernel 5.4.0-150-generic is too old"),
+            ("bits=32", "problem: m: it has a 32-bit system"),
+            ("free_kib=1000000", "problem: m: only 976 MiB are free"),
+            ("free_kib=2000000", "warning: m: only 1953 MiB are free"),
+            ("time=880", "warning: m: its clock differs from this computer's by 2m"),
+            ("time=100000", "problem: m: its clock differs"),
+            ("port=7481/udp", "problem: m: another program uses port 7481/udp"),
+            ("firewall=ufw", "warning: m: ufw is active"),
+        ] {
+            let found = show(check_system("m", &Facts::example(changes, &[]), &[AGENT]));
+            assert!(
+                found.starts_with(expected) && found.is_empty() == expected.is_empty(),
+                "{changes}: {found}"
+            );
+        }
+        let bare = show(check_system("m", &Facts::parse("system=Linux\nkernel=6.1", &(0..=0)).unwrap(), &[]));
+        assert!(
+            ["systemd", "overlayfs", "no cgroups", "memory limits"].iter().all(|word| bare.contains(word)),
+            "{bare}"
+        );
+    }
+
+    #[test]
+    fn only_the_loss_of_all_controllers_stops_a_machine() {
+        let check =
+            |changes| check_connections("m", &Facts::example(changes, &[]), &["a:1".into(), "b:1".into()]);
+        assert!(check("").is_none());
+        assert!(!check("unreachable=b:1").unwrap().is_problem);
+        assert!(check("unreachable=b:1\nunreachable=a:1").unwrap().is_problem);
+    }
+
+    #[test]
+    fn foreign_and_removed_identities_are_found() {
+        let mut members = Members::example(3);
+        let check =
+            |members: &Members, id| show(check_membership("m", &Facts::example("", &[(AGENT, id)]), members));
+        assert_eq!(check(&members, "n1"), "");
+        assert!(check(&members, "n9").contains("was removed"));
+        members.cluster = "work".to_owned();
+        assert!(check(&members, "n1").contains("another cluster (home)"));
+        assert!(Facts::parse("agent.certificate=", &(0..=0)).unwrap_err().contains("damaged"));
+    }
+
+    #[test]
+    fn each_fault_of_a_cluster_is_found() {
+        let check = |change: fn(&mut Members)| {
+            let mut members = Members::example(3);
+            change(&mut members);
+            show(check_cluster(&members))
+        };
+        assert_eq!(check(|_| ()), "");
+        assert!(
+            check(|members| members.controllers[1].reachable = false)
+                .starts_with("problem: controller m2: the leader")
+        );
+        assert!(check(|members| members.controllers[1].behind = 5000).contains("not caught up"));
+        assert!(check(|members| members.controllers[1].message = "full".into()).ends_with("m2: full"));
+        assert!(check(|members| members.controllers.truncate(2)).contains("--controllers 3"));
+        assert!(check(|members| members.controllers[0].version = "9".into()).contains("different versions"));
+        assert!(
+            check(|members| members.nodes[2].state = "down".into())
+                .starts_with("problem: node m3: it is down;")
+        );
+    }
+}

@@ -1,0 +1,230 @@
+//! `wharf doctor`: runs the checks of `wharf machine add` on machines or on the cluster, and writes an archive for a bug report.
+
+use super::{
+    checks::{self, Finding},
+    facts::{AGENT, Facts},
+    members::{Members, SSH_LABEL},
+    probe,
+    shell::Shell,
+};
+use crate::{
+    cli::Doctor,
+    client::Client,
+    failure::{Failure, Result},
+    login::GlobalOptions,
+    output::{print_line, sanitize, time::now_millis},
+};
+use std::{cmp::Reverse, fs::OpenOptions, os::unix::fs::OpenOptionsExt, path::Path};
+use wharf_proto::v1::Node;
+
+/// Largest number of nodes whose network is tested.
+const MAX_TESTED_NODES: usize = 50;
+const ARCHIVED_LOG_LINES: &str = "2000";
+/// Least length of the words of letters and digits that the archive leaves out. Secrets of tokens and keys are longer.
+const MIN_SECRET_LENGTH: usize = 32;
+
+#[derive(Default)]
+struct Report {
+    lines: Vec<String>,
+    problems: usize,
+    /// Names and contents of the archive's files.
+    files: Vec<(String, String)>,
+}
+
+pub(crate) async fn diagnose<'a>(
+    open_client: impl Fn() -> Result<&'a Client>,
+    options: GlobalOptions<'_>,
+    args: &Doctor,
+) -> Result<()> {
+    let mut report = Report::default();
+    let checks_cluster = args.machines.is_empty() && !args.local;
+    // Machines can be checked before there is a cluster.
+    let client =
+        if checks_cluster || options.context.is_some() { Some(open_client()?) } else { open_client().ok() };
+    let mut members = None;
+    if let Some(client) = client {
+        members = match Members::fetch(client).await {
+            Ok(members) if checks_cluster => Some(report.check_cluster(client, members).await?),
+            Ok(members) => Some(members),
+            Err(failure) => {
+                let text = format!(
+                    "{}; check the controllers' machines, and start a majority (docs/disaster.md)",
+                    failure.message
+                );
+                report.add(vec![Finding::problem("the cluster", &text)], None)?;
+                Members::read(client, true).await.ok()
+            }
+        };
+    }
+    let members = members.as_ref();
+    let controllers = members.map_or_else(|| options.controllers.to_vec(), Members::list_addresses);
+    if args.local {
+        report.check_machine(&Shell::local(), members, &controllers, args).await?;
+    }
+    let named = args
+        .machines
+        .iter()
+        .map(|word| members.map_or(word.as_str(), |members| members.find_destination(word)));
+    let nodes = members.iter().filter(|_| args.all).flat_map(|members| &members.nodes);
+    for destination in named.chain(nodes.filter_map(|node| node.labels.get(SSH_LABEL).map(String::as_str))) {
+        report.check_machine(&Shell::remote(destination)?, members, &controllers, args).await?;
+    }
+    if let Some(path) = &args.archive {
+        report
+            .write_archive(path)
+            .map_err(|error| Failure::failed(format!("cannot write {}: {error}", path.display())))?;
+        print_line(&format!(
+            "wrote {}; it has names and addresses, so read it before you publish it",
+            path.display()
+        ))?;
+    }
+    match report.problems {
+        0 => Ok(()),
+        1 => Err(Failure::failed("found 1 problem")),
+        problems => Err(Failure::failed(format!("found {problems} problems"))),
+    }
+}
+
+impl Report {
+    /// Prints findings, and `success` if none of them is a problem.
+    fn add(&mut self, findings: Vec<Finding>, success: Option<String>) -> Result<()> {
+        let problems = findings.iter().filter(|finding| finding.is_problem).count();
+        self.problems += problems;
+        let success = success.filter(|_| problems == 0).map(|text| format!("ok: {}", sanitize(&text)));
+        for line in findings.into_iter().map(|finding| finding.to_string()).chain(success) {
+            print_line(&line)?;
+            self.lines.push(line);
+        }
+        Ok(())
+    }
+
+    async fn check_cluster(&mut self, client: &Client, members: Members) -> Result<Members> {
+        let success = format!(
+            "controllers ({}) and nodes ({}) are healthy",
+            members.controllers.len(),
+            members.nodes.len()
+        );
+        self.add(checks::check_cluster(&members), Some(success))?;
+
+        let mut nodes: Vec<&Node> = members.nodes.iter().filter(|node| probe::can_test(node)).collect();
+        if nodes.len() > MAX_TESTED_NODES {
+            nodes.sort_by_key(|node| Reverse(node.joined));
+            nodes.truncate(MAX_TESTED_NODES);
+        }
+        match probe::test_network(client, &nodes).await {
+            Ok(outcome) => {
+                let success = outcome.describe_success();
+                self.add(outcome.findings, success)?;
+            }
+            Err(failure) => self
+                .add(vec![Finding::problem("the test of the network has failed", &failure.message)], None)?,
+        }
+
+        // Users may keep anything in labels.
+        let mut nodes = members.nodes.clone();
+        for node in &mut nodes {
+            node.labels.clear();
+            node.description.iter_mut().for_each(|description| description.labels.clear());
+        }
+        let state = serde_json::json!({"controllers": members.controllers, "nodes": nodes});
+        self.files.push(("cluster.json".to_owned(), format!("{state:#}\n")));
+        Ok(members)
+    }
+
+    async fn check_machine(
+        &mut self,
+        shell: &Shell,
+        members: Option<&Members>,
+        controllers: &[String],
+        args: &Doctor,
+    ) -> Result<()> {
+        let name = &shell.name;
+        let facts = match Facts::read(shell, controllers).await {
+            Ok(facts) => facts,
+            Err(failure) => return self.add(vec![Finding { is_problem: true, text: failure.message }], None),
+        };
+        let joined =
+            facts.programs.iter().filter(|program| program.identity.is_some()).map(|program| program.role);
+        let roles: Vec<&str> = if facts.is_member() { joined.collect() } else { vec![AGENT] };
+        let mut findings = checks::check_system(name, &facts, &roles);
+        findings.extend(checks::check_connections(name, &facts, controllers));
+        findings.extend(members.and_then(|members| checks::check_membership(name, &facts, members)));
+        findings.extend(checks::check_programs(name, &facts));
+        let success = match facts.is_member() {
+            true => format!("{name} runs its {}", roles.join(", ")),
+            false => format!("{name} can become a node"),
+        };
+        self.add(findings, Some(success))?;
+
+        if args.archive.is_some() {
+            let directory = name.replace(|c: char| !c.is_ascii_alphanumeric(), "-");
+            self.files.push((format!("{directory}/facts.txt"), facts.to_text()));
+            for program in
+                facts.programs.iter().filter(|program| program.identity.is_some() || program.is_wanted())
+            {
+                let log = shell.call(&["print_log", program.role, ARCHIVED_LOG_LINES]).await;
+                self.files.push((
+                    format!("{directory}/{}.log", program.role),
+                    log.unwrap_or_else(|failure| failure.message),
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn write_archive(&self, path: &Path) -> std::io::Result<()> {
+        let mut archive =
+            tar::Builder::new(OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?);
+        let summary = (
+            "report.txt".to_owned(),
+            format!("wharf {}\n{}\n", env!("CARGO_PKG_VERSION"), self.lines.join("\n")),
+        );
+        for (name, content) in self.files.iter().chain([&summary]) {
+            let content = hide_secrets(content);
+            let mut header = tar::Header::new_gnu();
+            header.set_size(content.len() as u64);
+            header.set_mode(0o600);
+            header.set_mtime(now_millis() / 1000);
+            archive.append_data(&mut header, format!("wharf-doctor/{name}"), content.as_bytes())?;
+        }
+        archive.finish()
+    }
+}
+
+/// Removes what looks like a token, a key, or the password in a URL. The programs log none of these, but they quote the messages
+/// of others.
+fn hide_secrets(text: &str) -> String {
+    let hide_word = |word: &str| {
+        // These have dashes in their secrets.
+        if let Some((before, _)) = word.split_once("wharf-token-").or_else(|| word.split_once("wharf-code-"))
+        {
+            return Some(format!("{before}[hidden]{}", &word[word.trim_end().len()..]));
+        }
+        let (scheme, rest) = word.split_once("://")?;
+        Some(format!("{scheme}://[hidden]@{}", rest.rsplit_once('@')?.1))
+    };
+    let words = text.split_inclusive(char::is_whitespace);
+    let text: String = words.map(|word| hide_word(word).unwrap_or_else(|| word.to_owned())).collect();
+    let is_separator = |c: char| !c.is_ascii_alphanumeric();
+    let parts = text.split_inclusive(is_separator).flat_map(|part| {
+        let (word, separator) = part.split_at(part.trim_end_matches(is_separator).len());
+        [if word.len() < MIN_SECRET_LENGTH { word } else { "[hidden]" }, separator]
+    });
+    parts.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tokens_and_passwords_are_hidden() {
+        let secret = "0a".repeat(32);
+        assert_eq!(
+            hide_secrets(&format!(
+                "é token=wharf-agent-{secret}-{secret}-12 at s3://ann:p@ss@host/x\nhttp://a:1 {secret} wharf-token-a-b\n"
+            )),
+            "é token=wharf-agent-[hidden]-[hidden]-12 at s3://[hidden]@host/x\nhttp://a:1 [hidden] [hidden]\n"
+        );
+    }
+}

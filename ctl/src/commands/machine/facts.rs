@@ -1,0 +1,189 @@
+//! What a machine reports about itself.
+
+use super::{run_all, shell::Shell};
+use crate::{
+    failure::{Failure, Result},
+    output::{sanitize, time::now_millis},
+};
+use base64::{Engine, engine::general_purpose::STANDARD};
+use std::{
+    io::{IsTerminal, stdin},
+    ops::RangeInclusive,
+};
+use wharf_identity::{Identity, Leaf};
+
+pub(super) const CONTROLLER: &str = "controller";
+pub(super) const AGENT: &str = "agent";
+pub(super) const REGISTRY: &str = "registry";
+
+/// Machine with the facts from its last inspection.
+pub(super) struct Machine {
+    pub(super) shell: Shell,
+    pub(super) facts: Facts,
+}
+
+/// Output of `print_facts`. It has no secrets.
+#[derive(Debug, Default)]
+pub(super) struct Facts {
+    values: Vec<(String, String)>,
+    /// Controller, agent and registry.
+    pub(super) programs: Vec<Program>,
+    /// Least difference between the machine's clock and that of this computer, in seconds.
+    pub(super) clock_error: u64,
+}
+
+/// State of one of Wharf's programs on a machine.
+#[derive(Debug)]
+pub(super) struct Program {
+    pub(super) role: &'static str,
+    /// Present if it has joined a cluster.
+    pub(super) identity: Option<Identity>,
+    /// `ActiveState` of its unit.
+    pub(super) state: String,
+    pub(super) process: String,
+    /// Path of the program that its unit starts.
+    pub(super) path: String,
+    /// True if its file was replaced after its start.
+    pub(super) is_outdated: bool,
+}
+
+impl Program {
+    /// Returns whether systemd runs it or tries to.
+    pub(super) fn is_wanted(&self) -> bool {
+        !matches!(self.state.as_str(), "" | "inactive")
+    }
+
+    pub(super) fn is_failing(&self) -> bool {
+        self.is_wanted() && self.state != "active"
+    }
+}
+
+impl Facts {
+    /// Asks a machine, which also tries to connect to `controllers`.
+    pub(super) async fn read(shell: &Shell, controllers: &[String]) -> Result<Self> {
+        let words: Vec<&str> =
+            ["print_facts"].into_iter().chain(controllers.iter().map(String::as_str)).collect();
+        let start = now_millis() / 1000;
+        let text = shell.call(&words).await?;
+        Facts::parse(&text, &(start..=now_millis() / 1000))
+            .map_err(|problem| Failure::failed(format!("{}: {problem}", shell.name)))
+    }
+
+    /// `period` is the time in which the machine has answered, in seconds since the epoch.
+    pub(super) fn parse(text: &str, period: &RangeInclusive<u64>) -> std::result::Result<Self, String> {
+        let pairs = text.lines().filter_map(|line| line.split_once('='));
+        let values = pairs.map(|(name, value)| (sanitize(name), sanitize(value))).collect();
+        let mut facts = Facts { values, ..Facts::default() };
+        facts.clock_error = facts.get("time").parse().map_or(0, |time: u64| {
+            period.start().saturating_sub(time).max(time.saturating_sub(*period.end()))
+        });
+        for role in [CONTROLLER, AGENT, REGISTRY] {
+            let get = |name: &str| facts.get(&format!("{role}.{name}")).to_owned();
+            let certificate = facts.find(&format!("{role}.certificate"));
+            let identity = certificate.map(|text| {
+                parse_identity(text).ok_or_else(|| {
+                    format!("/var/lib/wharf/{role}/identity/cert.pem is missing or damaged; restore it, or move its directory away")
+                })
+            });
+            let (state, process, path) = (get("state"), get("process"), get("program"));
+            let program = Program {
+                role,
+                identity: identity.transpose()?,
+                state,
+                process,
+                path,
+                is_outdated: facts.has("outdated", role),
+            };
+            facts.programs.push(program);
+        }
+        Ok(facts)
+    }
+
+    pub(super) fn find(&self, name: &str) -> Option<&str> {
+        self.values.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
+    }
+
+    /// Returns a value, which is empty if the machine could not find it.
+    pub(super) fn get(&self, name: &str) -> &str {
+        self.find(name).unwrap_or_default()
+    }
+
+    /// Returns whether a fact that can have several values has this one.
+    pub(super) fn has(&self, name: &str, value: &str) -> bool {
+        self.values.iter().any(|pair| pair.0 == name && pair.1 == value)
+    }
+
+    /// Returns the id that a program of this machine has in its cluster.
+    pub(super) fn find_id(&self, role: &str) -> Option<&str> {
+        let program = self.programs.iter().find(|program| program.role == role)?;
+        Some(&program.identity.as_ref()?.id)
+    }
+
+    /// Returns the cluster of each program that has joined one.
+    pub(super) fn list_clusters(&self) -> impl Iterator<Item = &str> {
+        self.programs.iter().filter_map(|program| Some(program.identity.as_ref()?.cluster.as_str()))
+    }
+
+    pub(super) fn is_member(&self) -> bool {
+        self.list_clusters().next().is_some()
+    }
+
+    pub(super) fn is_wanted(&self, role: &str) -> bool {
+        self.programs.iter().any(|program| program.role == role && program.is_wanted())
+    }
+
+    pub(super) fn to_text(&self) -> String {
+        self.values.iter().flat_map(|(name, value)| [name, "=", value, "\n"]).collect()
+    }
+}
+
+fn parse_identity(certificate: &str) -> Option<Identity> {
+    Some(Leaf::from_der(&STANDARD.decode(certificate).ok()?).ok()?.identity)
+}
+
+impl Machine {
+    pub(super) async fn inspect(destination: &str, controllers: &[String]) -> Result<Self> {
+        let shell = Shell::remote(destination)?;
+        let facts = Facts::read(&shell, controllers).await?;
+        Ok(Machine { shell, facts })
+    }
+
+    /// Logs in to several machines. On a terminal, that is one after the other, because `ssh` may ask questions.
+    pub(super) async fn inspect_all(destinations: &[String], controllers: &[String]) -> Result<Vec<Self>> {
+        let turn = stdin().is_terminal().then(|| tokio::sync::Mutex::new(()));
+        run_all(destinations.iter().map(async |destination| {
+            let _turn = match &turn {
+                Some(turn) => Some(turn.lock().await),
+                None => None,
+            };
+            Machine::inspect(destination, controllers).await
+        }))
+        .await
+    }
+
+    pub(super) async fn refresh(&mut self) -> Result<()> {
+        self.facts = Facts::read(&self.shell, &[]).await?;
+        Ok(())
+    }
+
+    /// Returns whether both are the same computer, perhaps with different names.
+    pub(super) fn is_same(&self, other: &Machine) -> bool {
+        self.facts.get("boot") == other.facts.get("boot")
+    }
+}
+
+#[cfg(test)]
+impl Facts {
+    /// Returns the facts of a suitable machine. Lines of `changes` come first, and so replace single values. Each of `members`
+    /// is a role and its id in the cluster `home`.
+    pub(super) fn example(changes: &str, members: &[(&str, &str)]) -> Self {
+        let usual = "time=1000\nsystem=Linux\nkernel=6.1.0-18-amd64\nbits=64\nfree_kib=20000000\nfeature=systemd\n\
+                     feature=overlay\nfeature=cgroups\nfeature=memory";
+        let mut facts = Facts::parse(&format!("{changes}\n{usual}"), &(1000..=1002)).unwrap();
+        for (role, id) in members {
+            let program = facts.programs.iter_mut().find(|program| program.role == *role).unwrap();
+            program.identity = Some(Identity::new("home", role.parse().unwrap(), id).unwrap());
+        }
+        facts
+    }
+}

@@ -1,0 +1,42 @@
+//! `wharf machine command`: prints what adds a machine without SSH.
+
+use super::{
+    facts::AGENT,
+    members::{Members, fetch_token},
+    release::is_url,
+    shell::quote,
+};
+use crate::{
+    cli::JoinCommand,
+    client::Client,
+    failure::{Failure, Result},
+    output::print_line,
+};
+
+/// Only root can write to this directory.
+const DOWNLOADED_SCRIPT: &str = "/root/wharf-install.sh";
+
+pub(super) async fn print(client: &Client, args: &JoinCommand) -> Result<()> {
+    let release = args.from.trim_end_matches('/');
+    if !is_url(release) && !release.starts_with('/') {
+        return Err(Failure::usage(
+            "the new machine reads the release itself; give --from a URL, or an absolute path on that machine",
+        ));
+    }
+    let controllers = Members::fetch(client).await?.list_addresses().join(",");
+    let script = format!("{release}/install.sh");
+    let (download, script) = match is_url(release) {
+        true => (quote(&["curl", "-fsSL", "-o", DOWNLOADED_SCRIPT, &script])? + " && ", DOWNLOADED_SCRIPT),
+        false => (String::new(), script.as_str()),
+    };
+    // Other users of the machine can see arguments, but not variables.
+    let token = quote(&[&fetch_token(client, AGENT).await?])?;
+    let install = quote(&["bash", script, "--from", release, "--join", &controllers])?;
+    let command = format!("{download}WHARF_TOKEN={token} {install}");
+    if args.cloud_init {
+        // A string of JSON is also one of YAML.
+        return print_line(&format!("#cloud-config\nruncmd:\n  - {}", serde_json::Value::from(command)));
+    }
+    eprintln!("Run this on the new machine, in a shell of root. Anybody who has it can add nodes:");
+    print_line(&command)
+}

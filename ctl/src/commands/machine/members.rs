@@ -1,0 +1,102 @@
+//! Controllers and nodes of a cluster, and the machines to which they belong.
+
+use super::facts::{AGENT, CONTROLLER, Facts};
+use crate::{
+    client::{Client, into_controllers, into_nodes, list_request},
+    commands::cluster::token,
+    failure::{Failure, Result},
+    output::time::now_millis,
+};
+use wharf_proto::v1::{Controller, GetRequest, Kind, Node};
+
+/// Label of a node with the destination at which `ssh` has reached its machine. It is only a hint: the machine's certificates say
+/// which node it is.
+pub(super) const SSH_LABEL: &str = "wharf.ssh";
+
+#[derive(Debug)]
+pub(super) struct Members {
+    /// Id of the cluster.
+    pub(super) cluster: String,
+    pub(super) controllers: Vec<Controller>,
+    pub(super) nodes: Vec<Node>,
+}
+
+impl Members {
+    pub(super) async fn fetch(client: &Client) -> Result<Self> {
+        Self::read(client, false).await
+    }
+
+    /// With `stale`, a controller also answers without a leader.
+    pub(super) async fn read(client: &Client, stale: bool) -> Result<Self> {
+        let request = |kind| GetRequest { stale, ..list_request(kind) };
+        Ok(Members {
+            cluster: client.credentials.get().identity().cluster.clone(),
+            controllers: into_controllers(client.get(&request(Kind::Controller)).await?),
+            nodes: into_nodes(client.get(&request(Kind::Node)).await?),
+        })
+    }
+
+    pub(super) fn list_addresses(&self) -> Vec<String> {
+        self.controllers.iter().map(|controller| controller.address.clone()).collect()
+    }
+
+    pub(super) fn count_voters(&self) -> usize {
+        self.controllers.iter().filter(|controller| controller.role != "learner").count()
+    }
+
+    /// Returns the node of a machine. Ids repeat in other clusters.
+    pub(super) fn find_node(&self, facts: &Facts) -> Option<&Node> {
+        self.nodes.iter().find(|node| self.owns(facts) && facts.find_id(AGENT) == Some(&node.id))
+    }
+
+    pub(super) fn find_controller(&self, facts: &Facts) -> Option<&Controller> {
+        self.controllers
+            .iter()
+            .find(|controller| self.owns(facts) && facts.find_id(CONTROLLER) == Some(&controller.id))
+    }
+
+    /// Returns the destination for a word of the user: that of the node with this name, or else the word itself.
+    pub(super) fn find_destination<'a>(&'a self, word: &'a str) -> &'a str {
+        let node = self.nodes.iter().find(|node| node.name == word);
+        node.and_then(|node| node.labels.get(SSH_LABEL)).map_or(word, String::as_str)
+    }
+
+    fn owns(&self, facts: &Facts) -> bool {
+        facts.list_clusters().all(|cluster| cluster == self.cluster)
+    }
+}
+
+/// Returns the join token of a role, if it is still valid.
+pub(super) async fn fetch_token(client: &Client, role: &str) -> Result<String> {
+    let response = token::fetch(client, role).await?;
+    if response.expires.is_some_and(|expires| expires <= now_millis()) {
+        return Err(Failure::failed(format!(
+            "the join token has expired; run: wharf token rotate --role {role}"
+        )));
+    }
+    Ok(response.token)
+}
+
+#[cfg(test)]
+impl Members {
+    /// Returns the healthy cluster `home`. Machine `m1` has the node `n1` and the controller `c1`, which leads, and so on.
+    pub(super) fn example(machines: usize) -> Self {
+        let create_controller = |number| Controller {
+            id: format!("c{number}"),
+            name: format!("m{number}"),
+            role: if number == 1 { "leader" } else { "voter" }.to_owned(),
+            reachable: true,
+            version: "1".to_owned(),
+            ..Controller::default()
+        };
+        let create_node = |number| Node {
+            id: format!("n{number}"),
+            name: format!("m{number}"),
+            state: "ready".to_owned(),
+            ..Node::default()
+        };
+        let (controllers, nodes) =
+            (1..=machines).map(|number| (create_controller(number), create_node(number))).unzip();
+        Members { cluster: "home".to_owned(), controllers, nodes }
+    }
+}

@@ -1,0 +1,124 @@
+//! Releases: directories or URLs with packages and their checksums. Brings the right package to a machine.
+
+use super::shell::Shell;
+use crate::{
+    failure::{Failure, Result},
+    output::sanitize,
+};
+use std::{
+    cmp::Ordering,
+    path::{Path, PathBuf},
+};
+use tokio::fs::File;
+
+pub(super) enum Release {
+    /// Directory on this computer. Packages are sent through SSH.
+    Directory(PathBuf),
+    /// Each machine downloads its package.
+    Url(String),
+}
+
+/// File of a release for one machine.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Package {
+    checksum: String,
+    pub(super) name: String,
+    pub(super) version: String,
+}
+
+pub(super) fn is_url(release: &str) -> bool {
+    release.starts_with("https://") || release.starts_with("http://")
+}
+
+impl Release {
+    pub(super) fn new(text: &str) -> Self {
+        if is_url(text) { Release::Url(text.to_owned()) } else { Release::Directory(text.into()) }
+    }
+
+    /// Lets a machine choose the package for its processor and its distribution.
+    pub(super) async fn find_package(&self, shell: &Shell) -> Result<Package> {
+        let line = match self {
+            Release::Directory(directory) => {
+                shell.call_with_input(&["select_package"], open(directory, "SHA256SUMS").await?).await?
+            }
+            Release::Url(url) => shell.call(&["find_package", url]).await?,
+        };
+        Package::parse(&line).ok_or_else(|| {
+            Failure::failed(format!(
+                "{}: \"{}\" names no package of deploy/package",
+                shell.name,
+                sanitize(&line)
+            ))
+        })
+    }
+
+    /// Stores a package on a machine, and verifies it there.
+    pub(super) async fn store(&self, shell: &Shell, package: &Package) -> Result<()> {
+        let Package { checksum, name, .. } = package;
+        if !shell.call(&["print_package_state", checksum, name]).await?.is_empty() {
+            return Ok(());
+        }
+        match self {
+            Release::Directory(directory) => {
+                shell.call_with_input(&["store_package", checksum, name], open(directory, name).await?).await
+            }
+            Release::Url(url) => shell.call(&["store_package", checksum, name, url]).await,
+        }
+        .map(drop)
+    }
+}
+
+async fn open(directory: &Path, name: &str) -> Result<File> {
+    let path = directory.join(name);
+    File::open(&path).await.map_err(|error| {
+        Failure::failed(format!(
+            "cannot read {}: {error}; --from needs a directory that deploy/package has written",
+            path.display()
+        ))
+    })
+}
+
+impl Package {
+    /// Parses a machine's answer. The machine must not be able to name other files of this computer.
+    fn parse(line: &str) -> Option<Self> {
+        let (checksum, name) = line.trim().split_once(' ')?;
+        let debian = || name.strip_prefix("wharf_")?.strip_suffix(".deb")?.rsplit_once('_');
+        let archive = || name.strip_prefix("wharf-")?.strip_suffix(".tar.gz")?.rsplit_once('-');
+        let (version, _) = debian().or_else(archive)?;
+        name.chars().all(|c| c.is_ascii_alphanumeric() || "._+~-".contains(c)).then(|| Package {
+            checksum: checksum.to_owned(),
+            name: name.to_owned(),
+            version: version.to_owned(),
+        })
+    }
+}
+
+/// Compares the versions that `deploy/package` writes, such as `0.1.0` and `0.1.0+1234`.
+pub(super) fn compare_versions(first: &str, second: &str) -> Ordering {
+    let list_numbers = |version: &str| -> Vec<u64> {
+        version.split(|c: char| !c.is_ascii_digit()).filter_map(|part| part.parse().ok()).collect()
+    };
+    list_numbers(first).cmp(&list_numbers(second))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_of_packages_have_versions_and_no_paths() {
+        let read_version =
+            |name: &str| Package::parse(&format!("00 {name}\n")).map(|package| package.version);
+        assert_eq!(read_version("wharf_0.1.0+99_arm64.deb").unwrap(), "0.1.0+99");
+        assert_eq!(read_version("wharf-0.2.0-x86_64.tar.gz").unwrap(), "0.2.0");
+        for bad in ["", "install.sh", "wharf_/../../1_x.deb", "wharf_.deb"] {
+            assert_eq!(read_version(bad), None, "{bad}");
+        }
+    }
+
+    #[test]
+    fn versions_are_ordered_by_their_numbers() {
+        let versions = ["", "0.1.0", "0.1.0+99", "0.1.0+1000", "0.2.0", "0.10.0"];
+        assert!(versions.is_sorted_by(|first, second| compare_versions(first, second).is_lt()));
+    }
+}

@@ -1,0 +1,277 @@
+//! `wharf machine rm`: drains a machine, takes it out of the cluster, and cleans it up.
+//!
+//! The machine keeps its identities until the last step, so that a second run finds what is left to do.
+
+use super::{
+    POLL_INTERVAL, advise, checks,
+    facts::{AGENT, Facts, Machine, REGISTRY},
+    members::Members,
+};
+use crate::{
+    cli::{NodeCommand, RemoveMachine},
+    client::{Client, into_nodes, into_tasks, into_volumes, list_request, request_id},
+    commands::{
+        cluster::{drain::Drain, node},
+        confirm,
+    },
+    failure::{Failure, Result},
+    output::{print_line, sanitize},
+};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+use wharf_client::rollout::is_final;
+use wharf_cluster::model::NodeState;
+use wharf_proto::v1::{GetRequest, Kind, Node, RemoveControllerRequest, Volume, drained_task::Fate};
+
+const LOST_ADVICE: &str = "If ssh has another name for the machine, give that one. If the machine is lost, use wharf node rm and \
+                           wharf controller rm --force";
+
+pub(super) async fn remove(client: &Client, args: &RemoveMachine, wait_timeout: Duration) -> Result<()> {
+    let members = Members::fetch(client).await?;
+    let machine = Machine::inspect(members.find_destination(&args.machine), &[]).await;
+    let Machine { shell, facts } = &machine.map_err(|failure| advise(failure, LOST_ADVICE))?;
+    let refuse = |reason: String| Failure::failed(format!("{reason}\nNothing was changed"));
+    if let Some(reason) = find_refusal(&args.machine, &shell.name, facts, &members) {
+        return Err(refuse(reason));
+    }
+    let (node, controller) = (members.find_node(facts), members.find_controller(facts));
+
+    let mut losses = Vec::new();
+    if let Some(node) = node {
+        check_containers(client, node).await.map_err(|failure| refuse(failure.message))?;
+        let drain = Drain { client, node: &node.name, live: false, volumes: args.volumes };
+        print_line(&sanitize(&format!("node {}: drain and remove", node.name)))?;
+        drain.print_plan().await?;
+        losses = list_losses(client, node, args.volumes).await?;
+    }
+    if let Some(controller) = controller {
+        let remark = if members.count_voters() == 3 && controller.role != "learner" {
+            "; the two others survive no further loss"
+        } else {
+            ""
+        };
+        print_line(&sanitize(&format!(
+            "controller {}: remove, and delete its copy of the state{remark}",
+            controller.name
+        )))?;
+    }
+    if facts.find_id(REGISTRY).is_some() {
+        losses.push("the registry stops, and nodes can no longer pull its images; start another one first (docs/registry.md)".to_owned());
+    }
+    print_line(&format!(
+        "{}: delete its containers, images, keys and settings; its programs stay",
+        shell.name
+    ))?;
+    accept_losses(&losses, args.force).map_err(|failure| refuse(failure.message))?;
+    if args.dry_run {
+        return Ok(());
+    }
+    confirm(&format!("Remove {}?", shell.name), args.yes).await?;
+
+    let steps = async {
+        if let Some(node) = node {
+            drain(client, node, args, wait_timeout).await?;
+        }
+        // The controller goes before the node, because the cluster can still refuse that. It must run until it is removed.
+        if let Some(controller) = controller {
+            if let Some(reason) =
+                find_refusal(&args.machine, &shell.name, facts, &Members::fetch(client).await?)
+            {
+                return Err(Failure::failed(reason));
+            }
+            let request = RemoveControllerRequest {
+                request_id: request_id(),
+                controller: controller.id.clone(),
+                force: true,
+            };
+            client
+                .write(request, |mut api, request| async move { api.remove_controller(request).await })
+                .await?;
+            print_line(&sanitize(&format!("controller {} removed", controller.name)))?;
+        }
+        if let Some(node) = node {
+            shell.call(&["stop_programs", AGENT]).await?;
+            node::remove(client, &node.name, true).await?;
+        }
+        // Data is only deleted when the others have shown that they work without this machine.
+        let rest = Members::fetch(client).await?;
+        if rest.find_controller(facts).is_some() {
+            return Err(Failure::failed("the controller is still a member of the cluster"));
+        }
+        shell.call(&["clean_up", &members.cluster]).await
+    };
+    let advice = format!("To continue, run this command again with the name {}", shell.name);
+    let kept = steps.await.map_err(|failure| advise(failure, &advice))?;
+    kept.lines().try_for_each(|line| print_line(&format!("{}: {}", shell.name, sanitize(line))))?;
+    print_line(&format!("{} has left the cluster", shell.name))
+}
+
+/// Returns why the machine must stay, whatever the options are. `word` is the user's name for it, and `name` that of `ssh`.
+fn find_refusal(word: &str, name: &str, facts: &Facts, members: &Members) -> Option<String> {
+    if let Some(finding) = checks::check_cluster_id(name, facts, Some(&members.cluster)) {
+        return Some(finding.text);
+    }
+    let named = members.nodes.iter().find(|node| node.name == word);
+    if named.is_some_and(|named| facts.find_id(AGENT) != Some(&named.id)) {
+        return Some(format!("{name} is not the machine of node {word}; name the machine as USER@HOST"));
+    }
+    if facts.get("installation").is_empty() {
+        return Some(format!(
+            "{name}: no package of Wharf is installed there; for other machines, use wharf node rm"
+        ));
+    }
+    let controller = members.find_controller(facts)?;
+    if controller.role != "learner" && members.count_voters() == 1 {
+        return Some(format!(
+            "{name} has the only voting controller, and the cluster would end with it; first run: wharf machine add --controllers 3"
+        ));
+    }
+    let problem = checks::check_controllers(members, Some(&controller.id)).into_iter().next()?;
+    Some(format!("the other controllers must be healthy before one leaves: {}", problem.text))
+}
+
+/// Fails if the node has standalone containers, whose files the clean-up would delete. Also fails if it may run tasks that nobody
+/// can stop: after its removal, their successors would write to the same data.
+async fn check_containers(client: &Client, node: &Node) -> Result<()> {
+    let request = GetRequest { node: node.id.clone(), all: true, ..list_request(Kind::Task) };
+    let tasks = into_tasks(client.get(&request).await?);
+    if tasks.iter().any(|task| !is_final(task) && task.node_state() != Some(NodeState::Ready)) {
+        return Err(Failure::failed(sanitize(&format!(
+            "node {0} is not ready, and its tasks may still run; start its agent, or run there: wharf-agent reset --run-dir \
+             /run/wharf, and here: wharf node rm {0}",
+            node.name
+        ))));
+    }
+    let names: Vec<String> = tasks
+        .into_iter()
+        .filter(|task| task.container.is_some() && !task.must_stop())
+        .map(|task| task.service)
+        .collect();
+    if names.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::failed(sanitize(&format!(
+        "node {} has standalone containers, whose files would be deleted: {}; first use wharf move or wharf rm",
+        node.name,
+        names.join(", ")
+    ))))
+}
+
+/// Lists the data that would be left on the node, and the tasks that would stay down.
+async fn list_losses(client: &Client, node: &Node, moves_volumes: bool) -> Result<Vec<String>> {
+    let plan = Drain { client, node: &node.name, live: false, volumes: moves_volumes }
+        .request_plan(moves_volumes)
+        .await?;
+    let is_moved = |name: &String| {
+        plan.moves.iter().any(|planned| !planned.to.is_empty() && planned.volumes.contains(name))
+    };
+    let volumes =
+        into_volumes(client.get(&GetRequest { node: node.id.clone(), ..list_request(Kind::Volume) }).await?);
+    let mut losses = Vec::new();
+    for volume in volumes.iter().filter(|volume| {
+        volume.csi.is_none() && !volume.shared && !volume.removing && !is_moved(&volume.name)
+    }) {
+        // With a home elsewhere, data on this node is an old copy. Without any, it may be the only one.
+        let places = if volume.homes.is_empty() { &volume.copies } else { &volume.homes };
+        if places.iter().any(|place| place.node_id == node.id) {
+            losses.push(format!(
+                "volume {0} is left behind; move it with --volumes, or: wharf volume move {0} --to NODE",
+                volume.name
+            ));
+        }
+    }
+    let current = into_nodes(
+        client.get(&GetRequest { names: vec![node.id.clone()], ..list_request(Kind::Node) }).await?,
+    );
+    for directory in current.iter().flat_map(|node| &node.directories) {
+        losses.push(format!(
+            "directory {} of {1} is left behind; copy it, and run: wharf volume use {1} --node NODE",
+            directory.path, directory.slot
+        ));
+    }
+    for task in &plan.tasks {
+        if let Some(Fate::Stranded(reason)) = &task.fate {
+            losses.push(format!("{} stays down: {reason}", task.name));
+        }
+    }
+    Ok(losses)
+}
+
+fn accept_losses(losses: &[String], force: bool) -> Result<()> {
+    if force || losses.is_empty() {
+        return losses.iter().try_for_each(|loss| print_line(&sanitize(loss)));
+    }
+    let lines: Vec<String> = losses.iter().map(|loss| sanitize(loss)).collect();
+    Err(Failure::failed(format!(
+        "the cluster still needs this machine; to remove it anyway, use --force:\n  {}",
+        lines.join("\n  ")
+    )))
+}
+
+/// Moves everything off the node that can move.
+async fn drain(client: &Client, node: &Node, args: &RemoveMachine, wait_timeout: Duration) -> Result<()> {
+    if args.volumes {
+        Drain { client, node: &node.name, live: false, volumes: true }.move_volumes().await?;
+    }
+    // The plan may be old by now, and new data can arrive until the node is drained.
+    let check_again = async || {
+        check_containers(client, node).await?;
+        if args.force { Ok(()) } else { accept_losses(&list_losses(client, node, false).await?, false) }
+    };
+    check_again().await?;
+    let command = NodeCommand::Drain {
+        node: node.name.clone(),
+        detach: false,
+        live: false,
+        volumes: false,
+        dry_run: false,
+    };
+    node::run(client, command, wait_timeout).await?;
+    wait_for_csi_volumes(client, node, wait_timeout).await?;
+    check_again().await
+}
+
+/// Waits until the node has released its CSI volumes, which only its agent can do.
+async fn wait_for_csi_volumes(client: &Client, node: &Node, wait_timeout: Duration) -> Result<()> {
+    let (request, start) =
+        (GetRequest { node: node.id.clone(), ..list_request(Kind::Volume) }, Instant::now());
+    let is_attached =
+        |volume: &Volume| volume.csi.is_some() && volume.homes.iter().any(|home| home.node_id == node.id);
+    while let Some(volume) = into_volumes(client.get(&request).await?).into_iter().find(is_attached) {
+        if start.elapsed() > wait_timeout {
+            return Err(Failure::failed(format!(
+                "volume {0} is still attached to the node; see: wharf describe volume {0}",
+                volume.name
+            )));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::machine::facts::CONTROLLER;
+
+    #[test]
+    fn a_removal_never_risks_the_majority_or_hits_another_machine() {
+        let facts = Facts::example("installation=deb", &[(AGENT, "n1"), (CONTROLLER, "c1")]);
+        let refuse = |word, machines, change: fn(&mut Members)| {
+            let mut members = Members::example(machines);
+            change(&mut members);
+            find_refusal(word, "root@m", &facts, &members).unwrap_or_default()
+        };
+        assert_eq!(refuse("m1", 3, |_| ()), "");
+        assert_eq!(refuse("root@m", 3, |members| members.controllers[0].reachable = false), "");
+        assert!(refuse("m2", 3, |_| ()).contains("not the machine of node m2"));
+        assert!(refuse("m1", 1, |_| ()).contains("only voting controller"));
+        assert!(
+            refuse("m1", 2, |members| members.controllers[1].role = "learner".into()).contains("only voting")
+        );
+        assert!(
+            refuse("m1", 3, |members| members.controllers[2].reachable = false).contains("controller m3")
+        );
+        assert!(refuse("m1", 3, |members| members.cluster = "work".into()).contains("another cluster"));
+    }
+}

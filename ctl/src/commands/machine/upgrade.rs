@@ -1,0 +1,239 @@
+//! `wharf upgrade`: installs a release on all machines of a cluster, one after the other.
+//!
+//! The first round installs the programs, and restarts controllers and agents. The controllers keep the feature level, so the
+//! previous version can still read all data. The second round lets the level rise, and restarts the registries.
+
+mod health;
+mod plan;
+
+use super::{
+    advise, checks,
+    facts::{AGENT, CONTROLLER, Machine, REGISTRY},
+    members::{Members, SSH_LABEL},
+    release::{Package, Release},
+    run_all,
+    shell::RunningAction,
+};
+use crate::{
+    cli::{Backup, InspectFormat, Upgrade},
+    client::Client,
+    commands::{cluster::backup::backup, confirm},
+    failure::{Failure, Result},
+    output::{print_line, sanitize},
+};
+use plan::Work;
+use wharf_cluster::model::NodeState;
+use wharf_proto::v1::Node;
+
+const UNCHANGED: &str = "No machine was changed";
+
+/// Machine with its part of the plan.
+struct Step {
+    machine: Machine,
+    package: Package,
+    work: Work,
+}
+
+pub(crate) async fn upgrade(client: &Client, args: &Upgrade) -> Result<()> {
+    let release = Release::new(&args.from);
+    let prepared = async {
+        let members = Members::fetch(client).await?;
+        let mut machines = find_machines(&members, args).await?;
+        let lock = lock_cluster(&machines, &members).await?;
+        // Another upgrade may have worked until now.
+        run_all(machines.iter_mut().map(Machine::refresh)).await?;
+        machines.sort_by_key(|machine| plan::rank(&machine.facts, &members));
+        let steps = run_all(machines.into_iter().map(|machine| plan_step(machine, &release))).await?;
+        if let Some(other) = steps.iter().find(|step| step.package.version != steps[0].package.version) {
+            let (first, second) = (&steps[0].package.name, &other.package.name);
+            return Err(Failure::failed(format!(
+                "the release has two versions, {first} and {second}; list only one in SHA256SUMS"
+            )));
+        }
+        steps.iter().try_for_each(|step| step.check_upgraded_node(&members))?;
+        Ok((lock, steps))
+    };
+    let (_lock, steps) = prepared.await.map_err(|failure| advise(failure, UNCHANGED))?;
+    let version = steps.first().map_or("", |step| &step.package.version);
+    let restarting: Vec<&Step> = steps.iter().filter(|step| step.work.restarts).collect();
+    let finishing: Vec<&Step> = steps.iter().filter(|step| step.work.finishes && !args.no_finish).collect();
+    let Some(first) = restarting.first().or(finishing.first()) else {
+        return print_line(&format!("nothing to do: the machines run version {version}"));
+    };
+    let members = health::wait_for_others(client, &first.machine.facts).await;
+    let members = members.map_err(|failure| advise(failure, UNCHANGED))?;
+    let level = members
+        .controllers
+        .iter()
+        .map(|controller| controller.cluster_level)
+        .max()
+        .unwrap_or_default()
+        .to_string();
+    print_plan(&restarting, !finishing.is_empty(), &members, args)?;
+    if args.dry_run {
+        return Ok(());
+    }
+    confirm("Continue?", args.yes).await?;
+
+    let staged = async {
+        run_all(restarting.iter().filter(|step| step.work.installs).map(|step| step.stage(&release, &level)))
+            .await?;
+        let time = jiff::Timestamp::now().strftime("%Y%m%dT%H%M%SZ");
+        let file = args.backup_dir.join(format!("wharf-{time}.bak"));
+        backup(|| Ok(client), Backup { file, inspect: false, output: InspectFormat::Table, force: false })
+            .await
+    };
+    staged.await.map_err(|failure| advise(failure, UNCHANGED))?;
+
+    for Step { machine, package, .. } in &restarting {
+        eprintln!("{}: changing to version {version}", machine.shell.name);
+        let restarted =
+            health::restart_guarded(client, machine, &["upgrade_programs", &package.name, version, &level])
+                .await;
+        restarted.map_err(|failure| {
+            advise(failure, "The upgrade has stopped. To continue, run it again. To go back, run it with the previous release in --from")
+        })?;
+    }
+    if args.no_finish {
+        return print_line(&format!(
+            "controllers and agents run version {version}; to finish, run this command without --no-finish, or go back with the \
+             previous release in --from"
+        ));
+    }
+    finish(client, finishing).await.map_err(|failure| {
+        advise(failure, "The last step of the upgrade has stopped. To continue, run it again")
+    })?;
+    print_line(&format!("the machines run version {version}"))
+}
+
+/// Logs in to the machines of all members, except the skipped ones.
+async fn find_machines(members: &Members, args: &Upgrade) -> Result<Vec<Machine>> {
+    if let Some(unknown) = args.skip.iter().find(|name| members.nodes.iter().all(|node| node.name != **name))
+    {
+        return Err(Failure::not_found(format!("--skip: there is no node {unknown}")));
+    }
+    let list_missing = |machines: &[Machine]| -> Vec<&Node> {
+        let is_found =
+            |node: &Node| machines.iter().any(|machine| members.find_node(&machine.facts) == Some(node));
+        members.nodes.iter().filter(|node| !args.skip.contains(&node.name) && !is_found(node)).collect()
+    };
+    let mut found = Machine::inspect_all(&args.ssh, &[]).await?;
+    let labelled: Vec<String> =
+        list_missing(&found).iter().filter_map(|node| node.labels.get(SSH_LABEL).cloned()).collect();
+    let advice =
+        "To reach a machine differently, use --ssh USER@HOST. To leave out its node, use --skip NODE";
+    found.extend(Machine::inspect_all(&labelled, &[]).await.map_err(|failure| advise(failure, advice))?);
+
+    let mut machines: Vec<Machine> = Vec::new();
+    for machine in found {
+        let (name, facts) = (&machine.shell.name, &machine.facts);
+        if let Some(finding) = checks::check_membership(name, facts, members) {
+            return Err(Failure::failed(finding.text));
+        }
+        if !facts.is_member() {
+            return Err(Failure::failed(format!("{name} is no machine of this cluster\n{advice}")));
+        }
+        let is_skipped = members.find_node(facts).is_some_and(|node| args.skip.contains(&node.name));
+        if !is_skipped && !machines.iter().any(|other| other.is_same(&machine)) {
+            machines.push(machine);
+        }
+    }
+    let controllers = members.controllers.iter().filter(|controller| {
+        machines.iter().all(|machine| machine.facts.find_id(CONTROLLER) != Some(&controller.id))
+    });
+    let missing = controllers.map(|controller| format!("controller {}", controller.name));
+    let missing: Vec<String> =
+        missing.chain(list_missing(&machines).iter().map(|node| format!("node {}", node.name))).collect();
+    if !missing.is_empty() {
+        return Err(Failure::usage(sanitize(&format!(
+            "the machines of these members are unknown or skipped: {}; name each with --ssh USER@HOST. Only nodes without a \
+             controller can be left out with --skip",
+            missing.join(", ")
+        ))));
+    }
+    Ok(machines)
+}
+
+/// Keeps two upgrades from restarting controllers at the same time. All of them choose the same machine for the lock.
+async fn lock_cluster(machines: &[Machine], members: &Members) -> Result<RunningAction> {
+    let controllers =
+        machines.iter().filter_map(|machine| Some((&members.find_controller(&machine.facts)?.id, machine)));
+    let (_, machine) = controllers
+        .min_by_key(|(id, _)| *id)
+        .ok_or_else(|| Failure::failed("the cluster lists no controller"))?;
+    machine.shell.start(&["lock_cluster"]).await
+}
+
+async fn plan_step(machine: Machine, release: &Release) -> Result<Step> {
+    let package = release.find_package(&machine.shell).await?;
+    let work = plan::find_work(&machine.facts, &package.version);
+    let work = work.map_err(|reason| Failure::failed(format!("{}: {reason}", machine.shell.name)))?;
+    Ok(Step { machine, package, work })
+}
+
+fn print_plan(restarting: &[&Step], finishes: bool, members: &Members, args: &Upgrade) -> Result<()> {
+    print_line(&format!("back up the cluster in {}", args.backup_dir.display()))?;
+    for Step { machine: Machine { shell, facts }, package, work } in restarting {
+        let programs =
+            facts.programs.iter().filter(|program| program.role != REGISTRY && program.is_wanted());
+        let restarts = programs.map(|program| format!("restart its {}", program.role));
+        let installed =
+            Some(facts.get("version")).filter(|version| !version.is_empty()).unwrap_or("an unknown version");
+        let install = work.installs.then(|| format!("replace {installed} with {}", package.version));
+        print_line(&format!(
+            "{}: {}",
+            shell.name,
+            install.into_iter().chain(restarts).collect::<Vec<_>>().join(", ")
+        ))?;
+    }
+    if finishes {
+        print_line(
+            "finish: restart each controller so that the feature level can rise, and the registries; then there is no way back",
+        )?;
+    }
+    if members.count_voters() < 3 {
+        eprintln!(
+            "warning: with fewer than three controllers, the cluster accepts no changes while one restarts; containers continue"
+        );
+    }
+    Ok(())
+}
+
+impl Step {
+    /// Fails if an earlier attempt has left an agent that runs, but does not work. The other nodes must not get its version.
+    fn check_upgraded_node(&self, members: &Members) -> Result<()> {
+        let Machine { shell, facts } = &self.machine;
+        let is_upgraded = self.work.finishes && !self.work.restarts && facts.is_wanted(AGENT);
+        match members.find_node(facts) {
+            Some(node) if is_upgraded && node.state() != Some(NodeState::Ready) => {
+                Err(Failure::failed(format!(
+                    "{0}: its node is not ready with the new version; repair it (wharf doctor {0}), or go back to the previous release",
+                    shell.name
+                )))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Brings the package to the machine, and tries its programs there.
+    async fn stage(&self, release: &Release, level: &str) -> Result<()> {
+        let shell = &self.machine.shell;
+        release.store(shell, &self.package).await?;
+        shell.call(&["try_package", &self.package.name, level]).await.map(drop)
+    }
+}
+
+async fn finish(client: &Client, mut steps: Vec<&Step>) -> Result<()> {
+    // The leader may have changed.
+    let members = Members::fetch(client).await?;
+    steps.sort_by_key(|step| plan::rank(&step.machine.facts, &members));
+    for Step { machine, .. } in steps {
+        if machine.facts.is_wanted(CONTROLLER) || machine.facts.is_wanted(REGISTRY) {
+            eprintln!("{}: finishing", machine.shell.name);
+            health::restart_guarded(client, machine, &["finish_upgrade"]).await?;
+        } else {
+            machine.shell.call(&["finish_upgrade"]).await?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,127 @@
+//! Guards each restart of an upgrade: the other controllers are healthy before it, and the machine is healthy after it.
+
+use crate::{
+    client::{Client, into_tasks, list_request},
+    commands::machine::{
+        START_TIMEOUT, checks,
+        facts::{AGENT, CONTROLLER, Facts, Machine, REGISTRY},
+        members::Members,
+    },
+    failure::{Failure, Result},
+    output::sanitize,
+};
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+use wharf_cluster::model::{NodeState, TaskState};
+use wharf_proto::v1::{DescribeNode, GetRequest, Kind, Task, interaction::What, server_frame::Frame};
+
+/// Time for which a restarted machine must stay healthy. The leader notices within half of it that a controller is silent.
+const STABLE_TIME: Duration = Duration::from_secs(3);
+/// Time for which a restart waits for the other controllers, which may be electing a leader.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Calls a function that restarts programs of a machine, and waits until they work again.
+pub(super) async fn restart_guarded(client: &Client, machine: &Machine, call: &[&str]) -> Result<()> {
+    let members = wait_for_others(client, &machine.facts).await?;
+    let node = members.find_node(&machine.facts).map(|node| node.id.as_str());
+    let before = list_tasks(client, node).await?;
+    machine.shell.call(call).await?;
+    wait_until_stable(client, machine).await?;
+
+    let was_running =
+        |task: &Task| before.iter().any(|old| old.id == task.id && old.state() == Some(TaskState::Running));
+    match list_tasks(client, node)
+        .await?
+        .iter()
+        .find(|task| task.state() == Some(TaskState::Failed) && was_running(task))
+    {
+        Some(task) => Err(Failure::failed(sanitize(&format!(
+            "{}: task {} has failed during the restart ({}); see: wharf logs {1}",
+            machine.shell.name, task.name, task.message
+        )))),
+        None => Ok(()),
+    }
+}
+
+/// Waits until all controllers are healthy, except one that the restart of this machine may repair.
+pub(super) async fn wait_for_others(client: &Client, facts: &Facts) -> Result<Members> {
+    let except = facts.find_id(CONTROLLER).filter(|_| facts.is_wanted(CONTROLLER));
+    let deadline = Instant::now() + RECOVERY_TIMEOUT;
+    loop {
+        let members = Members::fetch(client).await?;
+        match checks::check_controllers(&members, except).first() {
+            None => return Ok(members),
+            Some(_) if Instant::now() < deadline => sleep(CHECK_INTERVAL).await,
+            Some(problem) => {
+                return Err(Failure::failed(format!(
+                    "an upgrade needs healthy controllers: {}",
+                    problem.text
+                )));
+            }
+        }
+    }
+}
+
+async fn list_tasks(client: &Client, node: Option<&str>) -> Result<Vec<Task>> {
+    let Some(node) = node else { return Ok(Vec::new()) };
+    Ok(into_tasks(
+        client.get(&GetRequest { node: node.to_owned(), all: true, ..list_request(Kind::Task) }).await?,
+    ))
+}
+
+async fn wait_until_stable(client: &Client, Machine { shell, .. }: &Machine) -> Result<()> {
+    let (started, deadline) = (Facts::read(shell, &[]).await?, Instant::now() + START_TIMEOUT);
+    let mut healthy_since = None;
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        let facts = Facts::read(shell, &[]).await?;
+        let mut programs = facts.programs.iter().zip(&started.programs);
+        if let Some((program, _)) =
+            programs.find(|(now, first)| now.is_failing() || now.process != first.process)
+        {
+            return Err(shell
+                .fail_with_log(program.role, &format!("its {} has ended after the restart", program.role))
+                .await);
+        }
+        match find_trouble(client, &facts).await {
+            None if healthy_since.get_or_insert_with(Instant::now).elapsed() >= STABLE_TIME => return Ok(()),
+            None => {}
+            Some(_) if Instant::now() < deadline => healthy_since = None,
+            Some((role, trouble)) => return Err(shell.fail_with_log(role, &trouble).await),
+        }
+    }
+}
+
+/// Returns a program that does not work yet, and why.
+async fn find_trouble(client: &Client, facts: &Facts) -> Option<(&'static str, String)> {
+    let members = match Members::fetch(client).await {
+        Ok(members) => members,
+        Err(failure) => return Some((CONTROLLER, failure.message)),
+    };
+    if let Some(problem) = checks::check_controllers(&members, None).into_iter().next() {
+        return Some((CONTROLLER, problem.text));
+    }
+    // A node counts as ready for some seconds after its agent has stopped, so the new agent has to answer itself.
+    if let Some(node) = members.find_node(facts).filter(|_| facts.is_wanted(AGENT))
+        && !(node.state() == Some(NodeState::Ready)
+            && timeout(ANSWER_TIMEOUT, answers(client, &node.id)).await == Ok(true))
+    {
+        return Some((AGENT, "its agent does not answer".to_owned()));
+    }
+    (facts.is_wanted(REGISTRY) && !facts.has("port", "5000/tcp"))
+        .then(|| (REGISTRY, "its registry does not listen".to_owned()))
+}
+
+async fn answers(client: &Client, node: &str) -> bool {
+    let Ok(mut session) = client.interact(node, What::DescribeNode(DescribeNode::default())).await else {
+        return false;
+    };
+    while let Ok(Some(frame)) = session.frames.next().await {
+        if matches!(frame, Frame::NodeDetails(_)) {
+            return true;
+        }
+    }
+    false
+}

@@ -1,0 +1,134 @@
+//! Decides what an upgrade does on each machine, and in which order. Pure.
+
+use crate::commands::machine::{
+    facts::{Facts, Program, REGISTRY},
+    members::Members,
+    release::compare_versions,
+};
+
+/// Work that a machine needs to run a version.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Work {
+    pub(super) installs: bool,
+    /// True if its controller and its agent must be restarted.
+    pub(super) restarts: bool,
+    /// True if it needs the last step, after which there is no way back.
+    pub(super) finishes: bool,
+}
+
+/// Returns the work for a machine, or why it cannot get this version.
+pub(super) fn find_work(facts: &Facts, version: &str) -> Result<Work, String> {
+    let installed = facts.get("version");
+    if compare_versions(version, installed).is_lt() && facts.get("upgraded_from") != version {
+        return Err(match facts.get("upgraded_from") {
+            "" | "unknown" => format!(
+                "it has the newer version {installed}, and can go back only during an upgrade; use a newer release"
+            ),
+            previous => format!(
+                "it has the newer version {installed}, and can go back only to {previous}; use that release"
+            ),
+        });
+    }
+    let directory = match facts.get("installation") {
+        "deb" => "/usr/bin/",
+        "archive" => "/usr/local/bin/",
+        _ => {
+            return Err(
+                "no package of Wharf is installed there; upgrade it by hand (docs/upgrading.md)".to_owned()
+            );
+        }
+    };
+    let mut running = facts.programs.iter().filter(|program| program.is_wanted());
+    if let Some(program) = running.find(|program| !program.path.starts_with(directory)) {
+        return Err(format!(
+            "it runs {}, which is not part of the package; remove its unit in /etc/systemd/system",
+            program.path
+        ));
+    }
+    let installs = installed != version;
+    let is_stale = |role| {
+        facts
+            .programs
+            .iter()
+            .any(|program| program.role == role && (program.is_outdated || program.is_failing()))
+    };
+    let restarts =
+        installs || facts.programs.iter().any(|program| program.role != REGISTRY && is_stale(program.role));
+    Ok(Work {
+        installs,
+        restarts,
+        finishes: restarts || is_stale(REGISTRY) || facts.find("upgraded_from").is_some(),
+    })
+}
+
+/// Returns the position of a machine in the order. Controllers come before agents, and the leader is the last of them, so that it
+/// changes only once. A machine that a previous attempt has broken comes first, because the others wait for its health.
+pub(super) fn rank(facts: &Facts, members: &Members) -> u8 {
+    match members.find_controller(facts) {
+        Some(controller) if !controller.reachable => 0,
+        _ if facts.programs.iter().any(Program::is_failing) => 1,
+        Some(controller) if controller.role != "leader" => 2,
+        Some(_) => 3,
+        None => 4,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::machine::facts::{AGENT, CONTROLLER};
+
+    fn plan(changes: &str, version: &str) -> Result<[bool; 3], String> {
+        let work =
+            find_work(&Facts::example(&format!("{changes}\ninstallation=deb\nversion=1.1"), &[]), version)?;
+        Ok([work.installs, work.restarts, work.finishes])
+    }
+
+    #[test]
+    fn the_work_follows_from_the_state_after_any_interruption() {
+        assert_eq!(plan("", "1.1"), Ok([false, false, false]));
+        assert_eq!(plan("", "1.2"), Ok([true, true, true]));
+        assert_eq!(plan("version=\nupgraded_from=1.0", "1.0"), Ok([true, true, true]));
+        assert_eq!(plan("outdated=agent", "1.1"), Ok([false, true, true]));
+        assert_eq!(
+            plan("controller.state=failed\ncontroller.program=/usr/bin/wharf-controller", "1.1"),
+            Ok([false, true, true])
+        );
+        assert_eq!(plan("outdated=registry", "1.1"), Ok([false, false, true]));
+        assert_eq!(plan("upgraded_from=", "1.1"), Ok([false, false, true]));
+    }
+
+    #[test]
+    fn a_machine_goes_back_only_to_where_its_unfinished_upgrade_began() {
+        assert_eq!(plan("upgraded_from=1.0", "1.0"), Ok([true, true, true]));
+        assert!(plan("upgraded_from=1.0", "0.9").unwrap_err().contains("only to 1.0"));
+        assert!(plan("upgraded_from=", "1.0").unwrap_err().contains("only during an upgrade"));
+        assert!(plan("", "1.0").is_err());
+    }
+
+    #[test]
+    fn programs_outside_of_the_package_are_refused() {
+        assert!(
+            plan("agent.state=active\nagent.program=/opt/wharf-agent", "1.2")
+                .unwrap_err()
+                .contains("/opt/wharf-agent")
+        );
+        assert!(plan("installation=", "1.2").unwrap_err().contains("by hand"));
+    }
+
+    #[test]
+    fn broken_machines_come_first_then_followers_the_leader_and_nodes() {
+        let mut members = Members::example(3);
+        members.controllers[2].reachable = false;
+        let machines = [
+            ("", CONTROLLER, "c3"),
+            ("agent.state=failed", AGENT, "n2"),
+            ("", CONTROLLER, "c2"),
+            ("", CONTROLLER, "c1"),
+            ("", AGENT, "n1"),
+        ];
+        let ranks =
+            machines.map(|(changes, role, id)| rank(&Facts::example(changes, &[(role, id)]), &members));
+        assert!(ranks.is_sorted_by(|first, second| first < second), "{ranks:?}");
+    }
+}

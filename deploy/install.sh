@@ -1,0 +1,157 @@
+#!/usr/bin/env bash
+# Installs Wharf on this machine from a release: a directory or URL with the files that deploy/package writes.
+# `wharf machine add` and `wharf upgrade` contain this script, and call its functions through SSH.
+set -euo pipefail
+export PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
+
+# Packages wait here for their installation. Only root may write to it, because it runs them.
+downloads=/var/cache/wharf
+
+die() { printf 'error: %s\n' "$*" >&2; exit 1; }
+has_program() { command -v "$1" >/dev/null; }
+
+# Prints how Wharf is installed: deb, archive, or nothing.
+find_installation() {
+    if [ -e /usr/local/bin/wharf-agent ]; then
+        echo archive
+    elif [ -e /usr/bin/wharf-agent ]; then
+        echo deb
+    fi
+}
+
+# read_file RELEASE NAME: prints a file of the release.
+read_file() {
+    if [[ $1 != http://* && $1 != https://* ]]; then
+        cat -- "$1/$2"
+    elif has_program curl; then
+        # A server that stalls must not block an upgrade for ever.
+        curl --fail --silent --show-error --location --proto-redir "=https,${1%%:*}" --connect-timeout 20 --speed-time 60 "${1%/}/$2"
+    elif has_program wget; then
+        wget --no-verbose --timeout 60 --tries 1 --output-document - "${1%/}/$2"
+    else
+        die "this machine has neither curl nor wget; install one of them, or use a directory as the release"
+    fi || die "cannot read $2 of the release; check that the release has this file, and that this machine can reach it"
+}
+
+# select_package: reads SHA256SUMS, and prints the checksum and the name of the package for this machine. A machine keeps the
+# kind of its installation.
+select_package() {
+    local sums patterns=() pattern sum name
+    sums=$(cat)
+    [ "$(getconf LONG_BIT)" = 64 ] || die "this machine has a 32-bit system; install a 64-bit one"
+    if [ "$(find_installation)" != archive ] && has_program apt-get; then
+        patterns+=("wharf_*_$(dpkg --print-architecture).deb")
+    fi
+    [ "$(find_installation)" = deb ] || patterns+=("wharf-*-$(uname -m).tar.gz")
+    for pattern in "${patterns[@]}"; do
+        # shellcheck disable=SC2053 # This is a pattern.
+        while read -r sum name; do
+            name=${name#\*}
+            if [[ $sum =~ ^[0-9a-f]{64}$ && $name =~ ^[A-Za-z0-9._+~-]+$ && $name == $pattern ]]; then
+                echo "$sum $name"
+                return
+            fi
+        done <<<"$sums"
+    done
+    die "SHA256SUMS of the release lists no package for this machine (${patterns[*]}); build one with deploy/package on such a machine"
+}
+
+# find_package RELEASE: prints the checksum and the name of the release's package for this machine.
+find_package() {
+    local sums
+    sums=$(read_file "$1" SHA256SUMS) || exit
+    select_package <<<"$sums"
+}
+
+# has_package CHECKSUM NAME: succeeds if this file is in the downloads.
+has_package() { [ -f "$downloads/$2" ] && [ "$(sha256sum <"$downloads/$2")" = "$1  -" ]; }
+
+# store_package CHECKSUM NAME [RELEASE]: copies a package from the release, or from standard input, and verifies it.
+store_package() {
+    install -d -m 755 "$downloads"
+    if [ $# -gt 2 ]; then read_file "$3" "$2"; else cat; fi >"$downloads/$2"
+    has_package "$1" "$2" && return
+    rm -f "$downloads/$2"
+    die "$2 does not have the checksum that SHA256SUMS lists, so it was not installed; copy or build the release again"
+}
+
+# install_with_apt PACKAGE...: installs packages. Their lists are only fetched if necessary, which often takes longer than all the rest.
+install_with_apt() {
+    # A new cloud machine often still runs apt itself.
+    local apt=(env DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1 apt-get -qq -y -o DPkg::Lock::Timeout=300)
+    local install=("${apt[@]}" install --no-install-recommends --no-remove --allow-downgrades "$@")
+    "${install[@]}" && return
+    # This completes an installation that was interrupted.
+    DEBIAN_FRONTEND=noninteractive dpkg --configure --pending || true
+    "${apt[@]}" update || true
+    "${install[@]}"
+}
+
+unpack_archive() {
+    if ! { has_program nft && has_program ip && has_program conntrack; }; then
+        if has_program apt-get; then
+            install_with_apt nftables iproute2 conntrack busybox-static
+        elif has_program dnf; then
+            dnf install --assumeyes --quiet nftables iproute conntrack-tools
+        else
+            echo "the programs nft, ip and conntrack are needed; install them" && false
+        fi || return
+    fi
+    # The archive has this file last. Without it, an installation counts as incomplete.
+    rm -f /usr/local/share/wharf/version
+    tar -C /usr/local --strip-components=1 --no-overwrite-dir -xzf "$1" && systemctl daemon-reload
+}
+
+# install_package NAME: installs a package of the downloads.
+install_package() {
+    local log=$downloads/install.log installer=unpack_archive
+    [[ $1 != *.deb ]] || installer=install_with_apt
+    # With its output in a file, the installation also completes if the connection to this machine is lost.
+    "$installer" "$downloads/$1" >"$log" 2>&1 </dev/null || {
+        tail -n 15 "$log" >&2
+        die "cannot install $1; correct the cause above, and try again. The full output is in $log"
+    }
+    rm -f "$downloads"/wharf[_-]*
+}
+
+print_usage() {
+    cat <<TEXT
+Usage: install.sh --from URL|DIRECTORY [--join HOST:7400[,HOST:7400...] [--address IP]]
+
+Installs Wharf from a release, after verifying its checksum. WHARF_RELEASE replaces --from. With --join, also checks this machine
+and adds it to a cluster as a node, with the join token in WHARF_TOKEN. An existing installation stays; wharf upgrade changes it.
+TEXT
+}
+
+main() {
+    local release=${WHARF_RELEASE:-} join='' address=() token=${WHARF_TOKEN:-} package
+    unset WHARF_TOKEN
+    while [ $# -gt 0 ]; do
+        case $1:${2:-} in
+            --from:?*) release=$2 ;;
+            --join:?*) join=$2 ;;
+            --address:?*) address=(--address "$2") ;;
+            -h:* | --help:*) print_usage && exit ;;
+            *) print_usage >&2 && exit 2 ;;
+        esac
+        shift 2
+    done
+    [ -n "$release" ] || die "no release is given; use --from URL or --from DIRECTORY"
+    [ -z "$join" ] || [ -n "$token" ] || die "--join needs WHARF_TOKEN; to print the whole command, run: wharf machine command"
+    [ "$(id -u)" = 0 ] || die "the installation needs root; run this command in a shell of root"
+    [ -d /run/systemd/system ] || die "this machine does not run systemd; use a system that does"
+    if [ -n "$(find_installation)" ]; then
+        echo "Wharf is installed already"
+    else
+        package=$(find_package "$release")
+        store_package "${package% *}" "${package#* }" "$release"
+        install_package "${package#* }"
+        echo "installed ${package#* }"
+    fi
+    [ -n "$join" ] || return 0
+    wharf doctor --local --controller "$join"
+    WHARF_TOKEN=$token wharf-setup join "$join" "${address[@]}"
+}
+
+# A download that was cut off lacks this line, and does nothing.
+[ -n "${only_functions:-}" ] || main "$@"
