@@ -17,7 +17,9 @@ pub fn share_root_mount() {
     let temporary = format!("{}/", std::env::temp_dir().display());
     let table = std::fs::read_to_string("/proc/thread-self/mounts").expect("the kernel lists the mounts");
     for path in table.lines().filter_map(|line| line.split(' ').nth(1)) {
-        let is_foreign = [&temporary, "/run/wt", "/run/netns/", "/var/tmp/wharf-"].iter().any(|start| path.starts_with(start));
+        let is_foreign = [&temporary, "/run/wt", "/run/netns/", "/var/tmp/wharf-"]
+            .iter()
+            .any(|start| path.starts_with(start));
         if is_foreign && !env!("CARGO_MANIFEST_DIR").starts_with(path) {
             // It may be gone with the mount above it.
             let _ = umount2(path, MntFlags::MNT_DETACH);

@@ -76,7 +76,8 @@ impl TaskMover {
         let is_local = |name: &String| state.volume(name).is_some_and(|volume| !volume.is_shared());
         let volumes: Vec<String> = self.list_volumes().into_iter().filter(is_local).collect();
         let service = state.task(self.task).and_then(|task| state.service(task.service));
-        let is_replicated = service.is_some_and(|service| matches!(service.spec.mode, Mode::Replicated { .. }));
+        let is_replicated =
+            service.is_some_and(|service| matches!(service.spec.mode, Mode::Replicated { .. }));
         // This command rejects the tasks of other services. The move of their volume would stop them, maybe for good.
         if volumes.is_empty() || !is_replicated {
             let command = Command::RestartTaskOn { task: self.task, node: to };

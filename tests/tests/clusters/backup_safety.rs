@@ -133,7 +133,8 @@ fn check_cancellation(cluster: &Cluster, image: &str, repository: &str) {
     }
     assert_eq!(cluster.run_line("--context ann volume jobs -o name"), "");
     thread::scope(|scope| {
-        let restore = scope.spawn(|| cluster.run_line("volume restore hang_data --snapshot good --yes --detach"));
+        let restore =
+            scope.spawn(|| cluster.run_line("volume restore hang_data --snapshot good --yes --detach"));
         let names_backup = |job: &Value| {
             job["step"].as_str().is_some_and(|step| step.contains(&format!("wharf volume cancel {id}")))
         };
@@ -158,7 +159,8 @@ fn check_lost_repository(cluster: &Cluster, image: &str, repository: &str) {
     assert!(String::from_utf8_lossy(&listed.stderr).contains("restic check"), "{listed:?}");
     let token = cluster.run_line("auth token add metrics --role view:*");
     let (_, metrics) = cluster.read_metrics_port(0, "/metrics", token.trim());
-    let is_failure = |line: &str| line.starts_with("wharf_volume_backup_check_failed") && line.ends_with(" 1");
+    let is_failure =
+        |line: &str| line.starts_with("wharf_volume_backup_check_failed") && line.ends_with(" 1");
     assert!(metrics.lines().any(|line| is_failure(line) && line.contains("shop_eu_data")), "{metrics}");
     fs::remove_dir_all(repository).and_then(|()| fs::create_dir(repository)).expect("empty the directory");
     cluster.expect_refusal("volume backup shop_eu_data", "has had backups, but is missing now");

@@ -31,7 +31,8 @@ volumes:
 secrets: {{word: {{file: ./word}}}}
 "
     ));
-    let find_container = |cluster: &Cluster| cluster.running_tasks("shop/db").pop().map(|task| (task.id, task.pid));
+    let find_container =
+        |cluster: &Cluster| cluster.running_tasks("shop/db").pop().map(|task| (task.id, task.pid));
     let container = find_container(&cluster);
     cluster.run_line("volume backup shop_data");
 
@@ -39,18 +40,25 @@ secrets: {{word: {{file: ./word}}}}
     for index in 0..3 {
         cluster.stop_controller(index);
         cluster.start_controller_with_env(index, if index == 2 { &[("WHARF_MAX_LEVEL", "5")] } else { &[] });
-        let is_complete = |all: &Vec<wharf_tests::ControllerView>| all.iter().all(|controller| controller.reachable);
+        let is_complete =
+            |all: &Vec<wharf_tests::ControllerView>| all.iter().all(|controller| controller.reachable);
         wait_until("all controllers are reachable", 60, || cluster.controllers(), is_complete);
     }
     wait_for_level(&cluster, "5 of 6");
     cluster.kill_controller(2);
-    wait_until("its loss is known", 60, || cluster.controllers(), |all| all.iter().any(|found| !found.reachable));
+    wait_until(
+        "its loss is known",
+        60,
+        || cluster.controllers(),
+        |all| all.iter().any(|found| !found.reachable),
+    );
     let requests = ["scale shop/job=0", "proxy set --dns-resolvers 127.0.0.1"];
     for request in requests {
         cluster.expect_refusal(request, "upgrade");
     }
     let read_check = || {
-        let volumes: serde_json::Value = serde_json::from_str(&cluster.run_line("volume inspect shop_data")).unwrap();
+        let volumes: serde_json::Value =
+            serde_json::from_str(&cluster.run_line("volume inspect shop_data")).unwrap();
         volumes[0]["repository_check"]["message"].clone()
     };
     assert!(read_check().is_null());

@@ -8,7 +8,8 @@ use wharf_tests::{Cluster, Criu, import_busybox, import_program, wait_until};
 /// Applies a stack whose tasks all start on the node a1.
 fn apply_stack(cluster: &Cluster) {
     let (image, _files) = import_program(cluster, "unsaveable", "1");
-    let (tagged, socket, shared) = (import_busybox(cluster, "1"), cluster.path("node.sock"), cluster.path("shared"));
+    let (tagged, socket, shared) =
+        (import_busybox(cluster, "1"), cluster.path("node.sock"), cluster.path("shared"));
     fs::create_dir(&shared).expect("create a directory");
     let stack = format!(
         r#"name: shop
@@ -51,7 +52,12 @@ fn a_task_that_cannot_move_keeps_running() {
     apply_stack(&cluster);
 
     for (service, reason) in [("shop/ring", "io_uring"), ("shop/socket", "CRIU failed")] {
-        wait_until("the program is ready", 60, || cluster.run_ok(&["logs", service]), |log| log.contains("ready"));
+        wait_until(
+            "the program is ready",
+            60,
+            || cluster.run_ok(&["logs", service]),
+            |log| log.contains("ready"),
+        );
         expect_to_stay(&cluster, service, "", reason);
     }
     cluster.run_line("volume snapshot shop_data --name one");
@@ -72,8 +78,10 @@ fn a_task_that_cannot_move_keeps_running() {
     // A mount that follows the node's mounts does so on the new node.
     let below = cluster.path("shared/below");
     fs::create_dir(&below).unwrap();
-    nix::mount::mount(Some("below"), &*below, Some("tmpfs"), nix::mount::MsFlags::empty(), None::<&str>).unwrap();
-    let tables = ["plain", "follower"].map(|name| cluster.run_line(&format!("exec shop/{name} -- cat /proc/mounts")));
+    nix::mount::mount(Some("below"), &*below, Some("tmpfs"), nix::mount::MsFlags::empty(), None::<&str>)
+        .unwrap();
+    let tables =
+        ["plain", "follower"].map(|name| cluster.run_line(&format!("exec shop/{name} -- cat /proc/mounts")));
     nix::mount::umount(&*below).unwrap();
     assert_eq!(tables.map(|table| table.contains("/shared/below")), [false, true]);
 }
@@ -83,8 +91,10 @@ fn check_different_nodes(cluster: &Cluster, criu: &Criu) {
     let task = cluster.running_tasks("shop/plain").remove(0).id;
     let mark = cluster.path(&format!("a1/moves/{task}/requirements/cgroup-v2"));
     let change_cgroups = || fs::remove_file(&mark).or_else(|_| fs::write(&mark, "")).expect("write a file");
-    let changes: [(&dyn Fn(), &str); 2] =
-        [(&change_cgroups, "different versions of cgroups"), (&|| criu.fail("cpuinfo"), "its processor lacks features")];
+    let changes: [(&dyn Fn(), &str); 2] = [
+        (&change_cgroups, "different versions of cgroups"),
+        (&|| criu.fail("cpuinfo"), "its processor lacks features"),
+    ];
     for (change, reason) in changes {
         criu.hold("cpuinfo");
         thread::scope(|scope| {
@@ -101,7 +111,8 @@ fn check_different_nodes(cluster: &Cluster, criu: &Criu) {
 fn check_old_container(cluster: &Cluster) {
     let task = cluster.running_tasks("shop/ring").remove(0).id;
     let file = cluster.agent_dirs(0).0.join("containers").join(task).join("started.json");
-    let mut record: Value = serde_json::from_slice(&fs::read(&file).expect("read the record")).expect("it is JSON");
+    let mut record: Value =
+        serde_json::from_slice(&fs::read(&file).expect("read the record")).expect("it is JSON");
     record.as_object_mut().and_then(|fields| fields.remove("pipes")).expect("the record has the pipes");
     fs::write(&file, record.to_string()).expect("write the record");
     expect_to_stay(cluster, "shop/ring", "", "an earlier version has started the container");

@@ -4,8 +4,10 @@ use std::process::Command;
 
 fn run_script(name: &str) {
     let script = format!("{}/../tools/scripts/{name}", env!("CARGO_MANIFEST_DIR"));
-    let status =
-        Command::new(&script).env("WHARF_BIN_DIR", wharf_tests::program_directory()).status().expect("the script starts");
+    let status = Command::new(&script)
+        .env("WHARF_BIN_DIR", wharf_tests::program_directory())
+        .status()
+        .expect("the script starts");
     assert!(status.success(), "see the output of {script}");
 }
 

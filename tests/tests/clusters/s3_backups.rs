@@ -14,9 +14,12 @@ const SERVER: &str = "127.0.0.1:9443";
 #[test]
 fn volumes_are_saved_in_a_bucket_and_restored() {
     let directory = tempfile::tempdir().unwrap();
-    let [certificate, key] = ["certificate", "key"].map(|name| format!("{}/{name}", directory.path().display()));
+    let [certificate, key] =
+        ["certificate", "key"].map(|name| format!("{}/{name}", directory.path().display()));
     let mut openssl = Command::new("openssl");
-    openssl.args("req -x509 -newkey rsa:2048 -nodes -subj /CN=s3 -addext subjectAltName=IP:127.0.0.1".split(' '));
+    openssl.args(
+        "req -x509 -newkey rsa:2048 -nodes -subj /CN=s3 -addext subjectAltName=IP:127.0.0.1".split(' '),
+    );
     assert!(openssl.args(["-out", &certificate, "-keyout", &key]).output().unwrap().status.success());
     let tls = format!("ssl_endpoint={SERVER} ssl_certificate={certificate} ssl_private_key={key}");
     let agent_env = vec![("SSL_CERT_FILE", certificate)];

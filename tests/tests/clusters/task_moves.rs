@@ -2,7 +2,9 @@
 
 use crate::audit_entries::expect_entries;
 use std::{fs::File, os::unix::fs::MetadataExt, process::Stdio};
-use wharf_tests::{Cluster, Criu, Options, import_busybox, is_running, share_root_mount, wait_for, wait_until};
+use wharf_tests::{
+    Cluster, Criu, Options, import_busybox, is_running, share_root_mount, wait_for, wait_until,
+};
 
 /// Counts in its memory, and writes each number to its log, to its root filesystem, to a tmpfs and to a volume.
 const COUNTER: &str = "rm /etc/group; while n=$((n + 1)); do echo $n | tee -a /numbers /dev/shm/numbers /data/numbers; usleep 50000; done";
@@ -116,7 +118,8 @@ fn a_database_and_its_client_keep_their_connection_through_moves_and_failures() 
     for directory in &checkpoints {
         assert_eq!(std::fs::metadata(directory).unwrap().mode() & 0o777, 0o700);
     }
-    cluster.expect_refusal(&format!("cp {} shop/client.1:/tmp", cluster.path("stack.yaml")), "is being moved");
+    cluster
+        .expect_refusal(&format!("cp {} shop/client.1:/tmp", cluster.path("stack.yaml")), "is being moved");
     moving.kill().and_then(|()| moving.wait()).unwrap();
     wait_until("the move ends", 60, || cluster.run_line("volume jobs -o name"), String::is_empty);
     criu.reset();

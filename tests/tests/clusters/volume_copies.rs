@@ -58,7 +58,9 @@ secrets: {{word: {{file: ./word}}}}
 fn check_cancelled_move(cluster: &Cluster) {
     let data = Path::new(&cluster.path("a1/volumes/shop_data/_data")).to_owned();
     thread::scope(|scope| {
-        scope.spawn(|| cluster.expect_refusal("volume move shop_data --to a2", "stays on a1: a user has cancelled it"));
+        scope.spawn(|| {
+            cluster.expect_refusal("volume move shop_data --to a2", "stays on a1: a user has cancelled it")
+        });
         wait_for("the task stops", 60, || data.join("stopping").exists().then_some(()));
         cluster.run_line(&format!("volume cancel {}", cluster.run_line("volume jobs -o name").trim()));
     });
@@ -72,7 +74,12 @@ fn check_copy_by_hand(cluster: &Cluster) {
     cluster.run_line("volume backup shop_data");
     cluster.run_line("scale shop/db=0");
     let is_clean = |volume: &String| !volume.contains("\"a2\"");
-    wait_until("the cancelled move has left nothing", 60, || cluster.run_line("volume inspect shop_data"), is_clean);
+    wait_until(
+        "the cancelled move has left nothing",
+        60,
+        || cluster.run_line("volume inspect shop_data"),
+        is_clean,
+    );
     for target in [new, cluster.path("a2/volumes/stray")] {
         assert!(Command::new("cp").args(["-aT", &old, &target]).status().expect("run cp").success());
     }

@@ -46,7 +46,8 @@ fn run(line: &str) {
 /// Starts two nodes, and returns an image. Under emulation, nodes can be silent for a long time.
 fn start_cluster() -> (Cluster, String) {
     let controller_args = ["--missed-heartbeats", "60"].map(str::to_owned).into();
-    let cluster = Cluster::start_with(Options { controllers: 1, agents: 2, controller_args, ..Options::default() });
+    let cluster =
+        Cluster::start_with(Options { controllers: 1, agents: 2, controller_args, ..Options::default() });
     let image = import_busybox(&cluster, "1");
     (cluster, image)
 }
@@ -123,7 +124,8 @@ fn a_limit_follows_its_volume_and_is_never_ignored() {
     disks[1].enable_btrfs_quotas();
     cluster.run_line("volume move shop_data --to a2");
     check_limit(&cluster, "a2", 8);
-    let list_entries = || Vec::from_iter(fs::read_dir(&disks[0].0).unwrap().flatten().map(|entry| entry.file_name()));
+    let list_entries =
+        || Vec::from_iter(fs::read_dir(&disks[0].0).unwrap().flatten().map(|entry| entry.file_name()));
     wait_until("the old copy is deleted", 60, list_entries, |names| names.iter().all(|name| name == "small"));
     check_later_limits(&cluster, &image, "a2");
 
@@ -135,13 +137,15 @@ fn a_limit_follows_its_volume_and_is_never_ignored() {
 #[test]
 fn xfs_and_ext4_without_quotas_refuse_limits_and_only_xfs_shares_data() {
     let (cluster, image) = start_cluster();
-    let _disks = [("a1", "mkfs.xfs"), ("a2", "mkfs.ext4")].map(|(agent, format)| Disk::mount(&cluster, agent, format, "rw"));
+    let _disks = [("a1", "mkfs.xfs"), ("a2", "mkfs.ext4")]
+        .map(|(agent, format)| Disk::mount(&cluster, agent, format, "rw"));
     for (node, advice) in [("a1", "mount it with the option prjquota"), ("a2", "tune2fs -O project,quota")] {
         cluster.run_line(&format!("volume create on-{node} --node {node} --opt size=8M"));
         cluster.expect_refusal(&format!("run --rm -v on-{node}:/data {image} true"), advice);
     }
     cluster.run_line("volume create other --node a2");
-    cluster.run_line(&format!("run --rm -v other:/data {image} dd if=/dev/zero of=/data/file bs=1M count=140"));
+    cluster
+        .run_line(&format!("run --rm -v other:/data {image} dd if=/dev/zero of=/data/file bs=1M count=140"));
     cluster.expect_refusal("volume snapshot other", "MiB of disk space");
     create_large_volume(&cluster, &image, |_| {});
     cluster.expect_refusal("volume move large --to a2", "MiB of disk space");

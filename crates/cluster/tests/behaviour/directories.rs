@@ -144,7 +144,9 @@ fn directories_without_data_of_the_task_bind_nothing() {
     for spec in [service("/etc/ssl", false), service("/srv/www", true), service("/srv/{{.Task.ID}}", false)] {
         assert!(moves(&mut World::at_newest_level(2), &spec), "{spec:?}");
     }
-    for source in ["/tmp", "/var/log", "/var/tmp", "/usr/share/www", "/run/app", "/dev/shm", "/proc/1", "/sys/fs"] {
+    for source in
+        ["/tmp", "/var/log", "/var/tmp", "/usr/share/www", "/run/app", "/dev/shm", "/proc/1", "/sys/fs"]
+    {
         assert!(moves(&mut World::at_newest_level(2), &service(source, false)), "{source}");
     }
     for source in ["/srv/www", "/tmp/www", "/var/log/www"] {

@@ -8,7 +8,9 @@ use wharf_cluster::{
     access::{Rights, SocketUpdate, record_author},
     command::Command,
     level::Level,
-    model::{Availability, DnsApi, DnsProvider, ExternalAccount, ProxyRecord, ProxySettings, RestartCondition},
+    model::{
+        Availability, DnsApi, DnsProvider, ExternalAccount, ProxyRecord, ProxySettings, RestartCondition,
+    },
 };
 
 fn create_world(level: Level) -> World {
@@ -22,14 +24,18 @@ fn a_service_without_restarts_leaves_a_lost_or_drained_node_only_below_the_sixth
     for (level, running) in [(Level::FIFTH, 1), (Level::SIXTH, 0)] {
         for is_lost in [false, true] {
             let mut world = create_world(level);
-            let spec = modify(replicated("web:1", 1), |spec| spec.template.restart.condition = RestartCondition::None);
+            let spec = modify(replicated("web:1", 1), |spec| {
+                spec.template.restart.condition = RestartCondition::None
+            });
             world.apply("shop", vec![("web", spec)]).unwrap();
             world.run_until_idle();
             let node = world.running("shop/web")[0].node.unwrap();
             if is_lost {
                 world.lose_node(node);
             } else {
-                world.request(Command::SetAvailability { node, availability: Availability::Drained }).unwrap();
+                world
+                    .request(Command::SetAvailability { node, availability: Availability::Drained })
+                    .unwrap();
             }
             world.run_for(60_000);
             let elsewhere = world.running("shop/web").into_iter().filter(|task| task.node != Some(node));
@@ -67,7 +73,8 @@ fn new_settings_of_acme_need_the_sixth_level() {
     });
     assert_eq!(level, Level::SIXTH);
     let level = find_level(|settings| {
-        settings.acme.dns = Some(DnsProvider { api: DnsApi::Rfc2136, url: String::new(), credentials: None, delay: 0 });
+        settings.acme.dns =
+            Some(DnsProvider { api: DnsApi::Rfc2136, url: String::new(), credentials: None, delay: 0 });
     });
     assert_eq!(level, Level::SIXTH);
 }

@@ -109,7 +109,8 @@ fn create_nodes() -> World {
     for node in [world.node(0), world.node(1)] {
         let mut description = (*world.state.node(node).unwrap().description).clone();
         description.volume_plugins =
-            [("local-disks".to_owned(), PluginScope::Local), ("disks".to_owned(), PluginScope::Global)].into();
+            [("local-disks".to_owned(), PluginScope::Local), ("disks".to_owned(), PluginScope::Global)]
+                .into();
         world.request(Command::DescribeNode { node, description }).unwrap();
         world.propose(Command::ReportVolumes { node, held: Some(Vec::new()) }).unwrap();
     }
@@ -127,7 +128,8 @@ fn refuse_volume_move(world: &mut World, service: &str) -> String {
 fn volumes_of_plugins_and_on_other_file_systems_move_neither_alone_nor_with_a_task() {
     let of_plugin = |driver: &str| VolumeSpec { driver: driver.to_owned(), ..VolumeSpec::default() };
     let mounted = |kind: &str, device: &str| {
-        let options = [("type", kind), ("device", device)].map(|(key, value)| (key.to_owned(), value.to_owned()));
+        let options =
+            [("type", kind), ("device", device)].map(|(key, value)| (key.to_owned(), value.to_owned()));
         VolumeSpec { options: options.into(), ..VolumeSpec::default() }
     };
     for (volume, expected) in [
@@ -141,7 +143,9 @@ fn volumes_of_plugins_and_on_other_file_systems_move_neither_alone_nor_with_a_ta
         let volumes = [("shop_data".to_owned(), volume)].into();
         let spec = StackSpec { name: "shop".to_owned(), services, volumes, ..StackSpec::default() };
         world.request(Command::ApplyStack { spec, expected_version: None }).unwrap();
-        for reason in [find_obstacle(&mut world, "shop/db").unwrap(), refuse_volume_move(&mut world, "shop/db")] {
+        for reason in
+            [find_obstacle(&mut world, "shop/db").unwrap(), refuse_volume_move(&mut world, "shop/db")]
+        {
             assert!(reason.contains(expected), "{reason}");
         }
     }
@@ -189,9 +193,11 @@ fn only_tasks_of_replicated_services_are_restarted_on_another_node() {
     let spec = Arc::new(modify(job("web:1", 1, 1), |spec| spec.run = Some(Run::default())));
     world.request(Command::Run { name: "once".to_owned(), spec, node: None }).unwrap();
     world.run_until_idle();
-    for (service, expected) in
-        [("shop/job", "no replicated service"), ("run/once", "no replicated service"), ("shop/each", "a global service")]
-    {
+    for (service, expected) in [
+        ("shop/job", "no replicated service"),
+        ("run/once", "no replicated service"),
+        ("shop/each", "a global service"),
+    ] {
         let task = world.running(service).remove(0);
         let node = world.node(usize::from(task.node == Some(world.node(0))));
         let reason = world.request(Command::RestartTaskOn { task: task.id, node }).unwrap_err().to_string();

@@ -169,7 +169,8 @@ fn labels_of_other_backup_programs_stop_a_service_and_run_its_commands() {
         ("docker-volume-backup.archive-pre.user", "git"),
     ];
     assert_eq!(inspect(&offen), (CopyMode::Stop, "git: dump".to_owned()));
-    let after = [("docker-volume-backup.archive-post", "tidy"), ("docker-volume-backup.archive-post.user", "git")];
+    let after =
+        [("docker-volume-backup.archive-post", "tidy"), ("docker-volume-backup.archive-post.user", "git")];
     assert_eq!(inspect(&after), (CopyMode::Pause, "git: tidy".to_owned()));
 }
 
