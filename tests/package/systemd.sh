@@ -1,5 +1,5 @@
-# Checks what only systemd makes possible: sockets that outlive the agent, and the shutdown of a machine. tools/scripts/test-package
-# sources this file when the machines one and two are nodes. Afterwards, they have the same tasks as before.
+# Checks what needs systemd: a second run of wharf-setup, sockets that outlive the agent, and the shutdown of a machine.
+# tools/scripts/test-package sources this file when the machines one and two are nodes. Afterwards, they run the same services as before.
 # shellcheck shell=bash disable=SC2154 # That script sets the variables.
 
 # list_tasks SERVICE: prints the node and the state of each task that has not ended, such as "two:running".
@@ -32,6 +32,12 @@ boot_two_again() {
     umount "$work/two/root"
     boot_machine two 12
 }
+
+run_on one sh -c 'useradd --create-home ann && echo "# of the admin" >>/etc/wharf/agent.env'
+settings=$(run_on one sh -c 'cat /etc/wharf/*.env')
+run_on one env SUDO_USER=ann wharf-setup --no-example >"$work/output" 2>&1 || die "wharf-setup fails the second time: $(cat "$work/output")"
+check "a second wharf-setup keeps the settings" test "$(run_on one sh -c 'cat /etc/wharf/*.env')" = "$settings"
+check "the user of sudo gets a context" run_on one runuser -u ann -- wharf get nodes
 
 # The programs note their stop signal, and ignore those of systemd. The hook of web lasts until this test ends it.
 apply_on_two <<YAML
