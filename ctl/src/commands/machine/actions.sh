@@ -7,6 +7,7 @@ settings=/etc/wharf
 roles=(controller agent registry)
 # Exists during an upgrade. It has the version to which the machine can go back, and is empty once it cannot.
 upgrade_mark=$data/upgrade
+machine_lock=/run/wharf-machine.lock
 level_hold=/etc/systemd/system/wharf-controller.service.d/upgrade.conf
 
 # read_unit ROLE PROPERTY
@@ -15,7 +16,7 @@ has_joined() { [ -s "$data/$1/identity/key.pem" ]; }
 # Somebody has stopped an inactive unit on purpose.
 is_wanted() { [ "$(read_unit "$1" ActiveState)" != inactive ]; }
 # A second call waits for an action whose connection was lost.
-lock_machine() { exec 9>/run/wharf-machine.lock && flock 9; }
+lock_machine() { exec 9>"$machine_lock" && flock 9; }
 
 find_version() {
     case $(find_installation) in
@@ -39,6 +40,8 @@ print_facts() {
     # A fact that cannot be read is empty.
     set +e
     exec 2>/dev/null
+    # The facts in the middle of an action would lead to a wrong plan.
+    [ ! -e "$machine_lock" ] || flock --wait 120 "$machine_lock" true
     echo "time=$(date +%s)"
     echo "hostname=$(uname -n)"
     echo "boot=$(cat /proc/sys/kernel/random/boot_id)"
@@ -114,9 +117,9 @@ clean_up() {
         runuser -u "$user" -- sh -c 'cd / && if wharf context show default 2>/dev/null | grep -qx "cluster: $1"; then
             wharf context rm default --yes; fi' sh "$1" </dev/null
     done
-    # The directory of a controller has the keys of the cluster. It may be a mount point.
-    [ ! -d "$data/controller" ] || find "$data/controller/" -mindepth 1 -delete
-    rm -rf "$data/registry/identity" "$settings"/{controller,agent,registry}.env "$upgrade_mark" "$level_hold" "$downloads"
+    # The directory of a controller has the keys of the cluster. Only the identity tells of which one, so it goes last.
+    ! has_joined controller || find "$data/controller/" -mindepth 1 -maxdepth 1 ! -name identity -exec rm -rf '{}' +
+    rm -rf "$data"/{controller,registry}/identity "$settings"/{controller,agent,registry}.env "$upgrade_mark" "$level_hold" "$downloads"
     systemctl daemon-reload
     [ ! -d "$data/registry" ] || echo "kept the images of the registry in $data/registry"
 }

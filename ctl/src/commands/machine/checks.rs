@@ -101,7 +101,10 @@ pub(super) fn check_system(name: &str, facts: &Facts, roles: &[&str]) -> Vec<Fin
         );
         add(facts.clock_error > MAX_CLOCK_ERROR, &text);
     }
-    for (role, ports) in PORTS.iter().filter(|(role, _)| roles.contains(role) && !facts.is_wanted(role)) {
+    // The tunnels of a node keep their ports while its agent is stopped.
+    let is_new =
+        |role: &str| roles.contains(&role) && !facts.is_wanted(role) && facts.find_id(role).is_none();
+    for (role, ports) in PORTS.iter().filter(|(role, _)| is_new(role)) {
         for port in ports.iter().filter(|port| facts.has("port", port)) {
             add(
                 true,

@@ -18,13 +18,15 @@ use tokio::time::{Instant, sleep, timeout};
 use wharf_client::{apply::Stack, rollout::is_final};
 use wharf_cluster::model::{Availability, NodeState, TaskState};
 use wharf_proto::v1::{
-    EndOfInput, Exec, GetRequest, ImageAction, ImportImage, Kind, Node, RemoveImages, RemoveStackRequest,
-    Task, client_frame, image_action, interaction::What, server_frame::Frame,
+    EndOfInput, Exec, GetRequest, ImageAction, ImportImage, Kind, Node, RemoveStackRequest, Task,
+    client_frame, image_action, interaction::What, server_frame::Frame,
 };
 
 /// Stacks of the test have this prefix, and then `RANDOM_DIGITS` hexadecimal digits.
 const STACK_PREFIX: &str = "wharf-probe-";
 const RANDOM_DIGITS: usize = 8;
+/// Nodes keep this small image for the next test, so other content needs another tag.
+const IMAGE: &str = "localhost/wharf-probe:1";
 /// Time after which the containers of an interrupted test end, and the next test removes its stack.
 const LIFETIME: Duration = Duration::from_secs(900);
 /// Time in which a connection must succeed. Nodes first have to learn their routes.
@@ -68,7 +70,7 @@ pub(super) fn can_test(node: &Node) -> bool {
             .is_some_and(|machine| machine.trouble.is_empty() && !machine.host_network_only)
 }
 
-/// Tests the network between nodes, and removes what it has created.
+/// Tests the network between nodes, and removes its stack.
 pub(super) async fn test_network(client: &Client, nodes: &[&Node]) -> Result<Outcome> {
     if nodes.is_empty() {
         return Ok(Outcome::default());
@@ -82,12 +84,11 @@ pub(super) async fn test_network(client: &Client, nodes: &[&Node]) -> Result<Out
         }
     }
     let stack = format!("{STACK_PREFIX}{}", &uuid::Uuid::new_v4().simple().to_string()[..RANDOM_DIGITS]);
-    let probe = Probe { client, nodes, image: format!("localhost/{stack}:1"), stack };
-    let outcome = probe.run().await;
-    if let Err(failure) = probe.clean_up().await
+    let outcome = Probe { client, nodes, stack: &stack }.run().await;
+    if let Err(failure) = remove_stack(client, &stack).await
         && outcome.is_ok()
     {
-        eprintln!("warning: the stack or the image {} of the test is left: {}", probe.stack, failure.message);
+        eprintln!("warning: {}; to remove the test's stack, run: wharf rm {stack}", failure.message);
     }
     outcome
 }
@@ -95,15 +96,13 @@ pub(super) async fn test_network(client: &Client, nodes: &[&Node]) -> Result<Out
 struct Probe<'a> {
     client: &'a Client,
     nodes: &'a [&'a Node],
-    stack: String,
-    image: String,
+    stack: &'a str,
 }
 
 impl Probe<'_> {
     async fn run(&self) -> Result<Outcome> {
-        let import = ImportImage { name: self.image.clone(), ..ImportImage::default() };
-        self.change_images(image_action::What::Import(import), Some(&create_root_file_system()?)).await?;
-        let stack = Stack::parse(&self.stack, &self.create_compose_file(), BTreeMap::new())
+        run_all(self.nodes.iter().map(|node| self.provide_image(node))).await?;
+        let stack = Stack::parse(self.stack, &self.create_compose_file(), BTreeMap::new())
             .map_err(Failure::failed)?;
         let plan = self.client.plan_stack(&stack.spec, &[]).await?;
         self.client.apply_stack(stack.spec, plan.version).await?;
@@ -144,7 +143,7 @@ impl Probe<'_> {
         );
         let create_service = |node: &&Node| {
             let service = json!({
-                "image": self.image, "pull_policy": "never", "command": ["/bin/sh", "-c", script],
+                "image": IMAGE, "pull_policy": "never", "command": ["/bin/sh", "-c", script],
                 "user": "65534:65534", "cap_drop": ["ALL"], "stop_signal": "SIGKILL", "restart": "no",
                 "environment": {"PATH": "/usr/local/bin:/usr/bin:/usr/sbin"}, "volumes": ["/usr:/usr:ro"],
                 "deploy": {"placement": {"constraints": [format!("node.id == {}", node.id)]}},
@@ -158,7 +157,7 @@ impl Probe<'_> {
     /// Returns the tasks when all have started or ended, or after a timeout.
     async fn wait_for_tasks(&self) -> Result<Vec<Task>> {
         let deadline = Instant::now() + START_TIMEOUT;
-        let request = GetRequest { stack: self.stack.clone(), all: true, ..list_request(Kind::Task) };
+        let request = GetRequest { stack: self.stack.to_owned(), all: true, ..list_request(Kind::Task) };
         loop {
             let tasks = into_tasks(self.client.get(&request).await?);
             let settled = tasks.iter().filter(|task| is_connected(task) || is_final(task)).count();
@@ -201,29 +200,15 @@ impl Probe<'_> {
         Ok(self.interact(&from.id, &from.node, What::Exec(exec), None).await? == 0)
     }
 
-    async fn clean_up(&self) -> Result<()> {
-        let removed = remove_stack(self.client, &self.stack).await;
-        // Nodes delete an image only when no container uses it.
-        let deadline = Instant::now() + NODE_TIMEOUT;
-        let exists = async || {
-            Result::Ok(
-                into_stacks(self.client.get(&list_request(Kind::Stack)).await?)
-                    .iter()
-                    .any(|stack| stack.name == self.stack),
-            )
-        };
-        while removed.is_ok() && Instant::now() < deadline && exists().await? {
-            sleep(POLL_INTERVAL).await;
+    async fn provide_image(&self, node: &Node) -> Result<()> {
+        let to_action = |what| What::Image(ImageAction { what: Some(what), store: String::new() });
+        let inspect = to_action(image_action::What::Inspect(IMAGE.to_owned()));
+        if self.interact(&node.id, &node.name, inspect, None).await.is_ok() {
+            return Ok(());
         }
-        let removal = image_action::What::Remove(RemoveImages { images: vec![self.image.clone()] });
-        self.change_images(removal, None).await.and(removed)
-    }
-
-    async fn change_images(&self, what: image_action::What, input: Option<&[u8]>) -> Result<()> {
-        let action = What::Image(ImageAction { what: Some(what), store: String::new() });
-        run_all(self.nodes.iter().map(|node| self.interact(&node.id, &node.name, action.clone(), input)))
-            .await
-            .map(drop)
+        let import = ImportImage { name: IMAGE.to_owned(), ..ImportImage::default() };
+        let import = to_action(image_action::What::Import(import));
+        self.interact(&node.id, &node.name, import, Some(&create_root_file_system()?)).await.map(drop)
     }
 
     /// Runs an interaction with a task or a node, and returns its exit code.
