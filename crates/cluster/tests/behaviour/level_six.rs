@@ -25,7 +25,7 @@ fn a_service_without_restarts_leaves_a_lost_or_drained_node_only_below_the_sixth
         for is_lost in [false, true] {
             let mut world = create_world(level);
             let spec = modify(replicated("web:1", 1), |spec| {
-                spec.template.restart.condition = RestartCondition::None
+                spec.template.restart.condition = RestartCondition::None;
             });
             world.apply("shop", vec![("web", spec)]).unwrap();
             world.run_until_idle();
