@@ -182,14 +182,16 @@ fn parse_limit(entry: &str) -> Result<(String, Ulimit), ApiError> {
     Ok((name.to_owned(), Ulimit { soft: parse_number(name, soft)?, hard: parse_number(name, hard)? }))
 }
 
+/// Cache or output in the JSON of a request.
+#[derive(Deserialize, Default)]
+#[serde(default, rename_all = "PascalCase")]
+pub(super) struct Entry {
+    pub(super) r#type: String,
+    pub(super) attrs: Attributes,
+}
+
 /// Returns the images with caches. Other kinds of caches are ignored, because a cache only makes a build faster.
 fn parse_caches(images: Option<&str>, entries: Option<&str>) -> Result<Vec<String>, ApiError> {
-    #[derive(Deserialize, Default)]
-    #[serde(default, rename_all = "PascalCase")]
-    pub(super) struct Entry {
-        pub(super) r#type: String,
-        pub(super) attrs: Attributes,
-    }
     let mut caches: Vec<String> = split_list(images).map(str::to_owned).collect();
     let entries: Vec<Entry> = json::parse(entries.unwrap_or("[]").as_bytes())?;
     let registries = entries.into_iter().filter(|entry| entry.r#type == "registry");

@@ -2,7 +2,6 @@
 
 use super::Output;
 use crate::failure::{Failure, Result};
-use bytes::Bytes;
 use std::{
     collections::BTreeMap,
     fs::File,
@@ -10,6 +9,7 @@ use std::{
     path::{Path, PathBuf},
 };
 use tokio::{sync::mpsc, task::JoinHandle};
+use tonic::codegen::Bytes;
 use wharf_image::rootfs::file_copy::{ChunkReader, chunk_reader};
 
 /// Parses `type=local|tar|oci,dest=PATH`, or a directory alone. `-` alone stands for a tar archive on standard output.

@@ -3,7 +3,7 @@
 use super::*;
 use wharf_cluster::{
     level::Level,
-    model::{Mode, NetworkSpec, NetworkUse, Port, PortMode},
+    model::{DesiredState, Mode, NetworkSpec, NetworkUse, Port, PortMode, StackSpec},
 };
 use wharf_proto::v1::{NetworkNews, NetworkNewsFollowed};
 
