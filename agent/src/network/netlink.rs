@@ -66,7 +66,7 @@ impl Link {
 /// Returns a function that adds the attempted action to an error.
 fn failed(action: impl Into<String>) -> impl FnOnce(rtnetlink::Error) -> NetworkError {
     let action = action.into();
-    |error| {
+    move |error| {
         let cause = match error {
             rtnetlink::Error::NetlinkError(message) => message.to_io().to_string(),
             other => other.to_string(),

@@ -1,5 +1,6 @@
 //! Finds the cause of a failed call to a peer, which is more specific than "transport error".
 
+use std::error::Error as _;
 use tonic::Status;
 
 /// Returns why no connection could be established or why the peer rejected this controller's certificate. For

@@ -1,5 +1,6 @@
 //! Errors of calls: a kind to which programs react, and a message for people.
 
+use std::error::Error as _;
 use tonic::{Code, Status};
 use wharf_identity::DialError;
 
