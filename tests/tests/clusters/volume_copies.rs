@@ -59,7 +59,7 @@ fn check_cancelled_move(cluster: &Cluster) {
     let data = Path::new(&cluster.path("a1/volumes/shop_data/_data")).to_owned();
     thread::scope(|scope| {
         scope.spawn(|| {
-            cluster.expect_refusal("volume move shop_data --to a2", "stays on a1: a user has cancelled it")
+            cluster.expect_refusal("volume move shop_data --to a2", "stays on a1: a user has cancelled it");
         });
         wait_for("the task stops", 60, || data.join("stopping").exists().then_some(()));
         cluster.run_line(&format!("volume cancel {}", cluster.run_line("volume jobs -o name").trim()));
