@@ -19,8 +19,7 @@ use crate::{
 use wharf_cluster::ids::{ControllerId, NodeId};
 use wharf_identity::TcpMonitor;
 use wharf_proto::v1::{
-    AgentMessage, ControllerMessage, OwnedCommands, Redirect, StreamData,
-    agent_api_server::{AgentApi, AgentApiServer},
+    AgentMessage, ControllerMessage, OwnedCommands, Redirect, StreamData, agent_api_server::AgentApi,
     agent_message, controller_message, stream_data,
 };
 
@@ -35,15 +34,7 @@ const ELECTION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Handles requests of agents.
 pub struct AgentService {
-    core: Arc<Core>,
-}
-
-impl AgentService {
-    /// Creates the gRPC service.
-    #[must_use]
-    pub fn server(core: Arc<Core>) -> AgentApiServer<Self> {
-        AgentApiServer::new(AgentService { core })
-    }
+    pub(crate) core: Arc<Core>,
 }
 
 /// Returns the node in the caller's certificate.

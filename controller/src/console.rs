@@ -21,10 +21,7 @@ use crate::{
     tunnel::open_tunnel,
 };
 use wharf_console::{Visitor, refuse_request};
-use wharf_proto::v1::{
-    EngineData,
-    console_api_server::{ConsoleApi, ConsoleApiServer},
-};
+use wharf_proto::v1::{EngineData, console_api_server::ConsoleApi};
 
 /// Console of this controller.
 pub(crate) struct Console {
@@ -93,14 +90,7 @@ impl Console {
 }
 
 /// Accepts the connections that `wharf console` forwards.
-pub(crate) struct ConsoleService(Arc<Console>);
-
-impl ConsoleService {
-    /// Creates the gRPC service.
-    pub(crate) fn server(console: Arc<Console>) -> ConsoleApiServer<Self> {
-        ConsoleApiServer::new(ConsoleService(console))
-    }
-}
+pub(crate) struct ConsoleService(pub(crate) Arc<Console>);
 
 #[tonic::async_trait]
 impl ConsoleApi for ConsoleService {

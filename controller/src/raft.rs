@@ -56,7 +56,7 @@ pub use raft_core::{
     RestoreResult, SendSnapshot, SnapshotJob, StepError, Write,
 };
 pub use reply::{Applied, ChangeError, Members, ProposeError, ReadError, Reply, TransferError};
-pub use snapshot_chunks::{ArrivedSnapshot, ChunkError, MAX_SNAPSHOT_BYTES, OutgoingSnapshot, SnapshotInbox};
+pub use snapshot_chunks::{ArrivedSnapshot, MAX_SNAPSHOT_BYTES, OutgoingSnapshot, SnapshotInbox};
 pub use state_machine::{
     ApplyError, MemberChange, MemberChangeKind, RestoreError, SnapshotDecoder, SnapshotEncoder, StateMachine,
 };

@@ -16,22 +16,13 @@ use wharf_cluster::{
 };
 use wharf_proto::v1::{
     CheckUserRequest, GetImagesInUseRequest, GetMembersRequest, GetRegistriesRequest, ImagesInUse,
-    MemberNode, Members, Registries, RegistryRights,
-    check_user_request::User,
-    registry_api_server::{RegistryApi, RegistryApiServer},
+    MemberNode, Members, Registries, RegistryRights, check_user_request::User,
+    registry_api_server::RegistryApi,
 };
 
 /// Handles requests of registries.
 pub struct RegistryService {
-    core: Arc<Core>,
-}
-
-impl RegistryService {
-    /// Creates the gRPC service.
-    #[must_use]
-    pub fn server(core: Arc<Core>) -> RegistryApiServer<Self> {
-        RegistryApiServer::new(RegistryService { core })
-    }
+    pub(crate) core: Arc<Core>,
 }
 
 #[tonic::async_trait]

@@ -26,6 +26,11 @@ use crate::{
 use wharf_identity::{
     CredentialsCell, Protocols, anonymous_grpc_server, grpc_server, server_config, tls_incoming_of_member,
 };
+use wharf_proto::v1::{
+    agent_api_server::AgentApiServer, certificate_api_server::CertificateApiServer,
+    console_api_server::ConsoleApiServer, engine_api_server::EngineApiServer,
+    metrics_api_server::MetricsApiServer, registry_api_server::RegistryApiServer,
+};
 
 /// Serves until the controller stops and all connections are closed. `docker` are the listeners of the Docker
 /// Engine API.
@@ -47,15 +52,15 @@ pub(crate) async fn serve(
     let routes = Routes::new(IdentityService::server(core.clone()))
         .add_service(ControlService::server(core.clone()))
         .add_service(AuditService::server(core.clone()))
-        .add_service(CertificateService::server(core.clone()))
+        .add_service(CertificateApiServer::new(CertificateService { core: core.clone() }))
         .add_service(crate::proxy::ProxyService::server(core.clone()))
-        .add_service(AgentService::server(core.clone()))
+        .add_service(AgentApiServer::new(AgentService { core: core.clone() }))
         .add_service(NodeService::server(core.clone()))
         .add_service(RaftService::server(core.clone()))
-        .add_service(RegistryService::server(core.clone()))
-        .add_service(EngineService::server(core.clone(), engine.clone()))
-        .add_service(MetricsService::server(collector.clone()))
-        .add_service(ConsoleService::server(console.clone()))
+        .add_service(RegistryApiServer::new(RegistryService { core: core.clone() }))
+        .add_service(EngineApiServer::new(EngineService { core: core.clone(), endpoint: engine.clone() }))
+        .add_service(MetricsApiServer::new(MetricsService(collector.clone())))
+        .add_service(ConsoleApiServer::new(ConsoleService(console.clone())))
         .prepare();
     let stopping = core.stopping.clone();
     let gate = Gate::new(routes, core.clone());

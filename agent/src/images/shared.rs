@@ -175,8 +175,7 @@ impl<'a> SharedImages<'a> {
             layers: found.config.chain_ids().iter().map(ToString::to_string).collect(),
             reference: stored.with_digest(found.descriptor.digest).to_string(),
             config: serde_json::to_vec(&found.config).map_err(UserImageError::internal)?.into(),
-            unchanged: false,
-            tagged: 0,
+            ..ImageDetails::default()
         }))
     }
 

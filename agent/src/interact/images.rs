@@ -38,10 +38,8 @@ pub(super) async fn run(
         images.keep_ids();
     }
     let action = Action { builder, images, limits, sender };
-    match action.run(what, client).await {
-        Ok(()) => Ok(Ended::default()),
-        Err(error) => Err(refusal(error.code, error.message)),
-    }
+    action.run(what, client).await.map_err(|error| refusal(error.code, error.message))?;
+    Ok(Ended::default())
 }
 
 /// Action in progress.

@@ -62,16 +62,14 @@ pub(super) async fn send_to_nodes(
                 () = stopping.cancelled() => Some("this controller is stopping; try again".to_owned()),
             };
             if let Some(error) = error {
+                // Only an agent can report that a registry does not have the image, so `missing` and `denied` stay false.
+                let reply = NodeImagesReply {
+                    node: name,
+                    reply: Some(Reply::Error(error)),
+                    ..NodeImagesReply::default()
+                };
                 // Fails only if the client has disconnected.
-                let _ = client
-                    .send(Ok(NodeImagesReply {
-                        node: name,
-                        // Only an agent can report that a registry does not have the image.
-                        missing: false,
-                        denied: false,
-                        reply: Some(Reply::Error(error)),
-                    }))
-                    .await;
+                let _ = client.send(Ok(reply)).await;
             }
         });
     }

@@ -17,10 +17,7 @@ use wharf_cluster::{
     state::State,
 };
 use wharf_engine::refuse_connection;
-use wharf_proto::v1::{
-    EngineData,
-    engine_api_server::{EngineApi, EngineApiServer},
-};
+use wharf_proto::v1::{EngineData, engine_api_server::EngineApi};
 
 /// Interval at which the controller checks whether the container of an open connection is still on its node.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -29,16 +26,8 @@ const TASK_HEADER: &str = "wharf-task";
 
 /// Accepts connections that agents forward.
 pub(crate) struct EngineService {
-    core: Arc<Core>,
-    endpoint: Arc<Endpoint>,
-}
-
-impl EngineService {
-    /// Creates the gRPC service.
-    #[must_use]
-    pub(crate) fn server(core: Arc<Core>, endpoint: Arc<Endpoint>) -> EngineApiServer<Self> {
-        EngineApiServer::new(EngineService { core, endpoint })
-    }
+    pub(crate) core: Arc<Core>,
+    pub(crate) endpoint: Arc<Endpoint>,
 }
 
 #[tonic::async_trait]

@@ -25,21 +25,14 @@ use wharf_identity::{Authority, Identity, Role};
 use wharf_proto::v1::{
     CertificateIdentity, Certificates, ConfirmAuthorityRequest, FinishRotationRequest,
     ListCertificatesRequest, RevokeCertificateRequest, StartRotationRequest, WriteResponse,
-    certificate_api_server::{CertificateApi, CertificateApiServer},
+    certificate_api_server::CertificateApi,
 };
 
 type WriteResult = Result<Response<WriteResponse>, Status>;
 
 /// Handles requests about certificates.
 pub(crate) struct CertificateService {
-    core: Arc<Core>,
-}
-
-impl CertificateService {
-    /// Creates the gRPC service.
-    pub(crate) fn server(core: Arc<Core>) -> CertificateApiServer<Self> {
-        CertificateApiServer::new(CertificateService { core })
-    }
+    pub(crate) core: Arc<Core>,
 }
 
 fn convert_identity(known: &KnownIdentity<'_>) -> CertificateIdentity {

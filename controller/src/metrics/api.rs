@@ -15,11 +15,8 @@ use wharf_cluster::{ids::NodeId, model::Controller};
 use wharf_identity::CredentialsCell;
 use wharf_metrics::{Labels, Page};
 use wharf_proto::v1::{
-    ClusterUsage, ControllerMetrics, GetMetricsRequest, NodeUsage,
-    metrics_api_client::MetricsApiClient,
-    metrics_api_server::{MetricsApi, MetricsApiServer},
-    open_stream,
-    stream_data::Data,
+    ClusterUsage, ControllerMetrics, GetMetricsRequest, NodeUsage, metrics_api_client::MetricsApiClient,
+    metrics_api_server::MetricsApi, open_stream, stream_data::Data,
 };
 
 /// Longest wait for the agents, and for another controller. Prometheus gives up after 10 s.
@@ -118,14 +115,7 @@ async fn ask_agent(sessions: &Sessions, node: NodeId) -> Option<(String, NodeUsa
 }
 
 /// Handles the requests of other controllers.
-pub(crate) struct MetricsService(Arc<Collector>);
-
-impl MetricsService {
-    /// Creates the gRPC service.
-    pub(crate) fn server(collector: Arc<Collector>) -> MetricsApiServer<Self> {
-        MetricsApiServer::new(MetricsService(collector))
-    }
-}
+pub(crate) struct MetricsService(pub(crate) Arc<Collector>);
 
 #[tonic::async_trait]
 impl MetricsApi for MetricsService {

@@ -9,7 +9,7 @@ use super::byte_budget::{ByteBudget, Reservation};
 use super::message::{self, MessageError};
 use super::raft_core::MembershipRequest;
 use super::reply::{Applied, ChangeError, Members, ProposeError, ReadError, Reply, TransferError};
-use super::snapshot_chunks::{ArrivedSnapshot, ChunkError};
+use super::snapshot_chunks::ArrivedSnapshot;
 use super::status::RaftStatus;
 
 /// Command with the callback for its result.
@@ -41,7 +41,7 @@ pub(super) enum PeerInput {
 /// its last chunk, or the outer `None` after the replica has stopped. It is a closure, so that handles do not
 /// depend on the type of the store.
 pub(super) type AcceptChunk =
-    dyn Fn(u64, &[u8]) -> Option<Result<Option<ArrivedSnapshot>, ChunkError>> + Send + Sync;
+    dyn Fn(u64, &[u8]) -> Option<anyhow::Result<Option<ArrivedSnapshot>>> + Send + Sync;
 
 /// Reasons why data from a peer is rejected.
 #[derive(Debug, thiserror::Error)]
@@ -51,7 +51,7 @@ pub enum PeerError {
     Message(#[from] MessageError),
     /// The snapshot chunk is invalid.
     #[error(transparent)]
-    Chunk(#[from] ChunkError),
+    Chunk(#[from] anyhow::Error),
     /// The replica has stopped.
     #[error("this controller is stopping")]
     Stopped,

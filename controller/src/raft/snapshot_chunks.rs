@@ -9,6 +9,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use ::raft::eraftpb::Message;
+use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
@@ -25,30 +26,8 @@ const MAX_CHUNK_BYTES: usize = 256 << 10;
 /// Largest snapshot that is accepted from a peer, in bytes.
 pub const MAX_SNAPSHOT_BYTES: u64 = 16 << 30;
 
-/// Reasons why a chunk is rejected. The transfer has failed then, and the sender starts again.
-#[derive(Debug, thiserror::Error)]
-pub enum ChunkError {
-    /// The chunk is malformed or corrupt.
-    #[error("malformed snapshot chunk: {0}")]
-    Malformed(&'static str),
-    /// The announcing message is invalid.
-    #[error(transparent)]
-    Message(#[from] MessageError),
-    /// The chunk is not the next one of its transfer.
-    #[error("received snapshot chunk {found} instead of {expected}")]
-    OutOfOrder {
-        /// Sequence number of the received chunk.
-        found: u32,
-        /// Expected sequence number.
-        expected: u32,
-    },
-    /// The snapshot is too large.
-    #[error("the snapshot is larger than {MAX_SNAPSHOT_BYTES} bytes")]
-    TooLarge,
-    /// The chunk cannot be stored.
-    #[error(transparent)]
-    Store(#[from] StoreError),
-}
+/// Start of the errors of a chunk that is malformed or corrupt.
+const MALFORMED: &str = "malformed snapshot chunk";
 
 /// Snapshot that is being sent to a peer. Send the chunks from [`OutgoingSnapshot::next_chunk`] one by one,
 /// then call [`OutgoingSnapshot::mark_delivered`]. If it is dropped earlier, the transfer counts as failed.
@@ -148,33 +127,23 @@ fn encode_chunk(chunk: &Chunk<'_>) -> Bytes {
     bytes.into()
 }
 
-fn decode_chunk(bytes: &[u8]) -> Result<Chunk<'_>, ChunkError> {
+fn decode_chunk(bytes: &[u8]) -> Result<Chunk<'_>> {
     let (&[version], rest) = split_field(bytes)?;
     let (transfer, rest) = split_field(rest)?;
     let (sequence, rest) = split_field(rest)?;
     let (&[last], rest) = split_field(rest)?;
     let (checksum, payload) = split_field(rest)?;
-    if version != VERSION {
-        return Err(ChunkError::Malformed("it has an unknown format version"));
-    }
-    if payload.len() > MAX_CHUNK_BYTES {
-        return Err(ChunkError::Malformed("it is too long"));
-    }
-    if u32::from_le_bytes(*checksum) != crc32fast::hash(payload) {
-        return Err(ChunkError::Malformed("its checksum is wrong"));
-    }
-    let last = match last {
-        0 => false,
-        1 => true,
-        _ => return Err(ChunkError::Malformed("its `last` field is neither 0 nor 1")),
-    };
+    ensure!(version == VERSION, "{MALFORMED}: it has an unknown format version");
+    ensure!(payload.len() <= MAX_CHUNK_BYTES, "{MALFORMED}: it is too long");
+    ensure!(u32::from_le_bytes(*checksum) == crc32fast::hash(payload), "{MALFORMED}: its checksum is wrong");
+    ensure!(last <= 1, "{MALFORMED}: its `last` field is neither 0 nor 1");
     let (transfer, sequence) = (u64::from_le_bytes(*transfer), u32::from_le_bytes(*sequence));
-    Ok(Chunk { transfer, sequence, last, payload })
+    Ok(Chunk { transfer, sequence, last: last == 1, payload })
 }
 
 /// Splits the next field of a header from the bytes after it.
-fn split_field<const SIZE: usize>(bytes: &[u8]) -> Result<(&[u8; SIZE], &[u8]), ChunkError> {
-    bytes.split_first_chunk().ok_or(ChunkError::Malformed("it is too short"))
+fn split_field<const SIZE: usize>(bytes: &[u8]) -> Result<(&[u8; SIZE], &[u8])> {
+    bytes.split_first_chunk().with_context(|| format!("{MALFORMED}: it is too short"))
 }
 
 /// Completely received snapshot.
@@ -211,7 +180,7 @@ impl<D: Store> SnapshotInbox<D> {
     ///
     /// # Errors
     /// When the chunk is corrupt, not the expected one, or cannot be stored. The transfer is aborted then.
-    pub fn accept(&self, from: u64, bytes: &[u8]) -> Result<Option<ArrivedSnapshot>, ChunkError> {
+    pub fn accept(&self, from: u64, bytes: &[u8]) -> Result<Option<ArrivedSnapshot>> {
         let peer = self.peers.lock().entry(from).or_default().clone();
         let mut current = peer.lock();
         let result = self.accept_chunk(&mut current, from, bytes);
@@ -226,7 +195,7 @@ impl<D: Store> SnapshotInbox<D> {
         current: &mut Option<IncomingSnapshot>,
         from: u64,
         bytes: &[u8],
-    ) -> Result<Option<ArrivedSnapshot>, ChunkError> {
+    ) -> Result<Option<ArrivedSnapshot>> {
         let chunk = decode_chunk(bytes)?;
         if chunk.sequence == 0 {
             self.abort_transfer(current.take());
@@ -247,19 +216,18 @@ impl<D: Store> SnapshotInbox<D> {
             *current = Some(IncomingSnapshot { announcement, record, transfer: chunk.transfer, expected: 1 });
         } else {
             let found = chunk.sequence;
-            let incoming = current
-                .as_mut()
-                .filter(|incoming| incoming.transfer == chunk.transfer)
-                // This transfer has not started, or was aborted.
-                .ok_or(ChunkError::OutOfOrder { found, expected: 0 })?;
-            if incoming.expected != found {
-                return Err(ChunkError::OutOfOrder { found, expected: incoming.expected });
-            }
+            // Without a match, this transfer has not started, or was aborted.
+            let incoming = current.as_mut().filter(|incoming| incoming.transfer == chunk.transfer);
+            let incoming =
+                incoming.with_context(|| format!("received snapshot chunk {found} instead of 0"))?;
+            let expected = incoming.expected;
+            ensure!(found == expected, "received snapshot chunk {found} instead of {expected}");
             let record = &mut incoming.record;
             record.bytes += chunk.payload.len() as u64;
-            if record.bytes > MAX_SNAPSHOT_BYTES {
-                return Err(ChunkError::TooLarge);
-            }
+            ensure!(
+                record.bytes <= MAX_SNAPSHOT_BYTES,
+                "the snapshot is larger than {MAX_SNAPSHOT_BYTES} bytes"
+            );
             self.store.write_chunk(record.snapshot_id, record.chunks, chunk.payload)?;
             record.chunks += 1;
             incoming.expected += 1;
