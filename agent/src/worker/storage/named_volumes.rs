@@ -61,10 +61,10 @@ pub(super) fn mark_removed(volumes: &Path, name: &str, moved_by: Option<u64>) ->
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "the volume's name is not valid"));
     }
     let directory = volumes.join(name);
-    if let Some(number) = moved_by {
-        if if_exists(fs::read_to_string(directory.join(MOVE_NUMBER_FILE)))? != Some(number.to_string()) {
-            return Ok(());
-        }
+    if let Some(number) = moved_by
+        && if_exists(fs::read_to_string(directory.join(MOVE_NUMBER_FILE)))? != Some(number.to_string())
+    {
+        return Ok(());
     }
     for mount_point in list_mounts_below(&directory)? {
         umount2(&mount_point, MntFlags::MNT_DETACH)?;

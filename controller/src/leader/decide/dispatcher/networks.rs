@@ -90,7 +90,6 @@ impl NetworkIndex {
                     .filter(|_| network.spec.driver == NetworkDriver::Overlay)
                     .filter_map(|service| Some((*service, state.find_routed_address(*service, network)?)))
                     .collect(),
-                ..NetworkMembers::default()
             };
             for service in &members.services {
                 networks.services.entry(*service).or_default().insert(network.vni);
@@ -247,9 +246,7 @@ impl NetworkIndex {
                 let members = self.by_vni.entry(*vni).or_insert_with(|| NetworkMembers {
                     name: name.clone(),
                     is_bridge,
-                    nodes: BTreeSet::new(),
-                    services: BTreeSet::new(),
-                    routed_addresses: BTreeMap::new(),
+                    ..NetworkMembers::default()
                 });
                 members.nodes.iter().for_each(|node| notify(*node, NetworkItem::Network(*vni)));
             }
