@@ -88,9 +88,12 @@ install_with_apt() {
 }
 
 unpack_archive() {
+    local needed=(nftables iproute2 conntrack)
     if ! { has_program nft && has_program ip && has_program conntrack; }; then
         if has_program apt-get; then
-            install_with_apt nftables iproute2 conntrack busybox-static
+            # The other package of busybox conflicts with this one.
+            has_program busybox || needed+=(busybox-static)
+            install_with_apt "${needed[@]}"
         elif has_program dnf; then
             dnf install --assumeyes --quiet nftables iproute conntrack-tools
         else
