@@ -17,7 +17,9 @@ use tonic::{Code, Response, Status};
 pub use wharf_client::{Api, is_transient, objects::*, request_id};
 use wharf_client::{Controllers, Transport, create_api};
 use wharf_identity::{ClientContext, CredentialsCell};
-use wharf_proto::v1::{GetRequest, Object, proxy_api_client::ProxyApiClient};
+use wharf_proto::v1::{
+    GetRequest, Object, certificate_api_client::CertificateApiClient, proxy_api_client::ProxyApiClient,
+};
 
 /// Longest time that the end of a command waits for updates of the context. Between distant controllers, the renewal of a
 /// certificate takes several round trips longer than a short command.
@@ -179,6 +181,14 @@ impl Client {
             call(ProxyApiClient::new(channel).max_decoding_message_size(usize::MAX)).await.map_err(explain)
         })
         .await
+    }
+
+    /// Makes a call about the certificates of members.
+    pub async fn call_certificates<T>(
+        &self,
+        call: impl AsyncFn(CertificateApiClient<Transport>) -> Reply<T>,
+    ) -> Result<T> {
+        self.call_service(|channel| call(CertificateApiClient::new(channel))).await
     }
 
     /// Sends a write that cannot be repeated, such as the upload of a backup.

@@ -44,8 +44,7 @@ pub fn write_certificates(directory: &Path, context: &ClientContext) -> Result<(
         [("ca.pem", &context.ca_pem), ("key.pem", &context.key_pem), (CERTIFICATE_FILE, &context.cert_pem)];
     for (file, content) in files {
         let path = directory.join(file);
-        write_private(&path, content.as_bytes())
-            .map_err(|error| Failure::failed(format!("cannot write {}: {error}", path.display())))?;
+        write_private(&path, content.as_bytes()).map_err(Failure::of_file("write", &path))?;
     }
     Ok(())
 }

@@ -46,6 +46,11 @@ impl Failure {
         Failure { message: format!("{message:#}"), exit_code: USAGE }
     }
 
+    /// Returns a function that describes a failed `action`, such as `read`, on a file.
+    pub fn of_file<E: std::fmt::Display>(action: &str, path: &std::path::Path) -> impl FnOnce(E) -> Self {
+        move |error| Failure::failed(format!("cannot {action} {}: {error}", path.display()))
+    }
+
     pub fn not_found(message: impl Into<String>) -> Self {
         Failure { message: message.into(), exit_code: NOT_FOUND }
     }

@@ -57,7 +57,7 @@ pub(crate) async fn login(client: &Client, args: Login) -> Result<()> {
         password: credentials.password.into_bytes().into(),
     };
     let request = LogInRequest { request_id: request_id(), login: Some(login) };
-    client.write(request, |mut api, request| async move { api.log_in(request).await }).await?;
+    client.write(request, async |mut api, request| api.log_in(request).await).await?;
     print_line(&format!("the cluster is logged in to {registry} as {username}"))
 }
 
@@ -71,7 +71,7 @@ pub(crate) async fn logout(client: &Client, registry: Option<&str>) -> Result<()
         None => Registries::fetch(client).await?.default_registry().to_owned(),
     };
     let request = LogOutRequest { request_id: request_id(), host: host.clone() };
-    client.write(request, |mut api, request| async move { api.log_out(request).await }).await?;
+    client.write(request, async |mut api, request| api.log_out(request).await).await?;
     print_line(&format!("logged out of {host}"))
 }
 

@@ -46,9 +46,7 @@ pub(crate) async fn run(client: &Client, command: NetworkCommand, wait_timeout: 
             let task = resolve_task(client, &task).await?;
             let message = format!("task {task} disconnected from network {network}");
             let request = DisconnectTaskRequest { request_id: request_id(), network, task };
-            client
-                .write(request, |mut api, request| async move { api.disconnect_task(request).await })
-                .await?;
+            client.write(request, async |mut api, request| api.disconnect_task(request).await).await?;
             print_line(&message)
         }
         NetworkCommand::Rm { names } => {
@@ -76,7 +74,7 @@ async fn create(client: &Client, args: CreateNetwork) -> Result<()> {
     };
     let request =
         CreateNetworkRequest { request_id: request_id(), name: args.name.clone(), spec: Some(spec) };
-    client.write(request, |mut api, request| async move { api.create_network(request).await }).await?;
+    client.write(request, async |mut api, request| api.create_network(request).await).await?;
     // The cluster manages the ingress network itself. This request only sets its options.
     print_line(&format!(
         "network {} {}",
@@ -112,7 +110,7 @@ async fn connect(
         // The cluster chooses the address.
         address: String::new(),
     };
-    client.write(request, |mut api, request| async move { api.connect_task(request).await }).await?;
+    client.write(request, async |mut api, request| api.connect_task(request).await).await?;
     let timed_out = || {
         Failure::failed(format!(
             "task {task} has no address in network {network} after {wait_timeout:?}; check its node with wharf get nodes"

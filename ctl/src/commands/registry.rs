@@ -52,6 +52,6 @@ async fn set(client: &Client, args: SetRegistry) -> Result<()> {
             "no option is given; use --mirror HOST:PORT, --no-mirrors, --plain-http, --default or --cache",
         ));
     }
-    client.write(request, |mut api, request| async move { api.set_registry(request).await }).await?;
+    client.write(request, async |mut api, request| api.set_registry(request).await).await?;
     print_line(&format!("registry {registry} updated"))
 }

@@ -46,8 +46,7 @@ fn describe(kind: FileKind) -> &'static Description {
 }
 
 async fn create(client: &Client, kind: FileKind, args: CreateFile) -> Result<()> {
-    let data = stored_files::read_file(&args.file, kind)
-        .map_err(|error| Failure::failed(format!("cannot read {}: {error}", args.file.display())))?;
+    let data = stored_files::read_file(&args.file, kind).map_err(Failure::of_file("read", &args.file))?;
     let request = StoreFileRequest {
         request_id: request_id(),
         kind: kind.to_string(),
@@ -56,7 +55,7 @@ async fn create(client: &Client, kind: FileKind, args: CreateFile) -> Result<()>
         data: data.into(),
         replace: args.replace,
     };
-    client.write(request, |mut api, request| async move { api.store_file(request).await }).await?;
+    client.write(request, async |mut api, request| api.store_file(request).await).await?;
     print_line(&format!("{kind} {} {}", args.name, if args.replace { "updated" } else { "created" }))
 }
 

@@ -71,7 +71,7 @@ pub(crate) async fn run(client: &Client, command: VolumeCommand, wait_timeout: D
                 spec: Some(spec),
                 node: node.unwrap_or_default(),
             };
-            client.write(request, |mut api, request| async move { api.create_volume(request).await }).await?;
+            client.write(request, async |mut api, request| api.create_volume(request).await).await?;
             print_line(&format!("volume {name} created"))
         }
         VolumeCommand::Move { name, to, detach } => move_volume(client, name, to, detach, wait_timeout).await,
@@ -79,7 +79,7 @@ pub(crate) async fn run(client: &Client, command: VolumeCommand, wait_timeout: D
         VolumeCommand::Use { name, node } => {
             let request =
                 UseVolumeRequest { request_id: request_id(), name: name.clone(), node: node.clone() };
-            client.write(request, |mut api, request| async move { api.use_volume(request).await }).await?;
+            client.write(request, async |mut api, request| api.use_volume(request).await).await?;
             match is_task(&name) {
                 true => print_line(&format!("{name} now uses its directories on {node}")),
                 false => {
@@ -158,7 +158,7 @@ async fn remove_all(client: &Client, names: &[String], force: bool, node: Option
             force,
             node: node.unwrap_or_default().to_owned(),
         };
-        client.write(request, |mut api, request| async move { api.remove_volume(request).await }).await?;
+        client.write(request, async |mut api, request| api.remove_volume(request).await).await?;
         match (node, volumes.iter().find(|volume| volume.name == *name && volume.csi.is_some())) {
             _ if is_task(name) => print_line(&format!("{name} may start on any node"))?,
             (Some(node), _) => print_line(&format!("removed the unused copy of volume {name} on {node}"))?,

@@ -130,10 +130,7 @@ async fn read_input(file: &Path) -> Result<String> {
             return prompt("One-time code, or URL of the cluster: ", Echo::Hidden).await;
         }
         Some("-") => Box::new(stdin()),
-        _ => Box::new(
-            File::open(file)
-                .map_err(|error| Failure::failed(format!("cannot read {}: {error}", file.display())))?,
-        ),
+        _ => Box::new(File::open(file).map_err(Failure::of_file("read", file))?),
     };
     // A separate thread reads, so that Ctrl+C is handled.
     let text = tokio::task::spawn_blocking(|| std::io::read_to_string(input.take(MAX_INPUT_SIZE))).await;

@@ -99,8 +99,7 @@ fn apply_settings(known: Provider, settings: ProviderSettings) -> Result<Provide
     let ca_pem = match settings.ca_file {
         None => known.ca_pem,
         Some(file) => {
-            let pem = std::fs::read_to_string(&file)
-                .map_err(|error| Failure::failed(format!("cannot read {}: {error}", file.display())))?;
+            let pem = std::fs::read_to_string(&file).map_err(Failure::of_file("read", &file))?;
             if pem.contains("PRIVATE KEY") {
                 return Err(Failure::usage(format!(
                     "{} contains a private key, and would become public; give only certificates",

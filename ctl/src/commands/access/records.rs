@@ -49,9 +49,7 @@ pub(super) async fn store(client: &Client, record: AccessRecord) -> Result<()> {
 pub(super) async fn store_checked(client: &Client, record: AccessRecord, try_provider: bool) -> Result<()> {
     let request = StoreAccessRequest { request_id: request_id(), record: Some(record), try_provider };
     client
-        .write(request, |mut api, request| async move {
-            api.store_access(request).await.map_err(explain_old_version)
-        })
+        .write(request, async |mut api, request| api.store_access(request).await.map_err(explain_old_version))
         .await
         .map(drop)
 }
@@ -60,7 +58,7 @@ pub(super) async fn remove(client: &Client, kind: AccessKind, name: &str) -> Res
     let request =
         RemoveAccessRequest { request_id: request_id(), kind: kind.to_string(), name: name.to_owned() };
     client
-        .write(request, |mut api, request| async move {
+        .write(request, async |mut api, request| {
             api.remove_access(request).await.map_err(explain_old_version)
         })
         .await

@@ -1,10 +1,10 @@
 //! `wharf backup`: writes the state of the cluster to a file, and verifies such files.
 
 use crate::{
-    cli::{Backup as Args, InspectFormat},
+    cli::{Backup as Args, Format, InspectFormat},
     client::Client,
     failure::{Failure, Result},
-    output::{print_line, time},
+    output::{print_line, print_value, time},
 };
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
@@ -48,9 +48,8 @@ pub(crate) async fn backup<'a>(open_client: impl Fn() -> Result<&'a Client>, arg
     let directory =
         args.file.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."));
     // The temporary file is only readable by its owner, and removed after an error.
-    let mut file = NamedTempFile::with_prefix_in(".wharf-backup", directory).map_err(|error| {
-        Failure::failed(format!("cannot create a file in {}: {error}", directory.display()))
-    })?;
+    let mut file = NamedTempFile::with_prefix_in(".wharf-backup", directory)
+        .map_err(Failure::of_file("create a file in", directory))?;
     receive_backup(open_client()?, &mut file).await?;
     // The received file is verified before it replaces an older backup.
     let backup = Backup::open(file.as_file())
@@ -117,10 +116,7 @@ fn print_details(path: &Path, format: InspectFormat) -> Result<()> {
     }
     let checksum = checksum.iter().map(|byte| format!("{byte:02x}")).collect();
     if format == InspectFormat::Json {
-        let shown = BackupDetails { header, size, checksum };
-        let text =
-            serde_json::to_string_pretty(&shown).map_err(|error| Failure::failed(error.to_string()))?;
-        return print_line(&text);
+        return print_value(&BackupDetails { header, size, checksum }, Format::Json);
     }
     for (name, value) in [
         ("cluster", header.cluster),
@@ -156,7 +152,7 @@ pub(in crate::commands) fn open(path: &Path) -> Result<Backup<File>> {
         }
         Err(error) => return Err(Failure::failed(format!("cannot read {}: {error}", path.display()))),
     };
-    Backup::open(file).map_err(|error| Failure::failed(format!("cannot use {}: {error}", path.display())))
+    Backup::open(file).map_err(Failure::of_file("use", path))
 }
 
 /// Formats a number of bytes with a binary unit.

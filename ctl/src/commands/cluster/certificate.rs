@@ -11,7 +11,6 @@ use crate::{
 use wharf_proto::v1::{
     AddSiteCertificateRequest, CertificateIdentity, Certificates, FinishRotationRequest,
     ListCertificatesRequest, RevokeCertificateRequest, SiteCertificateRequest, StartRotationRequest,
-    certificate_api_client::CertificateApiClient,
 };
 
 /// Runs a subcommand.
@@ -70,27 +69,15 @@ pub(crate) async fn run(client: &Client, command: CertificateCommand) -> Result<
                 RevocableRole::Controller => return advise(&format!("wharf controller rm {name}")),
             };
             confirm(&format!("Refuse all certificates of {role} {name} for ever?"), yes).await?;
-            let request = &RevokeCertificateRequest {
-                request_id: request_id(),
-                role: role.to_owned(),
-                id: name,
-                force,
-            };
-            client
-                .call_service(|channel| async move {
-                    CertificateApiClient::new(channel).revoke_certificate(request.clone()).await
-                })
-                .await?;
+            let request =
+                RevokeCertificateRequest { request_id: request_id(), role: role.to_owned(), id: name, force };
+            client.call_certificates(async |mut api| api.revoke_certificate(request.clone()).await).await?;
             print_line(&format!("{role} {} revoked", request.id))
         }
         CertificateCommand::RotateAuthority { yes } => {
             confirm("Create a new certificate authority, and replace the join tokens?", yes).await?;
-            let request = &StartRotationRequest { request_id: request_id() };
-            client
-                .call_service(|channel| async move {
-                    CertificateApiClient::new(channel).start_rotation(request.clone()).await
-                })
-                .await?;
+            let request = StartRotationRequest { request_id: request_id() };
+            client.call_certificates(async |mut api| api.start_rotation(request.clone()).await).await?;
             client.renew_certificate().await?;
             print_line(
                 "both authorities are trusted now; when `wharf certificate ls` shows no old certificate, run: wharf certificate finish-rotation",
@@ -99,12 +86,8 @@ pub(crate) async fn run(client: &Client, command: CertificateCommand) -> Result<
         CertificateCommand::FinishRotation { force, yes: _ } => {
             // This context must not be among those that are locked out.
             client.renew_certificate().await?;
-            let request = &FinishRotationRequest { request_id: request_id(), force };
-            client
-                .call_service(|channel| async move {
-                    CertificateApiClient::new(channel).finish_rotation(request.clone()).await
-                })
-                .await?;
+            let request = FinishRotationRequest { request_id: request_id(), force };
+            client.call_certificates(async |mut api| api.finish_rotation(request.clone()).await).await?;
             print_line(
                 "the old authority is no longer trusted; older backups contain it, so make a new one: wharf backup",
             )
@@ -113,11 +96,7 @@ pub(crate) async fn run(client: &Client, command: CertificateCommand) -> Result<
 }
 
 async fn list(client: &Client) -> Result<Certificates> {
-    client
-        .call_service(|channel| async move {
-            CertificateApiClient::new(channel).list_certificates(ListCertificatesRequest {}).await
-        })
-        .await
+    client.call_certificates(async |mut api| api.list_certificates(ListCertificatesRequest {}).await).await
 }
 
 fn print_certificates(client: &Client, certificates: &Certificates, format: Format) -> Result<()> {
@@ -133,20 +112,11 @@ fn print_certificates(client: &Client, certificates: &Certificates, format: Form
     }
     let own = client.credentials.get().identity().clone();
     let mut table = Table::new(&["ROLE", "NAME", "STATE", "AGE", "LAST USED", "FROM"]);
-    for CertificateIdentity {
-        role,
-        name,
-        created,
-        used,
-        address,
-        revoked,
-        needs_new_authority,
-        locked_out,
-    } in identities
-    {
-        let state = match (revoked, needs_new_authority) {
+    for identity in identities {
+        let CertificateIdentity { role, name, address, .. } = identity;
+        let state = match (identity.revoked, identity.needs_new_authority) {
             (Some(_), _) => "revoked",
-            _ if *locked_out => "locked out",
+            _ if identity.locked_out => "locked out",
             (None, true) => "old",
             (None, false) => "valid",
         };
@@ -156,8 +126,8 @@ fn print_certificates(client: &Client, certificates: &Certificates, format: Form
             role.clone(),
             name,
             state.to_owned(),
-            format_age(*created),
-            format_age(used.unwrap_or(0)),
+            format_age(identity.created),
+            format_age(identity.used.unwrap_or(0)),
             address.clone(),
         ]);
     }

@@ -20,9 +20,7 @@ pub(crate) async fn run(client: &Client, command: ControllerCommand) -> Result<(
             confirm(&format!("Remove controller {controller} from the cluster?"), yes).await?;
             let request =
                 RemoveControllerRequest { request_id: request_id(), controller: controller.clone(), force };
-            client
-                .write(request, |mut api, request| async move { api.remove_controller(request).await })
-                .await?;
+            client.write(request, async |mut api, request| api.remove_controller(request).await).await?;
             print_line(&format!(
                 "controller {controller} removed; stop its process and delete its data directory"
             ))
@@ -38,9 +36,7 @@ pub(crate) async fn run(client: &Client, command: ControllerCommand) -> Result<(
         ControllerCommand::TransferLeader { controller } => {
             let request =
                 TransferLeadershipRequest { request_id: request_id(), controller: controller.clone() };
-            client
-                .write(request, |mut api, request| async move { api.transfer_leadership(request).await })
-                .await?;
+            client.write(request, async |mut api, request| api.transfer_leadership(request).await).await?;
             print_line(&format!("controller {controller} is the leader"))
         }
     }
@@ -49,8 +45,5 @@ pub(crate) async fn run(client: &Client, command: ControllerCommand) -> Result<(
 async fn set_votes(client: &Client, controller: &str, votes: bool) -> Result<()> {
     let request =
         SetControllerVotesRequest { request_id: request_id(), controller: controller.to_owned(), votes };
-    client
-        .write(request, |mut api, request| async move { api.set_controller_votes(request).await })
-        .await
-        .map(drop)
+    client.write(request, async |mut api, request| api.set_controller_votes(request).await).await.map(drop)
 }

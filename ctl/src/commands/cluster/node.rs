@@ -74,7 +74,7 @@ pub(crate) async fn run(client: &Client, command: NodeCommand, wait_timeout: Dur
                 by: new_node.clone(),
                 volumes,
             };
-            client.write(request, |mut api, request| async move { api.replace_node(request).await }).await?;
+            client.write(request, async |mut api, request| api.replace_node(request).await).await?;
             print_line(&format!("node {new_node} has replaced {node}, and has its name"))
         }
         NodeCommand::Rm { node, force, yes } => {
@@ -146,13 +146,13 @@ async fn report_directories(client: &Client, node: &str) {
 /// If the cluster rejects the request.
 pub(crate) async fn remove(client: &Client, node: &str, force: bool) -> Result<()> {
     let request = RemoveNodeRequest { request_id: request_id(), node: node.to_owned(), force };
-    client.write(request, |mut api, request| async move { api.remove_node(request).await }).await?;
+    client.write(request, async |mut api, request| api.remove_node(request).await).await?;
     print_line(&format!("node {node} removed"))
 }
 
 async fn declare_down(client: &Client, nodes: Vec<String>) -> Result<()> {
     let request = DeclareNodesDownRequest { request_id: request_id(), nodes: nodes.clone() };
-    client.write(request, |mut api, request| async move { api.declare_nodes_down(request).await }).await?;
+    client.write(request, async |mut api, request| api.declare_nodes_down(request).await).await?;
     nodes.iter().try_for_each(|node| print_line(&format!("node {node} is down")))
 }
 
@@ -173,14 +173,14 @@ async fn set_availability(client: &Client, node: &str, availability: &str) -> Re
         availability: availability.to_owned(),
     };
     let response =
-        client.write(request, |mut api, request| async move { api.set_availability(request).await }).await?;
+        client.write(request, async |mut api, request| api.set_availability(request).await).await?;
     Ok(response.stranded)
 }
 
 async fn set_labels(client: &Client, node: &str, labels: &[String]) -> Result<()> {
     let (set, remove) = parse_labels(labels)?;
     let request = SetNodeLabelsRequest { request_id: request_id(), node: node.to_owned(), set, remove };
-    client.write(request, |mut api, request| async move { api.set_node_labels(request).await }).await?;
+    client.write(request, async |mut api, request| api.set_node_labels(request).await).await?;
     print_line(&format!("node {node} labelled"))
 }
 

@@ -39,11 +39,8 @@ async fn show(client: &Client, format: Format) -> Result<()> {
     match format {
         Format::Json | Format::Yaml => return print_value(&proxy, format),
         Format::Name => {
-            return proxy
-                .nodes
-                .iter()
-                .filter(|node| !node.ports.is_empty())
-                .try_for_each(|node| print_line(&node.name));
+            let mut listening = proxy.nodes.iter().filter(|node| !node.ports.is_empty());
+            return listening.try_for_each(|node| print_line(&node.name));
         }
         Format::Table | Format::Wide => {}
     }

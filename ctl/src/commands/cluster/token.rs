@@ -23,7 +23,7 @@ pub(crate) async fn run(client: &Client, command: TokenCommand) -> Result<()> {
                 // 0 means that the token is valid until it is replaced.
                 ttl: u64::try_from(ttl.unwrap_or(Duration::ZERO).as_millis()).unwrap_or(u64::MAX),
             };
-            client.write(request, |mut api, request| async move { api.rotate_token(request).await }).await?
+            client.write(request, async |mut api, request| api.rotate_token(request).await).await?
         }
     };
     if let Some(expires) = response.expires {

@@ -63,8 +63,7 @@ fn list_files(path: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
         return Ok(());
     }
     let entries = path.read_dir().and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
-    let entries: BTreeSet<PathBuf> =
-        entries.map_err(|error| Failure::failed(format!("cannot read {}: {error}", path.display())))?;
+    let entries: BTreeSet<PathBuf> = entries.map_err(Failure::of_file("read", path))?;
     let is_wanted = |entry: &&PathBuf| match entry.is_dir() {
         true => !entry.is_symlink(),
         false => entry.extension().is_some_and(|end| end == "yml" || end == "yaml" || end == "toml"),

@@ -13,6 +13,7 @@ use std::{
     io::{self, IsTerminal, Read, Write},
     path::{Path, PathBuf},
 };
+use tokio::task::spawn_blocking;
 use wharf_image::{
     Credentials, ImageName, Platform, RegistryImage, Transfer, bundle, registry::RegistryClient,
     storage::content::ContentStore,
@@ -41,7 +42,7 @@ pub(crate) async fn prepare_transfer(
         }
         credentials.insert(name.registry().to_owned(), registry::credentials(args, name.registry())?);
     }
-    let content = ContentStore::open(directory).map_err(|error| Failure::failed(format_error(&error)))?;
+    let content = open_store(directory)?;
     let progress = ProgressDisplay::new(label);
     Ok((Transfer::new(RegistryClient::new(options), content, Some(progress)), credentials))
 }
@@ -75,26 +76,23 @@ pub(crate) async fn save(client: Option<&Client>, args: Save) -> Result<()> {
     };
     let mut images = Vec::new();
     for name in names {
-        images.push((
-            name.clone(),
-            transfer.fetch(registry_image(&name, &credentials), platform.as_ref()).await?,
-        ));
+        let top = transfer.fetch(registry_image(&name, &credentials), platform.as_ref()).await?;
+        images.push((name, top));
     }
     // The transfer has stored the images in this directory.
     let path = directory.path().to_owned();
-    run_blocking(move || {
-        let content = ContentStore::open(&path).map_err(|error| Failure::failed(format_error(&error)))?;
+    spawn_blocking(move || {
+        let content = open_store(&path)?;
         let saved = match args.file {
             Some(file) => {
-                let out = File::create(&file)
-                    .map_err(|error| Failure::failed(format!("cannot write {}: {error}", file.display())))?;
+                let out = File::create(&file).map_err(Failure::of_file("write", &file))?;
                 bundle::save(&content, &images, io::BufWriter::new(out))
             }
             None => bundle::save(&content, &images, io::BufWriter::new(io::stdout().lock())),
         };
         saved.map_err(|error| Failure::failed(format_error(&error)))
     })
-    .await
+    .await?
 }
 
 /// Pushes the images of an archive to registries, under their names in the archive or under a given one.
@@ -105,18 +103,15 @@ pub(crate) async fn load(client: Option<&Client>, args: Load) -> Result<()> {
     let directory = tempfile::tempdir()?;
     let (file, new_name) = parse_load_arguments(args.input, args.file, args.name)?;
     let path = directory.path().to_owned();
-    let loaded = run_blocking(move || {
-        let content = ContentStore::open(&path).map_err(|error| Failure::failed(format_error(&error)))?;
+    let loaded = spawn_blocking(move || {
+        let content = open_store(&path)?;
         let source: Box<dyn Read + Send> = match &file {
-            Some(file) => Box::new(
-                File::open(file)
-                    .map_err(|error| Failure::failed(format!("cannot read {}: {error}", file.display())))?,
-            ),
+            Some(file) => Box::new(File::open(file).map_err(Failure::of_file("read", file))?),
             None => Box::new(io::stdin()),
         };
         bundle::load(&content, source).map_err(|error| Failure::failed(format_error(&error)))
     })
-    .await?;
+    .await??;
     if new_name.is_some() && loaded.len() > 1 {
         let found = loaded.len();
         return Err(Failure::usage(format!(
@@ -172,9 +167,8 @@ fn parse_load_arguments(
     }
 }
 
-/// Runs work with files on another thread, so that connections stay alive.
-async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
-    tokio::task::spawn_blocking(work).await?
+fn open_store(directory: &Path) -> Result<ContentStore> {
+    ContentStore::open(directory).map_err(|error| Failure::failed(format_error(&error)))
 }
 
 #[cfg(test)]

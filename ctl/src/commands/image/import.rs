@@ -27,7 +27,7 @@ pub(crate) async fn import(client: Option<&Client>, args: Import) -> Result<()> 
         let mut file = std::fs::File::create(&path)?;
         let copied =
             tokio::task::spawn_blocking(move || std::io::copy(&mut std::io::stdin().lock(), &mut file));
-        copied.await.map_err(|error| Failure::failed(error.to_string()))??;
+        copied.await??;
         ImportSource::Tar(path)
     } else if args.source.is_dir() {
         // Without `owner`, the files keep their owners.

@@ -10,7 +10,7 @@ use crate::{
 use futures::StreamExt;
 use serde::Serialize;
 use std::io::{Write, stdout};
-use wharf_image::{ImageName, Images, ImagesOptions, formats::manifest::Document, is_shared_repository};
+use wharf_image::{ImageName, ImagesOptions, formats::manifest::Document, is_shared_repository};
 
 /// Number of manifests that are requested in parallel.
 const MAX_PARALLEL_REQUESTS: usize = 8;
@@ -119,10 +119,7 @@ async fn add_details(connection: &RegistryConnection, mut image: ListedImage) ->
 
 async fn list_local() -> Result<Vec<ListedImage>> {
     let options = ImagesOptions::for_client(registry::local_store_path()?);
-    let opened = tokio::task::spawn_blocking(move || Images::open(options)).await;
-    let images = opened
-        .map_err(|error| Failure::failed(error.to_string()))?
-        .map_err(|error| Failure::failed(crate::failure::format_error(&error)))?;
+    let images = registry::open_images(options).await?;
     let listed = |record: &std::sync::Arc<wharf_image::ImageRecord>| ListedImage {
         name: format!("{}/{}", record.name.registry(), record.name.repository()),
         tag: record.name.tag().unwrap_or_default().to_owned(),

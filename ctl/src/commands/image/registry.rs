@@ -43,12 +43,10 @@ pub fn registry_options(client: Option<&Client>, plain_http: Option<&str>) -> Re
 /// If a user name is given and the password variable is not set.
 pub fn credentials(args: &RegistryArgs, registry: &str) -> Result<Option<Credentials>> {
     let Some(username) = args.user_name.clone() else { return Ok(docker_credentials(registry)) };
-    match std::env::var(PASSWORD_VARIABLE) {
-        Ok(password) => Ok(Some(Credentials { username, password })),
-        Err(_) => Err(Failure::usage(format!(
-            "{PASSWORD_VARIABLE} is not set; set it to the password of {username}"
-        ))),
-    }
+    let missing =
+        |_| Failure::usage(format!("{PASSWORD_VARIABLE} is not set; set it to the password of {username}"));
+    let password = std::env::var(PASSWORD_VARIABLE).map_err(missing)?;
+    Ok(Some(Credentials { username, password }))
 }
 
 /// Returns the credentials that `docker login` has stored for a registry.
@@ -120,10 +118,13 @@ pub(crate) async fn open_store(
     if plain_http {
         options.registry.plain_http.extend(names.iter().map(|name| name.registry().to_owned()));
     }
-    let opened = tokio::task::spawn_blocking(move || Images::open(options)).await;
-    opened
-        .map_err(|error| Failure::failed(error.to_string()))?
-        .map_err(|error| Failure::failed(format_error(&error)))
+    open_images(options).await
+}
+
+/// Opens a store of images on a thread that may block.
+pub(super) async fn open_images(options: ImagesOptions) -> Result<Images> {
+    let opened = tokio::task::spawn_blocking(move || Images::open(options)).await?;
+    opened.map_err(|error| Failure::failed(format_error(&error)))
 }
 
 /// Returns the path of the user's local image store.
@@ -133,8 +134,6 @@ pub(crate) async fn open_store(
 pub fn local_store_path() -> Result<PathBuf> {
     let data = std::env::var_os("XDG_DATA_HOME").map(PathBuf::from);
     let data = data.or_else(|| std::env::var_os("HOME").map(|home| PathBuf::from(home).join(".local/share")));
-    match data {
-        Some(data) => Ok(data.join("wharf/images")),
-        None => Err(Failure::usage("cannot find the local image store: set HOME or XDG_DATA_HOME")),
-    }
+    let missing = || Failure::usage("cannot find the local image store: set HOME or XDG_DATA_HOME");
+    Ok(data.ok_or_else(missing)?.join("wharf/images"))
 }

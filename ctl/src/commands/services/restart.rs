@@ -54,11 +54,11 @@ pub(crate) async fn restart(client: &Client, args: Restart, wait_timeout: Durati
     let before = follow::record_state_of_services(client, &followed).await?;
     for service in services {
         let request = RestartServiceRequest { request_id: request_id(), service };
-        client.write(request, |mut api, request| async move { api.restart_service(request).await }).await?;
+        client.write(request, async |mut api, request| api.restart_service(request).await).await?;
     }
     if !single_tasks.is_empty() {
         let request = RestartTasksRequest { request_id: request_id(), tasks: single_tasks };
-        client.write(request, |mut api, request| async move { api.restart_tasks(request).await }).await?;
+        client.write(request, async |mut api, request| api.restart_tasks(request).await).await?;
     }
     for container in containers {
         let restarted = timeout(wait_timeout, restart_container(client, &container)).await;

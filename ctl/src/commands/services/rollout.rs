@@ -35,7 +35,7 @@ pub(crate) async fn run(client: &Client, command: RolloutCommand, wait_timeout: 
             let service = names::resolve_service(client, &service).await?;
             let before = follow::record_state_of_services(client, std::slice::from_ref(&service)).await?;
             let request = UndoRolloutRequest { request_id: request_id(), service: service.clone(), to };
-            client.write(request, |mut api, request| async move { api.undo_rollout(request).await }).await?;
+            client.write(request, async |mut api, request| api.undo_rollout(request).await).await?;
             if detach {
                 return Ok(());
             }
@@ -51,9 +51,7 @@ pub(crate) async fn run(client: &Client, command: RolloutCommand, wait_timeout: 
             let service = names::resolve_service(client, &service).await?;
             let before = follow::record_state_of_services(client, std::slice::from_ref(&service)).await?;
             let request = RestartServiceRequest { request_id: request_id(), service: service.clone() };
-            client
-                .write(request, |mut api, request| async move { api.restart_service(request).await })
-                .await?;
+            client.write(request, async |mut api, request| api.restart_service(request).await).await?;
             if detach {
                 return Ok(());
             }

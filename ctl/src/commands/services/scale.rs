@@ -26,7 +26,7 @@ pub(crate) async fn scale(client: &Client, args: Scale, wait_timeout: Duration) 
     // The wait below ignores the rollouts and failures from before the change.
     let before = follow::record_state_of_services(client, &scaled).await?;
     let request = ScaleServicesRequest { request_id: request_id(), replicas };
-    client.write(request, |mut api, request| async move { api.scale_services(request).await }).await?;
+    client.write(request, async |mut api, request| api.scale_services(request).await).await?;
     if args.detach {
         return Ok(());
     }

@@ -71,7 +71,7 @@ pub(crate) async fn update(client: &Client, args: Update, wait_timeout: Duration
         expected_version: Some(version),
         changes: Some(changed),
     };
-    client.write(request, |mut api, request| async move { api.apply_stack(request).await }).await?;
+    client.write(request, async |mut api, request| api.apply_stack(request).await).await?;
     if args.detach {
         return Ok(());
     }

@@ -138,7 +138,7 @@ async fn copy_out(client: &Client, args: &Cp, task: &str, path: &[u8], to: PathB
     };
     let received: Result<()> = receiving.await;
     drop(sender);
-    let unpacked = unpacking.await.map_err(|error| Failure::failed(error.to_string()))?;
+    let unpacked = unpacking.await?;
     // If the transfer failed, its error is the cause of the unpacking error.
     received.and(unpacked)
 }
@@ -210,10 +210,7 @@ async fn copy_in(client: &Client, args: &Cp, from: &Path, task: &str, path: &[u8
         pack(file, &name, &IdMaps::default(), MountedContent::Included, &mut writer)?;
         writer.flush().map_err(|error| CopyError::Write(error.into()))
     });
-    let packed = async {
-        let packed = packing.await.map_err(|error| Failure::failed(error.to_string()))?;
-        packed.map_err(|error| copy_failure(&error))
-    };
+    let packed = async { packing.await?.map_err(|error| copy_failure(&error)) };
     send_archive(session, pieces, packed).await
 }
 

@@ -179,8 +179,7 @@ impl Job {
         let (text, name) = match &self.dockerfile {
             Dockerfile::Text { text, name } => (text.clone(), name.clone()),
             Dockerfile::File(path) => {
-                let text = std::fs::read_to_string(path)
-                    .map_err(|error| Failure::failed(format!("cannot read {}: {error}", path.display())))?;
+                let text = std::fs::read_to_string(path).map_err(Failure::of_file("read", path))?;
                 (text, path.display().to_string())
             }
         };
