@@ -71,6 +71,9 @@ pub(crate) struct ShimConfig {
     /// The container has a user namespace of its own. Stored as `users`.
     #[serde(default, rename = "users")]
     pub(crate) has_user_namespace: bool,
+    /// The runtime creates a network namespace for the container.
+    #[serde(default)]
+    pub(crate) has_new_network: bool,
     /// Network namespace that the embedded runtime enters before the container's user namespace.
     #[serde(default)]
     pub(crate) netns: Option<PathBuf>,

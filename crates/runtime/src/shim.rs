@@ -14,6 +14,7 @@ mod external;
 mod interactive;
 mod links;
 mod log;
+mod loopback;
 mod memory;
 mod mount_view;
 mod process;

@@ -20,7 +20,7 @@ use crate::host::CgroupMode;
 use crate::layout::{self, CONFIG, LogConfig, Reply, SECCOMP, SHIM_CONFIG, ShimConfig};
 use crate::runtimes::Runtime;
 use crate::spec::{
-    ContainerSpec, SpecError, User, build_oci_spec, check_mount_targets, ensure_home, is_valid_id,
+    ContainerSpec, Network, SpecError, User, build_oci_spec, check_mount_targets, ensure_home, is_valid_id,
     make_dir_in_root, resolve_group, resolve_user,
 };
 
@@ -176,6 +176,7 @@ impl Inner {
             init: spec.init,
             device_cgroup: settings.device_cgroup,
             has_user_namespace: spec.users.is_some(),
+            has_new_network: spec.network == Network::Isolated,
             netns: settings.netns,
             propagations: settings.propagations,
             limit_files: settings.limit_files,

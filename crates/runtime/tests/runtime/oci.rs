@@ -181,6 +181,12 @@ fn list_kernel_cases(mode: CgroupMode) -> Vec<Case> {
     vec![
         case("listed namespaces are new", no_change, all, "new\n".repeat(5)),
         case(
+            "a new network namespace has a working loopback interface, as with runc",
+            no_change,
+            "ip -o -4 address | grep -c 127.0.0.1",
+            "1\n",
+        ),
+        case(
             "other namespaces are the runtime's",
             |spec| {
                 spec.network = Network::Host;
