@@ -52,6 +52,8 @@ volumes:
 /// Reader of a page, with a directory and a shell on the client's host.
 struct Reader<'a> {
     cluster: &'a Cluster,
+    /// Cluster whose first node stands for a daemon of Docker.
+    docker: &'a Cluster,
     page: String,
     directory: PathBuf,
 }
@@ -66,7 +68,7 @@ impl<'a> Reader<'a> {
         }
         let directory = PathBuf::from(cluster.path("reader"));
         fs::create_dir(&directory).unwrap();
-        Reader { cluster, page, directory }
+        Reader { cluster, docker: cluster, page, directory }
     }
 
     /// Saves the files of a section, and runs its commands. Returns what they have printed.
@@ -108,9 +110,9 @@ impl<'a> Reader<'a> {
         screen
     }
 
-    /// Returns a shell with the programs `wharf` and `docker`. The socket of the node `a2` stands for a daemon of Docker.
+    /// Returns a shell with the programs `wharf` and `docker`.
     fn create_shell(&self, script: &str) -> Command {
-        let (wharf, docker) = (self.cluster.client_command(&[]), self.cluster.docker_on_node(1).command(&[]));
+        let (wharf, docker) = (self.cluster.client_command(&[]), self.docker.docker_on_node(0).command(&[]));
         let mut shell = self.cluster.client_host().command("bash");
         let mut path = std::env::var("PATH").unwrap();
         for client in [&wharf, &docker] {
@@ -123,8 +125,8 @@ impl<'a> Reader<'a> {
     }
 }
 
-fn start_cluster() -> Cluster {
-    let cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::default() });
+fn start_cluster(agents: u8) -> Cluster {
+    let cluster = Cluster::start_with(Options { controllers: 1, agents, ..Options::default() });
     // So no name of an image means Docker Hub.
     cluster.run_ok(&["registry", "set", &cluster.registry_address(), "--default"]);
     cluster
@@ -141,7 +143,7 @@ fn assert_contains(printed: &str, expected: &str) {
 
 #[test]
 fn the_steps_from_a_first_service_to_updates_work() {
-    let cluster = start_cluster();
+    let cluster = start_cluster(2);
     cluster.import_servers();
     build_image(&cluster, "nginx:1.27-alpine", NGINX);
     build_image(&cluster, "nginx:1.28-alpine", &format!("{NGINX}ENV VERSION=1.28"));
@@ -183,11 +185,12 @@ fn the_steps_from_a_first_service_to_updates_work() {
 
 #[test]
 fn a_project_of_docker_compose_moves_with_its_data_and_back() {
-    let cluster = start_cluster();
-    let (image, registry) = (import_busybox(&cluster, "latest"), cluster.registry_address());
+    let (cluster, docker) = (start_cluster(1), start_cluster(1));
+    import_busybox(&cluster, "latest");
+    let (image, registry) = (import_busybox(&docker, "latest"), cluster.registry_address());
     // A volume that the user has created survives even `--volumes`.
     let replacements = [("192.0.2.1:5000", registry.as_str()), ("wharf down\n", "wharf down --volumes\n")];
-    let reader = Reader::open(&cluster, "from-compose.md", &replacements);
+    let reader = Reader { docker: &docker, ..Reader::open(&cluster, "from-compose.md", &replacements) };
     fs::write(reader.directory.join("compose.yaml"), PROJECT).unwrap();
     reader.run(&format!("docker pull {image} && docker tag {image} busybox && docker tag {image} app:1"));
     reader.run("mkdir files && echo docker >files/line && docker compose up -d");

@@ -199,7 +199,10 @@ async fn git_logs_in_with_the_keys_of_the_client_at_a_server_that_keeps_its_key(
     assert!(error.contains("Permission denied") && error.contains("--ssh default"), "{error}");
     let with_key = [format!("default={}", key.display())];
     let error = add(&with_key).await;
-    assert!(error.contains(r#""git-upload-pack" not implemented"#), "the login must succeed: {error}");
+    assert!(
+        error.contains("git-upload-pack") && error.contains("not implemented"),
+        "the login must succeed: {error}"
+    );
 
     server.kill().await.unwrap();
     let _server = start_ssh_server(&address, "second", &key).await;
