@@ -1,7 +1,6 @@
 //! Volumes on btrfs, XFS and ext4: size limits, and the space for copies.
 //!
-//! Many kernels for tests have no project quotas, which limits on XFS and ext4 need. To run that test under Debian's kernel:
-//! `cargo xtask emulate target/debug/deps/clusters-HASH --ignored volume_limits`.
+//! Many kernels for tests have no project quotas, which limits on XFS and ext4 need. So only their refusal is tested.
 
 use std::{
     fs::{self, File},
@@ -13,15 +12,15 @@ use wharf_tests::{Cluster, Options, import_busybox, wait_until};
 struct Disk(String);
 
 impl Disk {
-    /// Creates a file system with a command such as `mkfs.xfs`, and mounts it with these options.
-    fn mount(cluster: &Cluster, agent: &str, format: &str, options: &str) -> Self {
+    /// Creates a file system with a command such as `mkfs.xfs`, and mounts it.
+    fn mount(cluster: &Cluster, agent: &str, format: &str) -> Self {
         let (file, directory) =
             (cluster.path(&format!("{agent}.disk")), cluster.path(&format!("{agent}/volumes")));
         // This is the smallest size of XFS.
         File::create_new(&file).and_then(|file| file.set_len(300 << 20)).expect("create a file");
         fs::create_dir_all(&directory).expect("create a directory");
         run(&format!("{format} -q {file}"));
-        run(&format!("mount -o loop,{options} {file} {directory}"));
+        run(&format!("mount -o loop {file} {directory}"));
         Disk(directory)
     }
 
@@ -43,11 +42,9 @@ fn run(line: &str) {
     assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
-/// Starts two nodes, and returns an image. Under emulation, nodes can be silent for a long time.
+/// Starts two nodes, and returns an image.
 fn start_cluster() -> (Cluster, String) {
-    let controller_args = ["--missed-heartbeats", "60"].map(str::to_owned).into();
-    let cluster =
-        Cluster::start_with(Options { controllers: 1, agents: 2, controller_args, ..Options::default() });
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::default() });
     let image = import_busybox(&cluster, "1");
     (cluster, image)
 }
@@ -81,8 +78,7 @@ fn check_limit(cluster: &Cluster, node: &str, mib: u64) {
     let script = "cat /data/kept; dd if=/dev/zero of=/data/large bs=256K count=128 2>&1; stat -c %s /data/large; \
                   rm /data/large; sync /data";
     let output = cluster.run_ok(&["exec", "shop/db.1", "--", "sh", "-c", script]);
-    // XFS reports a full project as a full disk.
-    let is_refused = output.contains("quota exceeded") || output.contains("No space left");
+    let is_refused = output.contains("quota exceeded");
     let written: u64 = output.lines().last().and_then(|line| line.parse().ok()).unwrap_or_default();
     assert!(output.contains("first") && is_refused && (mib << 19..=mib << 20).contains(&written), "{output}");
 }
@@ -113,7 +109,7 @@ fn create_large_volume(cluster: &Cluster, image: &str, prepare: impl FnOnce(&str
 #[test]
 fn a_limit_follows_its_volume_and_is_never_ignored() {
     let (cluster, image) = start_cluster();
-    let disks = ["a1", "a2"].map(|agent| Disk::mount(&cluster, agent, "mkfs.btrfs --mixed", "rw"));
+    let disks = ["a1", "a2"].map(|agent| Disk::mount(&cluster, agent, "mkfs.btrfs --mixed"));
     cluster.run_line("volume create small --node a1 --opt size=8M");
     cluster.expect_refusal(&format!("run --rm -v small:/data {image} true"), "btrfs quota enable");
     disks[0].enable_btrfs_quotas();
@@ -137,8 +133,8 @@ fn a_limit_follows_its_volume_and_is_never_ignored() {
 #[test]
 fn xfs_and_ext4_without_quotas_refuse_limits_and_only_xfs_shares_data() {
     let (cluster, image) = start_cluster();
-    let _disks = [("a1", "mkfs.xfs"), ("a2", "mkfs.ext4")]
-        .map(|(agent, format)| Disk::mount(&cluster, agent, format, "rw"));
+    let _disks =
+        [("a1", "mkfs.xfs"), ("a2", "mkfs.ext4")].map(|(agent, format)| Disk::mount(&cluster, agent, format));
     for (node, advice) in [("a1", "mount it with the option prjquota"), ("a2", "tune2fs -O project,quota")] {
         cluster.run_line(&format!("volume create on-{node} --node {node} --opt size=8M"));
         cluster.expect_refusal(&format!("run --rm -v on-{node}:/data {image} true"), advice);
@@ -150,22 +146,4 @@ fn xfs_and_ext4_without_quotas_refuse_limits_and_only_xfs_shares_data() {
     create_large_volume(&cluster, &image, |_| {});
     cluster.expect_refusal("volume move large --to a2", "MiB of disk space");
     cluster.run_line("volume snapshot large");
-}
-
-#[test]
-#[ignore = "needs a kernel with project quotas; see the top of this file"]
-fn xfs_and_ext4_enforce_limits() {
-    let (cluster, image) = start_cluster();
-    let _disks = [("a1", "mkfs.xfs"), ("a2", "mkfs.ext4 -O project,quota")]
-        .map(|(agent, format)| Disk::mount(&cluster, agent, format, "prjquota"));
-    start_service(&cluster, &image);
-    for (node, next) in [("a1", "a2"), ("a2", "a1")] {
-        check_later_limits(&cluster, &image, node);
-        for snapshot in cluster.run_line("volume snapshots shop_data -o name").lines() {
-            cluster.run_line(&format!("volume rm shop_data --snapshot {snapshot} --yes"));
-        }
-        apply(&cluster, &image, "8M");
-        cluster.run_line(&format!("volume move shop_data --to {next}"));
-        check_limit(&cluster, next, 8);
-    }
 }

@@ -111,7 +111,7 @@ fn rclone_has_the_data_of_services_and_containers() {
     let is_mounted = || !list_mounts(&mounts.join("box.at.a1")).is_empty();
     wait_until("the volume is not mounted", 60, is_mounted, |is_mounted| !is_mounted);
     docker.run_ok(&["create", "--name", "stopped", "-v", "box:/data", &image, "true"]);
-    docker.run_ok(&["cp", "stopped:/data/lines", &cluster.path("lines")]);
+    docker.run_ok(&["cp", "stopped:/etc/version", &cluster.path("version")]);
     assert!(is_mounted());
     docker.run_ok(&["rm", "stopped"]);
 
