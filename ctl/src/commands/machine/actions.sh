@@ -10,11 +10,9 @@ upgrade_mark=$data/upgrade
 machine_lock=/run/wharf-machine.lock
 level_hold=/etc/systemd/system/wharf-controller.service.d/upgrade.conf
 
-# read_unit ROLE PROPERTY
-read_unit() { systemctl show --value --property "$2" "wharf-$1"; }
 has_joined() { [ -s "$data/$1/identity/key.pem" ]; }
 # Somebody has stopped an inactive unit on purpose.
-is_wanted() { [ "$(read_unit "$1" ActiveState)" != inactive ]; }
+is_wanted() { [ "$(systemctl show --value --property ActiveState "wharf-$1")" != inactive ]; }
 # A second call waits for an action whose connection was lost.
 lock_machine() { exec 9>"$machine_lock" && flock 9; }
 
@@ -28,15 +26,16 @@ find_version() {
 
 # list_ports PROTOCOL STATE: prints the ports of the sockets in this state.
 list_ports() {
-    local address state
-    cat "/proc/net/$1" "/proc/net/${1}6" | while read -r _ address _ state _; do
-        [ "$state" != "$2" ] || echo "port=$((16#${address##*:}))/$1"
+    local address
+    # A busy machine has more connections than the shell could read.
+    grep -h "^ *[^ ]* [^ ]* [^ ]* $2 " "/proc/net/$1" "/proc/net/${1}6" | while read -r _ address _; do
+        echo "port=$((16#${address##*:}))/$1"
     done | sort -u
 }
 
 # print_facts [CONTROLLER...]: prints NAME=VALUE for what the checks need. Changes nothing.
 print_facts() {
-    local role controller host route=192.0.2.1 directory=$data
+    local role name value controller host route=192.0.2.1 directory=$data
     # A fact that cannot be read is empty.
     set +e
     exec 2>/dev/null
@@ -63,10 +62,16 @@ print_facts() {
     [ ! -e "$upgrade_mark" ] || echo "upgraded_from=$(cat "$upgrade_mark")"
     grep -q -e --bootstrap "$settings/controller.env" && echo feature=bootstrap
     for role in "${roles[@]}"; do
-        echo "$role.state=$(read_unit "$role" ActiveState)"
-        echo "$role.process=$(read_unit "$role" MainPID)"
-        echo "$role.program=$(read_unit "$role" ExecStart | sed -n 's/^{ path=\([^ ]*\) .*/\1/p')"
-        [[ $(readlink "/proc/$(read_unit "$role" MainPID)/exe") != *" (deleted)" ]] || echo "outdated=$role"
+        systemctl show --property ActiveState,MainPID,ExecStart "wharf-$role" | while IFS='=' read -r name value; do
+            case $name in
+                ActiveState) echo "$role.state=$value" ;;
+                ExecStart) value=${value#*path=} && echo "$role.program=${value%% *}" ;;
+                MainPID)
+                    echo "$role.process=$value"
+                    [[ $(readlink "/proc/$value/exe") != *" (deleted)" ]] || echo "outdated=$role"
+                    ;;
+            esac
+        done
         has_joined "$role" && echo "$role.certificate=$(sed -n '/^-----END/q;/^-----/!p' "$data/$role/identity/cert.pem" | tr -d '\n')"
     done
     for controller in "$@"; do
