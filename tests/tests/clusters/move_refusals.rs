@@ -72,8 +72,18 @@ fn a_task_that_cannot_move_keeps_running() {
 
     check_different_nodes(&cluster, &criu);
     check_old_container(&cluster);
-    expect_to_stay(&cluster, "shop/follower", "", "another propagation than rprivate");
-    cluster.run_line("move shop/plain --to a2");
+    for service in ["shop/plain", "shop/follower"] {
+        cluster.run_ok(&["move", service, "--to", "a2"]);
+    }
+    // A mount that follows the node's mounts does so on the new node.
+    let below = cluster.path("shared/below");
+    fs::create_dir(&below).unwrap();
+    nix::mount::mount(Some("below"), &*below, Some("tmpfs"), nix::mount::MsFlags::empty(), None::<&str>)
+        .unwrap();
+    let tables =
+        ["plain", "follower"].map(|name| cluster.run_line(&format!("exec shop/{name} -- cat /proc/mounts")));
+    nix::mount::umount(&*below).unwrap();
+    assert_eq!(tables.map(|table| table.contains("/shared/below")), [false, true]);
 }
 
 /// The nodes are on one machine. So this changes how the old one describes itself, and how CRIU judges its processor.

@@ -101,10 +101,6 @@ impl Inner {
         if config.runtime.is_some() || config.has_user_namespace {
             return refuse("only containers of the built-in runtime without a user namespace can be saved");
         }
-        // Its mounts stay tied to those of the node (`list_propagations`). Only the restore would fail, when a program may have ended.
-        if config.propagations.iter().any(|(_, option)| option != "rprivate") {
-            return refuse("a bind mount has another propagation than rprivate");
-        }
         if started.pipes == [None; 3] {
             return refuse("an earlier version has started the container: restart it once");
         }
