@@ -166,9 +166,10 @@ fn the_steps_from_a_first_service_to_updates_work() {
     let printed = reader.follow("Jobs and start order");
     assert_contains(&printed, "| CREATE TABLE");
     assert_contains(&printed, "psql (PostgreSQL)");
+    let list_runs = || Vec::from_iter(cluster.all_tasks("shop/migrate").into_iter().map(|task| task.id));
+    let runs = list_runs();
     reader.run("wharf apply -f shop.yaml");
-    let runs = cluster.all_tasks("shop/migrate");
-    assert_eq!(runs.iter().filter(|task| task.state == "complete").count(), 2, "{runs:#?}");
+    assert_eq!(list_runs(), runs, "the unchanged job does not run again");
 
     reader.follow("Choose nodes with labels");
     assert_eq!((list_nodes("tools/cache"), list_nodes("tools/status").len()), (vec!["a1".to_owned()], 2));
