@@ -102,14 +102,14 @@ fn tasks_that_were_starting_for_their_hooks_are_monitored() {
     cluster.script.on_next_write(move |objects| {
         let objects = objects.clone();
         tokio::spawn(async move {
-            objects.send_replace(vec![monitored(0, 1_000, add_hook), attempt(1, "starting")]);
+            objects.send_replace(vec![monitored(0, 3_000, add_hook), attempt(1, "starting")]);
             tokio::time::sleep(Duration::from_millis(500)).await;
-            objects.send_replace(vec![monitored(1, 1_000, add_hook), attempt(1, "running")]);
+            objects.send_replace(vec![monitored(1, 3_000, add_hook), attempt(1, "running")]);
         });
     });
-    let outcome = cluster.run(&["apply", "--yes", "-f", "stack.yaml", "--timeout", "20s"]);
-    assert!(outcome.err.contains("monitoring new tasks for 1s"), "{}", outcome.err);
-    outcome.expect_success();
+    let started = Instant::now();
+    cluster.run(&["apply", "--yes", "-f", "stack.yaml", "--timeout", "20s"]).expect_success();
+    assert!(started.elapsed() >= Duration::from_secs(3), "{:?}", started.elapsed());
 }
 
 #[test]
