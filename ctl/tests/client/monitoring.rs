@@ -52,11 +52,11 @@ fn the_tasks_of_a_new_stack_are_monitored() {
     assert!(started.elapsed() >= Duration::from_millis(1_500), "{:?}", started.elapsed());
     assert!(outcome.err.contains("monitoring new tasks for 1s 500ms"), "{}", outcome.err);
     outcome.expect_success();
-    // Tasks that ran before are not monitored again.
-    cluster.script.on_next_write(|_| {});
-    let started = Instant::now();
+    // Tasks that ran before are not monitored again. This period would outlast the timeout.
+    cluster.script.on_next_write(|objects| {
+        objects.send_replace(vec![monitored(1, 60_000, |_| {}), attempt(1, "running")]);
+    });
     cluster.run(&["apply", "--yes", "-f", "stack.yaml", "--timeout", "20s"]).expect_success();
-    assert!(started.elapsed() < Duration::from_millis(1_500), "{:?}", started.elapsed());
 }
 
 /// The client must not wait for a minute, the monitoring period of these services.

@@ -133,21 +133,27 @@ fn fetch_page(from: &Host, address: &str) -> Option<String> {
 }
 
 /// Gives all users access to `/dev/net/tun`, as udev does. Restores the mode at the end.
-struct TunAccess(Permissions);
+struct TunAccess {
+    before: Permissions,
+    /// Keeps other tests waiting, because the first one that ends would take the access from them.
+    _turn: fs::File,
+}
 
 impl TunAccess {
     const PATH: &str = "/dev/net/tun";
 
     fn for_all_users() -> Self {
+        let turn = fs::File::open("/dev/net").expect("the kernel has tun devices");
+        turn.lock().expect("a directory can be locked");
         let before = fs::metadata(Self::PATH).expect("the kernel has tun devices").permissions();
         fs::set_permissions(Self::PATH, Permissions::from_mode(0o666)).expect("set the mode");
-        TunAccess(before)
+        TunAccess { before, _turn: turn }
     }
 }
 
 impl Drop for TunAccess {
     fn drop(&mut self) {
-        fs::set_permissions(Self::PATH, self.0.clone()).expect("set the mode");
+        fs::set_permissions(Self::PATH, self.before.clone()).expect("set the mode");
     }
 }
 
