@@ -1,4 +1,4 @@
-//! What users do with the data of volumes by hand, and the limits of moves and snapshots.
+//! Tests copies of volumes that users make by hand, and the limits of moves and snapshots.
 
 use std::{fs, os::unix::net::UnixListener, path::Path, process::Command, thread};
 use wharf_tests::{Cluster, Options, import_busybox, wait_for, wait_until};

@@ -1,4 +1,4 @@
-//! What a machine reports about itself.
+//! Reads the facts that a machine reports about itself.
 
 use super::{run_all, shell::Shell};
 use crate::{
