@@ -8,6 +8,7 @@
 //! * [`leader`]: tasks of the leader: orchestrators, scheduler, membership, agent sessions
 //! * `volume_jobs`: moves, snapshots, backups and restores of volumes, which the leader has agents do
 //! * `audit`: the audit log
+//! * `outgoing`: connections to servers that users have named
 //! * `csi`: calls to CSI drivers, which the leader has agents make
 //! * `engine`: the cluster's endpoint of the Docker Engine API
 //! * [`program`]: starts and stops all parts, which share the state in `core`
@@ -30,6 +31,7 @@ pub mod leader;
 pub mod leadership;
 mod login;
 mod metrics;
+mod outgoing;
 mod peer_search;
 pub mod peer_status;
 pub mod program;

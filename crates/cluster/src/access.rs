@@ -7,12 +7,14 @@
 //! * `commands`: checks that the rules of commands use; `objects`: those about volumes, networks, secrets and configs
 //! * `sockets`: rights of containers that mount Docker's socket; `containers`: who may enter a container
 //! * `images`: who may write an image; `routes`: who may use a host name
+//! * `connections`: who may make a controller call a server
 //! * `authors`: what happens later without a caller stays within the rights of whoever wrote the spec
 //! * `quotas`: limits and usage
 
 mod actions;
 mod authors;
 mod commands;
+mod connections;
 mod containers;
 mod grants;
 mod images;
@@ -30,6 +32,7 @@ pub use authors::record_author;
 pub(crate) use authors::{check_automatic_rollback, check_late_entry, check_late_volume, may_labels_control};
 pub(crate) use commands::User;
 pub use commands::{check_command, find_operation};
+pub use connections::{Reach, check_connection, suggest_connection_permit};
 pub use containers::check_entry;
 pub use images::{ImageWrite, check_image_write, find_image_store, may_refresh_image};
 pub use objects::{Subject, check_backup_policy};

@@ -1,6 +1,9 @@
 //! HTTP clients, and requests to servers outside of the cluster that receive its data, such as the audit log and traces.
 
-use std::{net::IpAddr, time::Duration};
+use std::{
+    net::{IpAddr, SocketAddr},
+    time::Duration,
+};
 
 use reqwest::{Client, ClientBuilder, RequestBuilder, StatusCode, Url, redirect};
 use rustls::ClientConfig;
@@ -47,6 +50,16 @@ pub fn create_internet_client(url: &str, ca_pem: &str, timeout: Duration) -> Res
         return create_delivery_client(ca_pem, timeout);
     }
     Ok(prepare_delivery_client(ca_pem, timeout)?.build()?)
+}
+
+/// Creates such a client without a proxy, for which the name `host` has only these addresses.
+pub fn create_pinned_client(
+    host: &str,
+    addresses: &[SocketAddr],
+    ca_pem: &str,
+    timeout: Duration,
+) -> Result<Client, HttpError> {
+    Ok(prepare_delivery_client(ca_pem, timeout)?.no_proxy().resolve_to_addrs(host, addresses).build()?)
 }
 
 fn prepare_delivery_client(ca_pem: &str, timeout: Duration) -> Result<ClientBuilder, HttpError> {

@@ -56,7 +56,7 @@ pub(super) fn check_privileges(
 }
 
 /// Quotes a word for a shell, because admins copy the command in the error, and users choose its words.
-fn quote(word: &str) -> String {
+pub(super) fn quote(word: &str) -> String {
     if word.chars().all(|c| c.is_ascii_alphanumeric() || "-_.:/@".contains(c)) {
         return word.to_owned();
     }

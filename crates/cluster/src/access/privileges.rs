@@ -1,5 +1,6 @@
 //! Finds the settings that reach beyond a stack: most give root on a node. Users who are no admins need a permit for each.
 
+use super::connections::{CONNECT, parse_server};
 use crate::{
     docker_socket::is_cluster_socket,
     error::InvalidValue,
@@ -13,7 +14,7 @@ use crate::{
 use std::{fmt, net::Ipv4Addr, path::Path};
 
 /// All kinds of privileges: the word in a permit, the name of its value if it has one, and what it allows.
-pub const PRIVILEGE_KINDS: [(&str, &str, &str); 34] = [
+pub const PRIVILEGE_KINDS: [(&str, &str, &str); 35] = [
     ("all", "", "everything in this table, except the objects of other stacks"),
     ("privileged", "", "privileged containers, commands and hooks"),
     ("host-network", "", "the node's network, also in builds"),
@@ -35,6 +36,7 @@ pub const PRIVILEGE_KINDS: [(&str, &str, &str); 34] = [
     ("log-driver", "NAME", "a log driver that sends to a server"),
     ("port", "NUMBER", "a published port of Wharf or its proxies, or below 1024"),
     ("host", "NAME", "routes for this host name, or with *.DOMAIN for all names below a domain"),
+    (CONNECT, "HOST", "controllers call this server, also HOST:PORT; * and *.DOMAIN allow public addresses"),
     ("csi-driver", "NAME", "a container that is a CSI driver"),
     ("volume-driver", "NAME", "volumes of a plugin or CSI driver"),
     ("volume-type", "TYPE", "volumes that mount a file system, such as nfs"),
@@ -149,6 +151,9 @@ impl Privilege {
             (true, false) => Err(InvalidValue(format!("{kind} has no value: write only {kind}"))),
             (false, true) => Err(InvalidValue(format!(
                 "{kind} needs a value: write {kind}:{placeholder}, or {kind}:* for all"
+            ))),
+            _ if kind == CONNECT && parse_server(value).is_none() => Err(InvalidValue(format!(
+                "{kind} needs a server: write {kind}:example.org, {kind}:10.0.0.5:8080, {kind}:*.example.org or {kind}:*"
             ))),
             _ if is_path_kind(kind) && value != "*" && (value.ends_with('*') || !value.starts_with('/')) => {
                 Err(InvalidValue(format!(

@@ -2,7 +2,7 @@
 
 use super::Action;
 use crate::{
-    model::{AccessKind, AccessRole, AccessValue, Account, Grant, StackPattern},
+    model::{AccessKind, AccessRole, AccessValue, Account, AccountKind, Grant, StackPattern},
     state::State,
 };
 use std::{fmt, sync::Arc};
@@ -37,6 +37,18 @@ impl Rights {
             }
         });
         account.grants.iter().chain(groups.flatten()).cloned().collect()
+    }
+
+    /// Returns the current roles of the owner of something that acts later. `account` is the id of its account, and `None` for an
+    /// admin's certificate. The roles of a login outlast its expiry, because people log in only when they need to.
+    #[must_use]
+    pub fn of_owner(state: &State, account: Option<&str>) -> Self {
+        let Some(id) = account else { return Rights::ADMIN };
+        let is_valid = |account: &Account| {
+            account.kind == AccountKind::Login || account.expires.is_none_or(|end| end > state.now())
+        };
+        let found = state.account(id).filter(|(_, account)| is_valid(account));
+        found.map(|(_, account)| Rights::of_account(state, account)).unwrap_or_default()
     }
 
     /// Returns whether the caller may do everything.
