@@ -12,6 +12,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "metrics",
         "console",
         "proxy",
+        "problems",
     ]
     .map(|name| format!("proto/wharf/v1/{name}.proto"));
     let files = [&files[..], &["proto/csi/v1/csi.proto".to_owned()]].concat();
