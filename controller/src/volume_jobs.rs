@@ -55,7 +55,7 @@ pub(crate) fn name_kind(request: &VolumeJobRequest) -> &'static str {
         Some(What::RestoreSnapshot(_) | What::RestoreBackup(_)) => "restore",
         Some(What::RemoveSnapshot(_) | What::RemoveBackup(_) | What::CancelJob(_)) => "removal",
         Some(What::CheckRepository(_)) => "check",
-        Some(What::ListSnapshots(_) | What::ListBackups(_) | What::ListJobs(_)) | None => "list",
+        Some(What::ListSnapshots(_) | What::ListBackups(_) | What::ListJobs(_)) | None => running::LIST,
     }
 }
 

@@ -95,7 +95,8 @@ pub(super) async fn start_job(
         Some(What::ListJobs(_)) => {
             call.rights().check_anywhere(Action::Read).map_err(refuse)?;
             let jobs = core.volume_jobs.list(call.rights()).iter().map(|job| job.describe()).collect();
-            return Ok(Box::pin(tokio_stream::once(Ok(VolumeJobProgress { jobs, ..complete }))));
+            let ended_jobs = core.volume_jobs.list_ended(call.rights());
+            return Ok(Box::pin(tokio_stream::once(Ok(VolumeJobProgress { jobs, ended_jobs, ..complete }))));
         }
         Some(What::CancelJob(id)) => {
             cancel_job(call, id).await?;

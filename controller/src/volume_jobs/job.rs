@@ -101,6 +101,9 @@ impl Job {
         if let Err(reason) = &result {
             tracing::warn!(reason = format!("{reason:#}"), "a job with volumes has failed");
         }
+        if self.client.is_some() {
+            self.core.volume_jobs.record_end(&self.running, result.as_ref().err());
+        }
         self.send(
             result
                 .map(|()| VolumeJobProgress { complete: true, ..Default::default() })

@@ -1,7 +1,7 @@
 //! List of the snapshots, backups, restores and moves that this leader runs. Users see their progress, and can cancel them.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, VecDeque},
     sync::{Arc, Weak},
     time::Duration,
 };
@@ -15,14 +15,23 @@ use wharf_cluster::{
     model::RUN_STACK,
     state::State,
 };
-use wharf_proto::v1::{RunningVolumeJob, StepProgress};
+use wharf_proto::v1::{EndedVolumeJob, RunningVolumeJob, StepProgress};
 
 /// Reason for the end of a job that a user has cancelled.
 const CANCELLED: &str = "a user has cancelled it";
+/// Kind of the jobs that only read.
+pub(super) const LIST: &str = "list";
+/// Number of results that are remembered.
+const MAX_ENDED: usize = 100;
 
-/// Jobs that have not ended. A job leaves the list when it is dropped.
+/// Jobs that have not ended, and the results of the last ones.
 #[derive(Default)]
-pub(crate) struct RunningJobs(Mutex<Vec<Weak<RunningJob>>>);
+pub(crate) struct RunningJobs {
+    /// A job leaves this list when it is dropped.
+    running: Mutex<Vec<Weak<RunningJob>>>,
+    /// Results with the stacks whose roles apply, the oldest first.
+    ended: Mutex<VecDeque<(Vec<String>, EndedVolumeJob)>>,
+}
 
 /// Entry of [`RunningJobs`].
 pub(crate) struct RunningJob {
@@ -58,7 +67,7 @@ impl RunningJobs {
         let owners = volumes.iter().map(|name| Subject::Volume(name).find_owner(state).unwrap_or(RUN_STACK));
         let (stacks, started) =
             (stack.into_iter().chain(owners).map(str::to_owned).collect(), crate::clock::now().0);
-        let mut jobs = self.0.lock();
+        let mut jobs = self.running.lock();
         jobs.retain(|job| job.strong_count() > 0);
         // With ids from the clock, that of an earlier leader's job does not cancel another one.
         let others: Vec<_> = jobs.iter().filter_map(Weak::upgrade).collect();
@@ -80,8 +89,35 @@ impl RunningJobs {
 
     /// Returns the jobs that a user may see, the oldest first.
     pub(crate) fn list(&self, rights: &Rights) -> Vec<Arc<RunningJob>> {
-        let jobs = self.0.lock();
+        let jobs = self.running.lock();
         jobs.iter().filter_map(Weak::upgrade).filter(|job| job.is_allowed(rights, Action::Read)).collect()
+    }
+
+    /// Remembers how a user's job has ended. The console does not wait for it, and the state has only the results of backups.
+    pub(super) fn record_end(&self, job: &RunningJob, failure: Option<&Error>) {
+        if job.kind == LIST {
+            return;
+        }
+        let result = EndedVolumeJob {
+            id: job.id.clone(),
+            kind: job.kind.to_owned(),
+            volumes: job.volumes.clone(),
+            ended: crate::clock::now().0,
+            failure: failure.map(|reason| format!("{reason:#}")).unwrap_or_default(),
+        };
+        let mut ended = self.ended.lock();
+        if ended.len() == MAX_ENDED {
+            ended.pop_front();
+        }
+        ended.push_back((job.stacks.clone(), result));
+    }
+
+    /// Returns the results of the jobs that a user could have started, the oldest first. A failure can name a repository that
+    /// only the job's request had.
+    pub(crate) fn list_ended(&self, rights: &Rights) -> Vec<EndedVolumeJob> {
+        let is_allowed = |stacks: &[String]| stacks.iter().all(|stack| rights.allows(Action::Deploy, stack));
+        let ended = self.ended.lock();
+        ended.iter().filter(|(stacks, _)| is_allowed(stacks)).map(|(_, result)| result.clone()).collect()
     }
 }
 
