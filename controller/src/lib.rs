@@ -10,6 +10,7 @@
 //! * `audit`: the audit log
 //! * `outgoing`: connections to servers that users have named
 //! * `csi`: calls to CSI drivers, which the leader has agents make
+//! * `delegation`: a client with which the leader acts for a user
 //! * `engine`: the cluster's endpoint of the Docker Engine API
 //! * [`program`]: starts and stops all parts, which share the state in `core`
 //! * [`keys`]: certificates, and the key that encrypts secrets; [`disaster`]: restores and recovers a cluster
@@ -22,6 +23,7 @@ mod console;
 mod control_api;
 pub mod core;
 mod csi;
+mod delegation;
 pub mod disaster;
 mod engine;
 pub mod gate;

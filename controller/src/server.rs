@@ -79,14 +79,18 @@ pub(crate) async fn serve(
 /// Returns the channel through which Docker's API and the console call this controller. Their calls name a client, and pass the gate.
 fn open_own_api(core: &Arc<Core>, credentials: &CredentialsCell) -> Channel {
     let marker = OwnEndpoint { cluster: credentials.get().identity().cluster.as_str().into() };
-    let services = Routes::new(ControlService::server(core.clone()))
-        .add_service(AuditService::server(core.clone()))
-        .add_service(crate::proxy::ProxyService::server(core.clone()))
-        .prepare();
-    wharf_engine::local_channel(Gate::new(services, core.clone()).map_request(
+    wharf_engine::local_channel(Gate::new(list_own_services(core), core.clone()).map_request(
         move |mut request: http::Request<Body>| {
             request.extensions_mut().insert(marker.clone());
             request
         },
     ))
+}
+
+/// Returns the services that parts of this controller call in the name of a client.
+pub(crate) fn list_own_services(core: &Arc<Core>) -> Routes {
+    Routes::new(ControlService::server(core.clone()))
+        .add_service(AuditService::server(core.clone()))
+        .add_service(crate::proxy::ProxyService::server(core.clone()))
+        .prepare()
 }

@@ -7,7 +7,8 @@ use tonic::{Request, Status};
 use crate::{
     audit,
     core::Core,
-    gate::Actor,
+    delegation::Delegation,
+    gate::{Actor, Caller},
     propose::{Committed, WriteError},
     traces::TracedRequest,
 };
@@ -17,7 +18,7 @@ use wharf_cluster::{
     },
     command::Command,
     ids::RequestId,
-    model::{AuditEntry, NetworkSpec, ServiceName, ServiceSpec},
+    model::{AuditEntry, Delegate, NetworkSpec, ServiceName, ServiceSpec},
     routing::needs_ingress,
     state::{State, derive_events},
 };
@@ -36,6 +37,8 @@ pub(crate) struct Call {
     pub(crate) actor: Actor,
     /// Span of the client, if it is part of a trace.
     pub(crate) trace: Option<SpanContext>,
+    /// `None` for the users of a node.
+    pub(crate) caller: Option<Caller>,
 }
 
 impl Deref for Call {
@@ -53,7 +56,29 @@ impl Call {
             .metadata()
             .get(wharf_traces::HEADER)
             .and_then(|value| SpanContext::parse(value.to_str().ok()?));
-        Ok(Call { core: core.clone(), actor: Actor::from_extensions(request)?.clone(), trace })
+        let caller = request.extensions().get::<Caller>().cloned();
+        Ok(Call { core: core.clone(), actor: Actor::from_extensions(request)?.clone(), trace, caller })
+    }
+
+    /// Returns the client in the form in which the cluster stores it, to act in its name later.
+    pub(crate) fn to_delegate(&self) -> Delegate {
+        let account = self.actor.account.as_deref().map(str::to_owned);
+        let identity = self.caller.as_ref().and_then(Caller::identity).filter(|_| account.is_none());
+        let admin = identity.map(|identity| identity.id.clone()).unwrap_or_default();
+        Delegate { name: self.actor.name.to_string(), account, admin }
+    }
+
+    fn find_delegation(&self) -> Option<&Delegation> {
+        self.caller.as_ref()?.delegation()
+    }
+
+    /// Adds to an entry why the leader acts for the client, if it does.
+    fn add_note(&self, mut entry: AuditEntry) -> AuditEntry {
+        if let Some(Delegation { note, .. }) = self.find_delegation() {
+            let separator = if entry.detail.is_empty() { "" } else { "; " };
+            entry.detail = format!("{note}{separator}{}", entry.detail);
+        }
+        entry
     }
 
     /// Returns the roles of the client.
@@ -111,6 +136,10 @@ impl Call {
         };
         let entry = describe(&self.published.state());
         let traced = TracedRequest::begin(self, self.trace, &self.actor.name, &command);
+        let command = match self.find_delegation().and_then(|delegation| delegation.enclose.as_ref()) {
+            Some(enclose) if matches!(command, Command::ApplyStack { .. }) => enclose(command),
+            _ => command,
+        };
         let result = self.proposer.propose_audited(Some(request), command, entry).await.map_err(Status::from);
         if let Some(traced) = traced {
             traced.finish(&self.core, result.as_ref().err());
@@ -120,12 +149,12 @@ impl Call {
 
     /// Adds the client to an entry of the audit log.
     pub(crate) fn attribute(&self, entry: AuditEntry) -> AuditEntry {
-        audit::attribute(entry, &self.actor.name, self.actor.address)
+        audit::attribute(self.add_note(entry), &self.actor.name, self.actor.address)
     }
 
     /// Records a request that has failed, and returns its error.
     pub(crate) fn record_failure(&self, entry: AuditEntry, status: Status) -> Status {
-        audit::record_failure(self, entry, (&self.actor.name, self.actor.address), status)
+        audit::record_failure(self, self.add_note(entry), (&self.actor.name, self.actor.address), status)
     }
 
     /// Records the decision about an action that is no command, and returns it. An allowed action begins after its entry is committed.

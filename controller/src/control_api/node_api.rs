@@ -56,7 +56,7 @@ impl NodeService {
         );
         // The users of a node have no roles. The scope limits them.
         let actor = Actor { name: name.into(), account: None, rights: Rights::ADMIN, address };
-        Ok((scope, Call { core: self.core.clone(), actor, trace: None }, request.into_inner()))
+        Ok((scope, Call { core: self.core.clone(), actor, trace: None, caller: None }, request.into_inner()))
     }
 
     /// Fails if `check` does not allow a write. Returns the earlier response if the write is a retry of one that was

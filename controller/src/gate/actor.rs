@@ -58,7 +58,9 @@ pub fn find_actor(state: &State, caller: &Caller, now: Timestamp) -> Result<Acto
             let (name, account) = state.account(&identity.id).ok_or_else(|| {
                 Status::unauthenticated("your account was removed or reset; ask an admin for new access")
             })?;
-            if account.expires.is_some_and(|end| end <= now) {
+            // People log in only when they need to. What acts for them goes on in between.
+            let outlasts_login = account.kind == AccountKind::Login && caller.delegation().is_some();
+            if account.expires.is_some_and(|end| end <= now) && !outlasts_login {
                 let advice = if account.kind == AccountKind::Login {
                     "run: wharf auth login"
                 } else {

@@ -10,6 +10,7 @@ use std::{
 use http::{HeaderMap, HeaderName, HeaderValue};
 use tonic::{Request, Status, body::Body};
 
+use crate::delegation::{DelegatedCall, Delegation};
 use wharf_cluster::ids::{ControllerId, TaskId};
 use wharf_identity::{Identity, Peer, Role, require_role};
 
@@ -44,6 +45,8 @@ struct Forwarded {
     /// `None` if an older controller has forwarded the request.
     address: Option<SocketAddr>,
     container: Option<TaskId>,
+    /// Set if this controller makes the call by itself, for a user.
+    delegation: Option<Arc<Delegation>>,
 }
 
 fn parse_header<T: FromStr>(value: Option<HeaderValue>) -> Result<Option<T>, Status> {
@@ -66,6 +69,9 @@ impl Caller {
         request: &mut http::Request<Body>,
         is_member: impl Fn(ControllerId) -> bool,
     ) -> Result<Self, Status> {
+        if let Some(call) = request.extensions().get::<DelegatedCall>() {
+            return Self::from_delegated_call(call);
+        }
         let peer = request.extensions().get::<Peer>().cloned();
         let [header, address, container] =
             [FORWARDED_FOR, FORWARDED_ADDRESS, FORWARDED_TASK].map(|name| request.headers_mut().remove(name));
@@ -93,9 +99,30 @@ impl Caller {
             }
             None => return Err(malformed()),
         };
-        let forwarded =
-            Forwarded { identity, address: parse_header(address)?, container: parse_header(container)? };
+        let forwarded = Forwarded {
+            identity,
+            address: parse_header(address)?,
+            container: parse_header(container)?,
+            delegation: None,
+        };
         Ok(Caller { peer, forwarded: Some(forwarded) })
+    }
+
+    fn from_delegated_call(call: &DelegatedCall) -> Result<Self, Status> {
+        let (role, id) = match &call.delegate.account {
+            Some(account) => (Role::User, account.as_str()),
+            None => (Role::Admin, call.delegate.admin.as_str()),
+        };
+        let identity = Identity::new(call.cluster.as_str(), role, id)
+            .map_err(|error| Status::internal(format!("cannot act for {}: {error}", call.delegate.name)))?;
+        let delegation = Some(call.delegation.clone());
+        let forwarded = Forwarded { identity: Some(identity), address: None, container: None, delegation };
+        Ok(Caller { peer: None, forwarded: Some(forwarded) })
+    }
+
+    /// Returns the purpose of a call that this controller makes by itself, for a user.
+    pub(crate) fn delegation(&self) -> Option<&Delegation> {
+        self.forwarded.as_ref()?.delegation.as_deref()
     }
 
     /// Returns the caller at the other end of a connection.
@@ -107,8 +134,12 @@ impl Caller {
     /// Returns a container that has connected to Docker's socket on the node with this address.
     #[must_use]
     pub fn from_container(identity: Identity, task: TaskId, node_address: SocketAddr) -> Self {
-        let forwarded =
-            Forwarded { identity: Some(identity), address: Some(node_address), container: Some(task) };
+        let forwarded = Forwarded {
+            identity: Some(identity),
+            address: Some(node_address),
+            container: Some(task),
+            delegation: None,
+        };
         Caller { peer: None, forwarded: Some(forwarded) }
     }
 

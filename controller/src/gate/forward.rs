@@ -146,7 +146,7 @@ impl Forwarder {
                 return create_unavailable_response("this controller has just become the leader");
             }
             // Another controller took this one for the leader. That controller has to repeat the call.
-            Some(_) if call.is_forwarded() => {
+            Some(_) if call.must_stay() => {
                 return create_unavailable_response("this controller is no longer the leader");
             }
             Some(id) => id,
@@ -180,8 +180,10 @@ struct Call<'a> {
 }
 
 impl Call<'_> {
-    fn is_forwarded(&self) -> bool {
-        self.parts.extensions.get::<Caller>().is_some_and(Caller::is_forwarded)
+    /// Returns whether the call must not be forwarded: it has been already, or it is work of a former leader.
+    fn must_stay(&self) -> bool {
+        let caller = self.parts.extensions.get::<Caller>();
+        caller.is_some_and(|caller| caller.is_forwarded() || caller.delegation().is_some())
     }
 
     /// Returns what both kinds of requests have in common.

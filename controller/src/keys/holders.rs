@@ -36,7 +36,8 @@ pub(crate) fn check_not_revoked(state: &State, identity: &Identity) -> Result<()
 
 /// Has the use of an admin's or a registry's certificate recorded, unless a recent one is.
 pub(crate) fn note_use(core: &Core, caller: &Caller) {
-    let Some(identity) = caller.identity().filter(|_| caller.container().is_none()) else { return };
+    let has_certificate = caller.container().is_none() && caller.delegation().is_none();
+    let Some(identity) = caller.identity().filter(|_| has_certificate) else { return };
     let role = to_holder_role(identity.role);
     if !role.is_revocable() || (role == HolderRole::Admin && identity.id == SOCKET_ADMIN_ID) {
         return;

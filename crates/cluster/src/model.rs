@@ -15,6 +15,7 @@ mod certificate;
 mod container;
 mod controller;
 mod csi;
+mod delegate;
 mod dependency;
 mod device;
 mod directory;
@@ -62,6 +63,7 @@ pub use csi::{
     CSI_DIR, CSI_SOCKET, CsiAttachment, CsiCopy, CsiCopyState, CsiDriver, CsiHandle, CsiObject, CsiOrigin,
     CsiPlugin, CsiRefusal, CsiRole, CsiScope, CsiSharing, CsiSpec, CsiVolume, Topology,
 };
+pub use delegate::Delegate;
 pub use dependency::{Condition, Dependency};
 pub use device::{DeviceRequest, NodeDevice, choose_devices};
 pub use directory::{DirectoryEvidence, DirectoryKey, SlotDirectory};

@@ -21,7 +21,7 @@ const ALLOWED_DEPENDENCIES: [(&str, &str); 21] = [
     ("client", "cluster compose identity proto"),
     ("engine", "client cluster compose proto"),
     ("console", "client cluster compose proto"),
-    ("controller", "cluster console engine identity metrics proto routes traces"),
+    ("controller", "build client cluster compose console engine identity metrics proto routes traces"),
     ("agent", "build cluster engine identity image metrics proto routes runtime"),
     ("registry", "identity image proto"),
     ("ctl", "build client cluster compose identity image proto routes traces"),
