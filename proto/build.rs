@@ -8,6 +8,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "raft",
         "registry",
         "audit",
+        "notify",
         "certificates",
         "metrics",
         "console",
@@ -26,6 +27,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".wharf.v1.StreamData.data.usage")
         // These messages contain passwords. src/convert implements `Debug` without them.
         .skip_debug([".wharf.v1.RegistryLogin", ".wharf.v1.OpenRepository", ".wharf.v1.CsiCall"])
+        .skip_debug([".wharf.v1.AddTargetRequest"])
         .skip_debug([".wharf.v1.AuthenticateRequest", ".wharf.v1.IdentityToken"])
         .skip_debug([
             ".wharf.v1.AddSiteCertificateRequest",

@@ -110,6 +110,8 @@ pub enum Command {
         url: String,
         sequence: u64,
     },
+    /// Changes a target of messages, its waiting messages, or a silence. (Since feature level 6.)
+    Notify { change: crate::model::NotifyChange },
     /// Records that an identity has a certificate. (Since feature level 5.)
     RecordCertificate {
         role: HolderRole,
@@ -573,6 +575,7 @@ impl Command {
             Command::RecordAudit { entries } => audit::record(entries),
             Command::SetAuditServer { server } => audit::set_server(server.as_ref()),
             Command::ConfirmAuditDelivery { url, sequence } => audit::confirm_delivery(url, *sequence),
+            Command::Notify { change } => crate::state::notify::change(change),
 
             Command::RecordCertificate { role, id, address, authority } => {
                 certificates::record(*role, id, address.as_deref(), authority.as_deref())

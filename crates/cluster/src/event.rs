@@ -49,6 +49,12 @@ pub enum Event {
     AuditRecorded { entry: Box<AuditEntry> },
     /// The server for the audit log was changed, or has accepted more entries.
     AuditServerSet { server: Option<Arc<AuditServer>> },
+    /// A target of messages was added, or its settings or messages have changed.
+    TargetRecorded { target: Arc<crate::model::Target> },
+    /// A target of messages was removed.
+    TargetRemoved { name: Arc<str> },
+    /// The silences have changed. These are all that have not ended.
+    SilencesSet { silences: Vec<Arc<crate::model::Silence>> },
     /// The settings, a certificate or a key of the proxies were stored.
     ProxyRecordStored { record: ProxyRecord },
     /// A certificate for host names was removed.
@@ -291,6 +297,9 @@ impl Event {
             Event::RegistryRecorded { .. } | Event::RegistryRemoved { .. } => &Registries,
             Event::AccessStored { .. } | Event::AccessRemoved { .. } => &Accounts,
             Event::AuditRecorded { .. } | Event::AuditServerSet { .. } => &Audit,
+            Event::TargetRecorded { .. } | Event::TargetRemoved { .. } | Event::SilencesSet { .. } => {
+                &crate::state::notify::Notifications
+            }
             Event::HolderRecorded { .. } | Event::RotationStarted { .. } | Event::RotationFinished => {
                 &Certificates
             }

@@ -4,8 +4,8 @@ use crate::model::{
     AccessKind, AccessRole, AccountKind, AuditResult, Availability, CgroupMode, CgroupNamespace, Condition,
     ContainerHealth, ContainerPhase, ContainerRestart, CopyMode, CsiRole, CsiScope, CsiSharing, DesiredState,
     EndpointMode, ExecutionState, FailureAction, FileKind, HolderRole, IpcMode, JoinRole, LogDriver,
-    NetworkDriver, NetworkMode, NodeState, Order, Overlap, PluginScope, PortMode, Propagation, Protocol,
-    PullPolicy, RestartCondition, RolloutState, Strategy, Submounts, TaskState,
+    MessageKind, NetworkDriver, NetworkMode, NodeState, Order, Overlap, PluginScope, PortMode, Propagation,
+    Protocol, PullPolicy, RestartCondition, RolloutState, Strategy, Submounts, TaskState,
 };
 use crate::ways::Way;
 use std::fmt;
@@ -56,6 +56,11 @@ keywords!(
     HolderRole, None,
     HolderRole::Controller => "controller", HolderRole::Agent => "agent", HolderRole::Registry => "registry",
     HolderRole::Admin => "admin", HolderRole::User => "user",
+);
+keywords!(
+    MessageKind, None,
+    MessageKind::Critical => "critical", MessageKind::Warning => "warning", MessageKind::Resolved => "resolved",
+    MessageKind::Deployment => "deployment", MessageKind::Test => "test",
 );
 keywords!(Protocol, Some(Protocol::Tcp), Protocol::Tcp => "tcp", Protocol::Udp => "udp");
 keywords!(

@@ -26,6 +26,7 @@ mod kernel_settings;
 mod log_driver;
 mod network;
 mod node;
+mod notify;
 mod placement;
 mod provider;
 mod proxy;
@@ -79,6 +80,10 @@ pub use network::{
     NetworkUse, parse_mtu,
 };
 pub use node::{Availability, CgroupMode, Node, NodeDescription, NodeState, NodeStatus, Platform};
+pub use notify::{
+    MAX_WAITING_MESSAGES, Message, MessageKind, NotifyChange, ReportedProblem, Silence, Target, TargetSpec,
+    TargetUpdate,
+};
 pub use placement::{Comparison, Constraint, NodeProperty, Placement, Preference, Strategy};
 pub use provider::{GITHUB_ISSUER, JOB_OWNER_CLAIMS, LoginRule, Provider};
 pub use proxy::{

@@ -5,6 +5,7 @@
 //! entry and secrets) and its events (a `domain`). The domains are `cluster`, `nodes`, `services`, `tasks`, `files`,
 //! `volumes`, `directories`, `networks`, `registries`, `access`, `audit`, `certificates` and `proxy`.
 //!
+//! * `notify`: the domain of targets of messages, and of silences
 //! * `recovery`: repairs states; `first_snapshot`: the snapshot format of the first feature level
 //! * `history`: events as text for users; `requests`: stored responses to clients' requests
 //! * `load`: resources that a node's tasks use
@@ -31,6 +32,7 @@ mod namespaces;
 pub(crate) mod networks;
 mod node_subnets;
 pub(crate) mod nodes;
+pub(crate) mod notify;
 pub(crate) mod proxy;
 mod queries;
 mod recovery;
@@ -102,6 +104,8 @@ pub struct State {
     registries: OrdMap<Arc<str>, Arc<Registry>>,
     access: AccessRecords,
     audit: AuditLog,
+    targets: OrdMap<Arc<str>, Arc<crate::model::Target>>,
+    silences: imbl::Vector<Arc<crate::model::Silence>>,
     proxy: ProxyRecords,
     /// Holders of certificates by role and id.
     holders: OrdMap<HolderRole, OrdMap<String, Arc<CertificateHolder>>>,
@@ -216,6 +220,10 @@ pub enum SnapshotItem {
     Audit(Arc<AuditRecord>),
     /// Server for the audit log. (Since feature level 5.)
     AuditServer(Arc<AuditServer>),
+    /// Target of messages. (Since feature level 6.)
+    Target(Arc<crate::model::Target>),
+    /// Silence of problems. (Since feature level 6.)
+    Silence(Arc<crate::model::Silence>),
     /// Holder of certificates. (Since feature level 5.)
     Holder(Arc<CertificateHolder>),
     /// Settings, certificate or key of the proxies. (Since feature level 5.)
@@ -246,6 +254,7 @@ impl SnapshotItem {
                 return None;
             }
             SnapshotItem::Network(_) => "networks",
+            SnapshotItem::Target(_) => "targets of messages",
             SnapshotItem::Access(_) => "users, tokens or other settings for access",
             SnapshotItem::Registry(_) => "registries with settings or a login",
             // The first controller is no data of users, and an item does not tell whether it is the first.
@@ -259,6 +268,7 @@ impl SnapshotItem {
             | SnapshotItem::RemovedAccount(_)
             | SnapshotItem::Audit(_)
             | SnapshotItem::AuditServer(_)
+            | SnapshotItem::Silence(_)
             | SnapshotItem::Proxy(_)
             | SnapshotItem::Holder(_)
             | SnapshotItem::Record(_)
@@ -280,6 +290,7 @@ impl SnapshotItem {
             SnapshotItem::Access(record) => access::redact_access(&mut Arc::make_mut(record).value),
             SnapshotItem::RemovedAccount(account) => access::redact_removed_account(Arc::make_mut(account)),
             SnapshotItem::AuditServer(server) => audit::redact_audit_server(Arc::make_mut(server)),
+            SnapshotItem::Target(target) => notify::redact_target(&mut Arc::make_mut(target).spec),
             SnapshotItem::Proxy(record) => proxy::redact_proxy_record(record),
             SnapshotItem::Counters { .. }
             | SnapshotItem::Controller(_)
@@ -290,6 +301,7 @@ impl SnapshotItem {
             | SnapshotItem::Directory(_)
             | SnapshotItem::Network(_)
             | SnapshotItem::Audit(_)
+            | SnapshotItem::Silence(_)
             | SnapshotItem::Holder(_)
             | SnapshotItem::Record(_)
             | SnapshotItem::Response(..) => {}
@@ -321,6 +333,8 @@ impl State {
             .chain(self.access.removed.iter().cloned().map(SnapshotItem::RemovedAccount))
             .chain(self.audit.records.iter().cloned().map(SnapshotItem::Audit))
             .chain(self.audit.server.clone().map(SnapshotItem::AuditServer))
+            .chain(self.targets.values().cloned().map(SnapshotItem::Target))
+            .chain(self.silences.iter().cloned().map(SnapshotItem::Silence))
             .chain(self.certificate_holders().cloned().map(SnapshotItem::Holder))
             .chain(self.proxy.list().map(SnapshotItem::Proxy))
             .chain(self.history.records().iter().cloned().map(SnapshotItem::Record))
@@ -351,6 +365,8 @@ impl State {
             + self.access.removed.len()
             + self.audit.records.len()
             + usize::from(self.audit.server.is_some())
+            + self.targets.len()
+            + self.silences.len()
             + self.certificate_holders().count()
             + self.proxy.list().count()
             + self.history.records().len()
@@ -383,6 +399,8 @@ impl State {
             SnapshotItem::RemovedAccount(account) => self.access.removed.push_back(account),
             SnapshotItem::Audit(record) => self.audit.restore(record),
             SnapshotItem::AuditServer(server) => self.audit.server = Some(server),
+            SnapshotItem::Target(target) => drop(self.targets.insert(target.spec.name.clone(), target)),
+            SnapshotItem::Silence(silence) => self.silences.push_back(silence),
             SnapshotItem::Holder(holder) => self.insert_holder(holder),
             SnapshotItem::Proxy(record) => self.proxy.insert(record),
             SnapshotItem::Record(record) => self.history.restore(record),

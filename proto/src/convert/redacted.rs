@@ -18,6 +18,7 @@ macro_rules! show_only {
 }
 
 show_only!(AddSiteCertificateRequest, name);
+show_only!(AddTargetRequest, name);
 show_only!(AuthenticateRequest);
 show_only!(CsiCall, volume);
 show_only!(IdentityToken, provider);

@@ -1,0 +1,172 @@
+//! Targets of messages with what they were told, and silences. (Since feature level 6.)
+
+use super::{Blob, StackPattern, is_default};
+use crate::ids::Timestamp;
+use imbl::{OrdMap, Vector};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+/// Largest number of messages that wait for one target. The oldest are dropped.
+pub const MAX_WAITING_MESSAGES: usize = 200;
+
+/// Receiver of messages, as a user has set it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TargetSpec {
+    /// Name.
+    pub name: Arc<str>,
+    /// Kind of service, such as `ntfy`, for lists.
+    pub service: String,
+    /// Encrypted URL.
+    pub url: Blob,
+    /// Certificates of further trusted authorities, PEM.
+    pub ca_pem: String,
+    /// Id of the account whose rights limit it; `None` if an admin has added it.
+    pub owner: Option<Arc<str>>,
+    /// Stacks about which it gets messages. Empty for all, and for the cluster itself.
+    pub stacks: Vec<StackPattern>,
+    /// True if it gets no warnings.
+    pub is_critical_only: bool,
+    /// True if it also gets a message for each deployment.
+    pub reports_deployments: bool,
+    /// If not 0, it gets no messages: its URL is called at this interval, in milliseconds.
+    pub interval: u64,
+}
+
+/// Receiver of messages, with all that a new leader needs to continue.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Target {
+    /// Settings.
+    pub spec: Arc<TargetSpec>,
+    /// Number of the last decision about its messages. No number is used twice.
+    pub revision: u64,
+    /// Problems of which it was told, by their ids.
+    pub reported: OrdMap<String, ReportedProblem>,
+    /// Time of each stack's last change that needs no further message.
+    pub deployed: OrdMap<String, Timestamp>,
+    /// Messages that it has not accepted yet, the oldest first.
+    pub waiting: Vector<Arc<Message>>,
+    /// Number of messages that were dropped since it has last accepted one.
+    pub dropped: u64,
+    /// Reason why the last attempt has failed; empty after a success.
+    pub failure: String,
+    /// Time since which all attempts have failed.
+    pub failing_since: Option<Timestamp>,
+}
+
+/// Problem of which a target was told.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ReportedProblem {
+    /// Title, for the message about its end.
+    pub title: String,
+    /// Stack; empty for the whole cluster.
+    pub stack: String,
+    /// True if it was reported as critical.
+    pub is_critical: bool,
+    /// Beginning.
+    pub since: Timestamp,
+    /// Number of times that it has returned soon after its end.
+    pub returns: u32,
+    /// Time at which its end was reported.
+    pub ended: Option<Timestamp>,
+}
+
+/// Message as plain text.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Message {
+    /// Number, unique in the cluster. The state machine sets it.
+    pub number: u64,
+    /// Time at which it was written.
+    pub at: Timestamp,
+    /// Occasion.
+    pub kind: MessageKind,
+    /// One line.
+    pub title: String,
+    /// Further lines.
+    pub text: String,
+    /// Ids of the problems that it describes.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub problems: Vec<String>,
+}
+
+/// Occasion of a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum MessageKind {
+    /// Something does not work.
+    Critical,
+    /// Something still works, but needs a person.
+    Warning,
+    /// Problems have ended.
+    Resolved,
+    /// A stack was changed or removed.
+    Deployment,
+    /// A user tries the target.
+    Test,
+}
+
+/// Decision of the leader about one target.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TargetUpdate {
+    /// Changes of [`Target::reported`]. `None` removes an entry.
+    pub reported: Vec<(String, Option<ReportedProblem>)>,
+    /// Changes of [`Target::deployed`]. `None` removes an entry.
+    pub deployed: Vec<(String, Option<Timestamp>)>,
+    /// Message about these changes.
+    pub message: Option<Message>,
+}
+
+/// Time in which the beginning of some problems is not reported. An empty text matches all problems.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Silence {
+    /// Id or kind of the problems, or id of their cause.
+    pub problem: String,
+    /// Stack of the problems.
+    pub stack: String,
+    /// Node of the problems.
+    pub node: String,
+    /// End.
+    pub until: Timestamp,
+    /// Name of the user who has set it.
+    pub user: String,
+}
+
+/// Change of targets or silences.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum NotifyChange {
+    /// Adds a target, or replaces its settings.
+    Store {
+        /// Settings.
+        spec: Arc<TargetSpec>,
+        /// True if a target of this name may exist. It keeps its waiting messages.
+        replace: bool,
+    },
+    /// Removes a target.
+    Remove {
+        /// Name of the target.
+        name: String,
+        /// Id of the account that must own it; `None` for an admin.
+        owner: Option<Arc<str>>,
+    },
+    /// Records a decision of the leader, together with its message. So a new leader neither repeats nor misses it.
+    Update {
+        /// Name of the target.
+        name: String,
+        /// Revision that the target must have.
+        revision: u64,
+        /// Decision.
+        update: Box<TargetUpdate>,
+    },
+    /// Records the result of an attempt to reach a target.
+    Attempt {
+        /// Name of the target.
+        name: String,
+        /// Number of the message, or reason of the failure. A call without a message has the number 0.
+        result: Result<u64, String>,
+    },
+    /// Sets the silence of some problems. An end in the past removes it.
+    Silence(Silence),
+}
