@@ -13,6 +13,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "metrics",
         "console",
         "proxy",
+        "source_api",
         "problems",
     ]
     .map(|name| format!("proto/wharf/v1/{name}.proto"));
@@ -28,6 +29,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         // These messages contain passwords. src/convert implements `Debug` without them.
         .skip_debug([".wharf.v1.RegistryLogin", ".wharf.v1.OpenRepository", ".wharf.v1.CsiCall"])
         .skip_debug([".wharf.v1.AddTargetRequest"])
+        .skip_debug([".wharf.v1.SetSourceRequest", ".wharf.v1.ReadSourceResponse"])
         .skip_debug([".wharf.v1.AuthenticateRequest", ".wharf.v1.IdentityToken"])
         .skip_debug([
             ".wharf.v1.AddSiteCertificateRequest",

@@ -20,6 +20,7 @@ mod provider;
 mod redacted;
 mod registry;
 mod service;
+mod source;
 mod stack;
 mod task;
 mod volumes;

@@ -14,6 +14,7 @@ mod node;
 mod registry;
 mod route;
 mod service;
+mod source;
 mod stack;
 mod task;
 mod volume;
@@ -25,6 +26,7 @@ pub use network::NETWORKS;
 pub use registry::REGISTRIES;
 pub use route::{CERTIFICATES, ROUTES};
 pub use service::{JOBS, SERVICES};
+pub use source::SOURCES;
 pub use stack::STACKS;
 pub use task::TASKS;
 pub use volume::VOLUME_PAGE;
@@ -49,6 +51,7 @@ pub const KINDS: &[&Description] = &[
     &volume::VOLUMES,
     &NETWORKS,
     &REGISTRIES,
+    &SOURCES,
     &ROUTES,
     &CERTIFICATES,
 ];
@@ -96,6 +99,7 @@ connect_messages! {
     Volume(Volume),
     Network(Network),
     Registry(Registry),
+    Source(Source),
     Account(AccessRecord),
     Route(Route),
     Certificate(SiteCertificate),

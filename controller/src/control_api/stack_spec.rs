@@ -1,15 +1,13 @@
 //! Builds the desired specification of a stack. A client sends either the complete one, or only the services that
 //! change. The second kind of request is completed with the current specification.
 
-use std::collections::BTreeSet;
-
 use tonic::Status;
 
 use super::{Call, refuse};
 use wharf_cluster::{
     access::SocketUpdate,
     local_name::creating_node,
-    model::{ContainerSpec, FileSpec, NetworkSpec, ServiceName, StackSpec},
+    model::{ContainerSpec, ServiceName, StackSpec},
     state::State,
 };
 use wharf_proto::{missing_error, v1};
@@ -57,61 +55,12 @@ fn complete_changes(
     if expected_version.is_some_and(|version| version != stack.version) {
         return Err(Status::aborted(format!("stack {name} has changed since the plan was made: plan again")));
     }
-    // Runs (`wharf run`) belong to no Compose file.
-    let declared = state.services_of(name).filter(|service| service.spec.run.is_none() && !service.removing);
-    let mut spec = StackSpec {
-        name: name.clone(),
-        services: declared
-            .map(|service| (service.name.service.to_string(), (*service.spec).clone()))
-            .collect(),
-        volumes: stack.volumes.clone(),
-        ..StackSpec::default()
-    };
+    let mut services = state.list_declared_specs(name);
     for (service, changed) in changes.services {
-        let known = spec.services.get_mut(&service);
+        let known = services.get_mut(&service);
         *known.ok_or_else(|| missing_error("service", format!("{name}/{service}")))? = changed;
     }
-    let is_owned = |owner: Option<&str>| owner == Some(name.as_str());
-    let containers = spec.services.values().map(|service| &service.template.container);
-    let used_networks: BTreeSet<&str> =
-        containers.flat_map(|container| container.networks.keys().map(String::as_str)).collect();
-    let networks = state.networks().filter(|network| {
-        // After a rollback, a service may use a network that the stack had no longer declared. It stays the stack's own:
-        // declared as external, it would outlive the stack.
-        let is_declared = !network.removing || used_networks.contains(&*network.name);
-        is_owned(network.stack.as_deref()) && is_declared
-    });
-    spec.networks = networks.map(|network| (network.name.to_string(), network.spec.clone())).collect();
-    for file in state.files().filter(|file| is_owned(file.stack.as_deref())) {
-        let declared = FileSpec {
-            labels: file.labels.clone(),
-            external: false,
-            version: file.current.to_string(),
-            // The cluster already has the content.
-            ..FileSpec::default()
-        };
-        spec.files_mut(file.kind).insert(file.name.to_string(), declared);
-    }
-    declare_external_objects(&mut spec);
-    Ok(spec)
-}
-
-/// Declares the networks, secrets and configs of other stacks that the services use.
-fn declare_external_objects(spec: &mut StackSpec) {
-    let containers = spec.services.values().map(|service| &service.template.container);
-    let (mut networks, mut files) = (Vec::new(), Vec::new());
-    for container in containers {
-        networks.extend(container.networks.keys().cloned());
-        files.extend(container.files.iter().map(|file| (file.kind, file.source.clone())));
-    }
-    for name in networks {
-        let external = || NetworkSpec { external: true, ..NetworkSpec::default() };
-        spec.networks.entry(name).or_insert_with(external);
-    }
-    for (kind, name) in files {
-        let external = || FileSpec { external: true, ..FileSpec::default() };
-        spec.files_mut(kind).entry(name).or_insert_with(external);
-    }
+    Ok(state.complete_spec(stack, services))
 }
 
 /// Fails if a container has a volume with a node in its name that does not exist. Only users of the node can create it.

@@ -7,10 +7,12 @@
 mod envelope;
 mod new_task;
 mod reports;
+mod source_changes;
 
 pub use envelope::Envelope;
 pub use new_task::NewTask;
 pub use reports::{DirectoryReport, TaskReport};
+pub use source_changes::{DeploymentStep, Look, SourceChange};
 
 use crate::{
     ids::{ControllerId, NodeId, ServiceId, TaskId, Timestamp},
@@ -141,6 +143,8 @@ pub enum Command {
         /// Version that the stack must have (0: it must not exist); `None` accepts any version.
         expected_version: Option<u64>,
     },
+    /// Changes a source, or deploys one of its commits. (Since feature level 6.)
+    Source { change: SourceChange },
     /// Removes a stack and its services.
     RemoveStack { stack: String },
     /// Removes one service of a stack.
@@ -492,6 +496,7 @@ impl Command {
             Command::SetNodeStates { nodes } => nodes::set_states(nodes),
 
             Command::ApplyStack { spec, expected_version } => stacks::apply(spec, *expected_version),
+            Command::Source { change } => crate::state::sources::change(change),
             Command::RemoveStack { stack } => stacks::remove(stack),
             Command::ApplyService { service, spec, expected_version } => {
                 single_services::apply(service, spec, *expected_version)

@@ -66,6 +66,13 @@ pub enum Event {
     /// The new authority has replaced the old one.
     RotationFinished,
 
+    /// A source was added, or anything in it has changed.
+    SourceRecorded { source: Arc<crate::model::Source> },
+    /// A source was removed.
+    SourceRemoved { name: Arc<str> },
+    /// A deployment of a source has another state. The `SourceRecorded` before this event contains it.
+    DeploymentChanged { source: Arc<str>, stack: Arc<str>, deployment: Arc<crate::model::Deployment> },
+
     /// A stack was created or changed.
     StackUpdated { stack: Arc<str>, volumes: BTreeMap<String, VolumeSpec> },
     /// A stack was removed.
@@ -295,6 +302,9 @@ impl Event {
             | Event::NetworkRemoving { .. }
             | Event::NetworkRemoved { .. } => &Networks,
             Event::RegistryRecorded { .. } | Event::RegistryRemoved { .. } => &Registries,
+            Event::SourceRecorded { .. } | Event::SourceRemoved { .. } | Event::DeploymentChanged { .. } => {
+                &crate::state::sources::Sources
+            }
             Event::AccessStored { .. } | Event::AccessRemoved { .. } => &Accounts,
             Event::AuditRecorded { .. } | Event::AuditServerSet { .. } => &Audit,
             Event::TargetRecorded { .. } | Event::TargetRemoved { .. } | Event::SilencesSet { .. } => {

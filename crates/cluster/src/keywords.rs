@@ -7,7 +7,7 @@ use crate::model::{
     MessageKind, NetworkDriver, NetworkMode, NodeState, Order, Overlap, PluginScope, PortMode, Propagation,
     Protocol, PullPolicy, RestartCondition, RolloutState, Strategy, Submounts, TaskState,
 };
-use crate::ways::Way;
+use crate::{model::DeploymentState, ways::Way};
 use std::fmt;
 
 /// Enum whose values have keywords. They are also its format for `Display`.
@@ -96,6 +96,13 @@ keywords!(
     ExecutionState, None,
     ExecutionState::Running => "running", ExecutionState::Complete => "complete", ExecutionState::Failed => "failed",
     ExecutionState::Replaced => "replaced", ExecutionState::Skipped => "skipped",
+);
+keywords!(
+    DeploymentState, None,
+    DeploymentState::Preparing => "preparing", DeploymentState::Waiting => "waiting",
+    DeploymentState::Deploying => "deploying", DeploymentState::Deployed => "deployed",
+    DeploymentState::Unchanged => "unchanged", DeploymentState::Failed => "failed",
+    DeploymentState::RolledBack => "rolled-back", DeploymentState::Superseded => "superseded",
 );
 keywords!(PortMode, Some(PortMode::Host), PortMode::Host => "host", PortMode::Ingress => "ingress");
 // The values of Compose's `bind.recursive`.

@@ -25,6 +25,7 @@
 //! * [`backup`]: decisions about snapshots and backups of volumes
 //! * [`csi`]: decisions about the volumes of CSI drivers
 //! * [`routing`]: the routes that services declare, and the certificates that they need
+//! * [`sources`]: decisions about the Git repositories that stacks follow
 //! * [`ways`]: how packets travel between two nodes: plainly, encrypted, or through a relay
 //! * [`preview`]: predicts the effects of applying a stack
 //! * [`planted_bugs`]: deliberate bugs that prove that the tests find such bugs; they are only compiled with the feature
@@ -52,6 +53,7 @@ pub mod planted_bugs;
 pub mod preview;
 pub mod routing;
 pub mod scheduler;
+pub mod sources;
 pub mod state;
 mod text;
 pub mod timetable;

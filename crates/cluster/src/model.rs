@@ -36,6 +36,7 @@ mod rollout;
 mod schedule;
 mod service;
 mod shared_namespaces;
+mod source;
 mod stack;
 mod standalone_container;
 mod subnet;
@@ -100,6 +101,10 @@ pub use service::{
     EndpointMode, Mode, RUN_STACK, Run, Service, ServiceName, ServiceSpec, TemplateVersion, is_declared,
 };
 pub use shared_namespaces::SharedNamespaces;
+pub use source::{
+    Commit, Deployment, DeploymentState, Revision, ServiceSpecs, Source, SourceError, SourceSecret,
+    SourceSpec, SourceStack, Trial,
+};
 pub use stack::{Stack, StackSpec};
 pub use standalone_container::{
     ContainerHealth, ContainerPhase, ContainerRestart, ContainerState, Lifecycle,

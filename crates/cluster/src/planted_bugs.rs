@@ -50,11 +50,13 @@ pub enum Bug {
     MovingVolumeUsed,
     /// The new node of a task that is being moved gets it like any other task.
     ArrivalUnmarked,
+    /// A leader takes a commit that is applied already for one that it has to prepare.
+    DeploymentRepeated,
 }
 
 impl Bug {
     /// All bugs.
-    pub const ALL: [Bug; 23] = [
+    pub const ALL: [Bug; 24] = [
         Bug::SentBeforeDurable,
         Bug::VoteForgotten,
         Bug::RequestsForgotten,
@@ -78,6 +80,7 @@ impl Bug {
         Bug::LateRunsDropped,
         Bug::MovingVolumeUsed,
         Bug::ArrivalUnmarked,
+        Bug::DeploymentRepeated,
     ];
 }
 

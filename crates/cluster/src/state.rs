@@ -6,13 +6,14 @@
 //! `volumes`, `directories`, `networks`, `registries`, `access`, `audit`, `certificates` and `proxy`.
 //!
 //! * `notify`: the domain of targets of messages, and of silences
+//! * `sources`: the domain of Git repositories that stacks follow
 //! * `recovery`: repairs states; `first_snapshot`: the snapshot format of the first feature level
 //! * `history`: events as text for users; `requests`: stored responses to clients' requests
 //! * `load`: resources that a node's tasks use
 //! * `locations`: nodes of volumes and networks; `node_subnets`: addresses that nodes have in networks
 //! * `namespaces`: tasks that share namespaces; `slot_claims`: tasks of a slot that must not run at the same time
 //! * `csi`: nodes that can reach the volumes of CSI drivers
-//! * `queries`, `dependencies`: queries
+//! * `queries`, `dependencies`, `stack_specs`: queries
 
 pub(crate) mod access;
 pub(crate) mod audit;
@@ -42,6 +43,8 @@ pub(crate) mod services;
 mod single_attempts;
 mod slot_claims;
 mod socket_nodes;
+pub(crate) mod sources;
+mod stack_specs;
 mod stop_reason;
 pub(crate) mod tasks;
 pub(crate) mod volumes;
@@ -102,6 +105,7 @@ pub struct State {
     directories: OrdMap<DirectoryKey, Arc<SlotDirectory>>,
     networks: OrdMap<Arc<str>, Arc<Network>>,
     registries: OrdMap<Arc<str>, Arc<Registry>>,
+    sources: OrdMap<Arc<str>, Arc<crate::model::Source>>,
     access: AccessRecords,
     audit: AuditLog,
     targets: OrdMap<Arc<str>, Arc<crate::model::Target>>,
@@ -212,6 +216,8 @@ pub enum SnapshotItem {
     Network(Arc<Network>),
     /// Registry settings.
     Registry(Arc<Registry>),
+    /// Source. (Since feature level 6.)
+    Source(Arc<crate::model::Source>),
     /// Account, group, permit, quota or provider. (Since feature level 5.)
     Access(Arc<AccessRecord>),
     /// Account that was removed. (Since feature level 6.)
@@ -247,6 +253,7 @@ impl SnapshotItem {
             SnapshotItem::Service(_) => "services",
             SnapshotItem::File(_) => "secrets and configs",
             SnapshotItem::Volume(_) => "volumes",
+            SnapshotItem::Source(_) => "sources",
             // The cluster creates this network by itself for the first port that is published on every node, and keeps it.
             SnapshotItem::Network(network)
                 if *network.name == *INGRESS_NETWORK && network.spec == NetworkSpec::default() =>
@@ -287,6 +294,7 @@ impl SnapshotItem {
             SnapshotItem::FileVersion(.., version) => redact_blob(&mut Arc::make_mut(version).data),
             SnapshotItem::Volume(volume) => volumes::redact_volume(&mut Arc::make_mut(volume).spec),
             SnapshotItem::Registry(registry) => registries::redact_registry(Arc::make_mut(registry)),
+            SnapshotItem::Source(source) => sources::redact_source(Arc::make_mut(source)),
             SnapshotItem::Access(record) => access::redact_access(&mut Arc::make_mut(record).value),
             SnapshotItem::RemovedAccount(account) => access::redact_removed_account(Arc::make_mut(account)),
             SnapshotItem::AuditServer(server) => audit::redact_audit_server(Arc::make_mut(server)),
@@ -329,6 +337,7 @@ impl State {
             .chain(self.directories.values().cloned().map(SnapshotItem::Directory))
             .chain(self.networks.values().cloned().map(SnapshotItem::Network))
             .chain(self.registries.values().cloned().map(SnapshotItem::Registry))
+            .chain(self.sources.values().cloned().map(SnapshotItem::Source))
             .chain(self.access.records.values().cloned().map(SnapshotItem::Access))
             .chain(self.access.removed.iter().cloned().map(SnapshotItem::RemovedAccount))
             .chain(self.audit.records.iter().cloned().map(SnapshotItem::Audit))
@@ -361,6 +370,7 @@ impl State {
             + self.directories.len()
             + self.networks.len()
             + self.registries.len()
+            + self.sources.len()
             + self.access.records.len()
             + self.access.removed.len()
             + self.audit.records.len()
@@ -395,6 +405,7 @@ impl State {
             SnapshotItem::Directory(directory) => self.restore_directory(directory),
             SnapshotItem::Network(network) => drop(self.networks.insert(network.name.clone(), network)),
             SnapshotItem::Registry(registry) => drop(self.registries.insert(registry.host.clone(), registry)),
+            SnapshotItem::Source(source) => drop(self.sources.insert(source.name.clone(), source)),
             SnapshotItem::Access(record) => self.access.insert(record),
             SnapshotItem::RemovedAccount(account) => self.access.removed.push_back(account),
             SnapshotItem::Audit(record) => self.audit.restore(record),

@@ -25,5 +25,7 @@ show_only!(IdentityToken, provider);
 show_only!(OpenRepository, repository);
 show_only!(ProxyCertificate, id);
 show_only!(ProxyFile, name);
+show_only!(ReadSourceResponse, deployment);
 show_only!(RegistryLogin, registry, user);
 show_only!(SetProxyRequest, settings.keys());
+show_only!(SetSourceRequest, name);

@@ -311,6 +311,8 @@ fn find_needed_versions<'a>(
         .flat_map(|service| service.templates.values())
         .flat_map(|template| &template.spec.container.files);
     let declared = spec.into_iter().flat_map(|spec| spec.services.values());
+    // A source returns to these services if its commit fails.
+    let declared = declared.chain(state.list_fallbacks().flat_map(|spec| spec.services.values()));
     let declared = declared.flat_map(|service: &ServiceSpec| &service.template.container.files);
     existing
         .chain(declared)

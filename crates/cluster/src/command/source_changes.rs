@@ -1,0 +1,69 @@
+//! Contents of the commands about sources.
+
+use super::Command;
+use crate::model::{Blob, Commit, Revision, Source};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// Change of a source.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[expect(
+    missing_docs,
+    reason = "`name` is that of a source, and `stack` that of its main stack or of a preview"
+)]
+pub enum SourceChange {
+    /// Creates a source or changes its settings. Its `version` is the one that it must have now; 0 if it must not exist.
+    Set { source: Box<Source> },
+    /// Removes a source. Its stacks stay.
+    Remove { name: String },
+    /// Records a look at the repository, which has begun when the source had this version.
+    RecordLook { name: String, version: u64, look: Look },
+    /// Stores the keys of SSH servers that the source has met for the first time, as lines of `known_hosts`.
+    TrustHosts { name: String, keys: Vec<String> },
+    /// Deploys the wanted commit again, also if it has failed or changes nothing.
+    Request { stack: String },
+    /// Approves the plan of the deployment with this number.
+    Approve { stack: String, number: u64 },
+    /// Takes a step of the deployment with this number.
+    Advance { stack: String, number: u64, step: Box<DeploymentStep> },
+}
+
+impl From<SourceChange> for Command {
+    fn from(change: SourceChange) -> Self {
+        Command::Source { change }
+    }
+}
+
+/// Result of a look at a repository.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Look {
+    /// The repository has the branch or tag of the main stack.
+    Found {
+        /// Commits by stack. Previews that are missing are removed.
+        stacks: BTreeMap<String, Revision>,
+        /// Some branches without a preview, each with the reason.
+        skipped_branches: Vec<String>,
+    },
+    /// The repository cannot be read, or lacks that branch or tag, for this reason. No stack changes.
+    Failed(String),
+}
+
+/// Progress of a deployment. It is rejected unless the deployment is in the state from which it leads on.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[expect(missing_docs, reason = "the fields are those of a deployment")]
+pub enum DeploymentStep {
+    /// The preparation has a trouble, and is tried again.
+    Delay { commit: Commit, message: String },
+    /// The commit cannot be applied.
+    Refuse { commit: Commit, message: String },
+    /// The commit means the same as the running one.
+    Skip { commit: Commit, fingerprint: String },
+    /// The plan has to be approved.
+    Wait { commit: Commit, plan: Blob, changes: Vec<String> },
+    /// Changes the stack with `command`, an `ApplyStack` that has passed the checks for the source's author.
+    Apply { commit: Commit, fingerprint: String, changes: Vec<String>, command: Box<Command> },
+    /// The new tasks work.
+    Succeed,
+    /// The new tasks do not work. With `returns_from`, the stack returns to what it was before, if it still has this version.
+    Fail { message: String, returns_from: Option<u64> },
+}

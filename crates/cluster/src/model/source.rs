@@ -1,0 +1,251 @@
+//! Sources: Git repositories that stacks follow, and the deployments of their commits. (Since feature level 6.)
+
+use super::{Blob, Delegate, ServiceSpec, StackSpec};
+use crate::ids::Timestamp;
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeMap, sync::Arc};
+
+/// Number of characters by which people name a commit.
+const SHORT_ID_LENGTH: usize = 7;
+
+/// Settings of a source. Times are in milliseconds.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SourceSpec {
+    /// Address of the repository, without credentials.
+    pub url: String,
+    /// Branch to follow. Without it and `tags`, the source follows the repository's default branch.
+    pub branch: String,
+    /// Range of versions, whose highest tag the source follows.
+    pub tags: String,
+    /// Directory of the project within the repository; empty for its root.
+    pub directory: String,
+    /// Compose files, relative to the directory; empty for the default ones.
+    pub files: Vec<String>,
+    /// Files with variables, relative to the directory; empty for `.env`.
+    pub env_files: Vec<String>,
+    /// Active profiles.
+    pub profiles: Vec<String>,
+    /// True if submodules are downloaded.
+    pub submodules: bool,
+    /// Time between two looks at the repository.
+    pub interval: u64,
+    /// Time without progress after which a deployment has failed.
+    pub timeout: u64,
+    /// True if a person has to approve each plan.
+    pub needs_approval: bool,
+    /// Pattern of the branches that get a stack of their own; empty for none.
+    pub previews: String,
+    /// Largest number of such stacks.
+    pub max_previews: u32,
+    /// User name that belongs to the token; empty for the usual one.
+    pub user: String,
+    /// Kind of the repository's server, which gets the results of commits; empty if its name tells.
+    pub forge: String,
+    /// Address of that server's API; empty if it follows from `url`.
+    pub forge_url: String,
+}
+
+impl Default for SourceSpec {
+    fn default() -> Self {
+        SourceSpec {
+            url: String::new(),
+            branch: String::new(),
+            tags: String::new(),
+            directory: String::new(),
+            files: Vec::new(),
+            env_files: Vec::new(),
+            profiles: Vec::new(),
+            submodules: true,
+            interval: 60_000,
+            timeout: 600_000,
+            needs_approval: false,
+            previews: String::new(),
+            max_previews: 5,
+            user: String::new(),
+            forge: String::new(),
+            forge_url: String::new(),
+        }
+    }
+}
+
+/// Kind of a source's secret.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum SourceSecret {
+    /// Private key for SSH, in the format of OpenSSH.
+    DeployKey,
+    /// Password or token for HTTP.
+    Token,
+    /// Text with which the forge signs its webhooks.
+    WebhookSecret,
+    /// Token for the forge's API.
+    ForgeToken,
+    /// Variables for the Compose files, as a JSON object.
+    Variables,
+}
+
+/// Git repository that a stack follows.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Source {
+    /// Name, which is also that of its main stack.
+    pub name: Arc<str>,
+    /// Number of the last change of its settings or of its wanted commits. No number is used twice, also not after a removal.
+    pub version: u64,
+    /// Settings.
+    pub spec: SourceSpec,
+    /// User who has last changed the settings. The source has this user's rights.
+    pub author: Delegate,
+    /// Encrypted secrets.
+    pub secrets: BTreeMap<SourceSecret, Blob>,
+    /// Public part of the deploy key, as a line of `authorized_keys`.
+    pub deploy_key: String,
+    /// Keys of SSH servers, as lines of `known_hosts`.
+    pub host_keys: Vec<String>,
+    /// Reason why the last look at the repository has failed.
+    pub error: Option<SourceError>,
+    /// The main stack and the previews, by name.
+    pub stacks: BTreeMap<Arc<str>, Arc<SourceStack>>,
+    /// Some branches that match the pattern and have no preview, each with the reason.
+    pub skipped_branches: Vec<String>,
+    /// Creation time.
+    pub created: Timestamp,
+}
+
+/// Failure to read a repository.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SourceError {
+    /// Cause and next step.
+    pub message: String,
+    /// Time of the first of the consecutive failures.
+    pub since: Timestamp,
+}
+
+/// Specs of a stack's services, by their names within it.
+pub type ServiceSpecs = BTreeMap<String, Arc<ServiceSpec>>;
+
+/// Stack that follows a branch or tag.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SourceStack {
+    /// Commit that the last look has found; `None` after a change of the settings.
+    pub wanted: Option<Revision>,
+    /// Latest deployments, oldest first.
+    pub deployments: Vec<Arc<Deployment>>,
+    /// Last deployment that has succeeded, unless a failed one has replaced its services.
+    pub running: Option<Arc<Deployment>>,
+    /// Services as the source has left them; `None` if it has not changed the stack yet.
+    pub services: Option<ServiceSpecs>,
+    /// Creation time of the stack that the source has last changed. A later stack of this name may be somebody else's.
+    pub stack_created: Option<Timestamp>,
+    /// Set while a deployment is applied, and not known to work.
+    pub trial: Option<Trial>,
+}
+
+/// Commit with the reference that leads to it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Revision {
+    /// Full name of the branch or tag: `refs/heads/main`.
+    pub reference: String,
+    /// Id of the commit.
+    pub commit: String,
+}
+
+/// Time in which a stack has changes that are not known to work. It goes on if a newer commit comes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Trial {
+    /// Time of the first of these changes.
+    pub since: Timestamp,
+    /// Stack as it was before; `None` if there is nothing to return to.
+    pub fallback: Option<Arc<StackSpec>>,
+    /// Value of [`SourceStack::services`] before.
+    pub earlier_services: Option<ServiceSpecs>,
+}
+
+/// Commit of a repository.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Commit {
+    /// Id, in hexadecimal digits.
+    pub id: String,
+    /// Name of its author; empty until the commit is downloaded.
+    pub author: String,
+    /// First line of its message.
+    pub subject: String,
+}
+
+impl Commit {
+    /// Returns the beginning of an id, by which people name a commit.
+    #[must_use]
+    pub fn shorten(id: &str) -> &str {
+        id.get(..SHORT_ID_LENGTH).unwrap_or(id)
+    }
+
+    /// Returns the text for the history and the audit log: `commit 1a2b3c4 by Ann`.
+    #[must_use]
+    pub fn describe(&self) -> String {
+        match self.author.as_str() {
+            "" => format!("commit {}", Commit::shorten(&self.id)),
+            author => format!("commit {} by {author}", Commit::shorten(&self.id)),
+        }
+    }
+}
+
+/// Attempt to make a stack run a commit.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Deployment {
+    /// Number, which is unique in the cluster. A plan that waits for approval gives it a new one.
+    pub number: u64,
+    /// Full name of the branch or tag.
+    pub reference: String,
+    /// Commit.
+    pub commit: Commit,
+    /// State.
+    pub state: DeploymentState,
+    /// Reason for the state. While it is being prepared, this is a trouble that leads to another attempt.
+    pub message: String,
+    /// Changes in its plan, without values.
+    pub changes: Vec<String>,
+    /// Encrypted plan that waits for approval, or has been approved.
+    pub plan: Option<Blob>,
+    /// Keyed digest of everything that the commit means for the stack; empty until it is known.
+    pub fingerprint: String,
+    /// True if a user has asked for it. It then also undoes changes by hand.
+    pub is_requested: bool,
+    /// Creation time.
+    pub created: Timestamp,
+    /// Time at which the stack was changed.
+    pub applied: Option<Timestamp>,
+    /// Time of the last change of the state.
+    pub since: Timestamp,
+}
+
+/// State of a deployment.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DeploymentState {
+    /// The leader downloads the commit, builds its images and makes the plan.
+    #[default]
+    Preparing,
+    /// The plan waits for approval.
+    Waiting,
+    /// The stack is changed, and its new tasks are watched.
+    Deploying,
+    /// The new tasks work.
+    Deployed,
+    /// The commit means the same for the stack as the running one.
+    Unchanged,
+    /// The commit was not applied, or it does not work and the stack could not return.
+    Failed,
+    /// The commit does not work, and the stack has returned to what it was before.
+    RolledBack,
+    /// Another deployment has taken its place.
+    Superseded,
+}
+
+impl DeploymentState {
+    /// Returns whether no other state can follow.
+    #[must_use]
+    pub fn is_final(self) -> bool {
+        !matches!(self, DeploymentState::Preparing | DeploymentState::Waiting | DeploymentState::Deploying)
+    }
+}

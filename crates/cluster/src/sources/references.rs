@@ -1,0 +1,140 @@
+//! Decides which commit each stack of a source should run, from the branches and tags of its repository.
+
+use super::{previews::name_preview, settings::is_reference};
+use crate::{
+    command::{Look, SourceChange},
+    model::{Revision, Source},
+    state::State,
+    versions::VersionRange,
+};
+use std::collections::BTreeMap;
+
+const BRANCHES: &str = "refs/heads/";
+const TAGS: &str = "refs/tags/";
+/// Largest number of branches without a preview that users see.
+const MAX_SKIPPED_BRANCHES: usize = 20;
+
+/// Branches and tags of a repository.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Listing {
+    /// Full name of the default branch.
+    pub head: Option<String>,
+    /// Commits by the full names of their references.
+    pub commits: BTreeMap<String, String>,
+}
+
+impl Listing {
+    /// Parses the output of `git ls-remote --symref`. Leaves out lines that name no usable reference.
+    #[must_use]
+    pub fn parse(output: &str) -> Self {
+        let mut listing = Listing::default();
+        let is_commit =
+            |id: &str| matches!(id.len(), 40 | 64) && id.bytes().all(|byte| byte.is_ascii_hexdigit());
+        for (value, name) in output.lines().filter_map(|line| line.split_once('\t')) {
+            // The commit of an annotated tag follows the tag itself, with this suffix.
+            let name = name.strip_suffix("^{}").unwrap_or(name);
+            match value.strip_prefix("ref: ") {
+                Some(branch) if name == "HEAD" && is_reference(branch) => {
+                    listing.head = Some(branch.to_owned())
+                }
+                None if is_commit(value) && name.starts_with("refs/") && is_reference(name) => {
+                    listing.commits.insert(name.to_owned(), value.to_ascii_lowercase());
+                }
+                _ => {}
+            }
+        }
+        listing
+    }
+
+    fn list_names<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a str> {
+        self.commits.keys().filter_map(move |name| name.strip_prefix(prefix))
+    }
+
+    fn find(&self, reference: String) -> Option<Revision> {
+        Some(Revision { commit: self.commits.get(&reference)?.clone(), reference })
+    }
+}
+
+/// Returns the change that records a look at a repository, or `None` if it has shown nothing new.
+#[must_use]
+pub fn plan_look(state: &State, source: &Source, listed: Result<Listing, String>) -> Option<SourceChange> {
+    let look =
+        listed.and_then(|listing| select_commits(state, source, &listing)).unwrap_or_else(Look::Failed);
+    let is_known = match &look {
+        Look::Failed(message) => source.error.as_ref().is_some_and(|error| error.message == *message),
+        Look::Found { stacks, skipped_branches } => {
+            let known = source.stacks.iter().map(|(name, stack)| (&**name, stack.wanted.as_ref()));
+            source.error.is_none()
+                && source.skipped_branches == *skipped_branches
+                && known.eq(stacks.iter().map(|(name, revision)| (name.as_str(), Some(revision))))
+        }
+    };
+    (!is_known).then(|| SourceChange::RecordLook {
+        name: source.name.to_string(),
+        version: source.version,
+        look,
+    })
+}
+
+fn select_commits(state: &State, source: &Source, listing: &Listing) -> Result<Look, String> {
+    let main = find_main_commit(source, listing)?;
+    let pattern = &source.spec.previews;
+    let is_preview = |branch: &&str| {
+        !pattern.is_empty()
+            && matches_pattern(pattern, branch)
+            && main.reference.strip_prefix(BRANCHES) != Some(*branch)
+    };
+    let mut branches: Vec<(String, &str)> = listing
+        .list_names(BRANCHES)
+        .filter(is_preview)
+        .map(|branch| (name_preview(&source.name, branch), branch))
+        .collect();
+    // A new branch takes the place of no other one.
+    branches.sort_by_key(|(stack, branch)| {
+        let last = source.stacks.get(stack.as_str()).and_then(|known| known.deployments.last());
+        last.is_none_or(|last| last.reference.strip_prefix(BRANCHES) != Some(*branch))
+    });
+    let (mut stacks, mut skipped_branches) = (BTreeMap::from([(source.name.to_string(), main)]), Vec::new());
+    for (stack, branch) in branches {
+        if stacks.contains_key(&stack) || !state.is_free_for_preview(source, &stack) {
+            skipped_branches.push(format!("{branch}: the name {stack} is taken"));
+        } else if stacks.len() > source.spec.max_previews as usize {
+            skipped_branches
+                .push(format!("{branch}: the limit of {} previews is reached", source.spec.max_previews));
+        } else if let Some(revision) = listing.find(format!("{BRANCHES}{branch}")) {
+            stacks.insert(stack, revision);
+        }
+    }
+    skipped_branches.sort();
+    skipped_branches.truncate(MAX_SKIPPED_BRANCHES);
+    Ok(Look::Found { stacks, skipped_branches })
+}
+
+fn find_main_commit(source: &Source, listing: &Listing) -> Result<Revision, String> {
+    let (name, spec) = (&source.name, &source.spec);
+    if !spec.tags.is_empty() {
+        let range = spec.tags.parse::<VersionRange>().map_err(|error| error.to_string())?;
+        let tag = range.find_highest(listing.list_names(TAGS));
+        let found = tag.and_then(|tag| listing.find(format!("{TAGS}{tag}")));
+        return found
+            .ok_or_else(|| format!("the repository has no tag in the range {}; push one", spec.tags));
+    }
+    let (reference, missing) = match spec.branch.as_str() {
+        "" => (listing.head.clone(), "default branch".to_owned()),
+        branch => (Some(format!("{BRANCHES}{branch}")), format!("branch {branch}")),
+    };
+    reference.and_then(|reference| listing.find(reference)).ok_or_else(|| {
+        format!(
+            "the repository has no {missing}; push it, or choose one: wharf source set {name} --branch BRANCH"
+        )
+    })
+}
+
+/// Returns whether a name matches a pattern in which `*` stands for any text.
+fn matches_pattern(pattern: &str, name: &str) -> bool {
+    let Some((first, later)) = pattern.split_once('*') else { return pattern == name };
+    let (middle, last) = later.rsplit_once('*').unwrap_or(("", later));
+    let rest = name.strip_prefix(first).and_then(|rest| rest.strip_suffix(last));
+    rest.and_then(|rest| middle.split('*').try_fold(rest, |rest, part| Some(rest.split_once(part)?.1)))
+        .is_some()
+}

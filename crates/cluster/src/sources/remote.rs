@@ -1,0 +1,161 @@
+//! Addresses of Git repositories. `git` gets an address that is put together from the checked parts, so it cannot read another
+//! server into it than the one that was checked.
+
+use crate::error::InvalidValue;
+use std::{fmt, net::Ipv6Addr};
+
+/// Longest address in bytes.
+const MAX_LENGTH: usize = 1000;
+
+/// Protocol of a repository.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scheme {
+    /// SSH.
+    Ssh,
+    /// HTTP without TLS.
+    Http,
+    /// HTTP with TLS.
+    Https,
+}
+
+impl Scheme {
+    fn describe(self) -> (&'static str, u16) {
+        match self {
+            Scheme::Ssh => ("ssh", 22),
+            Scheme::Http => ("http", 80),
+            Scheme::Https => ("https", 443),
+        }
+    }
+}
+
+/// Address of a repository.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Remote {
+    /// Protocol.
+    pub scheme: Scheme,
+    /// User for SSH; empty for HTTP.
+    pub user: String,
+    /// Name or address of the server, in lower case and without brackets.
+    pub host: String,
+    /// Port of the server.
+    pub port: u16,
+    /// Path. For SSH, one without a leading slash begins in the user's home directory.
+    pub path: String,
+}
+
+fn is_plain_name(name: &str) -> bool {
+    name.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '_')
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
+}
+
+/// Returns the host of `HOST[:PORT]` or `[ADDRESS][:PORT]`, and its port.
+fn parse_server(text: &str, default_port: u16) -> Option<(String, u16)> {
+    let (host, rest) = match text.strip_prefix('[') {
+        Some(rest) => rest.split_once(']').filter(|(address, _)| address.parse::<Ipv6Addr>().is_ok())?,
+        None => Some(text.split_at(text.find(':').unwrap_or(text.len())))
+            .filter(|(host, _)| is_plain_name(host))?,
+    };
+    let port = match rest {
+        "" => default_port,
+        rest => rest.strip_prefix(':')?.parse().ok().filter(|port| *port != 0)?,
+    };
+    Some((host.to_ascii_lowercase(), port))
+}
+
+impl Remote {
+    /// Parses `https://HOST/PATH`, `http://HOST/PATH`, `ssh://USER@HOST/PATH` or `USER@HOST:PATH`. Errors do not repeat the text,
+    /// which may contain a password.
+    ///
+    /// # Errors
+    /// If the text is anything else, such as a directory.
+    pub fn parse(text: &str) -> Result<Self, InvalidValue> {
+        let invalid = || {
+            InvalidValue(
+                "this is no address of a repository; write git@HOST:PATH, ssh://git@HOST:PORT/PATH or https://HOST/PATH"
+                    .to_owned(),
+            )
+        };
+        let (scheme, authority, path) = match text.split_once("://") {
+            Some((name, rest)) => {
+                let is_named = |scheme: &Scheme| scheme.describe().0.eq_ignore_ascii_case(name);
+                let scheme = [Scheme::Ssh, Scheme::Http, Scheme::Https].into_iter().find(is_named);
+                let (authority, path) = rest.split_at(rest.find('/').ok_or_else(invalid)?);
+                (scheme.ok_or_else(invalid)?, authority, path)
+            }
+            None => {
+                let (authority, path) = text.split_once(':').ok_or_else(invalid)?;
+                (Scheme::Ssh, authority, path)
+            }
+        };
+        let (user, server) = authority.rsplit_once('@').unwrap_or(("", authority));
+        if scheme != Scheme::Ssh && server != authority {
+            return Err(InvalidValue(
+                "the address must not contain a user or a password; use --user and --token-file".to_owned(),
+            ));
+        }
+        let (host, port) = parse_server(server, scheme.describe().1).ok_or_else(invalid)?;
+        // For SSH, `git` decodes escapes before it looks for the server.
+        let is_allowed =
+            |c: char| c.is_ascii_alphanumeric() || "-_./~+".contains(c) || c == '%' && scheme != Scheme::Ssh;
+        let is_valid = text.len() <= MAX_LENGTH
+            && (scheme != Scheme::Ssh || is_plain_name(user))
+            && path.chars().all(is_allowed)
+            && !path.starts_with('-')
+            && !path.trim_matches('/').is_empty();
+        if !is_valid {
+            return Err(invalid());
+        }
+        Ok(Remote { scheme, user: user.to_owned(), host, port, path: path.to_owned() })
+    }
+
+    /// Returns the address of a submodule. As in Git, one that begins with `./` or `../` is relative to this one.
+    ///
+    /// # Errors
+    /// If the result is no valid address.
+    pub fn join(&self, submodule: &str) -> Result<Self, InvalidValue> {
+        if !submodule.starts_with("./") && !submodule.starts_with("../") {
+            return Remote::parse(submodule);
+        }
+        let mut parts: Vec<&str> = self.path.split('/').filter(|part| !part.is_empty()).collect();
+        for part in submodule.split('/') {
+            match part {
+                "" | "." => {}
+                ".." => {
+                    parts
+                        .pop()
+                        .ok_or_else(|| InvalidValue("the address leads out of the server".to_owned()))?;
+                }
+                part => parts.push(part),
+            }
+        }
+        let root = if self.path.starts_with('/') { "/" } else { "" };
+        Remote::parse(&Remote { path: format!("{root}{}", parts.join("/")), ..self.clone() }.to_string())
+    }
+
+    /// Returns whether both addresses have the same protocol, host and port, so that credentials for one may go to the other.
+    #[must_use]
+    pub fn has_same_server(&self, other: &Remote) -> bool {
+        (self.scheme, &self.host, self.port) == (other.scheme, &other.host, other.port)
+    }
+
+    /// Returns the name of the server in `known_hosts`.
+    #[must_use]
+    pub fn name_known_host(&self) -> String {
+        let Remote { host, port, .. } = self;
+        if *port == Scheme::Ssh.describe().1 { host.clone() } else { format!("[{host}]:{port}") }
+    }
+}
+
+impl fmt::Display for Remote {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Remote { scheme, user, host, port, path } = self;
+        let (name, default_port) = scheme.describe();
+        let host = if host.contains(':') { format!("[{host}]") } else { host.clone() };
+        let port = if *port == default_port { String::new() } else { format!(":{port}") };
+        match scheme {
+            Scheme::Ssh if !path.starts_with('/') => write!(f, "{user}@{host}:{path}"),
+            Scheme::Ssh => write!(f, "{name}://{user}@{host}{port}{path}"),
+            Scheme::Http | Scheme::Https => write!(f, "{name}://{host}{port}{path}"),
+        }
+    }
+}

@@ -1,0 +1,222 @@
+//! Steps of deployments. A step that changes a stack records that in the same command, so no leader repeats or loses it.
+
+use super::{Draft, redact_command};
+use crate::{
+    access::{Action, User},
+    command::{Command, DeploymentStep},
+    event::Event,
+    level::Level,
+    model::{
+        AuditEntry, Deployment, DeploymentState, FileKind, ServiceSpecs, Source, SourceStack, StackSpec,
+        Trial,
+    },
+    sources::list_changes_by_hand,
+    state::{
+        Rejection, State, apply, derive_events,
+        handler::{EventsResult, Handler, Rules},
+    },
+};
+use std::sync::Arc;
+
+impl State {
+    /// Returns the command with which a stack returns to an earlier spec.
+    pub(crate) fn plan_return(&self, fallback: &StackSpec) -> Command {
+        let mut spec = fallback.clone();
+        // Contents that none of its services has used may be gone.
+        for kind in [FileKind::Secret, FileKind::Config] {
+            spec.files_mut(kind).retain(|name, file| {
+                if file.external || self.file_version(kind, name, &file.version).is_some() {
+                    return true;
+                }
+                self.file(kind, name).map(|stored| file.version = stored.current.to_string()).is_some()
+            });
+        }
+        Command::ApplyStack { spec, expected_version: None }
+    }
+}
+
+fn find_stack<'a>(
+    state: &'a State,
+    name: &str,
+) -> Result<(&'a Arc<Source>, &'a Arc<SourceStack>), Rejection> {
+    let source = state.find_source_of(name).ok_or_else(|| Rejection::missing("source", name))?;
+    Ok((source, source.stacks.get(name).ok_or_else(|| refuse_unread(source))?))
+}
+
+fn refuse_unread(source: &Source) -> Rejection {
+    let reason = source.error.as_ref().map_or("try again in a moment", |error| &error.message);
+    Rejection::Precondition(format!("source {} has not read its repository: {reason}", source.name))
+}
+
+fn describe(state: &State, action: &str, name: &str) -> AuditEntry {
+    let last = find_stack(state, name).ok().and_then(|(_, stack)| stack.deployments.last());
+    let detail = last.map(|last| last.commit.describe()).unwrap_or_default();
+    AuditEntry::new(action, name).in_stack(name).with_detail(detail)
+}
+
+/// Deploys the wanted commit of a stack again, also if it has failed or changes nothing.
+pub(super) fn request(name: &str) -> Handler<'_> {
+    let check = move |user: User| user.rights.check(Action::Deploy, name);
+    let audit = move |state: &State| describe(state, "source.deploy", name);
+    Rules::for_users(Level::SIXTH, check, audit).with_effects(move |state| {
+        let (source, stack) = find_stack(state, name)?;
+        let wanted = stack.wanted.as_ref().filter(|_| source.error.is_none());
+        let mut draft = Draft::new(state, source);
+        draft.begin(name, wanted.ok_or_else(|| refuse_unread(source))?, true);
+        Ok(draft.finish())
+    })
+}
+
+/// Approves the plan of the deployment with this number.
+pub(super) fn approve(name: &str, number: u64) -> Handler<'_> {
+    let check = move |user: User| user.rights.check(Action::Deploy, name);
+    let audit = move |state: &State| describe(state, "source.approve", name);
+    Rules::for_users(Level::SIXTH, check, audit).with_effects(move |state| {
+        let (source, stack) = find_stack(state, name)?;
+        let waiting =
+            stack.find_in_state(DeploymentState::Waiting).filter(|waiting| waiting.number == number);
+        let waiting = waiting.ok_or_else(|| {
+            Rejection::Conflict(format!(
+                "this plan no longer waits for approval; see: wharf source show {name}"
+            ))
+        })?;
+        let mut draft = Draft::new(state, source);
+        let approved =
+            Deployment { state: DeploymentState::Preparing, message: String::new(), ..(**waiting).clone() };
+        draft.store(name, number, approved);
+        Ok(draft.finish())
+    })
+}
+
+/// Takes a step of the deployment with this number.
+pub(super) fn advance<'a>(name: &'a str, number: u64, step: &'a DeploymentStep) -> Handler<'a> {
+    Rules::for_controllers(Level::SIXTH).with_secrets(redact_command).with_effects(move |state| {
+        let (source, stack) = find_stack(state, name)?;
+        let is_verdict = matches!(step, DeploymentStep::Succeed | DeploymentStep::Fail { .. });
+        let found = if is_verdict {
+            stack.find_in_state(DeploymentState::Deploying)
+        } else {
+            stack.find_preparation()
+        };
+        let found =
+            found.filter(|deployment| deployment.number == number).ok_or_else(|| refuse_late(name))?;
+        let (mut draft, mut next) = (Draft::new(state, source), (**found).clone());
+        let mut events = Vec::new();
+        next.message.clear();
+        match step {
+            DeploymentStep::Delay { commit, message } => {
+                (next.commit, next.message) = (commit.clone(), message.clone())
+            }
+            DeploymentStep::Refuse { commit, message } => {
+                (next.state, next.commit, next.message) =
+                    (DeploymentState::Failed, commit.clone(), message.clone());
+            }
+            DeploymentStep::Skip { commit, fingerprint } => {
+                if !stack.is_unchanged_by(found, fingerprint) {
+                    return Err(refuse_late(name));
+                }
+                (next.state, next.commit) = (DeploymentState::Unchanged, commit.clone());
+                next.fingerprint.clone_from(fingerprint);
+            }
+            DeploymentStep::Wait { commit, plan, changes } => {
+                if next.plan.replace(plan.clone()).is_some() {
+                    "the plan has changed since it was approved".clone_into(&mut next.message);
+                }
+                // An approval of the earlier plan does not count for this one.
+                next.number = draft.take_number();
+                (next.state, next.commit, next.changes) =
+                    (DeploymentState::Waiting, commit.clone(), changes.clone());
+            }
+            DeploymentStep::Apply { commit, fingerprint, changes, command } => {
+                events = begin_trial(&mut draft, name, stack, command)?;
+                (next.state, next.commit, next.changes) =
+                    (DeploymentState::Deploying, commit.clone(), changes.clone());
+                (next.fingerprint, next.applied) = (fingerprint.clone(), Some(state.now));
+            }
+            DeploymentStep::Succeed => {
+                next.state = DeploymentState::Deployed;
+                draft.edit_stack(name).trial = None;
+            }
+            DeploymentStep::Fail { message, returns_from } => {
+                next.message.clone_from(message);
+                events = end_failed_trial(&mut draft, name, &mut next, *returns_from)?;
+            }
+        }
+        let stored = draft.store(name, number, next);
+        if matches!(stored.state, DeploymentState::Deployed | DeploymentState::Unchanged) {
+            draft.edit_stack(name).running = Some(stored);
+        }
+        // The source comes first, so that the other events delete no content that its fallback needs.
+        Ok(draft.finish().into_iter().chain(events).collect())
+    })
+}
+
+fn refuse_late(name: &str) -> Rejection {
+    Rejection::Conflict(format!("the deployment of stack {name} has changed in the meantime"))
+}
+
+/// Returns the events that apply a commit, and keeps what the stack can return to.
+fn begin_trial(draft: &mut Draft<'_>, name: &str, stack: &SourceStack, command: &Command) -> EventsResult {
+    let state = draft.state;
+    if !matches!(command, Command::ApplyStack { spec, .. } if spec.name == name) {
+        return Err(Rejection::Invalid(format!("a deployment of stack {name} can only apply this stack")));
+    }
+    let is_preview = *draft.source.name != *name;
+    if is_preview && state.stack(name).is_some_and(|found| Some(found.created) != stack.stack_created) {
+        return Err(Rejection::Precondition(format!(
+            "somebody else has created a stack {name}; rename the branch"
+        )));
+    }
+    let trial = stack.trial.clone().unwrap_or_else(|| {
+        // What a failed commit has left is no better than the next one.
+        let is_broken = stack.running.is_none()
+            && stack.services.is_some()
+            && list_changes_by_hand(state, name, stack).is_empty();
+        let current = state.stack(name).filter(|_| !is_broken);
+        let fallback =
+            current.map(|current| Arc::new(state.complete_spec(current, state.list_declared_specs(name))));
+        Trial { since: state.now, fallback, earlier_services: stack.services.clone() }
+    });
+    draft.supersede(name, &[DeploymentState::Deploying]);
+    draft.edit_stack(name).trial = Some(trial);
+    // The command must delete no content that the fallback needs.
+    let mut after = state.clone();
+    after.sources.insert(draft.source.name.clone(), Arc::new(draft.source.clone()));
+    let events = derive_events(&after, command)?;
+    events.iter().for_each(|event| apply(&mut after, event));
+    let services: ServiceSpecs = after
+        .services_of(name)
+        .map(|service| (service.name.service.to_string(), service.spec.clone()))
+        .collect();
+    let changed = draft.edit_stack(name);
+    (changed.services, changed.stack_created) =
+        (Some(services), after.stack(name).map(|found| found.created));
+    Ok(events)
+}
+
+/// Returns the events with which a stack returns to what it was before its trial, and gives the deployment its last state.
+fn end_failed_trial(
+    draft: &mut Draft<'_>,
+    name: &str,
+    deployment: &mut Deployment,
+    returns_from: Option<u64>,
+) -> EventsResult {
+    let state = draft.state;
+    if returns_from.is_some() && returns_from != state.stack(name).map(|stack| stack.version) {
+        return Err(refuse_late(name));
+    }
+    let stack = draft.edit_stack(name);
+    if let Some(Trial { fallback: Some(fallback), earlier_services, .. }) = stack.trial.take()
+        && returns_from.is_some()
+    {
+        match derive_events(state, &state.plan_return(&fallback)) {
+            Ok(events) => {
+                (deployment.state, stack.services) = (DeploymentState::RolledBack, earlier_services);
+                return Ok(events);
+            }
+            Err(reason) => deployment.message = format!("{}; it can't go back: {reason}", deployment.message),
+        }
+    }
+    (deployment.state, stack.running) = (DeploymentState::Failed, None);
+    Ok(Vec::new())
+}

@@ -1,0 +1,68 @@
+//! Rebuilds the spec of a stack from its objects. The cluster does not store it as a whole.
+
+use super::State;
+use crate::model::{FileSpec, NetworkSpec, ServiceSpec, Stack, StackSpec};
+use std::collections::{BTreeMap, BTreeSet};
+
+impl State {
+    /// Returns the specs of a stack's services. Runs (`wharf run`) belong to no Compose file.
+    #[must_use]
+    pub fn list_declared_specs(&self, stack: &str) -> BTreeMap<String, ServiceSpec> {
+        let declared = self.services_of(stack).filter(|service| !service.is_run());
+        declared.map(|service| (service.name.service.to_string(), (*service.spec).clone())).collect()
+    }
+
+    /// Returns the spec that gives a stack these services, and changes nothing else.
+    #[must_use]
+    pub fn complete_spec(&self, stack: &Stack, services: BTreeMap<String, ServiceSpec>) -> StackSpec {
+        let name = stack.name.as_str();
+        let mut spec = StackSpec {
+            name: name.to_owned(),
+            services,
+            volumes: stack.volumes.clone(),
+            project: self.project_version(name).unwrap_or_default().to_owned(),
+            ..StackSpec::default()
+        };
+        let is_owned = |owner: Option<&str>| owner == Some(name);
+        let containers = spec.services.values().map(|service| &service.template.container);
+        let used_networks: BTreeSet<&str> =
+            containers.flat_map(|container| container.networks.keys().map(String::as_str)).collect();
+        let networks = self.networks().filter(|network| {
+            // After a rollback, a service may use a network that the stack had no longer declared. It stays the stack's own:
+            // declared as external, it would outlive the stack.
+            let is_declared = !network.removing || used_networks.contains(&*network.name);
+            is_owned(network.stack.as_deref()) && is_declared
+        });
+        spec.networks = networks.map(|network| (network.name.to_string(), network.spec.clone())).collect();
+        for file in self.files().filter(|file| is_owned(file.stack.as_deref())) {
+            let declared = FileSpec {
+                labels: file.labels.clone(),
+                external: false,
+                version: file.current.to_string(),
+                // The cluster already has the content.
+                ..FileSpec::default()
+            };
+            spec.files_mut(file.kind).insert(file.name.to_string(), declared);
+        }
+        declare_external_objects(&mut spec);
+        spec
+    }
+}
+
+/// Declares the networks, secrets and configs of other stacks that the services use.
+fn declare_external_objects(spec: &mut StackSpec) {
+    let containers = spec.services.values().map(|service| &service.template.container);
+    let (mut networks, mut files) = (Vec::new(), Vec::new());
+    for container in containers {
+        networks.extend(container.networks.keys().cloned());
+        files.extend(container.files.iter().map(|file| (file.kind, file.source.clone())));
+    }
+    for name in networks {
+        let external = || NetworkSpec { external: true, ..NetworkSpec::default() };
+        spec.networks.entry(name).or_insert_with(external);
+    }
+    for (kind, name) in files {
+        let external = || FileSpec { external: true, ..FileSpec::default() };
+        spec.files_mut(kind).entry(name).or_insert_with(external);
+    }
+}

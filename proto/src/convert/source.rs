@@ -1,0 +1,45 @@
+//! Conversion of the settings and deployments of sources.
+
+use crate::v1;
+use wharf_cluster::model::{Deployment, SourceSpec};
+
+/// Converts between two types with the same fields.
+macro_rules! convert_settings {
+    ($($field:ident),*) => {
+        impl From<v1::SourceSettings> for SourceSpec {
+            /// The result is not checked: see [`wharf_cluster::sources::check_source`].
+            fn from(message: v1::SourceSettings) -> Self {
+                SourceSpec { $($field: message.$field),* }
+            }
+        }
+
+        impl From<SourceSpec> for v1::SourceSettings {
+            fn from(spec: SourceSpec) -> Self {
+                v1::SourceSettings { $($field: spec.$field),* }
+            }
+        }
+    };
+}
+
+convert_settings! {
+    url, branch, tags, directory, files, env_files, profiles, submodules, interval, timeout, needs_approval, previews,
+    max_previews, user, forge, forge_url
+}
+
+impl From<&Deployment> for v1::SourceDeployment {
+    fn from(deployment: &Deployment) -> Self {
+        v1::SourceDeployment {
+            number: deployment.number,
+            reference: deployment.reference.clone(),
+            commit: deployment.commit.id.clone(),
+            author: deployment.commit.author.clone(),
+            subject: deployment.commit.subject.clone(),
+            state: deployment.state.to_string(),
+            message: deployment.message.clone(),
+            changes: deployment.changes.clone(),
+            created: deployment.created.0,
+            applied: deployment.applied.unwrap_or_default().0,
+            since: deployment.since.0,
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! Describes sources.
+
+use super::{Described, Description, Row, Value};
+use crate::v1::{Kind, Source, SourceDeployment, SourceStack};
+use std::borrow::Cow;
+use wharf_cluster::{
+    keywords::Keyword,
+    model::{Commit, DeploymentState},
+};
+
+/// Git repositories that stacks follow.
+pub const SOURCES: Description = Description {
+    has_details: true,
+    rm_refusal: Some("to remove sources, use: wharf source rm"),
+    ..Description::new(Kind::Source, "source", "sources", &["source", "src"])
+};
+
+impl Source {
+    /// Returns the stack with the source's name, once the repository has been read.
+    #[must_use]
+    pub fn main_stack(&self) -> Option<&SourceStack> {
+        self.stacks.iter().find(|stack| !stack.is_preview)
+    }
+
+    /// Returns the reason why the main stack does not get its wanted commit, or an empty text.
+    #[must_use]
+    pub fn find_last_error(&self) -> &str {
+        let wanted = self.main_stack().and_then(SourceStack::wanted).filter(|_| self.error.is_empty());
+        wanted.map_or(&self.error, |wanted| &wanted.message)
+    }
+
+    fn describe_state(&self) -> &str {
+        match self.main_stack().and_then(SourceStack::wanted) {
+            _ if !self.error.is_empty() => "unreadable",
+            Some(wanted) => &wanted.state,
+            None => "new",
+        }
+    }
+}
+
+impl SourceStack {
+    /// Returns the deployment of the commit that the stack should run.
+    #[must_use]
+    pub fn wanted(&self) -> Option<&SourceDeployment> {
+        self.deployments.first()
+    }
+}
+
+impl SourceDeployment {
+    /// Returns the state, unless only a newer version knows it.
+    #[must_use]
+    pub fn state(&self) -> Option<DeploymentState> {
+        DeploymentState::from_keyword(&self.state)
+    }
+
+    /// Returns the beginning of the commit's id.
+    #[must_use]
+    pub fn short_commit(&self) -> &str {
+        Commit::shorten(&self.commit)
+    }
+
+    /// Returns the name of the branch or tag.
+    #[must_use]
+    pub fn short_reference(&self) -> &str {
+        self.reference.splitn(3, '/').last().unwrap_or_default()
+    }
+}
+
+fn format_commit(deployment: Option<&SourceDeployment>) -> &str {
+    deployment.map_or("", SourceDeployment::short_commit)
+}
+
+impl Described for Source {
+    fn name(&self) -> Cow<'_, str> {
+        Cow::from(&self.name)
+    }
+
+    fn row(&self) -> Row {
+        let main = self.main_stack();
+        let wanted = main.and_then(SourceStack::wanted);
+        let changes = main.map(|main| main.changes_by_hand.join("; "));
+        Row::default()
+            .with("NAME", &self.name)
+            .with("FOLLOWS", wanted.map_or("", SourceDeployment::short_reference))
+            .with("WANTED", format_commit(wanted))
+            .with("RUNNING", format_commit(main.and_then(|main| main.running.as_ref())))
+            .with("STATE", self.describe_state())
+            .with("PREVIEWS", self.stacks.iter().filter(|stack| stack.is_preview).count())
+            .with("BY HAND", changes.unwrap_or_default())
+            .with_wide("REPOSITORY", self.settings.as_ref().map_or("", |settings| settings.url.as_str()))
+            .with_wide("RIGHTS OF", &self.author)
+            .with("ERROR", self.find_last_error().lines().next().unwrap_or_default())
+    }
+
+    fn details(&self) -> Row {
+        let settings = self.settings.clone().unwrap_or_default();
+        let follows = match (settings.branch.as_str(), settings.tags.as_str()) {
+            ("", "") => "the default branch".to_owned(),
+            ("", range) => format!("tags {range}"),
+            (branch, _) => format!("branch {branch}"),
+        };
+        let previews = match settings.previews.as_str() {
+            "" => String::new(),
+            pattern => format!("{pattern}, at most {}", settings.max_previews),
+        };
+        let lines = [
+            ("Name", self.name.clone()),
+            ("Repository", settings.url),
+            ("Follows", follows),
+            ("Directory", settings.directory),
+            ("Files", settings.files.join(", ")),
+            ("Interval", format!("{}s", settings.interval / 1000)),
+            ("Approval", if settings.needs_approval { "needed" } else { "" }.to_owned()),
+            ("Previews", previews),
+            ("No preview", self.skipped_branches.join("; ")),
+            ("Rights of", self.author.clone()),
+            ("State", self.describe_state().to_owned()),
+            ("By hand", self.main_stack().map(|main| main.changes_by_hand.join("; ")).unwrap_or_default()),
+            ("Error", self.find_last_error().to_owned()),
+        ];
+        let lines = lines.into_iter().filter(|(_, text)| !text.is_empty());
+        lines.fold(Row::default(), |row, (label, text)| row.with(label, text))
+    }
+
+    fn detail_tables(&self) -> Vec<Vec<Row>> {
+        let describe = |row: Row, deployment: &SourceDeployment| {
+            let has_reason = !deployment.message.is_empty();
+            let text = if has_reason { &deployment.message } else { &deployment.subject };
+            row.with("COMMIT", deployment.short_commit())
+                .with("STATE", &deployment.state)
+                .with("AUTHOR", &deployment.author)
+                .with("AGE", Value::Age(deployment.created))
+                .with("MESSAGE", text.lines().next().unwrap_or_default())
+        };
+        let commits = self.main_stack().into_iter().flat_map(|main| &main.deployments);
+        let previews = self.stacks.iter().filter(|stack| stack.is_preview).filter_map(|stack| {
+            let wanted = stack.wanted()?;
+            Some(describe(
+                Row::default().with("PREVIEW", &stack.name).with("BRANCH", wanted.short_reference()),
+                wanted,
+            ))
+        });
+        let tables: [Vec<Row>; 2] =
+            [commits.map(|deployment| describe(Row::default(), deployment)).collect(), previews.collect()];
+        tables.into_iter().filter(|rows| !rows.is_empty()).collect()
+    }
+}
