@@ -30,6 +30,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .skip_debug([".wharf.v1.RegistryLogin", ".wharf.v1.OpenRepository", ".wharf.v1.CsiCall"])
         .skip_debug([".wharf.v1.AddTargetRequest"])
         .skip_debug([".wharf.v1.SetSourceRequest", ".wharf.v1.ReadSourceResponse"])
+        .skip_debug([".wharf.v1.GetRecipientRequest", ".wharf.v1.UnlockFileResponse"])
         .skip_debug([".wharf.v1.AuthenticateRequest", ".wharf.v1.IdentityToken"])
         .skip_debug([
             ".wharf.v1.AddSiteCertificateRequest",

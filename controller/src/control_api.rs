@@ -5,6 +5,7 @@
 //!   specification that a changed stack will have
 //! * `single_services`, `containers`, `restart`: one service, standalone container or task
 //! * `storage`, `volume_jobs`, `networks`, `registries`: secrets, configs, volumes, networks and registries
+//! * `sops_keys`: the keys of stacks for files that SOPS has encrypted
 //! * `interact`, `logs`, `node_images`: streams between a client and agents; `task_start` waits for tasks that are
 //!   about to start, and `agent_errors` has the errors
 //! * `nodes`: changes of nodes; `node_down`: nodes that are lost
@@ -36,6 +37,7 @@ mod run_owner;
 mod selection;
 mod service_or_task;
 mod single_services;
+mod sops_keys;
 mod stack_spec;
 mod stacks;
 mod storage;
@@ -114,6 +116,8 @@ implement_calls! {
         restart_tasks(RestartTasksRequest) -> WriteResponse = restart::restart_tasks;
         store_file(StoreFileRequest) -> WriteResponse = storage::store_file;
         remove_file(RemoveFileRequest) -> WriteResponse = storage::remove_file;
+        get_recipient(GetRecipientRequest) -> v1::GetRecipientResponse = sops_keys::get_recipient;
+        unlock_file(UnlockFileRequest) -> v1::UnlockFileResponse = sops_keys::unlock_file;
         remove_volume(RemoveVolumeRequest) -> WriteResponse = storage::remove_volume;
         use_volume(UseVolumeRequest) -> WriteResponse = storage::use_volume;
         move_volume(MoveVolumeRequest) -> Self::MoveVolumeStream = volume_jobs::move_volume;

@@ -48,7 +48,7 @@ pub use shortcut::{Shortcut, suggest_alternative};
 pub use stack::{
     Apply, ComposeFileArgs, Config, ConfigFormat, Down, Plan, ResolveImage, Rm, RolloutCommand, Scale, Update,
 };
-pub use store::{CreateFile, StoredFileCommand};
+pub use store::{CreateFile, Recipient, SecretCommand, StoredFileCommand};
 pub use task::{
     Attach, Commit, Cp, DetachArgs, Diff, Exec, Export, Inspect, Kill, Move, Pause, Restart, Run, Stats, Top,
     Wait,

@@ -136,7 +136,7 @@ async fn execute<'a>(
         Command::Certificate(command) => cluster::certificate::run(open_client()?, command).await,
         Command::Token(command) => cluster::token::run(open_client()?, command).await,
         Command::Image(command) => image::run(open_client, command).await,
-        Command::Secret(command) => store::run(open_client()?, FileKind::Secret, command).await,
+        Command::Secret(command) => store::run_for_secrets(open_client()?, command).await,
         Command::ConfigObject(command) => store::run(open_client()?, FileKind::Config, command).await,
         Command::Volume(command) => volume::run(open_client()?, command, wait_timeout).await,
         Command::Network(command) => network::run(open_client()?, command, wait_timeout).await,

@@ -22,6 +22,7 @@ mod client;
 mod commands;
 mod completion;
 mod context_updates;
+mod decryption;
 mod docker_contexts;
 mod failure;
 mod interact;

@@ -220,6 +220,20 @@ install_acme_tools() {
     touch "$acme_tools/complete"
 }
 
+# Gitea, SOPS and age for the tests of sources and of encrypted files.
+forge_tools=$root_dir/target/forge-tools
+
+# Installs them from conda-forge. Debian 12 has neither Gitea nor SOPS.
+install_forge_tools() {
+    [ ! -e "$forge_tools/complete" ] || return 0
+    print_step "Installing Gitea, SOPS and age in $forge_tools"
+    command -v micromamba >/dev/null || die "the tests need micromamba to install Gitea and SOPS; install it, and run this command again"
+    rm -rf "$forge_tools"
+    micromamba create --yes --quiet --prefix "$forge_tools" --override-channels --channel conda-forge gitea=1.25.5 go-sops=3.13.1 \
+        age=1.3.1 >/dev/null || die "cannot install Gitea and SOPS; see the messages of micromamba above"
+    touch "$forge_tools/complete"
+}
+
 # copy_with_libraries ROOT TARGET PATH...: copies files and directories of a root file system to the directory TARGET, and the
 # shared libraries that their programs need.
 copy_with_libraries() (
@@ -236,6 +250,7 @@ copy_with_libraries() (
 
 # Installs what the tests on clusters need besides Debian's packages.
 install_test_tools() {
+    install_forge_tools || return
     install_docker_clients && install_login_provider && install_python_tools && install_prometheus && install_test_servers &&
         install_route_tools && install_acme_tools
 }

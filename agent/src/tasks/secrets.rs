@@ -146,7 +146,16 @@ impl Secrets {
             };
             Ok(Mount { kind, target: file.target.clone().into(), read_only: true })
         };
-        files.iter().enumerate().map(write).collect()
+        files.iter().enumerate().filter(|(_, file)| !file.is_environment()).map(write).collect()
+    }
+
+    /// Returns the content of a stored secret or config.
+    ///
+    /// # Errors
+    /// If it cannot be read.
+    pub fn read(&self, file: &FileUse) -> Result<Vec<u8>, FsError> {
+        let path = self.content_path(file.kind, &file.source, &file.version);
+        fs::read(&path).map_err(|error| FsError::new("read", &path, error))
     }
 
     /// Removes the files of a task.

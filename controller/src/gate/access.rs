@@ -132,6 +132,9 @@ pub fn find_access_rule(path: &str) -> AccessRule {
         ("wharf.v1.ControlApi", "Restore") => {
             AccessRule { callers: Callers::Admins, handler: Handler::ThisController }
         }
+        ("wharf.v1.ControlApi", "GetRecipient" | "UnlockFile") => {
+            AccessRule { callers: Callers::Users, handler: Handler::Leader }
+        }
         ("wharf.v1.ControlApi", "Interact") => {
             AccessRule { callers: Callers::Users, handler: Handler::LeaderStream }
         }

@@ -134,6 +134,8 @@ impl Client {
         mut report: impl FnMut(Step<'_>) + Send,
     ) -> Result<(), ApplyError> {
         self.check_stack_level(&stack.spec).await?;
+        let keys = crate::decryption::Keys::of_stack(&stack.spec.name);
+        self.decrypt_stack(&mut stack, &keys).await?;
         let (missing, unpinned): (Vec<_>, Vec<_>) =
             self.pin_stack(&mut stack.spec).await?.into_iter().partition(|problem| problem.is_error);
         if !missing.is_empty() {

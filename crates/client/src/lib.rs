@@ -2,13 +2,14 @@
 //!
 //! * [`Client`]: calls; [`Controllers`]: finds a controller that answers; [`contexts`]: the clusters that `wharf` knows
 //! * [`objects`], [`watch`]: lists of objects, and their changes; [`Session`]: interactions with tasks and nodes
-//! * [`apply`]: from a Compose file to a running stack, with the steps in [`images`] and [`rollout`]
+//! * [`apply`]: from a Compose file to a running stack, with the steps in [`decryption`], [`images`] and [`rollout`]
 
 pub mod addresses;
 pub mod apply;
 mod client;
 pub mod contexts;
 mod controllers;
+pub mod decryption;
 mod error;
 pub mod images;
 pub mod objects;

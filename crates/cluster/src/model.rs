@@ -19,6 +19,7 @@ mod delegate;
 mod dependency;
 mod device;
 mod directory;
+mod encrypted_values;
 mod file;
 mod hooks;
 mod isolation;
@@ -69,6 +70,10 @@ pub use delegate::Delegate;
 pub use dependency::{Condition, Dependency};
 pub use device::{DeviceRequest, NodeDevice, choose_devices};
 pub use directory::{DirectoryEvidence, DirectoryKey, SlotDirectory};
+pub use encrypted_values::{
+    ENVIRONMENT_TARGET, decode_marked_values, encode_marked_values, format_mark, insert_marked_values,
+    replace_marks,
+};
 pub use file::{Blob, FileKind, FileSpec, FileUse, FileVersion, StoredFile};
 pub use hooks::{Hook, Hooks};
 pub use isolation::{

@@ -4,11 +4,13 @@ mod anonymous;
 mod container;
 mod dependencies;
 mod devices;
+mod encrypted;
 mod files;
 mod networks;
 mod ofelia;
 mod placeholders;
 
+pub use encrypted::{Decrypted, decrypt_variables, uses_encrypted_variables};
 pub use files::{ReadFile, add_file_contents, read_content};
 pub use placeholders::find_unknown_placeholders;
 
@@ -100,7 +102,8 @@ fn convert_service(project: &compose::Project, service: &compose::Service) -> Re
         }
         None => cluster::RestartPolicy::default(),
     };
-    let (container, mut labels) = (convert_container(project, service)?, convert_labels(service));
+    let (mut container, mut labels) = (convert_container(project, service)?, convert_labels(service));
+    encrypted::add_secret(project, &service.name, &mut container)?;
     // Files for Swarm build names from this label. Other services do not get it, so that they stay unchanged.
     if list_used_labels(&container).any(|label| label == NAMESPACE_LABEL) {
         labels.entry(NAMESPACE_LABEL.to_owned()).or_insert_with(|| project.name.clone());

@@ -7,6 +7,7 @@
 pub mod convert;
 mod diagnostic;
 pub mod encoding;
+mod encrypted;
 mod env_file;
 mod extends;
 mod find;
@@ -30,6 +31,7 @@ mod session;
 mod tree;
 
 pub use diagnostic::{Diagnostic, Diagnostics, Severity};
+pub use encrypted::EncryptedVariables;
 pub use find::{DEFAULT_FILE_NAMES, ProjectFiles, find_files};
 pub use load::{FileSource, LoadInput, Loaded, load};
 pub use model::*;

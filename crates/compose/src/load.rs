@@ -110,11 +110,18 @@ fn load_project(session: &mut Session<'_>, input: &LoadInput) -> Option<ParsedPr
     let documents: Vec<ComposeDocument> = documents.into_iter().collect::<Option<Vec<_>>>()?.concat();
     let project_dir = find_project_dir(input);
     let mut variables = read_variables(session, input, &project_dir);
+    let is_setting =
+        |name: &str| name.starts_with("COMPOSE_") && (name != NAME_VARIABLE || input.project_name.is_none());
+    for (name, value) in variables.iter().filter(|(name, _)| is_setting(name)) {
+        session.encrypted.reject_mark(value, Pos::UNKNOWN, name, &mut session.report);
+    }
     let name = find_project_name(input, &documents, &project_dir, &variables, &mut session.report);
     variables.insert(NAME_VARIABLE.to_owned(), name.clone());
     let settings = ProjectSettings { dir: &project_dir, variables: &variables, included_by: &[] };
     let mut root = load_files(session, documents, &settings);
     merge::remove_reset_values(&mut root);
+    // Extended files and entries without a value can have added marks.
+    session.encrypted.reject_visible_marks(&mut root, &mut session.report);
     // A reference such as `network_mode: container:NAME` becomes one to the service with this `container_name`, so that it
     // implies a dependency too.
     implied_dependencies::resolve_container_names(&mut root);

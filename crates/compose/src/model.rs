@@ -43,6 +43,8 @@ pub struct Project {
     pub secrets: IndexMap<String, StoredFile>,
     /// Configs by key, in the order of the files.
     pub configs: IndexMap<String, StoredFile>,
+    /// Env files that SOPS has encrypted. The project has marks for their values.
+    pub encrypted: crate::EncryptedVariables,
 }
 
 /// Named volume of the project.

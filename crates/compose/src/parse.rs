@@ -53,6 +53,7 @@ struct Declarations {
     networks: IndexMap<String, networks::DeclaredNetwork>,
 }
 
+pub(crate) use environment::MAX_VARIABLE_SIZE;
 pub(crate) use profiles::find_active_profiles;
 
 /// Result of [`parse_project`].
@@ -122,7 +123,8 @@ pub(crate) fn parse_project(
     }
     let Declarations { volumes, secrets, configs, networks } = declared;
     let networks = networks::select_used_networks(networks, &services);
-    let project = Project { name, services, networks, volumes, secrets, configs };
+    let encrypted = std::mem::take(&mut session.encrypted);
+    let project = Project { name, services, networks, volumes, secrets, configs, encrypted };
     labels::report_warnings(&project, &definitions, &mut session.report);
     ParsedProject { project, completing_services }
 }

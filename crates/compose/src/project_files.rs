@@ -90,7 +90,7 @@ fn load_file(session: &mut Session<'_>, file: ComposeDocument, settings: &Projec
 
 /// Checks the keys of a document, replaces variables and expands short forms.
 fn prepare_document(session: &mut Session<'_>, root: Map, settings: &ProjectSettings<'_>) -> Map {
-    let Session { report, budget, .. } = session;
+    let Session { report, budget, encrypted, .. } = session;
     let mut root = root;
     reject_version_1(&mut root, report);
     let mut node = Node::new(Pos::UNKNOWN, Value::Map(root));
@@ -98,6 +98,8 @@ fn prepare_document(session: &mut Session<'_>, root: Map, settings: &ProjectSett
     interpolate(&mut node, settings.variables, report, budget);
     let file_settings = FileSettings { dir: settings.dir, variables: settings.variables };
     let Some(root) = node.as_map_mut() else { return Map::new() };
+    // Later steps would only report that a mark is no valid value.
+    encrypted.reject_visible_marks(root, report);
     let services = root.get_mut("services").and_then(|entry| entry.value.as_map_mut());
     for (name, entry) in services.into_iter().flatten() {
         normalise::expand_service(

@@ -2,7 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
+use wharf_sops::EncryptedFile;
+
 use crate::encoding::{DecodeError, decode};
+use crate::encrypted::{EncryptedVariables, create_file_error};
 use crate::env_file::{self, EnvFile, Format};
 use crate::interpolate::Variables;
 use crate::load::FileSource;
@@ -33,6 +36,7 @@ pub(crate) struct Session<'a> {
     pub(crate) working_dir: PathBuf,
     pub(crate) report: Report,
     pub(crate) budget: Budget,
+    pub(crate) encrypted: EncryptedVariables,
 }
 
 /// YAML document of a Compose file.
@@ -44,7 +48,13 @@ pub(crate) struct ComposeDocument {
 
 impl<'a> Session<'a> {
     pub(crate) fn new(files: &'a dyn FileSource, working_dir: PathBuf) -> Self {
-        Session { files, working_dir, report: Report::default(), budget: Budget::new(TOTAL_BUDGET) }
+        Session {
+            files,
+            working_dir,
+            report: Report::default(),
+            budget: Budget::new(TOTAL_BUDGET),
+            encrypted: EncryptedVariables::default(),
+        }
     }
 
     /// Reads a Compose file that is referred to at `pos`. Each YAML document in it is handled like a separate file.
@@ -82,9 +92,15 @@ impl<'a> Session<'a> {
         outer: &Variables,
     ) -> Option<EnvFile> {
         let text = self.read_text(path, pos, missing)?;
-        let file = self.report.add_file(display_path(&self.working_dir, path), &text);
+        let name = display_path(&self.working_dir, path);
+        let file = self.report.add_file(name.clone(), &text);
         let line_pos = |line| Pos { file: Some(file), line, column: 1 };
-        match env_file::parse(&text, format, outer) {
+        let parsed = match EncryptedFile::parse(&name, text.as_bytes()) {
+            Ok(None) => env_file::parse(&text, format, outer),
+            Ok(Some(encrypted)) => self.encrypted.add_file(name, encrypted, format, outer),
+            Err(error) => Err(create_file_error(error)),
+        };
+        match parsed {
             Ok(parsed) => {
                 for (line, name) in &parsed.unset_variables {
                     self.report.warn_unset(line_pos(*line), name);

@@ -419,9 +419,10 @@ Examples:
 Examples:
   wharf secret create site-key site.key
   pass show db | wharf secret create db-password -
+  wharf secret recipient shop
   wharf secret ls"
     )]
-    Secret(StoredFileCommand),
+    Secret(super::SecretCommand),
     /// Manage configs (same as the subcommands of: wharf config)
     ///
     /// Configs are files that the cluster stores and provides to containers.

@@ -5,6 +5,28 @@ use clap::{Args, Subcommand};
 use std::path::PathBuf;
 
 #[derive(Debug, Subcommand)]
+pub enum SecretCommand {
+    #[command(flatten)]
+    Stored(StoredFileCommand),
+    /// Print the recipient of age for which SOPS encrypts the files of a stack
+    ///
+    /// The first call creates the stack's key. It stays in the cluster as the secret STACK/sops-key.
+    Recipient(Recipient),
+}
+
+#[derive(Debug, Args)]
+pub struct Recipient {
+    /// Name of the stack, which need not exist yet
+    pub stack: String,
+    /// Use the key for the previews of the stack's source
+    #[arg(long)]
+    pub previews: bool,
+    /// Store the keys in this file of age instead of creating one; - is standard input
+    #[arg(long, value_name = "FILE")]
+    pub import: Option<PathBuf>,
+}
+
+#[derive(Debug, Subcommand)]
 pub enum StoredFileCommand {
     /// Create a secret or config from a file or standard input
     Create(CreateFile),

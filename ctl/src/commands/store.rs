@@ -3,7 +3,7 @@
 
 use super::{queries::get, stacks::rm::remove_object};
 use crate::{
-    cli::{CreateFile, Format, StoredFileCommand},
+    cli::{CreateFile, Format, Recipient, SecretCommand, StoredFileCommand},
     client::{Client, list_request, request_id},
     failure::{Failure, Result},
     output::{self, print_line},
@@ -13,8 +13,31 @@ use std::io::{Write, stdout};
 use wharf_cluster::model::FileKind;
 use wharf_proto::{
     kinds::{CONFIGS, Description, SECRETS},
-    v1::{GetRequest, StoreFileRequest, object},
+    v1::{GetRecipientRequest, GetRequest, SopsKey, StoreFileRequest, object},
 };
+
+/// Runs a subcommand of `wharf secret`.
+///
+/// # Errors
+/// As [`run`].
+pub(crate) async fn run_for_secrets(client: &Client, command: SecretCommand) -> Result<()> {
+    match command {
+        SecretCommand::Stored(command) => run(client, FileKind::Secret, command).await,
+        SecretCommand::Recipient(args) => print_recipient(client, args).await,
+    }
+}
+
+async fn print_recipient(client: &Client, args: Recipient) -> Result<()> {
+    // An empty file must not pass for no file.
+    let imported = args.import.as_deref().map(stored_files::read_text).transpose()?.map(|text| text + "\n");
+    let request = GetRecipientRequest {
+        request_id: request_id(),
+        key: Some(SopsKey { stack: args.stack, previews: args.previews }),
+        identities: imported.unwrap_or_default(),
+    };
+    let response = client.write(request, async |mut api, request| api.get_recipient(request).await).await?;
+    print_line(&response.recipients.join(","))
+}
 
 /// Runs a subcommand for secrets or configs.
 ///

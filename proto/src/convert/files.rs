@@ -4,7 +4,7 @@ use super::keywords::parse_keyword;
 use super::{Invalid, check_labels};
 use crate::{limits, v1};
 use wharf_cluster::keywords::Keyword;
-use wharf_cluster::model::{FileKind, FileSpec, FileUse};
+use wharf_cluster::model::{ENVIRONMENT_TARGET, FileKind, FileSpec, FileUse};
 
 /// Highest mode of a file: all permissions, with the set-id and sticky bits.
 const MAX_MODE: u32 = 0o7777;
@@ -67,7 +67,9 @@ pub(super) fn convert_file_uses(messages: Vec<v1::FileUse>) -> Result<Vec<FileUs
         limits::check_name("source", &message.source)?;
         limits::check_text("version", &message.version)?;
         limits::check_text("target", &message.target)?;
-        if !message.target.starts_with('/') || message.target.split('/').any(|part| part == "..") {
+        let is_path = message.target.starts_with('/') && message.target.split('/').all(|part| part != "..");
+        let is_environment = kind == FileKind::Secret && message.target == ENVIRONMENT_TARGET;
+        if !is_path && !is_environment {
             let reason = format!("{:?} must be an absolute path without ..", message.target);
             return Err(Invalid::new("target", reason));
         }

@@ -18,6 +18,7 @@ pub mod names;
 pub mod requests;
 pub mod routes;
 mod sandbox;
+pub mod sops;
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -45,6 +46,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "names", check: names::check, seeds: names::seeds },
     Target { name: "requests", check: requests::check, seeds: requests::seeds },
     Target { name: "routes", check: routes::check, seeds: routes::seeds },
+    Target { name: "sops", check: sops::check, seeds: sops::seeds },
 ];
 
 /// Writes the seeds to the first directory among the program's arguments, where libFuzzer keeps its corpus.

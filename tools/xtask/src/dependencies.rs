@@ -3,7 +3,7 @@
 use cargo_metadata::{DependencyKind, Metadata};
 
 /// Small crates that depend on no other one, and that all may use.
-const FOUNDATIONS: [&str; 3] = ["files", "tls", "units"];
+const FOUNDATIONS: [&str; 4] = ["files", "sops", "tls", "units"];
 
 /// The other crates without the prefix `wharf-`, each with those that it may use. `tests` may use all.
 const ALLOWED_DEPENDENCIES: [(&str, &str); 21] = [

@@ -19,6 +19,7 @@ use crate::host::cdi::DeviceCatalogue;
 use crate::images::{ImageError, PullProgress};
 use crate::network::{AttachOptions, Attachment, NetworkError, RequestedNetwork};
 use crate::spec::{self, MountRequest, NodeContext, SpecError};
+use crate::tasks::encrypted_values::insert_encrypted_values;
 use crate::tasks::task::{Status, TaskAssignment};
 use crate::worker::ordering::links::find_named_links;
 use crate::worker::ordering::permit::run_with_permit;
@@ -381,6 +382,8 @@ impl Worker {
             }),
         };
         let mut container = spec::create_container_spec(task, spec, &image.config, context)?;
+        insert_encrypted_values(&components.secrets, &spec.files, &node_config.tasks_dir, &mut container.env)
+            .map_err(PreparationFailure::temporary)?;
         if !task.devices.is_empty() {
             let added =
                 DeviceCatalogue::read(&node_config.cdi_dirs).add_devices(&task.devices, &mut container);

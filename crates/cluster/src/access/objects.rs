@@ -73,6 +73,10 @@ impl<'a> Subject<'a> {
             return self.check_change(state, rights);
         }
         let name = self.get_kind_and_name().1;
+        // Only controllers choose such names, so they need no protection from other stacks.
+        if matches!(self, Subject::File(..)) && name.contains('/') {
+            return Ok(());
+        }
         let claimed = self.find_claimant(state, rights).filter(|other| !rights.allows(Action::Deploy, other));
         if let Some(other) = claimed {
             return Err(self.explain(&format!("the name is reserved for stack {other}: choose another one")));

@@ -160,7 +160,7 @@ impl ServiceSpec {
             return Level::SIXTH;
         }
         if schedule.is_some() || declared_by.is_some() {
-            return Level::FIFTH;
+            return Level::FIFTH.max(template.container.level());
         }
         let TaskTemplate { container, resources: _, restart: _, placement: _, restarted: _ } = template;
         let run_level = match run {
@@ -232,6 +232,9 @@ impl ContainerSpec {
             socket_account,
             joins_ingress,
         } = self;
+        if files.iter().any(crate::model::FileUse::is_environment) {
+            return Level::SIXTH;
+        }
         if exec_in.is_some() || csi_driver.is_some() || socket_account.is_some() || *joins_ingress {
             return Level::FIFTH;
         }

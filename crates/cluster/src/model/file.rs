@@ -115,7 +115,7 @@ pub struct FileUse {
     /// Version of the content. The state machine sets this field, so that new content leads to a new
     /// template, and an older template uses the older content.
     pub version: String,
-    /// Absolute path inside the container.
+    /// Absolute path inside the container, or [`ENVIRONMENT_TARGET`](super::ENVIRONMENT_TARGET).
     pub target: String,
     /// User id of the owner.
     pub uid: u32,

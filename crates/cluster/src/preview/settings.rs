@@ -347,6 +347,9 @@ fn format_condition(dependency: Dependency) -> String {
 }
 
 fn describe_location(file: &FileUse) -> String {
+    if file.is_environment() {
+        return "encrypted values of the environment".to_owned();
+    }
     let owner =
         if (file.uid, file.gid) == (0, 0) { String::new() } else { format!(" of {}:{}", file.uid, file.gid) };
     format!("{} mode {:04o}{owner}", file.target, file.mode)

@@ -12,7 +12,7 @@ use crate::schema::join_path;
 use crate::session::{MissingFile, Session};
 
 /// Largest size of a variable's name and value together. The kernel accepts 128 KiB including `=` and the final NUL.
-const MAX_VARIABLE_SIZE: usize = (128 << 10) - 2;
+pub(crate) const MAX_VARIABLE_SIZE: usize = (128 << 10) - 2;
 
 /// Reads `env_file` and `environment`.
 pub(super) fn read_environment(
@@ -94,7 +94,10 @@ pub(super) fn read_labels(
                 Format::Dotenv,
                 variables,
             );
-            labels.extend(read.into_iter().flat_map(EnvFile::into_pairs));
+            for (name, value) in read.into_iter().flat_map(EnvFile::into_pairs) {
+                session.encrypted.reject_mark(&value, item.pos(), field.path(), &mut session.report);
+                labels.insert(name, value);
+            }
         }
     }
     if let Some(field) = service.field("labels") {

@@ -45,6 +45,11 @@ pub(super) fn parse_files(
         let object = field.parse_object(report);
         let file =
             object.and_then(|object| parse_file(&field, &object, key, kind, project, variables, report));
+        if let (FileKind::Config, Some(StoredFile { origin: Origin::Environment { value, .. }, .. })) =
+            (kind, &file)
+        {
+            session.encrypted.reject_mark(value, field.pos(), field.path(), report);
+        }
         // An invalid entry is declared anyway, so that references to it cause no further errors.
         let new_placeholder =
             || StoredFile { name: key.to_owned(), origin: Origin::External, labels: BTreeMap::new() };

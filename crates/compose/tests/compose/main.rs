@@ -6,6 +6,7 @@ mod backups;
 mod common;
 mod container_settings;
 mod csi;
+mod encrypted_files;
 mod fixtures;
 mod merging;
 mod moving_from_docker;

@@ -20,8 +20,10 @@ pub(crate) async fn apply<'a>(
     args: Apply,
     wait_timeout: Duration,
 ) -> Result<()> {
-    let Stack { mut spec, project, completing_services, .. } = plan::load_stack(&args.files)?;
+    let stack = plan::load_stack(&args.files)?;
     let client = open_client()?;
+    let Stack { mut spec, project, completing_services, .. } =
+        crate::decryption::decrypt_stack(client, stack).await?;
     client.check_stack_level(&spec).await?;
     let registries = Registries::fetch(client).await?;
     image_names::resolve_image_names(client, &registries, &mut spec, &project).await?;

@@ -7,6 +7,7 @@ use crate::commands::image::{
 };
 use crate::{
     client::Client,
+    decryption::decrypt_file,
     failure::{Failure, Result},
     registries::Registries,
     stored_files::read_file,
@@ -46,6 +47,9 @@ pub(crate) async fn build_images(
         eprintln!("building {image} for {}/{service}", project.name);
         let mut job = build_job(client, registries, image.clone(), project, build)?;
         job.contexts = resolve_contexts(build, &images)?;
+        for (id, content) in &mut job.secrets {
+            *content = decrypt_file(client, &project.name, id, std::mem::take(content)).await?;
+        }
         let built = image::build::run_job(client, job).await?;
         eprintln!("{image} {}", built.digest);
         // The digest ensures that the following builds do not use an older image of this name.

@@ -30,8 +30,10 @@ const MAX_DIFFERENCE_LENGTH: usize = 200;
 /// # Errors
 /// If the Compose files are invalid, or a request fails.
 pub(crate) async fn plan<'a>(open_client: impl Fn() -> Result<&'a Client>, args: &Plan) -> Result<()> {
-    let Stack { mut spec, project, completing_services, .. } = load_stack(&args.files)?;
+    let stack = load_stack(&args.files)?;
     let client = open_client()?;
+    let Stack { mut spec, project, completing_services, .. } =
+        crate::decryption::decrypt_stack(client, stack).await?;
     client.check_stack_level(&spec).await?;
     let registries = Registries::fetch(client).await?;
     image_names::resolve_image_names(client, &registries, &mut spec, &project).await?;

@@ -441,6 +441,14 @@ impl ControlApi for FakeControl {
         Err(Status::unimplemented("not supported by the fake controller"))
     }
 
+    async fn get_recipient(&self, _: Request<v1::GetRecipientRequest>) -> Reply<v1::GetRecipientResponse> {
+        Err(Status::unimplemented("not supported by the fake controller"))
+    }
+
+    async fn unlock_file(&self, _: Request<v1::UnlockFileRequest>) -> Reply<v1::UnlockFileResponse> {
+        Err(Status::unimplemented("not supported by the fake controller"))
+    }
+
     async fn label_file(&self, _: Request<LabelFileRequest>) -> Reply<WriteResponse> {
         Err(Status::unimplemented("not supported by the fake controller"))
     }

@@ -278,6 +278,13 @@ impl Objects {
             }),
             "LabelFile" => encode!(LabelFileRequest { request_id: id, kind: "secret", name: "shop_new" }),
             "RemoveFile" => encode!(RemoveFileRequest { request_id: id, kind: "secret", name: "shop_new" }),
+            "GetRecipient" => encode!(GetRecipientRequest {
+                request_id: id,
+                key: v1::SopsKey { stack: "shop".to_owned(), previews: false }
+            }),
+            "UnlockFile" => {
+                encode!(UnlockFileRequest { key: v1::SopsKey { stack: "shop".to_owned(), previews: false } })
+            }
             "CreateVolume" => encode!(CreateVolumeRequest { request_id: id, name: "shop_new" }),
             "UseVolume" => encode!(UseVolumeRequest { request_id: id, name: "shop_grpc", node: "a1" }),
             "MoveVolume" => encode!(MoveVolumeRequest { request_id: id, name: "shop_grpc", to: "a1" }),

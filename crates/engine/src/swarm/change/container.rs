@@ -4,6 +4,7 @@
 use std::{collections::BTreeMap, path::Path};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
+use wharf_cluster::model::ENVIRONMENT_TARGET;
 use wharf_proto::v1;
 
 use super::{Context, STOP_TIMEOUT, mounts, to_millis};
@@ -82,7 +83,8 @@ pub(super) fn apply_changes(
         [("secret", &before.secrets, &after.secrets), ("config", &before.configs, &after.configs)]
     {
         if before != after {
-            container.files.retain(|file| file.kind != kind);
+            // Docker's clients do not see the secret with the encrypted values of the environment.
+            container.files.retain(|file| file.kind != kind || file.target == ENVIRONMENT_TARGET);
             for reference in after {
                 container.files.push(convert_file(kind, reference, context.references)?);
             }

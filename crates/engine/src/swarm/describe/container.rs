@@ -1,7 +1,10 @@
 //! Converts the container spec of a service's tasks to the format of Docker's API.
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use wharf_cluster::{keywords::Keyword, model::FileKind};
+use wharf_cluster::{
+    keywords::Keyword,
+    model::{ENVIRONMENT_TARGET, FileKind},
+};
 use wharf_proto::v1::{self, mount::Kind};
 
 use super::{to_nanos, to_signed};
@@ -24,7 +27,8 @@ pub(super) fn convert_container(container: &v1::ContainerSpec, references: &Refe
     };
     let terminal = container.terminal.unwrap_or_default();
     let files = |kind: &str| {
-        let files = container.files.iter().filter(|file| file.kind == kind);
+        let files =
+            container.files.iter().filter(|file| file.kind == kind && file.target != ENVIRONMENT_TARGET);
         files.map(|file| convert_file(file, references)).collect()
     };
     ContainerSpec {

@@ -234,6 +234,11 @@ pub(in crate::commands) fn load_generated_project(mut document: Value) -> Result
             diagnostics.0.iter().map(|diagnostic| diagnostic.message.clone()).collect();
         Failure::usage(messages.join("; "))
     })?;
+    if let Some((name, _)) = loaded.project.encrypted.files().first() {
+        return Err(Failure::usage(format!(
+            "{name} is encrypted with SOPS, which needs a stack; use: wharf apply"
+        )));
+    }
     Ok(loaded.project)
 }
 

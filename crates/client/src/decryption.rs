@@ -1,0 +1,130 @@
+//! Decrypts the files of a stack that SOPS has encrypted, between loading and planning it. The plain values are then in the
+//! stack's secrets, and nowhere else.
+
+use crate::{Client, Error, ErrorKind, Result, apply::Stack};
+use wharf_compose::{Origin, convert};
+use wharf_proto::v1::{FileSpec, SopsKey, UnlockFileRequest};
+use wharf_sops::{DataKey, EncryptedFile, Identity};
+
+/// Keys with which files are decrypted.
+#[derive(Clone, Debug)]
+pub struct Keys {
+    /// Stack whose key in the cluster is used.
+    pub stack: String,
+    /// True for the key of the previews of that stack's source.
+    pub previews: bool,
+    /// Keys of the user, which are tried first.
+    pub identities: Vec<Identity>,
+}
+
+impl Keys {
+    /// Returns the cluster's key for a stack.
+    #[must_use]
+    pub fn of_stack(stack: &str) -> Self {
+        Keys { stack: stack.to_owned(), previews: false, identities: Vec::new() }
+    }
+
+    /// Returns the cluster's key for the previews of a stack's source.
+    #[must_use]
+    pub fn of_previews(stack: &str) -> Self {
+        Keys { previews: true, ..Keys::of_stack(stack) }
+    }
+}
+
+/// Returns whether SOPS has encrypted a file.
+#[must_use]
+pub fn is_encrypted(content: &[u8]) -> bool {
+    !matches!(EncryptedFile::parse("", content), Ok(None))
+}
+
+fn has_encrypted_content(file: &FileSpec) -> bool {
+    file.data.as_deref().is_some_and(is_encrypted)
+}
+
+fn create_error(name: &str, cause: impl std::fmt::Display) -> Error {
+    Error::new(ErrorKind::Invalid, format!("cannot decrypt {name}: {cause}"))
+}
+
+impl Stack {
+    /// Returns whether [`Client::decrypt_stack`] needs a key.
+    #[must_use]
+    pub fn needs_key(&self) -> bool {
+        convert::uses_encrypted_variables(&self.project)
+            || self.spec.secrets.values().any(has_encrypted_content)
+    }
+}
+
+impl Client {
+    /// Decrypts the variables and secrets of a stack, and returns warnings. Makes no call if nothing is encrypted.
+    ///
+    /// # Errors
+    /// As [`Client::call`]. The kind is [`ErrorKind::Invalid`] if a file is damaged, or no key fits.
+    pub async fn decrypt_stack(&self, stack: &mut Stack, keys: &Keys) -> Result<Vec<String>> {
+        let Stack { spec, project, .. } = stack;
+        for secret in project.secrets.values() {
+            if let Origin::File(path) = &secret.origin
+                && let Some(FileSpec { data: Some(data), .. }) = spec.secrets.get_mut(&secret.name)
+            {
+                *data = self.decrypt_file(path, data.to_vec(), keys).await?.into();
+            }
+        }
+        let mut warnings = Vec::new();
+        for (name, config) in &spec.configs {
+            if has_encrypted_content(config) {
+                warnings.push(format!(
+                    "config {name} stays encrypted, because configs are not secret; to decrypt it, declare it in secrets"
+                ));
+            }
+        }
+        if !convert::uses_encrypted_variables(project) {
+            return Ok(warnings);
+        }
+        let mut data_keys = Vec::new();
+        for (name, file) in project.encrypted.files() {
+            data_keys.push(self.find_data_key(name, file, keys).await?);
+        }
+        let decrypted = convert::decrypt_variables(project, &data_keys)
+            .map_err(|error| Error::new(ErrorKind::Invalid, format!("{error:#}")))?;
+        for (name, content) in decrypted.secrets {
+            spec.secrets.entry(name).or_default().data = Some(content.into());
+        }
+        warnings.extend(decrypted.warnings);
+        Ok(warnings)
+    }
+
+    /// Returns the plain content of the file `name`. A file that is not encrypted stays as it is.
+    ///
+    /// # Errors
+    /// As [`Client::decrypt_stack`].
+    pub async fn decrypt_file(&self, name: &str, content: Vec<u8>, keys: &Keys) -> Result<Vec<u8>> {
+        let parsed = EncryptedFile::parse(name, &content).map_err(|error| create_error(name, error))?;
+        let Some(file) = parsed else { return Ok(content) };
+        let key = self.find_data_key(name, &file, keys).await?;
+        file.decrypt(&key).map_err(|error| create_error(name, error))
+    }
+
+    async fn find_data_key(&self, name: &str, file: &EncryptedFile, keys: &Keys) -> Result<DataKey> {
+        let unlocked = wharf_sops::unlock(&keys.identities, file.encrypted_keys());
+        if let Some(key) = unlocked.map_err(|error| create_error(name, error))? {
+            return Ok(key);
+        }
+        let request = &UnlockFileRequest {
+            key: Some(SopsKey { stack: keys.stack.clone(), previews: keys.previews }),
+            file: name.to_owned(),
+            encrypted_keys: file.encrypted_keys().clone(),
+        };
+        let response = self.call(|mut api| async move { api.unlock_file(request.clone()).await }).await;
+        let response = response.map_err(|mut error| {
+            error.message = create_error(name, &error.message).message;
+            error
+        })?;
+        DataKey::try_from(&response.data_key[..]).map_err(|_| {
+            let (stack, flag) = (&keys.stack, if keys.previews { " --previews" } else { "" });
+            let cause = format!(
+                "no key fits; add the recipient that `wharf secret recipient {stack}{flag}` prints to .sops.yaml, and run: \
+                 sops updatekeys FILE"
+            );
+            create_error(name, cause)
+        })
+    }
+}

@@ -1,0 +1,136 @@
+//! Turns the encrypted variables of a project into secrets. A service with marks in its environment gets one secret with their
+//! values, so it is updated exactly when one of these changes.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context, Result, ensure};
+use wharf_cluster::model::{
+    ENVIRONMENT_TARGET, FileKind, encode_marked_values, format_mark, insert_marked_values, replace_marks,
+};
+use wharf_sops::DataKey;
+
+use super::{cluster, compose, files::stored_secrets};
+use crate::{
+    encrypted::{MAX_BYTES, MarkNames, name_variable},
+    parse::MAX_VARIABLE_SIZE,
+};
+
+/// Longest name of a secret.
+const MAX_NAME_LENGTH: usize = 63;
+
+/// Result of [`decrypt_variables`].
+#[derive(Default)]
+pub struct Decrypted {
+    /// Contents of secrets by full name. They replace or complete those of the stack's spec.
+    pub secrets: BTreeMap<String, Vec<u8>>,
+    /// Warnings, without values.
+    pub warnings: Vec<String>,
+}
+
+/// Gives the marks in a container's environment names that do not depend on other services. Returns the new name of each.
+fn rename_marks(
+    project: &compose::Project,
+    environment: &mut BTreeMap<String, String>,
+) -> BTreeMap<String, String> {
+    let (mut names, mut renamed) = (MarkNames::default(), BTreeMap::<String, String>::new());
+    for value in environment.values_mut() {
+        *value = replace_marks(value, |old| {
+            project.encrypted.has_mark(old).then(|| {
+                format_mark(renamed.entry(old.to_owned()).or_insert_with(|| names.add(name_variable(old))))
+            })
+        });
+    }
+    renamed
+}
+
+fn name_secret(project: &compose::Project, service: &str) -> String {
+    let name = format!("{}_{service}.variables", project.name);
+    if name.len() <= MAX_NAME_LENGTH {
+        return name;
+    }
+    // FNV-1a. The result must never change, because that would update the service.
+    let hash = service
+        .bytes()
+        .fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
+    format!("{}_{hash:08x}", project.name)
+}
+
+/// Lets a container with marks use the secret with their values. The stack declares that secret only after the decryption,
+/// so the cluster rejects a stack that was not decrypted.
+pub(super) fn add_secret(
+    project: &compose::Project,
+    service: &str,
+    container: &mut cluster::ContainerSpec,
+) -> Result<()> {
+    if rename_marks(project, &mut container.environment).is_empty() {
+        return Ok(());
+    }
+    let source = name_secret(project, service);
+    ensure!(
+        project.secrets.values().all(|secret| secret.name != source),
+        "its encrypted variables need the secret {source}; choose another name for yours"
+    );
+    container.files.push(cluster::FileUse {
+        kind: FileKind::Secret,
+        source,
+        version: String::new(),
+        target: ENVIRONMENT_TARGET.to_owned(),
+        uid: 0,
+        gid: 0,
+        mode: 0,
+    });
+    Ok(())
+}
+
+/// Returns whether a service or a secret uses an encrypted variable.
+#[must_use]
+pub fn uses_encrypted_variables(project: &compose::Project) -> bool {
+    let secrets = project.secrets.values().filter_map(|secret| match &secret.origin {
+        compose::Origin::Environment { value: text, .. } | compose::Origin::Content(text) => Some(text),
+        compose::Origin::File(_) | compose::Origin::External => None,
+    });
+    let variables = project.services.values().flat_map(|service| service.container.environment.values());
+    variables.chain(secrets).any(|text| project.encrypted.find_variable(text).is_some())
+}
+
+/// Decrypts the env files of a project, and inserts their values into its secrets. `keys` has the data key for each of
+/// [`EncryptedVariables::files`](compose::EncryptedVariables::files).
+///
+/// # Errors
+/// If a file is damaged, or a value is invalid or too large.
+pub fn decrypt_variables(project: &mut compose::Project, keys: &[DataKey]) -> Result<Decrypted> {
+    let (mut decrypted, mut budget) = (Decrypted::default(), MAX_BYTES);
+    let values = project.encrypted.decrypt(keys, &mut decrypted.warnings)?;
+    let mut insert = |text: &str| {
+        insert_marked_values(text, &values, &mut budget)
+            .context("the project is too large after decrypting it")
+    };
+    let stored: Vec<String> = stored_secrets(project).map(|secret| secret.name.clone()).collect();
+    for secret in project.secrets.values_mut() {
+        if let compose::Origin::Environment { value: text, .. } | compose::Origin::Content(text) =
+            &mut secret.origin
+            && project.encrypted.find_variable(text).is_some()
+        {
+            *text = insert(text)?;
+            if stored.contains(&secret.name) {
+                decrypted.secrets.insert(secret.name.clone(), text.clone().into_bytes());
+            }
+        }
+    }
+    for (name, service) in &project.services {
+        let mut environment = service.container.environment.clone();
+        for (variable, value) in &environment {
+            ensure!(
+                variable.len() + insert(value)?.len() <= MAX_VARIABLE_SIZE,
+                "services.{name}.environment: {variable:?} has more than the {MAX_VARIABLE_SIZE} bytes that Linux allows; use a secret"
+            );
+        }
+        let renamed = rename_marks(project, &mut environment).into_iter();
+        let own: BTreeMap<String, String> =
+            renamed.filter_map(|(old, new)| Some((new, values.get(&old)?.clone()))).collect();
+        if !own.is_empty() {
+            decrypted.secrets.insert(name_secret(project, name), encode_marked_values(&own));
+        }
+    }
+    Ok(decrypted)
+}

@@ -1,0 +1,271 @@
+//! Env files that SOPS has encrypted.
+//!
+//! Loading needs no key: each encrypted variable gets a mark such as `<encrypted:PASSWORD>` as its value. So no project,
+//! message or spec contains a plain value. Marks are only accepted where the cluster can keep their values secret.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use anyhow::{Context, anyhow, ensure};
+use wharf_cluster::model::{format_mark, insert_marked_values, replace_marks};
+use wharf_sops::{DataKey, EncryptedFile};
+
+use crate::env_file::{self, EnvFile, Format, LineError, Variable};
+use crate::interpolate::Variables;
+use crate::report::{Pos, Report};
+use crate::tree::{Map, Node, Scalar, Style, Value};
+
+/// Largest size in bytes of the variables that are kept for the encrypted files of a project, and of their values.
+pub(crate) const MAX_BYTES: usize = 16 << 20;
+
+/// Encrypted env files of a project, in the order in which they were read.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct EncryptedVariables {
+    files: Vec<MarkedFile>,
+    names: MarkNames,
+}
+
+/// Names of marks: that of the variable, with a number from its second occurrence on.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct MarkNames {
+    counts: BTreeMap<String, usize>,
+    names: BTreeSet<String>,
+}
+
+impl MarkNames {
+    pub(crate) fn add(&mut self, variable: &str) -> String {
+        let count = self.counts.entry(variable.to_owned()).or_default();
+        *count += 1;
+        let name = if *count == 1 { variable.to_owned() } else { format!("{variable}#{count}") };
+        self.names.insert(name.clone());
+        name
+    }
+}
+
+/// Returns the variable in the name of a mark.
+pub(crate) fn name_variable(mark: &str) -> &str {
+    mark.split('#').next().unwrap_or(mark)
+}
+
+#[derive(Clone)]
+struct MarkedFile {
+    name: String,
+    file: EncryptedFile,
+    format: Format,
+    /// Variables to which its values can refer.
+    outer: Variables,
+    /// Name of the mark of each variable, if it is encrypted.
+    marks: Vec<Option<String>>,
+}
+
+/// Ignores the outer variables. They include the whole environment of the program, which is no part of a project.
+impl PartialEq for MarkedFile {
+    fn eq(&self, other: &Self) -> bool {
+        (&self.name, &self.file, self.format) == (&other.name, &other.file, other.format)
+    }
+}
+
+impl Eq for MarkedFile {}
+
+impl fmt::Debug for MarkedFile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.name)
+    }
+}
+
+/// Returns an error about a whole env file.
+pub(crate) fn create_file_error(cause: impl fmt::Display) -> LineError {
+    LineError { line: 0, message: format!("cannot use this file of SOPS: {cause}"), hint: None }
+}
+
+impl EncryptedVariables {
+    /// Returns the files with their names.
+    #[must_use]
+    pub fn files(&self) -> Vec<(&str, &EncryptedFile)> {
+        self.files.iter().map(|marked| (marked.name.as_str(), &marked.file)).collect()
+    }
+
+    /// Returns whether a name is that of a mark.
+    pub(crate) fn has_mark(&self, name: &str) -> bool {
+        self.names.names.contains(name)
+    }
+
+    /// Returns the first encrypted variable that a text contains.
+    #[must_use]
+    pub fn find_variable(&self, text: &str) -> Option<String> {
+        let mut found = None;
+        replace_marks(text, |name| {
+            if found.is_none() && self.has_mark(name) {
+                found = Some(name_variable(name).to_owned());
+            }
+            None
+        });
+        found
+    }
+
+    /// Records a file, and returns its variables with marks for the encrypted values.
+    pub(crate) fn add_file(
+        &mut self,
+        name: String,
+        file: EncryptedFile,
+        format: Format,
+        outer: &Variables,
+    ) -> Result<EnvFile, LineError> {
+        let variables = file.list_variables().map_err(create_file_error)?;
+        let mut new = MarkedFile { name, file, format, outer: outer.clone(), marks: Vec::new() };
+        if let Some(known) = self.files.iter().find(|known| **known == new && known.outer == new.outer) {
+            return known.parse_with_marks(variables);
+        }
+        let kept = self.files.iter().chain([&new]).flat_map(|marked| &marked.outer);
+        // An entry of a map takes about 64 bytes.
+        if kept.map(|(name, value)| name.len() + value.len() + 64).sum::<usize>() > MAX_BYTES {
+            return Err(create_file_error("the project has too many encrypted files and variables"));
+        }
+        for variable in &variables {
+            let name = variable.name.split_whitespace().last().unwrap_or_default();
+            let name = name.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
+            new.marks.push(variable.value.is_none().then(|| self.names.add(&name)));
+        }
+        let parsed = new.parse_with_marks(variables);
+        self.files.push(new);
+        parsed
+    }
+
+    /// Returns the values by the names of their marks, and adds warnings. `keys` belong to [`EncryptedVariables::files`].
+    pub(crate) fn decrypt(&self, keys: &[DataKey], warnings: &mut Vec<String>) -> anyhow::Result<Variables> {
+        let (mut values, mut budget) = (Variables::new(), MAX_BYTES);
+        for (marked, key) in self.files.iter().zip(keys) {
+            let decrypted = marked.decrypt(key, &values, &mut budget, warnings);
+            values.extend(decrypted.with_context(|| format!("cannot decrypt {}", marked.name))?);
+        }
+        Ok(values)
+    }
+
+    /// Reports and removes the marks in a document that would not stay secret.
+    pub(crate) fn reject_visible_marks(&self, root: &mut Map, report: &mut Report) {
+        if !self.files.is_empty() {
+            self.check_map(root, &[], report);
+        }
+    }
+
+    fn check_map(&self, map: &mut Map, parents: &[&str], report: &mut Report) {
+        for (key, entry) in map {
+            self.reject_mark(key, entry.key_pos, &parents.join("."), report);
+            self.check_node(&mut entry.value, &[parents, &[key.as_str()]].concat(), report);
+        }
+    }
+
+    fn check_node(&self, node: &mut Node, path: &[&str], report: &mut Report) {
+        let stays_secret = matches!(path, ["services", _, "environment", ..] | ["secrets", _, "content"]);
+        match &mut node.value {
+            Value::Map(map) => self.check_map(map, path, report),
+            Value::List(items) => items.iter_mut().for_each(|item| self.check_node(item, path, report)),
+            Value::Scalar(scalar) if !stays_secret => {
+                if self.reject_mark(&scalar.text, node.pos, &path.join("."), report) {
+                    report.suppress(node.pos);
+                    *scalar = Scalar { text: String::new(), style: Style::Invalid };
+                }
+            }
+            Value::Scalar(_) | Value::Null => {}
+        }
+    }
+
+    /// Reports a mark in a text that others can read. Returns whether there is one.
+    pub(crate) fn reject_mark(&self, text: &str, pos: Pos, place: &str, report: &mut Report) -> bool {
+        let Some(variable) = self.find_variable(text) else { return false };
+        report.error_hint(
+            pos,
+            format!("{place}: the variable {variable} is encrypted, and would not stay secret here"),
+            format!(
+                "use it in environment or as a secret; a shell in the container reads it as $${variable}. If it is no secret, \
+                 exclude it with unencrypted_regex in .sops.yaml"
+            ),
+        );
+        true
+    }
+}
+
+impl MarkedFile {
+    fn parse_with_marks(&self, mut variables: Vec<wharf_sops::Variable>) -> Result<EnvFile, LineError> {
+        let mut marks = BTreeSet::new();
+        for (variable, name) in variables.iter_mut().zip(&self.marks) {
+            if let Some(name) = name {
+                variable.value = Some(format_mark(name));
+                marks.insert((variable.line, format_mark(name)));
+            }
+        }
+        let parsed = self.parse(&variables, &self.outer)?;
+        for variable in &parsed.variables {
+            marks.remove(&(variable.line, variable.value.clone()));
+        }
+        // After an open quote, for example, a line is a part of another value.
+        match marks.first() {
+            Some((line, _)) => {
+                Err(LineError { line: *line, message: "expected NAME=VALUE".to_owned(), hint: None })
+            }
+            None => Ok(parsed),
+        }
+    }
+
+    /// Reads the variables as Compose would read the output of `sops decrypt`. Those of YAML and JSON are literal.
+    fn parse(&self, variables: &[wharf_sops::Variable], outer: &Variables) -> Result<EnvFile, LineError> {
+        let convert = |variable: &wharf_sops::Variable| Variable {
+            name: variable.name.clone(),
+            value: variable.value.clone().unwrap_or_default(),
+            line: variable.line,
+        };
+        if self.file.format() != wharf_sops::Format::Dotenv {
+            return Ok(EnvFile { variables: variables.iter().map(convert).collect(), ..EnvFile::default() });
+        }
+        let (mut text, mut last_line) = (String::new(), 1);
+        for Variable { name, value, line } in variables.iter().map(convert) {
+            text += &format!("{}{name}={}", "\n".repeat(line - last_line), value.replace('\n', "\\n"));
+            last_line = line;
+        }
+        text.push('\n');
+        env_file::parse(&text, self.format, outer)
+    }
+
+    /// Returns the values of its marks. `known` has those of earlier files.
+    fn decrypt(
+        &self,
+        key: &DataKey,
+        known: &Variables,
+        budget: &mut usize,
+        warnings: &mut Vec<String>,
+    ) -> anyhow::Result<Variables> {
+        const TOO_LARGE: &str = "the project is too large after replacing variables";
+        let mut outer = self.outer.clone();
+        for value in outer.values_mut() {
+            *value = insert_marked_values(value, known, budget).context(TOO_LARGE)?;
+        }
+        let variables = self.file.decrypt_variables(key)?;
+        // The messages of the parser can quote parts of a value.
+        let malformed = |line: usize| {
+            anyhow!("the value in line {line} has an open quote or a wrong $; put it in single quotes")
+        };
+        let parsed = self.parse(&variables, &outer).map_err(|error| malformed(error.line))?;
+        let lines: BTreeSet<usize> = parsed.unset_variables.iter().map(|(line, _)| *line).collect();
+        warnings.extend(lines.iter().map(|line| {
+            format!(
+                "{}:{line}: a part of the value begins with $, and is left out; put it in single quotes",
+                self.name
+            )
+        }));
+        let parsed: BTreeMap<usize, &String> =
+            parsed.variables.iter().rev().map(|variable| (variable.line, &variable.value)).collect();
+        let mut values = Variables::new();
+        for (variable, mark) in variables.iter().zip(&self.marks) {
+            let Some(mark) = mark else { continue };
+            let value = match self.file.format() {
+                wharf_sops::Format::Dotenv => parsed.get(&variable.line).copied(),
+                _ => variable.value.as_ref(),
+            };
+            let value = value.ok_or_else(|| malformed(variable.line))?;
+            ensure!(!value.contains('\0'), "the value in line {} contains a NUL character", variable.line);
+            *budget = budget.checked_sub(value.len()).context(TOO_LARGE)?;
+            values.insert(mark.clone(), value.clone());
+        }
+        Ok(values)
+    }
+}

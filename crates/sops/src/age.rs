@@ -1,0 +1,133 @@
+//! The part of age (<https://age-encryption.org/v1>) that SOPS needs: X25519 keys, and armoured files of one chunk.
+
+use std::{collections::BTreeMap, fmt};
+
+use base64::{
+    Engine,
+    engine::general_purpose::{STANDARD, STANDARD_NO_PAD},
+};
+use bech32::{FromBase32, ToBase32, Variant};
+use ring::{
+    aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey},
+    hkdf, hmac,
+    rand::SystemRandom,
+};
+use x25519_dalek::{PublicKey, StaticSecret};
+
+use crate::{DataKey, Error};
+
+const IDENTITY_PREFIX: &str = "age-secret-key-";
+/// Largest size of an encrypted data key in bytes. SOPS writes about 400. Each further stanza would cost a key exchange.
+const MAX_ARMOURED_BYTES: usize = 4096;
+
+/// Private key of age.
+#[derive(Clone)]
+pub struct Identity(StaticSecret);
+
+/// Shows only the public key.
+impl fmt::Debug for Identity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.recipient())
+    }
+}
+
+impl Identity {
+    /// Generates a key.
+    ///
+    /// # Errors
+    /// If the system returns no random bytes.
+    pub fn generate() -> Result<Self, Error> {
+        let bytes = ring::rand::generate::<[u8; 32]>(&SystemRandom::new());
+        let bytes = bytes.map_err(|_| Error::new("the system returns no random bytes"))?;
+        Ok(Identity(bytes.expose().into()))
+    }
+
+    /// Returns the X25519 keys in a text such as that of `age-keygen`. Comments and other kinds of keys are left out.
+    #[must_use]
+    pub fn parse_all(text: &str) -> Vec<Self> {
+        let parse = |word: &str| {
+            let (prefix, data, _) = bech32::decode(word).ok()?;
+            let bytes = <[u8; 32]>::try_from(Vec::<u8>::from_base32(&data).ok()?).ok()?;
+            (prefix == IDENTITY_PREFIX).then(|| Identity(bytes.into()))
+        };
+        let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
+        lines.flat_map(str::split_whitespace).filter_map(parse).collect()
+    }
+
+    /// Returns the private key as `age-keygen` prints it.
+    #[must_use]
+    pub fn format_secret(&self) -> String {
+        encode_key(IDENTITY_PREFIX, self.0.to_bytes()).to_uppercase()
+    }
+
+    /// Returns the public key: `age1…`.
+    #[must_use]
+    pub fn recipient(&self) -> String {
+        encode_key("age", PublicKey::from(&self.0).to_bytes())
+    }
+
+    fn decrypt(&self, armoured: &str) -> Option<Vec<u8>> {
+        let armoured = Some(armoured).filter(|text| text.len() <= MAX_ARMOURED_BYTES)?;
+        let encoded = armoured.trim().strip_prefix("-----BEGIN AGE ENCRYPTED FILE-----")?;
+        let encoded = encoded.strip_suffix("-----END AGE ENCRYPTED FILE-----")?;
+        let file = STANDARD.decode(encoded.split_whitespace().collect::<String>()).ok()?;
+        // The MAC covers the header up to the three dashes.
+        let end = file.windows(5).position(|bytes| bytes == b"\n--- ")? + 4;
+        let (header, rest) = file.split_at(end);
+        let (mac, payload) = rest.split_at(rest.iter().position(|byte| *byte == b'\n')?);
+        let stanzas = std::str::from_utf8(header).ok()?.strip_prefix("age-encryption.org/v1\n")?;
+        let mut pairs = stanzas.lines().zip(stanzas.lines().skip(1));
+        let file_key =
+            pairs.find_map(|(line, body)| self.unwrap_key(line.strip_prefix("-> X25519 ")?, body))?;
+        let mac_key = hmac::Key::new(hmac::HMAC_SHA256, &derive_key(&file_key, &[], b"header")?);
+        hmac::verify(&mac_key, header, &STANDARD_NO_PAD.decode(mac.trim_ascii()).ok()?).ok()?;
+        let (salt, chunk) = payload.get(1..)?.split_at_checked(16)?;
+        // The nonce has the number of the chunk, and ends with 1 in the last one.
+        let mut nonce = [0; NONCE_LEN];
+        nonce[NONCE_LEN - 1] = 1;
+        open(&derive_key(&file_key, salt, b"payload")?, nonce, chunk.to_vec())
+    }
+
+    fn unwrap_key(&self, share: &str, body: &str) -> Option<Vec<u8>> {
+        let share = <[u8; 32]>::try_from(STANDARD_NO_PAD.decode(share).ok()?).ok()?;
+        let shared = self.0.diffie_hellman(&PublicKey::from(share));
+        if !shared.was_contributory() {
+            return None;
+        }
+        let salt = [share, PublicKey::from(&self.0).to_bytes()].concat();
+        let key = derive_key(shared.as_bytes(), &salt, b"age-encryption.org/v1/X25519")?;
+        open(&key, [0; NONCE_LEN], STANDARD_NO_PAD.decode(body).ok()?)
+    }
+}
+
+/// Decrypts the data key of a file. Returns `None` if none of the identities is among its recipients.
+///
+/// # Errors
+/// If the data key for one of the identities is damaged.
+pub fn unlock(
+    identities: &[Identity],
+    encrypted_keys: &BTreeMap<String, String>,
+) -> Result<Option<DataKey>, Error> {
+    let find = |identity| Some((identity, encrypted_keys.get(&Identity::recipient(identity))?));
+    let Some((identity, armoured)) = identities.iter().find_map(find) else { return Ok(None) };
+    let key = identity.decrypt(armoured).and_then(|key| DataKey::try_from(key).ok());
+    key.map(Some)
+        .ok_or_else(|| Error::damaged(format_args!("its key for {} is damaged", identity.recipient())))
+}
+
+fn encode_key(prefix: &str, key: [u8; 32]) -> String {
+    // Only an invalid prefix is an error.
+    bech32::encode(prefix, key.to_base32(), Variant::Bech32).unwrap_or_default()
+}
+
+fn derive_key(secret: &[u8], salt: &[u8], purpose: &[u8]) -> Option<[u8; 32]> {
+    let (mut key, info) = ([0; 32], [purpose]);
+    let extracted = hkdf::Salt::new(hkdf::HKDF_SHA256, salt).extract(secret);
+    extracted.expand(&info, hkdf::HKDF_SHA256).ok()?.fill(&mut key).ok()?;
+    Some(key)
+}
+
+fn open(key: &[u8; 32], nonce: [u8; NONCE_LEN], mut sealed: Vec<u8>) -> Option<Vec<u8>> {
+    let key = LessSafeKey::new(UnboundKey::new(&CHACHA20_POLY1305, key).ok()?);
+    Some(key.open_in_place(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut sealed).ok()?.to_vec())
+}
