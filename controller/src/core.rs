@@ -84,6 +84,8 @@ pub struct CoreFields {
     pub(crate) traces: Option<Arc<wharf_traces::Exporter>>,
     /// Entries of the audit log that are not committed yet.
     pub(crate) audit: AuditQueue,
+    /// List of problems while this controller leads.
+    pub(crate) problems: crate::problems::PublishedProblems,
     /// Volumes and repositories that jobs of this controller use.
     pub(crate) volume_turns: Turns,
     pub(crate) volume_jobs: crate::volume_jobs::RunningJobs,

@@ -9,6 +9,7 @@
 //! * `volume_jobs`: moves, snapshots, backups and restores of volumes, which the leader has agents do
 //! * `audit`: the audit log
 //! * `outgoing`: connections to servers that users have named
+//! * `problems`: the list of what is wrong
 //! * `csi`: calls to CSI drivers, which the leader has agents make
 //! * `delegation`: a client with which the leader acts for a user
 //! * `engine`: the cluster's endpoint of the Docker Engine API
@@ -36,6 +37,7 @@ mod metrics;
 mod outgoing;
 mod peer_search;
 pub mod peer_status;
+mod problems;
 pub mod program;
 pub mod propose;
 mod proxy;

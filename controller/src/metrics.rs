@@ -1,7 +1,7 @@
 //! Metrics of the whole cluster for Prometheus. Each controller serves them, and collects them only when it is asked.
 //!
 //! * `http`: the port, and who may read it; `api`: collects from the other controllers and from the agents
-//! * `nodes`, `services`, `controllers`, `proxies`: the series of these objects
+//! * `nodes`, `services`, `controllers`, `proxies`, `problems`: the series of these objects
 //! * `instruments`: counts and durations that this process records while it works
 //! * `targets`: service discovery for the metrics of the containers' own programs
 
@@ -10,6 +10,7 @@ mod controllers;
 mod http;
 pub(crate) mod instruments;
 mod nodes;
+mod problems;
 mod proxies;
 mod services;
 mod targets;

@@ -16,6 +16,6 @@ mod renewal;
 mod settings;
 
 pub(crate) use api::ProxyService;
-pub(crate) use listings::{describe_routes, list_certificates};
+pub(crate) use listings::{describe_route, describe_routes, list_certificates};
 pub(crate) use networks::extend_networks;
 pub(crate) use renewal::keep_certificates;

@@ -54,6 +54,7 @@ pub(crate) async fn serve(
         .add_service(AuditService::server(core.clone()))
         .add_service(CertificateApiServer::new(CertificateService { core: core.clone() }))
         .add_service(crate::proxy::ProxyService::server(core.clone()))
+        .add_service(crate::problems::ProblemService::server(core.clone()))
         .add_service(AgentApiServer::new(AgentService { core: core.clone() }))
         .add_service(NodeService::server(core.clone()))
         .add_service(RaftService::server(core.clone()))
@@ -92,5 +93,6 @@ pub(crate) fn list_own_services(core: &Arc<Core>) -> Routes {
     Routes::new(ControlService::server(core.clone()))
         .add_service(AuditService::server(core.clone()))
         .add_service(crate::proxy::ProxyService::server(core.clone()))
+        .add_service(crate::problems::ProblemService::server(core.clone()))
         .prepare()
 }

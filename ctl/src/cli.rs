@@ -41,7 +41,7 @@ pub use image::{
 pub use machine::{AddMachines, Doctor, JoinCommand, MachineCommand, RemoveMachine, Upgrade};
 pub use network::{CreateNetwork, NetworkCommand};
 pub use proxy::{ProxyCommand, ProxySettings};
-pub use query::{Describe, Events, Get, Logs};
+pub use query::{Describe, Events, Get, Logs, Status};
 pub use registry::{Login, RegistryCommand, SetRegistry};
 pub use registry_user::{GrantArgs, RegistryUserCommand};
 pub use shortcut::{Shortcut, suggest_alternative};
@@ -72,6 +72,7 @@ const GLOBAL_HEADING: &str = "Global options";
 ///
 /// Common commands:
 ///   wharf apply -f stack.yaml    Create or update a stack, after showing a plan
+///   wharf status                 Show what is wrong, and what helps
 ///   wharf get tasks -w           List tasks and watch for changes
 ///   wharf scale shop/web=20      Set the number of replicas of a service
 ///   wharf logs -f shop           Follow the logs of a stack

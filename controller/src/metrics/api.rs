@@ -15,8 +15,8 @@ use wharf_cluster::{ids::NodeId, model::Controller};
 use wharf_identity::CredentialsCell;
 use wharf_metrics::{Labels, Page};
 use wharf_proto::v1::{
-    ClusterUsage, ControllerMetrics, GetMetricsRequest, NodeUsage, metrics_api_client::MetricsApiClient,
-    metrics_api_server::MetricsApi, open_stream, stream_data::Data,
+    ClusterUsage, ControllerMetrics, GetMetricsRequest, ListProblemsRequest, NodeUsage, Problems,
+    metrics_api_client::MetricsApiClient, metrics_api_server::MetricsApi, open_stream, stream_data::Data,
 };
 
 /// Longest wait for the agents, and for another controller. Prometheus gives up after 10 s.
@@ -124,6 +124,13 @@ impl MetricsApi for MetricsService {
         _: Request<GetMetricsRequest>,
     ) -> Result<Response<ControllerMetrics>, Status> {
         Ok(Response::new(ControllerMetrics { text: self.0.describe_own() }))
+    }
+
+    async fn collect_problems(
+        &self,
+        request: Request<ListProblemsRequest>,
+    ) -> Result<Response<Problems>, Status> {
+        crate::problems::read_own_problems(&self.0.core, &request.get_ref().stack).await.map(Response::new)
     }
 
     async fn collect_usage(&self, _: Request<GetMetricsRequest>) -> Result<Response<ClusterUsage>, Status> {

@@ -114,8 +114,16 @@ async fn answer(
         turn.mark_successful();
     }
     if path == "/metrics" {
-        let (mut page, usage) = tokio::join!(collector.collect_controllers(), collector.collect_usage());
+        let (mut page, usage, problems) = tokio::join!(
+            collector.collect_controllers(),
+            collector.collect_usage(),
+            crate::problems::collect_problems(core, "")
+        );
         let write = move || {
+            // Without a leader, `wharf_cluster_up` tells why the series are missing.
+            if let Some(list) = problems.ok().filter(|_| latest.is_some()) {
+                super::problems::add_problems(&mut page, &list.problems, &rights);
+            }
             add_cluster(&mut page, latest.as_deref(), &rights, usage);
             page.into_text()
         };

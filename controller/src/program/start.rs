@@ -324,6 +324,7 @@ async fn start_replica(
         replacement,
         traces: settings.traces.clone(),
         audit: Default::default(),
+        problems: Default::default(),
         volume_turns: Default::default(),
         volume_jobs: Default::default(),
         checked_writes: Arc::default(),

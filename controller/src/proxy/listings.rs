@@ -91,7 +91,8 @@ pub(crate) fn describe_routes(
     .collect()
 }
 
-fn describe_route(
+/// Describes one route. `shadow` says why another one gets its requests.
+pub(crate) fn describe_route(
     state: &State,
     entrances: &BTreeSet<Entrance>,
     route: &Route,

@@ -44,7 +44,7 @@ impl View for v1::Controller {
 }
 
 /// Returns all controllers. Only the leader knows the log indexes and reachability of all others.
-fn convert_controllers(core: &Core, state: &State) -> Vec<v1::Controller> {
+pub(crate) fn convert_controllers(core: &Core, state: &State) -> Vec<v1::Controller> {
     let raft_status = core.raft.status().borrow().clone();
     let (peer_infos, reports) = (core.peers.infos(), core.peer_statuses.latest());
     let (now, own_time) = (Instant::now(), clock::now());

@@ -30,7 +30,7 @@ impl View for v1::Node {
 }
 
 /// Converts a node, with its number of tasks and reserved resources.
-fn convert_node(state: &State, node: &model::Node) -> v1::Node {
+pub(crate) fn convert_node(state: &State, node: &model::Node) -> v1::Node {
     let load = state.load(node.id);
     v1::Node {
         id: node.id.to_string(),

@@ -55,18 +55,30 @@ fn convert_volume(state: &State, volume: &model::Volume) -> v1::Volume {
             state: node.map_or_else(|| "gone".to_owned(), |node| node.status.state.to_string()),
         }
     });
+    v1::Volume {
+        spec: Some((&volume.spec).into()),
+        homes: homes.collect(),
+        created: volume.created.0,
+        used_by: state.services_using_volume(&volume.name).iter().map(ToString::to_string).collect(),
+        copies: copies.collect(),
+        held: volume.hold.is_some(),
+        shared: volume.is_shared(),
+        size: None,
+        csi: convert_csi_status(state, volume),
+        moving_to: volume.moving.map(|moving| state.node_name(moving.to)).unwrap_or_default(),
+        ..convert_backups(state, volume)
+    }
+}
+
+/// Converts only the name, the stack and the backups of a volume. Its users would cost time for each service.
+pub(crate) fn convert_backups(state: &State, volume: &model::Volume) -> v1::Volume {
     let backups_declared = state.active_backup_policy(volume).is_some();
     // Nobody can repeat a backup whose settings have gone with their stack.
     let have_backups_ended = volume.spec.backup.is_some() && !backups_declared;
     v1::Volume {
         name: volume.name.to_string(),
-        spec: Some((&volume.spec).into()),
         stack: volume.stack.as_deref().unwrap_or_default().to_owned(),
-        homes: homes.collect(),
         removing: volume.removing,
-        created: volume.created.0,
-        used_by: state.services_using_volume(&volume.name).iter().map(ToString::to_string).collect(),
-        copies: copies.collect(),
         last_backup: volume.backups.last_good.as_ref().map(Into::into),
         failed_backup: volume.backups.failure.as_ref().filter(|_| !have_backups_ended).map(Into::into),
         backups_paused: volume.backups.paused,
@@ -76,11 +88,7 @@ fn convert_volume(state: &State, volume: &model::Volume) -> v1::Volume {
             id: String::new(),
             message: check.failure.as_deref().unwrap_or_default().to_owned(),
         }),
-        held: volume.hold.is_some(),
-        shared: volume.is_shared(),
-        size: None,
-        csi: convert_csi_status(state, volume),
-        moving_to: volume.moving.map(|moving| state.node_name(moving.to)).unwrap_or_default(),
+        ..v1::Volume::default()
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! * [`Client`]: calls; [`Controllers`]: finds a controller that answers; [`contexts`]: the clusters that `wharf` knows
 //! * [`objects`], [`watch`]: lists of objects, and their changes; [`Session`]: interactions with tasks and nodes
+//! * [`problems`]: what is wrong in the cluster
 //! * [`apply`]: from a Compose file to a running stack, with the steps in [`decryption`], [`images`] and [`rollout`]
 
 pub mod addresses;
@@ -13,6 +14,7 @@ pub mod decryption;
 mod error;
 pub mod images;
 pub mod objects;
+pub mod problems;
 pub mod rollout;
 mod session;
 pub mod watch;

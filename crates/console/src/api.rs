@@ -55,6 +55,11 @@ impl Visitor {
         }
     }
 
+    /// Returns the problems of a stack with their causes, or with an empty name all that the visitor may see.
+    pub(crate) async fn list_problems(&self, stack: &str) -> Result<Vec<v1::Problem>> {
+        Ok(wharf_client::problems::list_problems(&self.client(), stack).await?.problems)
+    }
+
     /// Returns the object with this name or id.
     pub(crate) async fn find<T: FromObject>(&self, kind: Kind, name: &str) -> Result<T> {
         let found =

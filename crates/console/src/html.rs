@@ -3,6 +3,7 @@
 pub(crate) mod buttons;
 pub(crate) mod layout;
 pub(crate) mod objects;
+pub(crate) mod problems;
 pub(crate) mod table;
 
 use std::fmt::Display;

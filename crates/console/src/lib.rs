@@ -1,7 +1,7 @@
 //! The web console. It renders HTML from the gRPC API, which it calls in the name of its visitor, so it makes no decisions about access.
 //!
 //! * `server`: routes, headers, and the check of the requesting site; `route`: addresses of pages; `assets`: styles and scripts
-//! * `pages`: one module for each page; `html`: their common parts; `problems`: decides what is wrong, and what helps
+//! * `pages`: one module for each page; `html`: their common parts
 //! * `live`: what an open page receives through its WebSocket
 //! * `actions`: changes that buttons request; `compose`: from the editor's text to a plan
 
@@ -12,7 +12,6 @@ mod compose;
 mod html;
 mod live;
 mod pages;
-mod problems;
 mod route;
 mod server;
 

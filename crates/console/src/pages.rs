@@ -11,23 +11,18 @@ mod stack;
 mod start;
 mod stores;
 
-use futures::{StreamExt, TryStreamExt, future::BoxFuture, stream};
+use futures::future::BoxFuture;
 use maud::{Markup, html};
 use tonic::{Code, Status};
-use wharf_cluster::model::RUN_STACK;
 use wharf_proto::{
     kinds::PAGES,
-    v1::{Event, GetRequest, Kind, Service, Task},
+    v1::{GetRequest, Kind},
 };
 
 use crate::{
-    api::{Result, Visitor, read_clock},
-    problems::{Problem, find_route_problems, find_service_problems, select_suspects},
+    api::{Result, Visitor},
     route::Route,
 };
-
-/// Largest number of services whose tasks are read one by one. For more, one request reads the tasks of all.
-const MAX_SUSPECTS: usize = 20;
 
 /// Content of a page.
 #[derive(Default)]
@@ -96,44 +91,6 @@ pub(crate) fn load<'a>(visitor: &'a Visitor, route: &'a Route) -> BoxFuture<'a, 
             )))),
         },
     }
-}
-
-/// Reads the tasks that are needed to judge services, and returns the problems. `scope` selects the tasks of all of them.
-async fn load_problems(
-    visitor: &Visitor,
-    scope: &GetRequest,
-    services: &[Service],
-    events: &[Event],
-) -> Result<Vec<Problem>> {
-    let (now, all) = (read_clock(), GetRequest { kind: Kind::Task.into(), all: true, ..scope.clone() });
-    let mut requests: Vec<GetRequest> = match select_suspects(services, events, now) {
-        suspects if suspects.len() > MAX_SUSPECTS => vec![all],
-        suspects => suspects
-            .iter()
-            .map(|service| GetRequest { service: service.name.clone(), ..all.clone() })
-            .collect(),
-    };
-    let has_containers = services.iter().any(|service| service.stack == RUN_STACK);
-    if has_containers && requests.iter().all(|request| !request.service.is_empty()) {
-        // The scope of a stack's page already selects its containers.
-        let stack = if scope.by_owner { &scope.stack } else { RUN_STACK };
-        requests.push(GetRequest { kind: Kind::Task.into(), stack: stack.to_owned(), ..scope.clone() });
-    }
-    let read = |request| async move {
-        // The service can have been removed in the meantime.
-        visitor
-            .get::<Task>(request)
-            .await
-            .or_else(|status| if status.code() == Code::NotFound { Ok(Vec::new()) } else { Err(status) })
-    };
-    let tasks: Vec<Task> = stream::iter(requests).map(read).buffered(MAX_SUSPECTS).try_concat().await?;
-    let mut problems = find_service_problems(services, &tasks, now);
-    // Only the leader lists routes.
-    if !scope.stale {
-        problems.extend(find_route_problems(visitor.list_routes(&scope.stack).await?, services));
-        problems.sort_by_key(|problem| problem.tone);
-    }
-    Ok(problems)
 }
 
 /// Returns the requests for several kinds of objects in one scope.

@@ -41,6 +41,15 @@ Examples:
   wharf config create nginx-conf nginx.conf     Store a file as a config
   wharf config ls                               List configs")]
     Config(Config),
+    /// Show what is wrong in the cluster, why, and what helps
+    ///
+    /// The exit code is 1 if there are problems.
+    #[command(after_help = "\
+Examples:
+  wharf status
+  wharf status shop -o json
+  wharf status -w")]
+    Status(super::Status),
     /// List stacks, services, tasks, nodes and other objects
     #[command(after_help = "\
 Examples:

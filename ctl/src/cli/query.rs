@@ -1,4 +1,4 @@
-//! Arguments of `wharf get`, `describe`, `logs` and `events`.
+//! Arguments of `wharf get`, `describe`, `logs`, `status` and `events`.
 
 use super::Format;
 use clap::{
@@ -80,6 +80,18 @@ pub struct Logs {
     /// Show timestamps
     #[arg(short, long)]
     pub timestamps: bool,
+}
+
+#[derive(Debug, Args)]
+pub struct Status {
+    /// Only show the problems of this stack, and their causes
+    pub stack: Option<String>,
+    /// Keep running, and print the problems that begin and end
+    #[arg(short, long)]
+    pub watch: bool,
+    /// Output format; wide shows the reasons and remedies of consequences, too
+    #[arg(short, long, default_value = "table", value_name = "FORMAT")]
+    pub output: Format,
 }
 
 #[derive(Debug, Args)]

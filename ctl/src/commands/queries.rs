@@ -5,3 +5,4 @@ pub(super) mod events;
 pub(super) mod get;
 pub(super) mod inspect;
 pub(super) mod routes;
+pub(super) mod status;

@@ -7,24 +7,20 @@ use wharf_cluster::{
 };
 use wharf_proto::{
     display::{format_ports, format_running, listed_task_state, service_image, strip_digest},
-    v1::{Event, Service, Task},
+    v1::{Event, Problem, Service, Task},
 };
 
 use super::{
-    Tone, buttons, render_age, render_command, render_state,
+    Tone,
+    problems::find_tone,
+    render_age, render_state,
     table::{
         Column::{Actions, Extra, Main},
         Table, cells,
     },
 };
-use crate::{
-    live::usage::render_placeholder,
-    problems::{Problem, Remedy, Subject},
-    route::link,
-};
+use crate::{live::usage::render_placeholder, route::link};
 
-/// Largest number of problems that a page shows.
-const MAX_PROBLEMS: usize = 20;
 /// Number of events that a page shows.
 const MAX_EVENTS: usize = 12;
 
@@ -42,9 +38,7 @@ pub(crate) fn link_node(name: &str) -> Markup {
 
 /// Returns the state of a service in one word.
 pub(crate) fn judge_service(service: &Service, problems: &[Problem]) -> (Tone, &'static str) {
-    let is_own =
-        |problem: &&Problem| matches!(&problem.subject, Subject::Service(name) if *name == service.name);
-    let worst = problems.iter().filter(is_own).map(|problem| problem.tone).min();
+    let worst = problems.iter().filter(|problem| problem.service == service.name).map(find_tone).min();
     let rollout = service.rollout.as_ref().and_then(wharf_proto::v1::Rollout::state);
     match (worst, rollout) {
         _ if service.removing => (Tone::Busy, "removing"),
@@ -183,41 +177,6 @@ pub(crate) fn render_events<'a>(title: &str, events: impl DoubleEndedIterator<It
                     }
                 }
             }
-        }
-    }
-}
-
-pub(crate) fn render_problems(problems: &[Problem], rights: &Rights) -> Markup {
-    html! {
-        @if !problems.is_empty() {
-            section #problems aria-label="Problems" {
-                @for problem in problems.iter().take(MAX_PROBLEMS) {
-                    article class={ "card problem " (problem.tone.class()) } data-key=(problem.title) {
-                        h2 {
-                            @match &problem.subject {
-                                Subject::Service(name) => a href=(link("service", "name", name)) { (problem.title) },
-                                Subject::Node(name) => a href=(link("node", "name", name)) { (problem.title) },
-                                Subject::Cluster => (problem.title),
-                            }
-                        }
-                        p .reason { (problem.reason) }
-                        div .actions { @for remedy in &problem.remedies { (render_remedy(remedy, rights)) } }
-                    }
-                }
-                @if problems.len() > MAX_PROBLEMS { p .muted { "And " (problems.len() - MAX_PROBLEMS) " more. The page of each stack has its own." } }
-            }
-        }
-    }
-}
-
-fn render_remedy(remedy: &Remedy, rights: &Rights) -> Markup {
-    let allows = |action, service: &str| rights.allows(action, service.split('/').next().unwrap_or_default());
-    html! {
-        @match remedy {
-            Remedy::ReadLogs { task } => a .button href=(link("logs", "of", task)) { "Read its last log" },
-            Remedy::Restart { service } => @if allows(Action::Restart, service) { (buttons::render_restart(service)) },
-            Remedy::RollBack { service, version } => @if allows(Action::Deploy, service) { (buttons::render_rollback(service, *version)) },
-            Remedy::Advice { text, command } => p { (text) " " (render_command(command)) },
         }
     }
 }

@@ -5,6 +5,7 @@ use wharf_cluster::{
     access::Rights,
     model::{Availability, NodeState},
 };
+use wharf_problems::find_node_problem;
 use wharf_proto::{
     display::{format_bytes, format_cpus, node_state},
     v1::{Controller, Event, GetRequest, Kind, Node, Task},
@@ -15,7 +16,8 @@ use crate::{
     api::{Result, Visitor, select},
     html::{
         Tone, buttons,
-        objects::{link_node, render_events, render_problems, render_tasks},
+        objects::{link_node, render_events, render_tasks},
+        problems::{find_tone, render_problems},
         render_age, render_bar, render_commands, render_facts, render_heading, render_state,
         table::{
             Column::{Actions, Extra, Main},
@@ -23,7 +25,6 @@ use crate::{
         },
     },
     live::usage::select_measured,
-    problems::find_node_problem,
 };
 
 pub(super) async fn load_list(visitor: &Visitor) -> Result<View> {
@@ -47,7 +48,7 @@ pub(super) async fn load_list(visitor: &Visitor) -> Result<View> {
 fn judge_node(node: &Node) -> (Tone, String) {
     let state = node_state(node);
     let tone = match (find_node_problem(node), node.availability()) {
-        (Some(problem), _) => problem.tone,
+        (Some(problem), _) => find_tone(&problem),
         (None, Some(Availability::Active)) if node.state() == Some(NodeState::Ready) => Tone::Good,
         _ => Tone::Quiet,
     };
@@ -112,6 +113,13 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
     let own_tasks = GetRequest { node: node.id.clone(), ..select(Kind::Task) };
     let (tasks, events) =
         tokio::try_join!(visitor.get::<Task>(own_tasks.clone()), visitor.get::<Event>(select(Kind::Event)))?;
+    let mut problems = visitor.list_problems("").await?;
+    let own: Vec<String> = problems
+        .iter()
+        .filter(|problem| problem.node == node.name)
+        .map(|problem| problem.id.clone())
+        .collect();
+    problems.retain(|problem| own.contains(&problem.id) || own.contains(&problem.cause));
     let ((tone, state), machine) = (judge_node(&node), node.description.clone().unwrap_or_default());
     let facts = [
         ("Address", machine.address),
@@ -128,7 +136,7 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
             div { h1 { (node.name) } p .muted { span role="status" { (render_state(tone, &state)) } " · joined " (render_age(node.joined)) } }
             @if visitor.rights.is_admin() { div .actions { (buttons::render_availability(&node.name, &node.availability)) } }
         }
-        (render_problems(find_node_problem(&node).as_slice(), &visitor.rights))
+        (render_problems(&problems, &visitor.rights))
         section #tasks { h2 { "Tasks" } (render_tasks(&tasks, &visitor.rights)) }
         section #machine {
             h2 { "Machine" }

@@ -15,10 +15,11 @@ use wharf_proto::{
 
 use super::{View, select_kinds};
 use crate::{
-    api::{Result, Visitor, read_clock},
+    api::{Result, Visitor},
     html::{
         Tone, buttons, count,
-        objects::{judge_service, render_ended_tasks, render_events, render_problems, render_tasks},
+        objects::{judge_service, render_ended_tasks, render_events, render_tasks},
+        problems::render_problems,
         render_age, render_bar, render_command, render_facts, render_state,
         table::{
             Column::{Actions, Extra, Main},
@@ -26,7 +27,6 @@ use crate::{
         },
     },
     live::usage::select_measured,
-    problems::{find_route_problems, find_service_problems},
     route::link,
 };
 
@@ -37,12 +37,13 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
         visitor.get::<Task>(GetRequest { kind: Kind::Task.into(), all: true, ..scope.clone() }),
         visitor.get::<Event>(GetRequest { kind: Kind::Event.into(), ..scope.clone() }),
     )?;
-    let services = std::slice::from_ref(&service);
-    let mut problems = find_service_problems(services, &tasks, read_clock());
+    let mut problems = visitor.list_problems(&service.owner).await?;
+    let own = problems.iter().filter(|problem| problem.service == service.name);
+    let causes: Vec<String> = own.map(|problem| problem.cause.clone()).collect();
+    problems.retain(|problem| problem.service == service.name || causes.contains(&problem.id));
     // The routes of a standalone container belong to the stack of its owner.
     let stack = if service.stack == RUN_STACK { "" } else { &service.stack };
     let routes = visitor.list_routes(stack).await?;
-    problems.extend(find_route_problems(routes.clone(), services));
     let (mut ended, current): (Vec<Task>, Vec<Task>) =
         tasks.into_iter().partition(|task| task.state().is_some_and(TaskState::is_final));
     ended.sort_by_key(|task| std::cmp::Reverse(task.since));

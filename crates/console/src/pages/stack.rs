@@ -5,14 +5,15 @@ use std::collections::BTreeMap;
 use maud::{Markup, html};
 use tonic::Status;
 use wharf_cluster::model::RUN_STACK;
-use wharf_proto::v1::{Event, GetRequest, Kind, Service, Stack, Task};
+use wharf_proto::v1::{Event, GetRequest, Kind, Problem, Service, Stack, Task};
 
-use super::{View, load_problems, select_kinds};
+use super::{View, select_kinds};
 use crate::{
     api::{Result, Visitor, select},
     html::{
         Tone, count,
-        objects::{judge_service, render_events, render_problems, render_services, render_tasks},
+        objects::{judge_service, render_events, render_services, render_tasks},
+        problems::{find_tone, render_problems},
         render_age, render_commands, render_heading, render_state,
         table::{
             Column::{Extra, Main},
@@ -20,7 +21,6 @@ use crate::{
         },
     },
     live::usage::select_measured,
-    problems::Problem,
     route::link,
 };
 
@@ -28,11 +28,8 @@ use crate::{
 const PROJECT_LABEL: &str = "com.docker.compose.project";
 
 pub(super) async fn load_list(visitor: &Visitor) -> Result<View> {
-    let (services, events) = tokio::try_join!(
-        visitor.get::<Service>(select(Kind::Service)),
-        visitor.get::<Event>(select(Kind::Event))
-    )?;
-    let problems = load_problems(visitor, &GetRequest::default(), &services, &events).await?;
+    let (services, problems) =
+        tokio::try_join!(visitor.get::<Service>(select(Kind::Service)), visitor.list_problems(""))?;
     let content = html! {
         (render_heading("Stacks", "A stack is everything that one Compose file declares."))
         section #stacks aria-label="Stacks" { (render_list(visitor, &services, &problems, 1000)) }
@@ -40,12 +37,19 @@ pub(super) async fn load_list(visitor: &Visitor) -> Result<View> {
     Ok(View { watches: vec![select(Kind::Service)], ..View::new("Stacks", "stacks", content) })
 }
 
-/// Returns the state of the service that needs most attention.
+/// Returns the state of the service that needs most attention. Backups, certificates and sources count, too.
 fn judge_stack<'a>(
+    name: &str,
     services: impl Iterator<Item = &'a Service>,
     problems: &[Problem],
 ) -> (Tone, &'static str) {
-    services.map(|service| judge_service(service, problems)).min().unwrap_or((Tone::Quiet, "empty"))
+    let others = problems.iter().filter(|problem| problem.stack == name && problem.service.is_empty());
+    let others = others.map(|problem| (find_tone(problem), "needs attention"));
+    services
+        .map(|service| judge_service(service, problems))
+        .chain(others)
+        .min()
+        .unwrap_or((Tone::Quiet, "empty"))
 }
 
 /// Renders the stacks of these services, those with problems first.
@@ -61,7 +65,7 @@ pub(super) fn render_list(
     }
     let mut stacks: Vec<_> = stacks
         .into_iter()
-        .map(|(name, services)| (judge_stack(services.iter().copied(), problems), name, services))
+        .map(|(name, services)| (judge_stack(name, services.iter().copied(), problems), name, services))
         .collect();
     stacks.sort_by_key(|((tone, _), ..)| *tone.min(&Tone::Busy));
     let columns = &[Main("Stack"), Main("State"), Extra("Services"), Main("Tasks"), Extra("Changed")];
@@ -104,8 +108,8 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
     if name.is_empty() || stacks.is_empty() && services.is_empty() {
         return Err(Status::not_found(format!("there is no stack {name}")));
     }
-    let problems = load_problems(visitor, &scope, &services, &events).await?;
-    let (tone, state) = judge_stack(services.iter(), &problems);
+    let problems = visitor.list_problems(name).await?;
+    let (tone, state) = judge_stack(name, services.iter(), &problems);
     let declared = stacks.first().filter(|stack| !stack.undeclared);
     let is_project = |service: &Service| {
         let container = service.spec.as_ref().and_then(|spec| spec.template.as_ref()?.container.as_ref());

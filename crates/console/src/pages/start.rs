@@ -6,25 +6,20 @@ use wharf_cluster::{
     access::Action,
     model::{Availability, NodeState},
 };
+use wharf_problems::split_consequences;
 use wharf_proto::{
     display::{format_bytes, format_cpus},
-    v1::{
-        Controller, Event, GetRequest, Kind, ListSiteCertificatesRequest, Node, Service, Volume,
-        proxy_api_client::ProxyApiClient,
-    },
+    v1::{Event, GetRequest, Kind, Node, Problem, Problems, Service},
 };
 
-use super::{Outlook, View, load_problems, nodes, select_kinds, stack};
+use super::{Outlook, View, nodes, select_kinds, stack};
 use crate::{
     api::{Result, Visitor, select},
     html::{
         Tone, count,
-        objects::{judge_service, render_events, render_problems},
+        objects::{judge_service, render_events},
+        problems::{find_tone, render_problems},
         render_bar, render_command,
-    },
-    problems::{
-        Problem, describe_lost_leader, find_backup_problem, find_certificate_problem,
-        find_controller_problem, find_node_problem,
     },
 };
 
@@ -40,30 +35,17 @@ pub(super) async fn load(visitor: &Visitor) -> Result<View> {
         nodes => (nodes?, false),
     };
     let select = |kind| GetRequest { stale, ..select(kind) };
-    let (services, controllers, volumes, events) = tokio::try_join!(
+    let client = visitor.client();
+    let (services, events, Problems { problems, incomplete }) = tokio::try_join!(
         visitor.get::<Service>(select(Kind::Service)),
-        visitor.get::<Controller>(select(Kind::Controller)),
-        visitor.get::<Volume>(select(Kind::Volume)),
         visitor.get::<Event>(select(Kind::Event)),
+        async { wharf_client::problems::list_problems(&client, "").await.map_err(tonic::Status::from) },
     )?;
-    let mut problems: Vec<Problem> = match stale {
-        true => vec![describe_lost_leader()],
-        false => controllers.iter().filter_map(find_controller_problem).collect(),
-    };
-    problems.extend(nodes.iter().filter_map(find_node_problem));
-    problems.extend(load_problems(visitor, &select(Kind::Task), &services, &events).await?);
-    problems.extend(volumes.iter().filter_map(find_backup_problem));
-    // Only the leader lists them.
-    if !stale {
-        let mut api = ProxyApiClient::new(visitor.transport.clone());
-        let listed = api.list_site_certificates(ListSiteCertificatesRequest {}).await?.into_inner();
-        problems.extend(listed.certificates.iter().filter_map(find_certificate_problem));
-    }
-    problems.sort_by_key(|problem| problem.tone);
-
-    let title = if problems.is_empty() { "Overview".to_owned() } else { count(problems.len(), "problem") };
+    let roots = split_consequences(&problems).len();
+    let title = if roots == 0 { "Overview".to_owned() } else { count(roots, "problem") };
     let content = html! {
-        (render_verdict(&services, &nodes, &problems))
+        (render_verdict(&services, &nodes, &problems, roots))
+        @if !incomplete.is_empty() { p #incomplete .muted { "Problems may be missing: " (incomplete) "." } }
         (render_problems(&problems, &visitor.rights))
         (render_figures(&services, &nodes))
         section #stacks {
@@ -78,16 +60,13 @@ pub(super) async fn load(visitor: &Visitor) -> Result<View> {
     Ok(View { watches, outlook, ..View::new(&title, "./", content) })
 }
 
-fn render_verdict(services: &[Service], nodes: &[Node], problems: &[Problem]) -> Markup {
+/// `roots` is the number of problems without their consequences.
+fn render_verdict(services: &[Service], nodes: &[Node], problems: &[Problem], roots: usize) -> Markup {
     let changing = services.iter().filter(|service| judge_service(service, &[]).0 == Tone::Busy).count();
     let (tone, verdict) = match (problems.first(), changing) {
         (Some(worst), _) => (
-            worst.tone,
-            format!(
-                "{} {} attention",
-                count(problems.len(), "problem"),
-                if problems.len() == 1 { "needs" } else { "need" }
-            ),
+            find_tone(worst),
+            format!("{} {} attention", count(roots, "problem"), if roots == 1 { "needs" } else { "need" }),
         ),
         (None, 0) if nodes.is_empty() => (Tone::Quiet, "The cluster has no nodes yet".to_owned()),
         (None, 0) => (Tone::Good, "Everything is all right".to_owned()),

@@ -199,6 +199,15 @@ impl DispatcherState {
         self.sessions.get(&node)?.proxy.status.clone()
     }
 
+    /// Returns the nodes whose agents report a problem of their proxy, each with that problem.
+    #[must_use]
+    pub fn list_proxy_failures(&self) -> Vec<(NodeId, String)> {
+        let statuses =
+            self.sessions.iter().filter_map(|(node, session)| Some((*node, session.proxy.status.as_ref()?)));
+        let failures = statuses.filter(|(_, status)| !status.problem.is_empty());
+        failures.map(|(node, status)| (node, status.problem.clone())).collect()
+    }
+
     /// Sends the answer to a challenge to all proxies, and returns its number.
     pub fn add_challenge(&mut self, challenge: Challenge) -> u64 {
         self.proxies.last_challenge += 1;

@@ -1,0 +1,47 @@
+//! The leader's list of problems. The crate `wharf-problems` decides what is one. Nothing about them is replicated.
+//!
+//! * `queue`: the parts of the cluster that have to be examined, because of events or because their time has come
+//! * `examiner`: examines these parts; `services`, `routes`: collect the facts about them
+//! * `rounds`: the leader's loop; `api`: serves the list on every controller
+
+mod api;
+mod examiner;
+mod queue;
+mod rounds;
+mod routes;
+mod services;
+
+pub(crate) use api::{ProblemService, collect_problems, read_own_problems};
+pub(crate) use rounds::run;
+pub(crate) use wharf_problems::ProblemList;
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::sync::{Notify, oneshot, watch};
+
+/// List of problems while this controller leads.
+#[derive(Default)]
+pub(crate) struct PublishedProblems {
+    list: watch::Sender<Option<Arc<ProblemList>>>,
+    /// Readers that wait for the end of the next round.
+    readers: Mutex<Vec<oneshot::Sender<()>>>,
+    reader_arrived: Notify,
+}
+
+impl PublishedProblems {
+    /// Returns the list and its changes. It is `None` unless this controller leads and has finished a round.
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Option<Arc<ProblemList>>> {
+        self.list.subscribe()
+    }
+
+    /// Asks for a round soon. The result tells when it has ended.
+    fn request_round(&self) -> oneshot::Receiver<()> {
+        let (sender, receiver) = oneshot::channel();
+        let mut readers = self.readers.lock();
+        readers.retain(|reader| !reader.is_closed());
+        readers.push(sender);
+        self.reader_arrived.notify_one();
+        receiver
+    }
+}

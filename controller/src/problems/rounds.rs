@@ -1,0 +1,115 @@
+//! Loop of the leader that keeps the list of problems. Each round examines what has changed since the last one.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::{
+    PublishedProblems,
+    examiner::{Examiner, Facts, Measurements},
+};
+use crate::{
+    core::Core,
+    leader::{dispatcher::Sessions, offload},
+    propose::WriteError,
+    raft::ProposeError,
+    replica::Changes,
+    views::convert_controllers,
+};
+
+/// Time between two rounds, unless a reader waits or parts are left.
+const INTERVAL: Duration = Duration::from_millis(500);
+/// The pause after a round is at least this many times as long as the round, so that a busy cluster keeps its leader's time.
+const PAUSE_FACTOR: u32 = 3;
+/// Longest such pause.
+const MAX_PAUSE: Duration = Duration::from_secs(3);
+/// Time between two looks at what agents report in their sessions. This costs time for each node.
+const MEASUREMENT_INTERVAL: Duration = Duration::from_secs(5);
+/// Time in which agents and controllers connect to a new leader, and the time in which agents send their measurements.
+const CONNECT_TIME: Duration = Duration::from_secs(10);
+const MEASUREMENT_TIME: Duration = Duration::from_secs(45);
+
+/// Takes the list back when the loop ends.
+struct Term<'a>(&'a PublishedProblems);
+
+impl Drop for Term<'_> {
+    fn drop(&mut self) {
+        self.0.list.send_replace(None);
+    }
+}
+
+/// Runs while this controller leads.
+pub(crate) async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), WriteError> {
+    let (mut changes, term) = (core.published.subscribe(), Term(&core.problems));
+    let (started, mut examiner) = (Instant::now(), Examiner::default());
+    let mut next_measurement = started;
+    loop {
+        let (round, readers) = (Instant::now(), std::mem::take(&mut *core.problems.readers.lock()));
+        while let Some(change) = changes.try_next() {
+            examiner.queue.observe(&core.published.state(), &change);
+        }
+        let routing = sessions.with_dispatcher(|dispatcher, state, _| dispatcher.find_routing(state));
+        let state = core.published.state();
+        let is_measurement_due = next_measurement <= round;
+        if is_measurement_due {
+            next_measurement = round + MEASUREMENT_INTERVAL;
+        }
+        let facts = Facts {
+            controllers: convert_controllers(&core, &state),
+            measurements: is_measurement_due.then(|| read_measurements(&sessions)),
+            has_connections: started.elapsed() >= CONNECT_TIME,
+            has_measurements: started.elapsed() >= MEASUREMENT_TIME,
+            now: core.proposer.now(),
+            state: state.clone(),
+            routing,
+        };
+        let examine = move || {
+            let list = examiner.examine(&facts);
+            (examiner, list)
+        };
+        let Some((examined, list)) = offload::run_decision(&state, examine).await else {
+            tracing::error!("the search for problems panicked; starting it again");
+            sleep(MAX_PAUSE).await;
+            examiner = Examiner::default();
+            continue;
+        };
+        examiner = examined;
+        drop(state);
+        if let Some(list) = list.filter(|list| term.0.list.borrow().as_deref() != Some(list)) {
+            term.0.list.send_replace(Some(Arc::new(list)));
+        }
+        // A reader may have given up.
+        readers.into_iter().for_each(|reader| _ = reader.send(()));
+        let earliest = Instant::now() + (round.elapsed() * PAUSE_FACTOR).min(MAX_PAUSE);
+        let latest = if examiner.queue.is_empty() { round + INTERVAL } else { earliest };
+        wait_for_round(&core, &mut changes, &mut examiner, earliest, latest).await?;
+    }
+}
+
+/// Follows the changes until the next round: at the earliest time if a reader waits, and else at the latest.
+async fn wait_for_round(
+    core: &Core,
+    changes: &mut Changes,
+    examiner: &mut Examiner,
+    earliest: Instant,
+    latest: Instant,
+) -> Result<(), ProposeError> {
+    let mut due = std::pin::pin!(async {
+        sleep_until(earliest).await;
+        // A timeout is as good as a reader.
+        let _ = tokio::time::timeout_at(latest, core.problems.reader_arrived.notified()).await;
+    });
+    loop {
+        tokio::select! {
+            () = &mut due => return Ok(()),
+            change = changes.next() => {
+                examiner.queue.observe(&core.published.state(), &change.ok_or(ProposeError::Stopped)?);
+            }
+        }
+    }
+}
+
+fn read_measurements(sessions: &Sessions) -> Measurements {
+    let proxy_failures = sessions.with_dispatcher(|dispatcher, _, _| dispatcher.list_proxy_failures());
+    Measurements { recent: sessions.reported.read_recent(), proxy_failures }
+}

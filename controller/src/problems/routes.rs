@@ -1,0 +1,120 @@
+//! Finds the routes that a change of a service concerns, and collects the facts about them.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use super::examiner::Examination;
+use crate::proxy::describe_route;
+use wharf_cluster::{
+    ids::{ServiceId, Timestamp},
+    model::{Mode, Service},
+    routing::{Routing, certificates::list_entrances, describe_shadow},
+    state::State,
+};
+use wharf_problems::{Work, find_route_errors, find_route_problem};
+use wharf_proto::v1;
+use wharf_routes::{
+    control::Entrance,
+    table::{Route, Target},
+};
+
+/// Routes by their names and services.
+#[derive(Default)]
+pub(super) struct RouteIndex {
+    routing: Arc<Routing>,
+    entrances: BTreeSet<Entrance>,
+    /// By `STACK/NAME`: the positions in the table, each with the reason why another route gets its requests.
+    by_name: BTreeMap<String, Vec<(usize, Option<String>)>>,
+    by_service: BTreeMap<ServiceId, BTreeSet<String>>,
+}
+
+impl RouteIndex {
+    /// Follows the dispatcher's routes. Returns whether they have changed.
+    pub(super) fn update(&mut self, state: &State, routing: &Arc<Routing>) -> bool {
+        if Arc::ptr_eq(&self.routing, routing) {
+            return false;
+        }
+        let entrances = list_entrances(state, routing);
+        // The dispatcher derives them again after many events that change nothing.
+        let is_same = self.routing == *routing && self.entrances == entrances;
+        (self.routing, self.entrances) = (routing.clone(), entrances);
+        if is_same {
+            return false;
+        }
+        self.by_name.clear();
+        self.by_service.clear();
+        for (position, (route, shadow)) in routing.table.routes.iter().zip(routing.find_shadows()).enumerate()
+        {
+            let name = format!("{}/{}", route.stack, route.name);
+            for service in list_backends(route) {
+                self.by_service.entry(service).or_default().insert(name.clone());
+            }
+            // All readers of the stack get the same text.
+            let shadow = shadow.map(|shadow| describe_shadow(shadow, shadow.stack == route.stack));
+            self.by_name.entry(name).or_default().push((position, shadow));
+        }
+        true
+    }
+
+    pub(super) fn list_names(&self) -> impl Iterator<Item = &String> {
+        self.by_name.keys()
+    }
+
+    pub(super) fn list_routes_of(&self, service: ServiceId) -> impl Iterator<Item = &String> {
+        self.by_service.get(&service).into_iter().flatten()
+    }
+
+    pub(super) fn examine(&self, state: &State, name: &str, now: Timestamp) -> Examination {
+        let mut examination = Examination::default();
+        for (position, shadow) in self.by_name.get(name).into_iter().flatten() {
+            let (route, source) = (&self.routing.table.routes[*position], &self.routing.sources[*position]);
+            let view = describe_route(state, &self.entrances, route, source, shadow.clone(), now);
+            let is_served = route.serves_http && self.entrances.contains(&Entrance::Http)
+                || route.serves_https && self.entrances.contains(&Entrance::Https);
+            let services = || list_backends(route).filter_map(|id| state.service(id));
+            let needs_tasks = is_served && services().any(|service| is_meant_to_run(state, service));
+            let is_rollout = services()
+                .filter_map(|service| service.rollout.as_ref())
+                .any(|rollout| rollout.state.is_active());
+            let planned = if is_rollout && !view.unusable { Work::Rollout.name() } else { "" };
+            let problem = find_route_problem(&view, needs_tasks);
+            examination
+                .problems
+                .extend(problem.map(|problem| v1::Problem { planned: planned.to_owned(), ..problem }));
+            examination.tasks += view.tasks as usize;
+        }
+        examination
+    }
+
+    /// Returns the problem that the recent requests of a route show. It ends with the route, or when people stop its service.
+    pub(super) fn examine_requests(
+        &self,
+        state: &State,
+        name: &str,
+        requests: &v1::RouteRequests,
+    ) -> Option<v1::Problem> {
+        let (position, _) = self.by_name.get(name)?.first()?;
+        let (route, source) = (&self.routing.table.routes[*position], &self.routing.sources[*position]);
+        let (stack, name, service) = (route.stack.clone(), route.name.clone(), source.service.to_string());
+        let problem =
+            find_route_errors(&v1::Route { stack, name, service, ..v1::Route::default() }, requests)?;
+        let mut services = list_backends(route).filter_map(|id| state.service(id));
+        services.any(|service| is_meant_to_run(state, service)).then_some(problem)
+    }
+}
+
+fn list_backends(route: &Route) -> impl Iterator<Item = ServiceId> {
+    let backend = if let Target::Tasks(backend) = &route.target { Some(backend) } else { None };
+    backend.into_iter().flat_map(|backend| &backend.pool.services).map(|id| ServiceId(*id))
+}
+
+/// Returns whether people have not stopped a service.
+fn is_meant_to_run(state: &State, service: &Service) -> bool {
+    if service.is_standalone() {
+        let mut containers = state.tasks_of(service.id).filter_map(|task| task.status.container.as_ref());
+        return containers.any(|container| container.phase.is_active());
+    }
+    !service.removing && service.spec.mode != Mode::Replicated { replicas: 0 }
+}

@@ -1,0 +1,103 @@
+//! Collects the facts about a service: the tasks that may explain a problem, and the node that may cause it.
+
+use std::sync::Arc;
+
+use super::examiner::Examination;
+use crate::views::{convert_service, convert_task};
+use wharf_cluster::{
+    ids::{NodeId, Timestamp},
+    image_updates::assess,
+    model::{Availability, Node, NodeState, Service, Task, TaskState},
+    state::State,
+};
+use wharf_problems::{Kind, Work, find_image_problem, find_next_deadline, find_service_problem, is_settled};
+use wharf_proto::v1::Problem;
+
+/// Largest number of slots whose tasks are converted. One is enough to explain a problem.
+const MAX_SLOTS: usize = 50;
+/// Time between two examinations of a service that follows new images, in milliseconds.
+const IMAGE_INTERVAL: u64 = 5 * 60_000;
+/// Kinds that a node can cause. A program that keeps failing does that on every node.
+const KINDS_OF_NODES: [Kind; 3] = [Kind::NoNode, Kind::ServiceWaiting, Kind::SlowStart];
+
+/// Node that cannot run tasks.
+pub(super) struct Absence<'a>(&'a Node);
+
+impl Absence<'_> {
+    /// Names the node in a problem, so that the node's own problem becomes its cause. A drained node has none.
+    pub(super) fn explain(&self, problem: &mut Problem) {
+        problem.node.clone_from(&self.0.name);
+        if self.0.availability == Availability::Drained {
+            Work::Drain.name().clone_into(&mut problem.planned);
+        }
+    }
+}
+
+/// Returns the first of these nodes that cannot run tasks.
+pub(super) fn find_absent_node(state: &State, nodes: impl Iterator<Item = NodeId>) -> Option<Absence<'_>> {
+    let is_absent = |node: &&Arc<Node>| {
+        node.status.state != NodeState::Ready
+            || node.must_release_tasks()
+            || !node.description.trouble.is_empty()
+    };
+    nodes.filter_map(|id| state.node(id)).find(is_absent).map(|node| Absence(node))
+}
+
+pub(super) fn examine_service(state: &State, service: &Service, now: Timestamp) -> Examination {
+    let (mut slots, mut count) = (Vec::new(), 0);
+    for (_, tasks) in state.slots_of(service.id) {
+        count += tasks.len();
+        if !is_slot_calm(state, service, &tasks, now) {
+            slots.push(tasks);
+        }
+    }
+    // Failures come first, and then the tasks that have waited longest.
+    slots.sort_by_key(|tasks| {
+        tasks.last().map(|last| (last.restarts == 0 && !last.is_final(), last.status.since))
+    });
+    slots.truncate(MAX_SLOTS);
+    let tasks: Vec<_> = slots.iter().flatten().map(|task| convert_task(state, task)).collect();
+    let view = convert_service(state, service);
+    let mut problem = find_service_problem(&view, &tasks, now.0);
+    let nodes = slots.iter().flat_map(|tasks| list_nodes_of_slot(state, tasks));
+    let is_interrupted = || slots.iter().filter_map(|tasks| tasks.last()).any(|task| task.lost);
+    if let Some(problem) = &mut problem
+        && (KINDS_OF_NODES.iter().any(|kind| kind.name() == problem.kind) || is_interrupted())
+        && let Some(absence) = find_absent_node(state, nodes)
+    {
+        absence.explain(problem);
+    }
+    let update = assess(state, service, now);
+    let deadlines = [
+        find_next_deadline(&view, &tasks, now.0).map(Timestamp),
+        update.as_ref().map(|_| now.plus(IMAGE_INTERVAL)),
+    ];
+    let of_image = update.and_then(|update| find_image_problem(service, &update, now));
+    Examination {
+        problems: problem.into_iter().chain(of_image).collect(),
+        deadline: deadlines.into_iter().flatten().min(),
+        tasks: count,
+    }
+}
+
+/// Returns whether the tasks of a slot, the oldest first, explain no problem.
+fn is_slot_calm(state: &State, service: &Service, tasks: &[&Arc<Task>], now: Timestamp) -> bool {
+    let is_calm = |task: &Task| {
+        let node = task.node.and_then(|node| state.node(node));
+        is_settled(task, now.0) && node.is_some_and(|node| node.status.state == NodeState::Ready)
+    };
+    match tasks.last() {
+        Some(last) if last.is_final() => {
+            last.status.state == TaskState::Complete && service.spec.mode.is_job()
+        }
+        _ => tasks.iter().filter(|task| !task.is_final()).all(|task| is_calm(task)),
+    }
+}
+
+/// Returns the node that a slot has last had, and the nodes with its volumes.
+fn list_nodes_of_slot(state: &State, tasks: &[&Arc<Task>]) -> Vec<NodeId> {
+    let names = tasks.last().map(|task| state.volumes_of(task)).unwrap_or_default();
+    let of_volumes =
+        names.iter().filter_map(|name| state.volume(name)).flat_map(|volume| volume.nodes.keys().copied());
+    tasks.iter().rev().find_map(|task| task.node).into_iter().chain(of_volumes).collect()
+}

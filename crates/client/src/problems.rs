@@ -1,0 +1,89 @@
+//! Reads the list of problems. If no leader provides it, this client finds the most important ones in the objects.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use tonic::Code;
+use wharf_cluster::{access::Rights, model::RUN_STACK};
+use wharf_problems::{
+    describe_lost_leader, find_backup_problem, find_controller_problems, find_node_problem,
+    find_service_problem, list_at_once, select_problems, select_suspects,
+};
+use wharf_proto::v1::{
+    Controller, Event, GetRequest, Kind, ListProblemsRequest, Node, Problem, Problems, Service, Task, Volume,
+    problem_api_client::ProblemApiClient,
+};
+
+use crate::{Client, ErrorKind, MAX_MESSAGE_BYTES, Result, objects::list_request};
+
+/// Longest wait for a leader. An election takes less.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(8);
+/// Largest number of services whose tasks are read.
+const MAX_SUSPECTS: usize = 50;
+
+/// Returns the problems of one stack with their causes, or with an empty name all that the caller may see.
+///
+/// # Errors
+/// As [`Client::call`]. Without a leader, only admins get a list.
+pub async fn list_problems(client: &Client, stack: &str) -> Result<Problems> {
+    let call = client.call_service(|transport| async move {
+        let mut api = ProblemApiClient::new(transport).max_decoding_message_size(MAX_MESSAGE_BYTES);
+        api.list_problems(ListProblemsRequest { stack: stack.to_owned() }).await
+    });
+    let stale = match tokio::time::timeout(LEADER_TIMEOUT, call).await {
+        Ok(Ok(problems)) => return Ok(problems),
+        // Older controllers allow unknown calls only to admins. A user without a role gets the next refusal.
+        Ok(Err(error)) => match error.status().map(tonic::Status::code) {
+            Some(Code::Unimplemented | Code::PermissionDenied) => false,
+            _ if error.kind == ErrorKind::Unreachable => true,
+            _ => return Err(error),
+        },
+        Err(_) => true,
+    };
+    let select = |kind| GetRequest { stale, ..list_request(kind) };
+    let controllers: Vec<Controller> = client.list(&select(Kind::Controller)).await?;
+    let mut problems =
+        select_problems(&list_at_once(&find_problems(client, select).await?), &Rights::ADMIN, stack);
+    if !stale {
+        problems.extend(select_problems(&find_controller_problems(&controllers), &Rights::ADMIN, stack));
+    } else if controllers.iter().all(|controller| controller.role != "leader") {
+        problems.insert(0, describe_lost_leader());
+    }
+    let incomplete = match stale {
+        true => "no leader has answered, so this is what one controller last knew",
+        false => "the controllers are too old to check routes, certificates and disks",
+    };
+    Ok(Problems { problems, incomplete: incomplete.to_owned() })
+}
+
+/// Returns the problems of nodes, services and backups.
+async fn find_problems(client: &Client, select: impl Fn(Kind) -> GetRequest) -> Result<Vec<Problem>> {
+    let nodes: Vec<Node> = client.list(&select(Kind::Node)).await?;
+    let volumes: Vec<Volume> = client.list(&select(Kind::Volume)).await?;
+    let services: Vec<Service> = client.list(&select(Kind::Service)).await?;
+    let events: Vec<Event> = client.list(&select(Kind::Event)).await?;
+    let now = u64::try_from(UNIX_EPOCH.elapsed().unwrap_or_default().as_millis()).unwrap_or(u64::MAX);
+    let mut tasks: Vec<Task> =
+        client.list(&GetRequest { stack: RUN_STACK.to_owned(), ..select(Kind::Task) }).await?;
+    for suspect in select_suspects(&services, &events, now).into_iter().take(MAX_SUSPECTS) {
+        match client
+            .list::<Task>(&GetRequest { service: suspect.name.clone(), all: true, ..select(Kind::Task) })
+            .await
+        {
+            // The service can have been removed in the meantime.
+            Err(error) if error.kind == ErrorKind::NotFound => {}
+            listed => tasks.extend(listed?),
+        }
+    }
+    tasks.sort_by(|one, other| one.service.cmp(&other.service));
+    let judge = |service: &Service| {
+        let own = &tasks[tasks.partition_point(|task| task.service < service.name)..];
+        find_service_problem(service, &own[..own.partition_point(|task| task.service == service.name)], now)
+    };
+    let of_volumes = volumes.iter().filter_map(|volume| find_backup_problem(volume, false));
+    Ok(nodes
+        .iter()
+        .filter_map(find_node_problem)
+        .chain(services.iter().filter_map(judge))
+        .chain(of_volumes)
+        .collect())
+}

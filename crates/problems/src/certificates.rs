@@ -1,0 +1,45 @@
+//! Problems of the certificates for host names.
+
+use wharf_proto::v1::{Problem, SiteCertificate};
+
+use crate::{
+    CRITICAL, Kind, WARNING,
+    problem::{advise, create_problem},
+};
+
+/// Returns the problem of a certificate, once for each stack that needs it.
+#[must_use]
+pub fn find_certificate_problems(certificate: &SiteCertificate) -> Vec<Problem> {
+    let Some((severity, title)) = judge_certificate(certificate) else { return Vec::new() };
+    let name = &certificate.name;
+    let (reason, remedy) = if certificate.issuer == "user" {
+        let command = format!("wharf certificate add '{name}' --cert FILE --key FILE");
+        ("An admin has added it, so the cluster does not renew it.", advise("Add a new one:", command))
+    } else {
+        let remedy = advise("After a repair, request it again:", format!("wharf certificate renew '{name}'"));
+        (
+            if certificate.problem.is_empty() { "Its renewal is overdue." } else { &certificate.problem },
+            remedy,
+        )
+    };
+    let create = |stack: &String| {
+        let (name, remedies) = (format!("{stack}/{name}"), vec![remedy.clone()]);
+        let problem =
+            create_problem(Kind::CertificateFailing, &name, severity, title.clone(), reason, remedies);
+        Problem { stack: stack.clone(), ..problem }
+    };
+    certificate.stacks.iter().map(create).collect()
+}
+
+fn judge_certificate(certificate: &SiteCertificate) -> Option<(&'static str, String)> {
+    let name = &certificate.name;
+    Some(match certificate.state.as_str() {
+        "expired" => (CRITICAL, format!("The certificate for {name} has expired")),
+        "failed" => (WARNING, format!("{name} has no certificate")),
+        _ if certificate.expires_soon => {
+            let end = jiff::Timestamp::from_millisecond(certificate.expires?.try_into().ok()?).ok()?;
+            (WARNING, format!("The certificate for {name} expires on {}", end.strftime("%F")))
+        }
+        _ => return None,
+    })
+}

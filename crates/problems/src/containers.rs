@@ -1,0 +1,65 @@
+//! Problems of standalone containers.
+
+use wharf_cluster::model::{ContainerHealth, ContainerPhase};
+use wharf_proto::v1::{ContainerState, Problem, Service, Task};
+
+use crate::{
+    CRITICAL, Kind, WARNING,
+    problem::{advise, create_problem, offer_log},
+    services::{REPEATED_RESTARTS, SETTLING_TIME},
+};
+
+/// Exit codes of a program that has done its work, or that a user has stopped: by SIGHUP, SIGINT, SIGQUIT, SIGKILL or SIGTERM.
+const INTENDED_CODES: [i32; 6] = [0, 129, 130, 131, 137, 143];
+
+pub(crate) fn find_container_problem(service: &Service, task: &Task, now: u64) -> Option<Problem> {
+    let container = task.container.as_ref()?;
+    let has_just_ended = container.finished.is_some_and(|end| end + SETTLING_TIME > now);
+    let restarts = || format!("It was restarted {} times.", container.restarts);
+    let mut remedies = vec![offer_log(&task.id)];
+    let (severity, title, reason) = match container.phase()? {
+        ContainerPhase::Running if container.health() == Some(ContainerHealth::Unhealthy) => {
+            (CRITICAL, "is unhealthy", "Its health check fails.".to_owned())
+        }
+        ContainerPhase::Restarting if container.restarts >= REPEATED_RESTARTS => {
+            (CRITICAL, "keeps failing", restarts())
+        }
+        ContainerPhase::Running if container.restarts > REPEATED_RESTARTS && has_just_ended => {
+            (CRITICAL, "keeps failing", restarts())
+        }
+        // People see the result of their own `docker run`, but expect a project to keep running.
+        ContainerPhase::Exited | ContainerPhase::Created => {
+            let project = find_project(service)?;
+            remedies.push(advise("Start it again:", format!("docker compose -p {project} start")));
+            (WARNING, "has failed, and is not started again", describe_failure(task, container)?)
+        }
+        ContainerPhase::Running | ContainerPhase::Restarting => return None,
+    };
+    let title = format!("{} {title}", service.name);
+    Some(create_problem(Kind::ContainerFailing, &service.name, severity, title, &reason, remedies))
+}
+
+/// Returns the project of a container that `docker compose up` has created.
+fn find_project(service: &Service) -> Option<&str> {
+    let labels = &service.spec.as_ref()?.template.as_ref()?.container.as_ref()?.labels;
+    let is_single_command = labels.get("com.docker.compose.oneoff").is_some_and(|value| value == "True");
+    // People copy the name into a shell.
+    let is_name =
+        |name: &&String| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
+    labels
+        .get("com.docker.compose.project")
+        .filter(|_| !is_single_command)
+        .filter(is_name)
+        .map(String::as_str)
+}
+
+fn describe_failure(task: &Task, container: &ContainerState) -> Option<String> {
+    if !container.error.is_empty() {
+        return Some(container.error.clone());
+    }
+    if task.oom_killed {
+        return Some("It ran out of memory.".to_owned());
+    }
+    let code = task.exit_code.filter(|code| !INTENDED_CODES.contains(code))?;
+    Some(format!("Its program has ended with the exit code {code}."))
+}

@@ -1,0 +1,88 @@
+//! Problems of what the cluster does by itself: deployments from Git, image updates and messages.
+
+use wharf_cluster::{
+    access::find_service_owner,
+    ids::Timestamp,
+    image_updates::{Assessment, Stage},
+    model::{Commit, Deployment, DeploymentState, Service, Source, Target},
+};
+use wharf_proto::v1::Problem;
+
+use crate::{
+    Kind, WARNING,
+    problem::{advise, create_problem},
+};
+
+/// Time for which a registry may give no answer about new images.
+const REGISTRY_PATIENCE: u64 = 3_600_000;
+
+/// Returns the problems of a source: that of its repository, and that of the wanted commit of each of its stacks.
+#[must_use]
+pub fn find_source_problems(source: &Source) -> Vec<Problem> {
+    let name = &*source.name;
+    let of_repository = source.error.as_ref().map(|error| {
+        let remedies = vec![advise("See its address and its key:", format!("wharf source show {name}"))];
+        let title = format!("The repository of {name} cannot be read");
+        let problem = create_problem(Kind::SourceFailing, name, WARNING, title, &error.message, remedies);
+        Problem { stack: name.to_owned(), since: error.since.0, ..problem }
+    });
+    let of_stacks =
+        source.stacks.iter().filter_map(|(name, stack)| judge_deployment(name, stack.deployments.last()?));
+    of_repository.into_iter().chain(of_stacks).collect()
+}
+
+fn judge_deployment(stack: &str, deployment: &Deployment) -> Option<Problem> {
+    let commit = Commit::shorten(&deployment.commit.id);
+    let message = &*deployment.message;
+    let retry = || advise("Push a correction, or try it again:", format!("wharf source deploy {stack}"));
+    let (kind, title, reason, remedy) = match deployment.state {
+        DeploymentState::Failed => (Kind::CommitFailed, "has failed", message, retry()),
+        DeploymentState::RolledBack => (Kind::CommitFailed, "was rolled back", message, retry()),
+        DeploymentState::Preparing if !message.is_empty() => (
+            Kind::CommitDelayed,
+            "cannot be deployed yet",
+            message,
+            advise("For details:", "wharf get sources"),
+        ),
+        DeploymentState::Waiting => {
+            let approve = advise("See its plan, and approve it:", format!("wharf source approve {stack}"));
+            (Kind::CommitDelayed, "waits for approval", &*deployment.commit.subject, approve)
+        }
+        _ => return None,
+    };
+    let title = format!("Commit {commit} of {stack} {title}");
+    let problem = create_problem(kind, stack, WARNING, title, reason, vec![remedy]);
+    Some(Problem { stack: stack.to_owned(), since: deployment.since.0, ..problem })
+}
+
+/// Returns a problem if a service does not get the new images that it follows.
+#[must_use]
+pub fn find_image_problem(service: &Service, update: &Assessment, now: Timestamp) -> Option<Problem> {
+    let name = service.name.to_string();
+    let title = match update.stage {
+        Stage::Failed => format!("The new image of {name} has failed"),
+        Stage::Blocked => format!("{name} cannot get its new image"),
+        Stage::Unchecked if now.millis_since(update.since) >= REGISTRY_PATIENCE => {
+            format!("The registry gives no answer about new images of {name}")
+        }
+        _ => return None,
+    };
+    let remedies = vec![advise("For details:", format!("wharf describe {name}"))];
+    let parts = [&*update.image, &*update.message, &*update.remedy];
+    let reason = Vec::from_iter(parts.into_iter().filter(|part| !part.is_empty())).join("; ");
+    let problem = create_problem(Kind::ImageUpdateFailing, &name, WARNING, title, &reason, remedies);
+    let stack = find_service_owner(&service.name, &service.spec).to_owned();
+    Some(Problem { stack, service: name, since: update.since.0, ..problem })
+}
+
+/// Returns a problem if a target of an admin accepts no messages. Other users see that in the list of their targets.
+#[must_use]
+pub fn find_target_problem(target: &Target) -> Option<Problem> {
+    let (name, since) = (&*target.spec.name, target.failing_since.filter(|_| target.spec.owner.is_none())?);
+    let remedies = vec![advise("After a repair, test it:", format!("wharf notify test {name}"))];
+    let title = format!("Messages do not reach {name}");
+    Some(Problem {
+        since: since.0,
+        ..create_problem(Kind::TargetFailing, name, WARNING, title, &target.failure, remedies)
+    })
+}

@@ -1,0 +1,124 @@
+//! Kinds of problems. The id of a problem is its kind and the name of its object.
+
+use wharf_proto::v1::Problem;
+
+/// Defines the kinds, each with its name and the variant of [`Subject`] for its objects.
+macro_rules! define_kinds {
+    ($($variant:ident: $name:literal, $subject:ident;)*) => {
+        /// Kind of a problem. The manual explains each.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Kind {
+            $(#[doc = concat!("`", $name, "`")] $variant,)*
+        }
+
+        impl Kind {
+            /// All kinds.
+            pub const ALL: &[Kind] = &[$(Kind::$variant,)*];
+
+            /// Returns the word in ids, JSON and metrics.
+            #[must_use]
+            pub fn name(self) -> &'static str {
+                match self {
+                    $(Kind::$variant => $name,)*
+                }
+            }
+
+            fn name_subject(self, name: &str) -> Subject<'_> {
+                match self {
+                    $(Kind::$variant => Subject::$subject(name),)*
+                }
+            }
+        }
+    };
+}
+
+define_kinds! {
+    NoLeader: "no-leader", Controller;
+    ControllerUnreachable: "controller-unreachable", Controller;
+    ControllerTroubled: "controller-troubled", Controller;
+    NodeLost: "node-lost", Node;
+    NodeTroubled: "node-troubled", Node;
+    PortTaken: "port-taken", Node;
+    NodesUnreached: "nodes-unreached", Node;
+    DiskFilling: "disk-filling", Node;
+    ProxyFailing: "proxy-failing", Node;
+    SourceFailing: "source-failing", Source;
+    CommitFailed: "commit-failed", Source;
+    CommitDelayed: "commit-delayed", Source;
+    ImageUpdateFailing: "image-update-failing", Service;
+    ServiceFailing: "service-failing", Service;
+    NoNode: "no-node", Service;
+    ServiceWaiting: "service-waiting", Service;
+    SlowStart: "slow-start", Service;
+    UpdateStopped: "update-stopped", Service;
+    UpdateRolledBack: "update-rolled-back", Service;
+    JobFailed: "job-failed", Service;
+    ContainerFailing: "container-failing", Service;
+    RouteUnusable: "route-unusable", Route;
+    RouteDown: "route-down", Route;
+    RouteErrors: "route-errors", Route;
+    CertificateFailing: "certificate-failing", Certificate;
+    BackupFailing: "backup-failing", Volume;
+    BackupOverdue: "backup-overdue", Volume;
+    TargetFailing: "target-failing", Target;
+}
+
+/// Object that has a problem, with its name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Subject<'a> {
+    /// A controller, or all of them.
+    Controller(&'a str),
+    /// A node.
+    Node(&'a str),
+    /// A service or a standalone container: `STACK/NAME`.
+    Service(&'a str),
+    /// A route: `STACK/NAME`.
+    Route(&'a str),
+    /// A certificate that a stack needs: `STACK/HOST`.
+    Certificate(&'a str),
+    /// A volume.
+    Volume(&'a str),
+    /// A stack that follows a repository.
+    Source(&'a str),
+    /// A target of messages.
+    Target(&'a str),
+}
+
+impl Kind {
+    /// Returns the kind with this name, or `None` if only a newer version knows it.
+    #[must_use]
+    pub fn parse(name: &str) -> Option<Kind> {
+        Kind::ALL.iter().copied().find(|kind| kind.name() == name)
+    }
+
+    /// Returns the id of this kind's problem of an object.
+    pub(crate) fn create_id(self, name: &str) -> String {
+        format!("{}:{name}", self.name())
+    }
+
+    /// Returns for how long the condition must hold until it is listed. Ordinary work causes it for a shorter time.
+    pub(crate) fn delay(self) -> u64 {
+        match self {
+            Kind::NoNode => 3_000,
+            Kind::ControllerUnreachable | Kind::ProxyFailing | Kind::CommitDelayed => 10_000,
+            // The errors of the moment in which a node is lost count for 15 seconds.
+            Kind::RouteErrors => 25_000,
+            Kind::BackupOverdue | Kind::SourceFailing | Kind::TargetFailing => 30_000,
+            // A slow start is listed before, and explains it.
+            Kind::RouteDown => 75_000,
+            _ => 0,
+        }
+    }
+
+    /// Returns whether the problem follows from measurements, which a new leader does not have yet.
+    pub(crate) fn is_measured(self) -> bool {
+        matches!(self, Kind::DiskFilling | Kind::RouteErrors)
+    }
+}
+
+/// Returns the object of a problem, or `None` if only a newer version knows its kind.
+#[must_use]
+pub fn find_subject(problem: &Problem) -> Option<Subject<'_>> {
+    let (kind, name) = problem.id.split_once(':')?;
+    Some(Kind::parse(kind)?.name_subject(name))
+}

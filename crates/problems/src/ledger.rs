@@ -1,0 +1,186 @@
+//! Joins the problems of all objects to one list. Its cost follows the number of problems, not that of the objects.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use wharf_proto::v1::Problem;
+
+use crate::{
+    CRITICAL, Kind,
+    causes::{CauseFinder, ProblemsById},
+};
+
+/// Time for which a consequence keeps a cause that has ended. Tasks need a while after their node has returned.
+const RECOVERY_TIME: u64 = 60_000;
+/// Longest time for which planned work explains a problem.
+const PLANNED_TIME: u64 = 15 * 60_000;
+
+/// Problems of a cluster at one moment.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct ProblemList {
+    /// The worst first, and each cause before its consequences.
+    pub problems: Vec<Problem>,
+    /// Ids of these problems, and of those that have not lasted long enough to be listed.
+    present: BTreeSet<String>,
+    /// False while a new leader has not examined all objects, or waits for the machines to connect.
+    pub is_complete: bool,
+    /// False while a new leader waits for measurements.
+    pub has_measurements: bool,
+}
+
+impl ProblemList {
+    /// Returns whether it is certain that there is no problem with this id. A new leader may not have found it yet.
+    #[must_use]
+    pub fn has_ended(&self, id: &str) -> bool {
+        let is_measured =
+            id.split_once(':').and_then(|(kind, _)| Kind::parse(kind)).is_some_and(Kind::is_measured);
+        self.is_complete && (self.has_measurements || !is_measured) && !self.present.contains(id)
+    }
+}
+
+/// Latest problems of each part of a cluster. `Part` names the parts that are examined separately.
+#[derive(Debug)]
+pub struct Ledger<Part> {
+    found: BTreeMap<Part, Vec<Problem>>,
+    /// By the id of the problem.
+    memories: BTreeMap<String, Memory>,
+    /// Time from which the list may differ from the last one.
+    next_change: Option<u64>,
+}
+
+/// Past of one problem.
+#[derive(Debug)]
+struct Memory {
+    since: u64,
+    /// Time from which it is listed.
+    listed: u64,
+    cause: String,
+    /// Time at which the cause was first missing.
+    cause_ended: Option<u64>,
+}
+
+impl<Part> Default for Ledger<Part> {
+    fn default() -> Self {
+        Ledger { found: BTreeMap::new(), memories: BTreeMap::new(), next_change: Some(0) }
+    }
+}
+
+impl<Part: Ord> Ledger<Part> {
+    /// Replaces the problems of a part.
+    pub fn record(&mut self, part: Part, problems: Vec<Problem>) {
+        if self.found.get(&part).map(Vec::as_slice).unwrap_or_default() == problems {
+            return;
+        }
+        self.next_change = Some(0);
+        if problems.is_empty() {
+            self.found.remove(&part);
+        } else {
+            self.found.insert(part, problems);
+        }
+    }
+
+    /// Returns the parts that have problems.
+    pub fn list_parts(&self) -> impl Iterator<Item = &Part> {
+        self.found.keys()
+    }
+
+    /// Returns whether [`Ledger::compile`] may return another list than the last time.
+    #[must_use]
+    pub fn has_changed(&self, now: u64) -> bool {
+        self.next_change.is_some_and(|time| time <= now)
+    }
+
+    /// Returns the list. The caller says how complete it is.
+    pub fn compile(&mut self, now: u64) -> ProblemList {
+        let mut by_id = ProblemsById::new();
+        for problem in self.found.values().flatten() {
+            // A host name can have a certificate of each issuer.
+            let known = by_id.entry(&problem.id).or_insert(problem);
+            if problem.severity == CRITICAL {
+                *known = problem;
+            }
+        }
+        self.memories.retain(|id, _| by_id.contains_key(id.as_str()));
+        let (causes, mut deadlines) = (CauseFinder::new(&by_id), Vec::new());
+        let mut problems = Vec::new();
+        for found in by_id.values().copied() {
+            let (root, mut problem) = (causes.find_root(found), found.clone());
+            let memory = self.memories.entry(found.id.clone()).or_insert_with(|| Memory::begin(found, now));
+            memory.follow_cause(root, now);
+            (problem.since, problem.cause) = (memory.since, memory.cause.clone());
+            if memory.since + PLANNED_TIME <= now {
+                problem.planned.clear();
+            }
+            deadlines.extend([memory.listed, memory.since + PLANNED_TIME]);
+            deadlines.extend(memory.cause_ended.map(|end| end + RECOVERY_TIME));
+            problems.push(problem);
+        }
+        self.next_change = deadlines.into_iter().filter(|time| *time > now).min();
+        let present = self.memories.keys().cloned().collect();
+        let problems = self.keep_listed(problems, now);
+        ProblemList { problems: sort_problems(&problems), present, ..ProblemList::default() }
+    }
+
+    /// Removes the problems that have not lasted long enough. A consequence is listed as soon as its cause is, and not before.
+    fn keep_listed(&mut self, mut problems: Vec<Problem>, now: u64) -> Vec<Problem> {
+        problems.retain(|problem| {
+            let cause_listed = self.memories.get(&problem.cause).map(|cause| cause.listed);
+            let Some(memory) = self.memories.get_mut(&problem.id) else { return false };
+            match cause_listed {
+                Some(time) if time <= now => memory.listed = memory.listed.min(now),
+                Some(time) if memory.listed >= now => memory.listed = memory.listed.max(time),
+                _ => {}
+            }
+            memory.listed <= now
+        });
+        problems
+    }
+}
+
+impl Memory {
+    fn begin(problem: &Problem, now: u64) -> Self {
+        Memory {
+            since: if problem.since == 0 { now } else { problem.since.min(now) },
+            listed: now + Kind::parse(&problem.kind).map_or(0, Kind::delay),
+            cause: String::new(),
+            cause_ended: None,
+        }
+    }
+
+    fn follow_cause(&mut self, root: Option<&Problem>, now: u64) {
+        if let Some(root) = root {
+            (self.cause, self.cause_ended) = (root.id.clone(), None);
+        } else if !self.cause.is_empty() && *self.cause_ended.get_or_insert(now) + RECOVERY_TIME <= now {
+            (self.cause, self.cause_ended) = (String::new(), None);
+        }
+    }
+}
+
+/// Returns the list for a caller that looks only once, and so knows neither beginnings nor durations.
+#[must_use]
+pub fn list_at_once(found: &[Problem]) -> Vec<Problem> {
+    let by_id: ProblemsById<'_> = found.iter().map(|problem| (problem.id.as_str(), problem)).collect();
+    let causes = CauseFinder::new(&by_id);
+    let link = |problem| {
+        let cause = causes.find_root(problem).map(|root| root.id.clone()).unwrap_or_default();
+        Problem { cause, ..Problem::clone(problem) }
+    };
+    sort_problems(&Vec::from_iter(by_id.values().copied().map(link)))
+}
+
+/// Sorts by severity, and then by kind. Consequences follow their cause. They get its planned work, and it gets their severity.
+fn sort_problems(problems: &[Problem]) -> Vec<Problem> {
+    let mut groups: Vec<Vec<Problem>> = Vec::new();
+    for (root, consequences) in crate::split_consequences(problems) {
+        let mut first = root.clone();
+        if consequences.iter().any(|problem| problem.severity == CRITICAL) {
+            CRITICAL.clone_into(&mut first.severity);
+        }
+        let inherit = |problem: &Problem| Problem { planned: root.planned.clone(), ..problem.clone() };
+        groups.push([first].into_iter().chain(consequences.into_iter().map(inherit)).collect());
+    }
+    groups.sort_by_cached_key(|group| {
+        let root = &group[0];
+        (root.severity != CRITICAL, Kind::ALL.iter().position(|kind| kind.name() == root.kind))
+    });
+    groups.into_iter().flatten().collect()
+}

@@ -1,0 +1,112 @@
+//! Common parts of problems, and the selection of those that somebody reads.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use wharf_cluster::access::{Action, Rights};
+use wharf_proto::v1::{Problem, Remedy};
+
+use crate::Kind;
+
+/// Severity if something does not work.
+pub const CRITICAL: &str = "critical";
+/// Severity if it still works.
+pub const WARNING: &str = "warning";
+/// Largest length of a reason in characters. It can contain the output of a program.
+const MAX_REASON_CHARS: usize = 1000;
+
+/// Planned work that explains a problem for a while.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Work {
+    /// A node is drained.
+    Drain,
+    /// The machine of a node shuts down in order.
+    Shutdown,
+    /// The tasks of a service are replaced.
+    Rollout,
+    /// The controllers get another version.
+    Upgrade,
+}
+
+impl Work {
+    /// Returns the word for `Problem::planned`.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Work::Drain => "drain",
+            Work::Shutdown => "shutdown",
+            Work::Rollout => "rollout",
+            Work::Upgrade => "upgrade",
+        }
+    }
+}
+
+/// Returns a problem of the object with this name. Callers add its stack, service and node.
+pub(crate) fn create_problem(
+    kind: Kind,
+    name: &str,
+    severity: &str,
+    title: String,
+    reason: &str,
+    remedies: Vec<Remedy>,
+) -> Problem {
+    Problem {
+        id: kind.create_id(name),
+        kind: kind.name().to_owned(),
+        severity: severity.to_owned(),
+        title,
+        reason: reason.chars().take(MAX_REASON_CHARS).collect(),
+        remedies,
+        ..Problem::default()
+    }
+}
+
+pub(crate) fn advise(text: &str, command: impl Into<String>) -> Remedy {
+    Remedy { text: text.to_owned(), command: command.into(), ..Remedy::default() }
+}
+
+pub(crate) fn offer_log(task: &str) -> Remedy {
+    let advice = advise("Read its last log:", format!("wharf logs {task}"));
+    Remedy { action: "logs".to_owned(), task: task.to_owned(), ..advice }
+}
+
+/// Returns whether a user may see a problem. Every role shows nodes and controllers.
+#[must_use]
+pub fn may_read(rights: &Rights, problem: &Problem) -> bool {
+    match problem.stack.as_str() {
+        "" if problem.kind == Kind::TargetFailing.name() => rights.is_admin(),
+        "" => rights.check_anywhere(Action::Read).is_ok(),
+        stack => rights.allows(Action::Read, stack),
+    }
+}
+
+/// Returns the problems that a user may see. With a stack, these are only its own and their causes.
+#[must_use]
+pub fn select_problems(problems: &[Problem], rights: &Rights, stack: &str) -> Vec<Problem> {
+    let is_wanted = |problem: &Problem| stack.is_empty() || problem.stack == stack;
+    let readable = || problems.iter().filter(|problem| may_read(rights, problem));
+    let causes: BTreeSet<&str> =
+        readable().filter(|problem| is_wanted(problem)).map(|problem| problem.cause.as_str()).collect();
+    let mut selected: Vec<Problem> =
+        readable().filter(|problem| is_wanted(problem) || causes.contains(&*problem.id)).cloned().collect();
+    // The id of a cause can name another stack.
+    let ids: BTreeSet<String> = selected.iter().map(|problem| problem.id.clone()).collect();
+    for problem in selected.iter_mut().filter(|problem| !ids.contains(&problem.cause)) {
+        problem.cause.clear();
+    }
+    selected
+}
+
+/// Returns each problem that has no cause in the list, with its consequences.
+#[must_use]
+pub fn split_consequences(problems: &[Problem]) -> Vec<(&Problem, Vec<&Problem>)> {
+    let ids: BTreeSet<&str> = problems.iter().map(|problem| problem.id.as_str()).collect();
+    let without_cause = problems.iter().filter(|problem| !ids.contains(&*problem.cause));
+    let root_ids: BTreeSet<&str> = without_cause.map(|problem| problem.id.as_str()).collect();
+    let (consequences, roots): (Vec<&Problem>, Vec<&Problem>) =
+        problems.iter().partition(|problem| root_ids.contains(&*problem.cause));
+    let mut by_cause = BTreeMap::<&str, Vec<&Problem>>::new();
+    for problem in consequences {
+        by_cause.entry(&problem.cause).or_default().push(problem);
+    }
+    roots.into_iter().map(|root| (root, by_cause.remove(&*root.id).unwrap_or_default())).collect()
+}

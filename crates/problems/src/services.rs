@@ -1,0 +1,427 @@
+//! Problems of services.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use wharf_cluster::model::{self, DesiredState, ExecutionState, RUN_STACK, RolloutState, TaskState};
+use wharf_proto::v1::{Event, Problem, Remedy, Service, Task};
+
+use crate::{
+    CRITICAL, Kind, WARNING, Work,
+    containers::find_container_problem,
+    problem::{advise, create_problem, offer_log},
+};
+
+/// Time for which a task has to run until its earlier failures no longer count, and which a start may take.
+pub(crate) const SETTLING_TIME: u64 = 60_000;
+/// Time for which an automatic rollback is shown.
+const ROLLBACK_MEMORY: u64 = 24 * 3_600_000;
+/// Number of restarts in a row from which a task keeps failing, and the time within which as many tasks have ended.
+pub(crate) const REPEATED_RESTARTS: u32 = 2;
+const FAILURE_MEMORY: u64 = 10 * 60_000;
+
+/// Returns the services whose tasks a client has to read. A task that keeps failing runs now and then, so events count, too.
+#[must_use]
+pub fn select_suspects<'a>(services: &'a [Service], events: &[Event], now: u64) -> Vec<&'a Service> {
+    let is_recent_end = |event: &&Event| {
+        event.at + 2 * SETTLING_TIME > now
+            && [TaskState::Failed, TaskState::Rejected, TaskState::Complete]
+                .iter()
+                .any(|end| event.action == end.name())
+    };
+    let ended: BTreeSet<&str> =
+        events.iter().filter(is_recent_end).map(|event| event.service.as_str()).collect();
+    let is_suspect = |service: &&Service| {
+        service.running + service.finished.max(service.completed) < service.desired
+            || ended.contains(&*service.name)
+    };
+    services.iter().filter(|service| service.stack != RUN_STACK).filter(is_suspect).collect()
+}
+
+/// Returns whether a task runs so well that it explains no problem, and neither do the earlier tasks of its slot.
+#[must_use]
+pub fn is_settled(task: &model::Task, now: u64) -> bool {
+    let has_lasted = task.restarts < REPEATED_RESTARTS || task.status.since.0 + SETTLING_TIME < now;
+    task.status.state == TaskState::Running && task.status.container.is_none() && has_lasted
+}
+
+/// Returns the most important problem of a service. `tasks` include the ended ones, but may lack slots that are settled.
+#[must_use]
+pub fn find_service_problem(service: &Service, tasks: &[Task], now: u64) -> Option<Problem> {
+    let problem = match service.stack.as_str() {
+        _ if service.removing => return None,
+        RUN_STACK => tasks.iter().find_map(|task| find_container_problem(service, task, now))?,
+        _ => find_problem(service, tasks, now)?,
+    };
+    // Older controllers name no owner.
+    let stack = if service.owner.is_empty() { &service.stack } else { &service.owner };
+    Some(Problem { stack: stack.clone(), service: service.name.clone(), ..problem })
+}
+
+/// Returns the next time at which [`find_service_problem`] may have another result for the same service and tasks.
+#[must_use]
+pub fn find_next_deadline(service: &Service, tasks: &[Task], now: u64) -> Option<u64> {
+    let of_tasks = tasks.iter().flat_map(|task| {
+        let finished = task.container.as_ref().and_then(|container| container.finished).unwrap_or_default();
+        let ends = [SETTLING_TIME, find_start_time(service), FAILURE_MEMORY]
+            .map(|time| task.since.saturating_add(time));
+        ends.into_iter().chain([finished.saturating_add(SETTLING_TIME)])
+    });
+    let rollback = service.rollout.as_ref().filter(|rollout| rollout.automatic);
+    let of_service = rollback.map(|rollout| rollout.since + ROLLBACK_MEMORY).into_iter();
+    let all = of_tasks.chain(of_service).chain([service.updated + SETTLING_TIME]);
+    all.filter(|time| *time >= now).min().map(|time| time.saturating_add(1))
+}
+
+fn find_problem(service: &Service, tasks: &[Task], now: u64) -> Option<Problem> {
+    let mut problem = find_paused_update(service, tasks)
+        .or_else(|| find_missing_node(service))
+        .or_else(|| find_failed_run(service))
+        .or_else(|| find_interruption(service, tasks))
+        .or_else(|| find_failures(service, tasks, now))
+        .or_else(|| find_slow_start(service, tasks, now))
+        .or_else(|| find_long_wait(service, now))
+        .or_else(|| find_automatic_rollback(service, now))?;
+    let Some(rollout) = &service.rollout else { return Some(problem) };
+    if matches!(rollout.state(), Some(RolloutState::Updating | RolloutState::Paused)) {
+        let command = format!("wharf rollout undo {} --to {}", service.name, rollout.from);
+        let advice = advise("Return to the previous version:", command);
+        problem
+            .remedies
+            .insert(0, Remedy { action: "roll-back".to_owned(), version: rollout.from, ..advice });
+    }
+    if problem.kind == Kind::SlowStart.name() && rollout.state().is_some_and(RolloutState::is_active) {
+        Work::Rollout.name().clone_into(&mut problem.planned);
+    }
+    Some(problem)
+}
+
+/// Returns a problem that is critical if the service has too few tasks.
+fn describe(service: &Service, kind: Kind, title: String, reason: &str, remedies: Vec<Remedy>) -> Problem {
+    let is_working = service.running > 0 && service.running + service.finished >= service.desired;
+    create_problem(kind, &service.name, if is_working { WARNING } else { CRITICAL }, title, reason, remedies)
+}
+
+fn offer_restart(text: &str, service: &Service) -> Remedy {
+    Remedy { action: "restart".to_owned(), ..advise(text, format!("wharf restart {}", service.name)) }
+}
+
+fn find_paused_update(service: &Service, tasks: &[Task]) -> Option<Problem> {
+    let rollout = service.rollout.as_ref().filter(|rollout| {
+        matches!(rollout.state(), Some(RolloutState::Paused | RolloutState::RollbackPaused))
+    })?;
+    let mut remedies: Vec<Remedy> =
+        find_last_end(service, tasks).and_then(offer_any_log).into_iter().collect();
+    remedies.push(advise("Or correct the Compose file, and run:", "wharf apply"));
+    let title = format!("The update of {} has stopped", service.name);
+    Some(Problem {
+        since: rollout.since,
+        ..describe(service, Kind::UpdateStopped, title, &rollout.message, remedies)
+    })
+}
+
+fn find_missing_node(service: &Service) -> Option<Problem> {
+    let reason = service
+        .unplaced
+        .get(&service.template)
+        .filter(|_| !service.is_wait() && service.waiting.is_empty())?;
+    let remedies = vec![advise(
+        "Add or activate a node, or lower the service's demands. To compare them:",
+        "wharf get nodes -o wide",
+    )];
+    Some(describe(service, Kind::NoNode, format!("{} finds no node", service.name), reason, remedies))
+}
+
+fn find_failed_run(job: &Service) -> Option<Problem> {
+    let mut results = job
+        .runs
+        .iter()
+        .rev()
+        .filter(|run| matches!(run.state(), Some(ExecutionState::Complete | ExecutionState::Failed)));
+    let run = results.next().filter(|run| run.state() == Some(ExecutionState::Failed))?;
+    let log = Some(run.find_task_with_log()).filter(|task| !task.is_empty()).map(offer_log);
+    let remedies = log.into_iter().chain([offer_restart("Run it again:", job)]).collect();
+    let title = format!("The last run of {} has failed", job.name);
+    let problem = create_problem(Kind::JobFailed, &job.name, CRITICAL, title, &run.message, remedies);
+    Some(Problem { since: run.since, ..problem })
+}
+
+fn has_failing_task(tasks: &[Task], now: u64) -> bool {
+    let is_settled =
+        |task: &Task| task.state() == Some(TaskState::Running) && task.since + SETTLING_TIME < now;
+    let is_current = |task: &Task| !task.must_stop() && task.state() != Some(TaskState::Complete);
+    // The number of restarts is not reset while a task runs, so two ends can be months apart.
+    let mut recent_ends = BTreeMap::<&str, u32>::new();
+    for task in tasks.iter().filter(|task| has_ended_by_itself(task) && task.since + FAILURE_MEMORY > now) {
+        *recent_ends.entry(&task.name).or_default() += 1;
+    }
+    let has_ended_often = |task: &Task| {
+        task.restarts.min(recent_ends.get(&*task.name).copied().unwrap_or(0)) >= REPEATED_RESTARTS
+    };
+    tasks.iter().any(|task| has_ended_often(task) && is_current(task) && !is_settled(task))
+}
+
+fn has_ended_by_itself(task: &Task) -> bool {
+    matches!(task.state(), Some(TaskState::Failed | TaskState::Rejected | TaskState::Complete))
+}
+
+/// Finds a service that waits for a dependency, or a global one that waits for its first node.
+fn find_long_wait(service: &Service, now: u64) -> Option<Problem> {
+    let name = &service.name;
+    (!service.waiting.is_empty() && service.updated + SETTLING_TIME < now).then(|| {
+        let remedies = vec![advise("For details:", format!("wharf describe {name}"))];
+        let title = format!("{name} is still waiting");
+        create_problem(Kind::ServiceWaiting, name, WARNING, title, &service.waiting, remedies)
+    })
+}
+
+/// Finds a task without restarts that was stopped or lost. A restart of its service would repeat the completed slots too.
+fn find_interruption(service: &Service, tasks: &[Task]) -> Option<Problem> {
+    let task = tasks.iter().find(|task| service.given_up.contains(&task.id) && !has_ended_by_itself(task))?;
+    let restart = advise("If it may run a second time:", format!("wharf restart {}", task.name));
+    let remedies = offer_any_log(task).into_iter().chain([restart]).collect();
+    let title = format!("{} was interrupted, and is not started again", task.name);
+    let problem =
+        create_problem(Kind::ServiceFailing, &service.name, CRITICAL, title, &task.message, remedies);
+    Some(Problem { since: task.since, ..problem })
+}
+
+fn find_failures(service: &Service, tasks: &[Task], now: u64) -> Option<Problem> {
+    let has_given_up = !service.given_up.is_empty() && service.schedule().is_none();
+    if !has_given_up && !has_failing_task(tasks, now) {
+        return None;
+    }
+    let last = find_last_end(service, tasks);
+    let reason = last.map_or_else(|| "Its tasks end soon after their start.".to_owned(), describe_end);
+    let mut remedies: Vec<Remedy> = last.and_then(offer_any_log).into_iter().collect();
+    if has_given_up {
+        remedies.push(offer_restart("Start it again:", service));
+    }
+    remedies.push(advise("If the Compose file is the cause, correct it, and run:", "wharf apply"));
+    let title = if has_given_up { "has failed, and has no restarts left" } else { "keeps failing" };
+    let title = format!("{} {title}", service.name);
+    let problem = create_problem(Kind::ServiceFailing, &service.name, CRITICAL, title, &reason, remedies);
+    Some(Problem { since: last.map_or(0, |task| task.since), ..problem })
+}
+
+/// Returns the time that a task may spend in one state before it runs.
+fn find_start_time(service: &Service) -> u64 {
+    let check = service
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.template.as_ref()?.container.as_ref()?.healthcheck.as_ref());
+    SETTLING_TIME.saturating_add(check.map_or(0, |check| check.start_period))
+}
+
+fn find_slow_start(service: &Service, tasks: &[Task], now: u64) -> Option<Problem> {
+    let task = tasks.iter().find(|task| {
+        let is_on_its_way =
+            task.state().is_some_and(|state| (TaskState::Assigned..TaskState::Running).contains(&state));
+        is_on_its_way
+            && task.desired() == Some(DesiredState::Running)
+            && task.since.saturating_add(find_start_time(service)) < now
+    })?;
+    let detail = if task.message.is_empty() { String::new() } else { format!(": {}", task.message) };
+    let details = advise("For details:", format!("wharf describe task {}", task.name));
+    let remedies = offer_any_log(task).into_iter().chain([details]).collect();
+    let title = format!("{} needs over a minute to start", service.name);
+    let reason = format!("{} is {} on {}{detail}", task.name, task.state, task.node);
+    let problem = create_problem(Kind::SlowStart, &service.name, WARNING, title, &reason, remedies);
+    Some(Problem { since: task.since, ..problem })
+}
+
+fn find_automatic_rollback(service: &Service, now: u64) -> Option<Problem> {
+    let rollout = service
+        .rollout
+        .as_ref()
+        .filter(|rollout| rollout.automatic && rollout.since + ROLLBACK_MEMORY > now)?;
+    let remedies = vec![advise("Correct the Compose file, and run:", "wharf apply")];
+    let title = format!("The update of {} was rolled back", service.name);
+    let problem = describe(service, Kind::UpdateRolledBack, title, &rollout.message, remedies);
+    Some(Problem { since: rollout.since, ..problem })
+}
+
+/// Returns the task of the current version that has last ended by itself.
+fn find_last_end<'a>(service: &Service, tasks: &'a [Task]) -> Option<&'a Task> {
+    tasks
+        .iter()
+        .filter(|task| has_ended_by_itself(task) && task.template == service.template)
+        .max_by_key(|task| task.since)
+}
+
+fn describe_end(task: &Task) -> String {
+    let reason = match &*task.message {
+        "" if task.state() == Some(TaskState::Complete) => {
+            "exit code 0; use the restart policy on-failure if the program may end"
+        }
+        "" => &task.state,
+        message => message,
+    };
+    format!("{} on {}: {reason}", task.name, task.node)
+}
+
+/// Offers the log of a task that has had a container.
+fn offer_any_log(task: &Task) -> Option<Remedy> {
+    (task.state() >= Some(TaskState::Starting) && task.state() != Some(TaskState::Rejected))
+        .then(|| offer_log(&task.id))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use wharf_proto::v1::{ContainerState, Rollout};
+
+    const NOW: u64 = 100 * SETTLING_TIME;
+
+    fn create_service(running: u32) -> Service {
+        Service {
+            name: "shop/web".to_owned(),
+            stack: "shop".to_owned(),
+            running,
+            desired: 1,
+            ..Service::default()
+        }
+    }
+
+    fn create_task(state: &str, restarts: u32, age: u64) -> Task {
+        let desired = if state == "failed" { "shutdown" } else { "running" }.to_owned();
+        let (name, node, message) = ("shop/web.1".to_owned(), "a1".to_owned(), "exit code 3".to_owned());
+        Task {
+            id: restarts.to_string(),
+            name,
+            node,
+            message,
+            state: state.to_owned(),
+            desired,
+            restarts,
+            since: NOW - age,
+            ..Task::default()
+        }
+    }
+
+    fn find(service: &Service, tasks: &[Task]) -> Option<Problem> {
+        find_service_problem(service, tasks, NOW)
+    }
+
+    #[test]
+    fn a_service_keeps_failing_until_a_task_has_run_for_a_while() {
+        let judge_after = |gap: u64, running, state, restarts, age| {
+            let tasks = [
+                create_task("failed", 0, age + gap),
+                create_task("failed", restarts - 1, age + 1),
+                create_task(state, restarts, age),
+            ];
+            find(&create_service(running), &tasks)
+        };
+        let judge = |running, state, restarts, age| judge_after(2, running, state, restarts, age);
+        assert!(judge(0, "starting", 1, 0).is_none(), "one restart is no problem");
+        assert!(judge_after(2 * FAILURE_MEMORY, 0, "starting", 2, 0).is_none(), "the first end was long ago");
+        let other_slot = Task { name: "shop/web.2".to_owned(), ..create_task("failed", 0, 1) };
+        assert!(
+            find(
+                &create_service(0),
+                &[other_slot, create_task("failed", 1, 1), create_task("starting", 2, 0)]
+            )
+            .is_none()
+        );
+        for problem in [judge(0, "ready", 2, 0).unwrap(), judge(1, "running", 2, 1000).unwrap()] {
+            assert_eq!((&*problem.severity, &*problem.reason), (CRITICAL, "shop/web.1 on a1: exit code 3"));
+            assert_eq!(problem.remedies[0], offer_log("1"));
+        }
+        assert!(judge(1, "running", 2, SETTLING_TIME + 1).is_none());
+    }
+
+    #[test]
+    fn a_task_that_runs_between_two_failures_is_examined() {
+        let services = [create_service(1)];
+        let failed = |age| {
+            [Event {
+                at: NOW - age,
+                action: "failed".to_owned(),
+                service: "shop/web".to_owned(),
+                ..Event::default()
+            }]
+        };
+        assert_eq!(select_suspects(&services, &failed(1000), NOW).len(), 1);
+        assert!(select_suspects(&services, &failed(5 * SETTLING_TIME), NOW).is_empty());
+    }
+
+    #[test]
+    fn a_global_service_without_a_node_and_an_unhealthy_container_are_problems() {
+        let global = |updated| Service {
+            desired: 0,
+            waiting: "waiting for a node".to_owned(),
+            updated,
+            ..create_service(0)
+        };
+        assert_eq!(find(&global(0), &[]).unwrap().reason, "waiting for a node");
+        assert!(find(&global(NOW), &[]).is_none());
+        let judge = |phase: &str| {
+            let container = Some(ContainerState {
+                phase: phase.to_owned(),
+                health: "unhealthy".to_owned(),
+                ..ContainerState::default()
+            });
+            find(
+                &Service { stack: RUN_STACK.to_owned(), ..create_service(1) },
+                &[Task { container, ..create_task("running", 0, 0) }],
+            )
+        };
+        assert_eq!(judge("running").unwrap().severity, CRITICAL);
+        assert!(judge("exited").is_none());
+    }
+
+    #[test]
+    fn a_start_is_a_problem_only_if_it_takes_long() {
+        assert!(find(&create_service(0), &[create_task("preparing", 0, 1000)]).is_none());
+        let problem = find(&create_service(0), &[create_task("preparing", 0, SETTLING_TIME + 1)]).unwrap();
+        assert!(problem.reason.starts_with("shop/web.1 is preparing on a1"), "{problem:?}");
+    }
+
+    #[test]
+    fn the_next_deadline_is_the_first_time_with_another_result() {
+        let (service, tasks) = (create_service(0), [create_task("preparing", 0, 1000)]);
+        let deadline = find_next_deadline(&service, &tasks, NOW).unwrap();
+        assert!(find_service_problem(&service, &tasks, deadline - 1).is_none());
+        assert!(find_service_problem(&service, &tasks, deadline).is_some());
+        assert_eq!(
+            find_next_deadline(&service, &tasks, NOW + FAILURE_MEMORY),
+            None,
+            "nothing is examined for ever"
+        );
+    }
+
+    #[test]
+    fn a_container_of_a_project_is_a_problem_after_it_has_crashed() {
+        let judge = |labels: &[(&str, &str)], code| {
+            let mut service =
+                Service { stack: RUN_STACK.to_owned(), owner: "blog".to_owned(), ..create_service(0) };
+            let template = service.spec.get_or_insert_default().template.get_or_insert_default();
+            template.container.get_or_insert_default().labels =
+                labels.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
+            let container = Some(ContainerState { phase: "exited".to_owned(), ..ContainerState::default() });
+            find(&service, &[Task { container, exit_code: Some(code), ..create_task("failed", 0, 0) }])
+        };
+        let project = ("com.docker.compose.project", "blog");
+        assert_eq!(judge(&[project], 3).unwrap().stack, "blog");
+        assert!(judge(&[project], 0).is_none() && judge(&[project], 143).is_none());
+        assert!(
+            judge(&[], 3).is_none() && judge(&[project, ("com.docker.compose.oneoff", "True")], 3).is_none()
+        );
+    }
+
+    #[test]
+    fn an_update_without_a_node_is_a_warning_and_can_be_rolled_back() {
+        let rollout = Some(Rollout { state: "updating".to_owned(), from: 4, ..Rollout::default() });
+        let unplaced = |reason: &str| Service {
+            rollout: rollout.clone(),
+            unplaced: [(0, reason.to_owned())].into(),
+            ..create_service(1)
+        };
+        let problem = find(&unplaced("3 of 3 nodes: not enough memory"), &[]).unwrap();
+        assert_eq!(
+            (&*problem.severity, &*problem.remedies[0].command),
+            (WARNING, "wharf rollout undo shop/web --to 4")
+        );
+        assert!(find(&unplaced("waiting for db to be healthy"), &[]).is_none());
+    }
+}

@@ -1,0 +1,222 @@
+//! Tests of the problems of machines, routes, backups and certificates, and of their list.
+
+use std::sync::Arc;
+
+use wharf_cluster::{
+    access::Rights,
+    ids::{NodeId, Timestamp},
+    model,
+};
+use wharf_proto::v1::{
+    BackupResult, Controller, Node, Problem, Route, RouteRequests, SiteCertificate, Volume,
+};
+
+use crate::{
+    CRITICAL, Disk, Kind, Ledger, ProblemList, WARNING, find_backup_problem, find_certificate_problems,
+    find_controller_problems, find_disk_problem, find_node_problem, find_overdue_time, find_route_errors,
+    find_route_problem, problem::create_problem, select_problems,
+};
+
+const HOUR: u64 = 3_600_000;
+
+fn read_title(problem: Option<Problem>) -> String {
+    problem.map(|problem| problem.title).unwrap_or_default()
+}
+
+#[test]
+fn a_node_is_a_problem_unless_it_works_or_was_drained() {
+    for (state, availability, trouble, title) in [
+        ("ready", "active", "", ""),
+        ("down", "active", "", "Node a1 is down"),
+        ("unknown", "active", "", "Node a1 does not answer"),
+        ("ready", "active", "its disk is full", "Node a1 cannot start tasks"),
+        ("down", "drained", "", ""),
+    ] {
+        let (state, availability) = (state.to_owned(), availability.to_owned());
+        let mut node = Node { name: "a1".to_owned(), state, availability, since: 1, ..Node::default() };
+        trouble.clone_into(&mut node.description.get_or_insert_default().trouble);
+        assert_eq!(read_title(find_node_problem(&node)), title, "{node:?}");
+    }
+}
+
+#[test]
+fn a_controller_is_a_problem_if_it_is_unreachable_or_reports_one() {
+    for (reachable, message, title) in [
+        (true, "", ""),
+        (false, "", "Controller c1 is unreachable"),
+        (true, "its clock is wrong", "Controller c1 has a problem"),
+    ] {
+        let (name, message) = ("c1".to_owned(), message.to_owned());
+        let controller = Controller { name, reachable, message, ..Controller::default() };
+        assert_eq!(read_title(find_controller_problems(&[controller]).pop()), title);
+    }
+}
+
+#[test]
+fn backups_are_a_problem_if_they_fail_or_are_paused() {
+    let volume = || Volume { name: "data".to_owned(), backups_declared: true, ..Volume::default() };
+    let end_with =
+        |message: &str| Some(BackupResult { message: message.to_owned(), ..BackupResult::default() });
+    for (volume, title) in [
+        (Volume { repository_check: end_with(""), ..volume() }, ""),
+        (Volume { backups_paused: true, ..volume() }, "The backups of data are paused"),
+        (Volume { failed_backup: end_with("no space"), ..volume() }, "The backup of data has failed"),
+        (
+            Volume { repository_check: end_with("a pack is missing"), ..volume() },
+            "The repository of data has failed its check",
+        ),
+        (Volume { backups_paused: true, backups_declared: false, ..volume() }, ""),
+    ] {
+        assert_eq!(read_title(find_backup_problem(&volume, false)), title);
+    }
+}
+
+#[test]
+fn a_certificate_is_a_problem_if_a_stack_will_lack_it() {
+    for (state, expires_soon, title) in [
+        ("valid", false, ""),
+        ("valid", true, "The certificate for shop.test expires on 1970-01-01"),
+        ("expired", true, "The certificate for shop.test has expired"),
+        ("failed", false, "shop.test has no certificate"),
+    ] {
+        let mut certificate = SiteCertificate {
+            name: "shop.test".to_owned(),
+            state: state.to_owned(),
+            expires: Some(0),
+            expires_soon,
+            ..SiteCertificate::default()
+        };
+        assert!(find_certificate_problems(&certificate).is_empty(), "no stack uses it");
+        certificate.stacks.push("shop".to_owned());
+        assert_eq!(read_title(find_certificate_problems(&certificate).pop()), title);
+    }
+}
+
+#[test]
+fn a_backup_is_overdue_when_the_next_one_is_due_or_after_six_hours() {
+    for (cron, hours) in [("@hourly", 2), ("@daily", 30)] {
+        let schedule = Some(model::Schedule { cron: cron.to_owned(), ..model::Schedule::default() });
+        let mut volume = model::Volume::default();
+        volume.spec.backup =
+            Some(Arc::new(model::BackupPolicy { schedule, ..model::BackupPolicy::default() }));
+        volume.backups.handled_until = Timestamp(0);
+        assert_eq!(find_overdue_time(&volume), None, "it has no data");
+        volume.nodes.insert(NodeId(1), "a1".into());
+        assert_eq!(find_overdue_time(&volume), Some(hours * HOUR));
+    }
+}
+
+#[test]
+fn a_disk_is_a_problem_if_it_is_nearly_full_or_fills_within_a_day() {
+    for (size, available, hourly_growth, is_problem) in [
+        (50, 4, 0, true),
+        (50, 6, 0, false),
+        (1000, 40, 0, false),
+        (100, 20, 1, true),
+        (200, 30, 1, false),
+        (100, 30, 10, false),
+        (0, 0, 0, false),
+    ] {
+        let [size, available, hourly_growth] = [size, available, hourly_growth].map(|gib: u64| gib << 30);
+        let disk = Disk { path: "/", size, available, hourly_growth };
+        assert_eq!(find_disk_problem("a1", [disk].into_iter()).is_some(), is_problem, "{disk:?}");
+    }
+}
+
+#[test]
+fn a_route_is_a_problem_without_tasks_or_with_many_errors() {
+    let route = Route::default();
+    assert!(find_route_problem(&route, true).is_some() && find_route_problem(&route, false).is_none());
+    for (requests, errors, severity) in
+        [(0, 0, ""), (9, 9, ""), (101, 10, ""), (100, 10, WARNING), (20, 10, CRITICAL)]
+    {
+        let counts = RouteRequests { requests, errors, ..RouteRequests::default() };
+        assert_eq!(find_route_errors(&route, &counts).unwrap_or_default().severity, severity);
+        assert!(
+            find_route_errors(&route, &RouteRequests { latest_requests: 10, ..counts }).is_none(),
+            "it has recovered"
+        );
+        let sudden =
+            RouteRequests { requests: 100_000, errors, latest_requests: requests, latest_errors: errors };
+        assert_eq!(find_route_errors(&route, &sudden).unwrap_or_default().severity, severity);
+    }
+}
+
+/// Returns a warning about the object `STACK/NAME` or `NODE`.
+fn create(kind: Kind, name: &str, node: &str) -> Problem {
+    let stack = name.split_once('/').unwrap_or_default().0.to_owned();
+    let (service, node) = (if stack.is_empty() { String::new() } else { name.to_owned() }, node.to_owned());
+    Problem { stack, service, node, ..create_problem(kind, name, WARNING, String::new(), "", Vec::new()) }
+}
+
+fn list_causes(problems: &[Problem]) -> Vec<(&str, &str)> {
+    problems.iter().map(|problem| (&*problem.id, &*problem.cause)).collect()
+}
+
+#[test]
+fn a_lost_node_is_one_problem_with_consequences_until_they_outlast_it() {
+    let mut ledger = Ledger::default();
+    let service = Problem { severity: CRITICAL.to_owned(), ..create(Kind::NoNode, "shop/db", "a1") };
+    let others = [create(Kind::RouteDown, "shop/db", ""), create(Kind::ControllerUnreachable, "a1", "")];
+    ledger.record("node", vec![create(Kind::NodeLost, "a1", "a1")]);
+    ledger.record("others", [service].into_iter().chain(others).collect());
+    let problems = ledger.compile(HOUR).problems;
+    let lost = "node-lost:a1";
+    let expected = [
+        (lost, ""),
+        ("controller-unreachable:a1", lost),
+        ("no-node:shop/db", lost),
+        ("route-down:shop/db", lost),
+    ];
+    assert_eq!(list_causes(&problems), expected);
+    assert_eq!(problems[0].severity, CRITICAL, "a cause is as bad as its consequences");
+    assert_eq!(select_problems(&problems, &Rights::ADMIN, "shop").len(), 3);
+    assert!(select_problems(&problems, &Rights::ADMIN, "blog").is_empty());
+    assert!(select_problems(&problems, &Rights::default(), "").is_empty());
+
+    ledger.record("node", Vec::new());
+    assert_eq!(list_causes(&ledger.compile(2 * HOUR).problems)[0], ("no-node:shop/db", lost));
+    assert!(!ledger.has_changed(2 * HOUR + 59_999) && ledger.has_changed(2 * HOUR + 60_000));
+    let problems = ledger.compile(2 * HOUR + 60_000).problems;
+    assert_eq!(
+        list_causes(&problems)[..2],
+        [("no-node:shop/db", ""), ("route-down:shop/db", "no-node:shop/db")]
+    );
+    assert_eq!(problems[0].since, HOUR);
+}
+
+#[test]
+fn a_problem_that_is_not_listed_yet_has_not_ended() {
+    let mut ledger = Ledger::default();
+    let cause = Problem { severity: CRITICAL.to_owned(), ..create(Kind::NoNode, "shop/web", "") };
+    ledger.record((), vec![cause, create(Kind::ServiceWaiting, "shop/app", "")]);
+    let list = ledger.compile(HOUR);
+    assert!(list.problems.is_empty(), "a consequence does not appear before its cause");
+    assert!(!list.has_ended("node-lost:a1"));
+    let list = ProblemList { is_complete: true, ..list };
+    assert!(
+        list.has_ended("node-lost:a1")
+            && !list.has_ended("no-node:shop/web")
+            && !list.has_ended("disk-filling:a1")
+    );
+    assert!(ledger.has_changed(HOUR + 3_000));
+    assert_eq!(ledger.compile(HOUR + 3_000).problems.len(), 2);
+}
+
+#[test]
+fn planned_work_explains_a_problem_for_a_quarter_of_an_hour() {
+    let mut ledger = Ledger::default();
+    let node = Problem { planned: "shutdown".to_owned(), ..create(Kind::NodeLost, "a1", "a1") };
+    ledger.record((), vec![node, create(Kind::NoNode, "shop/db", "a1")]);
+    assert!(ledger.compile(HOUR).problems.iter().all(|problem| problem.planned == "shutdown"));
+    assert!(ledger.has_changed(HOUR + HOUR / 4));
+    assert!(ledger.compile(HOUR + HOUR / 4).problems.iter().all(|problem| problem.planned.is_empty()));
+}
+
+#[test]
+fn the_manual_explains_each_kind() {
+    let page = include_str!("../../../docs/problems.md");
+    for kind in Kind::ALL {
+        assert!(page.contains(&format!("| `{}` |", kind.name())), "{kind:?}");
+    }
+}

@@ -1,0 +1,138 @@
+//! `wharf status`: the problems of the cluster, with their reasons and remedies.
+
+use crate::{
+    cli::{Format, Status},
+    client::{Client, list_request},
+    failure::{FAILED, Failure, Result},
+    output::{
+        print_line, print_value, sanitize,
+        time::{format_age, format_distance, format_timestamp, now_millis},
+    },
+};
+use std::time::Duration;
+use wharf_client::{ErrorKind, problems::list_problems};
+use wharf_problems::split_consequences;
+use wharf_proto::v1::{GetRequest, Kind, Problem, Problems};
+
+/// Time between two requests of `--watch`.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Largest number of consequences below one problem, without `-o wide`.
+const MAX_CONSEQUENCES: usize = 10;
+
+/// Prints the problems.
+///
+/// # Errors
+/// With the exit code 1 if there are problems, and if the list cannot be read.
+pub(crate) async fn print_status(client: &Client, args: &Status) -> Result<()> {
+    let stack = args.stack.as_deref().unwrap_or_default();
+    let mut list = list_problems(client, stack).await?;
+    if !stack.is_empty() && list.problems.is_empty() {
+        // A misspelled name must not look healthy.
+        client.get(&GetRequest { names: vec![stack.to_owned()], ..list_request(Kind::Stack) }).await?;
+    }
+    print_list(&list, args)?;
+    if !args.watch {
+        return if list.problems.is_empty() { Ok(()) } else { Err(Failure::exit(FAILED.into())) };
+    }
+    let mut is_reachable = true;
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        match list_problems(client, stack).await {
+            Ok(next) => {
+                if !std::mem::replace(&mut is_reachable, true) || next != list {
+                    print_change(&list, &next, args)?;
+                }
+                list = next;
+            }
+            Err(error) if error.kind == ErrorKind::Unreachable => {
+                if std::mem::take(&mut is_reachable) {
+                    eprintln!("{error}; trying again");
+                }
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+}
+
+fn print_list(list: &Problems, args: &Status) -> Result<()> {
+    match args.output {
+        Format::Json if args.watch => print_line(&serde_json::to_string(list).map_err(Failure::failed)?),
+        Format::Yaml if args.watch => print_line("---").and_then(|()| print_value(list, args.output)),
+        Format::Json | Format::Yaml => print_value(list, args.output),
+        Format::Name => list.problems.iter().try_for_each(|problem| print_line(&sanitize(&problem.id))),
+        Format::Table | Format::Wide => {
+            let is_wide = args.output == Format::Wide;
+            for (problem, consequences) in split_consequences(&list.problems) {
+                print_line(&format_problem(problem, ""))?;
+                let shown =
+                    if is_wide { consequences.len() } else { consequences.len().min(MAX_CONSEQUENCES) };
+                for consequence in &consequences[..shown] {
+                    print_line(&match is_wide {
+                        true => format_problem(consequence, "    "),
+                        false => format!("    causes: {}", sanitize(&consequence.title)),
+                    })?;
+                }
+                if shown < consequences.len() {
+                    print_line(&format!(
+                        "    and {} more; to see all: wharf status -o wide",
+                        consequences.len() - shown
+                    ))?;
+                }
+                print_line("")?;
+            }
+            print_line(&summarize(list))
+        }
+    }
+}
+
+/// Prints what has begun and ended for people, and the whole list for programs.
+fn print_change(before: &Problems, after: &Problems, args: &Status) -> Result<()> {
+    if !matches!(args.output, Format::Table | Format::Wide) {
+        return print_list(after, args);
+    }
+    let time = format_timestamp(now_millis() / 1000 * 1000);
+    let mut lines = Vec::new();
+    // An incomplete list says nothing about the problems that it lacks.
+    for ended in before.problems.iter().filter(|old| after.problems.iter().all(|new| new.id != old.id)) {
+        let verb = if after.incomplete.is_empty() { "ended" } else { "unknown" };
+        lines.push(format!("{time} {verb}: {}", sanitize(&ended.title)));
+    }
+    let is_same = |old: &Problem, new: &Problem| {
+        old.id == new.id && old.title == new.title && old.severity == new.severity
+    };
+    for begun in after.problems.iter().filter(|new| !before.problems.iter().any(|old| is_same(old, new))) {
+        lines.push(format!("{time} {}", format_problem(begun, "")));
+    }
+    // Only a reason has changed.
+    if lines.is_empty() && before != after && before.incomplete == after.incomplete {
+        return Ok(());
+    }
+    lines.push(format!("{time} {}", summarize(after)));
+    print_line(&lines.join("\n"))
+}
+
+fn format_problem(problem: &Problem, indent: &str) -> String {
+    let mut facts = vec![sanitize(&problem.id)];
+    facts.extend((problem.since > 0).then(|| format!("for {}", format_age(problem.since))));
+    facts.extend((!problem.planned.is_empty()).then(|| format!("planned: {}", sanitize(&problem.planned))));
+    facts.extend(
+        (problem.silenced_until > 0)
+            .then(|| format!("silence ends {}", format_distance(problem.silenced_until))),
+    );
+    let mut lines =
+        vec![format!("{}: {} ({})", sanitize(&problem.severity), sanitize(&problem.title), facts.join(", "))];
+    let remedies = problem.remedies.iter().map(|remedy| format!("{} {}", remedy.text, remedy.command));
+    let details = [problem.reason.clone()].into_iter().chain(remedies).filter(|text| !text.is_empty());
+    lines.extend(details.map(|text| format!("    {}", sanitize(&text))));
+    format!("{indent}{}", lines.join(&format!("\n{indent}")))
+}
+
+fn summarize(list: &Problems) -> String {
+    let verdict = match split_consequences(&list.problems).len() {
+        0 if list.incomplete.is_empty() => "everything is all right".to_owned(),
+        0 => "no problem is known".to_owned(),
+        1 => "1 problem needs attention".to_owned(),
+        count => format!("{count} problems need attention"),
+    };
+    if list.incomplete.is_empty() { verdict } else { format!("{verdict}; {}", sanitize(&list.incomplete)) }
+}
