@@ -32,6 +32,7 @@ const PURE_CRATES: [(&str, &str, &[&str]); 4] = [
             "thiserror",
             "wharf-cluster",
             "wharf-routes",
+            "wharf-sops",
             "wharf-units",
         ],
     ),

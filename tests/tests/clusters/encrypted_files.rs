@@ -1,0 +1,144 @@
+//! Files that the real `sops` has encrypted, with `wharf apply`.
+
+use std::{fs, path::Path, process::Command};
+use wharf_tests::{Cluster, Options, directory_contains, import_busybox};
+
+/// All secret values begin with this.
+pub const SECRET: &str = "xyzzy";
+
+/// Returns the path of `gitea`, `sops` or `age-keygen`.
+pub fn find_tool(name: &str) -> String {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/forge-tools/bin").join(name);
+    let path = path.canonicalize().unwrap_or_else(|_| panic!("deploy/test creates {}", path.display()));
+    path.to_str().unwrap().to_owned()
+}
+
+/// Runs a command that must succeed, and returns its output.
+pub fn run(command: &mut Command) -> String {
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8_lossy(&output.stdout).trim().to_owned()
+}
+
+/// Writes a file, and encrypts it for recipients. Its name selects the format.
+pub fn encrypt(path: &str, content: &str, recipients: &str) {
+    fs::write(path, content).unwrap();
+    run(Command::new(find_tool("sops")).args(["encrypt", "--in-place", "--age", recipients.trim(), path]));
+}
+
+/// Checks that no file of the first controller and agent, and no log, has a secret value.
+pub fn check_disks(cluster: &Cluster) {
+    // The images are large, and the test has made them.
+    let agent = fs::read_dir(cluster.agent_dirs(0).1).unwrap().map(|entry| entry.unwrap().path());
+    let mut grep = Command::new("grep");
+    grep.args(["-rlaF", "--devices=skip", SECRET, &cluster.path("c1"), &cluster.path("client")]);
+    let found = grep.args(agent.filter(|path| !path.ends_with("images"))).output().unwrap();
+    assert_eq!(String::from_utf8_lossy(&found.stdout), "");
+    assert!(directory_contains(Path::new(&cluster.path("c1")), "<encrypted:PASSWORD>"), "the search works");
+    for name in ["c1", "a1"] {
+        assert!(!cluster.read_log(name).contains(SECRET), "log of {name}");
+    }
+}
+
+#[test]
+fn only_containers_see_the_values_of_encrypted_files() {
+    let mut cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
+    let image = import_busybox(&cluster, "1");
+    let (project, user_key) = (cluster.path("project"), cluster.path("keys.txt"));
+    fs::create_dir(&project).unwrap();
+    let path = |name: &str| format!("{project}/{name}");
+    let compose = format!(
+        "name: shop
+x-sleeper: &sleeper {{image: '{image}', command: [sleep, '999'], init: true, restart: always, deploy: {{update_config: {{monitor: 1s}}}}}}
+services:
+  db: {{<<: *sleeper, environment: {{URL: 'db://${{USER_unencrypted}}:${{PASSWORD}}@db'}}, secrets: [key, settings, token]}}
+  web: {{<<: *sleeper, env_file: web.yaml}}
+secrets: {{key: {{file: key.pem}}, settings: {{file: settings.json}}, token: {{environment: TOKEN}}}}"
+    );
+    let file = cluster.write_file("project/compose.yaml", &compose);
+    let write_env = |password: &str, recipient: &str| {
+        let text = format!(
+            "USER_unencrypted=ann\nPASSWORD='{password}'\nTOKEN=xyzzy-token\nUNUSED={}\n",
+            fastrand::u64(..)
+        );
+        encrypt(&path(".env"), &text, recipient);
+    };
+
+    // The user's key opens one file, and the cluster's the others.
+    run(Command::new(find_tool("age-keygen")).args(["-o", &user_key]));
+    let user = run(Command::new(find_tool("age-keygen")).args(["-y", &user_key]));
+    let shop = cluster.run_line("secret recipient shop");
+    write_env("xyzzy $1", &shop);
+    encrypt(&path("key.pem"), "xyzzy-key\n", &shop);
+    encrypt(&path("settings.json"), r#"{"a": "xyzzy-json"}"#, &shop);
+    encrypt(&path("web.yaml"), "API_KEY: xyzzy-api\n", &user);
+    cluster.expect_refusal(&format!("apply --yes -f {file}"), "web.yaml: no key fits");
+    let apply = |cluster: &Cluster| {
+        let printed =
+            run(cluster.client_command(&["apply", "--yes", "-f", &file]).env("SOPS_AGE_KEY_FILE", &user_key));
+        assert!(!printed.contains(SECRET), "{printed}");
+        printed
+    };
+    apply(&cluster);
+    let read_db = |cluster: &Cluster| {
+        let script = "echo $URL $(cat /run/secrets/*)";
+        cluster.run_ok(&["exec", "shop/db.1", "--", "sh", "-c", script]).trim().to_owned()
+    };
+    let first = r#"db://ann:xyzzy $1@db xyzzy-key { "a": "xyzzy-json" } xyzzy-token"#;
+    assert_eq!(read_db(&cluster), first);
+    assert!(cluster.run_line("exec shop/web.1 -- env").contains("API_KEY=xyzzy-api\n"));
+
+    // The same values restart nothing, also after a restart of the agent. Another value restarts only its service.
+    let find_task = |cluster: &Cluster, service: &str| cluster.wait_for_running(service, 1, 90).remove(0).id;
+    let (db, web) = (find_task(&cluster, "shop/db"), find_task(&cluster, "shop/web"));
+    cluster.kill_agent(0);
+    cluster.start_agent(0);
+    write_env("xyzzy $1", &shop);
+    let printed = apply(&cluster);
+    assert!(!printed.contains("replaces"), "{printed}");
+    assert_eq!(find_task(&cluster, "shop/db"), db);
+    write_env("xyzzy-2", &shop);
+    println!("{}", apply(&cluster));
+    assert!(read_db(&cluster).starts_with("db://ann:xyzzy-2@db"));
+    assert_eq!(find_task(&cluster, "shop/web"), web);
+    cluster.run_line("rollout undo shop/db");
+    assert_eq!(read_db(&cluster), first);
+
+    let docker = cluster.docker();
+    let mut shown = docker.run_ok(&["service", "inspect", "shop_db"]);
+    shown +=
+        &docker.run_ok(&Vec::from_iter(["inspect"].into_iter().chain(docker.run_ok(&["ps", "-q"]).lines())));
+    for line in ["get services", "get tasks", "get secrets", "events", "rollout history shop/db", "audit"] {
+        shown += &cluster.run_line(&format!("{line} -o json"));
+    }
+    assert!(
+        shown.contains("db://ann:<encrypted:PASSWORD>@db") && shown.contains("secret.decrypt"),
+        "{shown}"
+    );
+    assert!(!shown.contains(SECRET) && !shown.contains("AGE-SECRET"), "{shown}");
+    check_disks(&cluster);
+
+    // Neither another stack nor its users get at the files or at the key.
+    cluster.expect_refusal(&format!("plan -p blog -f {file}"), "wharf secret recipient blog");
+    let context = cluster.path("bob.json");
+    cluster.run_line(&format!(
+        "user add bob --role deploy:my_blog --role operate:shop --context-file {context}"
+    ));
+    cluster.run_line(&format!("context add {context} --name bob"));
+    for line in
+        [format!("plan -f {file}"), "secret recipient shop".to_owned(), "secret rm shop/sops-key".to_owned()]
+    {
+        cluster.expect_refusal(&format!("--context bob {line}"), "may not");
+    }
+    cluster.expect_refusal(&format!("secret create blog/sops-key {user_key}"), "blog/sops-key");
+    assert_ne!(cluster.run_line("secret recipient shop --previews"), shop);
+    let import = format!("--context bob secret recipient my_blog --import {user_key}");
+    assert_eq!(cluster.run_line(&import).trim(), user);
+    cluster.expect_refusal(&format!("secret recipient shop --import {user_key}"), "has a key already");
+
+    // The key outlives its stack, until somebody removes it.
+    cluster.run_line("down --yes shop");
+    assert_eq!(cluster.run_line("secret recipient shop"), shop);
+    cluster.run_line("secret rm shop/sops-key");
+    assert_ne!(cluster.run_line("secret recipient shop"), shop);
+}
