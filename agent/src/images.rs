@@ -138,6 +138,12 @@ pub trait ImageSource: Send + Sync + 'static {
     /// Asks the registry for the digest of an image name.
     async fn resolve(&self, name: &str) -> Result<Digest, ImageError>;
 
+    /// Asks the registry for the digest of an image name, without a request that counts as a pull.
+    async fn probe_digest(&self, name: &str) -> Result<Digest, ImageError>;
+
+    /// Asks the registry for the tags in the repository of an image name.
+    async fn probe_tags(&self, name: &str) -> Result<Vec<String>, ImageError>;
+
     /// Mounts the root filesystem of a task, unless it is mounted already. With `user_namespace`, its files belong to
     /// the users of that user namespace.
     async fn prepare(
@@ -211,6 +217,20 @@ impl ImageSource for NodeImages {
         // `None` means the stored credentials.
         let resolved = self.images.registry().resolve_digest(&image, None).await;
         resolved.map_err(|cause| ImageError::Pull { name: image.familiar(), cause: cause.into() })
+    }
+
+    async fn probe_digest(&self, name: &str) -> Result<Digest, ImageError> {
+        let image: ImageName =
+            name.parse().map_err(|cause| ImageError::Name { name: name.to_owned(), cause })?;
+        let digest = self.images.registry().probe_digest(&image).await;
+        digest.map_err(|cause| ImageError::Pull { name: image.familiar(), cause: cause.into() })
+    }
+
+    async fn probe_tags(&self, name: &str) -> Result<Vec<String>, ImageError> {
+        let image: ImageName =
+            name.parse().map_err(|cause| ImageError::Name { name: name.to_owned(), cause })?;
+        let tags = self.images.registry().probe_tags(&image).await;
+        tags.map_err(|cause| ImageError::Pull { name: image.familiar(), cause: cause.into() })
     }
 
     async fn prepare(

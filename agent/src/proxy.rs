@@ -2,8 +2,9 @@
 //!
 //! * `orders`: what the controllers have sent; `servers`: the tasks that get requests
 //! * `processes`: starts processes, and sends them requests; `sockets`: the listening sockets, which the agent opens for them
-//! * `log`: reads the access log
+//! * `log`: reads the access log; `console`: carries the requests for the console to the controllers
 
+mod console;
 mod log;
 mod orders;
 mod processes;
@@ -17,9 +18,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{Mutex, watch};
+use wharf_identity::Dialer;
 use wharf_proto::v1::{ProxyNews, ProxyStatus, ReadProxyLogRequest};
+use wharf_routes::table::CONSOLE_STACK;
 
 use crate::network::view::DnsData;
+use console::ConsoleRelay;
 use orders::Orders;
 use processes::Processes;
 
@@ -49,13 +53,15 @@ pub struct Proxy {
     state: Mutex<(Option<Orders>, Processes)>,
     /// `None` while the node has never had routes.
     status: watch::Sender<Option<ProxyStatus>>,
+    console: Arc<ConsoleRelay>,
 }
 
 impl Proxy {
     /// Takes over the proxy of an earlier agent, if there is one. `networks` has the tasks that this node can reach.
-    pub fn start(paths: ProxyPaths, networks: watch::Receiver<Arc<DnsData>>) -> Arc<Self> {
+    pub fn start(paths: ProxyPaths, networks: watch::Receiver<Arc<DnsData>>, dialer: Dialer) -> Arc<Self> {
+        let console = ConsoleRelay::new(dialer);
         let state = Mutex::new((Orders::load(&paths.orders), Processes::new(paths.clone())));
-        let proxy = Arc::new(Proxy { paths, networks, state, status: watch::Sender::default() });
+        let proxy = Arc::new(Proxy { paths, networks, state, status: watch::Sender::default(), console });
         tokio::spawn(proxy.clone().supervise());
         proxy
     }
@@ -103,7 +109,14 @@ impl Proxy {
                 return;
             }
             let networks = proxy.networks.borrow().clone();
-            let (ports, problem) = processes.reconcile(orders, &networks).await;
+            let (ports, mut problem) = processes.reconcile(orders, &networks).await;
+            if orders.table.routes.first().is_some_and(|route| route.stack == CONSOLE_STACK)
+                && processes.find_active().is_some()
+                && let Err(error) = proxy.console.listen(&proxy.paths.log)
+                && problem.is_empty()
+            {
+                problem = format!("cannot open the socket for the console: {error}");
+            }
             let status = Some(ProxyStatus { sequence: orders.sequence, ports, problem });
             proxy.status.send_if_modified(|last| {
                 let find_problem = |status: &Option<ProxyStatus>| {

@@ -1,5 +1,10 @@
 //! Serves the web console with the rights of its client. The console makes no decisions about access: it calls this controller's
 //! gRPC API in the client's name.
+//!
+//! * `public`: requests for the console's host name; `sessions`: the logins of their browsers
+
+mod public;
+mod sessions;
 
 use std::{convert::Infallible, pin::Pin, sync::Arc};
 
@@ -16,12 +21,14 @@ use tower::{ServiceExt, util::BoxCloneSyncService};
 
 use crate::{
     audit,
+    control_api::Call,
     core::Core,
     gate::{Caller, identify_client},
     tunnel::open_tunnel,
 };
+use public::PublicConsole;
 use wharf_console::{Visitor, refuse_request};
-use wharf_proto::v1::{EngineData, console_api_server::ConsoleApi};
+use wharf_proto::v1::{ConsoleLink, CreateLinkRequest, EngineData, console_api_server::ConsoleApi};
 
 /// Console of this controller.
 pub(crate) struct Console {
@@ -58,25 +65,25 @@ impl Console {
         let actor = identify_client(&self.core, caller).await;
         let actor = actor
             .map_err(|status| audit::record_refused_call(&self.core, caller, None, "Console", status))?;
-        let caller = caller.clone();
+        let (caller, has_session) = (caller.clone(), caller.browser_session().is_some());
         let transport = BoxCloneSyncService::new(self.channel.clone().map_request(
             move |mut call: http::Request<Body>| {
                 caller.set_forwarded_for(call.headers_mut());
                 call
             },
         ));
-        let visitor = Visitor { name: actor.name.to_string(), rights: actor.rights, transport };
-        let failed =
-            |cause: &dyn std::fmt::Display| Status::internal(format!("the console has failed: {cause}"));
-        let thread = self
-            .thread
+        let visitor = Visitor { name: actor.name.to_string(), rights: actor.rights, has_session, transport };
+        // The work ends if the browser leaves.
+        AbortOnDropHandle::new(self.find_thread().await?.spawn(wharf_console::answer(visitor, request)))
+            .await
+            .map_err(|error| describe_failure(&error))
+    }
+
+    async fn find_thread(&self) -> Result<&Handle, Status> {
+        self.thread
             .get_or_try_init(async || self.start_thread())
             .await
-            .map_err(|error| failed(&error))?;
-        // The work ends if the browser leaves.
-        AbortOnDropHandle::new(thread.spawn(wharf_console::answer(visitor, request)))
-            .await
-            .map_err(|error| failed(&error))
+            .map_err(|error| describe_failure(&error))
     }
 
     fn start_thread(&self) -> std::io::Result<Handle> {
@@ -89,12 +96,43 @@ impl Console {
     }
 }
 
-/// Accepts the connections that `wharf console` forwards.
-pub(crate) struct ConsoleService(pub(crate) Arc<Console>);
+fn describe_failure(cause: &dyn std::fmt::Display) -> Status {
+    Status::internal(format!("the console has failed: {cause}"))
+}
+
+/// Accepts the connections that `wharf console` and the agents forward.
+pub(crate) struct ConsoleService(Arc<Console>, Arc<PublicConsole>);
+
+impl ConsoleService {
+    pub(crate) fn new(console: Arc<Console>) -> Self {
+        ConsoleService(console.clone(), PublicConsole::new(console))
+    }
+}
 
 #[tonic::async_trait]
 impl ConsoleApi for ConsoleService {
     type TunnelStream = Pin<Box<dyn Stream<Item = Result<EngineData, Status>> + Send>>;
+    type TunnelPublicStream = Self::TunnelStream;
+
+    async fn tunnel_public(
+        &self,
+        request: Request<Streaming<EngineData>>,
+    ) -> Result<Response<Self::TunnelPublicStream>, Status> {
+        let node =
+            Caller::from_extensions(&request)?.identity().and_then(|identity| identity.id.parse().ok());
+        let node = node.ok_or_else(|| Status::permission_denied("only nodes may make this call"))?;
+        Ok(Response::new(Box::pin(self.1.clone().accept(node, request.into_inner()).await?)))
+    }
+
+    async fn create_link(
+        &self,
+        request: Request<CreateLinkRequest>,
+    ) -> Result<Response<ConsoleLink>, Status> {
+        let call = Call::from_request(&self.0.core, &request)?;
+        let identity = Caller::from_extensions(&request)?.identity();
+        let identity = identity.ok_or_else(|| Status::unauthenticated("this call needs a certificate"))?;
+        sessions::create_link(&call, identity, &request.get_ref().user).await.map(Response::new)
+    }
 
     async fn tunnel(
         &self,

@@ -58,6 +58,7 @@ use std::{pin::Pin, sync::Arc};
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status, Streaming};
 
+use crate::image_updates::settings as image_settings;
 use crate::{audit, core::Core};
 use containers::Creator;
 use wharf_proto::convert::{check_network_name, check_volume_name, parse_join_role};
@@ -129,6 +130,7 @@ implement_calls! {
         remove_registry(RemoveRegistryRequest) -> WriteResponse = registries::remove;
         log_in(LogInRequest) -> WriteResponse = registries::log_in;
         log_out(LogOutRequest) -> WriteResponse = registries::log_out;
+        set_image_updates(SetImageUpdatesRequest) -> v1::ImageUpdateSettings = image_settings::set;
         set_availability(SetAvailabilityRequest) -> WriteResponse = nodes::set_availability;
         set_node_labels(SetNodeLabelsRequest) -> WriteResponse = nodes::set_node_labels;
         remove_node(RemoveNodeRequest) -> WriteResponse = nodes::remove_node;

@@ -7,6 +7,7 @@
 //! * [`transport`]: connections between controllers
 //! * [`leader`]: tasks of the leader: orchestrators, scheduler, membership, agent sessions
 //! * `volume_jobs`: moves, snapshots, backups and restores of volumes, which the leader has agents do
+//! * `image_updates`: looks for new images of services, and installs them
 //! * `audit`: the audit log
 //! * `outgoing`: connections to servers that users have named
 //! * `problems`: the list of what is wrong
@@ -29,6 +30,7 @@ pub mod disaster;
 mod engine;
 pub mod gate;
 mod identity_api;
+mod image_updates;
 pub mod keys;
 pub mod leader;
 pub mod leadership;

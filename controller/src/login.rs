@@ -3,9 +3,11 @@
 //!
 //! * `secrets`: checks codes and tokens
 //! * `providers`: checks identity tokens and stores their accounts; `provider_keys`: caches the keys of providers
+//! * `browser`: gets an identity token for a browser at the console
 //! * `user_info`: reads the claims that an identity token lacks
 //! * `claims`: decides the name and the roles of a login; `cleanup`: removes the accounts of old logins
 
+mod browser;
 mod claims;
 pub(crate) mod cleanup;
 mod provider_keys;
@@ -13,6 +15,7 @@ mod providers;
 mod secrets;
 mod user_info;
 
+pub(crate) use browser::{BrowserLogin, BrowserLogins};
 pub(crate) use provider_keys::ProviderKeys;
 pub(crate) use providers::{list_providers, try_provider};
 
@@ -58,6 +61,18 @@ struct Attempt {
     address: SocketAddr,
 }
 
+impl Attempt {
+    fn begin(method: &str, address: SocketAddr) -> Self {
+        Attempt {
+            method: method.to_owned(),
+            account: None,
+            is_identified: false,
+            warnings: Vec::new(),
+            address,
+        }
+    }
+}
+
 /// Checks the proof in a request, and signs a certificate of its account.
 ///
 /// # Errors
@@ -68,20 +83,21 @@ pub(crate) async fn authenticate(
     address: SocketAddr,
     request: &AuthenticateRequest,
 ) -> Result<AuthenticateResponse, Status> {
-    let mut attempt = Attempt {
-        method: "unknown".to_owned(),
-        account: None,
-        is_identified: false,
-        warnings: Vec::new(),
-        address,
-    };
+    let mut attempt = Attempt::begin("unknown", address);
     let result = exchange_proof(core, keys, request, &mut attempt).await;
-    log_login(&attempt, result.as_ref().err());
-    let outcome = result.as_ref().map(|response| response.account.as_str());
-    let name = attempt.account.as_deref().filter(|_| attempt.is_identified).unwrap_or_default();
-    let outcome = outcome.map_err(|status| (name, status));
-    audit::record_login(core, address.ip(), &attempt.method, outcome).await;
+    if let Ok(response) = &result {
+        attempt.account = Some(response.account.clone());
+    }
+    record_attempt(core, &attempt, result.as_ref().err()).await;
     result
+}
+
+async fn record_attempt(core: &Core, attempt: &Attempt, refusal: Option<&Status>) {
+    log_login(attempt, refusal);
+    let name =
+        attempt.account.as_deref().filter(|_| attempt.is_identified || refusal.is_none()).unwrap_or_default();
+    let outcome = refusal.map_or(Ok(name), |status| Err((name, status)));
+    audit::record_login(core, attempt.address.ip(), &attempt.method, outcome).await;
 }
 
 fn log_login(attempt: &Attempt, refusal: Option<&Status>) {

@@ -61,7 +61,7 @@ pub(crate) async fn serve(
         .add_service(RegistryApiServer::new(RegistryService { core: core.clone() }))
         .add_service(EngineApiServer::new(EngineService { core: core.clone(), endpoint: engine.clone() }))
         .add_service(MetricsApiServer::new(MetricsService(collector.clone())))
-        .add_service(ConsoleApiServer::new(ConsoleService(console.clone())))
+        .add_service(ConsoleApiServer::new(ConsoleService::new(console.clone())))
         .prepare();
     let stopping = core.stopping.clone();
     let gate = Gate::new(routes, core.clone());

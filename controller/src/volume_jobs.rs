@@ -87,6 +87,28 @@ pub(crate) async fn run_due_backup(core: Arc<Core>, sessions: Arc<Sessions>, bac
     }
 }
 
+/// Makes a backup of each volume, before a service that uses them gets a new image.
+pub(crate) async fn back_up_before_update(
+    core: &Arc<Core>,
+    sessions: &Arc<Sessions>,
+    volumes: &[Arc<str>],
+) -> anyhow::Result<()> {
+    for names in volumes.chunks(MAX_VOLUMES) {
+        let job = Job::for_schedule(core.clone(), sessions.clone(), "backup before an update", names);
+        let mut failure = Some("the backup was interrupted".to_owned());
+        let work = async {
+            let result = backups::create_before_update(&job, names).await;
+            failure = result.as_ref().err().map(|error| format!("{error:#}"));
+            result
+        };
+        job.run(work.boxed()).await;
+        if let Some(reason) = failure {
+            anyhow::bail!(reason);
+        }
+    }
+    Ok(())
+}
+
 /// Checks a repository, and records the result.
 pub(crate) async fn run_due_check(core: Arc<Core>, sessions: Arc<Sessions>, check: DueCheck) {
     let job = Job::for_schedule(core, sessions, "scheduled check", &check.volumes);

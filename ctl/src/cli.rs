@@ -35,8 +35,8 @@ pub use backup::{Backup, InspectFormat, Restore};
 pub use cluster::{ContextCommand, ControllerCommand, NodeCommand, TokenCommand, TokenRole};
 pub use command::Command;
 pub use image::{
-    BuildImage, ImageCommand, Import, InspectImage, ListImages, Load, NodeSelection, PullImage, PushImage,
-    RegistryArgs, Save,
+    BuildImage, ImageCommand, ImageUpdates, Import, InspectImage, ListImages, Load, NodeSelection, PullImage,
+    PushImage, RegistryArgs, Save,
 };
 pub use machine::{AddMachines, Doctor, JoinCommand, MachineCommand, RemoveMachine, Upgrade};
 pub use network::{CreateNetwork, NetworkCommand};

@@ -28,7 +28,7 @@ const TASK_HEADER: &str = "wharf-task";
 /// Largest number of bytes in a message.
 const CHUNK_BYTES: usize = 32 << 10;
 /// Largest number of messages that wait to be sent to the controller.
-const MAX_WAITING: usize = 4;
+pub(crate) const MAX_WAITING: usize = 4;
 
 /// Forwards a connection in both directions until the controller closes it. Only containers that mount the socket of
 /// this endpoint may connect.
@@ -39,7 +39,7 @@ pub(super) async fn forward(worker: Arc<Worker>, dialer: Dialer, stream: UnixStr
         return refuse_connection(stream, StatusCode::FORBIDDEN, message).await;
     };
     let (sender, requests) = mpsc::channel(MAX_WAITING);
-    let mut responses = match open_stream(&dialer, task, requests).await {
+    let responses = match open_stream(&dialer, task, requests).await {
         Ok(responses) => responses,
         Err(error) => {
             let reason = format_error(&error);
@@ -48,6 +48,15 @@ pub(super) async fn forward(worker: Arc<Worker>, dialer: Dialer, stream: UnixStr
             return refuse_connection(stream, StatusCode::SERVICE_UNAVAILABLE, &message).await;
         }
     };
+    copy_connection(stream, sender, responses).await;
+}
+
+/// Copies between a connection and the messages of a call, until the controller closes it.
+pub(crate) async fn copy_connection(
+    stream: UnixStream,
+    sender: mpsc::Sender<EngineData>,
+    mut responses: Streaming<EngineData>,
+) {
     let (from_client, mut to_client) = stream.into_split();
     let mut chunks = ReaderStream::with_capacity(from_client, CHUNK_BYTES);
     let sending = async move {

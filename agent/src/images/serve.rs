@@ -5,19 +5,23 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use tokio::sync::mpsc;
-use wharf_cluster::model::PullPolicy;
+use wharf_cluster::model::{ImageParts, PullPolicy};
+use wharf_cluster::versions::VersionRange;
 use wharf_image::StoredImage;
 use wharf_proto::v1::node_images_reply::Reply;
 use wharf_proto::v1::node_images_request::What;
 use wharf_proto::v1::stream_data::Data;
 use wharf_proto::v1::{
-    NodeImage, NodeImageList, NodeImagesPruned, NodeImagesReply, NodeImagesRequest, StreamData,
+    ImageTags, NodeImage, NodeImageList, NodeImagesPruned, NodeImagesReply, NodeImagesRequest, ProbeImage,
+    StreamData,
 };
 
 use super::{ImageError, ImageSource, PullProgress};
 
 /// Interval at which the progress of a pull is sent.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
+/// Largest number of tags in a reply.
+const MAX_TAGS: usize = 1000;
 
 /// Handles a request and sends the replies.
 pub(crate) async fn serve(
@@ -34,6 +38,7 @@ pub(crate) async fn serve(
         Some(What::Resolve(request)) => {
             images.resolve(&request.name).await.map(|digest| Reply::Resolved(digest.to_string()))
         }
+        Some(What::Probe(request)) => probe(images, &request).await,
         None => Ok(Reply::Error(
             "this version of the agent does not support the request: upgrade the node".into(),
         )),
@@ -53,6 +58,19 @@ async fn send_reply(sender: &mpsc::Sender<StreamData>, reply: Reply) {
 async fn send(sender: &mpsc::Sender<StreamData>, reply: NodeImagesReply) {
     // The controller may have closed the stream.
     let _ = sender.send(StreamData { data: Some(Data::Images(reply)) }).await;
+}
+
+async fn probe(images: &Arc<dyn ImageSource>, request: &ProbeImage) -> Result<Reply, ImageError> {
+    if request.versions.is_empty() {
+        return Ok(Reply::Resolved(images.probe_digest(&request.name).await?.to_string()));
+    }
+    let range = match request.versions.parse::<VersionRange>() {
+        Ok(range) => range,
+        Err(error) => return Ok(Reply::Error(format!("{error}: upgrade the node"))),
+    };
+    let all = images.probe_tags(&request.name).await?;
+    let higher = range.list_successors(ImageParts::split(&request.name).tag, all.iter().map(String::as_str));
+    Ok(Reply::Tags(ImageTags { tags: higher.into_iter().take(MAX_TAGS).map(str::to_owned).collect() }))
 }
 
 async fn list(images: &Arc<dyn ImageSource>) -> Result<Reply, ImageError> {

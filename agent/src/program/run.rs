@@ -157,8 +157,9 @@ async fn run_agent(
     if let Some(address) = followed {
         tokio::spawn(address.follow(dialer.clone(), router.clone(), seen, description_sender));
     }
-    let proxy =
-        router.as_ref().map(|router| Proxy::start(choose_proxy_paths(settings, &local), router.dns_data()));
+    let proxy = router
+        .as_ref()
+        .map(|router| Proxy::start(choose_proxy_paths(settings, &local), router.dns_data(), dialer.clone()));
     if let Some(router) = router {
         tokio::spawn(async move { router.run_maintenance().await });
     }

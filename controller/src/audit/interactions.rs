@@ -72,7 +72,7 @@ pub(crate) fn describe_node_images(request: &NodeImagesRequest) -> Option<AuditE
     let entry = match request.what.as_ref()? {
         What::Pull(pull) => describe("image.pull", &pull.name),
         What::Prune(_) => describe("image.prune", ""),
-        What::List(_) | What::Resolve(_) => return None,
+        What::List(_) | What::Resolve(_) | What::Probe(_) => return None,
     };
     Some(entry.with_detail(request.nodes.join(",")))
 }

@@ -34,7 +34,7 @@ pub(super) async fn send_to_nodes(
         Some(What::List(_)) => Action::Read,
         Some(What::Pull(_) | What::Resolve(_)) => Action::Deploy,
         Some(What::Prune(_)) => Action::Manage,
-        None => {
+        Some(What::Probe(_)) | None => {
             return Err(Status::invalid_argument("what: is missing, or not supported by this controller"));
         }
     };

@@ -10,6 +10,7 @@ use crate::propose::WriteError;
 use wharf_cluster::{
     command::Command,
     ids::Timestamp,
+    image_updates::keep_followed_images,
     model::{Mode, ServiceName, Slot, StackSpec},
     preview::{Action, PlannedTask, Preview, preview},
     state::{Rejection, State},
@@ -26,11 +27,13 @@ pub(super) async fn plan_stack(call: &Call, request: PlanStackRequest) -> Result
     let state = call.read_latest().await?.state;
     // The changes are planned for the current version of the stack, whatever it is.
     let expected_version = None;
+    let is_whole = request.spec.is_some();
     let mut spec =
         stack_spec::build_requested_spec(call, &state, request.spec, request.changes, expected_version)?;
     // The stored state has image names with a registry, and encoded secrets and configs. Only the same form of the
     // specification can be compared with it.
     state.qualify_images(&mut spec);
+    let kept_images = if is_whole { keep_followed_images(&state, &mut spec) } else { Vec::new() };
     call.vault.encode_stack_contents(&state, &mut spec)?;
     // Users learn of a missing permit or a full quota before they confirm.
     call.check(&state, &Command::ApplyStack { spec: spec.clone(), expected_version })?;
@@ -39,6 +42,7 @@ pub(super) async fn plan_stack(call: &Call, request: PlanStackRequest) -> Result
     let planned = tokio::task::spawn_blocking(move || {
         let mut planned = preview(&state, &spec).map_err(|rejection| convert_rejection(rejection, &spec))?;
         planned.notes.extend(describe_next_runs(&spec, now));
+        planned.notes.extend(kept_images);
         Ok(create_response(&state, &spec, &planned))
     });
     planned.await.map_err(|error| Status::internal(format!("the plan failed: {error}")))?

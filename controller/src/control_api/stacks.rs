@@ -21,6 +21,7 @@ pub(super) fn parse_service_name(text: &str) -> Result<ServiceName, Status> {
 
 pub(super) async fn apply_stack(call: &Call, request: ApplyStackRequest) -> Result<WriteResponse, Status> {
     let state = call.published.state();
+    let is_whole = request.spec.is_some();
     let mut spec = stack_spec::build_requested_spec(
         call,
         &state,
@@ -38,6 +39,9 @@ pub(super) async fn apply_stack(call: &Call, request: ApplyStackRequest) -> Resu
     containers.try_for_each(|container| stack_spec::check_local_volumes(&state, container))?;
     // The state stores full image names and encrypted secrets.
     state.qualify_images(&mut spec);
+    if is_whole {
+        wharf_cluster::image_updates::keep_followed_images(&state, &mut spec);
+    }
     call.vault.encode_stack_contents(&state, &mut spec)?;
     let command = Command::ApplyStack { spec, expected_version: request.expected_version };
     write(call, &request.request_id, command).await

@@ -103,6 +103,13 @@ pub fn find_access_rule(path: &str) -> AccessRule {
         ("wharf.v1.EngineApi", _) => {
             AccessRule { callers: Callers::Certificates(&[Role::Agent]), handler: Handler::ThisController }
         }
+        // Requests for the console's host name. The leader stores the logins.
+        ("wharf.v1.ConsoleApi", "TunnelPublic") => {
+            AccessRule { callers: Callers::Certificates(&[Role::Agent]), handler: Handler::LeaderStream }
+        }
+        ("wharf.v1.ConsoleApi", "CreateLink") => {
+            AccessRule { callers: Callers::Users, handler: Handler::Leader }
+        }
         ("wharf.v1.NodeApi", _) => {
             AccessRule { callers: Callers::Certificates(&[Role::Agent]), handler: Handler::Leader }
         }

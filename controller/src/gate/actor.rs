@@ -46,6 +46,10 @@ pub fn find_actor(state: &State, caller: &Caller, now: Timestamp) -> Result<Acto
     if let Some(task) = caller.container() {
         return find_container(state, task, address);
     }
+    // So the streams of a page end with its login.
+    if caller.browser_session().is_some_and(|hash| state.console_session(hash, now).is_none()) {
+        return Err(Status::unauthenticated("your login has ended; load the page again"));
+    }
     let identity = caller
         .identity()
         .ok_or_else(|| Status::unauthenticated("this call needs a certificate of this cluster"))?;

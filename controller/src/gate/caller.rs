@@ -22,6 +22,8 @@ const NO_CERTIFICATE: &str = "-";
 const FORWARDED_ADDRESS: HeaderName = HeaderName::from_static("wharf-forwarded-address");
 /// Header with the id of a task, if that caller is a container which uses Docker's socket.
 const FORWARDED_TASK: HeaderName = HeaderName::from_static("wharf-forwarded-task");
+/// Header with the hash of a login, if that caller is a browser at the host name of the console.
+const FORWARDED_SESSION: HeaderName = HeaderName::from_static("wharf-forwarded-session");
 
 /// Marks the requests of this controller's own endpoint of Docker's API and of its console, which name their clients as a forwarding controller does.
 #[derive(Clone, Debug)]
@@ -45,6 +47,7 @@ struct Forwarded {
     /// `None` if an older controller has forwarded the request.
     address: Option<SocketAddr>,
     container: Option<TaskId>,
+    browser_session: Option<String>,
     /// Set if this controller makes the call by itself, for a user.
     delegation: Option<Arc<Delegation>>,
 }
@@ -73,8 +76,9 @@ impl Caller {
             return Self::from_delegated_call(call);
         }
         let peer = request.extensions().get::<Peer>().cloned();
-        let [header, address, container] =
-            [FORWARDED_FOR, FORWARDED_ADDRESS, FORWARDED_TASK].map(|name| request.headers_mut().remove(name));
+        let [header, address, container, session] =
+            [FORWARDED_FOR, FORWARDED_ADDRESS, FORWARDED_TASK, FORWARDED_SESSION]
+                .map(|name| request.headers_mut().remove(name));
         let controller = peer.as_ref().and_then(Peer::identity).filter(|peer| peer.role == Role::Controller);
         let (header, cluster) = match (header, controller, request.extensions().get::<OwnEndpoint>()) {
             (Some(header), _, Some(endpoint)) => (header, &*endpoint.cluster),
@@ -103,6 +107,7 @@ impl Caller {
             identity,
             address: parse_header(address)?,
             container: parse_header(container)?,
+            browser_session: parse_header(session)?,
             delegation: None,
         };
         Ok(Caller { peer, forwarded: Some(forwarded) })
@@ -116,7 +121,13 @@ impl Caller {
         let identity = Identity::new(call.cluster.as_str(), role, id)
             .map_err(|error| Status::internal(format!("cannot act for {}: {error}", call.delegate.name)))?;
         let delegation = Some(call.delegation.clone());
-        let forwarded = Forwarded { identity: Some(identity), address: None, container: None, delegation };
+        let forwarded = Forwarded {
+            identity: Some(identity),
+            address: None,
+            container: None,
+            browser_session: None,
+            delegation,
+        };
         Ok(Caller { peer: None, forwarded: Some(forwarded) })
     }
 
@@ -138,9 +149,27 @@ impl Caller {
             identity: Some(identity),
             address: Some(node_address),
             container: Some(task),
+            browser_session: None,
             delegation: None,
         };
         Caller { peer: None, forwarded: Some(forwarded) }
+    }
+
+    /// Returns a browser whose login at the console has this hash.
+    pub(crate) fn from_browser(identity: Identity, session: String, address: SocketAddr) -> Self {
+        let forwarded = Forwarded {
+            identity: Some(identity),
+            address: Some(address),
+            container: None,
+            browser_session: Some(session),
+            delegation: None,
+        };
+        Caller { peer: None, forwarded: Some(forwarded) }
+    }
+
+    /// Returns the hash of the login of a caller that is such a browser.
+    pub(crate) fn browser_session(&self) -> Option<&str> {
+        self.forwarded.as_ref()?.browser_session.as_deref()
     }
 
     /// Returns the task of a caller that is a container.
@@ -211,8 +240,9 @@ impl Caller {
         };
         headers.insert(FORWARDED_FOR, caller.unwrap_or(HeaderValue::from_static(NO_CERTIFICATE)));
         let task = self.container().map(|task| (FORWARDED_TASK, task.to_string()));
+        let session = self.browser_session().map(|hash| (FORWARDED_SESSION, hash.to_owned()));
         for (name, text) in
-            std::iter::once((FORWARDED_ADDRESS, self.remote_address().to_string())).chain(task)
+            std::iter::once((FORWARDED_ADDRESS, self.remote_address().to_string())).chain(task).chain(session)
         {
             headers.extend(HeaderValue::try_from(text).ok().map(|value| (name, value)));
         }

@@ -62,7 +62,7 @@ pub(crate) async fn try_provider(provider: &Provider) -> anyhow::Result<()> {
 }
 
 /// Returns a provider with the version of its record.
-fn find_provider<'a>(state: &'a State, name: &str) -> Option<(u64, &'a Provider)> {
+pub(super) fn find_provider<'a>(state: &'a State, name: &str) -> Option<(u64, &'a Provider)> {
     let record = state.access_record(AccessKind::Provider, name)?;
     match &record.value {
         AccessValue::Provider(provider) => Some((record.version, provider)),

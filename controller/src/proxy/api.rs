@@ -176,6 +176,7 @@ impl ProxyApi for ProxyService {
         };
         let changed = settings::change(state.proxy_settings().clone(), &request.settings, &encrypt)
             .and_then(|changed| settings::check_floating_address(&state, &changed).map(|()| changed))
+            .and_then(|changed| settings::check_console_host(&state, &changed).map(|()| changed))
             .map_err(|error| Status::invalid_argument(format!("{error:#}")))?;
         write(
             &call,

@@ -139,7 +139,9 @@ pub(crate) fn describe_route(
         Target::Broken(reason) => reason.clone(),
         _ if served.is_empty() => "no proxy has its port; see: wharf proxy show".to_owned(),
         _ if unusable => shadow.unwrap_or_default(),
-        Target::Tasks(_) if ports.is_empty() => "no task is healthy".to_owned(),
+        Target::Tasks(_) if ports.is_empty() && route.stack != wharf_routes::table::CONSOLE_STACK => {
+            "no task is healthy".to_owned()
+        }
         _ => (route.rule.list_hosts().into_iter())
             .find(|host| route.serves_https && lacks_certificate(state, host, now))
             .map(|host| format!("{host} has no certificate; see: wharf get certificates {host}"))

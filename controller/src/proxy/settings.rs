@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    net::{Ipv4Addr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     time::Duration,
 };
 
@@ -16,8 +16,8 @@ use wharf_cluster::model::{
     Blob, ChallengeKind, DnsApi, DnsProvider, ExternalAccount, LETS_ENCRYPT, LETS_ENCRYPT_STAGING, Node,
     NodeState, ProxySettings,
 };
-use wharf_cluster::state::State;
-use wharf_routes::{labels::FileDeclarations, rule::parse_range, table::AccessLog};
+use wharf_cluster::{routing::Routing, state::State};
+use wharf_routes::{host::parse_host, labels::FileDeclarations, rule::parse_range, table::AccessLog};
 use wharf_tls::parse_authorities;
 
 const CLOUDFLARE_URL: &str = "https://api.cloudflare.com/client/v4";
@@ -54,6 +54,7 @@ pub(super) fn describe(settings: &ProxySettings) -> BTreeMap<String, String> {
         traefik_file,
         node_label,
         floating_address,
+        console_host,
         acme,
     } = settings;
     let all = [
@@ -67,6 +68,7 @@ pub(super) fn describe(settings: &ProxySettings) -> BTreeMap<String, String> {
         ("default-scheme", name_choice(&SCHEMES, prefers_https)),
         ("traefik-file", describe_file(&FileDeclarations::read(traefik_file))),
         ("node-label", node_label.clone()),
+        ("console-host", console_host.clone()),
         ("floating-address", join(floating_address)),
         ("acme", if acme.directory.is_empty() { "off".to_owned() } else { acme.directory.clone() }),
         ("acme-ca-file", if acme.ca_pem.is_empty() { "" } else { "(set)" }.to_owned()),
@@ -140,6 +142,21 @@ pub(super) fn check_floating_address(state: &State, changed: &ProxySettings) -> 
     }
 }
 
+/// Refuses a new host name for the console that a route names. The console would take its requests, and its pages may have left
+/// scripts in the browsers of visitors.
+pub(super) fn check_console_host(state: &State, changed: &ProxySettings) -> Result<()> {
+    let host = changed.console_host.as_str();
+    if host.is_empty() || host == state.proxy_settings().console_host {
+        return Ok(());
+    }
+    match Routing::derive(state).table.routes.iter().find(|route| route.rule.list_hosts().contains(&host)) {
+        Some(route) => {
+            bail!("--console-host: route {}/{} has {host}; choose a name of its own", route.stack, route.name)
+        }
+        None => Ok(()),
+    }
+}
+
 fn change_one(settings: &mut ProxySettings, name: &str, value: &str) -> Result<()> {
     let (options, acme) = (&mut settings.options, &mut settings.acme);
     let items = || value.split(',').map(str::trim).filter(|item| !item.is_empty());
@@ -161,6 +178,12 @@ fn change_one(settings: &mut ProxySettings, name: &str, value: &str) -> Result<(
             }
         }
         "node-label" => value.clone_into(&mut settings.node_label),
+        "console-host" if value.is_empty() => settings.console_host.clear(),
+        "console-host" => {
+            let is_name = |host: &String| !host.starts_with('*') && host.parse::<IpAddr>().is_err();
+            let host = parse_host(value).ok().filter(is_name);
+            settings.console_host = host.context("must be one host name, such as wharf.example.org")?;
+        }
         "floating-address" if value.is_empty() => settings.floating_address = None,
         "floating-address" => {
             let is_usable = |address: &Ipv4Addr| matches!(address.octets()[0], 1..=126 | 128..=223);

@@ -17,6 +17,7 @@ use wharf_cluster::{
     event::Event,
     feasibility::{Candidate, check_placement_rules, find_eligible_slots},
     ids::{ServiceId, TaskId, Timestamp},
+    image_updates::{Assessment, assess, find_policy},
     model::{self, Mode, NodeState, RestartCondition, Slot, TaskState},
     orchestrator::find_unreplaced_tasks,
     scheduler::explain_no_eligible_node,
@@ -56,6 +57,7 @@ impl View for v1::Service {
             | Event::ServiceRemoved { id }
             | Event::RolloutChanged { id, .. }
             | Event::ExecutionRecorded { id, .. }
+            | Event::ImageHistoryChanged { id, .. }
             | Event::UnplacedExplained { id, .. }
             | Event::TaskCreated { service: id, .. } => add_service(*id, state, affected),
             Event::TaskPending { id }
@@ -81,6 +83,7 @@ impl View for v1::Service {
             | Event::NodeStateChanged { .. }
             | Event::AvailabilityChanged { .. }
             | Event::NodeLabelled { .. } => affected.everything = true,
+            Event::ImageLabelsSet { .. } => affected.everything = true,
             _ => {}
         }
     }
@@ -269,6 +272,7 @@ pub fn convert_service(state: &State, service: &model::Service) -> v1::Service {
         finished: counts.finished,
         unplaceable: is_unplaceable,
         awaits_dependency,
+        image_update: describe_image_update(state, service).map(Box::new),
         next_run: find_next_run(service).map_or(0, |time| time.0),
         runs: service
             .executions
@@ -276,6 +280,22 @@ pub fn convert_service(state: &State, service: &model::Service) -> v1::Service {
             .map(|execution| convert_execution(state, service, execution))
             .collect(),
     }
+}
+
+fn describe_image_update(state: &State, service: &model::Service) -> Option<v1::ImageUpdate> {
+    let policy = Some((&find_policy(state, &service.spec)?).into());
+    let Assessment { stage, image, message, remedy, since } = assess(state, service, crate::clock::now())?;
+    let (checked, skipped) = (service.image_history.checked.0, service.image_history.skipped.clone());
+    Some(v1::ImageUpdate {
+        stage: stage.to_string(),
+        image,
+        message,
+        remedy,
+        since: since.0,
+        checked,
+        skipped,
+        policy,
+    })
 }
 
 /// Returns the first time of a job's schedule that is not handled. It has passed if the run waits for the previous one.

@@ -1,6 +1,6 @@
 //! Makes backups: copies of volumes in a repository. The result for each volume is recorded in the state.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use anyhow::{Context, Error, Result, anyhow, bail};
 
@@ -39,6 +39,16 @@ pub(super) async fn create_due(job: &Job, backup: &DueBackup) -> Result<()> {
         }
     }
     create(job, &volumes, Some(backup.due), repositories::choose_access).await
+}
+
+/// Makes the backups that an update of an image needs. Fails unless all are good.
+pub(super) async fn create_before_update(job: &Job, names: &[Arc<str>]) -> Result<()> {
+    let state = job.core.published.state();
+    let found =
+        names.iter().filter_map(|name| state.volume(name)).map(|volume| JobVolume::find(&state, volume));
+    let volumes = found.collect::<Result<Vec<_>>>()?;
+    volumes.iter().try_for_each(|volume| check_not_paused(&state, volume))?;
+    create(job, &volumes, None, repositories::choose_access).await
 }
 
 /// Makes the backups that a user has requested.

@@ -29,7 +29,9 @@ mod sockets;
 
 pub use actions::Action;
 pub use authors::record_author;
-pub(crate) use authors::{check_automatic_rollback, check_late_entry, check_late_volume, may_labels_control};
+pub(crate) use authors::{
+    check_as_authors, check_automatic_rollback, check_late_entry, check_late_volume, may_labels_control,
+};
 pub(crate) use commands::User;
 pub use commands::{check_command, find_operation};
 pub use connections::{Reach, check_connection, suggest_connection_permit};

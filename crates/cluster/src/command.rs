@@ -165,6 +165,23 @@ pub enum Command {
         to: Option<u64>,
     },
 
+    /// Proposed by the leader: the result of a check for new images, or of the backup before an update. The command is ignored
+    /// unless the service has this version. (Since feature level 6.)
+    RecordImageNews { service: ServiceId, version: u64, news: crate::model::ImageNews },
+    /// Proposed by the leader: a new image for a service that has this version. (Since feature level 6.)
+    UpdateImage { service: ServiceId, version: u64, image: String },
+    /// Sets which labels of other tools make services follow new images. (Since feature level 6.)
+    SetImageLabels { labels: crate::model::ImageLabels },
+
+    /// Stores the login of a browser, or a link that gives one. (Since feature level 6.)
+    OpenConsoleSession {
+        session: crate::model::ConsoleSession,
+        /// Hash of the link that is used up. The command is rejected if there is no such link.
+        link: Option<String>,
+    },
+    /// Ends the login of a browser. (Since feature level 6.)
+    CloseConsoleSession { hash: String },
+
     /// Creates a service for a single task, and the task. (Since feature level 3.)
     Run {
         /// Name of the service within the stack `run`, which contains all runs.
@@ -516,6 +533,19 @@ impl Command {
             Command::ForgetService { service } => services::delete(*service),
             Command::Run { name, spec, node } => runs::run(name, spec, *node),
             Command::RenameContainer { service, name } => containers::rename(*service, name),
+
+            Command::RecordImageNews { service, version, news } => {
+                services::image_updates::record(*service, *version, news)
+            }
+            Command::UpdateImage { service, version, image } => {
+                services::image_updates::update(*service, *version, image)
+            }
+            Command::SetImageLabels { labels } => services::image_updates::set_labels(labels),
+
+            Command::OpenConsoleSession { session, link } => {
+                crate::state::console_sessions::open(session, link.as_deref())
+            }
+            Command::CloseConsoleSession { hash } => crate::state::console_sessions::close(hash),
 
             Command::MoveTask { task, to } => task_moves::start(*task, *to),
             Command::EndTaskMove { task, number, complete } => task_moves::finish(*task, *number, *complete),

@@ -102,6 +102,16 @@ pub enum Event {
     /// dependency.
     UnplacedExplained { id: ServiceId, template_version: u64, reason: Option<Arc<str>>, is_wait: bool },
 
+    /// A check for new images, or an update by the cluster, was recorded.
+    ImageHistoryChanged { id: ServiceId, history: Arc<crate::model::ImageHistory> },
+    /// An admin has chosen which labels make services follow new images.
+    ImageLabelsSet { labels: Option<Arc<crate::model::ImageLabels>> },
+
+    /// A browser has logged in to the console, or a link for that was created.
+    ConsoleSessionOpened { session: Arc<crate::model::ConsoleSession> },
+    /// Such a login or link has ended.
+    ConsoleSessionEnded { hash: String },
+
     /// A node joined.
     NodeRegistered { node: Node },
     /// A node was removed.
@@ -261,6 +271,12 @@ impl Event {
             | Event::RolloutChanged { .. }
             | Event::ExecutionRecorded { .. }
             | Event::UnplacedExplained { .. } => &Services,
+            Event::ImageHistoryChanged { .. } | Event::ImageLabelsSet { .. } => {
+                &crate::state::services::image_updates::ImageUpdates
+            }
+            Event::ConsoleSessionOpened { .. } | Event::ConsoleSessionEnded { .. } => {
+                &crate::state::console_sessions::ConsoleSessions
+            }
             Event::TaskCreated { .. }
             | Event::TaskPending { .. }
             | Event::TaskPlaced { .. }

@@ -23,6 +23,7 @@
 //! * [`timetable`]: calculates when jobs with a schedule are due
 //! * [`access`]: decides what a user may do; [`audit`]: describes it for the audit log
 //! * [`backup`]: decisions about snapshots and backups of volumes
+//! * [`image_updates`]: decides when services get new images; [`versions`]: ranges of versions in tags
 //! * [`csi`]: decisions about the volumes of CSI drivers
 //! * [`routing`]: the routes that services declare, and the certificates that they need
 //! * [`sources`]: decisions about the Git repositories that stacks follow
@@ -44,6 +45,7 @@ pub mod event;
 pub mod expand;
 pub mod feasibility;
 pub mod ids;
+pub mod image_updates;
 pub mod keywords;
 pub mod level;
 pub mod local_name;
@@ -57,4 +59,5 @@ pub mod sources;
 pub mod state;
 mod text;
 pub mod timetable;
+pub mod versions;
 pub mod ways;

@@ -12,6 +12,7 @@ mod allocation;
 mod audit;
 mod backup;
 mod certificate;
+mod console_session;
 mod container;
 mod controller;
 mod csi;
@@ -22,6 +23,7 @@ mod directory;
 mod encrypted_values;
 mod file;
 mod hooks;
+mod image_updates;
 mod isolation;
 mod kernel_settings;
 mod log_driver;
@@ -57,6 +59,7 @@ pub use backup::{
     BackupHistory, BackupPolicy, BackupResult, CopyMode, REPOSITORY_SECRETS, RETENTION_RULES, RepositoryCheck,
 };
 pub use certificate::{CertificateHolder, HolderRole, NewAuthority, Rotation};
+pub use console_session::ConsoleSession;
 pub use container::{
     ContainerSpec, Dns, HealthCheck, HealthTest, LogConfig, Mount, MountKind, NetworkMode, Port, PortMode,
     PortRange, Propagation, Protocol, PullPolicy, Submounts, Ulimit, choose_hostname,
@@ -76,6 +79,11 @@ pub use encrypted_values::{
 };
 pub use file::{Blob, FileKind, FileSpec, FileUse, FileVersion, StoredFile};
 pub use hooks::{Hook, Hooks};
+pub(crate) use image_updates::has_same_digest;
+pub use image_updates::{
+    ImageCandidate, ImageHistory, ImageLabels, ImageNews, ImageParts, ImagePolicy, ImageSetback,
+    InstalledImage,
+};
 pub use isolation::{
     CgroupNamespace, DeviceNode, Devices, IpcMode, Isolation, MASKED_PATHS, READONLY_PATHS, Seccomp, Terminal,
 };

@@ -5,11 +5,13 @@
 //! * `helpers`: the services and files that middlewares need; `entry_points`, `handshakes`: what routers get from Traefik's options and files
 //! * `barriers`: keep the requests of unreadable routers closed; `shadows`: routes that get no requests
 //! * `reach`: the network in which proxies reach a service; `ports`: the ports that services leave to the proxies
+//! * `console`: the route of the console's host name
 //! * [`certificates`]: the certificates that routes need; `notes`: what a plan says about routes
 
 mod barriers;
 mod builder;
 pub mod certificates;
+mod console;
 mod entry_points;
 mod handshakes;
 mod helpers;
@@ -84,6 +86,7 @@ impl Routing {
             return Routing::default();
         }
         let mut routing = builder::build(state);
+        routing.add_console(state);
         if !routing.table.routes.is_empty() {
             routing.port_owners = ports::find_owners(state, &mut routing.inputs);
         }

@@ -13,12 +13,14 @@
 //! * `locations`: nodes of volumes and networks; `node_subnets`: addresses that nodes have in networks
 //! * `namespaces`: tasks that share namespaces; `slot_claims`: tasks of a slot that must not run at the same time
 //! * `csi`: nodes that can reach the volumes of CSI drivers
+//! * `console_sessions`: the domain of the browsers that are logged in to the console
 //! * `queries`, `dependencies`, `stack_specs`: queries
 
 pub(crate) mod access;
 pub(crate) mod audit;
 pub(crate) mod certificates;
 pub(crate) mod cluster;
+pub(crate) mod console_sessions;
 mod csi;
 mod dependencies;
 pub(crate) mod directories;
@@ -111,6 +113,8 @@ pub struct State {
     targets: OrdMap<Arc<str>, Arc<crate::model::Target>>,
     silences: imbl::Vector<Arc<crate::model::Silence>>,
     proxy: ProxyRecords,
+    /// Logins of browsers, by their hashes.
+    console_sessions: OrdMap<String, Arc<crate::model::ConsoleSession>>,
     /// Holders of certificates by role and id.
     holders: OrdMap<HolderRole, OrdMap<String, Arc<CertificateHolder>>>,
     history: History,
@@ -230,6 +234,8 @@ pub enum SnapshotItem {
     Target(Arc<crate::model::Target>),
     /// Silence of problems. (Since feature level 6.)
     Silence(Arc<crate::model::Silence>),
+    /// Login of a browser. (Since feature level 6.)
+    ConsoleSession(Arc<crate::model::ConsoleSession>),
     /// Holder of certificates. (Since feature level 5.)
     Holder(Arc<CertificateHolder>),
     /// Settings, certificate or key of the proxies. (Since feature level 5.)
@@ -276,6 +282,7 @@ impl SnapshotItem {
             | SnapshotItem::Audit(_)
             | SnapshotItem::AuditServer(_)
             | SnapshotItem::Silence(_)
+            | SnapshotItem::ConsoleSession(_)
             | SnapshotItem::Proxy(_)
             | SnapshotItem::Holder(_)
             | SnapshotItem::Record(_)
@@ -297,6 +304,7 @@ impl SnapshotItem {
             SnapshotItem::Source(source) => sources::redact_source(Arc::make_mut(source)),
             SnapshotItem::Access(record) => access::redact_access(&mut Arc::make_mut(record).value),
             SnapshotItem::RemovedAccount(account) => access::redact_removed_account(Arc::make_mut(account)),
+            SnapshotItem::ConsoleSession(session) => handler::redact_text(&mut Arc::make_mut(session).hash),
             SnapshotItem::AuditServer(server) => audit::redact_audit_server(Arc::make_mut(server)),
             SnapshotItem::Target(target) => notify::redact_target(&mut Arc::make_mut(target).spec),
             SnapshotItem::Proxy(record) => proxy::redact_proxy_record(record),
@@ -344,6 +352,7 @@ impl State {
             .chain(self.audit.server.clone().map(SnapshotItem::AuditServer))
             .chain(self.targets.values().cloned().map(SnapshotItem::Target))
             .chain(self.silences.iter().cloned().map(SnapshotItem::Silence))
+            .chain(self.console_sessions.values().cloned().map(SnapshotItem::ConsoleSession))
             .chain(self.certificate_holders().cloned().map(SnapshotItem::Holder))
             .chain(self.proxy.list().map(SnapshotItem::Proxy))
             .chain(self.history.records().iter().cloned().map(SnapshotItem::Record))
@@ -377,6 +386,7 @@ impl State {
             + usize::from(self.audit.server.is_some())
             + self.targets.len()
             + self.silences.len()
+            + self.console_sessions.len()
             + self.certificate_holders().count()
             + self.proxy.list().count()
             + self.history.records().len()
@@ -412,6 +422,9 @@ impl State {
             SnapshotItem::AuditServer(server) => self.audit.server = Some(server),
             SnapshotItem::Target(target) => drop(self.targets.insert(target.spec.name.clone(), target)),
             SnapshotItem::Silence(silence) => self.silences.push_back(silence),
+            SnapshotItem::ConsoleSession(session) => {
+                self.console_sessions.insert(session.hash.clone(), session);
+            }
             SnapshotItem::Holder(holder) => self.insert_holder(holder),
             SnapshotItem::Proxy(record) => self.proxy.insert(record),
             SnapshotItem::Record(record) => self.history.restore(record),

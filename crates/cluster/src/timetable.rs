@@ -113,16 +113,15 @@ impl Timetable {
 /// Returns the first `count` due times after `now` in the schedule's time zone, for users. An invalid schedule has none.
 #[must_use]
 pub fn format_next_times(schedule: &Schedule, now: Timestamp, count: usize) -> Vec<String> {
-    let Some((timetable, zone)) = Timetable::parse(schedule).ok().zip(find_time_zone(&schedule.time_zone))
-    else {
-        return Vec::new();
-    };
-    let format = |time: Timestamp| {
-        let time = jiff::Timestamp::from_millisecond(i64::try_from(time.0).ok()?).ok()?;
-        Some(time.to_zoned_datetime(zone.clone()).strftime("%a %Y-%m-%d %H:%M:%S %Z").to_string())
-    };
+    let Ok(timetable) = Timetable::parse(schedule) else { return Vec::new() };
     let times = std::iter::successors(timetable.find_next(now), |time| timetable.find_next(*time));
-    times.take(count).filter_map(format).collect()
+    times.take(count).filter_map(|time| format_time(time, &schedule.time_zone)).collect()
+}
+
+/// Formats a time in the time zone with this name, for users.
+pub(crate) fn format_time(time: Timestamp, zone: &str) -> Option<String> {
+    let time = jiff::Timestamp::from_millisecond(i64::try_from(time.0).ok()?).ok()?;
+    Some(time.to_zoned_datetime(find_time_zone(zone)?).strftime("%a %Y-%m-%d %H:%M:%S %Z").to_string())
 }
 
 /// Returns the time zone with a name of the IANA database, or UTC for an empty name.

@@ -130,6 +130,7 @@ fn convert_service(project: &compose::Project, service: &compose::Service) -> Re
         update: update(&deploy.update_config),
         rollback: update(&deploy.rollback_config),
         local_traffic: service.local_traffic,
+        image_policy: service.image_policy.clone().map(Box::new),
         endpoint_mode: deploy.endpoint_mode,
         // Only set for the tasks of `wharf run`.
         run: None,

@@ -13,6 +13,7 @@ mod devices;
 mod environment;
 mod field;
 mod health;
+mod image_policy;
 mod isolation;
 pub(crate) mod kernel_settings;
 mod labels;

@@ -22,6 +22,8 @@ pub struct Visitor {
     pub name: String,
     /// Roles. They select the pages and buttons that are offered. The API checks each call itself.
     pub rights: Rights,
+    /// True if a cookie identifies the visitor, who can then log out.
+    pub has_session: bool,
     /// Connection to the API, whose calls have the rights of the visitor.
     pub transport: Transport,
 }

@@ -2,6 +2,7 @@
 //!
 //! * `server`: routes, headers, and the check of the requesting site; `route`: addresses of pages; `assets`: styles and scripts
 //! * `pages`: one module for each page; `html`: their common parts
+//! * [`login`]: the page for those who are not logged in at the console's host name
 //! * `live`: what an open page receives through its WebSocket
 //! * `actions`: changes that buttons request; `compose`: from the editor's text to a plan
 
@@ -11,6 +12,7 @@ mod assets;
 mod compose;
 mod html;
 mod live;
+pub mod login;
 mod pages;
 mod route;
 mod server;

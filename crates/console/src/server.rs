@@ -74,15 +74,7 @@ fn is_from_own_page(headers: &HeaderMap) -> bool {
 
 async fn read(visitor: &Visitor, route: &Route) -> Response<Body> {
     if let Some((media_type, content)) = find_asset(&route.page) {
-        let mut response = create_response(
-            StatusCode::OK,
-            media_type,
-            Body::new(http_body_util::Full::new(bytes::Bytes::from(content))),
-        );
-        response
-            .headers_mut()
-            .insert(header::CACHE_CONTROL, HeaderValue::from_static("private, max-age=31536000, immutable"));
-        return response;
+        return create_asset_response(media_type, content);
     }
     let answered = match route.page.as_str() {
         "logs.txt" => download_logs(visitor, &route.query).await,
@@ -93,6 +85,18 @@ async fn read(visitor: &Visitor, route: &Route) -> Response<Body> {
     answered.unwrap_or_else(|status| {
         create_page(choose_status(&status), layout::render_page(Some(visitor), &View::from_error(&status)))
     })
+}
+
+pub(crate) fn create_asset_response(media_type: &'static str, content: &'static str) -> Response<Body> {
+    let mut response = create_response(
+        StatusCode::OK,
+        media_type,
+        Body::new(http_body_util::Full::new(bytes::Bytes::from(content))),
+    );
+    response
+        .headers_mut()
+        .insert(header::CACHE_CONTROL, HeaderValue::from_static("private, max-age=31536000, immutable"));
+    response
 }
 
 async fn download_logs(visitor: &Visitor, query: &Fields) -> Result<Response<Body>> {
@@ -119,7 +123,7 @@ async fn post(visitor: &Visitor, route: &Route, request: Request<Incoming>) -> R
     actions::execute(visitor, &route.page, &Fields::parse(&body.to_bytes()), registry).await
 }
 
-fn respond_to_action(result: Result<Reply>) -> Response<Body> {
+pub(crate) fn respond_to_action(result: Result<Reply>) -> Response<Body> {
     match result {
         Ok(Reply::Show(parts)) => create_page(StatusCode::OK, parts),
         Ok(Reply::Open(page)) => {
@@ -131,7 +135,7 @@ fn respond_to_action(result: Result<Reply>) -> Response<Body> {
     }
 }
 
-fn choose_status(status: &Status) -> StatusCode {
+pub(crate) fn choose_status(status: &Status) -> StatusCode {
     match status.code() {
         Code::NotFound => StatusCode::NOT_FOUND,
         Code::PermissionDenied | Code::Unauthenticated => StatusCode::FORBIDDEN,
@@ -142,7 +146,7 @@ fn choose_status(status: &Status) -> StatusCode {
     }
 }
 
-fn create_page(status: StatusCode, html: Markup) -> Response<Body> {
+pub(crate) fn create_page(status: StatusCode, html: Markup) -> Response<Body> {
     create_response(status, "text/html; charset=utf-8", Body::new(html.into_string()))
 }
 

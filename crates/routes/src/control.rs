@@ -11,6 +11,9 @@ pub const DURATION_BUCKETS: [f64; 4] = [0.1, 0.3, 1.2, 5.0];
 
 /// Names of the files with the access log, the newest first.
 pub const LOG_FILES: [&str; 2] = ["access.log", "access.log.1"];
+/// Name of the socket beside these files at which the agent takes connections for the console. Unlike a port, no other program
+/// can take it over while the agent restarts.
+pub const CONSOLE_SOCKET: &str = "console.sock";
 /// Size at which a proxy begins a new file.
 pub const MAX_LOG_BYTES: u64 = 16 << 20;
 /// Beginning of the field that a line has if the proxy has refused a request or could not pass it on.

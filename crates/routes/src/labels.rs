@@ -14,7 +14,7 @@ mod short_form;
 pub use entry_points::{Choices, EntryPoints};
 pub use file::{FILE_SECTIONS, FileDeclarations};
 pub use middleware::parse_users_file;
-pub use short_form::check_short_route;
+pub use short_form::{check_short_route, create_console_router};
 
 use std::{collections::BTreeMap, fmt};
 

@@ -11,6 +11,11 @@ use crate::{
     tls::{Handshakes, TlsOptions},
 };
 
+/// Stack of the console's route. No stack of a user can have this name.
+pub const CONSOLE_STACK: &str = "_wharf";
+/// Id that stands for the console in a pool. Proxies that do not know it find no task, and answer with 503.
+pub const CONSOLE_SERVICE: u64 = u64::MAX;
+
 /// Routes and settings of all proxies.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

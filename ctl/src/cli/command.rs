@@ -369,7 +369,8 @@ Examples:
     #[command(after_help = "\
 Examples:
   wharf console
-  wharf console --port 7481 --no-browser    On a server: forward this port with ssh -L")]
+  wharf console --port 7481 --no-browser    On a server: forward this port with ssh -L
+  wharf console --link                      For a phone, if the console has a host name")]
     Console {
         /// Port on 127.0.0.1 (default: a free one)
         #[arg(long, default_value_t = 0, hide_default_value = true)]
@@ -377,6 +378,12 @@ Examples:
         /// Only print the address
         #[arg(long)]
         no_browser: bool,
+        /// Print a link that logs one browser in at the console's host name, and exit
+        #[arg(long, conflicts_with_all = ["port", "no_browser"])]
+        link: bool,
+        /// User whom the link logs in; only for admins [default: you]
+        #[arg(long, value_name = "NAME", requires = "link")]
+        user: Option<String>,
     },
     /// Show who has done what in the cluster
     #[command(after_help = "\

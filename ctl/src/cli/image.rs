@@ -76,6 +76,16 @@ Examples:
         #[arg(short, long)]
         yes: bool,
     },
+    /// Show or choose the labels of other tools that make services follow new images
+    ///
+    /// Services with such a label follow the digest of their tag, with these settings. The Compose key x-wharf-update
+    /// needs none of this.
+    #[command(after_help = "\
+Examples:
+  wharf image updates
+  wharf image updates --watchtower-labels on --window '* 2-4 * * *'
+  wharf image updates --label shepherd.autodeploy=true --interval 5m")]
+    Updates(ImageUpdates),
     /// Remove an image from its registry or from the local store
     Rm {
         /// Name of the image
@@ -89,6 +99,31 @@ Examples:
         #[command(flatten)]
         registry: RegistryArgs,
     },
+}
+
+#[derive(Debug, Args)]
+pub struct ImageUpdates {
+    /// Follow the services that Watchtower's labels enable or monitor
+    #[arg(long, value_name = "SWITCH", value_parser = ["on", "off"])]
+    pub watchtower_labels: Option<String>,
+    /// Follow the services with this label, as with Shepherd's FILTER_SERVICES; "" for none
+    #[arg(long, value_name = "KEY[=VALUE]")]
+    pub label: Option<String>,
+    /// Time between two checks, such as 15m
+    #[arg(long, value_name = "DURATION")]
+    pub interval: Option<String>,
+    /// Time for which the cluster must have known an image, such as 3d
+    #[arg(long, value_name = "DURATION")]
+    pub min_age: Option<String>,
+    /// Minutes in which an update may begin, as an expression of cron; "" for all
+    #[arg(long, value_name = "CRON")]
+    pub window: Option<String>,
+    /// Time zone of the window, such as Europe/Berlin
+    #[arg(long, value_name = "NAME")]
+    pub time_zone: Option<String>,
+    /// Only report new images
+    #[arg(long, value_name = "SWITCH", value_parser = ["on", "off"])]
+    pub report_only: Option<String>,
 }
 
 #[derive(Debug, Args)]

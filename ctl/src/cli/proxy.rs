@@ -62,6 +62,9 @@ pub struct ProxySettings {
     /// Free address of the nodes' network that one healthy node has at a time, for routes and published ports; "" for none
     #[arg(long, value_name = "IPV4")]
     pub floating_address: Option<String>,
+    /// Host name under which the proxies serve the web console, with HTTPS; "" for none
+    #[arg(long, value_name = "NAME")]
+    pub console_host: Option<String>,
     /// Serve the routes in Traefik's labels
     #[arg(long, value_name = "SWITCH", value_parser = ["on", "off"])]
     pub traefik_labels: Option<String>,

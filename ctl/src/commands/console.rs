@@ -14,11 +14,12 @@ use tokio::{
     time::timeout,
 };
 use tonic::body::Body;
+use wharf_proto::v1::{CreateLinkRequest, console_api_client::ConsoleApiClient};
 
 use crate::{
-    client::Client,
+    client::{Client, explain_unknown_call},
     failure::{Failure, Result, UNREACHABLE},
-    output::print_line,
+    output::{print_line, sanitize},
 };
 use session::{Admission, Session};
 
@@ -26,6 +27,26 @@ use session::{Admission, Session};
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Longest delay after a failure to accept a connection.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
+
+/// Prints a link that logs one browser in at the console's host name, as `user` or as the user of the context.
+///
+/// # Errors
+/// If the console has no host name, or the cluster refuses.
+pub(super) async fn print_link(client: &Client, user: Option<String>) -> Result<()> {
+    let request = &CreateLinkRequest { user: user.unwrap_or_default() };
+    let link = client
+        .call_service(|transport| async move {
+            let result = ConsoleApiClient::new(transport).create_link(request.clone()).await;
+            result.map_err(|status| explain_unknown_call(status, "has no links for the console yet"))
+        })
+        .await?;
+    eprintln!(
+        "This link logs one browser in as {}, within {} minutes:",
+        sanitize(&link.user),
+        link.seconds / 60
+    );
+    print_line(&sanitize(&link.url))
+}
 
 /// Serves the console until the user stops the command.
 ///

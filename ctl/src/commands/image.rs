@@ -11,6 +11,7 @@ mod progress;
 pub mod registry;
 mod remove;
 mod transfer;
+mod updates;
 
 pub(crate) use list::list_context_registry;
 pub(crate) use registry::has_image;
@@ -31,7 +32,7 @@ const REGISTRIES_TIMEOUT: Duration = Duration::from_secs(3);
 /// Returns whether a command uses the nodes of a cluster.
 fn needs_cluster(command: &ImageCommand) -> bool {
     match command {
-        ImageCommand::Build(_) | ImageCommand::Prune { .. } => true,
+        ImageCommand::Build(_) | ImageCommand::Prune { .. } | ImageCommand::Updates(_) => true,
         ImageCommand::Pull(args) => args.nodes.selected().is_some(),
         ImageCommand::Ls(args) => args.nodes.selected().is_some(),
         _ => false,
@@ -74,6 +75,7 @@ pub(crate) async fn run<'a>(
         ImageCommand::Prune { all, unused_for, nodes, yes } => {
             nodes::prune(open_client()?, &nodes, all, unused_for, yes).await
         }
+        ImageCommand::Updates(args) => updates::run(open_client()?, args).await,
         ImageCommand::Inspect(args) => inspect::inspect(client, args).await,
         ImageCommand::History(args) => inspect::history(client, args).await,
         ImageCommand::Tag { source, target, registry } => {

@@ -9,8 +9,8 @@ use crate::{
 use std::collections::BTreeMap;
 use wharf_cluster::keywords::Keyword;
 use wharf_cluster::model::{
-    Dependency, Mode, Placement, Platform, Preference, Reservation, Resources, RestartPolicy, Schedule,
-    ServiceName, ServiceSpec, TaskTemplate, UpdateConfig,
+    Dependency, ImagePolicy, Mode, Placement, Platform, Preference, Reservation, Resources, RestartPolicy,
+    Schedule, ServiceName, ServiceSpec, TaskTemplate, UpdateConfig,
 };
 use wharf_cluster::timetable::{ScheduleError, Timetable};
 
@@ -67,6 +67,7 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
             // Settings that a client of Docker's API wrote, which it reads again unchanged.
             docker_settings: message.posted,
             declared_by: message.declared_by,
+            image_policy: message.image_policy.map(convert_image_policy).transpose()?,
         })
     }
 }
@@ -101,6 +102,21 @@ impl From<&Schedule> for v1::Schedule {
             start_deadline: schedule.start_deadline,
             suspended: schedule.suspended,
         }
+    }
+}
+
+fn convert_image_policy(message: v1::ImagePolicy) -> Result<Box<ImagePolicy>, Invalid> {
+    let v1::ImagePolicy { follow, interval, min_age, window, time_zone, report_only } = message;
+    limits::check_text("image_policy.window", &window)?;
+    let policy = ImagePolicy { follow, interval, min_age, window, time_zone, report_only };
+    policy.check().map_err(|(field, reason)| Invalid::new(field, reason.0).within("image_policy"))?;
+    Ok(Box::new(policy))
+}
+
+impl From<&ImagePolicy> for v1::ImagePolicy {
+    fn from(policy: &ImagePolicy) -> Self {
+        let ImagePolicy { follow, interval, min_age, window, time_zone, report_only } = policy.clone();
+        v1::ImagePolicy { follow, interval, min_age, window, time_zone, report_only }
     }
 }
 
@@ -165,6 +181,7 @@ impl From<&ServiceSpec> for v1::ServiceSpec {
         v1::ServiceSpec {
             mode: Some(mode),
             declared_by: service.declared_by.clone(),
+            image_policy: service.image_policy.as_deref().map(Into::into),
             labels: service.labels.clone(),
             template: Some((&service.template).into()),
             update: Some((&service.update).into()),

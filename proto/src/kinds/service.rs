@@ -6,6 +6,7 @@ use crate::{
     v1::{Kind, RemoveServiceRequest, Service},
 };
 use std::borrow::Cow;
+use wharf_cluster::{image_updates::Stage, model::RolloutState};
 
 /// Services.
 pub const SERVICES: Description = Description {
@@ -24,6 +25,23 @@ pub const SERVICES: Description = Description {
 /// Services whose tasks are to complete. Only their list differs from that of other services.
 pub const JOBS: Description = Description { plural: "jobs", aliases: &["job"], ..SERVICES };
 
+/// Returns the state of the rollout. After its end, a new image that has not come is more important.
+fn describe_rollout(service: &Service) -> String {
+    let rollout = service.rollout.as_ref().map(|rollout| rollout.state.clone());
+    let has_ended = |state: &String| {
+        [RolloutState::Completed, RolloutState::RolledBack].iter().any(|end| end.to_string() == *state)
+    };
+    let stages = [Stage::Available, Stage::Waiting, Stage::Blocked, Stage::Unchecked];
+    match service
+        .image_update
+        .as_ref()
+        .filter(|update| stages.iter().any(|stage| stage.to_string() == update.stage))
+    {
+        Some(update) if rollout.iter().all(has_ended) => format!("image {}", update.stage),
+        _ => rollout.unwrap_or_default(),
+    }
+}
+
 impl Described for Service {
     fn name(&self) -> Cow<'_, str> {
         Cow::from(&self.name)
@@ -34,7 +52,7 @@ impl Described for Service {
     }
 
     fn row(&self) -> Row {
-        let rollout = self.rollout.as_ref().map_or("", |rollout| &rollout.state);
+        let rollout = describe_rollout(self);
         let unplaced = self.unplaced.get(&self.template).map_or("", String::as_str);
         Row::default()
             .with("NAME", &self.name)
@@ -43,7 +61,7 @@ impl Described for Service {
             .with_wide("UPDATED", self.up_to_date)
             .with("IMAGE", Value::Image(service_image(self)))
             .with("PORTS", format_ports(self))
-            .with("ROLLOUT", if self.removing { "removing" } else { rollout })
+            .with("ROLLOUT", if self.removing { "removing" } else { rollout.as_str() })
             // `template` is the number of the current version.
             .with_wide("VERSION", self.template)
             .with_wide("ID", &self.id)

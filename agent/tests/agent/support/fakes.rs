@@ -344,6 +344,14 @@ impl ImageSource for FakeImages {
         Ok(Digest::of(b"image"))
     }
 
+    async fn probe_digest(&self, name: &str) -> Result<Digest, ImageError> {
+        self.resolve(name).await
+    }
+
+    async fn probe_tags(&self, _: &str) -> Result<Vec<String>, ImageError> {
+        Ok(Vec::new())
+    }
+
     async fn prepare(
         &self,
         task: TaskId,

@@ -72,6 +72,14 @@ pub(crate) fn check_automatic_rollback(state: &State, service: &Service, to: u64
     check_command(state, &author.to_rights(), &command)
 }
 
+/// Checks that the users who wrote the spec of a service and its template could propose a command now.
+pub(crate) fn check_as_authors(state: &State, service: &Service, command: &Command) -> Result<(), Refusal> {
+    let of_template =
+        service.templates.get(&service.template_version).and_then(|found| found.author.as_ref());
+    let mut authors = service.spec.author.iter().chain(of_template);
+    authors.try_for_each(|author| check_command(state, &author.to_rights(), command))
+}
+
 /// Returns whether the labels of a service may decide what happens in one of its tasks. A user can write the labels of a service
 /// that still has a task of an admin.
 pub(crate) fn may_labels_control(state: &State, service: &Service, task: &Task) -> bool {

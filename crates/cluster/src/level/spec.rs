@@ -154,9 +154,13 @@ impl ServiceSpec {
             docker_settings,
             schedule,
             declared_by,
+            image_policy,
             author,
         } = self;
         if author.is_some() || schedule.as_ref().is_some_and(|schedule| schedule.suspended) {
+            return Level::SIXTH;
+        }
+        if image_policy.is_some() {
             return Level::SIXTH;
         }
         if schedule.is_some() || declared_by.is_some() {

@@ -1,9 +1,9 @@
 //! Controllers of a cluster, and the cluster's own data: its id, certificate authority and encryption key.
 
-use super::{HolderRole, Rotation, is_default};
+use super::{HolderRole, ImageLabels, Rotation, is_default};
 use crate::ids::{ControllerId, Timestamp};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 /// Controller of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,6 +56,9 @@ pub struct ClusterInfo {
     /// Times at which the state was restored from a backup, the oldest first. (Since feature level 6.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub restores: Vec<Timestamp>,
+    /// Labels of other tools that make services follow new images. (Since feature level 6.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub image_labels: Option<Arc<ImageLabels>>,
     /// Identities without which the last rotation has ended, by role and id, each with the time at which it had got its
     /// credentials. (Since feature level 6.)
     #[serde(default, skip_serializing_if = "is_default")]

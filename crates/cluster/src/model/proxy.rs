@@ -45,6 +45,9 @@ pub struct ProxySettings {
     /// Address of the local network that one healthy node has at a time. (Since feature level 6.)
     #[serde(skip_serializing_if = "is_default")]
     pub floating_address: Option<Ipv4Addr>,
+    /// Host name of the console; empty for none. (Since feature level 6.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub console_host: String,
     /// Settings for public certificates.
     pub acme: AcmeSettings,
 }

@@ -3,6 +3,7 @@
 use super::{
     access::Author,
     dependency::Dependency,
+    image_updates::{ImageHistory, ImagePolicy},
     is_default,
     rollout::{Order, Rollout, RolloutState, UpdateConfig},
     schedule::{Execution, ExecutionState, Schedule},
@@ -92,6 +93,9 @@ pub struct ServiceSpec {
     /// Service of the same stack whose labels declare this job. The job is removed with it. (Since feature level 5.)
     #[serde(skip_serializing_if = "is_default")]
     pub declared_by: Option<String>,
+    /// Set if the service follows new images. (Since feature level 6.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub image_policy: Option<Box<ImagePolicy>>,
     /// Writer of the last change; `None` for an admin, and for changes below feature level 6.
     #[serde(skip_serializing_if = "is_default")]
     pub author: Option<Author>,
@@ -214,6 +218,9 @@ pub struct Service {
     pub created: Timestamp,
     /// Time of the last change of the spec, or of the start of the removal.
     pub updated: Timestamp,
+    /// What the cluster knows about new images. (Since feature level 6.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub image_history: Arc<ImageHistory>,
     /// Latest executions of a job with a schedule, oldest first. (Since feature level 5.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub executions: Vec<Execution>,
@@ -253,6 +260,17 @@ impl Service {
             )
         });
         if is_rollback { &self.spec.rollback } else { &self.spec.update }
+    }
+
+    /// Returns whether the tasks are being replaced because the cluster has chosen a new image.
+    #[must_use]
+    pub fn is_installing_image(&self) -> bool {
+        self.rollout.as_ref().zip(self.image_history.installed.as_ref()).is_some_and(
+            |(rollout, installed)| {
+                (rollout.state, rollout.to, rollout.started)
+                    == (RolloutState::Updating, installed.template_version, installed.at)
+            },
+        )
     }
 
     /// Returns whether the rollout of the service is paused until a user decides.

@@ -227,7 +227,12 @@ fn handle_failure(
     changes: &mut ReconciliationBuilder,
 ) -> bool {
     let can_roll_back = rollout.from != rollout.to && context.service.templates.contains_key(&rollout.from);
-    let next = match (rollout.state, context.update_config().failure_action) {
+    // Nobody watches an update that the cluster has begun by itself.
+    let action = match context.service.is_installing_image() {
+        true => FailureAction::Rollback,
+        false => context.update_config().failure_action,
+    };
+    let next = match (rollout.state, action) {
         (_, FailureAction::Continue) => return false,
         (RolloutState::Updating, FailureAction::Rollback) if can_roll_back => RolloutState::RollingBack,
         (RolloutState::Updating, _) => RolloutState::Paused,

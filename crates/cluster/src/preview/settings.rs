@@ -26,7 +26,7 @@ pub(super) enum Setting {
 
 /// Prefixes of paths in the serialized spec, with their names in Compose. The first match counts. Some fields are
 /// serialized under another name, such as `kernel_settings` as `bounds`.
-const NAMES: [(&str, &str); 25] = [
+const NAMES: [(&str, &str); 26] = [
     ("template.container.joins_ingress", "in the network ingress for its routes"),
     ("template.container.socket_account", "account for Docker's socket"),
     ("template.container.isolation.", ""),
@@ -51,11 +51,12 @@ const NAMES: [(&str, &str); 25] = [
     ("rollback.max_failure_ppm", "deploy.rollback_config.max_failure_ratio"),
     ("rollback.", "deploy.rollback_config."),
     ("labels.", "deploy.labels."),
+    ("image_policy.", "x-wharf-update."),
     ("schedule.", "deploy.x-wharf-schedule."),
 ];
 
 /// Settings that are times in milliseconds.
-const DURATIONS: [&str; 12] = [
+const DURATIONS: [&str; 14] = [
     "deploy.restart_policy.delay",
     "deploy.restart_policy.window",
     "deploy.rollback_config.delay",
@@ -68,6 +69,8 @@ const DURATIONS: [&str; 12] = [
     "healthcheck.start_period",
     "healthcheck.timeout",
     "stop_grace_period",
+    "x-wharf-update.interval",
+    "x-wharf-update.min_age",
 ];
 
 /// Settings that are sizes in bytes, besides those whose names end in `_size`.

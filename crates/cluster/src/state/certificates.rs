@@ -284,7 +284,8 @@ pub(crate) fn finish_rotation(force: bool) -> Handler<'static> {
                 waiting[..waiting.len().min(MAX_NAMED_HOLDERS)].join(", ")
             )));
         }
-        Ok(vec![Event::RotationFinished])
+        // A stolen certificate of the old authority may have logged a browser in.
+        Ok([Event::RotationFinished].into_iter().chain(super::console_sessions::end_all(state)).collect())
     })
 }
 

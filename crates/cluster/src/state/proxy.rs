@@ -1,7 +1,7 @@
 //! Settings, certificates and keys of the proxies that serve routes by host name.
 
 use super::{
-    Rejection, State,
+    Rejection, State, console_sessions,
     domain::Domain,
     handler::{Handler, Rules, redact_blob, redact_text},
     node_subnets::NodeSubnets,
@@ -81,6 +81,7 @@ pub(crate) fn store(record: &ProxyRecord) -> Handler<'_> {
             if settings.acme.needs_sixth_level()
                 || settings.prefers_https
                 || settings.floating_address.is_some()
+                || !settings.console_host.is_empty()
                 || !settings.traefik_file.is_empty() =>
         {
             Level::SIXTH
@@ -108,6 +109,10 @@ pub(crate) fn store(record: &ProxyRecord) -> Handler<'_> {
     let rules = Rules::for_admins(level, audit).with_guard(guard).with_secrets(redact);
     rules.with_effects(move |state| {
         let mut events = vec![Event::ProxyRecordStored { record: record.clone() }];
+        // Browsers would send their cookies to the next owner of the old name.
+        if matches!(record, ProxyRecord::Settings(new) if new.console_host != state.proxy_settings().console_host) {
+            events.extend(console_sessions::end_all(state));
+        }
         match record {
             // The new settings may be the cure, so failed requests do not wait any longer.
             ProxyRecord::Settings(settings) if settings.acme != state.proxy_settings().acme => {

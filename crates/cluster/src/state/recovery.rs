@@ -43,6 +43,8 @@ impl State {
         self.now = self.now.max(at);
         self.skip_ids(at);
         self.await_volume_reports();
+        // Their users may have logged out since this state was written.
+        self.console_sessions.clear();
         let (controller, action, message) = match (survivor, controller) {
             (None, RecoveryController::New { name, address }) => {
                 let id = ControllerId(self.next_id);

@@ -6,6 +6,7 @@
 pub(crate) mod containers;
 pub(crate) mod events;
 pub(crate) mod executions;
+pub(crate) mod image_updates;
 pub(crate) mod runs;
 pub(crate) mod single_services;
 pub(crate) mod stacks;

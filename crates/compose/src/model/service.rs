@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use wharf_cluster::model::{Condition, ContainerSpec, Dependency, LogDriver, PullPolicy};
+use wharf_cluster::model::{Condition, ContainerSpec, Dependency, ImagePolicy, LogDriver, PullPolicy};
 
 use super::{Build, Deploy, FileUse, Healthcheck, Mount, NetworkMode, Port, Tmpfs};
 
@@ -59,6 +59,8 @@ pub struct Service {
     pub volumes: Vec<Mount>,
     /// Nodes forward connections to tasks on the same node, if there are any (`x-wharf-traffic: local`).
     pub local_traffic: bool,
+    /// Which new images the service gets, and when (`x-wharf-update`).
+    pub image_policy: Option<ImagePolicy>,
 }
 
 /// Log settings of a container.

@@ -6,8 +6,8 @@ use wharf_cluster::model::{ContainerSpec, FileKind, PullPolicy};
 
 use super::field::{Field, Object};
 use super::{
-    Declarations, build, command, csi, dependencies, deploy, environment, health, isolation, kernel_settings,
-    labels, limits, logging, mounts, names, networks, ports, stored_files,
+    Declarations, build, command, csi, dependencies, deploy, environment, health, image_policy, isolation,
+    kernel_settings, labels, limits, logging, mounts, names, networks, ports, stored_files,
 };
 use crate::interpolate::Variables;
 use crate::model::{NetworkMode, Port, Service};
@@ -105,6 +105,8 @@ pub(super) fn parse_service(
     parse_process(&object, &mut container, report);
     container.csi_driver =
         get_field("x-wharf-csi").and_then(|field| csi::parse_driver(&field, &container, report));
+    let image_policy = get_field("x-wharf-update")
+        .and_then(|field| image_policy::parse_image_policy(&field, &container.image, report));
     Some(Service {
         name: name.to_owned(),
         container,
@@ -115,6 +117,7 @@ pub(super) fn parse_service(
         expose,
         healthcheck,
         logging,
+        image_policy,
         network,
         platform: object.parse("platform", report, parse_platform),
         ports: ports.unwrap_or_default(),

@@ -1,7 +1,9 @@
 //! Printed form of a service, in the long syntax.
 
+use std::time::Duration;
+
 use wharf_cluster::model::{
-    ContainerSpec, Dependency, DeviceNode, HealthTest, Hook, NetworkUse, Seccomp, Ulimit,
+    ContainerSpec, Dependency, DeviceNode, HealthTest, Hook, ImagePolicy, NetworkUse, Seccomp, Ulimit,
 };
 
 use super::{Mapping, Print, Value, print_as};
@@ -55,6 +57,20 @@ impl Print for Service {
             .with("working_dir", &container.working_dir)
             .with("x-wharf-csi", &container.csi_driver)
             .with_text("x-wharf-traffic", self.local_traffic.then_some("local"))
+            .with("x-wharf-update", &self.image_policy)
+            .into()
+    }
+}
+
+impl Print for ImagePolicy {
+    fn print(&self) -> Value {
+        Mapping::default()
+            .with("follow", &self.follow)
+            .with("interval", &Duration::from_millis(self.interval))
+            .with_set("min_age", &Duration::from_millis(self.min_age))
+            .with_set("window", &self.window)
+            .with_set("time_zone", &self.time_zone)
+            .with_set("report_only", &self.report_only)
             .into()
     }
 }

@@ -298,6 +298,7 @@ const SERVICE_KEYS: &[Key] = &[
     key("x-wharf-csi", Object(&CSI_DRIVER), Replace),
     key("x-wharf-route", Value, Replace),
     key("x-wharf-traffic", Value, Replace),
+    key("x-wharf-update", Object(&IMAGE_POLICY), Deep),
 ];
 
 const SERVICE_UNSUPPORTED: &[Unsupported] = &[
@@ -459,6 +460,18 @@ static DEPLOY: Shape = Shape {
         key("rollback_config", Object(&UPDATE_CONFIG), Deep),
         key("update_config", Object(&UPDATE_CONFIG), Deep),
         key("x-wharf-schedule", Object(&SCHEDULE), Deep),
+    ],
+    unsupported: &[],
+};
+
+static IMAGE_POLICY: Shape = Shape {
+    keys: &[
+        key("follow", Value, Replace),
+        key("interval", Value, Replace),
+        key("min_age", Value, Replace),
+        key("report_only", Value, Replace),
+        key("time_zone", Value, Replace),
+        key("window", Value, Replace),
     ],
     unsupported: &[],
 };

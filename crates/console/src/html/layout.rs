@@ -80,6 +80,7 @@ fn render_navigation(visitor: Option<&Visitor>, current: &str) -> Markup {
             }
             @if let Some(visitor) = visitor {
                 p .visitor { strong { (visitor.name) } span { "Role: " (visitor.rights) } }
+                (crate::login::render_logout(visitor))
             }
         }
     }

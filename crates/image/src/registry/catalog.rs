@@ -1,5 +1,4 @@
-//! Manages the images in a registry: lists repositories and tags, deletes manifests, and checks credentials. `wharf`
-//! uses this module; nodes do not.
+//! Manages the images in a registry: lists repositories and tags, deletes manifests, and checks credentials.
 
 use std::collections::HashSet;
 

@@ -69,6 +69,55 @@ impl RegistryClient {
         self.ask_in_order(name, credentials, DOWNLOAD_TIMEOUT, list).await
     }
 
+    /// Returns the digest that a name refers to now, without a request that counts as a pull. The registry itself is asked
+    /// first, because a cache would download the manifest.
+    pub async fn probe_digest(&self, name: &ImageName) -> Result<Digest, RegistryError> {
+        let probe = |source: Source| async move {
+            let digest = self.resolve(&source.name, source.credentials.as_ref()).await?;
+            digest.ok_or_else(|| RegistryError::Protocol {
+                registry: source.name.registry().to_owned(),
+                what: "it names no digest in its answer to a HEAD request".to_owned(),
+            })
+        };
+        self.ask_registry_first(name, probe).await
+    }
+
+    /// Lists the tags of a name's repository. The registry itself is asked first, because a mirror may only have old ones.
+    pub async fn probe_tags(&self, name: &ImageName) -> Result<Vec<String>, RegistryError> {
+        let list =
+            |source: Source| async move { self.list_tags(&source.name, source.credentials.as_ref()).await };
+        self.ask_registry_first(name, list).await
+    }
+
+    /// Returns the answer of the registry itself. Mirrors are only asked if it is unreachable.
+    async fn ask_registry_first<T, F: Future<Output = Result<T, RegistryError>>>(
+        &self,
+        name: &ImageName,
+        ask: impl Fn(Source) -> F,
+    ) -> Result<T, RegistryError> {
+        let mut mirrors = self.list_sources(name);
+        mirrors.retain(|source| source.registry() != name.registry());
+        let credentials = self.stored_credentials(name.registry()).await;
+        let limit = if mirrors.is_empty() { Duration::MAX } else { DOWNLOAD_TIMEOUT };
+        let error = match timeout(limit, ask(Source { name: name.clone(), credentials })).await {
+            Ok(Err(error @ RegistryError::Unreachable { .. })) => error,
+            Ok(answer) => return answer,
+            Err(_) => {
+                let (registry, cause) =
+                    (name.registry().to_owned(), "it does not respond in time".to_owned());
+                RegistryError::Unreachable { registry, attempts: 1, cause }
+            }
+        };
+        for mirror in mirrors {
+            let credentials = self.stored_credentials(mirror.registry()).await;
+            if let Ok(Ok(answer)) = timeout(DOWNLOAD_TIMEOUT, ask(Source { name: mirror, credentials })).await
+            {
+                return Ok(answer);
+            }
+        }
+        Err(error)
+    }
+
     /// Returns the first answer of a mirror within `mirror_timeout`, or else that of the registry itself. `credentials` are only
     /// for the registry itself.
     async fn ask_in_order<T, F: Future<Output = Result<T, RegistryError>>>(

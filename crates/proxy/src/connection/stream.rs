@@ -12,7 +12,7 @@ use std::{
 
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
-    net::TcpStream,
+    net::{TcpStream, UnixStream},
     time::{Sleep, sleep},
 };
 use tokio_rustls::TlsStream;
@@ -26,6 +26,8 @@ const LINGER_TIME: Duration = Duration::from_secs(10);
 pub(crate) enum Transport {
     Plain(TcpStream),
     Tls(Box<TlsStream<TcpStream>>),
+    /// To the agent, for the console.
+    Local(UnixStream),
 }
 
 /// Calls a method of the stream in a [`Transport`].
@@ -33,6 +35,7 @@ macro_rules! forward {
     ($transport:expr, $method:ident($($argument:expr),*)) => {
         match $transport {
             Transport::Plain(stream) => Pin::new(stream).$method($($argument),*),
+            Transport::Local(stream) => Pin::new(stream).$method($($argument),*),
             Transport::Tls(stream) => Pin::new(&mut **stream).$method($($argument),*),
         }
     };

@@ -8,9 +8,12 @@ use std::{
 };
 
 use nix::sys::socket::{setsockopt, sockopt::IpBindAddressNoPort};
-use tokio::{net::TcpSocket, time::timeout};
+use tokio::{
+    net::{TcpSocket, UnixStream},
+    time::timeout,
+};
 use tokio_rustls::TlsConnector;
-use wharf_routes::table::Scheme;
+use wharf_routes::{control::CONSOLE_SOCKET, table::Scheme};
 
 use super::{Server, stream::TaskStream};
 use crate::connection::{Transport, set_tcp_options};
@@ -26,6 +29,12 @@ static TLS: LazyLock<Result<TlsConnector, rustls::Error>> = LazyLock::new(|| {
 
 /// Connects to a task. With TLS, asks for `protocol`.
 pub(super) async fn connect(server: &Server, protocol: &[u8]) -> io::Result<TaskStream> {
+    if server.is_console {
+        return Ok(TaskStream::new(
+            Transport::Local(UnixStream::connect(CONSOLE_SOCKET).await?),
+            &server.sockets,
+        ));
+    }
     let socket = TcpSocket::new_v4()?;
     set_tcp_options(&socket)?;
     // By this address, the node of the task knows that it has to wait for the request before it stops the task.

@@ -13,8 +13,8 @@ use std::{
 
 use parking_lot::{Mutex, RwLock};
 use wharf_routes::{
-    control::Servers,
-    table::{self, Scheme},
+    control::{self, CONSOLE_SOCKET, Servers},
+    table::{self, CONSOLE_SERVICE, Scheme},
 };
 
 use super::{http1::Http1Connection, http2::Http2Connection, sockets::OpenSockets};
@@ -36,6 +36,8 @@ pub(crate) struct Server {
     pub(crate) address_text: String,
     pub(super) source: Option<Ipv4Addr>,
     pub(super) scheme: Scheme,
+    /// True for the agent's socket for the console, which has no address.
+    pub(super) is_console: bool,
     pub(super) sockets: Arc<OpenSockets>,
     is_removed: AtomicBool,
     failed: Mutex<Option<Instant>>,
@@ -121,7 +123,13 @@ impl Pool {
             .map(|server| ((server.address, server.source), server.clone()))
             .collect();
         let (mut servers, mut has_new) = (Vec::new(), false);
-        for task in key.services.iter().filter_map(|service| all.get(service)).flatten() {
+        let is_console = key.services == [CONSOLE_SERVICE];
+        let agent = is_console.then_some(control::Server {
+            address: Ipv4Addr::UNSPECIFIED,
+            source: None,
+            exposed_port: None,
+        });
+        for task in key.services.iter().filter_map(|service| all.get(service)).flatten().chain(&agent) {
             let address = SocketAddrV4::new(task.address, key.port.choose(task.exposed_port));
             servers.push(known.remove(&(address, task.source)).unwrap_or_else(|| {
                 has_new = true;
@@ -130,7 +138,8 @@ impl Pool {
                 Arc::new(Server {
                     id: id.finish(),
                     address,
-                    address_text: address.to_string(),
+                    address_text: if is_console { CONSOLE_SOCKET.to_owned() } else { address.to_string() },
+                    is_console,
                     source: task.source,
                     scheme: key.scheme,
                     sockets: Arc::default(),

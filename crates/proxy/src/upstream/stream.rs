@@ -26,6 +26,7 @@ impl TaskStream {
     pub(super) fn new(transport: Transport, sockets: &Arc<OpenSockets>) -> Self {
         let socket = match &transport {
             Transport::Plain(stream) => stream.as_raw_fd(),
+            Transport::Local(stream) => stream.as_raw_fd(),
             Transport::Tls(stream) => stream.get_ref().0.as_raw_fd(),
         };
         // SAFETY: the transport owns the socket, and is dropped after the registration.

@@ -16,6 +16,14 @@ pub fn check_short_route(text: &str) -> Result<()> {
     parse_route(String::new(), text).map(drop)
 }
 
+/// Returns the router of the console, which has the highest priority.
+#[must_use]
+pub fn create_console_router(host: &str) -> Router {
+    let router =
+        create_router("console".to_owned(), Rule::Host(host.to_owned()), host.to_owned(), Receiver::Nobody);
+    Router { priority: i64::MAX, redirects: true, tls: Tls::Public, ..router }
+}
+
 /// Reads the routes in the value of [`ROUTE_LABEL`].
 pub(super) fn read_routes(service: &str, value: &str, found: &mut Declarations) {
     for (index, text) in value.split(',').map(str::trim).filter(|text| !text.is_empty()).enumerate() {

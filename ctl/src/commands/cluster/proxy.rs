@@ -76,6 +76,7 @@ async fn set(client: &Client, args: ProxySettings) -> Result<()> {
         ("https-port", args.https_port.map(|port| port.to_string())),
         ("node-label", args.node_label),
         ("floating-address", args.floating_address),
+        ("console-host", args.console_host),
         ("traefik-labels", args.traefik_labels),
         ("default-scheme", args.default_scheme),
         (

@@ -17,7 +17,7 @@ use std::io::{Write, stdout};
 use wharf_proto::{
     display::{describe_routes, format_resources, list_further_settings},
     kinds::{Described, Description, JOBS, KINDS, SERVICES, STACKS, TASKS},
-    v1::{Event, GetRequest, Kind, Network, Object, Route, Service, Stack},
+    v1::{Event, GetRequest, ImageUpdate, Kind, Network, Object, Route, Service, Stack},
 };
 
 /// Maximum number of recent events that are shown.
@@ -172,6 +172,17 @@ fn format_settings(service: &Service) -> String {
     if text.is_empty() { text } else { format!("\nSettings:\n{text}") }
 }
 
+fn add_image_update(text: &mut String, update: &ImageUpdate) {
+    let checked = match update.checked {
+        0 => "the next check is due".to_owned(),
+        time => format!("checked {}", format_timestamp(time)),
+    };
+    add_line(text, "Image updates", &format!("{}; {checked}", update.stage));
+    add_line(text, "  New image", &update.image);
+    add_line(text, "  Reason", &update.message);
+    add_line(text, "  Next step", &update.remedy);
+}
+
 async fn describe_service(
     client: &Client,
     service: &Service,
@@ -187,6 +198,7 @@ async fn describe_service(
     add_line(&mut text, "Mode", &service.mode);
     add_line(&mut text, "Schedule", &describe_schedule(service));
     add_line(&mut text, "Image", &service_image(service));
+    service.image_update.iter().for_each(|update| add_image_update(&mut text, update));
     add_line(
         &mut text,
         "Running",

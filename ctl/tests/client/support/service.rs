@@ -449,6 +449,13 @@ impl ControlApi for FakeControl {
         Err(Status::unimplemented("not supported by the fake controller"))
     }
 
+    async fn set_image_updates(
+        &self,
+        _: Request<v1::SetImageUpdatesRequest>,
+    ) -> Reply<v1::ImageUpdateSettings> {
+        Err(Status::unimplemented("not supported by the fake controller"))
+    }
+
     async fn label_file(&self, _: Request<LabelFileRequest>) -> Reply<WriteResponse> {
         Err(Status::unimplemented("not supported by the fake controller"))
     }

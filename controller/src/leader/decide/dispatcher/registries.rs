@@ -88,6 +88,7 @@ pub fn select_stream_logins(state: &State, stream: &OpenStream) -> Vec<RegistryL
         Some(open_stream::What::Images(request)) => match &request.what {
             Some(Images::Pull(pull)) => vec![image_registry(&pull.name)],
             Some(Images::Resolve(resolve)) => vec![image_registry(&resolve.name)],
+            Some(Images::Probe(probe)) => vec![image_registry(&probe.name)],
             Some(Images::List(_) | Images::Prune(_)) | None => Vec::new(),
         },
         Some(open_stream::What::Interaction(request) | open_stream::What::LimitedInteraction(request)) => {

@@ -233,6 +233,7 @@ fn new_service(id: ServiceId, name: ServiceName, spec: &Arc<ServiceSpec>, now: T
         created: now,
         updated: now,
         executions: Vec::new(),
+        image_history: Arc::default(),
         handled_until: if spec.schedule.is_some() { now } else { Timestamp::default() },
     }
 }
@@ -280,6 +281,7 @@ fn update_service(
     service.version += 1;
     service.updated = now;
     change_schedule(service, spec, now);
+    super::image_updates::note_change(service, spec, rollout);
     let author = find_template_author(service, spec, template_version, rollout);
     service.spec = spec.clone();
     if let Some(rollout) = rollout {

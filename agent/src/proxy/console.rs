@@ -1,0 +1,125 @@
+//! Carries the proxy's connections for the console's host name to the controllers. The proxy has no certificate of the cluster, and
+//! may not reach them.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{MetadataExt, lchown};
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow};
+use http::StatusCode;
+use tokio::net::{UnixListener, UnixStream};
+use tokio::sync::{Mutex, Semaphore, mpsc};
+use tokio::time::{sleep, timeout};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Streaming;
+use tonic::transport::Channel;
+use wharf_engine::refuse_connection;
+use wharf_identity::Dialer;
+use wharf_proto::v1::EngineData;
+use wharf_proto::v1::console_api_client::ConsoleApiClient;
+use wharf_routes::control::CONSOLE_SOCKET;
+
+use crate::engine::{MAX_WAITING, copy_connection};
+use crate::error::format_error;
+
+/// Largest number of connections. Further ones wait.
+const MAX_CONNECTIONS: usize = 256;
+/// Longest wait for a controller to accept a connection.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
+/// Delay after a connection could not be accepted, because there are too many open files.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+
+type Tunnel = (mpsc::Sender<EngineData>, Streaming<EngineData>);
+
+/// Way from the proxy to the console.
+pub(super) struct ConsoleRelay {
+    dialer: Dialer,
+    /// All connections share one to a controller, so that strangers cause no handshakes there.
+    channel: Mutex<Option<Channel>>,
+    is_listening: AtomicBool,
+}
+
+impl ConsoleRelay {
+    pub(super) fn new(dialer: Dialer) -> Arc<Self> {
+        Arc::new(ConsoleRelay { dialer, channel: Mutex::default(), is_listening: AtomicBool::new(false) })
+    }
+
+    /// Opens the socket in the directory of a running proxy, unless it is open.
+    pub(super) fn listen(self: &Arc<Self>, directory: &Path) -> io::Result<()> {
+        if self.is_listening.load(Relaxed) {
+            return Ok(());
+        }
+        let directory = File::open(directory)?;
+        // The whole path may be too long for the address of a socket.
+        let path = format!("/proc/self/fd/{}/{CONSOLE_SOCKET}", directory.as_raw_fd());
+        // Only an earlier agent has left one. After any other failure, binding fails too.
+        let _ = fs::remove_file(&path);
+        let listener = UnixListener::bind(&path)?;
+        // The directory belongs to the proxy, so root follows no link in it.
+        lchown(&path, Some(directory.metadata()?.uid()), None)?;
+        self.is_listening.store(true, Relaxed);
+        tokio::spawn(self.clone().accept(listener));
+        Ok(())
+    }
+
+    async fn accept(self: Arc<Self>, listener: UnixListener) {
+        let turns = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+        while let Ok(turn) = turns.clone().acquire_owned().await {
+            let Ok((stream, _)) = listener.accept().await else {
+                sleep(RETRY_DELAY).await;
+                continue;
+            };
+            let relay = self.clone();
+            tokio::spawn(async move {
+                relay.forward(stream).await;
+                drop(turn);
+            });
+        }
+    }
+
+    async fn forward(&self, stream: UnixStream) {
+        // The controller of the last connection may have gone since.
+        let opened = match self.open_tunnel().await {
+            Err(_) => self.open_tunnel().await,
+            opened => opened,
+        };
+        match opened {
+            Ok((sender, responses)) => copy_connection(stream, sender, responses).await,
+            Err(error) => {
+                // The reason can name addresses of controllers, which are not for strangers.
+                tracing::debug!(reason = format_error(&error), "cannot connect a browser to the console");
+                refuse_connection(
+                    stream,
+                    StatusCode::SERVICE_UNAVAILABLE,
+                    "the cluster has no leader that this node reaches",
+                )
+                .await;
+            }
+        }
+    }
+
+    async fn open_tunnel(&self) -> Result<Tunnel> {
+        let open = async {
+            let mut known = self.channel.lock().await;
+            let channel = match known.clone() {
+                Some(channel) => channel,
+                None => known.insert(self.dialer.connect().await?.channel).clone(),
+            };
+            drop(known);
+            let (sender, requests) = mpsc::channel(MAX_WAITING);
+            let response = ConsoleApiClient::new(channel).tunnel_public(ReceiverStream::new(requests)).await;
+            anyhow::Ok((sender, response.map_err(|status| anyhow!("{}", status.message()))?.into_inner()))
+        };
+        let opened =
+            timeout(OPEN_TIMEOUT, open).await.context("no controller answers").and_then(|opened| opened);
+        if opened.is_err() {
+            *self.channel.lock().await = None;
+        }
+        opened
+    }
+}

@@ -1,0 +1,248 @@
+//! Decides when a service that follows new images is checked and updated. The leader executes this
+//! (`controller/src/image_updates.rs`).
+//!
+//! * `policy`: the settings of a service, from its spec or from the labels of other tools
+//! * `kept_images`: keeps an unchanged file from undoing an update
+
+mod kept_images;
+mod policy;
+
+pub use kept_images::keep_followed_images;
+pub use policy::find_policy;
+
+use crate::{
+    access::{Refusal, check_as_authors},
+    command::Command,
+    ids::Timestamp,
+    model::{ImageCandidate, ImageParts, ImagePolicy, Service, TaskState, has_same_digest},
+    state::State,
+};
+use std::{collections::BTreeSet, fmt, sync::Arc};
+
+/// Longest time between a failed check and the next one, in milliseconds.
+const RETRY_DELAY: u64 = 5 * 60_000;
+/// Largest number of higher versions whose age the cluster tracks.
+const MAX_VERSIONS: usize = 8;
+
+/// Progress of a service towards its newest image.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stage {
+    /// There is no new image to install.
+    Current,
+    /// There is a new image, which is only reported.
+    Available,
+    /// A new image waits for its age, for the window, or for the service.
+    Waiting,
+    /// The update begins now, with a backup if a volume has one.
+    Due,
+    /// The tasks are being replaced.
+    Updating,
+    /// The newest image was rolled back.
+    Failed,
+    /// A new image needs a person: the backup fails, or the service's author lacks a right.
+    Blocked,
+    /// The registry gives no answer.
+    Unchecked,
+}
+
+impl fmt::Display for Stage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&format!("{self:?}").to_lowercase())
+    }
+}
+
+/// State of a service that follows new images, for people.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Assessment {
+    /// Progress.
+    pub stage: Stage,
+    /// The new or the failed image; empty if there is none.
+    pub image: String,
+    /// Reason for the stage; may be empty.
+    pub message: String,
+    /// Next step of a person; may be empty.
+    pub remedy: String,
+    /// Start of the stage, as far as it is known.
+    pub since: Timestamp,
+}
+
+impl Assessment {
+    fn new(stage: Stage, image: &str, since: Timestamp, message: impl Into<String>) -> Self {
+        Assessment { stage, image: image.to_owned(), message: message.into(), remedy: String::new(), since }
+    }
+
+    fn with_remedy(self, remedy: impl Into<String>) -> Self {
+        Assessment { remedy: remedy.into(), ..self }
+    }
+}
+
+/// Returns the state of a service; `None` if it follows no images.
+#[must_use]
+pub fn assess(state: &State, service: &Service, now: Timestamp) -> Option<Assessment> {
+    let policy = find_policy(state, &service.spec).filter(|_| !service.removing)?;
+    let found = assess_images(state, service, &policy, now);
+    Some(match (&service.image_history.postponed, found.stage) {
+        (Some(failure), Stage::Due | Stage::Waiting) => {
+            Assessment::new(Stage::Blocked, &found.image, failure.since, &failure.reason)
+                .with_remedy("the update follows a good backup; see: wharf get volumes")
+        }
+        _ => found,
+    })
+}
+
+/// Returns the image whose update may begin now.
+#[must_use]
+pub fn find_due_image(state: &State, service: &Service, now: Timestamp) -> Option<String> {
+    let policy = find_policy(state, &service.spec).filter(|_| !service.removing)?;
+    let postponed = service.image_history.postponed.as_ref();
+    if postponed.is_some_and(|failure| now < failure.at.plus(policy.interval)) {
+        return None;
+    }
+    let found = assess_images(state, service, &policy, now);
+    (found.stage == Stage::Due).then_some(found.image)
+}
+
+/// Returns whether the leader should ask the registry of a service now. It also does so right before an update, because the
+/// image may have been withdrawn.
+#[must_use]
+pub fn is_check_due(state: &State, service: &Service, now: Timestamp) -> bool {
+    let Some(policy) = find_policy(state, &service.spec).filter(|_| !service.removing) else { return false };
+    let history = &service.image_history;
+    let delay = if history.unanswered.is_some() { policy.interval.min(RETRY_DELAY) } else { policy.interval };
+    history.checked == Timestamp(0)
+        || history.checked.plus(delay) <= now
+        || !history.candidates.is_empty() && find_due_image(state, service, now).is_some()
+}
+
+/// Returns the command that gives a service a new image.
+///
+/// # Errors
+/// If the user who has deployed the service could not make this change now.
+pub fn create_update(state: &State, service: &Service, image: &str) -> Result<Command, Refusal> {
+    let command =
+        Command::UpdateImage { service: service.id, version: service.version, image: image.to_owned() };
+    check_as_authors(state, service, &command).map(|()| command)
+}
+
+/// Returns the names whose digests a check asks for, the best first. `tags` are those of the repository.
+#[must_use]
+pub fn list_names_to_check(service: &Service, policy: &ImagePolicy, tags: &[String]) -> Vec<String> {
+    let image = &service.spec.template.container.image;
+    let current = ImageParts::split(image);
+    let tags = tags.iter().map(String::as_str);
+    let successors =
+        policy.find_range().map(|range| range.list_successors(current.tag, tags)).unwrap_or_default();
+    // Frequent releases must not keep every version from reaching its age.
+    let is_aging = |tag: &&&str| {
+        let mut known = service.image_history.candidates.iter();
+        policy.min_age > 0 && known.any(|known| ImageParts::split(&known.image).tag == **tag)
+    };
+    let aging: Vec<&&str> = successors.iter().skip(1).filter(is_aging).collect();
+    let oldest = &aging[aging.len().saturating_sub(MAX_VERSIONS - 1)..];
+    let higher = successors.first().into_iter().chain(oldest.iter().copied());
+    let own = image.split('@').next().unwrap_or_default().to_owned();
+    higher.map(|tag| format!("{}:{tag}", current.repository)).chain([own]).collect()
+}
+
+/// Returns whether a service would move forward with a pinned image.
+#[must_use]
+pub fn is_new_image(service: &Service, policy: &ImagePolicy, image: &str) -> bool {
+    let running = &service.spec.template.container.image;
+    let (current, next) = (ImageParts::split(running), ImageParts::split(image));
+    current.repository == next.repository
+        && !has_same_digest(running, image)
+        && (current.tag == next.tag
+            || policy.find_range().is_some_and(|range| range.is_successor(current.tag, next.tag)))
+}
+
+/// Returns the volumes that get a backup before a service gets a new image: those of its tasks whose stack backs them up.
+#[must_use]
+pub fn list_volumes_to_back_up(state: &State, service: &Service) -> Vec<Arc<str>> {
+    let names: BTreeSet<_> = state.tasks_of(service.id).flat_map(|task| state.volumes_of(task)).collect();
+    let volumes = names.iter().filter_map(|name| state.volume(name));
+    volumes
+        .filter(|volume| state.active_backup_policy(volume).is_some())
+        .map(|volume| volume.name.clone())
+        .collect()
+}
+
+/// Assesses a service without regard to failed backups.
+fn assess_images(state: &State, service: &Service, policy: &ImagePolicy, now: Timestamp) -> Assessment {
+    let (history, name) = (&service.image_history, &service.name);
+    if let Some(installed) = history.installed.as_ref().filter(|_| service.is_installing_image()) {
+        return Assessment::new(Stage::Updating, &installed.image, installed.at, "");
+    }
+    if let Some(failure) = &history.unanswered {
+        return Assessment::new(Stage::Unchecked, "", failure.since, &failure.reason)
+            .with_remedy("check the name of the image, and the settings of its registry: wharf registry ls");
+    }
+    let offered = history.candidates.iter().filter(|known| is_new_image(service, policy, &known.image));
+    let (mut usable, mut skipped) = (Vec::new(), None);
+    let own_tag = ImageParts::split(&service.spec.template.container.image).tag;
+    for candidate in offered {
+        if history.skips(&candidate.image) {
+            skipped = skipped.or(Some(candidate));
+        } else if skipped.is_none() || ImageParts::split(&candidate.image).tag == own_tag {
+            // The versions before a failed one probably have the same fault, and each attempt can cost an outage.
+            usable.push(candidate);
+        }
+    }
+    let Some(best) = usable.first() else { return assess_without_update(service, skipped) };
+    if policy.report_only {
+        return Assessment::new(Stage::Available, &best.image, best.seen, "")
+            .with_remedy(format!("wharf update {name} --image {}", best.image));
+    }
+    let find_start = |candidate: &ImageCandidate| candidate.seen.plus(policy.min_age);
+    let Some(next) = usable.iter().find(|candidate| find_start(candidate) <= now) else {
+        let first = usable.iter().min_by_key(|candidate| candidate.seen).unwrap_or(best);
+        let message = format!("it is old enough at {}", policy.format_time(find_start(first)));
+        return Assessment::new(Stage::Waiting, &first.image, first.seen, message);
+    };
+    if let Err(refusal) = create_update(state, service, &next.image) {
+        let message = format!("the user who has deployed the service may not change it now: {refusal}");
+        return Assessment::new(Stage::Blocked, &next.image, find_start(next), message)
+            .with_remedy("restore the permit, or apply the stack as a user who may");
+    }
+    match find_obstacle(state, service).or_else(|| policy.describe_closed_window(now)) {
+        Some(message) => Assessment::new(Stage::Waiting, &next.image, next.seen, message),
+        None => Assessment::new(Stage::Due, &next.image, next.seen, ""),
+    }
+}
+
+/// Assesses a service whose registry offers nothing new, or only the image `skipped`.
+fn assess_without_update(service: &Service, skipped: Option<&ImageCandidate>) -> Assessment {
+    let Some(ImageCandidate { image, .. }) = skipped else {
+        return Assessment::new(Stage::Current, "", service.updated, "");
+    };
+    let rollback = service.rollout.as_ref().filter(|rollout| {
+        let failed = service.templates.get(&rollout.from);
+        rollout.is_automatic_rollback()
+            && failed.is_some_and(|failed| has_same_digest(&failed.spec.container.image, image))
+    });
+    let found = match rollback {
+        Some(rollback) => Assessment::new(Stage::Failed, image, rollback.started, &*rollback.message),
+        None => {
+            Assessment::new(Stage::Current, image, service.updated, "the service has left this image before")
+        }
+    };
+    found.with_remedy(format!(
+        "wait for a newer image, or try again: wharf update {} --image {image}",
+        service.name
+    ))
+}
+
+/// Returns why the result of an update would not tell whether the new image works.
+fn find_obstacle(state: &State, service: &Service) -> Option<String> {
+    let is_changing = |other: &&Arc<Service>| {
+        !other.spec.mode.is_job() && other.rollout.as_ref().is_some_and(|rollout| rollout.state.is_active())
+    };
+    let is_running = || {
+        let mut tasks = state.tasks_of(service.id);
+        tasks.any(|task| task.is_wanted() && task.status.state == TaskState::Running)
+    };
+    match state.services_of(&service.name.stack).find(is_changing) {
+        Some(other) => Some(format!("the tasks of {} are being replaced", other.name)),
+        None if service.is_paused() => Some("the last update of the service has stopped".to_owned()),
+        None => (!is_running()).then(|| "the service has no running task".to_owned()),
+    }
+}

@@ -1,0 +1,57 @@
+//! Keeps a file that is applied again from undoing the updates of the cluster, and from getting around their conditions.
+//!
+//! Clients pin each tag to its present digest. So the same file can name an older version than the service has, an image that has
+//! failed, or one that still waits for its age.
+
+use super::{find_policy, list_volumes_to_back_up};
+use crate::{
+    model::{ImageParts, ImagePolicy, Service, ServiceName, StackSpec},
+    state::State,
+};
+
+/// Gives the services of a whole stack that follow new images their present ones, where those of `spec` would be a step back or
+/// come too early. The names must have their registries. Returns notes for the plan.
+pub fn keep_followed_images(state: &State, spec: &mut StackSpec) -> Vec<(ServiceName, String)> {
+    let mut notes = Vec::new();
+    for (name, wanted) in &mut spec.services {
+        let Some(policy) = find_policy(state, wanted) else { continue };
+        let Some(service) = state.service_named(&ServiceName::new(&spec.name, name)) else { continue };
+        let (current, image) = (&service.spec.template.container.image, &mut wanted.template.container.image);
+        let Some(reason) = find_reason(state, service, &policy, image) else { continue };
+        let name = &service.name;
+        let note = format!(
+            "it keeps its image, because {reason}; to take that of the file: wharf update {name} --image {image}"
+        );
+        notes.push((name.clone(), note));
+        image.clone_from(current);
+    }
+    notes
+}
+
+/// Returns why a service does not get the image of its file.
+fn find_reason(state: &State, service: &Service, policy: &ImagePolicy, image: &str) -> Option<&'static str> {
+    let history = &service.image_history;
+    let (current, wanted) =
+        (ImageParts::split(&service.spec.template.container.image), ImageParts::split(image));
+    if current == wanted || current.repository != wanted.repository {
+        return None;
+    }
+    if current.tag != wanted.tag {
+        let is_ahead = policy.find_range().is_some_and(|range| range.is_successor(wanted.tag, current.tag));
+        return is_ahead.then_some("it follows a range and has a higher version");
+    }
+    // The cluster has changed nothing, so applying the file remains the way to a new image.
+    if policy.report_only && history.installed.is_none() {
+        return None;
+    }
+    let has_conditions = || {
+        policy.min_age > 0 || !policy.window.is_empty() || !list_volumes_to_back_up(state, service).is_empty()
+    };
+    if history.skips(image) {
+        Some("it has left the other one before")
+    } else if wanted.digest.is_none() || image == history.declared {
+        Some("it follows its tag")
+    } else {
+        has_conditions().then_some("a new one first needs its age, its window or a backup")
+    }
+}

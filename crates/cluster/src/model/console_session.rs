@@ -1,0 +1,20 @@
+//! Logins of browsers at the host name of the console. (Since feature level 6.)
+
+use super::HolderRole;
+use crate::ids::Timestamp;
+use serde::{Deserialize, Serialize};
+
+/// Login of a browser, or a link that gives one. It has the present rights of its holder.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ConsoleSession {
+    /// SHA-256 of the random secret in the cookie or the link, in hexadecimal digits.
+    pub hash: String,
+    /// Role in the holder's certificate: a user or an admin.
+    pub role: HolderRole,
+    /// Id in that certificate.
+    pub holder: String,
+    /// End of its validity.
+    pub expires: Timestamp,
+    /// True for a link. Its only use is to be exchanged for a login, once.
+    pub is_link: bool,
+}

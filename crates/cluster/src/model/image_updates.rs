@@ -1,0 +1,160 @@
+//! Settings and records of services that follow new images. (Since feature level 6.)
+
+use crate::ids::Timestamp;
+use serde::{Deserialize, Serialize};
+
+/// Default time between two checks in milliseconds.
+const DEFAULT_INTERVAL: u64 = 3_600_000;
+
+/// Which new images a service gets, and when. Times are in milliseconds.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ImagePolicy {
+    /// [`ImagePolicy::DIGEST`], or a [range of versions](crate::versions::VersionRange).
+    pub follow: String,
+    /// Time between two checks.
+    pub interval: u64,
+    /// Time for which the cluster must have known an image.
+    pub min_age: u64,
+    /// Expression of cron with the minutes in which an update may begin; empty for all.
+    pub window: String,
+    /// Time zone of the window; empty for UTC.
+    pub time_zone: String,
+    /// True if new images are only reported.
+    pub report_only: bool,
+}
+
+impl ImagePolicy {
+    /// Value of `follow` for a service that keeps its tag.
+    pub const DIGEST: &'static str = "digest";
+}
+
+impl Default for ImagePolicy {
+    fn default() -> Self {
+        ImagePolicy {
+            follow: ImagePolicy::DIGEST.to_owned(),
+            interval: DEFAULT_INTERVAL,
+            min_age: 0,
+            window: String::new(),
+            time_zone: String::new(),
+            report_only: false,
+        }
+    }
+}
+
+/// Labels of other tools that make a service follow the digest of its tag.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ImageLabels {
+    /// True if Watchtower's labels count.
+    pub reads_watchtower: bool,
+    /// Label by which Shepherd selects services, as `KEY` or `KEY=VALUE`; empty for none.
+    pub filter: String,
+    /// Policy of the services with such labels.
+    pub policy: ImagePolicy,
+}
+
+/// What the cluster knows about the images of a service. Images have a tag and a digest.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ImageHistory {
+    /// Time of the last check; 0 if the next one is due at once.
+    pub checked: Timestamp,
+    /// New images that the last successful check has found, the best first.
+    pub candidates: Vec<ImageCandidate>,
+    /// Set while checks fail.
+    pub unanswered: Option<ImageSetback>,
+    /// Set while the backup before an update fails.
+    pub postponed: Option<ImageSetback>,
+    /// Images that a rollback or a user has taken away, oldest first. The cluster does not install them again.
+    pub skipped: Vec<String>,
+    /// Image that a user has chosen last; may be empty if the service still has it.
+    pub declared: String,
+    /// Last update by the cluster since then. It may have been rolled back.
+    pub installed: Option<InstalledImage>,
+}
+
+/// Image that a registry offers.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ImageCandidate {
+    /// The image.
+    pub image: String,
+    /// Time at which the cluster first saw it.
+    pub seen: Timestamp,
+}
+
+/// Step that fails again and again.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ImageSetback {
+    /// Time of the first failure.
+    pub since: Timestamp,
+    /// Time of the last one.
+    pub at: Timestamp,
+    /// Its reason.
+    pub reason: String,
+}
+
+/// Update that the cluster has made by itself.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InstalledImage {
+    /// The new image.
+    pub image: String,
+    /// The image before it.
+    pub replaced: String,
+    /// Version of the service right after the update.
+    pub service_version: u64,
+    /// Version of the new template.
+    pub template_version: u64,
+    /// Start of the rollout.
+    pub at: Timestamp,
+}
+
+/// Result of a step of the leader.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ImageNews {
+    /// The registry offers these new images, the best first.
+    Found(Vec<String>),
+    /// The check has failed for this reason.
+    Unanswered(String),
+    /// The backup before an update has failed for this reason.
+    Postponed(String),
+}
+
+/// Parts of the name of an image.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ImageParts<'a> {
+    /// Registry and repository.
+    pub repository: &'a str,
+    /// Tag.
+    pub tag: &'a str,
+    /// Digest, if the name is pinned.
+    pub digest: Option<&'a str>,
+}
+
+impl<'a> ImageParts<'a> {
+    /// Splits a name. One without a tag means `latest`.
+    #[must_use]
+    pub fn split(image: &'a str) -> Self {
+        let (name, digest) =
+            image.split_once('@').map_or((image, None), |(name, digest)| (name, Some(digest)));
+        // The colon before the port of a registry has a slash after it.
+        match name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')) {
+            Some((repository, tag)) => ImageParts { repository, tag, digest },
+            None => ImageParts { repository: name, tag: "latest", digest },
+        }
+    }
+}
+
+impl ImageHistory {
+    /// Returns whether the cluster does not install an image again, under whatever tag.
+    #[must_use]
+    pub fn skips(&self, image: &str) -> bool {
+        self.skipped.iter().any(|skipped| has_same_digest(skipped, image))
+    }
+}
+
+/// Returns whether two names are pinned to the same image.
+pub(crate) fn has_same_digest(first: &str, second: &str) -> bool {
+    let digest = ImageParts::split(first).digest;
+    digest.is_some() && digest == ImageParts::split(second).digest
+}

@@ -1,0 +1,45 @@
+//! The route of the console's host name. It comes before all others, so no service gets the cookies of its visitors.
+
+use super::{RouteSource, Routing};
+use crate::{model::ServiceName, state::State};
+use std::collections::BTreeSet;
+use wharf_routes::{
+    labels::create_console_router,
+    step::Step,
+    table::{Backend, CONSOLE_SERVICE, CONSOLE_STACK, Pool, Route, Target},
+    tls::DEFAULT_OPTIONS,
+};
+
+impl Routing {
+    /// Inserts the route, if the console has a host name.
+    pub(super) fn add_console(&mut self, state: &State) {
+        let host = &state.proxy_settings().console_host;
+        if host.is_empty() {
+            return;
+        }
+        let router = create_console_router(host);
+        let pool = Pool { services: vec![CONSOLE_SERVICE], ..Pool::default() };
+        let route = Route {
+            stack: CONSOLE_STACK.to_owned(),
+            name: router.name.clone(),
+            rule: router.rule.clone(),
+            // Otherwise, a route of a user could answer those who type the name without its scheme.
+            serves_http: true,
+            serves_https: true,
+            steps: vec![Step::RedirectScheme { scheme: "https".to_owned(), port: None, is_permanent: true }],
+            target: Target::Tasks(Box::new(Backend {
+                name: router.name.clone(),
+                pool,
+                ..Backend::default()
+            })),
+        };
+        let service = ServiceName::new(CONSOLE_STACK, &router.name);
+        self.table.routes.insert(0, route);
+        self.sources.insert(0, RouteSource { service, router, helpers: BTreeSet::new() });
+        // With other options, a route of a user could demand certificates from the console's visitors.
+        let handshakes = &mut self.table.handshakes;
+        if handshakes.find_name(host) != DEFAULT_OPTIONS {
+            handshakes.hosts.insert(host.clone(), DEFAULT_OPTIONS.to_owned());
+        }
+    }
+}

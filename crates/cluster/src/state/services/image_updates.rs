@@ -1,0 +1,190 @@
+//! Commands and events of services that follow new images. [`crate::image_updates`] makes the decisions.
+
+use super::{replace_spec, restart_dependents, update_stack_versions};
+use crate::{
+    access::{Action, User},
+    event::{Event, NewRollout},
+    ids::{ServiceId, Timestamp},
+    level::Level,
+    model::{
+        AuditEntry, ImageCandidate, ImageHistory, ImageLabels, ImageNews, ImageParts, ImageSetback,
+        InstalledImage, Service, ServiceSpec, has_same_digest, is_default,
+    },
+    state::{
+        Rejection, State,
+        domain::{Domain, change},
+        handler::{Handler, Rules},
+        history::Content,
+    },
+};
+use std::sync::Arc;
+
+/// Largest number of images that a service remembers as skipped.
+const MAX_SKIPPED: usize = 32;
+
+impl State {
+    /// Returns the labels of other tools that make services follow new images; `None` if an admin has not chosen any.
+    #[must_use]
+    pub fn image_labels(&self) -> Option<&ImageLabels> {
+        self.cluster.as_ref()?.image_labels.as_deref()
+    }
+}
+
+pub(crate) fn set_labels(labels: &ImageLabels) -> Handler<'_> {
+    let audit = move |_: &State| {
+        let names = [if labels.reads_watchtower { "watchtower" } else { "" }, &labels.filter];
+        AuditEntry::new("image.set-updates", "")
+            .with_names("reads labels", names.into_iter().filter(|name| !name.is_empty()))
+    };
+    Rules::for_admins(Level::SIXTH, audit).with_events(move |_| {
+        vec![Event::ImageLabelsSet { labels: (!is_default(labels)).then(|| Arc::new(labels.clone())) }]
+    })
+}
+
+/// Records the result of a check or a backup, unless the service has changed since it began.
+pub(crate) fn record(id: ServiceId, version: u64, news: &ImageNews) -> Handler<'_> {
+    Rules::for_controllers(Level::SIXTH).with_events(move |state| {
+        let Ok(service) = find_unchanged(state, id, version) else { return Vec::new() };
+        let (known, now) = (&*service.image_history, state.now);
+        let repeat = |earlier: &Option<ImageSetback>, reason: &String| {
+            let since = earlier.as_ref().map_or(now, |earlier| earlier.since);
+            Some(ImageSetback { since, at: now, reason: reason.clone() })
+        };
+        let mut history = known.clone();
+        match news {
+            ImageNews::Found(images) => {
+                let describe = |image: &String| {
+                    let earlier = known.candidates.iter().find(|earlier| earlier.image == *image);
+                    ImageCandidate { image: image.clone(), seen: earlier.map_or(now, |earlier| earlier.seen) }
+                };
+                history.candidates = images.iter().map(describe).collect();
+                (history.checked, history.unanswered) = (now, None);
+                history.postponed.take_if(|_| images.is_empty());
+            }
+            ImageNews::Unanswered(reason) => {
+                (history.checked, history.unanswered) = (now, repeat(&known.unanswered, reason));
+            }
+            ImageNews::Postponed(reason) => history.postponed = repeat(&known.postponed, reason),
+        }
+        vec![Event::ImageHistoryChanged { id, history: Arc::new(history) }]
+    })
+}
+
+/// Gives a service a new image, unless the service has changed since the decision.
+pub(crate) fn update(id: ServiceId, version: u64, image: &str) -> Handler<'_> {
+    let check = move |user: User| {
+        let Some(service) = user.state.service(id) else { return Ok(()) };
+        user.check_service(Action::Deploy, &service.name)?;
+        user.check_single_spec(&service.name, &replace_image(service, image))
+    };
+    let audit = move |state: &State| match state.service(id) {
+        Some(service) => {
+            AuditEntry::for_service(state, "service.update-image", &service.name).with_detail(image)
+        }
+        None => AuditEntry::new("service.update-image", id.to_string()),
+    };
+    Rules::for_users(Level::SIXTH, check, audit).with_effects(move |state| {
+        let service = find_unchanged(state, id, version)?;
+        let Some(updated @ Event::ServiceUpdated { template_version, .. }) =
+            replace_spec(service, replace_image(service, image))?
+        else {
+            return Ok(Vec::new());
+        };
+        let mut events = update_stack_versions(state, [service.name.stack.clone()]);
+        events.push(updated);
+        restart_dependents(state, &service.name.stack, &mut events);
+        let (mut history, replaced) =
+            ((*service.image_history).clone(), &service.spec.template.container.image);
+        if history.declared.is_empty() {
+            history.declared.clone_from(replaced);
+        }
+        history.postponed = None;
+        history.installed = Some(InstalledImage {
+            image: image.to_owned(),
+            replaced: replaced.clone(),
+            service_version: version + 1,
+            template_version,
+            at: state.now,
+        });
+        // This replaces what `note_change` records for the update, which is no user's.
+        events.push(Event::ImageHistoryChanged { id, history: Arc::new(history) });
+        Ok(events)
+    })
+}
+
+fn find_unchanged(state: &State, id: ServiceId, version: u64) -> Result<&Service, Rejection> {
+    let found = state.service(id).filter(|service| service.version == version && !service.removing);
+    found
+        .map(Arc::as_ref)
+        .ok_or_else(|| Rejection::Conflict("the service has changed in the meantime".to_owned()))
+}
+
+fn replace_image(service: &Service, image: &str) -> ServiceSpec {
+    let mut spec = (*service.spec).clone();
+    image.clone_into(&mut spec.template.container.image);
+    // After a rollback, a user may have written the template of an admin's spec. The new template must not count as the admin's.
+    let template = service.templates.get(&service.template_version);
+    spec.author = spec.author.or_else(|| template?.author.clone());
+    spec
+}
+
+/// Records that a user or a rollback is about to give a service the spec `next`.
+pub(super) fn note_change(service: &mut Service, next: &ServiceSpec, rollout: Option<NewRollout>) {
+    let (old, new) = (&service.spec.template.container.image, &next.template.container.image);
+    let has_followed = service.spec.image_policy.is_some() || !is_default(&service.image_history);
+    if !has_followed || old == new && service.spec.image_policy == next.image_policy {
+        return;
+    }
+    let history = Arc::make_mut(&mut service.image_history);
+    (history.checked, history.unanswered, history.postponed) = (Timestamp(0), None, None);
+    if old == new {
+        return;
+    }
+    history.skipped.extend(ImageParts::split(old).digest.map(|_| old.clone()));
+    history.skipped.retain(|skipped| !has_same_digest(skipped, new));
+    history.skipped.drain(..history.skipped.len().saturating_sub(MAX_SKIPPED));
+    if rollout != Some(NewRollout::Rollback) {
+        (history.declared, history.installed) = (new.clone(), None);
+    }
+}
+
+/// Events about new images.
+pub(crate) struct ImageUpdates;
+
+impl Domain for ImageUpdates {
+    fn apply(&self, state: &mut State, event: &Event) {
+        match event {
+            Event::ImageHistoryChanged { id, history } => {
+                change(&mut state.services, id, |service| service.image_history = history.clone());
+            }
+            Event::ImageLabelsSet { labels } => {
+                state.cluster.iter_mut().for_each(|info| info.image_labels.clone_from(labels));
+            }
+            _ => {}
+        }
+    }
+
+    fn describe(&self, state: &State, event: &Event) -> Option<Content> {
+        let Event::ImageHistoryChanged { id, history } = event else { return None };
+        let service = state.service(*id)?;
+        let (action, message) = describe_change(&service.image_history, history)?;
+        Some(Content::new("service", &service.name, action, &message))
+    }
+}
+
+fn describe_change(old: &ImageHistory, new: &ImageHistory) -> Option<(&'static str, String)> {
+    if let Some(installed) = new.installed.as_ref().filter(|_| old.installed != new.installed) {
+        return Some(("image updated", format!("{} to {}", installed.replaced, installed.image)));
+    }
+    let is_news = |best: &&ImageCandidate| !old.candidates.contains(best) && !new.skips(&best.image);
+    match (new.candidates.first().filter(is_news), &new.unanswered, &new.postponed) {
+        (Some(best), ..) => Some(("image available", best.image.clone())),
+        (_, Some(failure), _) if old.unanswered.is_none() => {
+            Some(("image check failed", failure.reason.clone()))
+        }
+        (.., Some(failure)) if old.postponed.is_none() => {
+            Some(("image update postponed", failure.reason.clone()))
+        }
+        _ => None,
+    }
+}

@@ -1,0 +1,35 @@
+//! `wharf image updates`: which labels of other tools make services follow new images.
+
+use crate::{
+    cli::ImageUpdates,
+    client::{Client, explain_unknown_call, request_id},
+    failure::Result,
+    output::{Table, print_line},
+};
+use wharf_proto::v1::SetImageUpdatesRequest;
+
+/// Changes the given settings, and prints all.
+pub(super) async fn run(client: &Client, args: ImageUpdates) -> Result<()> {
+    let settings = [
+        ("watchtower-labels", args.watchtower_labels),
+        ("label", args.label),
+        ("interval", args.interval),
+        ("min-age", args.min_age),
+        ("window", args.window),
+        ("time-zone", args.time_zone),
+        ("report-only", args.report_only),
+    ];
+    let settings = settings.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect();
+    let request = SetImageUpdatesRequest { request_id: request_id(), settings };
+    let stored = client
+        .write(request, |mut api, request| async move {
+            let result = api.set_image_updates(request).await;
+            result.map_err(|status| explain_unknown_call(status, "has no image updates yet"))
+        })
+        .await?;
+    let mut table = Table::new(&["SETTING", "VALUE"]);
+    for (name, value) in stored.settings {
+        table.add_row(vec![name, value]);
+    }
+    print_line(table.render().trim_end())
+}
