@@ -54,6 +54,7 @@ pub(crate) async fn run(core: Arc<Core>, stop: CancellationToken) {
         loops.spawn(crate::image_updates::run(core.clone(), sessions.clone()));
         loops.spawn(crate::login::cleanup::run(core.clone()));
         loops.spawn(members::run(core.clone()));
+        loops.spawn(crate::notify::run(core.clone()));
         loops.spawn(orchestrate::run(core.clone()));
         loops.spawn(crate::problems::run(core.clone(), sessions.clone()));
         loops.spawn(crate::proxy::extend_networks(core.clone(), sessions.clone()));

@@ -9,6 +9,7 @@
 //! * `volume_jobs`: moves, snapshots, backups and restores of volumes, which the leader has agents do
 //! * `image_updates`: looks for new images of services, and installs them
 //! * `audit`: the audit log
+//! * `notify`: messages about problems and deployments
 //! * `outgoing`: connections to servers that users have named
 //! * `problems`: the list of what is wrong
 //! * `csi`: calls to CSI drivers, which the leader has agents make
@@ -36,6 +37,7 @@ pub mod leader;
 pub mod leadership;
 mod login;
 mod metrics;
+mod notify;
 mod outgoing;
 mod peer_search;
 pub mod peer_status;

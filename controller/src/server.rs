@@ -57,6 +57,7 @@ pub(crate) async fn serve(
         .add_service(crate::problems::ProblemService::server(core.clone()))
         .add_service(AgentApiServer::new(AgentService { core: core.clone() }))
         .add_service(NodeService::server(core.clone()))
+        .add_service(crate::notify::NotifyService::server(core.clone()))
         .add_service(RaftService::server(core.clone()))
         .add_service(RegistryApiServer::new(RegistryService { core: core.clone() }))
         .add_service(EngineApiServer::new(EngineService { core: core.clone(), endpoint: engine.clone() }))

@@ -13,6 +13,7 @@ mod machine;
 #[cfg(test)]
 mod manual;
 mod network;
+mod notify;
 mod proxy;
 mod query;
 mod registry;
@@ -40,6 +41,7 @@ pub use image::{
 };
 pub use machine::{AddMachines, Doctor, JoinCommand, MachineCommand, RemoveMachine, Upgrade};
 pub use network::{CreateNetwork, NetworkCommand};
+pub use notify::{AddTarget, NotifyCommand, Severity, SilencedProblems};
 pub use proxy::{ProxyCommand, ProxySettings};
 pub use query::{Describe, Events, Get, Logs, Status};
 pub use registry::{Login, RegistryCommand, SetRegistry};

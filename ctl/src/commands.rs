@@ -131,6 +131,7 @@ async fn execute<'a>(
         Command::Doctor(args) => machine::doctor::diagnose(open_client, options, &args).await,
         Command::Backup(args) => cluster::backup::backup(open_client, args).await,
         Command::Restore(args) => cluster::restore::restore(open_client()?, args, given_timeout).await,
+        Command::Notify(command) => cluster::notify::run(open_client()?, command).await,
         Command::Audit(args) => cluster::audit::run(open_client()?, args).await,
         Command::Console { link: true, user, .. } => console::print_link(open_client()?, user).await,
         Command::Console { port, no_browser, .. } => console::serve(open_client()?, port, !no_browser).await,

@@ -87,6 +87,22 @@ install_login_provider() {
     touch "$login_provider/complete"
 }
 
+# ntfy, a mail server and a library for signed webhooks, for the tests of messages.
+message_tools=$root_dir/target/message-tools
+
+# Installs ntfy from conda-forge, because Debian 12 does not have it, and the others from PyPI.
+install_message_tools() {
+    [ ! -e "$message_tools/complete" ] || return 0
+    print_step "Installing ntfy, aiosmtpd and standardwebhooks in $message_tools"
+    command -v micromamba >/dev/null || die "the tests need micromamba to install ntfy; install it, and run this command again"
+    rm -rf "$message_tools"
+    micromamba create --yes --quiet --prefix "$message_tools/ntfy" --override-channels --channel conda-forge ntfy=2.21.0 >/dev/null ||
+        die "cannot install ntfy; see the messages of micromamba above"
+    python3 -m venv "$message_tools/python" && "$message_tools/python/bin/pip" install -q --disable-pip-version-check --no-compile \
+        aiosmtpd==1.4.6 standardwebhooks==1.4.2 || die "cannot install aiosmtpd; see the messages of pip above"
+    touch "$message_tools/complete"
+}
+
 # Python with libraries for the tests of the console, of traces and of routes.
 python_tools=$root_dir/target/python-tools
 route_libraries=(aiohttp==3.14.5 grpcio==1.86.1)
@@ -252,5 +268,5 @@ copy_with_libraries() (
 install_test_tools() {
     install_forge_tools || return
     install_docker_clients && install_login_provider && install_python_tools && install_prometheus && install_test_servers &&
-        install_route_tools && install_acme_tools
+        install_route_tools && install_acme_tools && install_message_tools
 }

@@ -90,6 +90,7 @@ pub fn find_access_rule(path: &str) -> AccessRule {
         ("wharf.v1.AuditApi", "ReadAudit") => {
             AccessRule { callers: Callers::Admins, handler: Handler::ThisController }
         }
+        ("wharf.v1.NotifyApi", _) => AccessRule { callers: Callers::Users, handler: Handler::Leader },
         // Sessions are not forwarded: the service redirects an agent to the leader.
         ("wharf.v1.AgentApi", _) => {
             AccessRule { callers: Callers::Certificates(&[Role::Agent]), handler: Handler::ThisController }

@@ -30,7 +30,8 @@ fn plan_removals(state: &State, now: Timestamp) -> Vec<Command> {
     let old = state.access_records(AccessKind::Account).filter(|record| {
         let AccessValue::Account(account) = &record.value else { return false };
         let is_old = account.expires.is_some_and(|end| now.millis_since(end) > RETENTION);
-        account.kind == AccountKind::Login && is_old && !used.contains(&*account.id)
+        let has_target = || state.targets().any(|target| target.spec.owner.as_ref() == Some(&account.id));
+        account.kind == AccountKind::Login && is_old && !used.contains(&*account.id) && !has_target()
     });
     old.map(|record| Command::RemoveAccess { kind: AccessKind::Account, name: record.name.to_string() })
         .collect()

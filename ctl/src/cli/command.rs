@@ -392,6 +392,16 @@ Examples:
   wharf audit --user alice --stack shop --since 24h
   wharf audit -f -o json")]
     Audit(Audit),
+    /// Send messages about problems and deployments to mail, chats and webhooks
+    #[command(
+        subcommand,
+        after_help = "\
+Examples:
+  wharf notify add ops ntfy://ntfy.example.org/ops
+  wharf notify ls
+  wharf notify silence --node a1 --for 2h"
+    )]
+    Notify(super::NotifyCommand),
     /// Show and configure the proxies that serve routes by host name
     #[command(
         subcommand,

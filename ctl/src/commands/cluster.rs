@@ -7,6 +7,7 @@ pub(super) mod context;
 pub(super) mod controller;
 pub(super) mod drain;
 pub(super) mod node;
+pub(super) mod notify;
 pub(super) mod proxy;
 pub(super) mod restore;
 pub(super) mod token;

@@ -47,6 +47,7 @@ mod move_refusals;
 mod network_faults;
 mod networks;
 mod node_networks;
+mod notifications;
 mod package;
 mod partition;
 mod published_compose_files;

@@ -18,6 +18,7 @@ pub mod names;
 pub mod requests;
 pub mod routes;
 mod sandbox;
+pub mod targets;
 pub mod sops;
 
 use std::collections::BTreeSet;
@@ -46,6 +47,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "names", check: names::check, seeds: names::seeds },
     Target { name: "requests", check: requests::check, seeds: requests::seeds },
     Target { name: "routes", check: routes::check, seeds: routes::seeds },
+    Target { name: "targets", check: targets::check, seeds: targets::seeds },
     Target { name: "sops", check: sops::check, seeds: sops::seeds },
 ];
 

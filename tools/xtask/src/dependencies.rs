@@ -6,7 +6,7 @@ use cargo_metadata::{DependencyKind, Metadata};
 const FOUNDATIONS: [&str; 4] = ["files", "sops", "tls", "units"];
 
 /// The other crates without the prefix `wharf-`, each with those that it may use. `tests` may use all.
-const ALLOWED_DEPENDENCIES: [(&str, &str); 22] = [
+const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("routes", ""),
     ("image", ""),
     ("traces", ""),
@@ -18,20 +18,21 @@ const ALLOWED_DEPENDENCIES: [(&str, &str); 22] = [
     ("proto", "cluster"),
     ("identity", "proto"),
     ("metrics", "cluster proto"),
+    ("notify", "cluster problems proto"),
     ("problems", "cluster proto"),
     ("client", "cluster compose identity problems proto"),
     ("engine", "client cluster compose proto"),
     ("console", "client cluster compose problems proto"),
     (
         "controller",
-        "build client cluster compose console engine identity metrics problems proto routes traces",
+        "build client cluster compose console engine identity metrics notify problems proto routes traces",
     ),
     ("agent", "build cluster engine identity image metrics proto routes runtime"),
     ("registry", "identity image proto"),
     ("ctl", "build client cluster compose identity image problems proto routes traces"),
     // `testkit` is only for tests: other crates may use it as a dev-dependency.
     ("testkit", "controller"),
-    ("fuzz", "build compose engine identity image proto proxy routes"),
+    ("fuzz", "build compose engine identity image notify proto proxy routes"),
     ("xtask", ""),
 ];
 

@@ -1,6 +1,7 @@
 //! Decisions about what users may do. Each known way to the data of another stack has a case.
 
 mod authors;
+mod connections;
 mod permits;
 mod quotas;
 mod random;

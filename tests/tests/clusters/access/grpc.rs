@@ -253,6 +253,9 @@ impl Objects {
             "ScaleServices" => {
                 encode!(ScaleServicesRequest { request_id: id, replicas: [("shop/web".to_owned(), 1)] })
             }
+            "NotifyApi.SetSilence" => {
+                encode!(SetSilenceRequest { request_id: id, stack: "shop", duration: 1000_u64 })
+            }
             "RestartService" => encode!(RestartServiceRequest { request_id: id, service: "shop/idle" }),
             "RestartTasks" => {
                 encode!(RestartTasksRequest { request_id: id, tasks: ["shop/spare.1".to_owned()] })

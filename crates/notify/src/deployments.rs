@@ -1,0 +1,115 @@
+//! Decides when a change of a stack has ended, and describes it. A stack gets one message, however many services have changed.
+
+use crate::texts::write_deployment;
+use wharf_cluster::{
+    ids::Timestamp,
+    model::{DesiredState, RUN_STACK, RolloutState, Service, Stack, Target, TargetUpdate, TaskState},
+    state::State,
+};
+use wharf_proto::display::strip_digest;
+
+/// Time in milliseconds for which the tasks of a new service have to run.
+const STABLE_TIME: u64 = 3000;
+/// Time in milliseconds after which a new service that does not run is reported as such.
+const START_TIMEOUT: u64 = 10 * 60 * 1000;
+
+/// Result of a change of one service.
+enum Outcome {
+    InProgress,
+    Done(&'static str),
+    Failed(String),
+}
+
+/// Returns the decision about the first stack that needs one. `selects` tells whether the target gets messages about a stack.
+pub(crate) fn decide(
+    state: &State,
+    target: &Target,
+    selects: &dyn Fn(&str) -> bool,
+    now: Timestamp,
+) -> Option<TargetUpdate> {
+    if let Some(name) = target.deployed.keys().find(|name| state.stack(name).is_none()) {
+        let message =
+            selects(name).then(|| write_deployment(format!("Removed: stack {name}"), &[], now, now));
+        return Some(TargetUpdate {
+            deployed: vec![(name.clone(), None)],
+            message,
+            ..TargetUpdate::default()
+        });
+    }
+    state.stacks().find_map(|stack| {
+        let reported = target.deployed.get(&stack.name).copied().unwrap_or_default();
+        let is_due = stack.updated > reported && stack.name != RUN_STACK && selects(&stack.name);
+        is_due.then(|| describe_stack(state, stack, reported, now)).flatten()
+    })
+}
+
+/// Describes what has happened in a stack after the time `reported`. Returns `None` while it goes on.
+fn describe_stack(state: &State, stack: &Stack, reported: Timestamp, now: Timestamp) -> Option<TargetUpdate> {
+    let (mut lines, mut has_failed) = (Vec::new(), false);
+    for service in state.services_of(&stack.name) {
+        let name = &service.name.service;
+        match find_outcome(state, service, reported, now) {
+            None => {}
+            Some(Outcome::InProgress) => return None,
+            Some(Outcome::Done(verb)) => {
+                lines.push(format!(
+                    "Service {name} {verb}: {}",
+                    strip_digest(&service.spec.template.container.image)
+                ));
+            }
+            Some(Outcome::Failed(text)) => {
+                lines.insert(0, format!("Service {name} {text}"));
+                has_failed = true;
+            }
+        }
+    }
+    let title =
+        format!("{}: stack {}", if has_failed { "Deployment failed" } else { "Deployed" }, stack.name);
+    // Scaling is no deployment.
+    let message = (!lines.is_empty()).then(|| write_deployment(title, &lines, stack.updated, now));
+    Some(TargetUpdate {
+        deployed: vec![(stack.name.clone(), Some(stack.updated))],
+        message,
+        ..TargetUpdate::default()
+    })
+}
+
+/// Returns `None` if a service has got no new template after the time `reported`.
+fn find_outcome(state: &State, service: &Service, reported: Timestamp, now: Timestamp) -> Option<Outcome> {
+    if let Some(rollout) = service.rollout.as_ref().filter(|rollout| rollout.started > reported) {
+        let fail = |text: &str| Outcome::Failed(format!("{text}: {}", rollout.message));
+        return Some(match rollout.state {
+            // A job with a schedule uses its new template when it is due.
+            _ if service.spec.schedule.is_some() => Outcome::Done("was updated"),
+            RolloutState::Updating | RolloutState::RollingBack => Outcome::InProgress,
+            RolloutState::Completed => Outcome::Done("was updated"),
+            RolloutState::RolledBack if rollout.is_automatic_rollback() => {
+                fail("has failed and was rolled back")
+            }
+            RolloutState::RolledBack => Outcome::Done("was rolled back"),
+            RolloutState::Paused | RolloutState::RollbackPaused => {
+                fail("has failed, and its rollout is paused")
+            }
+        });
+    }
+    if service.created <= reported {
+        return None;
+    }
+    let is_stable = |since| now.millis_since(since) >= STABLE_TIME;
+    let (wanted, ended): (Vec<_>, Vec<_>) =
+        state.tasks_of(service.id).partition(|task| task.desired <= DesiredState::Running && !task.lost);
+    let are_running = wanted.iter().all(|task| {
+        matches!(task.status.state, TaskState::Running | TaskState::Complete) && is_stable(task.status.since)
+    });
+    let is_given_up = wanted.is_empty()
+        && ended.iter().any(|task| matches!(task.status.state, TaskState::Failed | TaskState::Rejected));
+    Some(if !is_stable(service.created) {
+        Outcome::InProgress
+    } else if service.spec.mode.is_job() || are_running && !is_given_up {
+        Outcome::Done("was created")
+    } else if is_given_up || now.millis_since(service.created) >= START_TIMEOUT {
+        Outcome::Failed("was created, but does not run: wharf status".to_owned())
+    } else {
+        Outcome::InProgress
+    })
+}

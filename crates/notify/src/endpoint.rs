@@ -1,0 +1,331 @@
+//! Reads the URL of a target. The forms are those of shoutrrr. No error quotes the URL, because it is a secret.
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use base64::{Engine, engine::general_purpose::STANDARD};
+use serde_json::json;
+use url::{Position, Url, form_urlencoded};
+
+use crate::{
+    hook::{Format, Hook, Webhook},
+    mail::Mail,
+    options::{Options, decode, read_login},
+    texts::clean,
+};
+use wharf_cluster::model::Message;
+
+/// Longest URL in bytes.
+const MAX_URL_BYTES: usize = 4096;
+/// Largest number of chats of one target.
+const MAX_CHATS: usize = 10;
+/// Options of a webhook. Its server gets all others.
+const WEBHOOK_OPTIONS: [&str; 8] =
+    ["contenttype", "disabletls", "messagekey", "method", "signingkey", "template", "title", "titlekey"];
+/// Headers that would change where a request goes or where it ends.
+const RESERVED_HEADERS: [&str; 5] = ["connection", "content-length", "host", "transfer-encoding", "upgrade"];
+
+/// Content of a target's URL.
+pub struct Endpoint {
+    /// Text before each title, with which people tell their clusters apart.
+    prefix: String,
+    /// Way to the target.
+    pub transport: Transport,
+}
+
+/// Protocol of a target.
+pub enum Transport {
+    /// Requests to a service.
+    Http(Box<Hook>),
+    /// Mails.
+    Smtp(Box<Mail>),
+}
+
+impl Endpoint {
+    /// Reads the URL of a target that gets messages.
+    ///
+    /// # Errors
+    /// When it is invalid, or has an option that would not work.
+    pub fn parse(text: &str) -> Result<Self> {
+        let url = parse_url(text)?;
+        let mut options = Options::new(&url);
+        let prefix = options.take(if url.scheme() == "smtp" { &["title", "subject"] } else { &["title"] });
+        let use_http = |hook| Transport::Http(Box::new(hook));
+        let transport = match url.scheme() {
+            "smtp" => Transport::Smtp(Box::new(Mail::parse(&url, options)?)),
+            "slack" => use_http(parse_slack(&url, options)?),
+            "discord" => use_http(parse_discord(&url, options)?),
+            "telegram" => use_http(parse_telegram(&url, options)?),
+            "teams" => use_http(parse_teams(options)?),
+            "ntfy" => use_http(parse_ntfy(&url, options)?),
+            "generic" | "generic+https" | "generic+http" => use_http(parse_webhook(&url, options)?),
+            "https" | "http" => bail!(
+                "it does not tell the service; write generic+https:// for a webhook, or add --every for a call at intervals"
+            ),
+            _ => bail!(
+                "it must begin with smtp://, slack://, discord://, telegram://, teams://, ntfy:// or generic://"
+            ),
+        };
+        Ok(Endpoint { prefix: clean(&prefix.unwrap_or_default(), 80), transport })
+    }
+
+    /// Reads a URL that is called at intervals.
+    ///
+    /// # Errors
+    /// When it is no URL for HTTP.
+    pub fn parse_call(text: &str) -> Result<Self> {
+        let url = parse_url(text)?;
+        ensure!(
+            matches!(url.scheme(), "https" | "http"),
+            "with --every, it must begin with https:// or http://"
+        );
+        Ok(Endpoint {
+            prefix: String::new(),
+            transport: Transport::Http(Box::new(Hook::new(Format::Call, url))),
+        })
+    }
+
+    /// Returns the name of the service.
+    #[must_use]
+    pub fn name_service(&self) -> &'static str {
+        let Transport::Http(hook) = &self.transport else { return "mail" };
+        match hook.format {
+            Format::Slack => "slack",
+            Format::Discord => "discord",
+            Format::Telegram { .. } => "telegram",
+            Format::Teams => "teams",
+            Format::Ntfy => "ntfy",
+            Format::Webhook(_) => "webhook",
+            Format::Call => "call",
+        }
+    }
+
+    /// Returns the host and the port of the server.
+    #[must_use]
+    pub fn find_server(&self) -> (&str, u16) {
+        match &self.transport {
+            Transport::Http(hook) => (
+                hook.url.host_str().unwrap_or_default(),
+                hook.url.port_or_known_default().unwrap_or_default(),
+            ),
+            Transport::Smtp(mail) => (&mail.host, mail.port),
+        }
+    }
+
+    /// Returns a message with the text that the URL puts before each title.
+    #[must_use]
+    pub fn add_prefix(&self, message: &Message) -> Message {
+        match self.prefix.as_str() {
+            "" => message.clone(),
+            prefix => Message { title: format!("{prefix}: {}", message.title), ..message.clone() },
+        }
+    }
+}
+
+fn parse_url(text: &str) -> Result<Url> {
+    ensure!(text.len() <= MAX_URL_BYTES, "it is longer than {MAX_URL_BYTES} bytes");
+    ensure!(!text.contains(char::is_control), "it must be one line");
+    let advice = "in a password, write @ : / ? # % as %40 %3A %2F %3F %23 %25";
+    ensure!(!text.contains('#'), "it contains a #; {advice}");
+    let url = Url::parse(text).map_err(|error| anyhow!("it cannot be read ({error}); {advice}"))?;
+    ensure!(url.has_authority(), "it must begin with the name of a service and ://");
+    Ok(url)
+}
+
+/// Returns whether a text can be part of a path without changing the rest of it.
+fn is_word(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))
+}
+
+fn parse_slack(url: &Url, mut options: Options) -> Result<Hook> {
+    const FORMS: &str = "write slack://hook:A-B-C@webhook, slack://A/B/C or slack://xoxb:A-B-C@CHANNEL";
+    let ((user, password), host) = (read_login(url), url.host_str().unwrap_or_default());
+    let is_old_form = url.path().len() > 1;
+    let token = match (is_old_form, password.as_str()) {
+        (true, _) => format!("{host}{}", url.path().trim_end_matches('/')),
+        (false, "") => user.clone(),
+        (false, _) => format!("{user}-{password}"),
+    };
+    let parts: Vec<&str> = token.trim_start_matches("hook-").split(['-', '/', ',']).collect();
+    ensure!(parts.len() >= 3 && parts.iter().all(|part| is_word(part)), "{FORMS}");
+    let mut hook = if token.starts_with("xox") {
+        ensure!(!is_old_form && is_word(host) && host != "webhook", "{FORMS}");
+        let mut hook = Hook::new(Format::Slack, Url::parse("https://slack.com/api/chat.postMessage")?);
+        hook.add_header("authorization", &format!("Bearer {}", parts.join("-")))?;
+        hook.add_field("channel", Some(host));
+        hook
+    } else {
+        ensure!(parts.len() == 3, "{FORMS}");
+        Hook::new(
+            Format::Slack,
+            Url::parse(&format!("https://hooks.slack.com/services/{}", parts.join("/")))?,
+        )
+    };
+    let name = options.take(&["botname", "username"]);
+    hook.add_field("username", name.or((is_old_form && !user.is_empty()).then_some(user)));
+    let icon = options.take(&["icon", "icon_emoji", "icon_url"]);
+    let is_picture = icon.as_ref().is_some_and(|icon| icon.starts_with("http"));
+    hook.add_field(if is_picture { "icon_url" } else { "icon_emoji" }, icon);
+    hook.add_field("thread_ts", options.take(&["thread_ts"]));
+    options.finish(&["color"])?;
+    Ok(hook)
+}
+
+fn parse_discord(url: &Url, mut options: Options) -> Result<Hook> {
+    let (token, id) = (read_login(url).0, url.host_str().unwrap_or_default());
+    ensure!(is_word(&token) && is_word(id) && url.path().len() <= 1, "write discord://TOKEN@ID");
+    // Without `wait`, Discord does not tell whether it has stored the message.
+    let mut address = Url::parse(&format!("https://discord.com/api/webhooks/{id}/{token}?wait=true"))?;
+    if let Some(thread) = options.take(&["thread_id"]) {
+        address.query_pairs_mut().append_pair("thread_id", &thread);
+    }
+    let mut hook = Hook::new(Format::Discord, address);
+    hook.add_field("username", options.take(&["username"]));
+    hook.add_field("avatar_url", options.take(&["avatar", "avatarurl"]));
+    options.finish(&["color", "colorerror", "colorwarn", "colorinfo", "colordebug", "splitlines", "json"])?;
+    Ok(hook)
+}
+
+fn parse_telegram(url: &Url, mut options: Options) -> Result<Hook> {
+    let ((bot, secret), chats) = (read_login(url), options.take_list(&["chats", "channels"]));
+    ensure!(
+        is_word(&bot) && is_word(&secret) && !chats.is_empty(),
+        "write telegram://TOKEN@telegram?chats=ID"
+    );
+    ensure!(chats.len() <= MAX_CHATS, "it has more than {MAX_CHATS} chats");
+    let parse_chat = |chat: &String| -> Result<(String, Option<u64>)> {
+        let Some((id, thread)) = chat.split_once(':') else { return Ok((chat.clone(), None)) };
+        Ok((id.to_owned(), Some(thread.parse().context("write a chat as ID, @NAME or ID:THREAD")?)))
+    };
+    let chats = chats.iter().map(parse_chat).collect::<Result<_>>()?;
+    let address = Url::parse(&format!("https://api.telegram.org/bot{bot}:{secret}/sendMessage"))?;
+    let mut hook = Hook::new(Format::Telegram { chats }, address);
+    hook.add_field("disable_notification", Some(!options.take_flag(&["notification"], true)?));
+    options.finish(&["preview", "parsemode"])?;
+    Ok(hook)
+}
+
+fn parse_teams(mut options: Options) -> Result<Hook> {
+    let address = options.take(&["host"]).and_then(|text| Url::parse(&text).ok());
+    let address = address.filter(|address| address.scheme() == "https");
+    let address = address.context("write teams://?host=URL, with the encoded URL of a workflow")?;
+    options.finish(&["color"]).context("the URL of the workflow has to be encoded")?;
+    Ok(Hook::new(Format::Teams, address))
+}
+
+fn parse_ntfy(url: &Url, mut options: Options) -> Result<Hook> {
+    let path = url.path().trim_end_matches('/');
+    let (directory, topic) = path.rsplit_once('/').unwrap_or_default();
+    ensure!(
+        is_word(topic) && topic.len() <= 64,
+        "write ntfy://HOST/TOPIC; a topic has letters, digits, - and _"
+    );
+    let is_plain = options.take_flag(&["disabletls"], false)?;
+    let scheme = options.take(&["scheme"]).unwrap_or_else(|| "https".to_owned()).to_lowercase();
+    ensure!(matches!(scheme.as_str(), "https" | "http"), "the option scheme must be https or http");
+    let server = Some(&url[Position::BeforeHost..Position::AfterPort]).filter(|server| !server.is_empty());
+    let scheme = if is_plain { "http" } else { scheme.as_str() };
+    // ntfy reads JSON only at its root.
+    let address = Url::parse(&format!("{scheme}://{}{directory}/", server.unwrap_or("ntfy.sh")))?;
+    let mut hook = Hook::new(Format::Ntfy, address);
+    let (user, password) = read_login(url);
+    if !user.is_empty() || !password.is_empty() {
+        hook.add_header(
+            "authorization",
+            &format!("Basic {}", STANDARD.encode(format!("{user}:{password}"))),
+        )?;
+    }
+    hook.add_field("topic", Some(topic));
+    hook.add_field("priority", options.take(&["priority"]).map(|text| parse_priority(&text)).transpose()?);
+    hook.add_field("tags", Some(options.take_list(&["tags"])).filter(|tags| !tags.is_empty()));
+    for name in ["click", "icon", "email"] {
+        hook.add_field(name, options.take(&[name]));
+    }
+    for name in ["cache", "firebase"] {
+        if !options.take_flag(&[name], true)? {
+            hook.add_header(name, "no")?;
+        }
+    }
+    options.finish(&["markdown"])?;
+    Ok(hook)
+}
+
+fn parse_priority(text: &str) -> Result<u8> {
+    Ok(match text.to_lowercase().as_str() {
+        "1" | "min" => 1,
+        "2" | "low" => 2,
+        "3" | "default" => 3,
+        "4" | "high" => 4,
+        "5" | "max" | "urgent" => 5,
+        _ => bail!("the option priority must be a number from 1 to 5"),
+    })
+}
+
+fn parse_webhook(url: &Url, mut options: Options) -> Result<Hook> {
+    ensure!(url.host_str().is_some_and(|host| !host.is_empty()), "write generic://HOST/PATH");
+    let is_plain = options.take_flag(&["disabletls"], false)? || url.scheme() == "generic+http";
+    let scheme = if is_plain { "http" } else { "https" };
+    let address = Url::parse(&format!("{scheme}://{}", &url[Position::BeforeUsername..Position::AfterPath]))?;
+    let method = options.take(&["method"]).unwrap_or_else(|| "POST".to_owned()).to_uppercase();
+    ensure!(
+        matches!(method.as_str(), "POST" | "PUT" | "PATCH"),
+        "the option method must be POST, PUT or PATCH"
+    );
+    let template = options.take(&["template"]);
+    ensure!(template.is_none_or(|name| name.eq_ignore_ascii_case("json")), "the only template is json");
+    let content_type = options.take(&["contenttype"]).unwrap_or_else(|| "application/json".to_owned());
+    let webhook = Webhook {
+        method,
+        is_json: content_type.contains("json"),
+        title_key: options.take(&["titlekey"]).unwrap_or_else(|| "title".to_owned()),
+        message_key: options.take(&["messagekey"]).unwrap_or_else(|| "message".to_owned()),
+        signing_key: options.take(&["signingkey"]).map(|text| parse_signing_key(&text)).transpose()?,
+    };
+    let mut hook = Hook::new(Format::Webhook(webhook), address);
+    hook.add_header("content-type", &content_type)?;
+    // The others keep their bytes, because a signature in the URL may cover them.
+    let mut forwarded = Vec::new();
+    for pair in url.query().unwrap_or_default().split('&') {
+        let Some((name, value)) = form_urlencoded::parse(pair.as_bytes()).next() else { continue };
+        let is_own = |name: &str| WEBHOOK_OPTIONS.contains(&name.to_lowercase().as_str());
+        if let Some(header) = name.strip_prefix('@') {
+            let header = normalize_header(header);
+            ensure!(!RESERVED_HEADERS.contains(&header.as_str()), "the header {header} cannot be set");
+            // Tokens in base64 contain +.
+            hook.add_header(&header, &decode(pair.split_once('=').unwrap_or_default().1))?;
+        } else if let Some(field) = name.strip_prefix('$') {
+            hook.add_field(field, Some(json!(value)));
+        } else if !is_own(&name) {
+            forwarded.push(if is_own(name.trim_start_matches('_')) {
+                pair.trim_start_matches('_')
+            } else {
+                pair
+            });
+        }
+    }
+    hook.url.set_query(Some(forwarded.join("&")).filter(|query| !query.is_empty()).as_deref());
+    Ok(hook)
+}
+
+/// Converts `acceptLanguage` to `accept-language`.
+fn normalize_header(name: &str) -> String {
+    let (mut normal, mut follows_small) = (String::new(), false);
+    for letter in name.chars() {
+        normal.extend((follows_small && letter.is_ascii_uppercase()).then_some('-'));
+        normal.push(letter.to_ascii_lowercase());
+        follows_small = letter.is_ascii_lowercase();
+    }
+    normal
+}
+
+/// Reads a key as the libraries of Standard Webhooks write it, or as plain text.
+fn parse_signing_key(text: &str) -> Result<Vec<u8>> {
+    // A query turns + into a space.
+    let text = text.replace(' ', "+");
+    let key = match text.strip_prefix("whsec_") {
+        Some(encoded) => {
+            STANDARD.decode(encoded).ok().context("the signing key needs base64 after whsec_")?
+        }
+        None => text.into_bytes(),
+    };
+    ensure!(key.len() >= 16, "the signing key needs at least 16 bytes");
+    Ok(key)
+}

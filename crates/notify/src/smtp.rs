@@ -1,0 +1,181 @@
+//! Sends one mail over a connection that the caller has opened and limits in time.
+
+use std::sync::Arc;
+
+use base64::{Engine, engine::general_purpose::STANDARD};
+use rustls::{ClientConfig, pki_types::ServerName};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
+use tokio_rustls::TlsConnector;
+
+use crate::{
+    Failure,
+    mail::{Encryption, Mail},
+};
+use wharf_cluster::model::{Message, MessageKind};
+
+/// Largest size of a server's reply in bytes.
+const MAX_REPLY_BYTES: u64 = 16 << 10;
+
+trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
+
+impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
+
+struct Session(BufReader<Box<dyn Stream>>);
+
+struct Reply {
+    code: u16,
+    /// Lines without their code.
+    lines: Vec<String>,
+}
+
+/// Sends a message as a mail. `cluster` is the id of the cluster.
+///
+/// # Errors
+/// When the server does not accept it. Except in a test, it is enough that one recipient exists.
+pub async fn send_mail(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    tls: ClientConfig,
+    mail: &Mail,
+    message: &Message,
+    cluster: &str,
+) -> Result<(), Failure> {
+    let session = Session(BufReader::new(Box::new(stream)));
+    let mut session = session.open(TlsConnector::from(Arc::new(tls)), mail).await?;
+    session.ask(&format!("MAIL FROM:<{}>", mail.from)).await?.check(2, "the sender")?;
+    let mut refusals = Vec::new();
+    for (number, address) in (1..).zip(&mail.to) {
+        let reply = session.ask(&format!("RCPT TO:<{address}>")).await?;
+        match reply.check(2, &format!("recipient {number}")) {
+            // A colleague who has left must not keep the mail from the others.
+            Err(failure) if reply.code >= 500 && message.kind != MessageKind::Test => refusals.push(failure),
+            result => result?,
+        }
+    }
+    if refusals.len() == mail.to.len() {
+        return refusals.pop().map_or(Ok(()), Err);
+    }
+    session.ask("DATA").await?.check(3, "the mail")?;
+    let reply = session.ask(&format!("{}.", mail.format(message, cluster))).await?;
+    reply
+        .check(2, "the mail")
+        .map_err(|failure| Failure { is_about_content: reply.code >= 500, ..failure })?;
+    // The server has the mail, whatever happens now.
+    let _ = session.write("QUIT").await;
+    Ok(())
+}
+
+impl Session {
+    /// Greets the server, encrypts the connection, and logs in.
+    async fn open(mut self, tls: TlsConnector, mail: &Mail) -> Result<Session, Failure> {
+        if mail.encryption == Encryption::Implicit {
+            self = self.encrypt(&tls, mail).await?;
+        }
+        self.read().await?.check(2, "the connection")?;
+        let mut extensions = self.greet(mail).await?;
+        let is_offered = extensions.iter().any(|line| line == "STARTTLS");
+        match (mail.encryption, is_offered) {
+            (Encryption::Required | Encryption::Offered, true) => {
+                self.ask("STARTTLS").await?.check(2, "STARTTLS")?;
+                self = self.encrypt(&tls, mail).await?;
+                extensions = self.greet(mail).await?;
+            }
+            (Encryption::Required, false) => {
+                return Err(Failure::new(
+                    "the mail server offers no encryption (STARTTLS); try port 587 or 465",
+                ));
+            }
+            _ => {}
+        }
+        if let Some((user, password)) = &mail.login {
+            self.log_in(&extensions, user, password).await?;
+        }
+        Ok(self)
+    }
+
+    /// Returns the server's extensions, in capitals.
+    async fn greet(&mut self, mail: &Mail) -> Result<Vec<String>, Failure> {
+        let reply = self.ask(&format!("EHLO {}", mail.client_host)).await?;
+        reply.check(2, "the option clienthost")?;
+        Ok(reply.lines.iter().skip(1).map(|line| line.to_uppercase()).collect())
+    }
+
+    /// Drops what was read ahead, because anybody on the way could have written it.
+    async fn encrypt(self, tls: &TlsConnector, mail: &Mail) -> Result<Session, Failure> {
+        let name =
+            ServerName::try_from(mail.host.trim_matches(['[', ']']).to_owned()).map_err(Failure::new)?;
+        let stream = tls.connect(name, self.0.into_inner()).await;
+        let stream =
+            stream.map_err(|error| Failure::new(format!("TLS with the mail server fails: {error}")))?;
+        Ok(Session(BufReader::new(Box::new(stream))))
+    }
+
+    async fn log_in(&mut self, extensions: &[String], user: &str, password: &str) -> Result<(), Failure> {
+        let methods = extensions.iter().filter_map(|line| line.strip_prefix("AUTH"));
+        let methods: Vec<&str> = methods.flat_map(|list| list.split([' ', '='])).collect();
+        let steps = if methods.contains(&"PLAIN") {
+            vec![format!("AUTH PLAIN {}", STANDARD.encode(format!("\0{user}\0{password}")))]
+        } else if methods.contains(&"LOGIN") {
+            vec!["AUTH LOGIN".to_owned(), STANDARD.encode(user), STANDARD.encode(password)]
+        } else {
+            return Err(Failure::new(
+                "the mail server offers no login with a password; remove the user from the URL",
+            ));
+        };
+        for (number, step) in (1..).zip(&steps) {
+            let code = self.ask(step).await?.code;
+            // The text of the reply could repeat the password.
+            if code != if number == steps.len() { 235 } else { 334 } {
+                return Err(Failure::new(format!(
+                    "the mail server refuses the user or the password ({code})"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    async fn ask(&mut self, line: &str) -> Result<Reply, Failure> {
+        self.write(line).await.map_err(|error| describe_break(&error))?;
+        self.read().await
+    }
+
+    async fn write(&mut self, line: &str) -> std::io::Result<()> {
+        self.0.write_all(format!("{line}\r\n").as_bytes()).await?;
+        self.0.flush().await
+    }
+
+    async fn read(&mut self) -> Result<Reply, Failure> {
+        let (mut limited, mut lines) = ((&mut self.0).take(MAX_REPLY_BYTES), Vec::new());
+        loop {
+            let mut bytes = Vec::new();
+            limited.read_until(b'\n', &mut bytes).await.map_err(|error| describe_break(&error))?;
+            let line = String::from_utf8_lossy(&bytes);
+            let Some(code) =
+                line.get(..3).and_then(|code| code.parse().ok()).filter(|_| line.ends_with('\n'))
+            else {
+                return Err(Failure::new(
+                    "the server ends the connection, or is no mail server; check the port",
+                ));
+            };
+            lines.push(line.get(4..).unwrap_or_default().trim().to_owned());
+            if bytes.get(3) != Some(&b'-') {
+                return Ok(Reply { code, lines });
+            }
+        }
+    }
+}
+
+impl Reply {
+    /// Checks the first digit of the code. The reason leaves out addresses, because they are part of the URL.
+    fn check(&self, expected: u16, subject: &str) -> Result<(), Failure> {
+        if self.code / 100 == expected {
+            return Ok(());
+        }
+        let words = self.lines.iter().flat_map(|line| line.split(' ')).filter(|word| !word.contains('@'));
+        let text = words.collect::<Vec<_>>().join(" ");
+        Err(Failure::new(format!("the mail server refuses {subject}: {} {text}", self.code)))
+    }
+}
+
+fn describe_break(error: &std::io::Error) -> Failure {
+    Failure::new(format!("the connection to the mail server breaks: {error}"))
+}

@@ -1,0 +1,183 @@
+//! The words of messages. A text of users never begins a line of its own, so it cannot pass for a remedy or another problem.
+
+use std::time::Duration;
+
+use wharf_cluster::{
+    ids::Timestamp,
+    model::{Message, MessageKind, ReportedProblem},
+};
+use wharf_proto::v1::Problem;
+
+/// Longest text in bytes. With its title and notes, it is within the limits of all services.
+const MAX_TEXT_BYTES: usize = 3000;
+/// Longest parts of a text, in bytes. Together they fit into it.
+pub(crate) const MAX_NAME_BYTES: usize = 200;
+const MAX_REASON_BYTES: usize = 800;
+const MAX_LINE_BYTES: usize = 350;
+const MAX_REMEDIES: usize = 3;
+/// Largest number of ids that a webhook gets.
+const MAX_IDS: usize = 20;
+
+/// Problem that a message is to report.
+pub(crate) struct Beginning<'a> {
+    pub(crate) problem: &'a Problem,
+    pub(crate) record: ReportedProblem,
+    /// Ids of the problems that it has caused.
+    pub(crate) consequences: Vec<&'a str>,
+    /// Time in milliseconds for which it has to stay away, if it has returned.
+    pub(crate) hold: Option<u64>,
+}
+
+/// Returns a text as one line of at most about `limit` bytes, without characters that control its display.
+pub(crate) fn clean(text: &str, limit: usize) -> String {
+    let controls = |c: char| c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    let mut line = String::new();
+    for letter in text.trim().chars() {
+        if line.len() + letter.len_utf8() > limit {
+            line.push('…');
+            break;
+        }
+        line.push(if controls(letter) { ' ' } else { letter });
+    }
+    line
+}
+
+/// Formats a time as in RFC 3339.
+pub(crate) fn format_time(at: Timestamp) -> String {
+    let millis = i64::try_from(at.0 / 1000 * 1000).unwrap_or(i64::MAX);
+    jiff::Timestamp::from_millisecond(millis).map(|time| time.to_string()).unwrap_or_default()
+}
+
+fn format_span(millis: u64) -> String {
+    humantime::format_duration(Duration::from_secs(millis / 1000)).to_string()
+}
+
+fn create_message(kind: MessageKind, title: String, text: String, now: Timestamp) -> Message {
+    Message { number: 0, at: now, kind, title, text, problems: Vec::new() }
+}
+
+/// Returns a title for several problems, of which the first has the title `first`.
+fn write_title(word: &str, first: &str, count: usize) -> String {
+    match count {
+        0 | 1 => format!("{word}: {first}"),
+        2 => format!("{word}: {first}, and 1 more problem"),
+        _ => format!("{word}: {first}, and {} more problems", count - 1),
+    }
+}
+
+/// Joins the parts that fit into a text, and counts the others. Each part has its forms, the longest first.
+fn join_parts(parts: impl Iterator<Item = Vec<String>>, separator: &str, advice: &str) -> String {
+    let (mut kept, mut bytes, mut omitted) = (Vec::new(), 0, 0);
+    for forms in parts {
+        // Long forms leave room for the short ones of later parts.
+        let last = forms.len().saturating_sub(1);
+        let fits = |(index, form): &(usize, String)| {
+            bytes + form.len()
+                <= if *index == last || kept.is_empty() { MAX_TEXT_BYTES } else { MAX_TEXT_BYTES * 2 / 3 }
+        };
+        match forms.into_iter().enumerate().find(fits) {
+            Some((_, form)) => {
+                bytes += form.len() + separator.len();
+                kept.push(form);
+            }
+            None => omitted += 1,
+        }
+    }
+    kept.extend((omitted > 0).then(|| format!("And {omitted} more{advice}")));
+    kept.join(separator)
+}
+
+/// Writes the message about problems that have begun. The worst is the first.
+pub(crate) fn write_beginnings(beginnings: &[Beginning<'_>], now: Timestamp) -> Option<Message> {
+    let first = &beginnings.first()?.record;
+    let (kind, word) = if first.is_critical {
+        (MessageKind::Critical, "Critical")
+    } else {
+        (MessageKind::Warning, "Warning")
+    };
+    let parts = beginnings.iter().map(|beginning| {
+        let (title, details) = (&beginning.record.title, describe_beginning(beginning));
+        let long = if beginnings.len() == 1 { details } else { format!("{title}\n{details}") };
+        vec![long, format!("{title} ({})", clean(&beginning.problem.id, MAX_NAME_BYTES))]
+    });
+    let text = join_parts(parts, "\n\n", ": wharf status");
+    let problems = beginnings.iter().take(MAX_IDS).map(|beginning| beginning.problem.id.clone()).collect();
+    Some(Message {
+        problems,
+        ..create_message(kind, write_title(word, &first.title, beginnings.len()), text, now)
+    })
+}
+
+fn describe_beginning(Beginning { problem, record, consequences, hold }: &Beginning<'_>) -> String {
+    let mut lines = Vec::new();
+    if !problem.reason.is_empty() {
+        lines.push(format!("Reason: {}", clean(&problem.reason, MAX_REASON_BYTES)));
+    }
+    // A command that is cut could do something else.
+    let remedies = problem.remedies.iter().map(|remedy| format!("{} {}", remedy.text, remedy.command));
+    let remedies = remedies.filter(|line| line.len() <= MAX_LINE_BYTES).take(MAX_REMEDIES);
+    lines.extend(remedies.map(|line| clean(&line, MAX_LINE_BYTES)));
+    if !consequences.is_empty() {
+        lines.push(format!("It causes: {}", clean(&consequences.join(", "), MAX_LINE_BYTES)));
+    }
+    lines.push(format!(
+        "Problem {}, since {}",
+        clean(&problem.id, MAX_NAME_BYTES),
+        format_time(record.since)
+    ));
+    lines.extend(hold.map(|hold| {
+        format!("It has returned. Its end is reported when it has stayed away for {}.", format_span(hold))
+    }));
+    lines.join("\n")
+}
+
+/// Writes the message about problems that have ended, each with its id and the time of its end.
+pub(crate) fn write_ends(ends: &[(&String, &ReportedProblem, Timestamp)], now: Timestamp) -> Option<Message> {
+    let title = write_title("Resolved", &ends.first()?.1.title, ends.len());
+    let parts = ends.iter().map(|(id, record, at)| {
+        let (id, span) = (clean(id, MAX_NAME_BYTES), format_span(at.millis_since(record.since)));
+        let details = format!("Problem {id} has ended at {}, after {span}.", format_time(*at));
+        let long = if ends.len() == 1 { details } else { format!("{}\n{details}", record.title) };
+        vec![long, format!("Problem {id} has ended.")]
+    });
+    let text = join_parts(parts, "\n\n", ".");
+    let problems = ends.iter().take(MAX_IDS).map(|(id, ..)| String::clone(id)).collect();
+    Some(Message { problems, ..create_message(MessageKind::Resolved, title, text, now) })
+}
+
+/// Writes the message about a change of a stack at the time `at`. There is a line for each service.
+pub(crate) fn write_deployment(title: String, lines: &[String], at: Timestamp, now: Timestamp) -> Message {
+    let time = format!("Changed at {}", format_time(at));
+    let parts = std::iter::once(&time).chain(lines).map(|line| vec![clean(line, MAX_LINE_BYTES)]);
+    create_message(MessageKind::Deployment, title, join_parts(parts, "\n", "."), now)
+}
+
+/// Writes the message with which a user tries a target.
+#[must_use]
+pub fn write_test(target: &str, user: &str, now: Timestamp) -> Message {
+    let text =
+        format!("{} has sent this test to the target {target}. It works.", clean(user, MAX_NAME_BYTES));
+    // Receivers drop messages whose number they have seen.
+    Message {
+        number: now.0,
+        ..create_message(MessageKind::Test, "Test message from Wharf".to_owned(), text, now)
+    }
+}
+
+/// Writes what a target gets instead of a message whose content it refuses. That message would block all later ones.
+#[must_use]
+pub fn write_replacement(refused: &Message) -> Message {
+    let text = format!(
+        "This service has refused a message of {}. To see all problems: wharf status",
+        format_time(refused.at)
+    );
+    Message { title: format!("Message from Wharf ({})", refused.kind), text, ..refused.clone() }
+}
+
+/// Tells the reader of a message how many earlier ones were dropped.
+pub fn add_dropped_note(message: &mut Message, dropped: u64) {
+    if dropped > 0 {
+        message.text +=
+            &format!("\n\nOlder messages that were dropped while this target accepted none: {dropped}");
+    }
+}
