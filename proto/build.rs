@@ -11,6 +11,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "notify",
         "certificates",
         "metrics",
+        "history",
         "console",
         "proxy",
         "source_api",

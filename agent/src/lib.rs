@@ -7,6 +7,7 @@ pub mod controllers;
 pub mod dns;
 mod engine;
 mod error;
+mod history;
 pub mod host;
 pub mod images;
 pub mod interact;

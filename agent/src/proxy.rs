@@ -20,6 +20,7 @@ use std::time::Duration;
 use tokio::sync::{Mutex, watch};
 use wharf_identity::Dialer;
 use wharf_proto::v1::{ProxyNews, ProxyStatus, ReadProxyLogRequest};
+use wharf_routes::control::Counters;
 use wharf_routes::table::CONSOLE_STACK;
 
 use crate::network::view::DnsData;
@@ -142,13 +143,10 @@ impl Proxy {
         status
     }
 
-    /// Returns the counters of the proxy as JSON, or nothing if none runs.
-    pub(crate) async fn read_counters(&self) -> Vec<u8> {
-        let Some(socket) = self.state.lock().await.1.find_active() else { return Vec::new() };
-        processes::read_counters(socket)
-            .await
-            .and_then(|counters| serde_json::to_vec(&counters).ok())
-            .unwrap_or_default()
+    /// Returns the counters of the proxy, or `None` if none runs.
+    pub(crate) async fn read_counters(&self) -> Option<Counters> {
+        let socket = self.state.lock().await.1.find_active()?;
+        processes::read_counters(socket).await
     }
 
     /// Returns the last lines of the access log.

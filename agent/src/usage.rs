@@ -1,4 +1,4 @@
-//! Reads the counters of this node and its containers when the leader asks for them. Nothing runs between two scrapes.
+//! Reads the counters of this node and its containers for a scrape, and for the history.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
@@ -34,7 +34,8 @@ pub(crate) async fn read_usage(worker: &Worker) -> NodeUsage {
     NodeUsage { containers, time: UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64(), ..machine }
 }
 
-fn read_machine(volumes: &Path) -> NodeUsage {
+/// Returns the counters of the machine, without its containers. `volumes` is the directory of the volumes.
+pub(crate) fn read_machine(volumes: &Path) -> NodeUsage {
     let (kernel, load) = (KernelStats::current().ok(), LoadAverage::current().ok());
     let file_systems = [Path::new("/"), find_mount_point(volumes)].into_iter();
     NodeUsage {

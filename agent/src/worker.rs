@@ -7,7 +7,7 @@
 //! * `controllers`: whether controllers answer; `local_restart`: restarts without them; `node_trouble`: failures because of this node
 //! * `networks`, `etc_files`: networks and host names of containers; `execs`: commands that users run in containers
 //! * `moving`: moves of running containers between nodes, and checkpoints
-//! * `ended_logs`: logs of ended tasks; `queries`: read access for other modules
+//! * `ended_logs`, `removed_logs`: logs of ended and of removed tasks; `queries`: read access for other modules
 
 mod controllers;
 mod ended_logs;
@@ -21,6 +21,7 @@ mod node_trouble;
 mod ordering;
 mod queries;
 mod recover;
+mod removed_logs;
 mod runner;
 mod standalone;
 mod steps;
@@ -60,6 +61,7 @@ use entry::{Assignment, TaskEntry};
 pub(crate) use moving::MOVED_AWAY;
 pub use node_trouble::FailureCause;
 pub use ordering::slot::SlotWriter;
+use removed_logs::RemovedLogs;
 pub(crate) use standalone::clients::Registration;
 pub(crate) use standalone::requests::{RequestError, StartFailure, StartOutcome, StopOptions, StopOutcome};
 pub(crate) use standalone::stopped_root::ContainerRoot;
@@ -170,6 +172,7 @@ pub struct Worker {
     generation: Mutex<Generation>,
     tasks: Mutex<BTreeMap<TaskId, TaskEntry>>,
     ended_logs: EndedLogs,
+    removed_logs: RemovedLogs,
     /// Volumes on this node, also empty ones.
     volumes: VolumeInventory,
     /// Tasks that use the volumes.
@@ -223,7 +226,11 @@ impl Worker {
         };
         let plugin_volumes = PluginVolumes::new(plugin_dirs.clone(), volumes_dir.clone(), is_active);
         let csi_grants = components.node_config.tasks_dir.with_file_name("csi");
+        // The logs of all tasks have the same parent directory, so any id finds it.
+        let any_log = components.runtime.log_dir("0");
+        let removed_logs = RemovedLogs::load(wharf_files::parent(&any_log), |id| tasks.contains_key(&id));
         let worker = Arc::new(Worker {
+            removed_logs,
             plugin_volumes,
             csi_volumes: CsiVolumes::new(volumes_dir.clone(), csi_grants),
             volume_sizes: VolumeSizes::default(),
@@ -287,6 +294,11 @@ impl Worker {
             removed.extend(self.tasks.lock().keys().filter(|id| !assigned.contains_key(id)));
         }
         let removed: Vec<TaskId> = removed.into_iter().collect();
+        // This comes first, because the stored assignment is the only other place with the names of these tasks.
+        self.record_removals(&removed).await;
+        for (id, _) in &records {
+            self.forget_removal(*id).await;
+        }
         self.components.store.assign(&change.generation, &records, &removed);
         // A container starts only if its task is stored, so that a restarted agent knows it. While the disk rejects
         // writes, new tasks are rejected, and changes of known tasks are applied. The store repeats the write later.

@@ -8,6 +8,7 @@
 //! * [`leader`]: tasks of the leader: orchestrators, scheduler, membership, agent sessions
 //! * `volume_jobs`: moves, snapshots, backups and restores of volumes, which the leader has agents do
 //! * `image_updates`: looks for new images of services, and installs them
+//! * [`history`]: measurements and logs of the past, which the agents store
 //! * `audit`: the audit log
 //! * `notify`: messages about problems and deployments
 //! * `outgoing`: connections to servers that users have named
@@ -30,6 +31,7 @@ mod delegation;
 pub mod disaster;
 mod engine;
 pub mod gate;
+pub mod history;
 mod identity_api;
 mod image_updates;
 pub mod keys;

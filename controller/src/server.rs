@@ -51,6 +51,7 @@ pub(crate) async fn serve(
     let console = Console::new(core.clone(), own_api);
     let routes = Routes::new(IdentityService::server(core.clone()))
         .add_service(ControlService::server(core.clone()))
+        .add_service(crate::history::HistoryService::server(core.clone()))
         .add_service(AuditService::server(core.clone()))
         .add_service(CertificateApiServer::new(CertificateService { core: core.clone() }))
         .add_service(crate::proxy::ProxyService::server(core.clone()))
@@ -92,6 +93,7 @@ fn open_own_api(core: &Arc<Core>, credentials: &CredentialsCell) -> Channel {
 /// Returns the services that parts of this controller call in the name of a client.
 pub(crate) fn list_own_services(core: &Arc<Core>) -> Routes {
     Routes::new(ControlService::server(core.clone()))
+        .add_service(crate::history::HistoryService::server(core.clone()))
         .add_service(AuditService::server(core.clone()))
         .add_service(crate::proxy::ProxyService::server(core.clone()))
         .add_service(crate::problems::ProblemService::server(core.clone()))

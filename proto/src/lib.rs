@@ -10,6 +10,7 @@
 //! * [`kinds`]: the description of each kind of object, from which clients list, describe and remove it
 //! * [`display`], [`plans`]: texts with which clients show objects and plans
 //! * [`docker_names`]: ids, names and labels as clients of Docker see them
+//! * [`history`]: rules for measurements and logs of the past
 //! * [`backup`]: the backup file, which contains a cluster's complete state
 
 pub mod backup;
@@ -19,6 +20,7 @@ pub mod convert;
 pub mod detach_keys;
 pub mod display;
 pub mod docker_names;
+pub mod history;
 pub mod interact;
 pub mod kinds;
 mod limits;

@@ -245,7 +245,9 @@ fn collect_files(root: &Path, dir: &Path, into: &mut BTreeSet<PathBuf>) {
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         let path = entry.path();
         let name = path.strip_prefix(root).unwrap_or(&path);
-        if ["images/content", "agent.redb"].iter().any(|excluded| name.starts_with(excluded)) {
+        // The history and the logs of removed tasks stay on purpose, and have limits of their own.
+        let is_kept = name.starts_with("history") || path.join("removed.1").exists();
+        if is_kept || ["images/content", "agent.redb"].iter().any(|excluded| name.starts_with(excluded)) {
             continue;
         }
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) && device(&path) == device(dir) {

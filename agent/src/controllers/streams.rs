@@ -12,9 +12,10 @@ use wharf_build::exec::Builder;
 use wharf_proto::v1::agent_api_client::AgentApiClient;
 use wharf_proto::v1::open_stream::What;
 use wharf_proto::v1::stream_data::Data;
-use wharf_proto::v1::{OpenStream, StreamData, interaction};
+use wharf_proto::v1::{OpenStream, RemovedLogs, StreamData, UsageHistory, interaction};
 
 use crate::error::format_error;
+use crate::history::{History, HistoryNews};
 use crate::proxy::Proxy;
 use crate::worker::{Worker, stream_data};
 use crate::{images, interact, logs, usage};
@@ -23,6 +24,8 @@ use crate::{images, interact, logs, usage};
 const MAX_STREAMS: usize = 64;
 /// Number of messages that can wait to be sent in a stream.
 const MAX_QUEUED_MESSAGES: usize = 8;
+/// Number of series in one message. Each can have 20 kB.
+const SERIES_PER_MESSAGE: usize = 50;
 
 /// Opens streams. Cheap to clone.
 #[derive(Clone)]
@@ -32,13 +35,25 @@ pub struct Streams {
     builder: Option<Builder>,
     /// Supervisor of the proxy; `None` if the node has no networks.
     proxy: Option<Arc<Proxy>>,
+    /// Measurements of the node; `None` if it takes none.
+    history: Option<Arc<History>>,
     open_streams: Arc<Semaphore>,
 }
 
 impl Streams {
     /// Serves streams for the tasks of a worker, and for image builds.
     pub fn new(worker: Arc<Worker>, builder: Option<Builder>, proxy: Option<Arc<Proxy>>) -> Self {
-        Streams { worker, builder, proxy, open_streams: Arc::new(Semaphore::new(MAX_STREAMS)) }
+        Streams { worker, builder, proxy, history: None, open_streams: Arc::new(Semaphore::new(MAX_STREAMS)) }
+    }
+
+    /// Also serves these measurements.
+    pub(crate) fn with_history(self, history: Arc<History>) -> Self {
+        Streams { history: Some(history), ..self }
+    }
+
+    /// Returns what a new session tells the leader about the measurements.
+    pub(super) fn watch_history(&self) -> HistoryNews {
+        self.history.as_deref().map(History::subscribe).unwrap_or_default()
     }
 
     /// Opens a stream that a controller has requested, and serves it until one side closes it. `node` is the name of
@@ -119,9 +134,28 @@ impl Streams {
                 let counters =
                     OptionFuture::from(self.proxy.as_ref().map(|proxy| proxy.read_counters())).await;
                 let mut usage = Box::new(Box::pin(usage::read_usage(&self.worker)).await);
-                usage.proxy = counters.unwrap_or_default().into();
+                let json = counters.flatten().and_then(|counters| serde_json::to_vec(&counters).ok());
+                usage.proxy = json.unwrap_or_default().into();
                 // This fails if the leader no longer waits.
                 let _ = sender.send(stream_data(Data::Usage(usage))).await;
+            }
+            Some(What::UsageHistory(query)) => {
+                let answer = OptionFuture::from(self.history.as_deref().map(|history| history.answer(query)));
+                let answer = tokio::select! {
+                    answer = Box::pin(answer) => answer.unwrap_or_default(),
+                    () = wait_until_closed(&mut stream) => return,
+                };
+                send_history(answer, &sender).await;
+            }
+            Some(What::RemovedLogs(request)) => {
+                let mut answer = RemovedLogs::default();
+                self.worker.visit_removed_logs(|log| {
+                    if request.name.is_empty() || log.list_names().contains(&request.name.as_str()) {
+                        answer.logs.push(log.clone());
+                    }
+                });
+                // This fails if the leader no longer waits.
+                let _ = sender.send(stream_data(Data::RemovedLogs(answer))).await;
             }
             Some(What::ProxyLog(request)) => {
                 let lines =
@@ -154,10 +188,13 @@ impl Streams {
     }
 }
 
-/// Returns whether a request only controls a container, calls a CSI plugin or reads counters.
+/// Returns whether a request only controls a container, calls a CSI plugin or reads counters or lists.
 fn has_no_data(request: Option<&What>) -> bool {
     let Some(What::Interaction(request)) = request else {
-        return matches!(request, Some(What::Csi(_) | What::Usage(_)));
+        return matches!(
+            request,
+            Some(What::Csi(_) | What::Usage(_) | What::UsageHistory(_) | What::RemovedLogs(_))
+        );
     };
     let what = request.interaction.as_ref().and_then(|interaction| interaction.what.as_ref());
     matches!(
@@ -172,6 +209,18 @@ fn has_no_data(request: Option<&What>) -> bool {
                 | interaction::What::Resize(_)
         )
     )
+}
+
+/// Sends a history in parts that are not too large for one message.
+async fn send_history(mut rest: UsageHistory, sender: &mpsc::Sender<StreamData>) {
+    // Sending fails if the leader no longer waits.
+    while rest.series.len() > SERIES_PER_MESSAGE {
+        let series = rest.series.split_off(rest.series.len() - SERIES_PER_MESSAGE);
+        let _ = sender
+            .send(stream_data(Data::UsageHistory(UsageHistory { series, ..UsageHistory::default() })))
+            .await;
+    }
+    let _ = sender.send(stream_data(Data::UsageHistory(rest))).await;
 }
 
 async fn send_error(message: String, sender: mpsc::Sender<StreamData>, mut stream: Streaming<StreamData>) {

@@ -17,6 +17,7 @@ use crate::controllers::description::{self, describe_node};
 use crate::controllers::session::Session;
 use crate::controllers::streams::Streams;
 use crate::engine::{self, Sockets};
+use crate::history::History;
 use crate::host::local_address::{find_address, find_inner_address};
 use crate::host::{directories, machine};
 use crate::local_api::LocalObjects;
@@ -179,9 +180,10 @@ async fn run_agent(
     };
     engine::serve(sockets, &worker, builder.clone(), &dialer, local_objects);
     spawn_renewal(credentials, identity.directory, dialer.clone());
+    let history = History::start(worker.clone(), proxy.clone(), &local.data_dir);
     let session = Session {
         reports: worker.reports(),
-        streams: Streams::new(worker.clone(), Some(builder), proxy.clone()),
+        streams: Streams::new(worker.clone(), Some(builder), proxy.clone()).with_history(history),
         proxy,
         floating_address,
         worker,

@@ -17,6 +17,7 @@ fn task(spec: ContainerSpec) -> TaskAssignment {
         drain: std::time::Duration::ZERO,
         restart: None,
         moving: None,
+        origin: None,
         id: TaskId(35),
         name: "shop/web.3".into(),
         stack: "shop".into(),

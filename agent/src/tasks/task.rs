@@ -64,6 +64,8 @@ pub struct TaskAssignment {
     pub restart: Option<RestartPolicy>,
     /// Present while the task is being moved from or to this node.
     pub moving: Option<AssignedMove>,
+    /// Facts for measurements and logs that outlive the task. Older controllers do not send them.
+    pub origin: Option<v1::TaskOrigin>,
 }
 
 /// Move of a task, as one of its two nodes sees it.
@@ -160,6 +162,7 @@ impl TryFrom<v1::AssignedTask> for TaskAssignment {
             // An agent that does not know the policy leaves the restart to the controllers.
             restart: message.restart.and_then(|policy| policy.try_into().ok()),
             moving: message.moving.map(AssignedMove::from),
+            origin: message.origin,
             volume_options,
             volume_limits,
             plugin_volumes,

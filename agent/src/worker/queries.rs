@@ -145,13 +145,15 @@ impl Worker {
         log.map(|log| log.lock().clone()).unwrap_or_default()
     }
 
-    /// Finds an assigned task by its id or name. A task that is being removed is found only by its id. The removal of
+    /// Finds an assigned task by its id or name. A task that is being removed, or was removed, is found only by its id. The removal of
     /// the task waits for a limited time until the returned receiver is dropped, before it deletes the log.
     pub(crate) fn open_log(&self, id_or_name: &str) -> Option<(TaskId, String, watch::Receiver<()>)> {
         let (task, name) = self
             .find_task(id_or_name)
             .or_else(|| id_or_name.parse().ok().map(|id: TaskId| (id, id_or_name.to_owned())))?;
-        let reader = self.tasks.lock().get(&task)?.log_readers.subscribe();
+        let reader = self.tasks.lock().get(&task).map(|entry| entry.log_readers.subscribe());
+        // Nothing waits for the readers of a removed task's log.
+        let reader = reader.or_else(|| self.removed_logs.contains(task).then(|| watch::channel(()).1))?;
         Some((task, name, reader))
     }
 

@@ -1,7 +1,8 @@
 //! Logs of a task, or of all tasks of a service, which are read from the agents that store them. `target` decides which
-//! logs a request gets, `task` reads one of them, and `merge` sorts the lines of several.
+//! logs a request gets, `removed` adds those of removed tasks, `task` reads one of them, and `merge` sorts the lines of several.
 
 mod merge;
+mod removed;
 mod target;
 mod task;
 
@@ -11,11 +12,15 @@ use tokio::{sync::mpsc, task::JoinSet};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use super::{Call, ResponseStream, agent_errors, service_or_task::ServiceOrTask, task_start};
+use super::{
+    Call, ResponseStream, agent_errors,
+    service_or_task::{ServiceOrTask, find_tasks},
+    task_start,
+};
 use crate::{core::Core, leader::dispatcher::Sessions, replica::Changes};
 use task::TaskLog;
-use wharf_cluster::{access::Action, ids::TaskId};
-use wharf_proto::v1::{LogEntry, LogsRequest};
+use wharf_cluster::{access::Action, ids::TaskId, state::State};
+use wharf_proto::v1::{LogEntry, LogsRequest, RemovedLog, RemovedLogs};
 
 /// Capacity of the queue of lines to the client.
 const QUEUE_CAPACITY: usize = 256;
@@ -29,15 +34,14 @@ pub(super) async fn send_logs(call: &Call, request: LogsRequest) -> Result<Respo
     let sessions = core.dispatcher.current_sessions().ok_or_else(agent_errors::not_leader_error)?;
     let changes = core.published.subscribe();
     let state = core.published.state();
-    let target = ServiceOrTask::find(&state, &request.target)?;
-    target.check(&state, call.rights(), Action::Logs)?;
+    let (target, removed) = find_logs(call, &sessions, &state, &request).await?;
     let (client, stream) = mpsc::channel(QUEUE_CAPACITY);
-    let reader = Reader { core: core.clone(), sessions, target, request };
+    let reader = Reader { core: core.clone(), sessions, removed, request };
     tokio::spawn(async move {
         let mut leadership = reader.core.leadership.clone();
         let stopping = reader.core.stopping.clone();
         let final_status = tokio::select! {
-            () = reader.run(changes, &client) => return,
+            () = reader.run(target, changes, &client) => return,
             () = client.closed() => return,
             _ = leadership.wait_for(|current| !current.leading) => agent_errors::not_leader_error(),
             () = stopping.cancelled() => Status::unavailable("this controller is stopping; try another one"),
@@ -48,36 +52,93 @@ pub(super) async fn send_logs(call: &Call, request: LogsRequest) -> Result<Respo
     Ok(Box::pin(ReceiverStream::new(stream)))
 }
 
+/// Returns the service or task that a request names, unless it is gone, and the requested logs of removed tasks.
+async fn find_logs(
+    call: &Call,
+    sessions: &Sessions,
+    state: &State,
+    request: &LogsRequest,
+) -> Result<(Option<ServiceOrTask>, RemovedLogs), Status> {
+    let find_removed = || removed::find_logs(sessions, state, call.rights(), &request.target);
+    match ServiceOrTask::find(state, &request.target) {
+        Ok(target) => {
+            target.check(state, call.rights(), Action::Logs)?;
+            // An id names only this one task.
+            let adds_removed = request.all && request.target.contains('/');
+            Ok((Some(target), if adds_removed { find_removed().await? } else { RemovedLogs::default() }))
+        }
+        Err(missing) if request.finds_removed => {
+            let found = find_removed().await?;
+            match removed::describe_gap(&found) {
+                _ if !found.logs.is_empty() => Ok((None, found)),
+                Some(gap) => {
+                    let message = format!("{}; {gap}", missing.message());
+                    Err(Status::with_metadata(missing.code(), message, missing.metadata().clone()))
+                }
+                None => Err(missing),
+            }
+        }
+        Err(missing) => Err(missing),
+    }
+}
+
 /// Reads the logs for one request.
 struct Reader {
     core: Arc<Core>,
     sessions: Arc<Sessions>,
-    target: ServiceOrTask,
+    removed: RemovedLogs,
     request: LogsRequest,
 }
 
 impl Reader {
-    async fn run(&self, changes: Changes, client: &Client) {
+    async fn run(&self, target: Option<ServiceOrTask>, changes: Changes, client: &Client) {
+        // If sending fails, the client has disconnected, and `send_logs` ends this reader.
+        if let Some(gap) = removed::describe_gap(&self.removed) {
+            let _ = client.send(Ok(task::note(&self.request.target, "", &gap))).await;
+        }
+        let mut logs = self.open_removed_logs();
+        let Some(target) = target else { return merge::merge(logs, client).await };
         // A client that follows the log gets the lines of later tasks anyway.
         if !self.request.follow && !self.request.no_wait {
-            task_start::wait_while(&self.core, |state| self.target.is_waiting_for_first_task(state)).await;
+            task_start::wait_while(&self.core, |state| target.is_waiting_for_first_task(state)).await;
         }
         let state = &self.core.published.state();
-        let tasks = self.target.tasks_with_logs(state);
-        if let Some(note) = self.target.explain_empty(state, &tasks) {
-            // If this fails, the client has disconnected, and `send_logs` ends this reader.
+        let tasks = self.list_tasks(target, state);
+        if let Some(note) = target.explain_empty(state, &tasks) {
             let _ = client.send(Ok(note)).await;
         }
         if self.request.follow {
-            self.follow(tasks, changes, client).await;
+            merge::merge(logs, client).await;
+            self.follow(target, tasks, changes, client).await;
         } else {
-            let logs = tasks.into_iter().map(|task| self.open_log(task, select_lines(&self.request, task)));
-            merge::merge(logs.collect(), client).await;
+            logs.extend(
+                tasks.into_iter().map(|task| vec![self.open_log(task, select_lines(&self.request, task))]),
+            );
+            merge::merge(logs, client).await;
         }
     }
 
+    /// Returns the tasks with logs. With `all`, the name of a task means all tasks of its slot.
+    fn list_tasks(&self, target: ServiceOrTask, state: &State) -> Vec<TaskId> {
+        if !self.request.all || matches!(target, ServiceOrTask::Service(_)) {
+            return target.tasks_with_logs(state);
+        }
+        let named = find_tasks(state, &self.request.target).into_iter();
+        named.flat_map(|task| ServiceOrTask::Task(task.id).tasks_with_logs(state)).collect()
+    }
+
+    fn open_removed_logs(&self) -> Vec<Vec<TaskLog>> {
+        let open = |log: &RemovedLog| {
+            let task = log.task_id.parse().ok()?;
+            let request = LogsRequest { follow: false, ..select_lines(&self.request, task) };
+            Some(self.open_log(task, request).with_removed(log.task.clone(), log.node_id.parse().ok()?))
+        };
+        let groups = removed::group_logs(&self.removed.logs, &self.request);
+        groups.into_iter().map(|group| group.into_iter().filter_map(open).collect()).collect()
+    }
+
     /// Sends lines as they arrive, also from tasks that start later.
-    async fn follow(&self, tasks: Vec<TaskId>, mut changes: Changes, client: &Client) {
+    async fn follow(&self, target: ServiceOrTask, tasks: Vec<TaskId>, mut changes: Changes, client: &Client) {
         let mut streams = JoinSet::new();
         let mut known_tasks: BTreeSet<TaskId> = BTreeSet::new();
         let start = |log: TaskLog, streams: &mut JoinSet<()>| {
@@ -90,7 +151,7 @@ impl Reader {
         }
         // The log of a task that starts after the request is sent from its first line on.
         let complete = LogsRequest { tail: None, since: 0, continuation: None, ..self.request.clone() };
-        if streams.is_empty() && self.target.has_ended(&self.core.published.state()) {
+        if streams.is_empty() && target.has_ended(&self.core.published.state()) {
             return;
         }
         loop {
@@ -100,18 +161,18 @@ impl Reader {
                         return;
                     }
                     let state = self.core.published.state();
-                    for task in self.target.tasks_with_logs(&state) {
+                    for task in target.tasks_with_logs(&state) {
                         if known_tasks.insert(task) {
                             start(self.open_log(task, complete.clone()), &mut streams);
                         }
                     }
                     known_tasks.retain(|task| state.task(*task).is_some());
-                    if streams.is_empty() && self.target.has_ended(&state) {
+                    if streams.is_empty() && target.has_ended(&state) {
                         return;
                     }
                 }
                 Some(_) = streams.join_next() => {
-                    if streams.is_empty() && self.target.has_ended(&self.core.published.state()) {
+                    if streams.is_empty() && target.has_ended(&self.core.published.state()) {
                         return;
                     }
                 }

@@ -144,6 +144,9 @@ pub fn find_access_rule(path: &str) -> AccessRule {
         ("wharf.v1.ControlApi", "GetRecipient" | "UnlockFile") => {
             AccessRule { callers: Callers::Users, handler: Handler::Leader }
         }
+        ("wharf.v1.HistoryApi", "ReadUsage" | "ListNodeUse" | "ListRemovedLogs") => {
+            AccessRule { callers: Callers::Users, handler: Handler::Leader }
+        }
         ("wharf.v1.ControlApi", "Interact") => {
             AccessRule { callers: Callers::Users, handler: Handler::LeaderStream }
         }

@@ -12,6 +12,7 @@ function formatTime(time, format) {
   // This locale writes dates as ISO 8601 does.
   const local = time.toLocaleString("sv-SE");
   if (format === "full") return local;
+  if (format === "weekday") return `${time.toLocaleDateString("en", { weekday: "short" })} ${local.slice(11, 16)}`;
   if (format === "clock") return time.toDateString() === new Date().toDateString() ? local.slice(11) : local;
   const seconds = (time - Date.now()) / 1000;
   const unit = AGE_UNITS.find(([, length]) => Math.abs(seconds) >= length);

@@ -3,6 +3,7 @@
 //! * `server`: routes, headers, and the check of the requesting site; `route`: addresses of pages; `assets`: styles and scripts
 //! * `pages`: one module for each page; `html`: their common parts
 //! * [`login`]: the page for those who are not logged in at the console's host name
+//! * `graphs`: the history of nodes, services and routes
 //! * `live`: what an open page receives through its WebSocket
 //! * `actions`: changes that buttons request; `compose`: from the editor's text to a plan
 
@@ -10,6 +11,7 @@ mod actions;
 mod api;
 mod assets;
 mod compose;
+mod graphs;
 mod html;
 mod live;
 pub mod login;

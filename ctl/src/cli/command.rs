@@ -265,11 +265,13 @@ Example:
 Example:
   wharf top shop/web.3")]
     Top(Top),
-    /// Show live CPU and memory usage of tasks
+    /// Show live CPU and memory usage of tasks, or the history of services, nodes and routes
     #[command(after_help = "\
 Examples:
   wharf stats
   wharf stats --no-stream shop
+  wharf stats --since 12h shop/db
+  wharf stats --since 7d --nodes
   wharf stats -o json shop/db.1 > usage.jsonl")]
     Stats(Stats),
     /// Wait until tasks exit, then print their exit codes

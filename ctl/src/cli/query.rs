@@ -77,6 +77,9 @@ pub struct Logs {
     /// Only show lines until a time or a duration ago
     #[arg(long, value_name = "TIME")]
     pub until: Option<String>,
+    /// Also show the logs of removed tasks; --since and --until imply this
+    #[arg(short, long)]
+    pub all: bool,
     /// Show timestamps
     #[arg(short, long)]
     pub timestamps: bool,

@@ -339,7 +339,19 @@ pub struct Stats {
     /// Print the usage once and exit
     #[arg(long)]
     pub no_stream: bool,
-    /// Output format; json prints a line per task and second, yaml a document, others a table
+    /// Show the history of services since a time (2026-01-31T12:00:00Z) or a duration ago (12h)
+    #[arg(long, value_name = "TIME")]
+    pub since: Option<String>,
+    /// End the history at a time or a duration ago
+    #[arg(long, value_name = "TIME", requires = "since")]
+    pub until: Option<String>,
+    /// Show the history of nodes; the arguments are their names
+    #[arg(long, requires = "since", conflicts_with = "routes")]
+    pub nodes: bool,
+    /// Show the history of routes; the arguments are their names or stacks
+    #[arg(long, requires = "since")]
+    pub routes: bool,
+    /// Output format; without --since, json prints a line per task and second, yaml a document, others a table
     #[arg(short, long, default_value = "table", value_name = "FORMAT")]
     pub output: Format,
     /// Tasks, services or stacks [default: all running tasks]

@@ -36,6 +36,7 @@ mod feature_levels;
 mod floating_address;
 mod full_disk;
 mod heartbeats;
+mod history;
 mod images;
 mod interactive;
 mod linearizability;

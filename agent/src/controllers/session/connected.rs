@@ -31,6 +31,8 @@ const MAX_QUEUED_MESSAGES: usize = 16;
 const MAX_REPORTS: usize = 1000;
 /// Interval at which the node's volumes are listed.
 const VOLUMES_INTERVAL: Duration = Duration::from_secs(5);
+/// Smallest number of heartbeats between two messages with measurements. Heartbeats become rarer in large clusters.
+const HEARTBEATS_PER_USAGE: u32 = 4;
 /// Time for which heartbeats continue while one message is being handled.
 const MAX_BUSY_TIME: Duration = Duration::from_secs(60);
 
@@ -178,6 +180,7 @@ impl ConnectedSession<'_> {
         let mut last_received = Instant::now();
         let mut volumes_interval = interval(VOLUMES_INTERVAL);
         volumes_interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let (mut history, mut next_usage) = (self.session.streams.watch_history(), Instant::now());
         loop {
             let timeout = heartbeats.timeout;
             tokio::select! {
@@ -215,6 +218,19 @@ impl ConnectedSession<'_> {
                     let status = self.proxy_status.borrow_and_update().clone();
                     if let Some(status) = status {
                         send(&self.to_controller, agent_message::Message::ProxyStatus(status)).await?;
+                    }
+                }
+                Ok(()) = history.usage.changed(), if Instant::now() >= next_usage => {
+                    let usage = history.usage.borrow_and_update().clone();
+                    if let Some(usage) = usage {
+                        next_usage = Instant::now() + heartbeats.get_period() * HEARTBEATS_PER_USAGE;
+                        send(&self.to_controller, agent_message::Message::RecentUsage(usage)).await?;
+                    }
+                }
+                Ok(()) = history.names.changed() => {
+                    let names = history.names.borrow_and_update().clone();
+                    if let Some(names) = names {
+                        send(&self.to_controller, agent_message::Message::StoredNames(names)).await?;
                     }
                 }
                 _ = volumes_interval.tick() => {

@@ -32,6 +32,11 @@ impl Heartbeats {
         Heartbeats { interval, timeout: Duration::from_millis(ttl_ms).max(period * 3) }
     }
 
+    /// Returns the time between two heartbeats.
+    pub(super) fn get_period(&self) -> Duration {
+        self.interval.period()
+    }
+
     /// Waits until a heartbeat is due.
     pub(super) async fn tick(&mut self) {
         self.interval.tick().await;

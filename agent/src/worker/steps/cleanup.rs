@@ -39,7 +39,7 @@ impl Worker {
         remove_dir(&directory)
     }
 
-    /// Removes the rest of a task that is no longer assigned: logs, anonymous volumes, checkpoints and records.
+    /// Removes the rest of a task that is no longer assigned: anonymous volumes, checkpoints and records. Its log may stay.
     pub(in crate::worker) async fn remove_task(&self, id: TaskId) -> Result<()> {
         let components = &self.components;
         // When the status is missing, readers of the log know that the log is complete.
@@ -49,7 +49,7 @@ impl Worker {
             // Readers that take longer get an error.
             let _ = timeout(LOG_READERS_TIMEOUT, readers.closed()).await;
         }
-        components.runtime.remove_logs(&id.to_string()).await?;
+        self.keep_or_delete_log(id).await?;
         let directories =
             [anonymous_volumes_dir(&components.node_config.volumes_dir, id), self.checkpoints_dir(id)];
         for directory in directories.into_iter().filter(|directory| directory.exists()) {

@@ -13,20 +13,26 @@ const READ_AHEAD: usize = 32;
 
 type Lines = mpsc::Receiver<Result<LogEntry, Status>>;
 
-/// Sends the existing lines of all logs to the client.
-pub(super) async fn merge(streams: Vec<TaskLog>, client: &Client) {
-    // The lines of a single log are in order already.
-    if let [stream] = &streams[..] {
-        return stream.read(client).await;
+/// Sends the existing lines of all logs to the client. The logs of a group are read one after the other.
+pub(super) async fn merge(groups: Vec<Vec<TaskLog>>, client: &Client) {
+    // The lines of a single group are in order already.
+    if let [group] = &groups[..] {
+        return read_group(group, client).await;
     }
     let mut reading = JoinSet::new();
     let mut logs = Vec::new();
-    for stream in streams {
+    for group in groups {
         let (sender, lines) = mpsc::channel(READ_AHEAD);
-        reading.spawn(async move { stream.read(&sender).await });
+        reading.spawn(async move { read_group(&group, &sender).await });
         logs.push(lines);
     }
     merge_lines(logs, client).await;
+}
+
+async fn read_group(group: &[TaskLog], client: &Client) {
+    for log in group {
+        log.read(client).await;
+    }
 }
 
 async fn merge_lines(mut logs: Vec<Lines>, client: &Client) {

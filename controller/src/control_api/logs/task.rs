@@ -19,6 +19,8 @@ pub(super) struct TaskLog {
     /// Connections of the agents.
     sessions: Arc<Sessions>,
     task: TaskId,
+    /// Name and node of a task that has no record any more.
+    removed: Option<(String, NodeId)>,
     request: LogsRequest,
 }
 
@@ -34,7 +36,12 @@ enum StreamResult {
 
 impl TaskLog {
     pub(super) fn new(core: Arc<Core>, sessions: Arc<Sessions>, task: TaskId, request: LogsRequest) -> Self {
-        TaskLog { core, sessions, task, request }
+        TaskLog { core, sessions, task, removed: None, request }
+    }
+
+    /// Names the task and its node, because the state no longer has them.
+    pub(super) fn with_removed(self, name: String, node: NodeId) -> Self {
+        TaskLog { removed: Some((name, node)), ..self }
     }
 
     /// Sends the existing lines.
@@ -94,7 +101,8 @@ impl TaskLog {
         client: &Client,
     ) -> StreamResult {
         let state = self.core.published.state();
-        let Some(node) = state.task(self.task).and_then(|task| task.node) else {
+        let kept_at = self.removed.as_ref().map(|(_, node)| *node);
+        let Some(node) = kept_at.or_else(|| state.task(self.task)?.node) else {
             return StreamResult::Interrupted("the task was removed".to_owned());
         };
         let (name, node_name) = self.names(&state);
@@ -134,6 +142,9 @@ impl TaskLog {
 
     /// Returns the names of the task and its node.
     fn names(&self, state: &State) -> (String, String) {
+        if let Some((name, node)) = &self.removed {
+            return (name.clone(), state.node_name(*node));
+        }
         let task = state.task(self.task);
         let name = task.map_or_else(|| self.task.to_string(), |task| state.task_name(task));
         let node = task.and_then(|task| task.node);

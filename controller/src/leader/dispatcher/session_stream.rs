@@ -95,7 +95,13 @@ impl Sessions {
             if matches!(message, Message::Reports(_)) {
                 self.wait_for_room(key).await;
             }
-            self.with_dispatcher(|dispatcher, _, now| dispatcher.handle_message(key, message, now))?;
+            match message {
+                Message::RecentUsage(usage) => self.reported.set_usage(key.node, usage),
+                Message::StoredNames(names) => self.reported.set_names(key.node, names),
+                _ => {
+                    self.with_dispatcher(|dispatcher, _, now| dispatcher.handle_message(key, message, now))?
+                }
+            }
         }
         Ok(())
     }

@@ -14,7 +14,7 @@ use super::{
     super::decide::dispatcher::{DispatcherState, EndReason, SessionKey},
     agent_streams::Streams,
 };
-use crate::core::Core;
+use crate::{core::Core, history::Reported};
 use wharf_cluster::{ids::NodeId, state::State};
 use wharf_identity::{TcpMonitor, TcpState};
 
@@ -28,6 +28,8 @@ pub struct Sessions {
     /// Signals of the open sessions. Locked after `dispatcher` where both locks are held.
     signals: Mutex<HashMap<SessionKey, Arc<SessionSignals>>>,
     pub(super) streams: Streams,
+    /// Measurements that the agents have sent.
+    pub reported: Reported,
     /// Notified when there are commands to propose.
     pub(super) commands_due: Notify,
     /// Notified when reports were applied, so that there may be room for more.
@@ -73,6 +75,7 @@ impl Sessions {
             dispatcher: Mutex::new(dispatcher),
             signals: Mutex::default(),
             streams: Streams::default(),
+            reported: Reported::default(),
             commands_due: Notify::new(),
             reports_applied: Notify::new(),
         })

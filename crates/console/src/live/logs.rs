@@ -1,6 +1,9 @@
 //! Reads the logs of several services together: live for a page, or as one sorted file.
 
-use std::{collections::VecDeque, time::Duration};
+use std::{
+    collections::{BTreeSet, VecDeque},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt, future::try_join_all, stream};
@@ -9,7 +12,10 @@ use maud::{Markup, html};
 use tonic::{Code, Status, Streaming};
 use wharf_proto::{
     display::remove_escapes,
-    v1::{GetRequest, Kind, LogEntry, LogsRequest, Service},
+    v1::{
+        GetRequest, Kind, LogEntry, LogsRequest, RemovedLogsRequest, Service,
+        history_api_client::HistoryApiClient,
+    },
 };
 
 use super::Output;
@@ -47,6 +53,8 @@ pub(crate) struct LogQuery {
     search: String,
     since: u64,
     until: u64,
+    /// True to add the logs of removed tasks.
+    pub(crate) all: bool,
 }
 
 impl LogQuery {
@@ -69,6 +77,7 @@ impl LogQuery {
             search: fields.get("search").to_ascii_lowercase(),
             since,
             until,
+            all: !fields.get("all").is_empty() || since > 0 || until > 0,
         })
     }
 
@@ -84,7 +93,12 @@ impl LogQuery {
                 ..select(Kind::Service)
             })
             .await?;
-        Ok(services.into_iter().take(MAX_SOURCES).map(|service| service.name).collect())
+        let mut names: Vec<String> = services.into_iter().map(|service| service.name).collect();
+        if self.all || names.is_empty() {
+            names.extend(list_removed_services(visitor, &self.stack, &names).await);
+        }
+        names.truncate(MAX_SOURCES);
+        Ok(names)
     }
 
     async fn open(
@@ -102,6 +116,8 @@ impl LogQuery {
                 until: self.until,
                 continuation: None,
                 no_wait: true,
+                finds_removed: true,
+                all: self.all,
             };
             visitor.api().logs(request).await.map(tonic::Response::into_inner)
         };
@@ -118,6 +134,22 @@ impl LogQuery {
             || text.to_ascii_lowercase().contains(&self.search))
         .then_some(text)
     }
+}
+
+/// Returns the services of which nodes have logs, and that are not among `existing`, the latest first. An empty `stack` means all.
+pub(crate) async fn list_removed_services(
+    visitor: &Visitor,
+    stack: &str,
+    existing: &[String],
+) -> Vec<String> {
+    let mut api = HistoryApiClient::new(visitor.transport.clone());
+    // The page is of use also without these.
+    let Ok(found) = api.list_removed_logs(RemovedLogsRequest { name: stack.to_owned() }).await else {
+        return Vec::new();
+    };
+    let logs = found.into_inner().logs.into_iter().rev().filter(|log| stack.is_empty() || log.stack == stack);
+    let mut seen: BTreeSet<String> = existing.iter().cloned().collect();
+    logs.map(|log| log.service).filter(|service| seen.insert(service.clone())).collect()
 }
 
 /// Sends lines until the logs end. After a failure that may pass, the page connects again.

@@ -1,15 +1,19 @@
 //! The page for logs. Its lines come through the WebSocket.
 
 use maud::html;
+use tonic::Code;
 use wharf_proto::v1::{GetRequest, Kind, Service, Task};
 
 use super::View;
 use crate::{
     api::{Result, Visitor, select},
     html::count,
-    live::logs::{LogQuery, MAX_LINES, MAX_SOURCES, RANGES},
+    live::logs::{LogQuery, MAX_LINES, MAX_SOURCES, RANGES, list_removed_services},
     route::Fields,
 };
+
+/// Largest number of removed services that the page offers.
+const MAX_REMOVED: usize = 100;
 
 pub(super) async fn load(visitor: &Visitor, fields: &Fields) -> Result<View> {
     let query = LogQuery::parse(fields)?;
@@ -18,10 +22,25 @@ pub(super) async fn load(visitor: &Visitor, fields: &Fields) -> Result<View> {
     // Value and label of each check box.
     let mut choices: Vec<(String, String)> = Vec::new();
     for id in selected.iter().filter(|source| !source.contains('/')) {
-        let task: Task = visitor.find(Kind::Task, id).await?;
-        choices.push((id.clone(), format!("{} (task {id})", task.name)));
+        let label = match visitor.find::<Task>(Kind::Task, id).await {
+            Ok(task) => format!("{} (task {id})", task.name),
+            Err(status) if status.code() == Code::NotFound => format!("task {id}"),
+            Err(status) => return Err(status),
+        };
+        choices.push((id.clone(), label));
     }
-    choices.extend(services.into_iter().map(|service| (service.name.clone(), service.name)));
+    let existing: Vec<String> = services.into_iter().map(|service| service.name).collect();
+    let removed = if query.all { list_removed_services(visitor, "", &existing).await } else { Vec::new() };
+    choices.extend(existing.into_iter().map(|name| (name.clone(), name)));
+    choices.extend(
+        removed.into_iter().take(MAX_REMOVED).map(|name| (name.clone(), format!("{name} (removed)"))),
+    );
+    // The address can name a service that is gone.
+    for name in &selected {
+        if choices.iter().all(|(value, _)| value != name) {
+            choices.push((name.clone(), name.clone()));
+        }
+    }
     let chosen: Vec<&str> = choices
         .iter()
         .filter(|(value, _)| selected.contains(value))
@@ -57,6 +76,7 @@ pub(super) async fn load(visitor: &Visitor, fields: &Fields) -> Result<View> {
             @for (name, label) in [("since", "From"), ("until", "To")] {
                 label .between hidden { (label) input type="datetime-local" step="1" data-for=(name); input type="hidden" name=(name) value=(fields.get(name)); }
             }
+            label .option { input type="checkbox" name="all" checked[!fields.get("all").is_empty()]; "Also removed tasks" }
             button .primary { "Show" }
         }
         @if !selected.is_empty() {

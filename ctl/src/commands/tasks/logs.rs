@@ -15,7 +15,12 @@ use std::{
     collections::BTreeMap,
     io::{Write, stderr, stdout},
 };
-use wharf_proto::v1::{LogEntry, LogsRequest};
+use tonic::{Code, Response};
+use wharf_client::Transport;
+use wharf_proto::history::describe_missing_nodes;
+use wharf_proto::v1::{
+    LogEntry, LogsRequest, RemovedLogs, RemovedLogsRequest, history_api_client::HistoryApiClient,
+};
 
 /// Maximum number of services and tasks whose logs are printed together. Each one needs a stream.
 const MAX_STREAMS: usize = 64;
@@ -28,7 +33,11 @@ pub(crate) async fn print_logs(client: &Client, args: Logs) -> Result<()> {
     let parse_time =
         |text: &Option<String>| text.as_deref().map_or(Ok(0), time::parse_time).map_err(Failure::usage);
     let (since, until) = (parse_time(&args.since)?, parse_time(&args.until)?);
-    let targets = names::resolve_services_and_tasks(client, &args.targets, |_| true).await?;
+    let mut targets = names::resolve_services_and_tasks(client, &args.targets, |_| true).await?;
+    let all = args.all || args.since.is_some() || args.until.is_some();
+    if all {
+        add_removed_services(client, &args.targets, &mut targets).await?;
+    }
     if targets.len() > MAX_STREAMS {
         let found = targets.len();
         return Err(Failure::usage(format!(
@@ -47,7 +56,16 @@ pub(crate) async fn print_logs(client: &Client, args: Logs) -> Result<()> {
         let (ResolvedName::Stack(target) | ResolvedName::Service(target) | ResolvedName::Task(target)) =
             target;
         let (tail, no_wait) = (args.tail, !waits || args.follow);
-        let request = LogsRequest { target, tail, since, until, no_wait, ..LogsRequest::default() };
+        let request = LogsRequest {
+            target,
+            tail,
+            since,
+            until,
+            no_wait,
+            finds_removed: true,
+            all,
+            ..LogsRequest::default()
+        };
         Source::new(client, request)
     };
     let mut sources: Vec<Source<'_>> = targets.into_iter().map(source).collect();
@@ -77,6 +95,53 @@ pub(crate) async fn print_logs(client: &Client, args: Logs) -> Result<()> {
     let mut entries = select_all(sources.into_iter().map(|source| Box::pin(source.entries())));
     while let Some(entry) = entries.next().await {
         printer.print(&entry?)?;
+    }
+    Ok(())
+}
+
+/// Adds the services that have left the stacks among `names`, the latest first, as far as there are streams for them.
+async fn add_removed_services(
+    client: &Client,
+    names: &[String],
+    targets: &mut Vec<ResolvedName>,
+) -> Result<()> {
+    for name in names {
+        // The controller itself finds the logs of a stack that is gone. A service has precedence over a stack of its name.
+        let is_named = |target: &ResolvedName| match target {
+            ResolvedName::Service(full) => full.split_once('/').is_some_and(|(_, short)| short == name),
+            ResolvedName::Stack(given) | ResolvedName::Task(given) => given == name,
+        };
+        if name.contains('/') || targets.iter().any(is_named) {
+            continue;
+        }
+        let list = |transport: Transport| async move {
+            let mut api = HistoryApiClient::new(transport);
+            match api.list_removed_logs(RemovedLogsRequest { name: name.clone() }).await {
+                // Older versions keep no such logs.
+                Err(status) if status.code() == Code::Unimplemented => {
+                    Ok(Response::new(RemovedLogs::default()))
+                }
+                result => result,
+            }
+        };
+        let removed = client.call_service(list).await?;
+        let mut left_out = 0;
+        for log in removed.logs.into_iter().rev().filter(|log| log.stack == *name) {
+            let service = ResolvedName::Service(log.service);
+            match (targets.contains(&service), targets.len() < MAX_STREAMS) {
+                (true, _) => {}
+                (false, true) => targets.push(service),
+                (false, false) => left_out += 1,
+            }
+        }
+        if left_out > 0 {
+            eprintln!(
+                "wharf: {name}: the logs of {left_out} older removed tasks are left out; name their services"
+            );
+        }
+        if let Some(gap) = describe_missing_nodes(&removed.missing_nodes, "removed services") {
+            eprintln!("wharf: {name}: {}", sanitize(&gap));
+        }
     }
     Ok(())
 }

@@ -1,4 +1,6 @@
-//! `wharf stats`: shows the current CPU and memory usage of tasks.
+//! `wharf stats`: shows the current CPU and memory usage of tasks. `history` shows that of the past.
+
+mod history;
 
 use super::running_tasks::{list_running_tasks, list_running_tasks_of};
 use crate::{
@@ -54,6 +56,9 @@ impl TaskUsage {
 /// # Errors
 /// If a task does not exist, or no task is running.
 pub(crate) async fn print_usage(client: &Client, args: Stats) -> Result<()> {
+    if args.since.is_some() {
+        return history::print_history(client, &args).await;
+    }
     let names = select_tasks(client, &args.targets).await?;
     let (sender, mut samples) = mpsc::channel(names.len());
     let mut usages: BTreeMap<String, TaskUsage> = BTreeMap::new();

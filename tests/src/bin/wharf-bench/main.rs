@@ -11,6 +11,7 @@ mod docker;
 mod docker_socket;
 mod etcd;
 mod fsync;
+mod history;
 mod leader_kill;
 mod load;
 mod network;
@@ -59,6 +60,8 @@ enum Benchmark {
     Node,
     /// CPU time that a scrape of the metrics costs an agent with 100 containers, and its controller
     Scrape,
+    /// CPU time and disk space that the history of measurements costs an agent with 100 containers
+    History,
     /// Time until Chromium shows the console's start page with 500 services, and the size of its first load
     Console,
     /// Committed writes per second, compared with etcd 3.5. Wharf sets a node label of 100 bytes
@@ -107,6 +110,7 @@ fn main() -> anyhow::Result<()> {
     match benchmark {
         Benchmark::Node => node::measure(&mut report),
         Benchmark::Scrape => scrape::measure(&mut report),
+        Benchmark::History => history::measure(&mut report),
         Benchmark::Console => console::measure(&mut report),
         Benchmark::Writes(args) => runtime()?.block_on(rates::writes(&args, &dir, &mut report))?,
         Benchmark::Reads(args) => runtime()?.block_on(rates::reads(&args, &dir, &mut report))?,

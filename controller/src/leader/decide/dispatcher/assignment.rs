@@ -9,6 +9,7 @@ use std::{
 
 use super::draining::DrainingTasks;
 use wharf_cluster::{
+    access::find_service_owner,
     expand::{self, TaskContext},
     ids::{NodeId, TaskId},
     model::{
@@ -19,7 +20,7 @@ use wharf_cluster::{
     state::State,
 };
 use wharf_proto::v1::{
-    AssignedFile, AssignedTask, AssignmentDifference, AssignmentFull, Generation, TaskMove,
+    AssignedFile, AssignedTask, AssignmentDifference, AssignmentFull, Generation, TaskMove, TaskOrigin,
 };
 
 /// Assignment as the agent has received it.
@@ -204,6 +205,7 @@ impl Assignment {
                 0
             },
             joins_ingress: container.joins_ingress,
+            origin: Some(describe_origin(service, task)),
             moving: task.moving.as_ref().map(|moving| TaskMove {
                 number: moving.number,
                 arriving,
@@ -219,6 +221,20 @@ impl Assignment {
                 settings => wharf_engine::read_image_name(&container.image, settings),
             },
         })
+    }
+}
+
+/// Returns what the node stores with the measurements and the log of a task.
+fn describe_origin(service: &Service, task: &Task) -> TaskOrigin {
+    // A rollback returns to a template that was created earlier.
+    let rollout = service.rollout.as_ref().filter(|rollout| rollout.to == task.template_version);
+    let created = service.templates.get(&task.template_version).map(|template| template.created);
+    let deployed = rollout.map(|rollout| rollout.started).or(created).filter(|_| !service.is_run());
+    TaskOrigin {
+        stack: find_service_owner(&service.name, &service.spec).to_owned(),
+        service_created: service.created.0,
+        deployed: deployed.unwrap_or_default().0,
+        is_restart: task.restarts > 0,
     }
 }
 

@@ -111,6 +111,8 @@ pub fn select_stream_logins(state: &State, stream: &OpenStream) -> Vec<RegistryL
             | open_stream::What::TaskMove(_)
             | open_stream::What::Csi(_)
             | open_stream::What::Usage(_)
+            | open_stream::What::UsageHistory(_)
+            | open_stream::What::RemovedLogs(_)
             | open_stream::What::ProxyLog(_)
             | open_stream::What::VolumeOut(_)
             | open_stream::What::VolumeIn(_),

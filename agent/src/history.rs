@@ -1,0 +1,222 @@
+//! Measures the node, its services and its routes all the time, and answers the leader's questions about the past.
+//!
+//! * `reading`: the counters at one moment; `sample`: what has happened between two of them
+//! * `archive`: samples in three resolutions; `files`: their format on disk; `summary`: the answer to a query
+//! * `recent`: the last minutes, which the leader gets without asking; `names`: tells it what this node can answer
+
+mod archive;
+mod files;
+mod names;
+mod reading;
+mod recent;
+mod sample;
+mod summary;
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures::future::OptionFuture;
+use parking_lot::Mutex;
+use tokio::sync::{Semaphore, watch};
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
+use wharf_proto::history::{HOUR, MINUTE};
+use wharf_proto::v1::{RecentUsage, StoredNames, UsageHistory, UsageQuery};
+
+use crate::proxy::Proxy;
+use crate::tasks::task::now_millis;
+use crate::usage::read_machine;
+use crate::worker::Worker;
+use archive::Archive;
+use names::MeasuredNames;
+use reading::Reading;
+use recent::RecentMeter;
+use sample::{Sample, merge_samples};
+use summary::Summary;
+
+/// Interval at which the machine and the proxy are read. Containers cost much more, so they are read once a minute.
+const RECENT_INTERVAL: Duration = Duration::from_secs(5);
+/// Milliseconds after the start of a minute at which its sample begins. A timer may end a little early by the machine's clock.
+const SAMPLE_DELAY: u64 = 200;
+/// Time for which queries share a reading, so that users cannot keep the agent busy.
+const READING_LIFETIME: Duration = Duration::from_secs(2);
+/// Shortest time between two lists of names.
+const NAMES_PAUSE: Duration = Duration::from_millis(100);
+/// Number of queries that read files at the same time.
+const PARALLEL_QUERIES: usize = 2;
+
+/// Measurements of this node.
+pub struct History {
+    worker: Arc<Worker>,
+    archive: Archive,
+    /// Locked until a sample is stored, so that queries find each moment exactly once. `None` before the first reading.
+    minute: tokio::sync::Mutex<Option<CurrentMinute>>,
+    recent: Mutex<RecentMeter>,
+    /// `None` until the archive has been read.
+    measured_names: Mutex<Option<MeasuredNames>>,
+    recent_usage: watch::Sender<Option<RecentUsage>>,
+    stored_names: watch::Sender<Option<StoredNames>>,
+    queries: Arc<Semaphore>,
+}
+
+/// Time since the last stored sample.
+struct CurrentMinute {
+    /// What has happened up to `latest`. Queries add to it, so that nothing that they have shown is missing later.
+    sample: Sample,
+    latest: Reading,
+}
+
+impl CurrentMinute {
+    fn new(first: Reading) -> Self {
+        CurrentMinute { sample: Sample { start: first.at, ..Sample::default() }, latest: first }
+    }
+
+    fn add_reading(&mut self, reading: Reading) {
+        self.sample = merge_samples(&[std::mem::take(&mut self.sample), self.latest.compare(&reading)]);
+        self.latest = reading;
+    }
+
+    /// Returns the sample, and begins the next one.
+    fn take_sample(&mut self) -> Sample {
+        std::mem::replace(&mut self.sample, Sample { start: self.latest.at, ..Sample::default() })
+    }
+}
+
+impl History {
+    /// Starts to measure. The files are below `data_dir`.
+    pub(crate) fn start(worker: Arc<Worker>, proxy: Option<Arc<Proxy>>, data_dir: &Path) -> Arc<Self> {
+        let history = Arc::new(History {
+            worker,
+            archive: Archive::new(&data_dir.join("history")),
+            minute: tokio::sync::Mutex::default(),
+            recent: Mutex::default(),
+            measured_names: Mutex::default(),
+            recent_usage: watch::Sender::default(),
+            stored_names: watch::Sender::default(),
+            queries: Arc::new(Semaphore::new(PARALLEL_QUERIES)),
+        });
+        tokio::spawn(history.clone().store_samples());
+        tokio::spawn(history.clone().measure_recent(proxy));
+        tokio::spawn(history.clone().publish_names());
+        history
+    }
+
+    /// Returns the messages for a new session. Those that exist are marked as changed.
+    pub(crate) fn subscribe(&self) -> HistoryNews {
+        let mut news =
+            HistoryNews { usage: self.recent_usage.subscribe(), names: self.stored_names.subscribe() };
+        news.usage.mark_changed();
+        news.names.mark_changed();
+        news
+    }
+
+    async fn store_samples(self: Arc<Self>) {
+        let first = Reading { is_first: true, ..Reading::take(&self.worker).await };
+        *self.minute.lock().await = Some(CurrentMinute::new(first));
+        let archive = self.archive.clone();
+        let names = spawn_blocking(move || {
+            // If this fails, so does the next sample, which reports it.
+            let _ = archive.compact(now_millis());
+            let mut names = MeasuredNames::default();
+            archive.read(HOUR, 0..u64::MAX, &mut |sample| names.add(&sample));
+            names
+        });
+        let names = names.await.unwrap_or_default();
+        *self.measured_names.lock() = Some(names);
+        let mut has_failed = false;
+        loop {
+            self.worker.prune_removed_logs().await;
+            sleep(Duration::from_millis(MINUTE - now_millis() % MINUTE + SAMPLE_DELAY)).await;
+            let result = self.store_sample().await;
+            if let (Err(error), false) = (&result, has_failed) {
+                tracing::warn!(%error, "cannot store measurements, so their history will have a gap");
+            }
+            has_failed = result.is_err();
+        }
+    }
+
+    async fn store_sample(&self) -> std::io::Result<()> {
+        let mut minute = self.minute.lock().await;
+        let Some(current) = minute.as_mut() else { return Ok(()) };
+        current.add_reading(Reading::take(&self.worker).await);
+        let mut sample = current.take_sample();
+        sample.series.extend(self.recent.lock().take_unsampled());
+        self.measured_names.lock().iter_mut().for_each(|names| names.add(&sample));
+        let archive = self.archive.clone();
+        spawn_blocking(move || archive.store(&sample)).await?
+    }
+
+    async fn measure_recent(self: Arc<Self>, proxy: Option<Arc<Proxy>>) {
+        // Until the proxy of an earlier agent is found, all its requests would look new.
+        OptionFuture::from(proxy.as_ref().map(Proxy::update)).await;
+        loop {
+            let counters = OptionFuture::from(proxy.as_deref().map(Proxy::read_counters)).await.flatten();
+            let volumes = self.worker.volumes_dir().to_owned();
+            let machine = spawn_blocking(move || read_machine(&volumes)).await.unwrap_or_default();
+            let usage = self.recent.lock().measure(Instant::now(), &machine, counters.as_ref());
+            self.recent_usage.send_replace(Some(usage));
+            sleep(RECENT_INTERVAL).await;
+        }
+    }
+
+    async fn publish_names(self: Arc<Self>) {
+        loop {
+            let names = self.list_names();
+            let is_known = names.is_some();
+            self.stored_names.send_if_modified(|last| std::mem::replace(last, names.clone()) != names);
+            sleep(NAMES_PAUSE).await;
+            if is_known {
+                // A timeout is as good as a notification.
+                let _ = timeout(RECENT_INTERVAL, self.worker.wait_for_removed_logs()).await;
+            }
+        }
+    }
+
+    fn list_names(&self) -> Option<StoredNames> {
+        let unsampled = self.recent.lock().list_unsampled();
+        let mut measured = self.measured_names.lock();
+        Some(measured.as_mut()?.list(now_millis(), &self.worker, &unsampled))
+    }
+
+    /// Returns the part of the history that a query selects, up to this moment.
+    pub(crate) async fn answer(&self, query: UsageQuery) -> UsageHistory {
+        // `acquire_owned` fails only if the semaphore is closed, which never happens.
+        let permit = self.queries.clone().acquire_owned().await;
+        let current = self.sample_current_minute(query.until).await;
+        let archive = self.archive.clone();
+        let summarize = move || {
+            let _permit = permit;
+            let mut summary = Summary::new(&query);
+            let until = current.as_ref().map_or(query.until, |current| current.start);
+            archive.read(query.step, query.since..until, &mut |sample| summary.add(&sample));
+            current.iter().for_each(|sample| summary.add(sample));
+            summary.finish()
+        };
+        spawn_blocking(summarize).await.unwrap_or_default()
+    }
+
+    /// Returns what is not stored yet, if it begins before `until`.
+    async fn sample_current_minute(&self, until: u64) -> Option<Sample> {
+        let mut minute = self.minute.lock().await;
+        let minute = minute.as_mut().filter(|minute| minute.sample.start < until)?;
+        if minute.latest.clock.elapsed() >= READING_LIFETIME {
+            minute.add_reading(Reading::take(&self.worker).await);
+        }
+        let mut sample = minute.sample.clone();
+        sample.series.extend(self.recent.lock().list_unsampled());
+        Some(sample)
+    }
+}
+
+/// Messages for the leader. Each is `None` until it is known.
+pub(crate) struct HistoryNews {
+    pub(crate) usage: watch::Receiver<Option<RecentUsage>>,
+    pub(crate) names: watch::Receiver<Option<StoredNames>>,
+}
+
+impl Default for HistoryNews {
+    fn default() -> Self {
+        HistoryNews { usage: watch::channel(None).1, names: watch::channel(None).1 }
+    }
+}

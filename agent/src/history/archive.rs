@@ -1,0 +1,128 @@
+//! Stores samples in three resolutions. A coarser one is computed from the files of the finer one, so a crash between the two loses
+//! nothing.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::ops::Range;
+use std::path::Path;
+
+use wharf_proto::history::{DAY, HOUR, MINUTE, RESOLUTIONS};
+
+use super::files::SampleFiles;
+use super::sample::{Sample, align, merge_samples};
+
+/// Period of a file, and the size of all files in bytes, for each of [`RESOLUTIONS`].
+const FILE_LIMITS: [(u64, u64); 3] = [(HOUR, 24_000_000), (6 * HOUR, 10_000_000), (DAY, 14_000_000)];
+
+/// Samples of a node, the finest first. Only one caller may write at a time.
+#[derive(Clone, Debug)]
+pub(super) struct Archive([SampleFiles; 3]);
+
+impl Archive {
+    pub(super) fn new(directory: &Path) -> Self {
+        Archive(std::array::from_fn(|index| {
+            let ((resolution, max_age), (period, max_bytes)) = (RESOLUTIONS[index], FILE_LIMITS[index]);
+            let directory = directory.join(format!("{}m", resolution / MINUTE));
+            SampleFiles { directory, resolution, period, max_age, max_bytes }
+        }))
+    }
+
+    /// Adds the sample of a minute that has just ended.
+    pub(super) fn store(&self, sample: &Sample) -> io::Result<()> {
+        let (now, next) = (sample.start.saturating_add(sample.millis), self.0[1].resolution);
+        let mut result = self.0[0].append(sample);
+        if align(sample.start, next) != align(now, next) {
+            result = result.and(self.compact(now));
+        }
+        // Old files must go also if the disk is full.
+        result.and(self.0.iter().try_for_each(|files| files.prune(now)))
+    }
+
+    /// Computes the coarse samples whose time has ended.
+    pub(super) fn compact(&self, now: u64) -> io::Result<()> {
+        for (fine, coarse) in self.0.iter().zip(&self.0[1..]) {
+            let mut periods: BTreeMap<u64, Vec<Sample>> = BTreeMap::new();
+            fine.read(&(coarse.find_end(now)..align(now, coarse.resolution)), &mut |sample| {
+                periods.entry(align(sample.start, coarse.resolution)).or_default().push(sample);
+            });
+            periods.values().try_for_each(|samples| coarse.append(&merge_samples(samples)))?;
+        }
+        Ok(())
+    }
+
+    /// Calls `visit` with the samples in a range: the coarsest that fit into `step`, and finer ones for the time after these.
+    pub(super) fn read(&self, step: u64, mut range: Range<u64>, visit: &mut dyn FnMut(Sample)) {
+        for files in self.0.iter().rev().filter(|files| step.is_multiple_of(files.resolution)) {
+            let mut rest = range.start;
+            files.read(&range, &mut |sample| {
+                rest = rest.max(align(sample.start, files.resolution).saturating_add(files.resolution));
+                visit(sample);
+            });
+            range.start = rest;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message;
+
+    use super::super::sample::{Series, Subject, Totals, Value};
+    use super::*;
+
+    const START: u64 = 20_000 * DAY;
+
+    fn create_sample(minute: u64) -> Sample {
+        let series = Series { subject: Subject::default(), totals: [(Value::CpuMicros, 1)].into() };
+        Sample { start: START + minute * MINUTE + 200, millis: MINUTE, series: vec![series] }
+    }
+
+    /// Returns the number of samples, and that of the minutes in them.
+    fn count(archive: &Archive, step: u64) -> (u64, u64) {
+        let (mut samples, mut minutes) = (0, 0);
+        archive.read(step, START..u64::MAX, &mut |sample| {
+            (samples, minutes) = (samples + 1, minutes + sample.series[0].totals.get(Value::CpuMicros));
+        });
+        (samples, minutes)
+    }
+
+    #[test]
+    fn each_minute_is_read_once_in_every_resolution_also_after_a_restart() {
+        let directory = tempfile::tempdir().unwrap();
+        let archive = Archive::new(directory.path());
+        (45..73).for_each(|minute| archive.store(&create_sample(minute)).unwrap());
+        assert_eq!(
+            [MINUTE, 10 * MINUTE, HOUR].map(|step| count(&archive, step)),
+            [(28, 28), (6, 28), (5, 28)]
+        );
+        // The agent was off from minute 73 on.
+        for _ in 0..2 {
+            archive.compact(START + 185 * MINUTE).unwrap();
+        }
+        archive.store(&create_sample(185)).unwrap();
+        assert_eq!(
+            [MINUTE, 10 * MINUTE, HOUR].map(|step| count(&archive, step)),
+            [(29, 29), (5, 29), (3, 29)]
+        );
+        // Only hours are left of the first day after a week, and nothing after nine days.
+        archive.store(&create_sample(7 * 1440 + 9)).unwrap();
+        assert_eq!([MINUTE, 10 * MINUTE, HOUR].map(|step| count(&archive, step)), [(1, 1), (1, 1), (4, 30)]);
+        archive.store(&create_sample(9 * 1440 + 9)).unwrap();
+        assert_eq!(count(&archive, HOUR).1, 2);
+    }
+
+    #[test]
+    fn the_limits_are_below_50_mb_and_leave_room_for_100_busy_services() {
+        assert!(FILE_LIMITS.iter().map(|(_, bytes)| bytes).sum::<u64>() < 50_000_000);
+        let values = [Value::CpuMicros, Value::MemoryKibSeconds, Value::BytesRead, Value::BytesWritten];
+        let mut totals = Totals::from(values.map(|value| (value, 1 << 40)));
+        totals.add_all(&[(Value::BytesReceived, 1 << 40), (Value::BytesSent, 1 << 40)].into());
+        let subject = Subject { kind: 2, stack: "s".repeat(20), name: "n".repeat(40), created: START };
+        let sample = Sample { series: vec![Series { subject, totals }; 100], ..create_sample(0) };
+        for files in Archive::new(Path::new("")).0 {
+            let bytes =
+                (files.max_age + files.period) / files.resolution * (sample.encoded_len() as u64 + 16);
+            assert!(bytes < files.max_bytes, "{bytes} {files:?}");
+        }
+    }
+}

@@ -1,0 +1,54 @@
+//! Lists the names of which this node has measurements or logs. They are hashes, so the leader can keep those of all nodes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use wharf_proto::history::{DAY, MAX_STORED_NAMES, RESOLUTIONS, hash_name, list_names};
+use wharf_proto::v1::StoredNames;
+
+use super::sample::{Sample, Series};
+use crate::worker::Worker;
+
+/// Milliseconds after which no file has a sample any more.
+const MAX_AGE: u64 = RESOLUTIONS[2].1 + DAY;
+
+/// Names in the stored samples.
+#[derive(Debug, Default)]
+pub(super) struct MeasuredNames {
+    /// Start of the last sample, by the hash of the name.
+    last_seen: BTreeMap<u32, u64>,
+    /// Start of the last sample with a name for which there was no room.
+    last_overflow: Option<u64>,
+}
+
+fn hash_series(series: &Series) -> [u32; 3] {
+    list_names(&series.subject.stack, &series.subject.name).map(hash_name)
+}
+
+impl MeasuredNames {
+    pub(super) fn add(&mut self, sample: &Sample) {
+        for hash in sample.series.iter().flat_map(hash_series) {
+            if self.last_seen.len() < MAX_STORED_NAMES || self.last_seen.contains_key(&hash) {
+                self.last_seen.insert(hash, sample.start);
+            } else {
+                self.last_overflow = Some(sample.start);
+            }
+        }
+    }
+
+    /// Returns these names, those of the logs of removed tasks, and those of tasks and routes that are in no sample yet.
+    pub(super) fn list(&mut self, now: u64, worker: &Worker, unsampled: &[Series]) -> StoredNames {
+        let is_stored = |seen: u64| now.saturating_sub(seen) < MAX_AGE;
+        self.last_seen.retain(|_, seen| is_stored(*seen));
+        let mut hashes: BTreeSet<u32> = self.last_seen.keys().copied().collect();
+        hashes.extend(unsampled.iter().flat_map(hash_series));
+        worker.visit_removed_logs(|log| hashes.extend(log.list_names().map(hash_name)));
+        for task in worker.assignments() {
+            let stack = task.origin.as_ref().map_or("", |origin| &origin.stack);
+            hashes.extend(list_names(stack, &task.service).map(hash_name));
+            // A client can ask for the log right after the removal, before the leader has the next list.
+            hashes.extend([hash_name(&task.name), hash_name(&task.id.to_string())]);
+        }
+        let overflows = hashes.len() > MAX_STORED_NAMES || self.last_overflow.is_some_and(is_stored);
+        StoredNames { hashes: if overflows { Vec::new() } else { hashes.into_iter().collect() }, overflows }
+    }
+}

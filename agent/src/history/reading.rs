@@ -1,0 +1,192 @@
+//! Counters of the node and its tasks at one moment, and the sample between two such readings.
+
+use std::collections::BTreeMap;
+use std::time::Instant;
+
+use wharf_cluster::ids::TaskId;
+use wharf_proto::v1::{InterfaceUsage, Kind, NodeUsage, Usage};
+
+use super::sample::{Sample, Subject, Totals, Value, list_series};
+use crate::tasks::task::now_millis;
+use crate::usage::read_usage;
+use crate::worker::Worker;
+
+/// Counters at one moment.
+#[derive(Debug)]
+pub(super) struct Reading {
+    /// Milliseconds since 1970. Durations come from `clock`, because this time can jump.
+    pub(super) at: u64,
+    pub(super) clock: Instant,
+    /// True for the reading at the start of the agent.
+    pub(super) is_first: bool,
+    pub(super) node: Resources,
+    pub(super) tasks: BTreeMap<TaskId, TaskReading>,
+}
+
+/// Use of resources by a machine or a container.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Resources {
+    /// Sums since its start.
+    counters: Totals,
+    /// Bytes in use.
+    pub(super) memory: u64,
+    disk: u64,
+}
+
+/// State of an assigned task.
+#[derive(Debug)]
+pub(super) struct TaskReading {
+    service: Subject,
+    deployed: u64,
+    /// Number of the starts of its program that were restarts.
+    restarts: u64,
+    /// `None` unless its container runs.
+    resources: Option<Resources>,
+}
+
+impl Resources {
+    pub(super) fn from_machine(usage: &NodeUsage) -> Self {
+        let busy = usage.cpus.iter().map(|cpu| cpu.user + cpu.nice + cpu.system + cpu.irq + cpu.softirq);
+        let mut counters = sum_traffic(&usage.interfaces);
+        counters.add(Value::CpuMicros, (busy.sum::<f64>() * 1e6) as u64);
+        for disk in usage.disks.values() {
+            counters.add(Value::BytesRead, disk.bytes_read);
+            counters.add(Value::BytesWritten, disk.bytes_written);
+        }
+        // `/` comes first, so the last one has the volumes.
+        let disk = usage.file_systems.values().next_back();
+        Resources {
+            counters,
+            memory: usage.memory.as_ref().map_or(0, |memory| memory.total.saturating_sub(memory.available)),
+            disk: disk.map_or(0, |disk| disk.size.saturating_sub(disk.free)),
+        }
+    }
+
+    fn from_container(usage: &Usage) -> Self {
+        let mut counters = sum_traffic(&usage.interfaces);
+        counters.add(Value::CpuMicros, usage.cpu / 1000);
+        counters.add(Value::BytesRead, usage.bytes_read);
+        counters.add(Value::BytesWritten, usage.bytes_written);
+        Resources { counters, memory: usage.memory, disk: 0 }
+    }
+
+    /// Returns the CPU time since the start in microseconds.
+    pub(super) fn get_cpu_time(&self) -> u64 {
+        self.counters.get(Value::CpuMicros)
+    }
+
+    /// Returns the use in the last `millis`. Without an `earlier` state, the counters have begun in this time.
+    fn compute_use(&self, earlier: Option<&Resources>, millis: u64) -> Totals {
+        let mut totals = earlier
+            .map_or_else(|| self.counters.clone(), |earlier| self.counters.subtract(&earlier.counters));
+        totals.add(Value::MemoryKibSeconds, (self.memory / 1024).saturating_mul(millis) / 1000);
+        totals.add(Value::DiskKibSeconds, (self.disk / 1024).saturating_mul(millis) / 1000);
+        totals
+    }
+}
+
+fn sum_traffic(interfaces: &BTreeMap<String, InterfaceUsage>) -> Totals {
+    let mut totals = Totals::default();
+    for interface in interfaces.values() {
+        totals.add(Value::BytesReceived, interface.received_bytes);
+        totals.add(Value::BytesSent, interface.sent_bytes);
+    }
+    totals
+}
+
+impl Reading {
+    pub(super) async fn take(worker: &Worker) -> Self {
+        let (at, clock) = (now_millis(), Instant::now());
+        let usage = Box::pin(read_usage(worker)).await;
+        let mut tasks = BTreeMap::new();
+        for task in worker.assignments() {
+            // Without the origin, nobody knows who may read the measurements.
+            let Some(origin) = &task.origin else { continue };
+            let container = worker.status(task.id).and_then(|status| status.container);
+            let reading = TaskReading {
+                service: Subject {
+                    kind: Kind::Service.into(),
+                    stack: origin.stack.clone(),
+                    name: task.service.clone(),
+                    created: origin.service_created,
+                },
+                deployed: origin.deployed,
+                restarts: u64::from(origin.is_restart)
+                    + container.map_or(0, |record| u64::from(record.state.restarts)),
+                resources: usage.containers.get(&task.id.to_string()).map(Resources::from_container),
+            };
+            tasks.insert(task.id, reading);
+        }
+        Reading { at, clock, is_first: false, node: Resources::from_machine(&usage), tasks }
+    }
+
+    /// Returns what has happened from this reading to a later one.
+    pub(super) fn compare(&self, later: &Reading) -> Sample {
+        let millis = u64::try_from(later.clock.duration_since(self.clock).as_millis()).unwrap_or(u64::MAX);
+        let mut node = later.node.compute_use(Some(&self.node), millis);
+        node.add(Value::Restarts, u64::from(self.is_first));
+        let mut all = BTreeMap::from([(Subject { kind: Kind::Node.into(), ..Subject::default() }, node)]);
+        for (id, task) in &later.tasks {
+            let (before, mut totals) = (self.tasks.get(id), Totals::default());
+            let mut restarts = task.restarts.saturating_sub(before.map_or(0, |before| before.restarts));
+            if let Some(resources) = &task.resources {
+                let earlier = before.and_then(|before| before.resources.as_ref());
+                // The CPU time only falls if the program has started again.
+                if earlier.is_some_and(|earlier| resources.get_cpu_time() < earlier.get_cpu_time()) {
+                    restarts = restarts.max(1);
+                }
+                totals = resources.compute_use(earlier.filter(|_| restarts == 0), millis);
+            }
+            totals.add(Value::Restarts, restarts);
+            if before.is_none() || self.is_first {
+                totals.add_deployment(task.deployed);
+            }
+            if totals != Totals::default() {
+                all.entry(task.service.clone()).or_default().add_all(&totals);
+            }
+        }
+        Sample { start: self.at, millis, series: list_series(all) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    /// Returns a reading of tasks of one service, each with its id, its restarts, and its CPU time if it runs.
+    fn read(clock: Instant, tasks: &[(u64, u64, Option<u64>)]) -> Reading {
+        let service =
+            Subject { kind: Kind::Service.into(), name: "shop/web".to_owned(), ..Subject::default() };
+        let create = |&(id, restarts, micros): &(u64, u64, Option<u64>)| {
+            let usage = micros.map(|micros| Usage { cpu: micros * 1000, memory: 2048, ..Usage::default() });
+            let resources = usage.as_ref().map(Resources::from_container);
+            (TaskId(id), TaskReading { service: service.clone(), deployed: 100 + id, restarts, resources })
+        };
+        Reading {
+            at: 0,
+            clock,
+            is_first: false,
+            node: Resources::default(),
+            tasks: tasks.iter().map(create).collect(),
+        }
+    }
+
+    #[test]
+    fn new_restarted_and_ended_tasks_count_with_what_they_have_used() {
+        let clock = Instant::now();
+        let compare = |before: &[(u64, u64, Option<u64>)], after: &[(u64, u64, Option<u64>)]| {
+            let sample = read(clock, before).compare(&read(clock + Duration::from_secs(60), after));
+            let totals = sample.series.into_iter().find(|series| series.subject.is(Kind::Service))?.totals;
+            let values = [Value::CpuMicros, Value::MemoryKibSeconds, Value::Restarts];
+            Some((values.map(|value| totals.get(value)), totals.deployments))
+        };
+        assert_eq!(compare(&[(1, 1, Some(50))], &[(1, 1, Some(80))]), Some(([30, 120, 0], vec![])));
+        assert_eq!(compare(&[(1, 0, Some(50))], &[(1, 0, Some(7))]), Some(([7, 120, 1], vec![])));
+        assert_eq!(compare(&[(1, 0, Some(50))], &[(1, 3, Some(60))]), Some(([60, 120, 3], vec![])));
+        let replaced = [(1, 0, None), (2, 1, None), (3, 1, Some(9))];
+        assert_eq!(compare(&[(1, 0, Some(50))], &replaced), Some(([9, 120, 2], vec![102, 103])));
+        assert_eq!(compare(&[(1, 0, None)], &[(1, 0, None)]), None);
+    }
+}

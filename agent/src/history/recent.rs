@@ -1,0 +1,228 @@
+//! Measurements of the last minutes, from which the leader finds problems. The agent keeps them, so a new leader knows them at once.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::{Duration, Instant};
+
+use wharf_proto::history::MAX_RECENT_ROUTES;
+use wharf_proto::v1::{DiskSpace, Kind, NodeUsage, NodeUse, RecentRoute, RecentUsage, RouteRequests};
+use wharf_routes::control::Counters;
+
+use super::reading::Resources;
+use super::sample::{Series, Subject, Totals, Value};
+
+/// Times for which requests are counted.
+const REQUESTS_WINDOW: Duration = Duration::from_secs(300);
+const LATEST_WINDOW: Duration = Duration::from_secs(15);
+/// Time over which the growth of a disk is measured.
+const DISK_WINDOW: Duration = Duration::from_secs(3600);
+/// Position in `DURATION_BUCKETS` of the duration above which a request is slow.
+const SLOW_BUCKET: usize = 2;
+
+/// Stack and name of a route.
+type RouteName = (String, String);
+
+/// Recent readings of the machine and the proxy.
+#[derive(Debug, Default)]
+pub(super) struct RecentMeter {
+    /// CPU time of the machine in microseconds.
+    cpu: Option<(Instant, u64)>,
+    /// Available bytes by mount point.
+    disks: BTreeMap<String, VecDeque<(Instant, u64)>>,
+    /// Last counters of the proxy; `None` before the first reading.
+    counters: Option<BTreeMap<RouteName, Totals>>,
+    /// New requests and errors of each reading that had some.
+    requests: BTreeMap<RouteName, VecDeque<(Instant, u64, u64)>>,
+    /// Requests that are in no sample yet.
+    unsampled: BTreeMap<RouteName, Totals>,
+}
+
+impl RecentMeter {
+    /// Adds a reading, and returns the message for the leader. `counters` is `None` if no proxy has answered.
+    pub(super) fn measure(
+        &mut self,
+        now: Instant,
+        machine: &NodeUsage,
+        counters: Option<&Counters>,
+    ) -> RecentUsage {
+        match counters {
+            Some(counters) => self.add_counters(now, sum_by_route(counters)),
+            // All requests of a proxy that starts later are new.
+            None => _ = self.counters.get_or_insert_default(),
+        }
+        RecentUsage { node: Some(self.measure_machine(now, machine)), routes: self.count_requests(now) }
+    }
+
+    fn measure_machine(&mut self, now: Instant, machine: &NodeUsage) -> NodeUse {
+        let resources = Resources::from_machine(machine);
+        let cpu = resources.get_cpu_time();
+        let nano_cpus = self.cpu.replace((now, cpu)).map_or(0, |(then, before)| {
+            (cpu.saturating_sub(before) as f64 * 1e3 / (now - then).as_secs_f64().max(0.001)) as u64
+        });
+        let mut disks = Vec::new();
+        for (path, space) in &machine.file_systems {
+            let readings = self.disks.entry(path.clone()).or_default();
+            readings.push_back((now, space.available));
+            while readings.front().is_some_and(|(then, _)| now - *then > DISK_WINDOW) {
+                readings.pop_front();
+            }
+            disks.push(DiskSpace {
+                path: path.clone(),
+                size: space.size,
+                available: space.available,
+                growth: compute_steady_growth(readings),
+                observed: readings.front().map_or(0, |(then, _)| (now - *then).as_secs()),
+            });
+        }
+        NodeUse { nano_cpus, memory: resources.memory, disks }
+    }
+
+    fn add_counters(&mut self, now: Instant, counters: BTreeMap<RouteName, Totals>) {
+        // The first counters contain the requests from the time of an earlier agent.
+        if let Some(earlier) = &self.counters {
+            for (name, totals) in &counters {
+                let new = match earlier.get(name) {
+                    Some(before) if before.get(Value::Requests) <= totals.get(Value::Requests) => {
+                        totals.subtract(before)
+                    }
+                    // The route or the proxy is new.
+                    _ => totals.clone(),
+                };
+                if new.get(Value::Requests) > 0 {
+                    let reading = (now, new.get(Value::Requests), new.get(Value::Errors));
+                    self.requests.entry(name.clone()).or_default().push_back(reading);
+                    self.unsampled.entry(name.clone()).or_default().add_all(&new);
+                }
+            }
+        }
+        self.counters = Some(counters);
+    }
+
+    fn count_requests(&mut self, now: Instant) -> Vec<RecentRoute> {
+        self.requests.retain(|_, readings| {
+            readings.retain(|(then, ..)| now - *then < REQUESTS_WINDOW);
+            !readings.is_empty()
+        });
+        let mut routes = Vec::new();
+        for ((stack, name), readings) in &self.requests {
+            let mut sums = RouteRequests::default();
+            for (then, requests, errors) in readings {
+                sums.requests += requests;
+                sums.errors += errors;
+                if now - *then < LATEST_WINDOW {
+                    sums.latest_requests += requests;
+                    sums.latest_errors += errors;
+                }
+            }
+            routes.push(RecentRoute { stack: stack.clone(), name: name.clone(), requests: Some(sums) });
+        }
+        // If there are too many, those with errors matter most.
+        routes.sort_by_key(|route| route.requests.is_some_and(|sums| sums.errors == 0));
+        routes.truncate(MAX_RECENT_ROUTES);
+        routes
+    }
+
+    /// Returns the requests that are in no sample yet.
+    pub(super) fn list_unsampled(&self) -> Vec<Series> {
+        let convert = |((stack, name), totals): (&RouteName, &Totals)| Series {
+            subject: Subject {
+                kind: Kind::Route.into(),
+                stack: stack.clone(),
+                name: format!("{stack}/{name}"),
+                created: 0,
+            },
+            totals: totals.clone(),
+        };
+        self.unsampled.iter().map(convert).collect()
+    }
+
+    /// Returns the requests for the next sample.
+    pub(super) fn take_unsampled(&mut self) -> Vec<Series> {
+        let series = self.list_unsampled();
+        self.unsampled.clear();
+        series
+    }
+}
+
+fn sum_by_route(counters: &Counters) -> BTreeMap<RouteName, Totals> {
+    let mut sums: BTreeMap<RouteName, Totals> = BTreeMap::new();
+    for route in counters.routes.iter().filter(|route| !route.route.is_empty()) {
+        let totals = sums.entry((route.stack.clone(), route.route.clone())).or_default();
+        for (kind, counts) in &route.requests {
+            totals.add(Value::Requests, counts.count);
+            totals.add(Value::Errors, if kind.code >= 500 { counts.count } else { 0 });
+            // These last as long as their clients like.
+            if !matches!(&*kind.protocol, "websocket" | "sse") {
+                totals.add(Value::TimedRequests, counts.count);
+                totals.add(Value::RequestMicros, (counts.seconds * 1e6) as u64);
+                totals.add(Value::SlowRequests, counts.count.saturating_sub(counts.buckets[SLOW_BUCKET]));
+            }
+        }
+    }
+    sums
+}
+
+/// Returns the lowest growth in the thirds of the readings, in bytes per hour.
+fn compute_steady_growth(readings: &VecDeque<(Instant, u64)>) -> u64 {
+    let Some(last) = readings.len().checked_sub(1).filter(|last| *last >= 3) else { return 0 };
+    let growth = |third: usize| {
+        let ((start, before), (end, after)) = (readings[last * third / 3], readings[last * (third + 1) / 3]);
+        (before.saturating_sub(after) as f64 * 3600.0 / (end - start).as_secs_f64().max(0.001)) as u64
+    };
+    (0..3).map(growth).min().unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use wharf_proto::v1::FileSystemUsage;
+    use wharf_routes::control::{Entrance, RequestCounts, RequestKind, RouteCounters};
+
+    use super::*;
+
+    fn create_counters(good: u64, failed: u64) -> Counters {
+        let count = |code, count| {
+            let kind =
+                RequestKind { code, entrance: Entrance::Http, method: "GET".into(), protocol: "http".into() };
+            (kind, RequestCounts { count, ..RequestCounts::default() })
+        };
+        let requests = vec![count(404, good), count(503, failed)];
+        let route =
+            RouteCounters { stack: "shop".into(), route: "web".into(), backend: String::new(), requests };
+        Counters { routes: vec![route], ..Counters::default() }
+    }
+
+    #[test]
+    fn requests_count_once_across_restarts_and_leave_their_windows() {
+        let (mut meter, start) = (RecentMeter::default(), Instant::now());
+        let mut measure = |seconds, counters: Option<(u64, u64)>| {
+            let counters = counters.map(|(good, failed)| create_counters(good, failed));
+            let now = start + Duration::from_secs(seconds);
+            let sums = meter.measure(now, &NodeUsage::default(), counters.as_ref()).routes.pop()?.requests?;
+            Some([sums.requests, sums.errors, sums.latest_requests, sums.latest_errors])
+        };
+        assert_eq!(measure(0, Some((1000, 1000))), None, "an earlier agent has counted these");
+        assert_eq!(measure(5, Some((1001, 1002))), Some([3, 2, 3, 2]));
+        assert_eq!(measure(10, None), Some([3, 2, 3, 2]));
+        assert_eq!(measure(20, Some((1002, 1002))), Some([4, 2, 1, 0]));
+        assert_eq!(measure(25, Some((5, 0))), Some([9, 2, 6, 0]), "the proxy has restarted");
+        assert_eq!(measure(400, Some((5, 0))), None);
+        assert_eq!(meter.take_unsampled()[0].totals.get(Value::Requests), 9);
+        assert!(meter.take_unsampled().is_empty());
+    }
+
+    #[test]
+    fn only_a_steady_loss_of_space_is_growth() {
+        let measure = |available: [u64; 4]| {
+            let (mut meter, start) = (RecentMeter::default(), Instant::now());
+            let readings = (0..).zip(available).map(|(minutes, available)| {
+                let space = FileSystemUsage { available, ..FileSystemUsage::default() };
+                let machine =
+                    NodeUsage { file_systems: [("/".to_owned(), space)].into(), ..NodeUsage::default() };
+                meter.measure(start + Duration::from_secs(60 * minutes), &machine, None)
+            });
+            let disk = Vec::from_iter(readings).pop().unwrap().node.unwrap().disks.remove(0);
+            (disk.growth, disk.observed)
+        };
+        assert_eq!(measure([900, 890, 500, 480]), (600, 180));
+        assert_eq!(measure([900, 900, 100, 100]), (0, 180));
+    }
+}

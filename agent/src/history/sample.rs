@@ -1,0 +1,147 @@
+//! What a node, its services and its routes have used in some time. All values are sums, so samples merge by addition.
+//!
+//! These messages are stored. New fields and values are added at the end, and earlier versions ignore them.
+
+use std::collections::BTreeMap;
+
+use prost::Message;
+use wharf_proto::v1::Kind;
+
+/// Measurements of one interval.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Sample {
+    /// Start, in milliseconds since 1970.
+    #[prost(uint64, tag = "1")]
+    pub(super) start: u64,
+    /// Time in which the agent has measured.
+    #[prost(uint64, tag = "2")]
+    pub(super) millis: u64,
+    #[prost(message, repeated, tag = "3")]
+    pub(super) series: Vec<Series>,
+}
+
+/// Measurements of one subject.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Series {
+    #[prost(message, required, tag = "1")]
+    pub(super) subject: Subject,
+    #[prost(message, required, tag = "2")]
+    pub(super) totals: Totals,
+}
+
+/// The node, a service or a route.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Message)]
+pub(super) struct Subject {
+    /// A [`Kind`].
+    #[prost(int32, tag = "1")]
+    pub(super) kind: i32,
+    /// Stack whose roles apply, and the full name. Both are empty for the node.
+    #[prost(string, tag = "2")]
+    pub(super) stack: String,
+    #[prost(string, tag = "3")]
+    pub(super) name: String,
+    /// Creation time of a service; 0 for the others.
+    #[prost(uint64, tag = "4")]
+    pub(super) created: u64,
+}
+
+impl Subject {
+    pub(super) fn is(&self, kind: Kind) -> bool {
+        self.kind == i32::from(kind)
+    }
+}
+
+/// Sums of one subject.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Totals {
+    /// By [`Value`]. Missing ones are 0.
+    #[prost(uint64, repeated, tag = "1")]
+    values: Vec<u64>,
+    /// Times of the deployments that have brought new tasks.
+    #[prost(uint64, repeated, tag = "2")]
+    pub(super) deployments: Vec<u64>,
+}
+
+/// Position of a sum. Levels are multiplied with their duration.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Value {
+    CpuMicros,
+    MemoryKibSeconds,
+    BytesRead,
+    BytesWritten,
+    BytesReceived,
+    BytesSent,
+    Restarts,
+    DiskKibSeconds,
+    Requests,
+    Errors,
+    TimedRequests,
+    RequestMicros,
+    SlowRequests,
+}
+
+impl Totals {
+    pub(super) fn get(&self, value: Value) -> u64 {
+        self.values.get(value as usize).copied().unwrap_or(0)
+    }
+
+    pub(super) fn add(&mut self, value: Value, amount: u64) {
+        self.add_at(value as usize, amount);
+    }
+
+    fn add_at(&mut self, index: usize, amount: u64) {
+        if amount > 0 {
+            self.values.resize(self.values.len().max(index + 1), 0);
+            self.values[index] = self.values[index].saturating_add(amount);
+        }
+    }
+
+    pub(super) fn add_deployment(&mut self, at: u64) {
+        if at > 0 && !self.deployments.contains(&at) {
+            self.deployments.push(at);
+        }
+    }
+
+    pub(super) fn add_all(&mut self, other: &Totals) {
+        other.values.iter().enumerate().for_each(|(index, amount)| self.add_at(index, *amount));
+        other.deployments.iter().for_each(|at| self.add_deployment(*at));
+    }
+
+    /// Returns by how much counters have grown since `earlier`. One that has fallen gives 0.
+    pub(super) fn subtract(&self, earlier: &Totals) -> Totals {
+        let before = earlier.values.iter().copied().chain(std::iter::repeat(0));
+        let values = self.values.iter().zip(before).map(|(now, before)| now.saturating_sub(before));
+        Totals { values: values.collect(), deployments: Vec::new() }
+    }
+}
+
+impl<const N: usize> From<[(Value, u64); N]> for Totals {
+    fn from(amounts: [(Value, u64); N]) -> Self {
+        let mut totals = Totals::default();
+        amounts.into_iter().for_each(|(value, amount)| totals.add(value, amount));
+        totals
+    }
+}
+
+/// Converts sums by their subjects.
+pub(super) fn list_series(totals: BTreeMap<Subject, Totals>) -> Vec<Series> {
+    totals.into_iter().map(|(subject, totals)| Series { subject, totals }).collect()
+}
+
+/// Returns one sample for the time of all, which begins with the first one.
+pub(super) fn merge_samples(samples: &[Sample]) -> Sample {
+    let mut totals: BTreeMap<Subject, Totals> = BTreeMap::new();
+    for series in samples.iter().flat_map(|sample| &sample.series) {
+        totals.entry(series.subject.clone()).or_default().add_all(&series.totals);
+    }
+    Sample {
+        start: samples.first().map_or(0, |first| first.start),
+        millis: samples.iter().map(|sample| sample.millis).fold(0, u64::saturating_add),
+        series: list_series(totals),
+    }
+}
+
+/// Returns the start of the period of this length that contains a time.
+pub(super) fn align(time: u64, length: u64) -> u64 {
+    time - time % length.max(1)
+}

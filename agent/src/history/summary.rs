@@ -1,0 +1,184 @@
+//! Turns samples into the answer to a query.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use wharf_proto::history::{DEPLOYMENT, MAX_MARKS, MAX_SERIES, RESTART, list_names};
+use wharf_proto::v1::{Kind, UsageHistory, UsageMark, UsagePoint, UsageQuery, UsageSeries};
+
+use super::sample::{Sample, Series, Subject, Totals, Value, align};
+
+/// Sums of the samples so far, by the start of their step.
+pub(super) struct Summary<'a> {
+    query: &'a UsageQuery,
+    /// Milliseconds in which the agent has measured.
+    measured: BTreeMap<u64, u64>,
+    /// By name and stack.
+    series: BTreeMap<(String, String), BTreeMap<u64, Totals>>,
+    /// By time and service.
+    restarts: BTreeMap<(u64, String), u64>,
+    deployments: BTreeSet<(u64, String)>,
+    is_truncated: bool,
+}
+
+impl<'a> Summary<'a> {
+    pub(super) fn new(query: &'a UsageQuery) -> Self {
+        Summary {
+            query,
+            measured: BTreeMap::new(),
+            series: BTreeMap::new(),
+            restarts: BTreeMap::new(),
+            deployments: BTreeSet::new(),
+            is_truncated: false,
+        }
+    }
+
+    pub(super) fn add(&mut self, sample: &Sample) {
+        let (query, at) = (self.query, align(sample.start, self.query.step));
+        let range = query.since..query.until;
+        if !range.contains(&at) {
+            return;
+        }
+        *self.measured.entry(at).or_default() += sample.millis;
+        for Series { subject, totals } in &sample.series {
+            let is_wanted = subject.kind == query.kind && is_named(subject, &query.names);
+            // The marks of a node include those of its services.
+            if !(is_wanted || query.kind() == Kind::Node) || !may_read(query, subject, sample.start) {
+                continue;
+            }
+            if totals.get(Value::Restarts) > 0 {
+                *self.restarts.entry((at, subject.name.clone())).or_default() += totals.get(Value::Restarts);
+            }
+            let deployments = totals.deployments.iter().filter(|at| range.contains(*at));
+            self.deployments.extend(deployments.map(|at| (*at, subject.name.clone())));
+            if is_wanted {
+                let key = (subject.name.clone(), subject.stack.clone());
+                if self.series.len() < MAX_SERIES || self.series.contains_key(&key) {
+                    self.series.entry(key).or_default().entry(at).or_default().add_all(totals);
+                } else {
+                    self.is_truncated = true;
+                }
+            }
+        }
+    }
+
+    pub(super) fn finish(self) -> UsageHistory {
+        let series = self.series.into_iter().map(|((name, stack), steps)| {
+            let convert = |(at, totals): (u64, Totals)| {
+                create_point(at, &totals, self.measured.get(&at).copied().unwrap_or(0).max(1))
+            };
+            UsageSeries { name, stack, points: steps.into_iter().map(convert).collect() }
+        });
+        let mark = |kind: &str, (at, service), count| UsageMark { at, kind: kind.to_owned(), service, count };
+        let mut marks: Vec<UsageMark> =
+            self.deployments.into_iter().map(|key| mark(DEPLOYMENT, key, 0)).collect();
+        marks.extend(self.restarts.into_iter().map(|(key, count)| mark(RESTART, key, count)));
+        marks.sort_by_key(|mark| mark.at);
+        marks.drain(..marks.len().saturating_sub(MAX_MARKS));
+        UsageHistory {
+            series: series.collect(),
+            marks,
+            truncated: self.is_truncated,
+            ..UsageHistory::default()
+        }
+    }
+}
+
+fn is_named(subject: &Subject, names: &[String]) -> bool {
+    names.is_empty()
+        || names.iter().any(|name| list_names(&subject.stack, &subject.name).contains(&name.as_str()))
+}
+
+fn may_read(query: &UsageQuery, subject: &Subject, start: u64) -> bool {
+    // A route has no creation time, so a sample that began before its stack may contain requests of an earlier one.
+    let origin = if subject.is(Kind::Service) { subject.created } else { start };
+    subject.is(Kind::Node)
+        || query.readable.as_ref().is_some_and(|readable| readable.allows(&subject.stack, origin))
+}
+
+fn create_point(at: u64, totals: &Totals, millis: u64) -> UsagePoint {
+    let per_second = |value| totals.get(value).saturating_mul(1000) / millis;
+    UsagePoint {
+        at,
+        cpus: per_second(Value::CpuMicros) as f64 / 1e6,
+        memory: per_second(Value::MemoryKibSeconds).saturating_mul(1024),
+        read: per_second(Value::BytesRead),
+        written: per_second(Value::BytesWritten),
+        received: per_second(Value::BytesReceived),
+        sent: per_second(Value::BytesSent),
+        disk_used: per_second(Value::DiskKibSeconds).saturating_mul(1024),
+        requests: totals.get(Value::Requests),
+        errors: totals.get(Value::Errors),
+        timed_requests: totals.get(Value::TimedRequests),
+        request_micros: totals.get(Value::RequestMicros),
+        slow_requests: totals.get(Value::SlowRequests),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use wharf_proto::history::MINUTE;
+    use wharf_proto::v1::ReadableStacks;
+
+    use super::*;
+
+    /// Answers a query about four minutes. The stack `shop` was created again shortly after the start of the second one.
+    fn answer(kind: Kind, name: &str, readable: ReadableStacks) -> UsageHistory {
+        let names = name.split_terminator(' ').map(str::to_owned).collect();
+        let readable = Some(readable);
+        let query =
+            UsageQuery { kind: kind.into(), names, since: 0, until: 4 * MINUTE, step: 2 * MINUTE, readable };
+        let mut summary = Summary::new(&query);
+        for minute in 0..5 {
+            let create = |kind: Kind, name: &str, created, totals: Totals| {
+                let stack = name.split('/').next().unwrap().to_owned();
+                Series {
+                    subject: Subject { kind: kind.into(), stack, name: name.to_owned(), created },
+                    totals,
+                }
+            };
+            let created = if minute == 0 { 1 } else { MINUTE + 5 };
+            let mut web = Totals::from([(Value::CpuMicros, 60_000_000), (Value::MemoryKibSeconds, 120)]);
+            web.add_deployment(created);
+            let series = vec![
+                create(Kind::Node, "", 0, [(Value::BytesSent, 600)].into()),
+                create(Kind::Service, "shop/web", created, web),
+                create(Kind::Service, "blog/db", 1, [(Value::Restarts, 1)].into()),
+                create(Kind::Route, "shop/web", 0, [(Value::Requests, 3)].into()),
+            ];
+            summary.add(&Sample { start: minute * MINUTE, millis: MINUTE, series });
+        }
+        summary.finish()
+    }
+
+    fn list_marks(history: &UsageHistory) -> Vec<String> {
+        history.marks.iter().map(UsageMark::describe).collect()
+    }
+
+    #[test]
+    fn points_have_means_of_levels_and_rates_and_sums_of_requests() {
+        let all = || ReadableStacks { all: true, ..ReadableStacks::default() };
+        for name in ["shop", "web", "shop/web"] {
+            let history = answer(Kind::Service, name, all());
+            let point = |at| UsagePoint { at, cpus: 1.0, memory: 2048, ..UsagePoint::default() };
+            assert_eq!(
+                (history.series.len(), &history.series[0].points),
+                (1, &vec![point(0), point(2 * MINUTE)])
+            );
+            assert_eq!(list_marks(&history), ["shop/web was deployed"; 2]);
+        }
+        assert_eq!(answer(Kind::Route, "", all()).series[0].points[0].requests, 6);
+        let node = answer(Kind::Node, "", all());
+        assert_eq!((node.series.len(), node.series[0].points[0].sent), (1, 10));
+        assert_eq!(list_marks(&node)[0], "blog/db restarted 2 times");
+    }
+
+    #[test]
+    fn users_get_nothing_of_other_stacks_or_of_an_earlier_one_with_the_same_name() {
+        let shop = || ReadableStacks { all: false, created: [("shop".to_owned(), MINUTE + 5)].into() };
+        let services = answer(Kind::Service, "", shop());
+        assert_eq!((services.series.len(), services.series[0].points[0].cpus), (1, 0.5));
+        assert_eq!(list_marks(&answer(Kind::Node, "", shop())), ["shop/web was deployed"]);
+        let requests = &answer(Kind::Route, "shop", shop()).series[0].points;
+        assert_eq!(Vec::from_iter(requests.iter().map(|point| point.at)), [2 * MINUTE]);
+    }
+}

@@ -1,0 +1,260 @@
+//! Keeps the logs of tasks that are no longer assigned, for a limited time and size. Such a log stays in its directory, with a
+//! record that says whose it was.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use anyhow::Result;
+use parking_lot::Mutex;
+use prost::Message;
+use tokio::sync::Notify;
+use tokio::task::spawn_blocking;
+use wharf_cluster::ids::TaskId;
+use wharf_cluster::model::RUN_STACK;
+use wharf_files::{Durability, write_atomically};
+use wharf_proto::history::DAY;
+use wharf_proto::v1::RemovedLog;
+use wharf_runtime::logs::{Cursor, Start};
+
+use super::Worker;
+use crate::host::disk::is_disk_full;
+use crate::tasks::task::{TaskAssignment, now_millis};
+
+/// Name of the record in the directory of a log. The number is the version of its format.
+const RECORD_FILE: &str = "removed.1";
+/// Limits for the logs of a node: their age in milliseconds, their number, and their size.
+const MAX_AGE: u64 = 7 * DAY;
+const MAX_LOGS: usize = 500;
+const MAX_BYTES: u64 = 256 << 20;
+
+/// Logs of removed tasks.
+#[derive(Debug, Default)]
+pub(super) struct RemovedLogs {
+    logs: Mutex<BTreeMap<TaskId, KeptLog>>,
+    added: Notify,
+}
+
+#[derive(Debug)]
+struct KeptLog {
+    record: RemovedLog,
+    /// `None` while the task's container may still write.
+    bytes: Option<u64>,
+}
+
+impl RemovedLogs {
+    /// Finds the logs that earlier agents have kept in `directory`. The removal of tasks for which `exists` holds is not complete.
+    pub(super) fn load(directory: &Path, exists: impl Fn(TaskId) -> bool) -> Self {
+        let mut logs = BTreeMap::new();
+        for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
+            let Some(id) = entry.file_name().to_str().and_then(|name| name.parse().ok()) else { continue };
+            let Ok(content) = fs::read(entry.path().join(RECORD_FILE)) else { continue };
+            // A power loss can damage a record. Without its time, the log counts as expired.
+            let record = RemovedLog::decode(&content[..]).unwrap_or_default();
+            logs.insert(id, KeptLog { record, bytes: (!exists(id)).then(|| measure_files(&entry.path())) });
+        }
+        RemovedLogs { logs: Mutex::new(logs), added: Notify::new() }
+    }
+
+    pub(super) fn contains(&self, task: TaskId) -> bool {
+        self.logs.lock().contains_key(&task)
+    }
+}
+
+fn measure_files(directory: &Path) -> u64 {
+    let files = fs::read_dir(directory).into_iter().flatten().flatten();
+    files.filter_map(|file| file.metadata().ok()).map(|file| file.len().max(file.blocks() * 512)).sum()
+}
+
+/// Returns the size of a log, or `None` if it has no lines on this node.
+fn measure_log(directory: &Path) -> Option<u64> {
+    let first = Cursor::open(directory, Start::default()).ok()?.read().ok()?;
+    (!first.is_empty()).then(|| measure_files(directory))
+}
+
+/// Returns the record for the log of a task, or `None` if the log is not to be kept.
+fn create_record(task: &TaskAssignment) -> Option<RemovedLog> {
+    // The log of a moved task is on the other node. Without its origin, nobody knows who may read it.
+    let origin = task.origin.as_ref().filter(|_| task.moving.is_none())?;
+    Some(RemovedLog {
+        task_id: task.id.to_string(),
+        task: task.name.clone(),
+        service: task.service.clone(),
+        stack: origin.stack.clone(),
+        service_created: origin.service_created,
+        removed: now_millis(),
+        node_id: String::new(),
+    })
+}
+
+/// Returns the logs that exceed a limit. The service with the largest share loses its oldest log first, so that one that fails again
+/// and again displaces no others.
+fn select_surplus(logs: &BTreeMap<TaskId, KeptLog>, now: u64, max_bytes: u64) -> Vec<TaskId> {
+    let (mut surplus, mut count, mut total) = (Vec::new(), 0, 0);
+    let mut groups: BTreeMap<&str, Vec<(u64, TaskId, u64)>> = BTreeMap::new();
+    for (id, KeptLog { record, bytes }) in logs {
+        let Some(bytes) = *bytes else { continue };
+        if now.saturating_sub(record.removed) > MAX_AGE {
+            surplus.push(*id);
+            continue;
+        }
+        // Each single container is a service of its own, so these count together with the others of their stack.
+        let is_run = record.service.split_once('/').is_some_and(|(stack, _)| stack == RUN_STACK);
+        let group = if is_run { &record.stack } else { &record.service };
+        groups.entry(group).or_default().push((record.removed, *id, bytes));
+        (count, total) = (count + 1, total + bytes);
+    }
+    // The oldest log of each group comes last.
+    groups.values_mut().for_each(|group| group.sort_unstable_by(|a, b| b.cmp(a)));
+    while count > MAX_LOGS || total > max_bytes {
+        let is_too_large = total > max_bytes;
+        let largest = groups.values_mut().max_by_key(|group| {
+            let share = group.iter().map(|(_, _, bytes)| if is_too_large { *bytes } else { 1 }).sum::<u64>();
+            (share, group.last().map(|(removed, ..)| std::cmp::Reverse(*removed)))
+        });
+        let Some((_, id, bytes)) = largest.and_then(Vec::pop) else { break };
+        surplus.push(id);
+        (count, total) = (count - 1, total - bytes);
+    }
+    surplus
+}
+
+impl Worker {
+    /// Writes the records for the logs of tasks that are about to lose their assignment.
+    pub(super) async fn record_removals(&self, tasks: &[TaskId]) {
+        let describe = |id: &TaskId| Some((*id, self.log_dir(*id), create_record(&*self.assignment(*id)?)?));
+        let mut records: Vec<_> = tasks.iter().filter_map(describe).collect();
+        if records.is_empty() {
+            return;
+        }
+        let written = spawn_blocking(move || {
+            // This fails if the task has never had a log, or the disk is full. The log is then deleted with its task.
+            records.retain(|(_, directory, record)| {
+                let (file, content) = (directory.join(RECORD_FILE), record.encode_to_vec());
+                write_atomically(&file, &content, 0o600, Durability::None).is_ok()
+            });
+            records
+        });
+        let written = written.await.unwrap_or_default().into_iter();
+        let kept = written.map(|(id, _, record)| (id, KeptLog { record, bytes: None }));
+        self.removed_logs.logs.lock().extend(kept);
+        self.removed_logs.added.notify_one();
+    }
+
+    /// Takes back the removal of a task that is assigned again. After the restore of a cluster, the id can belong to another task,
+    /// which must not get the old lines.
+    pub(super) async fn forget_removal(&self, id: TaskId) {
+        if self.removed_logs.logs.lock().remove(&id).is_none() {
+            return;
+        }
+        let is_known = self.tasks.lock().contains_key(&id);
+        if is_known {
+            // If the record stays, the next agent finds it, and the next assignment removes it.
+            let _ = fs::remove_file(self.log_dir(id).join(RECORD_FILE));
+        } else {
+            self.delete_log(id).await;
+        }
+    }
+
+    /// Keeps the complete log of a removed task if it has a record and lines, and else deletes it.
+    pub(super) async fn keep_or_delete_log(&self, id: TaskId) -> Result<()> {
+        let directory = self.log_dir(id);
+        let bytes = if self.removed_logs.contains(id) {
+            spawn_blocking(move || measure_log(&directory)).await?
+        } else {
+            None
+        };
+        if bytes.is_none() {
+            self.removed_logs.logs.lock().remove(&id);
+            return Ok(self.components.runtime.remove_logs(&id.to_string()).await?);
+        }
+        self.removed_logs.logs.lock().entry(id).and_modify(|log| log.bytes = bytes);
+        self.prune_removed_logs().await;
+        Ok(())
+    }
+
+    /// Deletes the logs of removed tasks that exceed a limit, or all of them if the disk is full.
+    pub(crate) async fn prune_removed_logs(&self) {
+        let max_bytes = if is_disk_full(&self.components.node_config.data_dir).await { 0 } else { MAX_BYTES };
+        let surplus = {
+            let mut logs = self.removed_logs.logs.lock();
+            let surplus = select_surplus(&logs, now_millis(), max_bytes);
+            logs.retain(|id, _| !surplus.contains(id));
+            surplus
+        };
+        for id in surplus {
+            self.delete_log(id).await;
+        }
+    }
+
+    async fn delete_log(&self, task: TaskId) {
+        if let Err(error) = self.components.runtime.remove_logs(&task.to_string()).await {
+            tracing::warn!(%task, %error, "cannot delete the log of a removed task");
+        }
+    }
+
+    /// Calls `visit` with the record of each log of a removed task.
+    pub(crate) fn visit_removed_logs(&self, mut visit: impl FnMut(&RemovedLog)) {
+        self.removed_logs.logs.lock().values().for_each(|log| visit(&log.record));
+    }
+
+    /// Waits until logs have been added since the last call.
+    pub(crate) async fn wait_for_removed_logs(&self) {
+        self.removed_logs.added.notified().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: u64 = 100 * DAY;
+
+    /// Returns logs with the ids from 0 on. Each has a service, an age and a size.
+    fn create_logs<'a>(
+        logs: impl IntoIterator<Item = (&'a str, u64, Option<u64>)>,
+    ) -> BTreeMap<TaskId, KeptLog> {
+        let create = |(service, age, bytes): (&str, u64, Option<u64>)| {
+            let (service, removed) = (service.to_owned(), NOW - age);
+            KeptLog { record: RemovedLog { service, removed, ..RemovedLog::default() }, bytes }
+        };
+        (0..).map(TaskId).zip(logs.into_iter().map(create)).collect()
+    }
+
+    #[test]
+    fn logs_expire_after_a_week() {
+        let logs =
+            create_logs([("a/b", 7 * DAY, Some(1)), ("a/b", 7 * DAY + 1, Some(1)), ("a/b", 9 * DAY, None)]);
+        assert_eq!(select_surplus(&logs, NOW, MAX_BYTES), [TaskId(1)]);
+        assert_eq!(select_surplus(&logs, NOW, 0), [TaskId(1), TaskId(0)], "the last one is still written");
+    }
+
+    #[test]
+    fn the_service_with_the_largest_share_loses_its_oldest_logs() {
+        let quiet = ("shop/db", DAY, Some(1));
+        let crashes = (0..500).map(|number| ("shop/web", 1000 - number, Some(1)));
+        assert_eq!(
+            select_surplus(&create_logs([quiet].into_iter().chain(crashes)), NOW, MAX_BYTES),
+            [TaskId(1)]
+        );
+        let logs = create_logs([quiet, ("shop/web", 1, Some(128 << 20)), ("shop/web", 2, Some(128 << 20))]);
+        assert_eq!(select_surplus(&logs, NOW, MAX_BYTES), [TaskId(2)]);
+        let logs = create_logs([("shop/db", DAY, Some(3)), ("run/a", 2, Some(2)), ("run/b", 1, Some(2))]);
+        assert_eq!(select_surplus(&logs, NOW, 6), [TaskId(1)], "single containers count together");
+    }
+
+    #[test]
+    fn a_log_with_a_damaged_record_is_deleted() {
+        let directory = tempfile::tempdir().unwrap();
+        let whole = RemovedLog { removed: NOW, ..RemovedLog::default() }.encode_to_vec();
+        for (id, content) in [("1", &whole[..]), ("2", &[0, 0, 0]), ("3", &[])] {
+            fs::create_dir(directory.path().join(id)).unwrap();
+            fs::write(directory.path().join(id).join(RECORD_FILE), content).unwrap();
+        }
+        fs::create_dir(directory.path().join("4")).unwrap();
+        let logs = RemovedLogs::load(directory.path(), |_| false).logs.into_inner();
+        assert_eq!(logs.len(), 3);
+        assert_eq!(select_surplus(&logs, NOW, MAX_BYTES), [TaskId(2), TaskId(3)]);
+    }
+}

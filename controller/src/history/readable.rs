@@ -1,0 +1,29 @@
+//! Decides which part of the past a user may read. Roles name stacks, and the name of a removed stack can go to other people. So a
+//! role for some stacks only covers the stacks that have these names now.
+
+use wharf_cluster::{
+    access::{Action, Rights, find_service_owner},
+    model::RUN_STACK,
+    state::State,
+};
+use wharf_proto::v1::ReadableStacks;
+
+/// Returns the stacks in whose past a user may take an action.
+pub(super) fn list_readable_stacks(state: &State, rights: &Rights, action: Action) -> ReadableStacks {
+    let mut readable = ReadableStacks { all: rights.allows(action, "*"), ..ReadableStacks::default() };
+    if readable.all {
+        return readable;
+    }
+    let declared = state.stacks().map(|stack| (stack.name.as_str(), stack.created.0));
+    // A project of Docker Compose has no record, and exists since its oldest container.
+    let labelled = state
+        .services_of(RUN_STACK)
+        .map(|service| (find_service_owner(&service.name, &service.spec), service.created.0));
+    for (stack, created) in declared.chain(labelled).chain([(RUN_STACK, 0)]) {
+        if rights.allows(action, stack) {
+            let earliest = readable.created.entry(stack.to_owned()).or_insert(created);
+            *earliest = created.min(*earliest);
+        }
+    }
+    readable
+}

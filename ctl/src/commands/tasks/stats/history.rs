@@ -1,0 +1,182 @@
+//! `wharf stats --since`: shows what services, nodes or routes have used.
+
+use crate::{
+    cli::{Format, Stats},
+    client::Client,
+    failure::{Failure, Result},
+    output::{self, Table, sanitize, time},
+};
+use wharf_client::{MAX_MESSAGE_BYTES, Transport};
+use wharf_proto::{
+    history::{MAX_SERIES, RESTART, describe_missing_nodes, format_micros, format_size},
+    v1::{
+        Kind, UsageHistory, UsageMark, UsagePoint, UsageRequest, UsageSeries,
+        history_api_client::HistoryApiClient,
+    },
+};
+
+/// Largest number of rows in the table of one object.
+const MAX_ROWS: u32 = 30;
+
+/// Header of a column, and its text for a point.
+type Column = (&'static str, fn(&UsagePoint) -> String);
+
+const CPU: Column = ("CPU", |point| format!("{:.1}%", point.cpus * 100.0));
+const MEMORY: Column = ("MEMORY", |point| format_size(point.memory));
+const READ: Column = ("READ/S", |point| format_size(point.read));
+const WRITTEN: Column = ("WRITTEN/S", |point| format_size(point.written));
+const RECEIVED: Column = ("RECEIVED/S", |point| format_size(point.received));
+const SENT: Column = ("SENT/S", |point| format_size(point.sent));
+const DISK: Column = ("DISK", |point| format_size(point.disk_used));
+const ROUTE_COLUMNS: [Column; 4] = [
+    ("REQUESTS", |point| point.requests.to_string()),
+    ("ERRORS", |point| point.errors.to_string()),
+    ("SLOW", |point| point.slow_requests.to_string()),
+    ("DURATION", |point| point.compute_mean_duration().map_or_else(|| "-".to_owned(), format_micros)),
+];
+
+fn list_columns(kind: Kind) -> &'static [Column] {
+    match kind {
+        Kind::Route => &ROUTE_COLUMNS,
+        Kind::Node => &[CPU, MEMORY, DISK, READ, WRITTEN, RECEIVED, SENT],
+        _ => &[CPU, MEMORY, READ, WRITTEN, RECEIVED, SENT],
+    }
+}
+
+/// Prints the steps of one object, or a summary of several.
+///
+/// # Errors
+/// If a time is not valid, or nothing was measured.
+pub(super) async fn print_history(client: &Client, args: &Stats) -> Result<()> {
+    let parse_time =
+        |text: &Option<String>| text.as_deref().map_or(Ok(0), time::parse_time).map_err(Failure::usage);
+    let (kind, nouns) = match (args.nodes, args.routes) {
+        (true, _) => (Kind::Node, "nodes"),
+        (_, true) => (Kind::Route, "routes"),
+        _ => (Kind::Service, "services"),
+    };
+    let (since, until) = (parse_time(&args.since)?, parse_time(&args.until)?);
+    let request = UsageRequest { kind: kind.into(), names: args.targets.clone(), since, until, points: 0 };
+    let mut history = read_usage(client, &request).await?;
+    if args.output == Format::Table && history.series.len() == 1 {
+        history = read_usage(client, &UsageRequest { points: MAX_ROWS, ..request }).await?;
+    }
+    if let Some(gap) = describe_missing_nodes(&history.missing_nodes, "measurements") {
+        eprintln!("wharf: {}", sanitize(&gap));
+    }
+    if history.truncated {
+        eprintln!("wharf: this shows only {MAX_SERIES} {nouns}; name the ones that you need");
+    }
+    if history.series.is_empty() {
+        let names = if args.targets.is_empty() {
+            String::new()
+        } else {
+            format!(" named {}", args.targets.join(" or "))
+        };
+        let hint = if kind == Kind::Service { "; for nodes or routes, add --nodes or --routes" } else { "" };
+        return Err(Failure::not_found(format!(
+            "there are no measurements of {nouns}{names} in this time{hint}"
+        )));
+    }
+    let text = match args.output {
+        Format::Json | Format::Yaml => return output::print_value(&history, args.output),
+        Format::Name => history.series.iter().map(|series| format!("{}\n", sanitize(&series.name))).collect(),
+        Format::Table if history.series.len() > 1 => render_summary(kind, &history),
+        Format::Table | Format::Wide => render_steps(kind, &history),
+    };
+    super::print_text(&text)
+}
+
+async fn read_usage(client: &Client, request: &UsageRequest) -> Result<UsageHistory> {
+    let read = |transport: Transport| async move {
+        let mut api = HistoryApiClient::new(transport).max_decoding_message_size(MAX_MESSAGE_BYTES);
+        api.read_usage(request.clone()).await
+    };
+    Ok(client.call_service(read).await?)
+}
+
+fn render_steps(kind: Kind, history: &UsageHistory) -> String {
+    let columns = list_columns(kind);
+    let headers = ["NAME", "TIME"].into_iter().chain(columns.iter().map(|(header, _)| *header));
+    let mut table = Table::new(&Vec::from_iter(headers.chain((kind != Kind::Route).then_some("EVENTS"))));
+    for series in &history.series {
+        for point in &series.points {
+            let mut row = vec![series.name.clone(), time::format_timestamp(point.at)];
+            row.extend(columns.iter().map(|(_, format)| format(point)));
+            // Marks do not name their node, so they are only clear for a single one.
+            let is_own = |mark: &&UsageMark| {
+                (point.at..point.at + history.step).contains(&mark.at)
+                    && (mark.service == series.name || history.series.len() == 1)
+            };
+            let events = Vec::from_iter(history.marks.iter().filter(is_own).map(UsageMark::describe));
+            row.extend((kind != Kind::Route).then(|| events.join(", ")));
+            table.add_row(row);
+        }
+    }
+    table.render()
+}
+
+/// Returns a row for each series: its means and highest values, or for a route its sums.
+fn render_summary(kind: Kind, history: &UsageHistory) -> String {
+    let columns = list_columns(kind);
+    let further: &[&str] = match kind {
+        Kind::Route => &[],
+        Kind::Node => &["MAX CPU", "MAX MEMORY"],
+        _ => &["MAX CPU", "MAX MEMORY", "RESTARTS"],
+    };
+    let headers = ["NAME"].into_iter().chain(columns.iter().map(|(header, _)| *header));
+    let mut table = Table::new(&Vec::from_iter(headers.chain(further.iter().copied())));
+    for series in &history.series {
+        let (mean, highest) = summarize(series);
+        let restarts =
+            history.marks.iter().filter(|mark| mark.kind == RESTART && mark.service == series.name);
+        let restarts = restarts.map(|mark| mark.count).fold(0, u64::saturating_add);
+        let mut row = vec![series.name.clone()];
+        row.extend(columns.iter().map(|(_, format)| format(&mean)));
+        row.extend(
+            [CPU.1(&highest), MEMORY.1(&highest), restarts.to_string()].into_iter().take(further.len()),
+        );
+        table.add_row(row);
+    }
+    table.render()
+}
+
+/// Returns the means of a series with the sums of its requests, and its highest CPU and memory.
+fn summarize(series: &UsageSeries) -> (UsagePoint, UsagePoint) {
+    let (mut sum, mut highest) = (UsagePoint::default(), UsagePoint::default());
+    for point in &series.points {
+        sum.add(point);
+        (highest.cpus, highest.memory) = (highest.cpus.max(point.cpus), highest.memory.max(point.memory));
+    }
+    let count = series.points.len().max(1) as u64;
+    sum.cpus /= count as f64;
+    let UsagePoint { memory, read, written, received, sent, disk_used, .. } = &mut sum;
+    for value in [memory, read, written, received, sent, disk_used] {
+        *value /= count;
+    }
+    (sum, highest)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_summary_has_means_and_highest_values_and_steps_have_their_events() {
+        let point = |at, cpus, memory| UsagePoint { at, cpus, memory, ..UsagePoint::default() };
+        let (name, points) = ("a/b".to_owned(), vec![point(60_000, 0.5, 1024), point(120_000, 1.5, 3072)]);
+        let marks =
+            vec![UsageMark { at: 120_000, kind: RESTART.to_owned(), service: name.clone(), count: 2 }];
+        let series = vec![UsageSeries { name, stack: "a".to_owned(), points }];
+        let history = UsageHistory { series, marks, step: 60_000, ..UsageHistory::default() };
+        let last_row = |table: String| sanitize(table.lines().last().unwrap());
+        assert_eq!(
+            last_row(render_summary(Kind::Service, &history)),
+            "a/b 100.0% 2.0 KiB 0 B 0 B 0 B 0 B 150.0% 3.0 KiB 2"
+        );
+        assert_eq!(
+            last_row(render_steps(Kind::Service, &history)),
+            "a/b 1970-01-01T00:02:00Z 150.0% 3.0 KiB 0 B 0 B 0 B 0 B a/b restarted 2 times"
+        );
+    }
+}

@@ -1,0 +1,132 @@
+//! Rules for measurements and logs of the past, on which agents, controllers and clients agree.
+
+use crate::v1::{ReadableStacks, RemovedLog, UsageMark, UsagePoint};
+
+/// Milliseconds of a minute.
+pub const MINUTE: u64 = 60_000;
+/// Milliseconds of an hour.
+pub const HOUR: u64 = 60 * MINUTE;
+/// Milliseconds of a day.
+pub const DAY: u64 = 24 * HOUR;
+
+/// Length of the samples that agents store, each with the time for which they keep them.
+pub const RESOLUTIONS: [(u64, u64); 3] = [(MINUTE, 25 * HOUR), (10 * MINUTE, 2 * DAY), (HOUR, 8 * DAY)];
+/// Largest number of points in a series.
+pub const MAX_POINTS: u32 = 200;
+/// Largest number of series in a response.
+pub const MAX_SERIES: usize = 1000;
+/// Largest number of marks in a response.
+pub const MAX_MARKS: usize = 500;
+/// Largest number of hashes in [`crate::v1::StoredNames`].
+pub const MAX_STORED_NAMES: usize = 10_000;
+/// Largest number of routes in [`crate::v1::RecentUsage`].
+pub const MAX_RECENT_ROUTES: usize = 1000;
+
+/// Kind of a mark for a new version of a service.
+pub const DEPLOYMENT: &str = "deployment";
+/// Kind of a mark for a program that was started again.
+pub const RESTART: &str = "restart";
+
+/// Returns the names by which users find a service or route: its full name, that within its stack, and the stack.
+#[must_use]
+pub fn list_names<'a>(stack: &'a str, full_name: &'a str) -> [&'a str; 3] {
+    [full_name, full_name.split_once('/').map_or(full_name, |(_, name)| name), stack]
+}
+
+/// Returns the hash of a name (FNV-1a). It must stay the same in all versions.
+#[must_use]
+pub fn hash_name(name: &str) -> u32 {
+    name.bytes().fold(0x811c_9dc5, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193))
+}
+
+impl ReadableStacks {
+    /// Returns whether the user may read data that a stack has had since `origin`.
+    #[must_use]
+    pub fn allows(&self, stack: &str, origin: u64) -> bool {
+        self.all || self.created.get(stack).is_some_and(|created| origin >= *created)
+    }
+}
+
+impl RemovedLog {
+    /// Returns the names by which users find the log. A name means the first of these that some log has.
+    #[must_use]
+    pub fn list_names(&self) -> [&str; 5] {
+        let [service, short_service, stack] = list_names(&self.stack, &self.service);
+        [service, &self.task, short_service, stack, &self.task_id]
+    }
+}
+
+impl UsagePoint {
+    /// Adds what another node has measured at the same time.
+    pub fn add(&mut self, other: &UsagePoint) {
+        self.cpus += other.cpus;
+        for (sum, value) in [
+            (&mut self.memory, other.memory),
+            (&mut self.read, other.read),
+            (&mut self.written, other.written),
+            (&mut self.received, other.received),
+            (&mut self.sent, other.sent),
+            (&mut self.disk_used, other.disk_used),
+            (&mut self.requests, other.requests),
+            (&mut self.errors, other.errors),
+            (&mut self.timed_requests, other.timed_requests),
+            (&mut self.request_micros, other.request_micros),
+            (&mut self.slow_requests, other.slow_requests),
+        ] {
+            *sum = sum.saturating_add(value);
+        }
+    }
+
+    /// Returns the mean duration of the requests in microseconds, if there were any.
+    #[must_use]
+    pub fn compute_mean_duration(&self) -> Option<u64> {
+        self.request_micros.checked_div(self.timed_requests)
+    }
+}
+
+impl UsageMark {
+    /// Describes the mark for people.
+    #[must_use]
+    pub fn describe(&self) -> String {
+        match (self.kind.as_str(), self.service.as_str()) {
+            (DEPLOYMENT, service) => format!("{service} was deployed"),
+            (_, "") if self.count > 1 => format!("the agent started {} times", self.count),
+            (_, "") => "the agent started".to_owned(),
+            (_, service) if self.count > 1 => format!("{service} restarted {} times", self.count),
+            (_, service) => format!("{service} restarted"),
+        }
+    }
+}
+
+/// Formats a number of bytes for people, with about three digits.
+#[must_use]
+pub fn format_size(bytes: u64) -> String {
+    let units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")];
+    match units.into_iter().find(|(bits, _)| bytes >> bits > 0) {
+        Some((bits, unit)) if bytes >> bits >= 100 => format!("{} {unit}", bytes >> bits),
+        Some((bits, unit)) => format!("{:.1} {unit}", bytes as f64 / (1_u64 << bits) as f64),
+        None => format!("{bytes} B"),
+    }
+}
+
+/// Formats microseconds for people.
+#[must_use]
+pub fn format_micros(micros: u64) -> String {
+    match micros {
+        0..10_000 => format!("{:.1} ms", micros as f64 / 1e3),
+        10_000..1_000_000 => format!("{} ms", micros / 1000),
+        _ => format!("{:.1} s", micros as f64 / 1e6),
+    }
+}
+
+/// Says that some nodes have not sent their part of `what`. Returns `None` if all have.
+#[must_use]
+pub fn describe_missing_nodes(nodes: &[String], what: &str) -> Option<String> {
+    let subject = match nodes {
+        [] => return None,
+        [node] => format!("node {node} does"),
+        _ if nodes.len() <= 5 => format!("nodes {} do", nodes.join(", ")),
+        _ => format!("{} nodes, such as {}, do", nodes.len(), nodes[0]),
+    };
+    Some(format!("{subject} not answer, so {what} may be missing"))
+}

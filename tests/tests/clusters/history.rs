@@ -1,0 +1,163 @@
+//! Measurements of the past and logs of removed tasks on a real cluster: in `wharf` and in the console, after crashes, and for users
+//! with few rights.
+
+#![allow(clippy::unwrap_used, reason = "the whole file is a test; clippy only sees that of test functions")]
+
+use serde_json::Value;
+use wharf_tests::{Cluster, Options, import_busybox, wait_until};
+
+/// Applies the stack `shop`, whose services print `word`. `web` runs on a1 and has a route. `worker` runs on a2, and fails once.
+fn apply_shop(cluster: &Cluster, image: &str, word: &str, has_worker: bool) {
+    let worker = format!(
+        "  worker:
+    image: {image}
+    command: [sh, -c, 'echo work of {word}; [ -e /data/{word} ] && exec sleep 1h; touch /data/{word}; exit 1']
+    volumes: ['data:/data']
+    stop_signal: SIGKILL
+    deploy: {{placement: {{constraints: [node.hostname == a2]}}, restart_policy: {{delay: 100ms}}}}
+volumes: {{data: }}
+"
+    );
+    let stack = format!(
+        "name: shop
+services:
+  web:
+    image: {image}
+    command: [sh, -c, 'echo {word} site; echo hello >/tmp/index.html; exec httpd -f -p 8080 -h /tmp']
+    x-wharf-route: ['http://shop.test:8080', 'http://broken.test:9']
+    stop_signal: SIGKILL
+    deploy: {{placement: {{constraints: [node.hostname == a1]}}}}
+{}",
+        if has_worker { worker.as_str() } else { "" }
+    );
+    cluster.run_ok(&["apply", "--yes", "--detach", "-f", &cluster.write_file("shop.yaml", &stack)]);
+}
+
+/// Runs `wharf` until its output, followed by its errors, has all of these texts. Returns both.
+fn wait_for_output(cluster: &Cluster, line: &str, expected: &[&str]) -> String {
+    let run = || {
+        let output = cluster.run(&Vec::from_iter(line.split(' ')));
+        String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+    };
+    wait_until(&format!("wharf {line} shows {expected:?}"), 120, run, |text| {
+        expected.iter().all(|part| text.contains(part))
+    })
+}
+
+/// Returns the sum of a field in all points of the last hour. `options` select the series.
+fn sum_field(cluster: &Cluster, options: &str, field: &str) -> f64 {
+    let output = cluster.run(&Vec::from_iter(format!("stats --since 1h -o json {options}").split(' ')));
+    let history: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+    let points = history["series"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .flat_map(|series| series["points"].as_array().unwrap());
+    points.map(|point| point[field].as_f64().unwrap()).sum()
+}
+
+fn wait_until_removed(cluster: &Cluster, service: &str) {
+    let list = || cluster.run_line("get tasks --all");
+    wait_until(&format!("{service} has no tasks"), 120, list, |tasks| !tasks.contains(service));
+}
+
+#[test]
+fn measurements_and_logs_outlive_their_tasks_and_only_their_users_read_them() {
+    let controller_args = ["--missed-heartbeats", "30"].map(str::to_owned).into();
+    let mut cluster =
+        Cluster::start_with(Options { controllers: 1, agents: 2, controller_args, ..Options::default() });
+    let image = import_busybox(&cluster, "1");
+    for (name, role) in [("ann", "view:shop"), ("bob", "view:blog")] {
+        let file = cluster.path(&format!("{name}.json"));
+        cluster.run_line(&format!("user add {name} --role {role} --context-file {file}"));
+        cluster.run_line(&format!("context add {file} --name {name}"));
+    }
+    apply_shop(&cluster, &image, "first", true);
+
+    // Measurements appear before their minute has ended.
+    cluster.wait_for_route(0, "http://shop.test/", &[]);
+    cluster.fetch_route(0, "http://broken.test/", &[]).unwrap_err();
+    wait_for_output(
+        &cluster,
+        "--context ann stats --since 1h worker",
+        &["shop/worker was deployed", "shop/worker restarted"],
+    );
+    for (options, field) in [
+        ("shop/web", "cpus"),
+        ("shop/web", "memory"),
+        ("shop/web", "sent"),
+        ("--nodes a1", "cpus"),
+        ("--nodes a1", "disk_used"),
+        ("--routes shop", "errors"),
+        ("--routes shop", "request_micros"),
+    ] {
+        wait_until(
+            &format!("{options} has {field}"),
+            120,
+            || sum_field(&cluster, options, field),
+            |sum| *sum > 0.0,
+        );
+    }
+    wait_for_output(&cluster, "stats --since 7d", &["MAX CPU", "shop/web", "shop/worker"]);
+    cluster.expect_refusal("--context bob stats --since 1h", "there are no measurements of services");
+    cluster.expect_refusal("--context bob stats --since 1h --routes", "there are no measurements of routes");
+    let node = wait_for_output(&cluster, "--context bob stats --since 1h --nodes a2", &["the agent started"]);
+    assert!(!node.contains("shop"), "{node}");
+
+    // A service leaves its stack.
+    let task = cluster.wait_for_running("shop/worker", 1, 120).remove(0).id;
+    wait_for_output(&cluster, &format!("logs {task}"), &["work of first"]);
+    apply_shop(&cluster, &image, "first", false);
+    wait_until_removed(&cluster, "shop/worker");
+    for target in [
+        "shop/worker",
+        "worker",
+        "shop/worker.1",
+        &task,
+        "--all shop",
+        "--since 1h shop",
+        "-f --tail 1 shop/worker",
+    ] {
+        wait_for_output(
+            &cluster,
+            &format!("--context ann logs {target}"),
+            &["shop/worker.1 | work of first"],
+        );
+    }
+    assert_eq!(cluster.run_line("logs shop/worker").lines().count(), 2, "each of the two tasks has one line");
+    assert!(!cluster.run_line("logs shop").contains("work of"));
+    for target in ["shop/worker", &task] {
+        cluster.expect_refusal(&format!("--context bob logs {target}"), "there is no service or task");
+    }
+    let mut script = cluster.python_command("tests/clusters/console/history.py");
+    assert!(script.status().unwrap().success(), "a step of console/history.py has failed");
+
+    // Samples and logs survive a crash of their agent, and are missing meanwhile.
+    let directory = cluster.agent_dirs(1).1.join("history/1m");
+    let has_stored_worker = || {
+        let mut files = std::fs::read_dir(&directory).into_iter().flatten().flatten();
+        files
+            .any(|file| String::from_utf8_lossy(&std::fs::read(file.path()).unwrap()).contains("shop/worker"))
+    };
+    wait_until("a2 has stored a sample of the worker", 120, has_stored_worker, |has| *has);
+    cluster.kill_agent(1);
+    wait_for_output(&cluster, "stats --since 1h shop", &["shop/web", "node a2 does not answer"]);
+    wait_for_output(&cluster, "logs shop/worker", &["node a2 does not answer"]);
+    cluster.start_agent(1);
+    wait_for_output(&cluster, "stats --since 1h shop/worker", &["shop/worker was deployed"]);
+    wait_for_output(&cluster, "logs shop/worker", &["work of first"]);
+
+    // The name of the stack gets a new meaning.
+    cluster.run_line("rm stack shop --yes");
+    wait_until_removed(&cluster, "shop/web");
+    wait_for_output(&cluster, "logs shop", &["first site", "work of first"]);
+    cluster.expect_refusal("--context ann logs shop", "there is no service or task");
+    apply_shop(&cluster, &image, "second", false);
+    let logs = wait_for_output(&cluster, "--context ann logs --all shop", &["second site"]);
+    assert!(!logs.contains("first"), "{logs}");
+    wait_for_output(&cluster, "logs --all shop", &["first site", "second site", "work of first"]);
+    let measured = wait_for_output(&cluster, "--context ann stats --since 1h -o name", &["shop/web"]);
+    assert_eq!(measured, "shop/web\n");
+    assert_eq!(sum_field(&cluster, "--context ann --routes", "requests"), 0.0);
+    assert!(sum_field(&cluster, "--routes", "requests") > 0.0);
+}
