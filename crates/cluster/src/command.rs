@@ -227,6 +227,12 @@ pub enum Command {
     LabelFile { kind: FileKind, name: String, labels: BTreeMap<String, String> },
     /// Removes an unused secret or config.
     RemoveFile { kind: FileKind, name: String },
+    /// Stores chunks and listings of files for a stack that is about to be applied. (Since feature level 6.)
+    StoreProjectContents {
+        stack: String,
+        /// Contents by id.
+        contents: BTreeMap<Arc<str>, Arc<crate::model::ProjectContent>>,
+    },
     /// Creates a volume that no stack declares.
     CreateVolume {
         name: String,
@@ -564,6 +570,9 @@ impl Command {
             }
             Command::LabelFile { kind, name, labels } => files::label(*kind, name, labels),
             Command::RemoveFile { kind, name } => files::remove(*kind, name),
+            Command::StoreProjectContents { stack, contents } => {
+                crate::state::projects::store(stack, contents)
+            }
 
             Command::CreateVolume { name, spec, node } => volumes::create(name, spec, *node),
             Command::RemoveVolume { name, force } => volumes::remove(name, *force),

@@ -142,6 +142,10 @@ pub enum Event {
     FilePruned { kind: FileKind, name: Arc<str>, version: Arc<str> },
     /// A secret or config was removed.
     FileRemoved { kind: FileKind, name: Arc<str> },
+    /// A stack got new chunks and listings of files.
+    ProjectContentsStored { stack: Arc<str>, contents: Vec<(Arc<str>, Arc<crate::model::ProjectContent>)> },
+    /// A stack was applied from this version of its project, or without a project if it is empty.
+    ProjectApplied { stack: Arc<str>, version: String },
     /// The id of the key that encrypts secrets was set.
     VaultSet { id: Arc<str> },
 
@@ -290,6 +294,9 @@ impl Event {
             | Event::TaskDisconnected { .. }
             | Event::TaskRemoved { .. } => &Tasks,
             Event::FileStored { .. } | Event::FilePruned { .. } | Event::FileRemoved { .. } => &Files,
+            Event::ProjectContentsStored { .. } | Event::ProjectApplied { .. } => {
+                &crate::state::projects::Projects
+            }
             Event::VolumeRecorded { .. }
             | Event::VolumePlaced { .. }
             | Event::VolumeReserved { .. }

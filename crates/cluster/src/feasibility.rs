@@ -52,6 +52,8 @@ pub enum Reason {
     Devices(String),
     /// The task mounts the socket of the cluster's endpoint, which an admin allows only on other nodes.
     ClusterSocket,
+    /// The task uses files of its project, and the node's agent is too old for that.
+    ProjectFiles,
 }
 
 impl fmt::Display for Reason {
@@ -72,6 +74,9 @@ impl fmt::Display for Reason {
             Reason::ClusterSocket => {
                 let (name, value) = SOCKET_NODE_LABEL;
                 write!(f, "no label {name}={value} for Docker's socket")
+            }
+            Reason::ProjectFiles => {
+                f.write_str("its agent is too old for the files of a project (wharf upgrade)")
             }
             Reason::Directory(elsewhere) => elsewhere.fmt(f),
             Reason::Volume(text)
@@ -228,6 +233,9 @@ pub fn check_eligibility(state: &State, candidate: Candidate<'_>, node: &Node) -
     }
     if !node.description.trouble.is_empty() {
         return Err(Reason::Trouble(node.description.trouble.clone()));
+    }
+    if !node.description.has_project_files && candidate.template.container.uses_project_files() {
+        return Err(Reason::ProjectFiles);
     }
     check_placement_rules(candidate, node)?;
     // This is no placement rule, because those also stop tasks that run.

@@ -31,6 +31,7 @@ mod network;
 mod node;
 mod notify;
 mod placement;
+mod project;
 mod provider;
 mod proxy;
 mod published_port;
@@ -99,6 +100,7 @@ pub use notify::{
     TargetUpdate,
 };
 pub use placement::{Comparison, Constraint, NodeProperty, Placement, Preference, Strategy};
+pub use project::{ProjectContent, ProjectRecord};
 pub use provider::{GITHUB_ISSUER, JOB_OWNER_CLAIMS, LoginRule, Provider};
 pub use proxy::{
     AcmeSettings, ChallengeKind, DnsApi, DnsProvider, ExternalAccount, IssuedCertificate, Issuer, IssuerKey,

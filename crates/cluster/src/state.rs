@@ -36,6 +36,7 @@ pub(crate) mod networks;
 mod node_subnets;
 pub(crate) mod nodes;
 pub(crate) mod notify;
+pub(crate) mod projects;
 pub(crate) mod proxy;
 mod queries;
 mod recovery;
@@ -63,6 +64,7 @@ pub use recovery::RecoveryController;
 pub use requests::{Outcome, Reply};
 pub use slot_claims::SlotClaim;
 
+use crate::model::{ProjectContent, ProjectRecord};
 use crate::{
     command::Envelope,
     event::Event,
@@ -102,6 +104,10 @@ pub struct State {
     files: OrdMap<(FileKind, Arc<str>), Arc<StoredFile>>,
     /// Contents by kind, name and version.
     file_versions: OrdMap<(FileKind, Arc<str>, Arc<str>), Arc<FileVersion>>,
+    /// Stacks that have files of their projects.
+    projects: OrdMap<Arc<str>, ProjectRecord>,
+    /// Chunks and listings of these files, by stack and id.
+    project_contents: OrdMap<(Arc<str>, Arc<str>), Arc<ProjectContent>>,
     volumes: OrdMap<Arc<str>, Arc<Volume>>,
     /// Directories of nodes that belong to slots.
     directories: OrdMap<DirectoryKey, Arc<SlotDirectory>>,
@@ -212,6 +218,10 @@ pub enum SnapshotItem {
     File(Arc<StoredFile>),
     /// Version of the content of a secret or config: kind, name, version and content.
     FileVersion(FileKind, Arc<str>, Arc<str>, Arc<FileVersion>),
+    /// Record of the files of a stack's project. (Since feature level 6.)
+    Project(Arc<str>, ProjectRecord),
+    /// Chunk or listing of these files: stack, id and content. (Since feature level 6.)
+    ProjectContent(Arc<str>, Arc<str>, Arc<ProjectContent>),
     /// Volume.
     Volume(Arc<Volume>),
     /// Directory of a node that belongs to a slot. (Since feature level 5.)
@@ -278,6 +288,8 @@ impl SnapshotItem {
             | SnapshotItem::Task(_)
             | SnapshotItem::Directory(_)
             | SnapshotItem::FileVersion(..)
+            | SnapshotItem::Project(..)
+            | SnapshotItem::ProjectContent(..)
             | SnapshotItem::RemovedAccount(_)
             | SnapshotItem::Audit(_)
             | SnapshotItem::AuditServer(_)
@@ -299,6 +311,7 @@ impl SnapshotItem {
                 Arc::make_mut(stack).volumes.values_mut().for_each(volumes::redact_volume);
             }
             SnapshotItem::FileVersion(.., version) => redact_blob(&mut Arc::make_mut(version).data),
+            SnapshotItem::ProjectContent(.., content) => projects::redact_content(content),
             SnapshotItem::Volume(volume) => volumes::redact_volume(&mut Arc::make_mut(volume).spec),
             SnapshotItem::Registry(registry) => registries::redact_registry(Arc::make_mut(registry)),
             SnapshotItem::Source(source) => sources::redact_source(Arc::make_mut(source)),
@@ -314,6 +327,7 @@ impl SnapshotItem {
             | SnapshotItem::Service(_)
             | SnapshotItem::Task(_)
             | SnapshotItem::File(_)
+            | SnapshotItem::Project(..)
             | SnapshotItem::Directory(_)
             | SnapshotItem::Network(_)
             | SnapshotItem::Audit(_)
@@ -340,6 +354,14 @@ impl State {
             .chain(self.files.values().cloned().map(SnapshotItem::File))
             .chain(self.file_versions.iter().map(|((kind, name, version), content)| {
                 SnapshotItem::FileVersion(*kind, name.clone(), version.clone(), content.clone())
+            }))
+            .chain(
+                self.projects
+                    .iter()
+                    .map(|(stack, record)| SnapshotItem::Project(stack.clone(), record.clone())),
+            )
+            .chain(self.project_contents.iter().map(|((stack, id), content)| {
+                SnapshotItem::ProjectContent(stack.clone(), id.clone(), content.clone())
             }))
             .chain(self.volumes.values().cloned().map(SnapshotItem::Volume))
             .chain(self.directories.values().cloned().map(SnapshotItem::Directory))
@@ -375,6 +397,8 @@ impl State {
             + self.tasks.len()
             + self.files.len()
             + self.file_versions.len()
+            + self.projects.len()
+            + self.project_contents.len()
             + self.volumes.len()
             + self.directories.len()
             + self.networks.len()
@@ -410,6 +434,10 @@ impl State {
             SnapshotItem::File(file) => drop(self.files.insert((file.kind, file.name.clone()), file)),
             SnapshotItem::FileVersion(kind, name, version, content) => {
                 self.file_versions.insert((kind, name, version), content);
+            }
+            SnapshotItem::Project(stack, record) => drop(self.projects.insert(stack, record)),
+            SnapshotItem::ProjectContent(stack, id, content) => {
+                self.project_contents.insert((stack, id), content);
             }
             SnapshotItem::Volume(volume) => drop(self.volumes.insert(volume.name.clone(), volume)),
             SnapshotItem::Directory(directory) => self.restore_directory(directory),

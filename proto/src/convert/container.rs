@@ -4,7 +4,7 @@ use super::keywords::parse_keyword;
 use super::{Invalid, files, namespaces, network, volumes};
 use crate::{
     limits::{self, reject_if},
-    v1,
+    project, v1,
 };
 use wharf_cluster::keywords::Keyword;
 use wharf_cluster::model::{
@@ -23,6 +23,12 @@ impl TryFrom<v1::ContainerSpec> for ContainerSpec {
         // remain.
         let shared_namespaces = namespaces::take_service_references(&mut message)?;
         let mounts = message.mounts.into_iter().map(convert_mount).collect::<Result<Vec<_>, _>>()?;
+        for (target, version) in &message.initial_files {
+            let is_bound =
+                |mount: &Mount| mount.target == *target && matches!(mount.kind, MountKind::Bind { .. });
+            let is_valid = project::is_id(version) && mounts.iter().any(is_bound);
+            reject_if(!is_valid, "initial_files", "needs the target of a bind mount, and a version")?;
+        }
         let ports = message.ports.into_iter().map(convert_port).collect::<Result<Vec<_>, _>>()?;
         Ok(ContainerSpec {
             image: message.image,
@@ -82,6 +88,7 @@ impl TryFrom<v1::ContainerSpec> for ContainerSpec {
             csi_driver: message.csi_driver.map(TryInto::try_into).transpose()?,
             socket_account: None,
             joins_ingress: false,
+            initial_files: message.initial_files,
         })
     }
 }
@@ -211,6 +218,7 @@ impl From<&ContainerSpec> for v1::ContainerSpec {
                 policy => policy.keyword().to_owned(),
             },
             files: spec.files.iter().map(v1::FileUse::from).collect(),
+            initial_files: spec.initial_files.clone(),
             hooks: convert_if_set(&spec.hooks),
             networks: spec.networks.iter().map(|(name, network)| (name.clone(), network.into())).collect(),
             exec_in: spec.exec_in.clone(),
@@ -299,6 +307,12 @@ fn convert_mount(message: v1::Mount) -> Result<Mount, Invalid> {
             }
             MountKind::Volume { name: volume.name, nocopy: volume.nocopy, subpath: volume.subpath }
         }
+        Kind::Project(v1::ProjectMount { source, version }) => {
+            limits::check_text("volumes.source", &source)?;
+            let is_valid = message.read_only && project::is_id(&version);
+            reject_if(!is_valid, "volumes", "files of the project are read-only, and need a version")?;
+            MountKind::Project { source, version }
+        }
         Kind::Tmpfs(tmpfs) => {
             limits::check_texts("tmpfs.options", tmpfs.options.iter())?;
             MountKind::Tmpfs { size: tmpfs.size, mode: tmpfs.mode, options: tmpfs.options }
@@ -327,6 +341,9 @@ impl From<&Mount> for v1::Mount {
                 nocopy: *nocopy,
                 subpath: subpath.clone(),
             }),
+            MountKind::Project { source, version } => {
+                Kind::Project(v1::ProjectMount { source: source.clone(), version: version.clone() })
+            }
             MountKind::Tmpfs { size, mode, options } => {
                 Kind::Tmpfs(v1::TmpfsMount { size: *size, mode: *mode, options: options.clone() })
             }

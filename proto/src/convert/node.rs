@@ -58,6 +58,7 @@ impl TryFrom<v1::NodeDescription> for NodeDescription {
             address_lost: message.address_lost,
             translated_address: message.translated_address,
             unreached_nodes: message.unreached_nodes.iter().filter_map(|id| id.parse().ok()).collect(),
+            has_project_files: message.has_project_files,
             csi_plugins: message.csi_plugins.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?,
             volume_plugins: plugins.collect::<Result<_, Invalid>>()?,
         })
@@ -88,6 +89,7 @@ impl From<&NodeDescription> for v1::NodeDescription {
             address_lost: node.address_lost,
             translated_address: node.translated_address.clone(),
             unreached_nodes: node.unreached_nodes.iter().map(ToString::to_string).collect(),
+            has_project_files: node.has_project_files,
             csi_plugins: node.csi_plugins.iter().map(Into::into).collect(),
             volume_plugins: node
                 .volume_plugins

@@ -55,6 +55,8 @@ impl TryFrom<v1::StackSpec> for StackSpec {
             volumes,
             secrets: convert_files(FileKind::Secret, message.secrets)?,
             configs: convert_files(FileKind::Config, message.configs)?,
+            // The leader sets the version.
+            project: String::new(),
         })
     }
 }
@@ -115,6 +117,7 @@ impl From<&StackSpec> for v1::StackSpec {
             volumes: stack.volumes.iter().map(|(name, volume)| (name.clone(), volume.into())).collect(),
             secrets: to_messages(&stack.secrets),
             configs: to_messages(&stack.configs),
+            project: None,
             networks: stack.networks.iter().map(|(name, network)| (name.clone(), network.into())).collect(),
         }
     }

@@ -142,7 +142,7 @@ impl State {
             }
             // Streams that end without a message.
             "Logs" | "NodeImages" => Ok(Vec::new()),
-            _ => one(v1::WriteResponse { index: 1, version: 1, stranded: Vec::new() }.encode_to_vec()),
+            _ => one(v1::WriteResponse { index: 1, version: 1, ..Default::default() }.encode_to_vec()),
         }
     }
 

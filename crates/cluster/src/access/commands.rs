@@ -56,7 +56,7 @@ pub(crate) struct User<'a> {
 impl<'a> User<'a> {
     /// Checks a whole stack, also the parts that do not change: a changed config or volume takes over a privileged service.
     pub(crate) fn check_stack(&self, spec: &StackSpec) -> Result<(), Refusal> {
-        let StackSpec { name: stack, services, volumes, networks, secrets, configs } = spec;
+        let StackSpec { name: stack, services, volumes, networks, secrets, configs, project: _ } = spec;
         let User { state, rights } = *self;
         rights.check_creation(stack)?;
         volumes.iter().try_for_each(|(name, volume)| check_volume(state, rights, stack, name, volume))?;

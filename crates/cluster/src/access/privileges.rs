@@ -201,7 +201,7 @@ pub(super) fn list_container_privileges(container: &ContainerSpec) -> Vec<Privil
     #[rustfmt::skip]
     let ContainerSpec {
         cap_add, ulimits, sysctls, mounts, ports, network_mode, logging, runtime, isolation, devices, kernel_settings,
-        annotations, hooks, csi_driver,
+        annotations, hooks, csi_driver, initial_files,
         // These name other objects, which `objects` checks.
         networks: _, files: _, shared_namespaces: _, exec_in: _, socket_account: _,
         image: _, entrypoint: _, command: _, environment: _, labels: _, user: _, working_dir: _, hostname: _, stop_signal: _,
@@ -252,7 +252,8 @@ pub(super) fn list_container_privileges(container: &ContainerSpec) -> Vec<Privil
     let is_safe =
         |name: &&String| SAFE_SYSCTLS.contains(&name.as_str()) && *network_mode != NetworkMode::Host;
     found.extend(sysctls.keys().filter(|name| !is_safe(name)).map(|name| Privilege::new("sysctl", name)));
-    found.extend(mounts.iter().flat_map(list_mount_privileges));
+    let is_filled = |mount: &Mount| initial_files.contains_key(&mount.target);
+    found.extend(mounts.iter().flat_map(|mount| list_mount_privileges(mount, is_filled(mount))));
     found.extend(nodes.iter().map(|device| Privilege::new("device", &device.source)));
     found.extend(
         ports.iter().flat_map(list_reserved_ports).map(|port| Privilege::new("port", port.to_string())),
@@ -273,16 +274,18 @@ pub(super) fn has_priority(settings: &KernelSettings) -> bool {
     *oom_score_adj < 0 || *oom_kill_disable || *cpu_rt_period != 0 || *cpu_rt_runtime != 0
 }
 
-fn list_mount_privileges(mount: &Mount) -> Vec<Privilege> {
+/// `is_filled` is true if the node writes initial files to the source.
+fn list_mount_privileges(mount: &Mount, is_filled: bool) -> Vec<Privilege> {
     match &mount.kind {
+        MountKind::Project { source: _, version: _ } => Vec::new(),
         // The container gets the rights of its creator there. A placeholder can lead anywhere, even before `..`.
         MountKind::Bind { source, .. }
-            if is_cluster_socket(Path::new(source)) && !has_placeholder(source) =>
+            if is_cluster_socket(Path::new(source)) && !has_placeholder(source) && !is_filled =>
         {
             Vec::new()
         }
         MountKind::Bind { source, propagation, submounts, create_host_path: _ } => {
-            let is_read_only = mount.read_only && *submounts != Submounts::Writable;
+            let is_read_only = mount.read_only && *submounts != Submounts::Writable && !is_filled;
             let propagates =
                 propagation.as_deref().is_some_and(|mode| !matches!(mode, "" | "private" | "rprivate"));
             let path = Privilege::new(if is_read_only { "bind-ro" } else { "bind" }, source);

@@ -17,7 +17,10 @@ impl StackSpec {
     /// Returns the level that a controller must support to read this spec.
     #[must_use]
     pub fn level(&self) -> Level {
-        let StackSpec { name: _, services, volumes, networks, secrets, configs } = self;
+        let StackSpec { name: _, services, volumes, networks, secrets, configs, project } = self;
+        if !project.is_empty() {
+            return Level::SIXTH;
+        }
         let services = services.values().map(ServiceSpec::level);
         let network_levels = networks.values().map(NetworkSpec::level);
         let stack_level = choose_level(is_default(networks) && is_default(secrets) && is_default(configs));
@@ -94,11 +97,13 @@ impl NodeDescription {
             address_lost,
             translated_address,
             unreached_nodes,
+            has_project_files,
         } = self;
         if !taken_ports.is_empty()
             || *address_lost
             || !translated_address.is_empty()
             || !unreached_nodes.is_empty()
+            || *has_project_files
         {
             return Level::SIXTH;
         }
@@ -119,6 +124,7 @@ impl NodeDescription {
             (lowered.taken_ports, lowered.address_lost) = (Vec::new(), false);
             lowered.translated_address.clear();
             lowered.unreached_nodes.clear();
+            lowered.has_project_files = false;
         }
         if level < Level::FIFTH {
             lowered.host_network_only = false;
@@ -235,8 +241,9 @@ impl ContainerSpec {
             csi_driver,
             socket_account,
             joins_ingress,
+            initial_files: _,
         } = self;
-        if files.iter().any(crate::model::FileUse::is_environment) {
+        if self.uses_project_files() || files.iter().any(crate::model::FileUse::is_environment) {
             return Level::SIXTH;
         }
         if exec_in.is_some() || csi_driver.is_some() || socket_account.is_some() || *joins_ingress {
@@ -333,6 +340,7 @@ fn find_mount_level(mount: &Mount) -> Level {
     let Mount { kind, target: _, read_only: _ } = mount;
     match kind {
         MountKind::Tmpfs { size: _, mode: _, options } => choose_level(is_default(options)),
+        MountKind::Project { source: _, version: _ } => Level::SIXTH,
         // Controllers below feature level 4 would use the name without expanding it.
         MountKind::Volume { name: Some(name), .. } if has_placeholder(name) => Level::FOURTH,
         MountKind::Volume { name: _, nocopy: _, subpath } => choose_level(is_default(subpath)),

@@ -132,6 +132,10 @@ pub struct ContainerSpec {
     /// other way to it. The leader sets this. (Since feature level 5.)
     #[serde(skip_serializing_if = "is_default")]
     pub joins_ingress: bool,
+    /// Versions of the project's files with which the sources of bind mounts begin if a node does not have them, by the target of
+    /// the mount. (Since feature level 6.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub initial_files: BTreeMap<String, String>,
 }
 
 impl ContainerSpec {
@@ -245,7 +249,7 @@ impl Mount {
     pub fn volume_name(&self) -> Option<&str> {
         match &self.kind {
             MountKind::Volume { name, .. } => name.as_deref(),
-            MountKind::Bind { .. } | MountKind::Tmpfs { .. } => None,
+            MountKind::Bind { .. } | MountKind::Tmpfs { .. } | MountKind::Project { .. } => None,
         }
     }
 
@@ -264,7 +268,7 @@ impl Mount {
                 let is_kernel_path = ["/proc", "/sys", "/dev"].iter().any(|root| source.starts_with(root));
                 !is_socket && (!is_kernel_path || source.starts_with("/dev/shm"))
             }
-            MountKind::Tmpfs { .. } => false,
+            MountKind::Tmpfs { .. } | MountKind::Project { .. } => false,
         }
     }
 }
@@ -336,6 +340,14 @@ pub enum MountKind {
         /// More options for `mount -o`: `uid=1000`, `exec`.
         #[serde(default, skip_serializing_if = "is_default")]
         options: Vec<String>,
+    },
+    /// File or directory of the stack's project, which each node gets from the cluster. It is always read-only. (Since feature
+    /// level 6.)
+    Project {
+        /// Path relative to the project's directory, for users.
+        source: String,
+        /// Version of the files, so that other files lead to another template.
+        version: String,
     },
 }
 

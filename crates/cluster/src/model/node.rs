@@ -163,6 +163,9 @@ pub struct NodeDescription {
     /// Some of the ready nodes whose containers this node does not reach. (Since feature level 6.)
     #[serde(skip_serializing_if = "is_default")]
     pub unreached_nodes: Vec<NodeId>,
+    /// True if the agent can give containers the files of their project. (Since feature level 6.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub has_project_files: bool,
 }
 
 impl NodeDescription {

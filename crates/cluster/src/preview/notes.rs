@@ -129,7 +129,7 @@ fn describe_data(container: &ContainerSpec) -> String {
         .filter_map(|mount| match &mount.kind {
             MountKind::Volume { name, .. } => name.as_deref(),
             MountKind::Bind { source, .. } => Some(source),
-            MountKind::Tmpfs { .. } => None,
+            MountKind::Tmpfs { .. } | MountKind::Project { .. } => None,
         })
         .collect();
     let more = names.len().saturating_sub(MAX_NAMED_MOUNTS);

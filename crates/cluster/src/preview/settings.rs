@@ -1,7 +1,7 @@
 //! Converts a service's spec to settings with the names and formats of a Compose file, so that two specs can be
 //! compared and their differences shown.
 
-use crate::model::{Condition, Dependency, FileUse, Mode, Port, PortMode, Protocol, ServiceSpec};
+use crate::model::{Condition, Dependency, FileUse, Mode, MountKind, Port, PortMode, Protocol, ServiceSpec};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ pub(super) enum Setting {
     Text(String),
     /// Several values in any order.
     List(Vec<String>),
-    /// Secret or config.
+    /// Secret, config, or files of the project.
     File {
         /// Version of the content.
         version: String,
@@ -100,7 +100,7 @@ const ORDERED: [&str; 2] = ["command", "entrypoint"];
 /// Parts of the spec that the general conversion skips, as JSON pointers. [`collect_settings`] formats most of them
 /// itself. It shows neither the number of restarts nor `docker_settings`, which is serialized as `posted` and only contains
 /// what a client of Docker's API wrote.
-const CUSTOM_FORMATS: [&str; 13] = [
+const CUSTOM_FORMATS: [&str; 14] = [
     "/update/chose_default_monitor",
     "/rollback/chose_default_monitor",
     "/mode",
@@ -113,6 +113,7 @@ const CUSTOM_FORMATS: [&str; 13] = [
     "/template/container/ports",
     "/template/container/mounts",
     "/template/container/files",
+    "/template/container/initial_files",
     "/template/container/healthcheck/test",
 ];
 
@@ -121,7 +122,9 @@ pub(super) fn collect_settings(stack: &str, spec: &ServiceSpec) -> Settings {
     // This cannot fail, because the model has only string keys and no floats. If it failed, no settings would
     // be shown.
     let mut value = serde_json::to_value(spec).unwrap_or(Value::Null);
-    let mounts = value.pointer("/template/container/mounts").cloned().unwrap_or(Value::Null);
+    let mounts = spec.template.container.mounts.iter();
+    let mounts: Vec<_> = mounts.filter(|mount| !matches!(mount.kind, MountKind::Project { .. })).collect();
+    let mounts = serde_json::to_value(mounts).unwrap_or(Value::Null);
     let health_command =
         value.pointer("/template/container/healthcheck/test").cloned().unwrap_or(Value::Null);
     for path in CUSTOM_FORMATS {
@@ -165,6 +168,12 @@ pub(super) fn collect_settings(stack: &str, spec: &ServiceSpec) -> Settings {
             text("deploy.max_concurrent", concurrent.to_string());
         }
         Mode::Global | Mode::GlobalJob => {}
+    }
+    for mount in &container.mounts {
+        let MountKind::Project { source, version } = &mount.kind else { continue };
+        let name = format!("mount {source}");
+        let name = if settings.contains_key(&name) { format!("{name} at {}", mount.target) } else { name };
+        settings.insert(name, Setting::File { version: version.clone(), location: mount.target.clone() });
     }
     for file in &container.files {
         let name = format!("{} {}", file.kind, short_name(&file.source));

@@ -51,6 +51,15 @@ impl State {
         directories.take_while(move |found| found.key.slot == slot && found.key.service == service)
     }
 
+    /// Returns the directories of all slots of a stack, also of services that no longer exist.
+    pub fn directories_of_stack<'a>(&'a self, stack: &'a str) -> impl Iterator<Item = &'a DirectoryKey> {
+        let first = DirectoryKey { service: ServiceName::new(stack, ""), slot: 0, source: Arc::default() };
+        self.directories
+            .range(first..)
+            .map(|(key, _)| key)
+            .take_while(move |key| *key.service.stack == *stack)
+    }
+
     /// Returns the directories on a node that belong to slots.
     pub fn directories_on(&self, node: NodeId) -> impl Iterator<Item = &Arc<SlotDirectory>> {
         let first = DirectoryKey { service: ServiceName::new("", ""), slot: 0, source: Arc::default() };

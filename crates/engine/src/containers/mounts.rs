@@ -44,6 +44,7 @@ pub(super) fn describe_mounts(
                     .unwrap_or_else(|| mountpoints.find(&container.task.node_id, &name));
                 json!({ "Type": "volume", "Name": shown_name, "Source": source, "Driver": "local" })
             }
+            Some(Kind::Project(files)) => json!({ "Type": "bind", "Source": files.source }),
             Some(Kind::Tmpfs(_)) => json!({ "Type": "tmpfs", "Source": "" }),
             None => continue,
         };

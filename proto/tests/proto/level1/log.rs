@@ -99,6 +99,7 @@ fn node_commands() -> Vec<Command> {
         address_lost: false,
         translated_address: String::new(),
         unreached_nodes: Vec::new(),
+        has_project_files: false,
     };
     let with_hostname =
         |hostname: &str| NodeDescription { hostname: hostname.to_owned(), ..description.clone() };

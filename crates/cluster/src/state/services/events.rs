@@ -14,6 +14,7 @@ use crate::{
         State,
         domain::{Domain, advance_next_id, change, get_mut},
         history::Content,
+        projects,
         tasks::standalone,
     },
 };
@@ -35,6 +36,7 @@ impl Domain for Services {
             Event::StackUpdated { stack, volumes } => update_stack(state, stack, volumes),
             Event::StackRemoved { stack } => {
                 state.stacks.remove(stack);
+                projects::remove_stack(state, stack);
             }
             Event::ServiceCreated { id, name, spec } => {
                 advance_next_id(state, id.0);
@@ -76,6 +78,7 @@ impl Domain for Services {
                         state.service_names.remove(&service.name);
                     }
                     state.removing_services.remove(&(service.name.clone(), *id));
+                    projects::delete_unused(state, &service.name.stack);
                 }
             }
             Event::RolloutChanged { id, rollout } => {

@@ -80,6 +80,11 @@ fn create(state: &State, name: &str, spec: &ServiceSpec) -> Result<NewRun, Rejec
             "{name} is a run, which can neither use a service's namespaces nor have placeholders in volume names"
         )));
     }
+    if container.uses_project_files() {
+        return Err(Rejection::Invalid(format!(
+            "{name} is a run, which has no project whose files it could mount"
+        )));
+    }
     ports::assign_numbers(state, [(name.clone(), &mut spec.template.container)].into_iter())?;
     // A run replaces no service, so the ports of all existing services count. A standalone container occupies its
     // ports only while it runs, so conflicts are found when it starts.

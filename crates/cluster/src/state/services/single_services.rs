@@ -11,7 +11,7 @@ use crate::{
         Rejection, State,
         handler::{Handler, Rules},
         networks::{network_allocator::NetworkAllocator, ports},
-        services,
+        projects, services,
     },
 };
 use std::{collections::BTreeMap, sync::Arc};
@@ -31,6 +31,7 @@ pub(crate) fn apply<'a>(name: &'a ServiceName, spec: &'a ServiceSpec, expected_v
     Rules::for_users(spec.level().max(Level::FOURTH), check, audit).with_effects(move |state| {
         let known = state.service_named(name);
         check_version(name, known.map(|service| &**service), expected_version)?;
+        projects::check_files(state, &name.stack, &spec.template.container)?;
         let mut spec = spec.clone();
         spec.template.container.files.iter_mut().try_for_each(|file| set_file_version(state, file))?;
         ports::assign_numbers(state, [(name.clone(), &mut spec.template.container)].into_iter())?;

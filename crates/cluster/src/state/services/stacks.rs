@@ -12,7 +12,7 @@ use crate::{
         Rejection, State, files,
         handler::{Handler, Rules},
         networks::{self, network_allocator::NetworkAllocator, ports},
-        services, volumes,
+        projects, services, volumes,
     },
 };
 use std::sync::Arc;
@@ -91,6 +91,8 @@ pub(crate) fn apply(spec: &StackSpec, expected_version: Option<u64>) -> Handler<
                 Event::StackUpdated { stack: spec.name.as_str().into(), volumes: spec.volumes.clone() },
             );
         }
+        // A new comment in a file is no change of the stack, so it does not increase its version.
+        events.extend(projects::apply_stack(state, spec)?);
         Ok(events)
     })
 }

@@ -58,7 +58,11 @@ pub(super) fn apply_changes(
     set!(init, container.init, after.init.unwrap_or(false));
     set!(stop_signal, container.stop_signal, non_empty(&after.stop_signal));
     set!(read_only, container.read_only, after.read_only);
-    set!(mounts, container.mounts, mounts::convert(&after.mounts, context.socket)?);
+    set!(mounts, container.mounts, mounts::convert(&after.mounts, &container.mounts, context.socket)?);
+    let is_bound = |mount: &&v1::Mount| matches!(mount.kind, Some(v1::mount::Kind::Bind(_)));
+    container
+        .initial_files
+        .retain(|target, _| container.mounts.iter().filter(is_bound).any(|mount| mount.target == *target));
     set!(stop_grace_period, container.stop_grace_period, convert_stop_timeout(after.stop_grace_period)?);
     set!(healthcheck, container.healthcheck, convert_health(after.healthcheck.as_ref())?);
     set!(hosts, container.extra_hosts, parse_hosts(&after.hosts)?);

@@ -11,9 +11,21 @@ use crate::{
     volumes::find_plugin,
 };
 
-/// Converts mounts. Volumes without a name belong to a single task.
-pub(super) fn convert(mounts: &[MountRequest], socket: &str) -> Result<Vec<v1::Mount>, ApiError> {
+/// Converts mounts. Volumes without a name belong to a single task. `known` are the service's present mounts.
+pub(super) fn convert(
+    mounts: &[MountRequest],
+    known: &[v1::Mount],
+    socket: &str,
+) -> Result<Vec<v1::Mount>, ApiError> {
     let convert = |mount: &MountRequest| {
+        // Clients see the files of a project as a bind mount, and send it back.
+        let is_same = |known: &&v1::Mount| {
+            known.target == mount.target
+                && matches!(&known.kind, Some(v1::mount::Kind::Project(files)) if files.source == mount.source)
+        };
+        if let Some(known) = known.iter().find(is_same) {
+            return Ok(known.clone());
+        }
         let mut mount = mount.clone();
         // `convert_mount` rejects names with placeholders, which only nodes can replace. So such a name is removed from the
         // mount. The closure returns it as the name of a volume without a source, which is not checked.

@@ -99,6 +99,9 @@ fn convert_mount(mount: &v1::Mount) -> MountRequest {
         MountRequest { target: mount.target.clone(), read_only: mount.read_only, ..MountRequest::default() };
     match &mount.kind {
         None => common,
+        Some(Kind::Project(files)) => {
+            MountRequest { kind: "bind".to_owned(), source: files.source.clone(), ..common }
+        }
         Some(Kind::Bind(bind)) => {
             let options = BindOptions {
                 propagation: bind.propagation.clone().unwrap_or_default(),

@@ -1,0 +1,60 @@
+//! Files of a stack's project, as the cluster stores them. Their names and contents are encrypted, so the state only knows
+//! which content needs which other.
+
+use super::{Blob, ContainerSpec, MountKind, is_default};
+use crate::ids::Timestamp;
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+/// Memory that the state needs for a content or a reference beside the data, in bytes.
+const OVERHEAD_BYTES: u64 = 64;
+
+/// Chunk of a file, or listing of files. Its id is a keyed digest, and the id of a listing is the version of its files. (Since
+/// feature level 6.)
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProjectContent {
+    /// Encrypted bytes.
+    pub data: Blob,
+    /// Size of the plain bytes.
+    pub size: u64,
+    /// Ids of the chunks of a listing's files, sorted.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub parts: Vec<Arc<str>>,
+}
+
+impl ProjectContent {
+    /// Returns the bytes that count towards the limits.
+    #[must_use]
+    pub fn measure(&self) -> u64 {
+        self.size.saturating_add(OVERHEAD_BYTES * (2 + self.parts.len() as u64))
+    }
+}
+
+/// Record of a stack that has contents. Uploads come before the stack exists, and its tasks end after it. (Since feature
+/// level 6.)
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProjectRecord {
+    /// Version of the project as it was last applied; empty if there is none.
+    pub version: String,
+    /// Sum of [`ProjectContent::measure`] of all contents of the stack.
+    pub bytes: u64,
+    /// Time of the last upload, if the stack was not applied since.
+    pub uploaded: Option<Timestamp>,
+}
+
+impl ContainerSpec {
+    /// Returns the versions of the project's files that a node needs for this container.
+    pub fn project_versions(&self) -> impl Iterator<Item = &str> {
+        let mounted = self.mounts.iter().filter_map(|mount| match &mount.kind {
+            MountKind::Project { version, .. } => Some(version),
+            MountKind::Bind { .. } | MountKind::Volume { .. } | MountKind::Tmpfs { .. } => None,
+        });
+        mounted.chain(self.initial_files.values()).map(String::as_str)
+    }
+
+    /// Returns whether the container needs files of its stack's project.
+    #[must_use]
+    pub fn uses_project_files(&self) -> bool {
+        self.project_versions().next().is_some()
+    }
+}

@@ -1,0 +1,210 @@
+//! Listings of a project's files, as clients, controllers and agents exchange them: their limits, their chunks, and how they
+//! become files again.
+
+use crate::{
+    Invalid,
+    limits::{check_count, reject_if},
+    v1::{ProjectEntry, ProjectListing, project_entry::Kind},
+};
+use prost::Message;
+use sha2::{Digest, Sha256};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs::{self, DirBuilder, Permissions},
+    io,
+    os::unix::fs::{DirBuilderExt, PermissionsExt, symlink},
+    path::{Path, PathBuf},
+};
+
+/// Size of each chunk of a file except the last.
+pub const CHUNK_BYTES: usize = 256 << 10;
+/// Largest size of the chunks in one message, and so in one entry of the log.
+pub const MAX_BATCH_BYTES: usize = 512 << 10;
+/// Largest number of chunks in one message.
+pub const MAX_BATCH_CHUNKS: usize = 1024;
+/// Largest size of all files of a project.
+pub const MAX_PROJECT_BYTES: u64 = 20 << 20;
+/// Directory in which projects pretend to be that come from no directory of a client.
+pub const RELOCATED_ROOTS: &str = "/var/lib/wharf/projects";
+/// Permissions that are kept. Set-id bits would be those of another user on the node.
+pub const MODE_MASK: u32 = 0o777;
+/// Mode of a directory that only leads to others.
+const DEFAULT_DIRECTORY_MODE: u32 = 0o755;
+/// Largest size of an encoded listing.
+const MAX_LISTING_BYTES: usize = 1 << 20;
+
+/// Returns the name of a chunk.
+#[must_use]
+pub fn digest_chunk(chunk: &[u8]) -> String {
+    hex::encode(Sha256::digest(chunk))
+}
+
+/// Returns whether a text can be a digest or a version, and so the name of a file.
+#[must_use]
+pub fn is_id(text: &str) -> bool {
+    (1..=64).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_alphanumeric())
+}
+
+/// Splits chunks, each with its size, into groups that fit into a message.
+pub fn split_into_batches<T>(chunks: impl IntoIterator<Item = (T, usize)>) -> Vec<Vec<T>> {
+    let (mut batches, mut bytes) = (Vec::<Vec<T>>::new(), 0);
+    for (chunk, size) in chunks {
+        match batches.last_mut() {
+            Some(batch) if bytes + size <= MAX_BATCH_BYTES && batch.len() < MAX_BATCH_CHUNKS => {
+                batch.push(chunk);
+                bytes += size;
+            }
+            _ => {
+                batches.push(vec![chunk]);
+                bytes = size;
+            }
+        }
+    }
+    batches
+}
+
+/// Returns the path of an entry below another one. Both can be empty.
+#[must_use]
+pub fn join_paths(directory: &str, path: &str) -> String {
+    if directory.is_empty() || path.is_empty() {
+        format!("{directory}{path}")
+    } else {
+        format!("{directory}/{path}")
+    }
+}
+
+fn find_parent(path: &str) -> &str {
+    path.rsplit_once('/').map_or("", |(parent, _)| parent)
+}
+
+impl ProjectEntry {
+    /// Returns the entry of a directory.
+    #[must_use]
+    pub fn directory(path: String, mode: u32) -> Self {
+        ProjectEntry { path, kind: Kind::Directory.into(), mode: mode & MODE_MASK, ..ProjectEntry::default() }
+    }
+
+    /// Returns the path of the entry if its listing is written to `root`.
+    #[must_use]
+    pub fn locate(&self, root: &Path) -> PathBuf {
+        // Joining an empty path would append a slash.
+        if self.path.is_empty() { root.to_owned() } else { root.join(&self.path) }
+    }
+
+    fn check(&self) -> Result<(), &'static str> {
+        let is_name = |name: &str| !matches!(name, "" | "." | "..") && !name.contains('\0');
+        let size = if self.kind() == Kind::File { self.size } else { 0 };
+        if !self.path.is_empty() && !self.path.split('/').all(is_name) {
+            Err("is no relative path without ..")
+        } else if Kind::try_from(self.kind).is_err() || self.mode > MODE_MASK {
+            Err("has an unknown kind or mode")
+        } else if self.size != size
+            || self.chunks.len() as u64 != size.div_ceil(CHUNK_BYTES as u64)
+            || !self.chunks.iter().all(|digest| is_id(digest))
+        {
+            Err("has chunks that do not match its size")
+        } else if (self.kind() == Kind::Link) == self.link.is_empty() || self.link.contains('\0') {
+            Err("has an invalid target")
+        } else {
+            Ok(())
+        }
+    }
+}
+
+impl ProjectListing {
+    /// Returns the listing of a directory with these entries, of which the first with a path counts. Missing directories are
+    /// added. Entries below a file or a link are left out.
+    pub fn from_entries(entries: impl IntoIterator<Item = ProjectEntry>) -> Self {
+        let mut by_path: BTreeMap<String, ProjectEntry> = BTreeMap::new();
+        for entry in entries {
+            by_path.entry(entry.path.clone()).or_insert(entry);
+        }
+        let mut parents: Vec<String> = by_path.keys().map(|path| find_parent(path).to_owned()).collect();
+        parents.push(String::new());
+        while let Some(path) = parents.pop() {
+            by_path.entry(path).or_insert_with_key(|path| {
+                parents.push(find_parent(path).to_owned());
+                ProjectEntry::directory(path.clone(), DEFAULT_DIRECTORY_MODE)
+            });
+        }
+        let mut directories = BTreeSet::new();
+        by_path.retain(|path, entry| {
+            let is_reached = path.is_empty() || directories.contains(find_parent(path));
+            if is_reached && entry.kind() == Kind::Directory {
+                directories.insert(path.clone());
+            }
+            is_reached
+        });
+        ProjectListing { entries: by_path.into_values().collect(), layout: None }
+    }
+
+    /// Checks the limits, and that no entry leads out of the listing: each is in one of its directories, and never below a link.
+    ///
+    /// # Errors
+    /// If the listing is invalid.
+    pub fn check(&self) -> Result<(), Invalid> {
+        const FIELD: &str = "project";
+        check_count(FIELD, self.entries.len())?;
+        reject_if(
+            self.encoded_len() > MAX_LISTING_BYTES,
+            FIELD,
+            "has more than 1 MiB of names and variables",
+        )?;
+        let has_root =
+            self.entries.first().is_some_and(|first| first.path.is_empty() && first.kind() != Kind::Link);
+        let is_sorted = self.entries.is_sorted_by(|first, second| first.path < second.path);
+        reject_if(!has_root || !is_sorted, FIELD, "must begin with its root, and be sorted")?;
+        let (mut directories, mut bytes) = (BTreeSet::new(), 0_u64);
+        for entry in &self.entries {
+            let invalid = |reason: &str| Invalid::new(FIELD, format!("{:.200?} {reason}", entry.path));
+            entry.check().map_err(invalid)?;
+            if !entry.path.is_empty() && !directories.contains(find_parent(&entry.path)) {
+                return Err(invalid("is in no directory"));
+            }
+            if entry.kind() == Kind::Directory {
+                directories.insert(entry.path.as_str());
+            }
+            bytes = bytes.saturating_add(entry.size);
+        }
+        reject_if(
+            bytes > MAX_PROJECT_BYTES,
+            FIELD,
+            format_args!("has more than {} MiB", MAX_PROJECT_BYTES >> 20),
+        )
+    }
+
+    /// Returns the digest and the size of each chunk, as often as files have it.
+    pub fn chunks(&self) -> impl Iterator<Item = (&str, usize)> {
+        self.entries.iter().flat_map(|entry| {
+            let size = usize::try_from(entry.size).unwrap_or(usize::MAX);
+            let chunks = entry.chunks.iter().enumerate();
+            chunks.map(move |(number, digest)| {
+                (digest.as_str(), size.saturating_sub(number * CHUNK_BYTES).min(CHUNK_BYTES))
+            })
+        })
+    }
+
+    /// Creates the entries of a checked listing at `root`, which must not exist. `create_file` gets the number of an entry, and
+    /// creates its file with its mode.
+    ///
+    /// # Errors
+    /// If an entry exists already, or cannot be created.
+    pub fn write_to(
+        &self,
+        root: &Path,
+        create_file: &mut dyn FnMut(usize, &ProjectEntry, &Path) -> io::Result<()>,
+    ) -> io::Result<()> {
+        for (number, entry) in self.entries.iter().enumerate() {
+            let path = entry.locate(root);
+            match entry.kind() {
+                Kind::File => create_file(number, entry, &path)?,
+                Kind::Directory => DirBuilder::new().mode(0o700).create(&path)?,
+                Kind::Link => symlink(&entry.link, &path)?,
+            }
+        }
+        // The modes come last, because they may forbid writing.
+        let mut directories = self.entries.iter().rev().filter(|entry| entry.kind() == Kind::Directory);
+        directories
+            .try_for_each(|entry| fs::set_permissions(entry.locate(root), Permissions::from_mode(entry.mode)))
+    }
+}
