@@ -7,6 +7,7 @@ pub mod hooks;
 pub mod lifecycle;
 pub(crate) mod local_restart;
 pub mod next_step;
+pub mod project_files;
 pub mod reports;
 pub mod secrets;
 pub mod task;

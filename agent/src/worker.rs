@@ -358,12 +358,14 @@ impl Worker {
         self.task_changed.notify_waiters();
     }
 
-    /// Removes secrets and configs that no assigned task uses.
+    /// Removes secrets, configs and files of projects that no assigned task uses.
     fn remove_unused_secrets(&self) {
         let assigned = self.assignments();
         let active = assigned.iter().filter(|task| task.desired <= DesiredState::Running);
-        let files = active.filter_map(|task| task.container.as_ref().ok()).flat_map(|spec| &spec.files);
-        self.components.secrets.retain(files);
+        let specs = active.filter_map(|task| task.container.as_ref().ok());
+        let secrets = &self.components.secrets;
+        secrets.retain(specs.clone().flat_map(|spec| &spec.files));
+        secrets.project_files().retain(specs.flat_map(wharf_cluster::model::ContainerSpec::project_versions));
     }
 
     /// Starts a runner for every idle task that has something to do.

@@ -38,7 +38,7 @@ pub struct AgentService {
 }
 
 /// Returns the node in the caller's certificate.
-fn find_node_id<T>(request: &Request<T>) -> Result<NodeId, Status> {
+pub(crate) fn find_node_id<T>(request: &Request<T>) -> Result<NodeId, Status> {
     let identity = Caller::from_extensions(request)?.identity();
     let node = identity.and_then(|identity| identity.id.parse().ok());
     node.ok_or_else(|| Status::permission_denied("the certificate names no node"))

@@ -45,6 +45,7 @@ mod peer_search;
 pub mod peer_status;
 mod problems;
 pub mod program;
+mod projects;
 pub mod propose;
 mod proxy;
 pub mod raft;

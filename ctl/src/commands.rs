@@ -105,6 +105,7 @@ async fn execute<'a>(
         Command::Rm(args) => stacks::rm::remove(open_client()?, args, wait_timeout).await,
         Command::Update(args) => services::update::update(open_client()?, args, wait_timeout).await,
         Command::Down(args) => stacks::down::remove_stacks(open_client, args, wait_timeout).await,
+        Command::Download(args) => stacks::download::download(open_client()?, &args).await,
         Command::Rollout(command) => services::rollout::run(open_client()?, command, wait_timeout).await,
         Command::Exec(args) => tasks::exec::exec(open_client()?, args).await,
         Command::Run(args) => tasks::run::run(open_client()?, *args).await,

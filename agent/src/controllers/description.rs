@@ -56,6 +56,7 @@ pub fn describe_node(
         runtimes,
         labels: settings.labels.clone(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
+        has_project_files: true,
         // The background updates that `spawn_updates` starts set the other fields.
         ..NodeDescription::default()
     }

@@ -170,6 +170,7 @@ impl Session {
             Ok(connected) => connected,
             Err(error) => return (None, error.into()),
         };
+        self.worker.secrets().project_files().set_controller(connected.channel.clone());
         let client = AgentApiClient::new(connected.channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
         let end = match self.run_session(client, was_connected).await {
             Ok(never) => match never {},

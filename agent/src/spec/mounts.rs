@@ -115,6 +115,13 @@ pub fn list_mount_requests(
                 copy: !nocopy,
                 subpath: subpath.as_ref().map(PathBuf::from),
             },
+            // The path is set when the node has created the files.
+            MountKind::Project { .. } => MountSource::Bind {
+                path: PathBuf::new(),
+                create: false,
+                propagation: Propagation::Rprivate,
+                submounts: Submounts::Excluded,
+            },
             MountKind::Tmpfs { size, mode, options } => {
                 MountSource::Tmpfs { size: *size, mode: *mode, options: options.clone() }
             }

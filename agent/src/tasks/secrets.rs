@@ -22,10 +22,14 @@ use wharf_proto::{convert, v1::AssignedFile};
 use wharf_runtime::host::{allow_programs, unmount_programs};
 use wharf_runtime::spec::{Mount, MountKind, Submounts};
 
+use super::project_files::ProjectFiles;
+
 /// Directory of the contents as the controllers sent them.
 const CONTENTS_DIR: &str = "contents";
 /// Directory with a subdirectory for the files of each task.
 const TASKS_DIR: &str = "tasks";
+/// Directory of the files of projects, also within that of a task.
+const PROJECTS_DIR: &str = "projects";
 
 /// Secrets and configs of this node's tasks.
 #[derive(Debug)]
@@ -34,6 +38,7 @@ pub struct Secrets {
     /// Files that could not be written, by their paths, with the reasons. Tasks that wait for files are notified of each
     /// arrival.
     failures: watch::Sender<BTreeMap<PathBuf, FsError>>,
+    project_files: ProjectFiles,
 }
 
 impl Secrets {
@@ -62,11 +67,22 @@ impl Secrets {
     /// # Errors
     /// If the directory cannot be created.
     pub fn open(directory: &Path) -> Result<Self, FsError> {
-        for subdirectory in [CONTENTS_DIR, TASKS_DIR] {
+        for subdirectory in [CONTENTS_DIR, TASKS_DIR, PROJECTS_DIR] {
             let path = directory.join(subdirectory);
             create_dir(&path).map_err(|error| FsError::new("create", &path, error))?;
         }
-        Ok(Secrets { directory: directory.to_owned(), failures: watch::Sender::default() })
+        let project_files = ProjectFiles::new(directory.join(PROJECTS_DIR));
+        Ok(Secrets { directory: directory.to_owned(), failures: watch::Sender::default(), project_files })
+    }
+
+    /// Returns the files of projects, which are as private as secrets.
+    pub(crate) fn project_files(&self) -> &ProjectFiles {
+        &self.project_files
+    }
+
+    /// Returns the directory for the files that a task mounts of its project.
+    pub(crate) fn project_dir(&self, task: TaskId) -> PathBuf {
+        self.task_dir(task).join(PROJECTS_DIR)
     }
 
     /// Stores a secret or config that a later assignment uses.

@@ -11,6 +11,7 @@ pub(super) mod named_volumes;
 pub(super) mod new_volumes;
 pub(super) mod paused_writers;
 mod plugin_volumes;
+mod project_mounts;
 mod tmpfs_modes;
 pub(super) mod volume_inventory;
 pub(super) mod volume_job;

@@ -6,7 +6,7 @@ use tonic::Status;
 
 use super::Call;
 use super::stack_spec;
-use crate::propose::WriteError;
+use crate::{projects::StagedProject, propose::WriteError};
 use wharf_cluster::{
     command::Command,
     ids::Timestamp,
@@ -23,8 +23,12 @@ use wharf_proto::v1::{
 
 /// Returns what applying the requested specification would change, without changing anything. The request has either the
 /// whole `spec` of a stack, or only `changes` of some services.
-pub(super) async fn plan_stack(call: &Call, request: PlanStackRequest) -> Result<PlanStackResponse, Status> {
+pub(super) async fn plan_stack(
+    call: &Call,
+    mut request: PlanStackRequest,
+) -> Result<PlanStackResponse, Status> {
     let state = call.read_latest().await?.state;
+    let project = StagedProject::take(call, &state, request.spec.as_mut())?;
     // The changes are planned for the current version of the stack, whatever it is.
     let expected_version = None;
     let is_whole = request.spec.is_some();
@@ -35,6 +39,8 @@ pub(super) async fn plan_stack(call: &Call, request: PlanStackRequest) -> Result
     state.qualify_images(&mut spec);
     let kept_images = if is_whole { keep_followed_images(&state, &mut spec) } else { Vec::new() };
     call.vault.encode_stack_contents(&state, &mut spec)?;
+    project.set_version(&mut spec);
+    let state = project.simulate_upload(call, &state)?;
     // Users learn of a missing permit or a full quota before they confirm.
     call.check(&state, &Command::ApplyStack { spec: spec.clone(), expected_version })?;
     // The time of the state is that of the last change.
@@ -43,7 +49,9 @@ pub(super) async fn plan_stack(call: &Call, request: PlanStackRequest) -> Result
         let mut planned = preview(&state, &spec).map_err(|rejection| convert_rejection(rejection, &spec))?;
         planned.notes.extend(describe_next_runs(&spec, now));
         planned.notes.extend(kept_images);
-        Ok(create_response(&state, &spec, &planned))
+        let mut response = create_response(&state, &spec, &planned);
+        project.add_to_plan(&mut response);
+        Ok(response)
     });
     planned.await.map_err(|error| Status::internal(format!("the plan failed: {error}")))?
 }

@@ -3,6 +3,7 @@
 use tonic::Status;
 
 use super::{Call, restart::check_not_a_container, stack_spec, write_request::write};
+use crate::{audit, projects::StagedProject};
 use wharf_cluster::{
     command::Command,
     model::{RUN_STACK, ServiceName},
@@ -19,9 +20,13 @@ pub(super) fn parse_service_name(text: &str) -> Result<ServiceName, Status> {
     text.parse().map_err(Status::invalid_argument)
 }
 
-pub(super) async fn apply_stack(call: &Call, request: ApplyStackRequest) -> Result<WriteResponse, Status> {
+pub(super) async fn apply_stack(
+    call: &Call,
+    mut request: ApplyStackRequest,
+) -> Result<WriteResponse, Status> {
     let state = call.published.state();
     let is_whole = request.spec.is_some();
+    let project = StagedProject::take(call, &state, request.spec.as_mut())?;
     let mut spec = stack_spec::build_requested_spec(
         call,
         &state,
@@ -43,7 +48,16 @@ pub(super) async fn apply_stack(call: &Call, request: ApplyStackRequest) -> Resu
         wharf_cluster::image_updates::keep_followed_images(&state, &mut spec);
     }
     call.vault.encode_stack_contents(&state, &mut spec)?;
+    project.set_version(&mut spec);
     let command = Command::ApplyStack { spec, expected_version: request.expected_version };
+    let missing_chunks = project.list_missing();
+    if !missing_chunks.is_empty() {
+        // The client uploads nothing for a stack that it may not apply.
+        let checked = project.simulate_upload(call, &state).and_then(|state| call.check(&state, &command));
+        checked.map_err(|status| call.record_failure(audit::describe_command(&state, &command), status))?;
+        return Ok(WriteResponse { missing_chunks, ..WriteResponse::default() });
+    }
+    project.store_listings(call).await?;
     write(call, &request.request_id, command).await
 }
 

@@ -129,6 +129,12 @@ pub fn find_access_rule(path: &str) -> AccessRule {
         | ("wharf.v1.ConsoleApi", "Tunnel") => {
             AccessRule { callers: Callers::Users, handler: Handler::ThisController }
         }
+        ("wharf.v1.ProjectApi", "ReadTaskFiles") => {
+            AccessRule { callers: Callers::Certificates(&[Role::Agent]), handler: Handler::ThisController }
+        }
+        ("wharf.v1.ProjectApi", "UploadProject" | "ReadProject") => {
+            AccessRule { callers: Callers::Users, handler: Handler::Leader }
+        }
         // The plan must include the moves that the leader has just completed.
         ("wharf.v1.ControlApi", "PlanDrain") => {
             AccessRule { callers: Callers::Admins, handler: Handler::Leader }

@@ -5,22 +5,25 @@ use crate::{
     Client, Error, ErrorKind, Result,
     images::{self, CurrentImages, ImageProblem},
     objects::list_request,
+    project::{Loader, StoredProject},
     request_id,
     rollout::{self, Progress, RolloutError, Scope},
 };
-use std::{collections::BTreeMap, io, path::Path, time::Duration};
+use std::{collections::BTreeMap, path::Path, time::Duration};
 use wharf_cluster::{level::Level, model::LOCAL_DRIVER};
 use wharf_compose::{Diagnostic, Diagnostics, LoadInput, Loaded, Project, convert};
 use wharf_proto::{
     plans::add_notes,
     v1::{
         ApplyStackRequest, Controller, Kind, PlanStackRequest, PlanStackResponse, Registry, ServiceSpec,
-        StackSpec, VolumeSpec,
+        StackSpec, VolumeSpec, offered_mount::Meaning,
     },
 };
 
 /// Name that the text of [`Stack::parse`] has in diagnostics.
 const FILE_NAME: &str = "compose.yaml";
+/// Largest number of uploads for one change. Another change of the stack may delete what the cluster has had.
+const MAX_UPLOADS: usize = 3;
 
 /// Reason why a stack does not run.
 #[derive(Debug, thiserror::Error)]
@@ -62,8 +65,7 @@ impl Stack {
     /// # Errors
     /// If a file is missing or invalid.
     pub fn load(input: &LoadInput) -> Result<Self, ApplyError> {
-        let loaded = wharf_compose::load(input, &|path: &Path| std::fs::read(path));
-        Ok(Self::convert(loaded.map_err(ApplyError::InvalidFile)?, |path, _| std::fs::read(path))?)
+        Loader::local().load_stack(input)
     }
 
     /// Loads the stack `name` from the text of a Compose file. It reads no files and no environment. Relative paths begin at
@@ -72,32 +74,17 @@ impl Stack {
     /// # Errors
     /// If the text is invalid, or needs another file.
     pub fn parse(name: &str, text: &str, variables: BTreeMap<String, String>) -> Result<Self, ApplyError> {
-        fn refuse() -> io::Result<Vec<u8>> {
-            Err(io::Error::new(
-                io::ErrorKind::NotFound,
-                "a text has no other files; write the content into it",
-            ))
-        }
-        let input = LoadInput {
-            files: vec![FILE_NAME.into()],
-            project_name: Some(name.to_owned()),
-            working_dir: "/".into(),
-            environment: variables,
-            ..LoadInput::default()
-        };
-        let read =
-            |path: &Path| if path == Path::new("/").join(FILE_NAME) { Ok(text.into()) } else { refuse() };
-        Ok(Self::convert(wharf_compose::load(&input, &read).map_err(ApplyError::InvalidFile)?, |_, _| {
-            refuse()
-        })?)
+        let mut project = StoredProject::at(Path::new("/"));
+        project.write_file(FILE_NAME, text.as_bytes()).map_err(Error::from)?;
+        project.loader().load_stack(&LoadInput { environment: variables, ..project.input(name) })
     }
 
     /// Converts a loaded project. `read_file` reads the files of its secrets and configs.
     ///
     /// # Errors
     /// If the cluster would reject the stack, or a file cannot be read.
-    pub fn convert(loaded: Loaded, read_file: convert::ReadFile) -> Result<Self> {
-        let Loaded { project, completing_services, mut warnings } = loaded;
+    pub(crate) fn convert(loaded: Loaded, read_file: convert::ReadFile<'_>) -> Result<Self> {
+        let Loaded { project, completing_services, mut warnings, .. } = loaded;
         warnings.extend(convert::find_unknown_placeholders(&project));
         let invalid = |message| Error::new(ErrorKind::Invalid, message);
         let mut spec = convert::to_stack_spec(&project).map_err(|error| invalid(format!("{error:#}")))?;
@@ -171,22 +158,44 @@ impl Client {
         spec: &StackSpec,
         completing_services: &[String],
     ) -> Result<PlanStackResponse> {
-        let request = &PlanStackRequest { spec: Some(spec.clone()), changes: None };
+        let mut sent = spec.clone();
+        if let Some(project) = &mut sent.project {
+            project.chunks.clear();
+        }
+        let request = &PlanStackRequest { spec: Some(sent), changes: None };
         let mut plan = self.call(|mut api| async move { api.plan_stack(request.clone()).await }).await?;
         add_notes(&mut plan, spec, completing_services);
         Ok(plan)
     }
 
     /// Creates or updates a stack, if it still has the version of its plan. A plan without changes is worth applying, too,
-    /// because controllers of older versions list only the changes of services.
+    /// because controllers of older versions list only the changes of services. Uploads the files of its project
+    /// that the cluster lacks.
     ///
     /// # Errors
     /// As [`Client::call`]. The kind is [`ErrorKind::Conflict`] if the stack has another version.
-    pub async fn apply_stack(&self, spec: StackSpec, planned_version: u64) -> Result<()> {
+    pub async fn apply_stack(&self, mut spec: StackSpec, planned_version: u64) -> Result<()> {
+        let chunks =
+            spec.project.as_mut().map(|project| std::mem::take(&mut project.chunks)).unwrap_or_default();
         let expected_version = Some(planned_version);
-        let request =
-            ApplyStackRequest { request_id: request_id(), spec: Some(spec), expected_version, changes: None };
-        self.write(request, |mut api, request| async move { api.apply_stack(request).await }).await.map(drop)
+        for _ in 0..=MAX_UPLOADS {
+            let request = ApplyStackRequest {
+                request_id: request_id(),
+                spec: Some(spec.clone()),
+                expected_version,
+                changes: None,
+            };
+            let response =
+                self.write(request, |mut api, request| async move { api.apply_stack(request).await }).await?;
+            if response.missing_chunks.is_empty() {
+                return Ok(());
+            }
+            self.upload_chunks(&spec.name, &chunks, &response.missing_chunks).await?;
+        }
+        Err(Error::new(
+            ErrorKind::Conflict,
+            format!("others keep changing the files of stack {}: apply it again", spec.name),
+        ))
     }
 
     /// Checks that the controllers know the settings of a stack. Older ones ignore unknown fields: a plugin's volume would
@@ -195,7 +204,10 @@ impl Client {
     /// # Errors
     /// If they do not, or the request fails.
     pub async fn check_stack_level(&self, spec: &StackSpec) -> Result<()> {
-        let services = spec.services.values().map(find_service_level);
+        let mounts = spec.project.as_ref().map_or(&[][..], |project| &project.mounts);
+        let needs_files = mounts.iter().any(|mount| mount.is_chosen && mount.meaning() == Meaning::Project);
+        let services =
+            spec.services.values().map(find_service_level).chain([needs_files.then_some(Level::SIXTH)]);
         self.check_level(services.chain(spec.volumes.values().map(find_volume_level)).max().flatten()).await
     }
 
@@ -215,7 +227,7 @@ impl Client {
         let settings = if needed == Level::FIFTH {
             "volume plugins, backups and schedules"
         } else {
-            "image updates, suspended schedules and options of snapshots"
+            "files of projects, image updates, suspended schedules and options of snapshots"
         };
         Err(Error::failed(format!(
             "{settings} need feature level {needed}, and the cluster has level {level}: upgrade every controller first"

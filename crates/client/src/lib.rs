@@ -4,6 +4,7 @@
 //! * [`objects`], [`watch`]: lists of objects, and their changes; [`Session`]: interactions with tasks and nodes
 //! * [`problems`]: what is wrong in the cluster
 //! * [`apply`]: from a Compose file to a running stack, with the steps in [`decryption`], [`images`] and [`rollout`]
+//! * [`project`]: loads a Compose project with its files, and gets it back from the cluster
 
 pub mod addresses;
 pub mod apply;
@@ -15,6 +16,7 @@ mod error;
 pub mod images;
 pub mod objects;
 pub mod problems;
+pub mod project;
 pub mod rollout;
 mod session;
 pub mod watch;

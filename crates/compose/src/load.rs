@@ -49,6 +49,22 @@ pub struct LoadInput {
 }
 
 impl LoadInput {
+    /// Returns the absolute form of one of the paths in this struct. `-` stays, because it means standard input.
+    #[must_use]
+    pub fn resolve_path(&self, path: &Path) -> PathBuf {
+        if path == Path::new(STDIN) { path.to_owned() } else { resolve_path(&self.working_dir, path) }
+    }
+
+    /// Returns the directory at which the relative paths in the files begin.
+    #[must_use]
+    pub fn find_project_dir(&self) -> PathBuf {
+        if let Some(dir) = &self.project_dir {
+            return resolve_path(&self.working_dir, dir);
+        }
+        let first = self.files.iter().find(|path| *path != STDIN).map(|path| self.resolve_path(path));
+        first.as_deref().and_then(Path::parent).unwrap_or(&self.working_dir).to_owned()
+    }
+
     /// Returns the env files that the caller or the environment sets explicitly: an empty list if the environment disables
     /// them, and `None` if the default applies.
     pub(crate) fn named_env_files(&self) -> Option<Vec<PathBuf>> {
@@ -74,6 +90,9 @@ pub struct Loaded {
     /// Names of the services that are done when their program ends with code 0, because the files were written for Docker
     /// Compose and set no restart policy.
     pub completing_services: Vec<String>,
+    /// Absolute sources of the bind mounts that the files name by a relative path, each with whether a mount of it says that it is
+    /// writable (`:rw`).
+    pub relative_mounts: BTreeMap<String, bool>,
     /// Diagnostics with [`Severity::Warning`](crate::Severity::Warning).
     pub warnings: Vec<Diagnostic>,
 }
@@ -86,10 +105,11 @@ pub fn load(input: &LoadInput, files: &dyn FileSource) -> Result<Loaded, Diagnos
     let mut session = Session::new(files, input.working_dir.clone());
     let project = load_project(&mut session, input);
     let failed = session.report.has_errors();
+    let relative_mounts = std::mem::take(&mut session.report.relative_mounts);
     let diagnostics = session.report.finish();
     match project {
         Some(ParsedProject { project, completing_services }) if !failed => {
-            Ok(Loaded { project, completing_services, warnings: diagnostics.0 })
+            Ok(Loaded { project, completing_services, relative_mounts, warnings: diagnostics.0 })
         }
         _ => Err(diagnostics),
     }
@@ -102,13 +122,11 @@ fn load_project(session: &mut Session<'_>, input: &LoadInput) -> Option<ParsedPr
     }
     let mut documents = Vec::new();
     for path in &input.files {
-        // `-` means standard input, which is not a path.
-        let path = if path == STDIN { path.clone() } else { resolve_path(&input.working_dir, path) };
-        documents.push(session.read_compose_file(&path, Pos::UNKNOWN));
+        documents.push(session.read_compose_file(&input.resolve_path(path), Pos::UNKNOWN));
     }
     // All files are read before the first error ends the load, so that every unreadable file is reported.
     let documents: Vec<ComposeDocument> = documents.into_iter().collect::<Option<Vec<_>>>()?.concat();
-    let project_dir = find_project_dir(input);
+    let project_dir = input.find_project_dir();
     let mut variables = read_variables(session, input, &project_dir);
     let is_setting =
         |name: &str| name.starts_with("COMPOSE_") && (name != NAME_VARIABLE || input.project_name.is_none());
@@ -132,20 +150,6 @@ fn load_project(session: &mut Session<'_>, input: &LoadInput) -> Option<ParsedPr
 
 /// Path of standard input.
 const STDIN: &str = "-";
-
-fn find_project_dir(input: &LoadInput) -> PathBuf {
-    if let Some(dir) = &input.project_dir {
-        return resolve_path(&input.working_dir, dir);
-    }
-    let first = input.files.iter().find(|path| *path != STDIN);
-    match first {
-        Some(path) => {
-            let path = resolve_path(&input.working_dir, path);
-            path.parent().map_or_else(|| input.working_dir.clone(), Path::to_owned)
-        }
-        None => input.working_dir.clone(),
-    }
-}
 
 /// Returns the environment and the variables of env files; the environment has precedence.
 fn read_variables(session: &mut Session<'_>, input: &LoadInput, project_dir: &Path) -> Variables {

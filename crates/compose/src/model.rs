@@ -20,7 +20,7 @@ use wharf_cluster::model::{BackupPolicy, CsiSpec, LOCAL_DRIVER};
 pub use build::{Build, BuildContext, BuildNetwork};
 pub use deploy::{Deploy, DeployMode, DeviceRequest, RestartPolicy, UpdateConfig};
 pub use health::Healthcheck;
-pub use mount::{Mount, MountKind, Tmpfs};
+pub use mount::{Mount, MountFrom, MountKind, Tmpfs};
 pub use network::{Network, NetworkMode};
 pub use port::Port;
 pub(crate) use port::parse_port_range;

@@ -57,6 +57,8 @@ pub(crate) struct Report {
     suppressed: BTreeSet<Pos>,
     /// Set if there were more than [`MAX_FINDINGS`] errors.
     overflowed: bool,
+    /// See [`crate::Loaded::relative_mounts`]. Only the step that makes the paths absolute knows how they were written.
+    pub(crate) relative_mounts: BTreeMap<String, bool>,
 }
 
 #[derive(Debug)]

@@ -88,6 +88,14 @@ Examples:
   wharf down
   wharf down shop --volumes")]
     Down(Down),
+    /// Download the project of a stack as it was last applied
+    ///
+    /// Writes its Compose files, env files, secrets and mounted files to a new directory.
+    #[command(after_help = "\
+Examples:
+  wharf download shop
+  wharf download shop shop-as-applied")]
+    Download(super::Download),
     /// Remove stacks, services or nodes
     #[command(
         alias = "delete",

@@ -102,6 +102,16 @@ pub struct Scale {
 }
 
 #[derive(Debug, Args)]
+pub struct Download {
+    /// Stack whose project to download
+    #[arg(value_name = "STACK")]
+    pub stack: String,
+    /// New directory for the files [default: the name of the stack]
+    #[arg(value_name = "DIRECTORY")]
+    pub directory: Option<PathBuf>,
+}
+
+#[derive(Debug, Args)]
 pub struct Down {
     /// Stacks to remove [default: the stack of the Compose file]
     #[arg(value_name = "STACK")]

@@ -5,6 +5,7 @@ pub(super) mod apply;
 pub(super) mod builds;
 pub(super) mod config;
 pub(super) mod down;
+pub(super) mod download;
 pub(super) mod follow;
 pub(super) mod image_names;
 pub(super) mod pin;

@@ -96,6 +96,10 @@ impl Runner {
             stored = worker.components.secrets.wait_for_files(&spec.files) => stored?,
             () = Self::wait_until_stopping(&mut assignment) => bail!(ENDED),
         }
+        tokio::select! {
+            downloaded = Box::pin(worker.components.secrets.project_files().download(self.id, spec)) => downloaded?,
+            () = Self::wait_until_stopping(&mut assignment) => bail!(ENDED),
+        }
         self.claim_slot(task).await.then_some(()).context(ENDED)
     }
 

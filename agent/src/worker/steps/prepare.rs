@@ -114,11 +114,21 @@ impl Runner {
             self.observed.is_prepared = true;
             return self.report(Status::new(TaskState::Ready, ""));
         }
+        let worker = self.worker.clone();
+        let mut assignment = self.assignment.clone();
+        if spec.uses_project_files() {
+            self.report(Status::new(TaskState::Preparing, "getting the files of the project"));
+            let downloading = Box::pin(worker.components.secrets.project_files().download(self.id, spec));
+            tokio::select! {
+                downloaded = downloading => if let Err(error) = downloaded {
+                    return self.report_failure(PreparationFailure::temporary(error)).await;
+                },
+                () = Self::wait_until_stopping(&mut assignment) => return,
+            }
+        }
         self.report(Status::new(TaskState::Preparing, format!("getting image {}", spec.image)));
         // From now on, there may be something to clean up when the task ends.
         self.observed.has_leftovers = true;
-        let worker = self.worker.clone();
-        let mut assignment = self.assignment.clone();
         // The controller sends secrets and configs before the task. They are missing only if the machine was restarted,
         // or if they could not be stored.
         tokio::select! {
@@ -345,7 +355,8 @@ impl Worker {
     ) -> Result<PreparedContainer, PreparationFailure> {
         let (components, node_config) = (&self.components, &self.components.node_config);
         let settings = self.check_settings(task, spec, image)?;
-        let CheckedSettings { stop_signal, mac_address, log, user_namespace, mounts: requests } = settings;
+        let CheckedSettings { stop_signal, mac_address, log, user_namespace, mounts: mut requests } =
+            settings;
         let rootfs = components.images.prepare(task.id, image, user_namespace.clone());
         let attached = self.attach(task, spec, mac_address);
         // The root filesystem and the network are created in parallel, as they are independent. If one of them fails,
@@ -355,17 +366,25 @@ impl Worker {
         let task_dir = node_config.task_dir(task.id);
         // A standalone container has got its volumes when it was created, and a moved one on its old node.
         let fill = if task.lifecycle().is_some() || task.moving.is_some() { Fill::New } else { Fill::Empty };
+        let first_id =
+            user_namespace.as_ref().map_or(0, wharf_image::rootfs::mounts::UserNamespace::first_host_id);
+        let user = spec.user.as_deref().unwrap_or(&image.config.user);
+        Box::pin(self.create_project_files(task.id, spec, (rootfs.as_path(), user), first_id, &mut requests))
+            .await
+            .map_err(PreparationFailure::temporary)?;
         let mut mounts = self
             .create_mounts(task, requests, rootfs.clone(), user_namespace.clone(), &task_dir, fill)
             .await?;
-        let first_id =
-            user_namespace.as_ref().map_or(0, wharf_image::rootfs::mounts::UserNamespace::first_host_id);
         // This creates an empty file, by which programs detect that they run in a container.
         let is_directory = false;
         create_mount_point(&rootfs, Path::new(spec::CONTAINER_MARK), is_directory, first_id)
             .map_err(PreparationFailure::temporary)?;
         let files = components.secrets.write_task_files(task.id, &spec.files, first_id);
         mounts.extend(files.map_err(PreparationFailure::temporary)?);
+        if spec.uses_project_files() {
+            self.create_inner_mount_points(task.id, &mounts, first_id)
+                .map_err(PreparationFailure::temporary)?;
+        }
         let hosts = self.resolve_links(&spec.extra_hosts, attached.as_ref())?;
         self.write_etc_files(&task_dir, task, spec, &hosts, attached.as_ref())
             .map_err(PreparationFailure::temporary)?;

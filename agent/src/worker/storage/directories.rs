@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 use wharf_cluster::ids::TaskId;
+use wharf_cluster::model::Mount;
 
 use crate::host::mount_table::{MountEntry, read_mounts};
 use crate::tasks::task::TaskAssignment;
@@ -60,6 +61,9 @@ impl Worker {
         if sources.is_empty() || task.slot == 0 || self.directories.borrow().contains_key(&task.id) {
             return;
         }
+        // Another node would silently begin with a new copy of such a file. Other files are missing there, which is an error.
+        let copied = spec.mounts.iter().filter(|mount| spec.initial_files.contains_key(&mount.target));
+        let copied: Vec<String> = copied.filter_map(Mount::data_directory).map(str::to_owned).collect();
         let (worker, id) = (self.clone(), task.id);
         // A network file system may hang, and the container already runs.
         tokio::task::spawn_blocking(move || {
@@ -68,7 +72,8 @@ impl Worker {
                 Ok(mounts) => mounts,
                 Err(error) => return tracing::warn!(task = %id, %error, "cannot read the node's mounts"),
             };
-            let is_local = |source: &String| is_on_own_disk(Path::new(source), &mounts, shared);
+            let is_local =
+                |source: &String| is_on_own_disk(Path::new(source), &mounts, shared, copied.contains(source));
             let found = sources.into_iter().map(|source| (is_local(&source), source));
             let found: TaskDirectories = found.map(|(is_local, source)| (source, is_local)).collect();
             // The task may have been removed meanwhile.
@@ -80,8 +85,8 @@ impl Worker {
 }
 
 /// Returns whether a path is a directory with files that only this node has. `shared` are directories that have the same
-/// files on every node.
-fn is_on_own_disk(path: &Path, mounts: &[MountEntry], shared: &[PathBuf]) -> bool {
+/// files on every node. With `counts_file`, the path can also be a file.
+fn is_on_own_disk(path: &Path, mounts: &[MountEntry], shared: &[PathBuf], counts_file: bool) -> bool {
     let is_shared =
         |path: &Path| shared.iter().any(|root| path.starts_with(root)) || is_on_network(path, mounts);
     // The first check prevents access to a file server that may not respond.
@@ -89,7 +94,7 @@ fn is_on_own_disk(path: &Path, mounts: &[MountEntry], shared: &[PathBuf]) -> boo
         return false;
     }
     let resolved = path.canonicalize().unwrap_or_else(|_| path.to_owned());
-    !is_shared(&resolved) && resolved.is_dir()
+    !is_shared(&resolved) && (counts_file || resolved.is_dir())
 }
 
 /// Returns whether a path is on a network file system.
@@ -120,7 +125,7 @@ mod tests {
         );
         let mounts: Vec<MountEntry> = parse_mounts(&table).collect();
         let shared = [root.join("www")];
-        let is_local = |name: &str| is_on_own_disk(&root.join(name), &mounts, &shared);
+        let is_local = |name: &str| is_on_own_disk(&root.join(name), &mounts, &shared, false);
         assert!(is_local("data") && is_local("nas/disk/files"));
         for name in ["nas/files", "link", "www", "file", "missing"] {
             assert!(!is_local(name), "{name}");

@@ -156,7 +156,14 @@ fn list_needed_versions<'a>(state: &'a State, stack: &Arc<str>) -> Vec<&'a str> 
     let services = state.services_of(stack).chain(state.removing_services_in(stack));
     let templates = services.flat_map(|service| service.templates.values());
     let mounted = templates.flat_map(|template| template.spec.container.project_versions());
-    mounted.chain(state.project_version(stack)).collect()
+    let mut versions: Vec<&str> = mounted.chain(state.project_version(stack)).collect();
+    // A source returns to such a spec if its new commit fails.
+    for spec in state.list_fallbacks().filter(|spec| *spec.name == **stack) {
+        versions.push(&spec.project);
+        versions
+            .extend(spec.services.values().flat_map(|service| service.template.container.project_versions()));
+    }
+    versions
 }
 
 /// Deletes the contents of a stack that nothing needs, unless they may belong to an upload in progress.

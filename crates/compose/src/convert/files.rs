@@ -88,7 +88,7 @@ pub(super) fn used_files(
 }
 
 /// Reads the file of a secret or config.
-pub type ReadFile = fn(&Path, FileKind) -> io::Result<Vec<u8>>;
+pub type ReadFile<'a> = &'a dyn Fn(&Path, FileKind) -> io::Result<Vec<u8>>;
 
 /// Adds the contents of the project's secrets and configs to `spec`.
 ///
@@ -97,7 +97,7 @@ pub type ReadFile = fn(&Path, FileKind) -> io::Result<Vec<u8>>;
 pub fn add_file_contents(
     project: &compose::Project,
     spec: &mut cluster::StackSpec,
-    read_file: ReadFile,
+    read_file: ReadFile<'_>,
 ) -> Result<()> {
     for (kind, files) in [(FileKind::Secret, &project.secrets), (FileKind::Config, &project.configs)] {
         for (key, file) in files {
@@ -120,7 +120,7 @@ pub fn read_content(
     key: &str,
     file: &compose::StoredFile,
     kind: FileKind,
-    read_file: ReadFile,
+    read_file: ReadFile<'_>,
 ) -> Result<Option<Vec<u8>>> {
     Ok(match &file.origin {
         compose::Origin::External => None,

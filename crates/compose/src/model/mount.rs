@@ -11,6 +11,25 @@ pub struct Mount {
     pub target: String,
     /// Set if the container cannot write to the mount.
     pub read_only: bool,
+    /// Value of `x-wharf-from`. Without it, the source and its files decide.
+    pub from: Option<MountFrom>,
+}
+
+/// Place that has the files of a bind mount.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MountFrom {
+    /// The project, whose files travel to the nodes.
+    Project,
+    /// The node of the task.
+    Node,
+}
+
+impl MountFrom {
+    pub(crate) const KEYWORDS: [(&'static str, Self); 2] = [("project", Self::Project), ("node", Self::Node)];
+
+    pub(crate) fn keyword(self) -> &'static str {
+        Self::KEYWORDS.iter().find(|(_, value)| *value == self).map_or("", |(keyword, _)| keyword)
+    }
 }
 
 /// Type and source of a [`Mount`].

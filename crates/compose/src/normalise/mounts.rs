@@ -42,6 +42,7 @@ pub(crate) fn expand_short_forms(
         if map.get("type").and_then(|entry| entry.value.as_text()) != Some("bind") {
             continue;
         }
+        let says_writable = map.get("read_only").and_then(|entry| entry.value.as_text()) == Some("false");
         let Some(source) = map.get_mut("source") else { continue };
         let path = format!("{path}[{index}].source");
         match source.value.as_text() {
@@ -51,7 +52,13 @@ pub(crate) fn expand_short_forms(
                 // Later steps report no further errors about this path.
                 report.suppress(source.value.pos);
             }
-            _ => make_absolute(&mut source.value, &path, settings, report),
+            text => {
+                let is_relative = text.is_some_and(|text| !text.starts_with(['/', '~']));
+                make_absolute(&mut source.value, &path, settings, report);
+                if let Some(absolute) = source.value.as_text().filter(|_| is_relative) {
+                    *report.relative_mounts.entry(absolute.to_owned()).or_default() |= says_writable;
+                }
+            }
         }
     }
 }
@@ -111,8 +118,8 @@ fn parse_short_form(text: &str, pos: Pos) -> Result<(Node, Vec<String>), (String
     let mut keys = vec![("type", constant(if is_bind { "bind" } else { "volume" }))];
     keys.extend(source.map(|source| ("source", Node::text(pos, source))));
     keys.push(("target", Node::text(pos, target)));
-    if parsed_options.read_only {
-        keys.push(("read_only", constant("true")));
+    if let Some(read_only) = parsed_options.read_only {
+        keys.push(("read_only", constant(if read_only { "true" } else { "false" })));
     }
     if let Some(propagation) = parsed_options.propagation {
         keys.push(("bind", Node::object(pos, [("propagation", Node::text(pos, propagation))])));
@@ -126,7 +133,7 @@ fn parse_short_form(text: &str, pos: Pos) -> Result<(Node, Vec<String>), (String
 /// Options of a short form.
 #[derive(Default)]
 struct Options<'a> {
-    read_only: bool,
+    read_only: Option<bool>,
     nocopy: bool,
     propagation: Option<&'a str>,
     /// Options without effect.
@@ -138,8 +145,8 @@ impl<'a> Options<'a> {
         let mut options = Options::default();
         for option in text.split(',').filter(|option| !option.is_empty()) {
             match option {
-                "ro" => options.read_only = true,
-                "rw" => options.read_only = false,
+                "ro" => options.read_only = Some(true),
+                "rw" => options.read_only = Some(false),
                 "nocopy" if !is_bind => options.nocopy = true,
                 "private" | "rprivate" | "shared" | "rshared" | "slave" | "rslave" if is_bind => {
                     options.propagation = Some(option);
@@ -174,7 +181,7 @@ mod tests {
             ("db:/data", "type=volume source=db target=/data"),
             ("./a:/b:ro", "type=bind source=./a target=/b read_only=true"),
             ("~/a:/b", "type=bind source=~/a target=/b"),
-            ("/a:/b:rw,rslave", "type=bind source=/a target=/b bind={}"),
+            ("/a:/b:rw,rslave", "type=bind source=/a target=/b read_only=false bind={}"),
             ("db:/data:nocopy", "type=volume source=db target=/data volume={}"),
             ("./a:/b:cached", "type=bind source=./a target=/b (cached)"),
             ("/a:/b:ro,z", "type=bind source=/a target=/b read_only=true (z)"),

@@ -9,7 +9,7 @@ use wharf_cluster::model::{Propagation, Submounts};
 
 use super::field::{Field, Object, parse_integer};
 use super::is_valid_name;
-use crate::model::{Mount, MountKind, Tmpfs, Volume};
+use crate::model::{Mount, MountFrom, MountKind, Tmpfs, Volume};
 use crate::report::Report;
 use crate::schema::find_similar;
 
@@ -154,13 +154,17 @@ fn parse_mount(item: &Field<'_>, object: &Object<'_>, report: &mut Report) -> Op
         None => item.reject(report, "the key target is missing"),
     };
     let read_only = object.field("read_only").and_then(|field| field.parse_boolean(report)).unwrap_or(false);
+    let from = object.field("x-wharf-from").and_then(|field| match kind {
+        MountType::Bind => field.parse_choice(report, &MountFrom::KEYWORDS),
+        MountType::Volume | MountType::Tmpfs => field.reject(report, "only applies to type: bind"),
+    });
     let source = object.field("source");
     let kind = match kind {
         MountType::Bind => parse_bind(item, object, source, read_only, report),
         MountType::Volume => parse_volume(object, source, report),
         MountType::Tmpfs => parse_tmpfs_mount(object, source, report),
     };
-    Some(Mount { kind: kind?, target: target?, read_only })
+    Some(Mount { kind: kind?, target: target?, read_only, from })
 }
 
 fn parse_bind(

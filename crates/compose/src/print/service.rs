@@ -8,8 +8,8 @@ use wharf_cluster::model::{
 
 use super::{Mapping, Print, Value, print_as};
 use crate::model::{
-    Build, BuildContext, BuildNetwork, CONDITIONS, FileUse, Healthcheck, Logging, Mount, MountKind,
-    NetworkMode, Port, SERVICE_PREFIX, Service, Tmpfs,
+    Build, BuildContext, BuildNetwork, CONDITIONS, FileUse, Healthcheck, Logging, Mount, MountFrom,
+    MountKind, NetworkMode, Port, SERVICE_PREFIX, Service, Tmpfs,
 };
 use crate::parse::kernel_settings::print_kernel_settings;
 
@@ -292,6 +292,7 @@ impl Print for Mount {
             .with("target", &self.target)
             .with_set("read_only", &self.read_only)
             .with(kind, &options)
+            .with_text("x-wharf-from", self.from.map(MountFrom::keyword))
             .into()
     }
 }

@@ -421,6 +421,7 @@ static MOUNT: Shape = Shape {
         key("tmpfs", Object(&TMPFS), Deep),
         key("type", Value, Replace),
         key("volume", Object(&MOUNT_VOLUME), Deep),
+        key("x-wharf-from", Value, Replace),
     ],
     unsupported: &[
         ignored("consistency", "it applies only to Docker Desktop"),

@@ -41,6 +41,10 @@ const MEANINGS: &[(&str, &str)] = &[
     ("x-wharf-update.report_only", "With `true`, new images are only reported."),
     ("x-wharf-update.time_zone", "Time zone of the window. The default is `UTC`."),
     ("x-wharf-update.window", "Minutes in which an update may begin, as `* 2-4 * * sat,sun`."),
+    (
+        "x-wharf-from",
+        "With `project`, the files of a bind mount travel to the nodes. With `node`, it is a path there.",
+    ),
     ("x-wharf-csi", "Makes the service a CSI driver. A text is short for `name`."),
     ("x-wharf-csi.name", "Name that volumes have as their `driver`."),
     ("x-wharf-csi.role", "Part of the driver that this service runs."),

@@ -20,7 +20,7 @@ pub(crate) async fn apply<'a>(
     args: Apply,
     wait_timeout: Duration,
 ) -> Result<()> {
-    let stack = plan::load_stack(&args.files)?;
+    let stack = super::project::load_stack(&args.files)?;
     let client = open_client()?;
     let Stack { mut spec, project, completing_services, .. } =
         crate::decryption::decrypt_stack(client, stack).await?;

@@ -213,7 +213,7 @@ fn read_secrets(project: &Project, build: &Build) -> Result<BTreeMap<String, Vec
         let id = used.target.strip_prefix("/run/secrets/").unwrap_or(&used.target);
         // The Compose parser has rejected undeclared secrets.
         let Some(stored) = project.secrets.get(&used.source) else { continue };
-        let content = convert::read_content(&used.source, stored, FileKind::Secret, read_file);
+        let content = convert::read_content(&used.source, stored, FileKind::Secret, &read_file);
         let content = content.map_err(Failure::failed)?.ok_or_else(|| {
             let name = &used.source;
             Failure::failed(format!(

@@ -7,7 +7,6 @@ use crate::{
     failure::Result,
     output::{self, sanitize},
     registries::Registries,
-    stored_files::read_file,
     suggestions,
 };
 use std::{
@@ -30,7 +29,7 @@ const MAX_DIFFERENCE_LENGTH: usize = 200;
 /// # Errors
 /// If the Compose files are invalid, or a request fails.
 pub(crate) async fn plan<'a>(open_client: impl Fn() -> Result<&'a Client>, args: &Plan) -> Result<()> {
-    let stack = load_stack(&args.files)?;
+    let stack = project::load_stack(&args.files)?;
     let client = open_client()?;
     let Stack { mut spec, project, completing_services, .. } =
         crate::decryption::decrypt_stack(client, stack).await?;
@@ -48,14 +47,6 @@ pub(crate) async fn plan<'a>(open_client: impl Fn() -> Result<&'a Client>, args:
         Format::Json | Format::Yaml => output::print_value(&planned, args.output),
         Format::Name => planned.changes.iter().try_for_each(|change| output::print_line(&change.service)),
     }
-}
-
-/// Loads the stack from its Compose files.
-///
-/// # Errors
-/// If the files are invalid.
-pub fn load_stack(files: &ComposeFileArgs) -> Result<Stack> {
-    Ok(Stack::convert(project::load_project(files)?, read_file)?)
 }
 
 /// Requests the plan for a stack, and adds notes about its files. For `completing_services`, see [`Stack`]. Warns

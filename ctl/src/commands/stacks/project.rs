@@ -5,20 +5,29 @@ use crate::{
     failure::{Failure, Result},
     output::sanitize,
 };
-use std::{
-    io::{self, Read},
-    path::{Path, PathBuf},
-};
-use wharf_compose::{DEFAULT_FILE_NAMES, LoadInput, Loaded, find_files, load};
+use std::path::PathBuf;
+use wharf_client::{apply::Stack, project::Loader};
+use wharf_compose::{DEFAULT_FILE_NAMES, LoadInput, Loaded};
 
-/// Largest number of bytes that are read from a file. The Compose parser rejects files of this size.
-const MAX_FILE_BYTES: u64 = 64 << 20;
+/// Loads the stack with the files of its project, and prints warnings.
+///
+/// # Errors
+/// As [`load_project`], or if the cluster would reject the stack.
+pub fn load_stack(files: &ComposeFileArgs) -> Result<Stack> {
+    let loader = Loader::local();
+    let (input, loaded) = load_with(&loader, files)?;
+    Ok(loader.convert(&input, loaded)?)
+}
 
 /// Loads the Compose project, and prints warnings.
 ///
 /// # Errors
 /// If a file is missing or invalid. The diagnostics are printed to standard error.
 pub fn load_project(files: &ComposeFileArgs) -> Result<Loaded> {
+    Ok(load_with(&Loader::local(), files)?.1)
+}
+
+fn load_with(loader: &Loader<'_>, files: &ComposeFileArgs) -> Result<(LoadInput, Loaded)> {
     let mut input = LoadInput {
         files: files.compose_files.clone(),
         project_name: files.project_name.clone(),
@@ -31,9 +40,9 @@ pub fn load_project(files: &ComposeFileArgs) -> Result<Loaded> {
         profiles: files.profiles.clone(),
     };
     if input.files.is_empty() {
-        find_default_files(&mut input)?;
+        find_default_files(loader, &mut input)?;
     }
-    let mut loaded = load(&input, &read_file).map_err(|diagnostics| {
+    let mut loaded = loader.load_project(&input).map_err(|diagnostics| {
         eprintln!("{}", diagnostics.to_string().trim_end());
         Failure::failed("the Compose file is invalid; nothing was changed")
     })?;
@@ -41,12 +50,12 @@ pub fn load_project(files: &ComposeFileArgs) -> Result<Loaded> {
     for warning in &loaded.warnings {
         eprintln!("{warning}");
     }
-    Ok(loaded)
+    Ok((input, loaded))
 }
 
 /// Finds the default files, and prints their names unless there is only the usual one.
-fn find_default_files(input: &mut LoadInput) -> Result<()> {
-    let found = find_files(input, &read_file).ok_or_else(|| {
+fn find_default_files(loader: &Loader<'_>, input: &mut LoadInput) -> Result<()> {
+    let found = loader.find_files(input).ok_or_else(|| {
         let name = DEFAULT_FILE_NAMES[0];
         Failure::usage(format!("cannot find {name} in this directory or its parents; select a file with -f"))
     })?;
@@ -65,16 +74,6 @@ fn find_default_files(input: &mut LoadInput) -> Result<()> {
     }
     (input.files, input.env_files) = (found.files, found.env_files);
     Ok(())
-}
-
-fn read_file(path: &Path) -> io::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    if path == Path::new("-") {
-        io::stdin().take(MAX_FILE_BYTES).read_to_end(&mut bytes)?;
-    } else {
-        std::fs::File::open(path)?.take(MAX_FILE_BYTES).read_to_end(&mut bytes)?;
-    }
-    Ok(bytes)
 }
 
 /// Loads a project from the text of its only file.

@@ -1,0 +1,236 @@
+//! Files of Compose projects on this node. Like secrets, they are kept in memory, and only while an assigned task uses them.
+//!
+//! The node asks a controller for the chunks that it lacks. The names in the directory begin with the version or the digest to
+//! which they belong: `VERSION` is a listing, `DIGEST` a chunk, and `VERSION.UID.GID.NUMBER` a file that tasks share.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, Permissions};
+use std::io;
+use std::os::unix::fs::{PermissionsExt, lchown};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use parking_lot::Mutex;
+use prost::Message;
+use tokio::sync::watch;
+use tokio::time::timeout;
+use tonic::{Code, transport::Channel};
+use wharf_cluster::ids::TaskId;
+use wharf_cluster::model::ContainerSpec;
+use wharf_files::{Durability, if_exists, write_atomically};
+use wharf_proto::project::{digest_chunk, split_into_batches};
+use wharf_proto::v1::{
+    ProjectEntry, ProjectListing, ReadTaskFilesRequest, ReadTaskFilesResponse,
+    project_api_client::ProjectApiClient, project_entry::Kind,
+};
+
+/// Longest time for one request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
+/// Time between attempts, unless the agent has a new connection earlier.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// User and group of files, as ids of the node.
+pub(crate) type Owner = (u32, u32);
+
+/// Files of the projects of this node's tasks.
+#[derive(Debug)]
+pub struct ProjectFiles {
+    directory: PathBuf,
+    /// Connection of the latest session.
+    controller: watch::Sender<Option<Channel>>,
+    /// Held during a download, so that the replicas of a service download their files once.
+    downloading: tokio::sync::Mutex<()>,
+    /// Held while shared files are created.
+    writing: Mutex<()>,
+    /// Versions that were in use when the others were last removed.
+    retained: Mutex<Option<BTreeSet<String>>>,
+}
+
+impl ProjectFiles {
+    /// Uses an existing directory in memory.
+    pub(super) fn new(directory: PathBuf) -> Self {
+        ProjectFiles {
+            directory,
+            controller: watch::Sender::new(None),
+            downloading: tokio::sync::Mutex::new(()),
+            writing: Mutex::new(()),
+            retained: Mutex::new(None),
+        }
+    }
+
+    /// Sets the connection over which missing files are requested.
+    pub(crate) fn set_controller(&self, channel: Channel) {
+        self.controller.send_replace(Some(channel));
+    }
+
+    /// Gets the files of a task that this node lacks. Waits for a controller if necessary.
+    pub(crate) async fn download(&self, task: TaskId, spec: &ContainerSpec) -> Result<()> {
+        let versions: Vec<&str> = spec.project_versions().collect();
+        for version in versions {
+            let downloaded = self.download_version(task, version).await;
+            downloaded.context("cannot get the files of the project")?;
+        }
+        Ok(())
+    }
+
+    async fn download_version(&self, task: TaskId, version: &str) -> Result<()> {
+        if self.read_listing(version).is_ok_and(|listing| self.list_missing(&listing).is_empty()) {
+            return Ok(());
+        }
+        let _downloading = self.downloading.lock().await;
+        let create_request =
+            |chunks| ReadTaskFilesRequest { task: task.to_string(), version: version.to_owned(), chunks };
+        let listing = match if_exists(self.read_listing(version))? {
+            Some(listing) => listing,
+            None => {
+                let listing = self.request(create_request(Vec::new())).await?.listing.unwrap_or_default();
+                listing.check()?;
+                self.store(version, &listing.encode_to_vec())?;
+                listing
+            }
+        };
+        for digests in split_into_batches(self.list_missing(&listing)) {
+            let chunks = self.request(create_request(digests.clone())).await?.chunks;
+            let received: Vec<String> = chunks.iter().map(|chunk| digest_chunk(chunk)).collect();
+            ensure!(received == digests, "the controller has sent other contents");
+            digests.iter().zip(&chunks).try_for_each(|(digest, chunk)| self.store(digest, chunk))?;
+        }
+        Ok(())
+    }
+
+    async fn request(&self, request: ReadTaskFilesRequest) -> Result<ReadTaskFilesResponse> {
+        let mut controller = self.controller.subscribe();
+        loop {
+            let channel = controller.borrow_and_update().clone();
+            if let Some(channel) = channel {
+                let mut client = ProjectApiClient::new(channel);
+                tokio::select! {
+                    answer = timeout(REQUEST_TIMEOUT, client.read_task_files(request.clone())) => match answer {
+                        Ok(Ok(response)) => return Ok(response.into_inner()),
+                        Ok(Err(status)) if matches!(status.code(), Code::DataLoss | Code::InvalidArgument) => {
+                            bail!("{}", status.message());
+                        }
+                        Ok(Err(status)) => tracing::debug!(%status, "a controller did not send the files of a project"),
+                        Err(_) => tracing::debug!("a controller did not send the files of a project in time"),
+                    },
+                    _ = controller.changed() => continue,
+                }
+            }
+            // The result does not matter, because the loop tries again.
+            let _ = timeout(RETRY_DELAY, controller.changed()).await;
+        }
+    }
+
+    fn store(&self, name: &str, content: &[u8]) -> Result<()> {
+        let path = self.directory.join(name);
+        write_atomically(&path, content, 0o600, Durability::None)
+            .with_context(|| format!("cannot write {}", path.display()))
+    }
+
+    fn read_listing(&self, version: &str) -> io::Result<ProjectListing> {
+        ProjectListing::decode(fs::read(self.directory.join(version))?.as_slice()).map_err(io::Error::other)
+    }
+
+    /// Returns the sizes of the chunks that this node lacks, by digest.
+    fn list_missing(&self, listing: &ProjectListing) -> BTreeMap<String, usize> {
+        let missing = listing.chunks().filter(|(digest, _)| !self.directory.join(digest).exists());
+        missing.map(|(digest, size)| (digest.to_owned(), size)).collect()
+    }
+
+    /// Creates the files of a version at `path`, which is in the same file system and will be mounted read-only. Each task has
+    /// directories of its own, which get the mount points of its other mounts. Blocks.
+    pub(crate) fn link_files(&self, version: &str, path: &Path, owner: Owner) -> io::Result<()> {
+        let (listing, _writing) = (self.read_listing(version)?, self.writing.lock());
+        listing.write_to(path, &mut |number, entry, path| {
+            let shared = self.directory.join(format!("{version}.{}.{}.{number}", owner.0, owner.1));
+            if shared.exists() {
+                return fs::hard_link(&shared, path);
+            }
+            self.write_file(entry, path, owner, Durability::None)?;
+            fs::hard_link(path, &shared)
+        })?;
+        set_owner(&listing, path, owner)
+    }
+
+    /// Creates `path` with the files of a version, unless anything is there. It appears only when it is complete. Blocks.
+    pub(crate) fn copy_files(&self, version: &str, path: &Path, owner: Owner) -> io::Result<()> {
+        if if_exists(fs::symlink_metadata(path))?.is_some() {
+            return Ok(());
+        }
+        let (listing, parent) = (self.read_listing(version)?, wharf_files::parent(path));
+        fs::create_dir_all(parent)?;
+        let staging = tempfile::Builder::new()
+            .prefix(".wharf-new-")
+            .permissions(Permissions::from_mode(0o700))
+            .tempdir_in(parent)?;
+        let copy = staging.path().join("files");
+        listing
+            .write_to(&copy, &mut |_, entry, path| self.write_file(entry, path, owner, Durability::Full))?;
+        set_owner(&listing, &copy, owner)?;
+        // Neither call replaces data that another task has just created.
+        let placed = if copy.is_dir() { fs::rename(&copy, path) } else { fs::hard_link(&copy, path) };
+        match placed {
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    io::ErrorKind::AlreadyExists | io::ErrorKind::DirectoryNotEmpty
+                ) =>
+            {
+                Ok(())
+            }
+            placed => placed.and_then(|()| wharf_files::sync_parent(path)),
+        }
+    }
+
+    fn write_file(
+        &self,
+        entry: &ProjectEntry,
+        path: &Path,
+        owner: Owner,
+        durability: Durability,
+    ) -> io::Result<()> {
+        let mut file = fs::File::create_new(path)?;
+        for digest in &entry.chunks {
+            io::copy(&mut fs::File::open(self.directory.join(digest))?, &mut file)?;
+        }
+        lchown(path, Some(owner.0), Some(owner.1))?;
+        file.set_permissions(Permissions::from_mode(entry.mode))?;
+        if durability == Durability::None { Ok(()) } else { file.sync_all() }
+    }
+
+    /// Removes all versions that are not in `used`, and their chunks. Tasks that still run keep their files.
+    pub(crate) fn retain<'a>(&self, used: impl Iterator<Item = &'a str>) {
+        let used: BTreeSet<String> = used.map(str::to_owned).collect();
+        let mut retained = self.retained.lock();
+        if retained.as_ref() == Some(&used) {
+            return;
+        }
+        *retained = None;
+        let mut needed = used.clone();
+        for version in &used {
+            // A version that is still to be downloaded may need any chunk of the previous one. The next assignment removes them.
+            let Ok(listing) = self.read_listing(version) else { return };
+            needed.extend(listing.chunks().map(|(digest, _)| digest.to_owned()));
+        }
+        for entry in fs::read_dir(&self.directory).into_iter().flatten().flatten() {
+            let name = entry.file_name();
+            // Files that are being written begin with a dot.
+            let owner = name.to_str().and_then(|name| name.split('.').next()).unwrap_or_default();
+            if !owner.is_empty()
+                && !needed.contains(owner)
+                && let Err(error) = fs::remove_file(entry.path())
+            {
+                tracing::warn!(path = %entry.path().display(), %error, "cannot remove a file of a project");
+            }
+        }
+        *retained = Some(used);
+    }
+}
+
+/// Sets the owner of the directories and links of a listing that was written to `root`.
+fn set_owner(listing: &ProjectListing, root: &Path, owner: Owner) -> io::Result<()> {
+    // Inner entries come first, so that the new owner cannot replace a directory on the way to them.
+    let mut entries = listing.entries.iter().rev().filter(|entry| entry.kind() != Kind::File);
+    entries.try_for_each(|entry| lchown(entry.locate(root), Some(owner.0), Some(owner.1)))
+}

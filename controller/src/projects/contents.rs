@@ -1,0 +1,72 @@
+//! Encrypts and decrypts the chunks and listings of one stack. Ids and encryption depend on the stack's name, so nobody can
+//! find out whether another stack has a file.
+
+use std::sync::Arc;
+
+use prost::Message;
+use tonic::Status;
+
+use wharf_cluster::{model::ProjectContent, state::State};
+use wharf_identity::VaultKey;
+use wharf_proto::v1::ProjectListing;
+
+/// Contents of one stack.
+pub(super) struct Contents<'a> {
+    key: VaultKey,
+    pub(super) state: &'a State,
+    pub(super) stack: &'a str,
+}
+
+impl<'a> Contents<'a> {
+    pub(super) fn new(key: VaultKey, state: &'a State, stack: &'a str) -> Self {
+        Contents { key, state, stack }
+    }
+
+    /// Returns the id of the chunk with this digest. Unlike the digest, it does not allow guessing the content.
+    pub(super) fn name_chunk(&self, digest: &str) -> Arc<str> {
+        self.key.digest(&format!("project-chunk/{}", self.stack), digest.as_bytes()).into()
+    }
+
+    /// Returns the id of an encoded listing, which is the version of its files.
+    pub(super) fn name_listing(&self, encoded: &[u8]) -> Arc<str> {
+        self.key.digest(&format!("project-listing/{}", self.stack), encoded).into()
+    }
+
+    /// Encrypts a chunk or a listing.
+    pub(super) fn seal(
+        &self,
+        id: &str,
+        plain: &[u8],
+        parts: Vec<Arc<str>>,
+    ) -> Result<Arc<ProjectContent>, Status> {
+        let data = self.key.encrypt(&self.create_additional_data(id), plain);
+        let data =
+            data.map_err(|error| Status::internal(format!("cannot encrypt a file of the project: {error}")))?;
+        Ok(Arc::new(ProjectContent { data: data.into(), size: plain.len() as u64, parts }))
+    }
+
+    pub(super) fn find(&self, id: &str) -> Result<&'a Arc<ProjectContent>, Status> {
+        let found = self.state.project_content(self.stack, id);
+        found.ok_or_else(|| {
+            Status::data_loss(format!("the cluster lacks a file of stack {}; apply it again", self.stack))
+        })
+    }
+
+    /// Decrypts a chunk or a listing.
+    pub(super) fn read(&self, id: &str) -> Result<Vec<u8>, Status> {
+        let plain = self.key.decrypt(&self.create_additional_data(id), self.find(id)?.data.bytes());
+        plain.map_err(|error| {
+            Status::data_loss(format!("cannot read a file of stack {}: {error}", self.stack))
+        })
+    }
+
+    pub(super) fn read_listing(&self, version: &str) -> Result<ProjectListing, Status> {
+        ProjectListing::decode(self.read(version)?.as_slice()).map_err(|error| {
+            Status::data_loss(format!("cannot list the files of stack {}: {error}", self.stack))
+        })
+    }
+
+    fn create_additional_data(&self, id: &str) -> String {
+        format!("project/{}/{id}", self.stack)
+    }
+}

@@ -1,0 +1,133 @@
+//! Decides what a mount of a project means. The client guesses from the files. Only the cluster knows what the mount has meant so
+//! far, and that counts more: a directory that looks like files of the project today may be a database on its node.
+
+use std::{collections::BTreeSet, path::Path};
+
+use wharf_cluster::{
+    model::{Mount, MountKind, Service, ServiceName, TaskState},
+    state::State,
+};
+use wharf_proto::{
+    project::RELOCATED_ROOTS,
+    v1::{OfferedMount, offered_mount::Meaning},
+};
+
+/// Meaning of a mount.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Decision<'a> {
+    /// The files travel. `previous` is the version that the service has now.
+    Travel { previous: Option<&'a str> },
+    /// The mount is a path of the node.
+    Stay { path: &'a str, initial: Initial<'a>, note: Option<String> },
+}
+
+/// Files with which a path begins on a node that does not have it.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Initial<'a> {
+    Nothing,
+    /// Those of the request.
+    Offered,
+    /// Those that the service has already. New ones would replace its tasks, and change nothing for them.
+    Kept(&'a str),
+}
+
+/// What the mounts of a stack have meant so far.
+pub(super) struct Past<'a> {
+    state: &'a State,
+    stack: &'a str,
+    /// Paths that the stack's tasks may have used on nodes.
+    node_paths: BTreeSet<&'a str>,
+    /// Root of the new project, if it only pretends to be there.
+    relocated_root: Option<&'a str>,
+}
+
+impl<'a> Past<'a> {
+    pub(super) fn new(state: &'a State, stack: &'a str, relocated_root: Option<&'a str>) -> Self {
+        let mut node_paths: BTreeSet<&str> =
+            state.directories_of_stack(stack).map(|key| &*key.source).collect();
+        for service in state.services_of(stack).filter(|service| !has_only_failed_attempts(state, service)) {
+            node_paths.extend(service.spec.template.container.mounts.iter().filter_map(find_node_path));
+        }
+        Past { state, stack, node_paths, relocated_root }
+    }
+
+    /// Decides about a mount whose source has this absolute path.
+    pub(super) fn decide<'b>(&self, offer: &OfferedMount, path: &'b str) -> Decision<'b>
+    where
+        'a: 'b,
+    {
+        let service = self.state.service_named(&ServiceName::new(self.stack, &offer.service));
+        let container = service.map(|service| &service.spec.template.container);
+        let previous =
+            container.and_then(|found| found.mounts.iter().find(|mount| mount.target == offer.target));
+        let version = previous.and_then(|mount| match &mount.kind {
+            MountKind::Project { source, version } if *source == offer.source => Some(version.as_str()),
+            _ => None,
+        });
+        let previous_path = previous.and_then(find_node_path);
+        let path = previous_path.filter(|previous| self.is_same_place(previous, offer)).unwrap_or(path);
+        let is_known = self.node_paths.contains(path);
+        let is_project = offer.meaning() == Meaning::Project;
+        let travels = if offer.is_chosen { is_project } else { version.is_some() || is_project && !is_known };
+        if travels {
+            return Decision::Travel { previous: version };
+        }
+        let is_unchanged = is_known && previous_path == Some(path);
+        let initial = match container.and_then(|found| found.initial_files.get(&offer.target)) {
+            Some(version) if previous_path == Some(path) => Initial::Kept(version),
+            _ if offer.meaning() == Meaning::Copy && !is_unchanged => Initial::Offered,
+            _ => Initial::Nothing,
+        };
+        let left = previous
+            .and_then(Mount::data_directory)
+            .filter(|old| *old != path && self.node_paths.contains(old));
+        let note = match left {
+            Some(old) => Some(format!(
+                "{} is now {path} on the node, and the data in {old} stays there; to keep using it, mount {old}",
+                offer.source
+            )),
+            None => explain_node_path(offer, path, &initial),
+        };
+        Decision::Stay { path, initial, note }
+    }
+
+    /// Returns whether a path of the nodes is what the offered source has meant before the project came from another place: from
+    /// a repository instead of a directory, or the other way round.
+    fn is_same_place(&self, previous: &str, offer: &OfferedMount) -> bool {
+        let previous = Path::new(previous);
+        let has_moved = match self.relocated_root {
+            Some(root) => !previous.starts_with(root),
+            None => previous.starts_with(RELOCATED_ROOTS),
+        };
+        let names: Vec<&str> = offer.source.split('/').filter(|name| !matches!(*name, "." | "..")).collect();
+        has_moved && !names.is_empty() && previous.ends_with(names.join("/"))
+    }
+}
+
+fn find_node_path(mount: &Mount) -> Option<&str> {
+    if let MountKind::Bind { source, .. } = &mount.kind { Some(source) } else { None }
+}
+
+/// Returns whether nodes have rejected all tasks of a service, as they do if a user has forgotten a file of the project. Adding the
+/// file then mends the service. Stacks of older versions have no project, and keep their meaning in any case.
+fn has_only_failed_attempts(state: &State, service: &Service) -> bool {
+    let states = || state.tasks_of(service.id).map(|task| task.status.state);
+    state.project_version(&service.name.stack).is_some()
+        && states().any(|state| state == TaskState::Rejected)
+        && states().all(|state| state == TaskState::Rejected || state < TaskState::Starting)
+}
+
+fn explain_node_path(offer: &OfferedMount, path: &str, initial: &Initial<'_>) -> Option<String> {
+    let OfferedMount { source, reason, .. } = offer;
+    let start = format!("{source} is the path {path} of the node");
+    let remedy = "for the project's files, set x-wharf-from: project";
+    Some(match (offer.meaning(), initial) {
+        // The user has said so.
+        (Meaning::Node, _) if reason.is_empty() => return None,
+        (_, Initial::Offered) => format!(
+            "{start}, because {reason}. It begins as a copy of the project's files, and later changes do not travel; {remedy}"
+        ),
+        (Meaning::Node, _) => format!("{start}, because {reason}"),
+        (Meaning::Copy | Meaning::Project, _) => format!("{start}, as before; {remedy}"),
+    })
+}

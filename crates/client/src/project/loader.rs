@@ -1,0 +1,178 @@
+//! Loads a project, and remembers the files and variables that it has used.
+
+use super::{
+    offer::{self, Origin},
+    tree::{self, Directory, FileTree, TreeEntry, read_up_to},
+};
+use crate::{
+    Result,
+    apply::{ApplyError, Stack},
+};
+use std::{
+    cell::RefCell,
+    collections::{BTreeMap, BTreeSet},
+    fs::File,
+    io,
+    path::{Path, PathBuf},
+};
+use wharf_cluster::model::{FileKind, StackSpec};
+use wharf_compose::{Diagnostics, LoadInput, Loaded, Project, ProjectFiles, convert, encoding};
+
+/// Number of bytes that are read from a file. The Compose parser rejects files of this size.
+const MAX_FILE_BYTES: u64 = (4 << 20) + 1;
+
+/// Reads a Compose project with the files to which it refers. All its functions block.
+pub struct Loader<'a> {
+    /// Tree of the project; `None` for all of this machine.
+    tree: Option<&'a dyn FileTree>,
+    root: PathBuf,
+    /// Files that were read. Each is read once, because pipes cannot be read again and files can change.
+    contents: RefCell<BTreeMap<PathBuf, Vec<u8>>>,
+    /// Files that were asked for since the load began.
+    used: RefCell<BTreeSet<PathBuf>>,
+}
+
+impl<'a> Loader<'a> {
+    /// Returns a loader for this machine. The file `-` is standard input.
+    pub fn local() -> Self {
+        Loader { tree: None, root: "/".into(), contents: RefCell::default(), used: RefCell::default() }
+    }
+
+    /// Returns a loader for a tree that pretends to be at the absolute path `root`. No key and no link makes it read anything else,
+    /// or anything in `.git`.
+    pub fn confined(tree: &'a dyn FileTree, root: &Path) -> Self {
+        Loader { tree: Some(tree), root: root.to_owned(), ..Loader::local() }
+    }
+
+    /// Returns the path in the tree to which an absolute path leads. It contains no links.
+    ///
+    /// # Errors
+    /// If it does not exist, or is outside of the tree.
+    pub fn locate(&self, path: &Path) -> io::Result<PathBuf> {
+        let machine = Directory("/".into());
+        Ok(tree::resolve(self.tree.unwrap_or(&machine), &self.root, path)?.path)
+    }
+
+    /// Reads a file of the project by its absolute path. Of a larger file than Compose accepts, it returns only the start.
+    ///
+    /// # Errors
+    /// If it cannot be read, or is outside of the tree.
+    pub fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
+        let known = self.contents.borrow().get(path).cloned();
+        let content = match (known, self.tree) {
+            (Some(known), _) => known,
+            (None, None) if path == Path::new("-") => read_up_to(io::stdin(), MAX_FILE_BYTES)?,
+            (None, None) => read_up_to(File::open(path)?, MAX_FILE_BYTES)?,
+            (None, Some(tree)) => {
+                let found = self.locate(path)?;
+                if !matches!(tree.describe(&found)?, TreeEntry::File { .. }) {
+                    return Err(io::Error::other("it is no regular file"));
+                }
+                tree.read(&found, MAX_FILE_BYTES)?
+            }
+        };
+        self.contents.borrow_mut().entry(path.to_owned()).or_insert_with(|| content.clone());
+        self.used.borrow_mut().insert(path.to_owned());
+        Ok(content)
+    }
+
+    /// Finds the Compose files if none are given, as [`wharf_compose::find_files`] does.
+    pub fn find_files(&self, input: &LoadInput) -> Option<ProjectFiles> {
+        wharf_compose::find_files(input, &|path: &Path| self.read(path))
+    }
+
+    /// Loads the Compose files.
+    ///
+    /// # Errors
+    /// If a file is missing or invalid.
+    pub fn load_project(&self, input: &LoadInput) -> Result<Loaded, Diagnostics> {
+        self.used.borrow_mut().clear();
+        wharf_compose::load(input, &|path: &Path| self.read(path))
+    }
+
+    /// Converts the last result of [`Loader::load_project`] to a stack, whose spec has the files of the project.
+    ///
+    /// # Errors
+    /// If the cluster would reject the stack, or a file cannot be read.
+    pub fn convert(&self, input: &LoadInput, mut loaded: Loaded) -> Result<Stack> {
+        let relative_mounts = std::mem::take(&mut loaded.relative_mounts);
+        let texts = self.used.borrow().clone();
+        let mut stack = Stack::convert(loaded, &|path, kind| self.read_stored_file(path, kind))?;
+        let mut files = self.contents.borrow().clone();
+        files.retain(|path, _| self.used.borrow().contains(path));
+        let variables = self.find_used_variables(input, &stack.project, &texts);
+        let machine = Directory("/".into());
+        let origin = Origin {
+            tree: self.tree.unwrap_or(&machine),
+            root: &self.root,
+            is_local: self.tree.is_none(),
+            input,
+            files: &files,
+            texts: &texts,
+            relative_mounts: &relative_mounts,
+        };
+        stack.spec.project = Some(offer::collect_project(&origin, &stack.project, variables)?);
+        Ok(stack)
+    }
+
+    /// Loads the Compose files, and converts them to a stack.
+    ///
+    /// # Errors
+    /// As [`Loader::load_project`] and [`Loader::convert`].
+    pub fn load_stack(&self, input: &LoadInput) -> Result<Stack, ApplyError> {
+        Ok(self.convert(input, self.load_project(input).map_err(ApplyError::InvalidFile)?)?)
+    }
+
+    fn read_stored_file(&self, path: &Path, kind: FileKind) -> io::Result<Vec<u8>> {
+        let content = self.read(path)?;
+        if content.len() > kind.max_size() {
+            let message = format!("a {kind} can have at most {} KiB", kind.max_size() >> 10);
+            return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
+        }
+        Ok(content)
+    }
+
+    /// Returns the variables of the environment without which the stack would be another one. The others are none of the cluster's
+    /// business, although a file may name them: the token of a build, for example.
+    fn find_used_variables(
+        &self,
+        input: &LoadInput,
+        project: &Project,
+        texts: &BTreeSet<PathBuf>,
+    ) -> BTreeMap<String, String> {
+        let texts: Vec<String> =
+            texts.iter().filter_map(|path| encoding::decode(self.read(path).ok()?).ok()).collect();
+        let is_separator = |c: char| !c.is_alphanumeric() && c != '_';
+        let mut words: BTreeSet<&str> = texts.iter().flat_map(|text| text.split(is_separator)).collect();
+        words.extend(texts.iter().any(|text| text.contains('~')).then_some("HOME"));
+        let mut trial = LoadInput { project_name: Some(project.name.clone()), ..input.clone() };
+        trial.environment.retain(|name, _| {
+            name.starts_with("COMPOSE_") || name.split(is_separator).all(|word| words.contains(word))
+        });
+        let candidates = trial.environment.clone();
+        if candidates.is_empty() {
+            return candidates;
+        }
+        let wanted = self.create_spec(project);
+        let is_same = |trial: &LoadInput| {
+            self.load_project(trial).is_ok_and(|loaded| self.create_spec(&loaded.project) == wanted)
+        };
+        for (name, value) in candidates {
+            trial.environment.remove(&name);
+            if is_same(&trial) {
+                continue;
+            }
+            trial.environment.insert(name.clone(), String::new());
+            if !is_same(&trial) {
+                trial.environment.insert(name, value);
+            }
+        }
+        trial.environment
+    }
+
+    fn create_spec(&self, project: &Project) -> Option<StackSpec> {
+        let mut spec = convert::to_stack_spec(project).ok()?;
+        convert::add_file_contents(project, &mut spec, &|path, _| self.read(path)).ok()?;
+        Some(spec)
+    }
+}

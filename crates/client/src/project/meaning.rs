@@ -1,0 +1,96 @@
+//! Guesses whether a service only reads a mount that has no `:ro`. People often omit it. A wrong guess loses nothing: files that
+//! travel are mounted read-only, and the data of a node is never replaced.
+
+use std::path::Path;
+use wharf_proto::v1::{ProjectListing, offered_mount::Meaning, project_entry::Kind};
+
+/// Files by which the data directory of a database server is recognized.
+const SERVER_FILES: [&str; 8] = [
+    "PG_VERSION",
+    "WiredTiger",
+    "appendonly.aof",
+    "appendonlydir",
+    "aria_log_control",
+    "dump.rdb",
+    "ib_buffer_pool",
+    "ibdata1",
+];
+/// Ends of the names of files that programs change.
+const WRITTEN_FILES: [&str; 4] = [".db", ".sqlite", ".sqlite3", "acme.json"];
+/// Last parts of paths in containers to which programs write.
+const DATA_TARGETS: [&str; 15] = [
+    "backup",
+    "backups",
+    "cache",
+    "data",
+    "database",
+    "db",
+    "downloads",
+    "letsencrypt",
+    "log",
+    "logs",
+    "output",
+    "state",
+    "storage",
+    "tmp",
+    "uploads",
+];
+
+/// Returns the meaning of a writable mount with these files, and the reason if they do not travel. `says_writable` is true if the
+/// Compose file has `:rw`.
+pub(super) fn guess_meaning(
+    listing: &ProjectListing,
+    source: &str,
+    target: &str,
+    says_writable: bool,
+) -> (Meaning, String) {
+    let is_directory = listing.entries.first().is_some_and(|root| root.kind() == Kind::Directory);
+    let inner = || listing.entries.iter().skip(1);
+    let find_inner =
+        |is_match: fn(&str) -> bool| inner().map(|entry| &entry.path).find(|path| is_match(find_name(path)));
+    // A copy of a running database would be damaged, and is not part of the project.
+    if let Some(path) = find_inner(|name| SERVER_FILES.contains(&name)) {
+        return (Meaning::Node, format!("it contains a database ({path})"));
+    }
+    // Servers such as PostgreSQL refuse a new directory that contains a placeholder.
+    if is_directory
+        && inner().all(|entry| entry.kind() == Kind::Directory || is_placeholder(find_name(&entry.path)))
+    {
+        return (Meaning::Node, "it is empty".to_owned());
+    }
+    let reason = if says_writable {
+        "it has :rw".to_owned()
+    } else if is_directory && is_data_target(Path::new(target)) {
+        format!("programs write to {target}")
+    } else if let Some(path) = find_inner(is_written_file) {
+        format!("it contains {path}")
+    } else if !is_directory && (is_written_file(find_name(source)) || source.ends_with(".log")) {
+        "programs write to such files".to_owned()
+    } else {
+        return (Meaning::Project, String::new());
+    };
+    (Meaning::Copy, reason)
+}
+
+fn find_name(path: &str) -> &str {
+    path.rsplit('/').next().unwrap_or(path)
+}
+
+fn is_placeholder(name: &str) -> bool {
+    matches!(name, ".gitkeep" | ".gitignore" | ".keep" | ".empty" | ".placeholder" | ".DS_Store")
+        || name.starts_with("README")
+}
+
+fn is_written_file(name: &str) -> bool {
+    // Windows leaves this file beside pictures.
+    name != "Thumbs.db" && WRITTEN_FILES.iter().any(|end| name.ends_with(end))
+}
+
+fn is_data_target(target: &Path) -> bool {
+    let name = target.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+    // Many images keep their database in `/config`, beside their settings.
+    DATA_TARGETS.contains(&name)
+        || target == Path::new("/config")
+        || target.parent() == Some(Path::new("/var/lib"))
+        || ["/var/log", "/var/cache", "/var/spool", "/bitnami"].iter().any(|root| target.starts_with(root))
+}

@@ -1,0 +1,342 @@
+//! Collects what the cluster gets of a loaded project: the files that were read, and those that services mount.
+
+use super::{
+    meaning::guess_meaning,
+    scan::{self, Chunks},
+    tree::{self, FileTree, GIT_DIRECTORY, Resolved, TreeEntry},
+};
+use crate::{Error, ErrorKind, Result};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    io,
+    path::{Path, PathBuf},
+};
+use wharf_cluster::{docker_socket::is_docker_socket, expand::has_placeholder};
+use wharf_compose::{LoadInput, Mount, MountFrom, MountKind};
+use wharf_proto::{
+    project::MAX_PROJECT_BYTES,
+    v1::{OfferedMount, Project, ProjectEntry, ProjectLayout, ProjectListing, offered_mount::Meaning},
+};
+
+/// Largest number of entries of a project. A listing has room for the directories that lead to them.
+const MAX_PROJECT_ENTRIES: usize = 4000;
+/// Mode of a Compose file that came from a pipe.
+const PIPED_MODE: u32 = 0o644;
+
+/// Place from which a project was loaded.
+pub(super) struct Origin<'a> {
+    pub(super) tree: &'a dyn FileTree,
+    /// Absolute path of the tree.
+    pub(super) root: &'a Path,
+    /// True if the tree is a whole machine, of which the project is only a part.
+    pub(super) is_local: bool,
+    pub(super) input: &'a LoadInput,
+    /// Files that were read, by absolute path.
+    pub(super) files: &'a BTreeMap<PathBuf, Vec<u8>>,
+    /// Those of them that are no secrets or configs.
+    pub(super) texts: &'a BTreeSet<PathBuf>,
+    /// See [`wharf_compose::Loaded::relative_mounts`].
+    pub(super) relative_mounts: &'a BTreeMap<String, bool>,
+}
+
+impl Origin<'_> {
+    fn resolve(&self, path: &Path) -> io::Result<Resolved> {
+        tree::resolve(self.tree, self.root, path)
+    }
+
+    /// Returns the directories of the tree that belong to the project: its repository, and those with its Compose files.
+    fn find_bounds(&self, directory: &Path) -> Vec<PathBuf> {
+        if !self.is_local {
+            return vec![PathBuf::new()];
+        }
+        let repository =
+            directory.ancestors().find(|path| self.tree.describe(&path.join(GIT_DIRECTORY)).is_ok());
+        let given: Vec<PathBuf> = self.input.files.iter().map(|file| self.input.resolve_path(file)).collect();
+        let is_yaml = |path: &&PathBuf| {
+            path.extension().is_some_and(|extension| extension == "yaml" || extension == "yml")
+        };
+        let files =
+            self.texts.iter().filter(is_yaml).chain(&given).filter_map(|path| self.resolve(path).ok());
+        let parents = files.filter_map(|file| file.path.parent().map(Path::to_owned));
+        parents.chain([repository.unwrap_or(directory).to_owned()]).collect()
+    }
+}
+
+/// Files of a project while they are collected. Paths are those of the tree.
+struct Collection<'a> {
+    origin: &'a Origin<'a>,
+    directory: PathBuf,
+    bounds: Vec<PathBuf>,
+    /// Files that were read, and links on the way to files and mounts. Their entries have no paths yet.
+    entries: BTreeMap<PathBuf, ProjectEntry>,
+    trees: BTreeMap<PathBuf, ProjectListing>,
+    /// Sources of mounts that are data of nodes. They do not travel as a part of another mount either.
+    data: BTreeSet<PathBuf>,
+    chunks: Chunks,
+}
+
+/// Mount whose source may be part of the project.
+struct Candidate<'a> {
+    service: &'a str,
+    mount: &'a Mount,
+    /// Absolute path.
+    source: &'a str,
+    found: io::Result<Resolved>,
+}
+
+/// Returns the project for a stack's spec. `variables` are those of the environment that have to be kept.
+pub(super) fn collect_project(
+    origin: &Origin<'_>,
+    project: &wharf_compose::Project,
+    variables: BTreeMap<String, String>,
+) -> Result<Project> {
+    let input = origin.input;
+    let directory = origin.resolve(&input.find_project_dir());
+    let directory = directory
+        .map_err(|error| Error::failed(format!("cannot read the project's directory: {error}")))?
+        .path;
+    let mut collection = Collection {
+        origin,
+        bounds: origin.find_bounds(&directory),
+        directory,
+        entries: BTreeMap::new(),
+        trees: BTreeMap::new(),
+        data: BTreeSet::new(),
+        chunks: Chunks::new(),
+    };
+    for path in origin.files.keys() {
+        collection.add_file(path);
+    }
+    let compose_files: Vec<PathBuf> =
+        input.files.iter().map(|file| collection.add_compose_file(file)).collect();
+    let env_files =
+        input.env_files.iter().flatten().filter_map(|file| collection.add_file(&input.resolve_path(file)));
+    let mut env_files: Vec<PathBuf> = env_files.collect();
+    if env_files.len() < input.env_files.as_ref().map_or(0, Vec::len) {
+        // A load without this file has to fail, because it would silently give the variables other values.
+        env_files.push(collection.directory.join("env-file-outside-of-the-project"));
+    }
+    let offers = collection.add_mounts(project)?;
+
+    let paths = collection.entries.keys().chain(collection.trees.keys());
+    let top = paths.fold(collection.directory.as_path(), |top, path| find_common_ancestor(top, path));
+    let name = |path: &Path| path.strip_prefix(top).unwrap_or(path).to_string_lossy().into_owned();
+    let layout = ProjectLayout {
+        root: origin.root.join(top).components().collect::<PathBuf>().to_string_lossy().into_owned(),
+        directory: name(&collection.directory),
+        compose_files: compose_files.iter().map(|path| name(path)).collect(),
+        env_files: env_files.iter().map(|path| name(path)).collect(),
+        profiles: input.profiles.clone(),
+        variables,
+    };
+    let entries =
+        collection.entries.iter().map(|(path, entry)| ProjectEntry { path: name(path), ..entry.clone() });
+    let mut listing = ProjectListing::from_entries(entries);
+    listing.layout = Some(layout);
+    let mounts = offers.into_iter().map(|(offer, path)| OfferedMount {
+        path: path.filter(|path| path.starts_with(top)).map(|path| name(&path)),
+        ..offer
+    });
+    let mounts = mounts.collect();
+    let trees = collection.trees.iter().map(|(path, tree)| (name(path), tree.clone())).collect();
+    Ok(Project {
+        listing: Some(listing),
+        mounts,
+        trees,
+        chunks: collection.chunks,
+        is_relocated: !origin.is_local,
+    })
+}
+
+impl Collection<'_> {
+    fn is_inside(&self, path: &Path) -> bool {
+        self.bounds.iter().any(|bound| path.starts_with(bound))
+    }
+
+    fn add_links(&mut self, found: &Resolved) {
+        for (path, target) in &found.links {
+            if let Some(link) = scan::create_link(String::new(), target).filter(|_| self.is_inside(path)) {
+                self.entries.insert(path.clone(), link);
+            }
+        }
+    }
+
+    /// Adds a file that was read, unless it is outside of the project. Returns its path in the tree.
+    fn add_file(&mut self, path: &Path) -> Option<PathBuf> {
+        let origin = self.origin;
+        let (content, found) = (origin.files.get(path)?, origin.resolve(path).ok()?);
+        let TreeEntry::File { mode, .. } = origin.tree.describe(&found.path).ok()? else { return None };
+        self.add_links(&found);
+        if !self.is_inside(&found.path) {
+            return None;
+        }
+        self.entries
+            .insert(found.path.clone(), scan::create_file(String::new(), mode, content, &mut self.chunks));
+        Some(found.path)
+    }
+
+    /// Adds a Compose file as the user has named it. One from a pipe gets a name in the project's directory.
+    fn add_compose_file(&mut self, file: &Path) -> PathBuf {
+        let origin = self.origin;
+        let read_as = origin.input.resolve_path(file);
+        if let Some(path) = self.add_file(&read_as) {
+            return path;
+        }
+        let (mut path, mut number) = (self.directory.join(wharf_compose::DEFAULT_FILE_NAMES[0]), 1);
+        while self.entries.contains_key(&path) {
+            number += 1;
+            path.set_file_name(format!("compose.{number}.yaml"));
+        }
+        let content = origin.files.get(&read_as).map_or(&[][..], Vec::as_slice);
+        self.entries
+            .insert(path.clone(), scan::create_file(String::new(), PIPED_MODE, content, &mut self.chunks));
+        path
+    }
+
+    /// Adds the files of the services' mounts. Returns the mounts, each with the path of its source.
+    fn add_mounts(
+        &mut self,
+        project: &wharf_compose::Project,
+    ) -> Result<Vec<(OfferedMount, Option<PathBuf>)>> {
+        let mut candidates = list_candidates(self.origin, project);
+        // Inner directories come first, because the outer ones leave out their data.
+        candidates.sort_by_key(|candidate| {
+            Reverse(candidate.found.as_ref().map_or(0, |found| found.path.iter().count()))
+        });
+        let mut offers = Vec::new();
+        for candidate in &candidates {
+            let (meaning, reason) = self.add_mount(candidate)?;
+            let path = candidate.found.as_ref().ok().map(|found| found.path.clone());
+            if meaning != Meaning::Project {
+                self.data.extend(path.clone());
+            }
+            let offer = OfferedMount {
+                service: candidate.service.to_owned(),
+                target: candidate.mount.target.clone(),
+                source: self.name_source(candidate),
+                path: None,
+                meaning: meaning.into(),
+                is_chosen: candidate.mount.from.is_some() || self.says_writable(candidate),
+                reason,
+            };
+            offers.push((offer, path));
+        }
+        follow_writers(&mut offers);
+        Ok(offers)
+    }
+
+    fn name_source(&self, candidate: &Candidate<'_>) -> String {
+        let (directory, source) = (self.origin.input.find_project_dir(), Path::new(candidate.source));
+        let shared = find_common_ancestor(&directory, source);
+        let steps = directory.iter().count() - shared.iter().count();
+        let start = if steps == 0 { "./".to_owned() } else { "../".repeat(steps) };
+        let name = format!("{start}{}", source.strip_prefix(shared).unwrap_or(source).display());
+        name.trim_end_matches('/').to_owned()
+    }
+
+    fn says_writable(&self, candidate: &Candidate<'_>) -> bool {
+        !candidate.mount.read_only && self.origin.relative_mounts.get(candidate.source) == Some(&true)
+    }
+
+    /// Adds the files of a mount, if the cluster may need them. Returns their meaning, and the reason if they do not travel.
+    fn add_mount(&mut self, candidate: &Candidate<'_>) -> Result<(Meaning, String)> {
+        match (candidate.mount.from, self.try_add_mount(candidate)) {
+            (_, Ok(guess)) => Ok(guess),
+            (Some(MountFrom::Project), Err(reason)) => Err(Error::new(
+                ErrorKind::Invalid,
+                format!(
+                    "services.{}: {} has x-wharf-from: project, but {reason}; nothing was changed",
+                    candidate.service,
+                    self.name_source(candidate)
+                ),
+            )),
+            (_, Err(reason)) => Ok((Meaning::Node, reason)),
+        }
+    }
+
+    fn try_add_mount(&mut self, candidate: &Candidate<'_>) -> Result<(Meaning, String), String> {
+        let Candidate { mount, source, .. } = *candidate;
+        if mount.from == Some(MountFrom::Node) {
+            return Ok((Meaning::Node, String::new()));
+        }
+        let found = candidate.found.as_ref().map_err(|error| match error.kind() {
+            io::ErrorKind::NotFound => "it does not exist in the project".to_owned(),
+            _ => format!("it cannot be read: {error}"),
+        })?;
+        if mount.from.is_none() && !self.is_inside(&found.path) {
+            return Err("it is outside of the project".to_owned());
+        }
+        let known = self.trees.get(&found.path).cloned();
+        let is_new = known.is_none();
+        let mut listing =
+            known.map_or_else(|| scan::list_entries(self.origin.tree, &found.path, &self.data), Ok)?;
+        let guess = if mount.read_only || mount.from.is_some() {
+            (Meaning::Project, String::new())
+        } else {
+            guess_meaning(&listing, source, &mount.target, self.says_writable(candidate))
+        };
+        // A mount that has travelled so far goes on when its last file is removed.
+        let is_needed = guess.0 != Meaning::Node || listing.entries.iter().all(|entry| entry.size == 0);
+        if is_new && is_needed {
+            self.check_room(&listing)?;
+            self.chunks.extend(scan::read_files(self.origin.tree, &found.path, &mut listing)?);
+            self.trees.insert(found.path.clone(), listing);
+        }
+        if is_needed {
+            self.add_links(found);
+        }
+        Ok(guess)
+    }
+
+    fn check_room(&self, added: &ProjectListing) -> Result<(), String> {
+        let trees = self.trees.values().chain([added]).flat_map(|tree| &tree.entries);
+        let sizes: Vec<u64> = self.entries.values().chain(trees).map(|entry| entry.size).collect();
+        if sizes.len() > MAX_PROJECT_ENTRIES {
+            return Err(format!("the project would have more than {MAX_PROJECT_ENTRIES} entries with it"));
+        }
+        if sizes.iter().sum::<u64>() > MAX_PROJECT_BYTES {
+            return Err(format!("the project would have more than {} MiB with it", MAX_PROJECT_BYTES >> 20));
+        }
+        Ok(())
+    }
+}
+
+/// Returns the bind mounts whose sources are relative, or that say where their files come from.
+fn list_candidates<'a>(origin: &Origin<'_>, project: &'a wharf_compose::Project) -> Vec<Candidate<'a>> {
+    let mut candidates = Vec::new();
+    for (name, service) in &project.services {
+        for mount in &service.volumes {
+            let MountKind::Bind { source, .. } = &mount.kind else { continue };
+            let is_relative = origin.relative_mounts.contains_key(source) && !has_placeholder(source);
+            if (is_relative || mount.from.is_some()) && !is_docker_socket(Path::new(source)) {
+                candidates.push(Candidate {
+                    service: name,
+                    mount,
+                    source,
+                    found: origin.resolve(Path::new(source)),
+                });
+            }
+        }
+    }
+    candidates
+}
+
+/// Makes the readers of a directory use the one to which another service writes, instead of the files of the project.
+fn follow_writers(offers: &mut [(OfferedMount, Option<PathBuf>)]) {
+    let writers = offers.iter().filter(|(offer, _)| offer.meaning() != Meaning::Project);
+    let writers: BTreeMap<String, OfferedMount> =
+        writers.map(|(offer, _)| (offer.source.clone(), offer.clone())).collect();
+    for (offer, _) in offers {
+        if let Some(writer) =
+            writers.get(&offer.source).filter(|_| offer.meaning() == Meaning::Project && !offer.is_chosen)
+        {
+            offer.meaning = writer.meaning;
+            offer.reason = format!("service {} uses this path", writer.service);
+        }
+    }
+}
+
+fn find_common_ancestor<'a>(first: &'a Path, second: &Path) -> &'a Path {
+    first.ancestors().find(|ancestor| second.starts_with(ancestor)).unwrap_or(Path::new(""))
+}

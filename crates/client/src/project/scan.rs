@@ -1,0 +1,108 @@
+//! Lists and reads the files of one mount.
+
+use super::tree::{FileTree, GIT_DIRECTORY, TreeEntry};
+use bytes::Bytes;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::{Path, PathBuf},
+};
+use wharf_proto::{
+    project::{CHUNK_BYTES, MODE_MASK, digest_chunk, join_paths},
+    v1::{ProjectEntry, ProjectListing, project_entry::Kind},
+};
+
+/// Largest size of the files of a mount.
+const MAX_MOUNT_BYTES: u64 = 10 << 20;
+/// Largest number of files, directories and links in a mount.
+const MAX_MOUNT_ENTRIES: usize = 2000;
+
+/// Contents of files, by digest.
+pub(super) type Chunks = BTreeMap<String, Bytes>;
+
+/// Lists a file or a directory of a tree without reading its files. Leaves out `.git` and the paths in `excluded`. The error is a
+/// clause for users.
+pub(super) fn list_entries(
+    tree: &dyn FileTree,
+    root: &Path,
+    excluded: &BTreeSet<PathBuf>,
+) -> Result<ProjectListing, String> {
+    let (mut entries, mut waiting, mut bytes) = (Vec::new(), vec![(root.to_owned(), String::new())], 0_u64);
+    while let Some((location, path)) = waiting.pop() {
+        let entry = match tree.describe(&location).map_err(|error| explain_failure(&path, &error))? {
+            TreeEntry::File { mode, size } => {
+                bytes = bytes.saturating_add(size);
+                ProjectEntry { path, mode: mode & MODE_MASK, size, ..ProjectEntry::default() }
+            }
+            TreeEntry::Directory { mode } => {
+                for name in tree.list(&location).map_err(|error| explain_failure(&path, &error))? {
+                    let inner = location.join(&name);
+                    if name != GIT_DIRECTORY && !excluded.contains(&inner) {
+                        let name = name.to_str().ok_or("it contains a name that is not UTF-8")?;
+                        waiting.push((inner, join_paths(&path, name)));
+                    }
+                }
+                ProjectEntry::directory(path, mode)
+            }
+            TreeEntry::Link(target) => {
+                create_link(path, &target).ok_or("it contains a link that is not UTF-8")?
+            }
+            TreeEntry::Other => return Err(format!("{} is a socket, a pipe or a device", name_entry(&path))),
+        };
+        entries.push(entry);
+        if bytes > MAX_MOUNT_BYTES {
+            return Err(format!("it has more than {} MiB", MAX_MOUNT_BYTES >> 20));
+        }
+        if entries.len() + waiting.len() > MAX_MOUNT_ENTRIES {
+            return Err(format!("it has more than {MAX_MOUNT_ENTRIES} entries"));
+        }
+    }
+    entries.sort_by(|first, second| first.path.cmp(&second.path));
+    Ok(ProjectListing { entries, layout: None })
+}
+
+/// Reads the files of a listing, and sets their digests. The error is a clause for users.
+pub(super) fn read_files(
+    tree: &dyn FileTree,
+    root: &Path,
+    listing: &mut ProjectListing,
+) -> Result<Chunks, String> {
+    let mut chunks = Chunks::new();
+    for entry in listing.entries.iter_mut().filter(|entry| entry.kind() == Kind::File) {
+        // One more byte shows that the file has grown.
+        let content = tree.read(&entry.locate(root), entry.size + 1);
+        let content = content.map_err(|error| explain_failure(&entry.path, &error))?;
+        if content.len() as u64 != entry.size {
+            return Err(format!("{} has changed while it was read", name_entry(&entry.path)));
+        }
+        *entry = create_file(std::mem::take(&mut entry.path), entry.mode, &content, &mut chunks);
+    }
+    Ok(chunks)
+}
+
+/// Returns the entry of a file, and adds its content to `chunks`.
+pub(super) fn create_file(path: String, mode: u32, content: &[u8], chunks: &mut Chunks) -> ProjectEntry {
+    let digests = content.chunks(CHUNK_BYTES).map(|chunk| {
+        let digest = digest_chunk(chunk);
+        chunks.insert(digest.clone(), Bytes::copy_from_slice(chunk));
+        digest
+    });
+    let size = content.len() as u64;
+    ProjectEntry { path, mode: mode & MODE_MASK, size, chunks: digests.collect(), ..ProjectEntry::default() }
+}
+
+pub(super) fn create_link(path: String, target: &Path) -> Option<ProjectEntry> {
+    Some(ProjectEntry {
+        path,
+        kind: Kind::Link.into(),
+        link: target.to_str()?.to_owned(),
+        ..ProjectEntry::default()
+    })
+}
+
+fn name_entry(path: &str) -> &str {
+    if path.is_empty() { "it" } else { path }
+}
+
+fn explain_failure(path: &str, error: &std::io::Error) -> String {
+    format!("{} cannot be read: {error}", name_entry(path))
+}

@@ -1,0 +1,143 @@
+//! Trees of files, and the resolution of links within them.
+
+use std::{
+    ffi::OsString,
+    fs::{self, File},
+    io::{self, Read},
+    os::unix::fs::PermissionsExt,
+    path::{Component, Path, PathBuf},
+};
+
+/// Largest number of links in one path, as in Linux.
+const MAX_LINKS: usize = 40;
+/// Git's own directory, or the file that points to it. It has the history, and often credentials.
+pub(super) const GIT_DIRECTORY: &str = ".git";
+
+/// Source of a project's files. Paths are relative to the tree, whose root is the empty path. They contain no `..`, and only their
+/// last part can be a link.
+pub trait FileTree {
+    /// Describes an entry, without following a link.
+    ///
+    /// # Errors
+    /// If it does not exist.
+    fn describe(&self, path: &Path) -> io::Result<TreeEntry>;
+
+    /// Returns the names in a directory.
+    ///
+    /// # Errors
+    /// If it cannot be read.
+    fn list(&self, path: &Path) -> io::Result<Vec<OsString>>;
+
+    /// Returns the first `limit` bytes of a file.
+    ///
+    /// # Errors
+    /// If it cannot be read.
+    fn read(&self, path: &Path, limit: u64) -> io::Result<Vec<u8>>;
+}
+
+/// Entry of a [`FileTree`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum TreeEntry {
+    /// Regular file.
+    File {
+        /// Permissions.
+        mode: u32,
+        /// Size in bytes.
+        size: u64,
+    },
+    /// Directory.
+    Directory {
+        /// Permissions.
+        mode: u32,
+    },
+    /// Symbolic link, with its target.
+    Link(PathBuf),
+    /// Socket, pipe or device.
+    Other,
+}
+
+/// Directory of this machine, such as a checkout. Nobody else may change it while it is read.
+#[derive(Clone, Debug)]
+pub struct Directory(pub PathBuf);
+
+impl FileTree for Directory {
+    fn describe(&self, path: &Path) -> io::Result<TreeEntry> {
+        let path = self.0.join(path);
+        let found = fs::symlink_metadata(&path)?;
+        let mode = found.permissions().mode();
+        Ok(match found.file_type() {
+            kind if kind.is_file() => TreeEntry::File { mode, size: found.len() },
+            kind if kind.is_dir() => TreeEntry::Directory { mode },
+            kind if kind.is_symlink() => TreeEntry::Link(fs::read_link(path)?),
+            _ => TreeEntry::Other,
+        })
+    }
+
+    fn list(&self, path: &Path) -> io::Result<Vec<OsString>> {
+        fs::read_dir(self.0.join(path))?.map(|entry| Ok(entry?.file_name())).collect()
+    }
+
+    fn read(&self, path: &Path, limit: u64) -> io::Result<Vec<u8>> {
+        read_up_to(File::open(self.0.join(path))?, limit)
+    }
+}
+
+pub(super) fn read_up_to(source: impl Read, limit: u64) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    source.take(limit).read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+/// Entry of a tree to which a path leads.
+pub(super) struct Resolved {
+    /// Its path in the tree, without links.
+    pub(super) path: PathBuf,
+    /// Links on the way, with their targets.
+    pub(super) links: Vec<(PathBuf, PathBuf)>,
+}
+
+/// Follows an absolute path in a tree that pretends to be at `root`. Fails if it leaves the tree, also for a part of the way.
+pub(super) fn resolve(tree: &dyn FileTree, root: &Path, path: &Path) -> io::Result<Resolved> {
+    let outside = || io::Error::new(io::ErrorKind::PermissionDenied, "it is not part of the project");
+    // The next part is the last one.
+    let split = |path: &Path| -> Vec<OsString> {
+        let parts = path.components().rev().filter(|part| *part != Component::CurDir);
+        parts.map(|part| part.as_os_str().to_owned()).collect()
+    };
+    let mut rest = split(path.strip_prefix(root).map_err(|_| outside())?);
+    let mut found = Resolved { path: PathBuf::new(), links: Vec::new() };
+    while let Some(name) = rest.pop() {
+        if name == ".." {
+            // The root of a machine is its own parent.
+            if !found.path.pop() && root.parent().is_some() {
+                return Err(outside());
+            }
+            continue;
+        }
+        if name == GIT_DIRECTORY {
+            return Err(outside());
+        }
+        found.path.push(name);
+        match tree.describe(&found.path)? {
+            TreeEntry::Link(_) if found.links.len() == MAX_LINKS => {
+                return Err(io::Error::other("too many levels of symbolic links"));
+            }
+            TreeEntry::Link(target) => {
+                let link = found.path.clone();
+                if target.is_absolute() {
+                    rest.extend(split(target.strip_prefix(root).map_err(|_| outside())?));
+                    found.path = PathBuf::new();
+                } else {
+                    rest.extend(split(&target));
+                    found.path.pop();
+                }
+                found.links.push((link, target));
+            }
+            TreeEntry::File { .. } | TreeEntry::Other if !rest.is_empty() => {
+                return Err(io::ErrorKind::NotADirectory.into());
+            }
+            TreeEntry::File { .. } | TreeEntry::Directory { .. } | TreeEntry::Other => {}
+        }
+    }
+    Ok(found)
+}

@@ -1,0 +1,62 @@
+//! `wharf download`: writes the project of a stack, as it was last applied, to a directory.
+
+use crate::{
+    cli::Download,
+    client::{Client, list_request},
+    failure::{Failure, Result},
+    output::{print_line, sanitize},
+};
+use std::path::Path;
+use wharf_client::project::StoredProject;
+use wharf_proto::v1::{self, Kind};
+
+/// Writes the project of a stack to a new directory, and prints how to apply it.
+///
+/// # Errors
+/// If the stack has no stored project, or the directory exists or cannot be written.
+pub(crate) async fn download(client: &Client, args: &Download) -> Result<()> {
+    let stack = &args.stack;
+    let Some(project) = client.read_project(stack).await? else {
+        let stacks: Vec<v1::Stack> = client.list(&list_request(Kind::Stack)).await?;
+        return Err(match stacks.iter().any(|known| known.name == *stack) {
+            true => Failure::not_found(format!(
+                "the cluster has no project of stack {stack}; the next wharf apply stores it"
+            )),
+            false => Failure::missing("stack", stack),
+        });
+    };
+    let directory = args.directory.as_deref().unwrap_or(Path::new(stack));
+    if directory.symlink_metadata().is_ok() {
+        return Err(Failure::conflict(format!(
+            "{} exists already; name a new directory",
+            directory.display()
+        )));
+    }
+    project.save(directory).map_err(Failure::of_file("write", directory))?;
+    let files = match project.files().count() {
+        1 => "1 file".to_owned(),
+        count => format!("{count} files"),
+    };
+    print_line(&format!("Wrote {files} to {}. The stack was applied with:", directory.display()))?;
+    print_line(&sanitize(&format!("  {}", format_command(&project, stack, directory))))
+}
+
+/// Returns the command that applies the project in `directory`. It has the values of variables, which exist nowhere else.
+fn format_command(project: &StoredProject, stack: &str, directory: &Path) -> String {
+    let input = project.input(stack);
+    let locate = |path: &Path| {
+        quote(&directory.join(path.strip_prefix(project.root()).unwrap_or(path)).to_string_lossy())
+    };
+    let mut words: Vec<String> =
+        project.variables().iter().map(|(name, value)| format!("{}={}", quote(name), quote(value))).collect();
+    words.push(format!("wharf apply -p {}", quote(stack)));
+    words.extend(input.files.iter().map(|file| format!("-f {}", locate(file))));
+    words.extend(input.env_files.iter().flatten().map(|file| format!("--env-file {}", locate(file))));
+    words.extend(input.profiles.iter().map(|profile| format!("--profile {}", quote(profile))));
+    words.join(" ")
+}
+
+fn quote(word: &str) -> String {
+    // Only a word with a NUL byte cannot be quoted, and no argument or variable has one.
+    shlex::try_quote(word).unwrap_or_default().into_owned()
+}
