@@ -82,6 +82,8 @@ pub struct CoreFields {
     pub replacement: ClusterReplacement,
     /// Collector for the traces of deployments.
     pub(crate) traces: Option<Arc<wharf_traces::Exporter>>,
+    /// Downloads and polls of sources.
+    pub(crate) sources: crate::sources::SourceWork,
     /// Entries of the audit log that are not committed yet.
     pub(crate) audit: AuditQueue,
     /// List of problems while this controller leads.

@@ -1,7 +1,7 @@
 //! Client with which the leader acts in the name of a user who has asked for that earlier. Its calls pass the gate like those of
 //! `wharf`, so the user's current roles, permits and quotas apply, and the audit log names the user.
 
-use std::{fmt, sync::Arc};
+use std::{convert::Infallible, fmt, sync::Arc};
 
 use tonic::body::Body;
 use tower::ServiceExt;
@@ -51,5 +51,7 @@ pub(crate) fn create_client(core: &Arc<Core>, delegate: &Delegate, delegation: D
         request.extensions_mut().insert(marker.clone());
         request
     });
-    Client::over(Transport::new(marked.map_err(|never| -> tonic::transport::Error { match never {} })))
+    Client::over(Transport::new(
+        marked.map_err(|never: Infallible| -> tonic::transport::Error { match never {} }),
+    ))
 }

@@ -9,6 +9,7 @@
 //! * `volume_jobs`: moves, snapshots, backups and restores of volumes, which the leader has agents do
 //! * `image_updates`: looks for new images of services, and installs them
 //! * [`history`]: measurements and logs of the past, which the agents store
+//! * `sources`: stacks that follow Git repositories
 //! * `audit`: the audit log
 //! * `notify`: messages about problems and deployments
 //! * `outgoing`: connections to servers that users have named
@@ -52,6 +53,7 @@ pub mod raft;
 mod registry_api;
 pub mod replica;
 mod server;
+mod sources;
 #[cfg(test)]
 mod test_commands;
 mod traces;

@@ -12,6 +12,7 @@ mod node;
 mod registry;
 mod route;
 mod service;
+mod source;
 mod stack;
 mod task;
 mod visibility;
@@ -50,6 +51,7 @@ pub(crate) fn find_view(kind: Kind) -> Option<KindView> {
         Kind::Volume => KindView::of::<v1::Volume>(),
         Kind::Network => KindView::of::<v1::Network>(),
         Kind::Registry => KindView::of::<v1::Registry>(),
+        Kind::Source => KindView::of::<v1::Source>(),
         Kind::Account => KindView::of::<v1::AccessRecord>(),
         Kind::Route => KindView::of::<v1::Route>(),
         Kind::Certificate => KindView::of::<v1::SiteCertificate>(),

@@ -19,6 +19,7 @@ mod query;
 mod registry;
 mod registry_user;
 mod shortcut;
+mod source;
 mod stack;
 mod store;
 mod task;
@@ -47,6 +48,7 @@ pub use query::{Describe, Events, Get, Logs, Status};
 pub use registry::{Login, RegistryCommand, SetRegistry};
 pub use registry_user::{GrantArgs, RegistryUserCommand};
 pub use shortcut::{Shortcut, suggest_alternative};
+pub use source::{SourceCommand, SourceSettings};
 pub use stack::{
     Apply, ComposeFileArgs, Config, ConfigFormat, Down, Download, Plan, ResolveImage, Rm, RolloutCommand,
     Scale, Update,

@@ -6,6 +6,7 @@
 
 mod logins;
 mod proxy;
+mod sources;
 
 pub use proxy::ProxySecret;
 

@@ -31,7 +31,13 @@ fn plan_removals(state: &State, now: Timestamp) -> Vec<Command> {
         let AccessValue::Account(account) = &record.value else { return false };
         let is_old = account.expires.is_some_and(|end| now.millis_since(end) > RETENTION);
         let has_target = || state.targets().any(|target| target.spec.owner.as_ref() == Some(&account.id));
-        account.kind == AccountKind::Login && is_old && !used.contains(&*account.id) && !has_target()
+        let has_source =
+            || state.sources().any(|source| source.author.account.as_deref() == Some(&*account.id));
+        account.kind == AccountKind::Login
+            && is_old
+            && !used.contains(&*account.id)
+            && !has_target()
+            && !has_source()
     });
     old.map(|record| Command::RemoveAccess { kind: AccessKind::Account, name: record.name.to_string() })
         .collect()

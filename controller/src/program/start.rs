@@ -323,6 +323,7 @@ async fn start_replica(
         vault,
         replacement,
         traces: settings.traces.clone(),
+        sources: crate::sources::SourceWork::new(&settings.data_dir),
         audit: Default::default(),
         problems: Default::default(),
         volume_turns: Default::default(),

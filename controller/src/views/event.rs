@@ -42,7 +42,7 @@ impl View for v1::Event {
             Some(Kind::Service | Kind::Task) if !self.stack.is_empty() => {
                 rights.allows(Action::Read, &self.stack)
             }
-            Some(Kind::Stack) => rights.allows(Action::Read, name),
+            Some(Kind::Stack | Kind::Source) => rights.allows(Action::Read, name),
             Some(Kind::Task) if !self.service.is_empty() => may_read_service(state, rights, &self.service),
             Some(Kind::Service | Kind::Task) => may_read_service(state, rights, name),
             Some(Kind::Volume) => is_object_visible(Subject::Volume(name)),

@@ -22,6 +22,7 @@ pub mod settings;
 pub mod ssh;
 #[cfg(target_os = "linux")]
 mod tree;
+pub mod upload;
 pub mod wire;
 
 pub use changes::{ChangeError, change_config};

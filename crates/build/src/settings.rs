@@ -32,3 +32,34 @@ pub enum CacheMode {
     /// Only steps whose layers are part of the image.
     Min,
 }
+
+impl CacheMode {
+    /// Parses a cache image: `NAME` or `type=registry,ref=NAME[,mode=min|max]`. `NAME` alone exports
+    /// all steps. The second form has the default of BuildKit, and exports only steps whose layers are part of the image.
+    ///
+    /// # Errors
+    /// For another kind of cache.
+    pub fn parse_image(text: &str) -> anyhow::Result<(&str, CacheMode)> {
+        if !text.contains('=') {
+            return Ok((text, CacheMode::Max));
+        }
+        let invalid = |reason: &str| anyhow::anyhow!("{reason}");
+        let (mut name, mut mode) = (None, CacheMode::Min);
+        for field in text.split(',') {
+            match field.split_once('=') {
+                Some(("type", "registry")) => {}
+                Some(("type", _)) => {
+                    return Err(invalid("only registries can store caches; write type=registry"));
+                }
+                Some(("ref", value)) => name = Some(value).filter(|value| !value.is_empty()),
+                Some(("mode", "min")) => mode = CacheMode::Min,
+                Some(("mode", "max")) => mode = CacheMode::Max,
+                Some(("mode", _)) => return Err(invalid("mode must be min or max")),
+                // The cache always has this format.
+                Some(("image-manifest" | "oci-mediatypes", "true")) => {}
+                _ => return Err(invalid(&format!("{field} is not supported"))),
+            }
+        }
+        name.map(|name| (name, mode)).ok_or_else(|| invalid("ref=NAME is missing"))
+    }
+}

@@ -12,7 +12,7 @@ mod source_changes;
 pub use envelope::Envelope;
 pub use new_task::NewTask;
 pub use reports::{DirectoryReport, TaskReport};
-pub use source_changes::{DeploymentStep, Look, SourceChange};
+pub use source_changes::{DeploymentStep, Look, Preparation, SourceChange};
 
 use crate::{
     ids::{ControllerId, NodeId, ServiceId, TaskId, Timestamp},

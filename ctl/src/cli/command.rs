@@ -117,6 +117,9 @@ Examples:
   wharf rollout undo shop/web --to 3"
     )]
     Rollout(RolloutCommand),
+    /// Let stacks follow Git repositories
+    #[command(subcommand, after_help = super::source::EXAMPLES)]
+    Source(super::SourceCommand),
     /// Print the logs of stacks, services or tasks
     ///
     /// Standard output and standard error of the containers are both printed to standard output, so that filters such as

@@ -194,6 +194,7 @@ impl<'a> Parser<'a> {
             (_, "names") if own_kind.is_some() => objects(own_kind.as_slice()),
             (["registry", ..] | ["login" | "logout"], "registry") => objects(&[Kind::Registry]),
             (_, "node" | "nodes" | "new_node") => objects(&[Kind::Node]),
+            (["source", ..], "source") => objects(&[Kind::Source]),
             (_, "network") => objects(&[Kind::Network]),
             (_, "controller") => objects(&[Kind::Controller]),
             (_, "stack") => objects(&[Kind::Stack]),

@@ -48,6 +48,16 @@ pub enum Look {
     Failed(String),
 }
 
+/// What the leader has learned about a commit. The fields become those of its deployment.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(missing_docs, reason = "the fields are those of a deployment")]
+pub struct Preparation {
+    pub commit: Commit,
+    pub fingerprint: String,
+    pub builds: BTreeMap<String, String>,
+    pub changes: Vec<String>,
+}
+
 /// Progress of a deployment. It is rejected unless the deployment is in the state from which it leads on.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the fields are those of a deployment")]
@@ -57,11 +67,11 @@ pub enum DeploymentStep {
     /// The commit cannot be applied.
     Refuse { commit: Commit, message: String },
     /// The commit means the same as the running one.
-    Skip { commit: Commit, fingerprint: String },
+    Skip { prepared: Preparation },
     /// The plan has to be approved.
-    Wait { commit: Commit, plan: Blob, changes: Vec<String> },
+    Wait { prepared: Preparation, plan: Blob },
     /// Changes the stack with `command`, an `ApplyStack` that has passed the checks for the source's author.
-    Apply { commit: Commit, fingerprint: String, changes: Vec<String>, command: Box<Command> },
+    Apply { prepared: Preparation, command: Box<Command> },
     /// The new tasks work.
     Succeed,
     /// The new tasks do not work. With `returns_from`, the stack returns to what it was before, if it still has this version.

@@ -204,12 +204,14 @@ pub struct Deployment {
     pub state: DeploymentState,
     /// Reason for the state. While it is being prepared, this is a trouble that leads to another attempt.
     pub message: String,
-    /// Changes in its plan, without values.
+    /// Changes in its plan without values, and the notes and warnings about it.
     pub changes: Vec<String>,
     /// Encrypted plan that waits for approval, or has been approved.
     pub plan: Option<Blob>,
     /// Keyed digest of everything that the commit means for the stack; empty until it is known.
     pub fingerprint: String,
+    /// Images that were built for it, by a keyed digest of their inputs.
+    pub builds: BTreeMap<String, String>,
     /// True if a user has asked for it. It then also undoes changes by hand.
     pub is_requested: bool,
     /// Creation time.

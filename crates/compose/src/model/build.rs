@@ -96,3 +96,33 @@ impl BuildNetwork {
         }
     }
 }
+
+impl super::Project {
+    /// Returns the services with a build section. Each service comes after the services whose images its build uses.
+    ///
+    /// # Errors
+    /// If builds depend on each other.
+    pub fn sort_builds(&self) -> anyhow::Result<Vec<(&str, &Build)>> {
+        let mut waiting: Vec<(&str, &Build)> = self
+            .services
+            .values()
+            .filter_map(|service| Some((service.name.as_str(), service.build.as_ref()?)))
+            .collect();
+        let mut sorted = Vec::with_capacity(waiting.len());
+        while !waiting.is_empty() {
+            let is_ready = |(_, build): &(&str, &Build)| {
+                let mut others = build.additional_contexts.values();
+                !others.any(|context| match context {
+                    BuildContext::Service(name) => waiting.iter().any(|(waiting, _)| waiting == name),
+                    BuildContext::Directory(_) | BuildContext::Image(_) => false,
+                })
+            };
+            let Some(next) = waiting.iter().position(is_ready) else {
+                let names: Vec<&str> = waiting.iter().map(|(name, _)| *name).collect();
+                anyhow::bail!("the builds of services {} depend on each other", names.join(", "));
+            };
+            sorted.push(waiting.remove(next));
+        }
+        Ok(sorted)
+    }
+}

@@ -238,7 +238,9 @@ async fn describe_service(
     }
     if service.history.len() > 1 {
         text.push('\n');
-        text.push_str(&crate::commands::services::rollout::version_table(service).render());
+        text.push_str(
+            &crate::commands::services::rollout::version_table(service, &Default::default()).render(),
+        );
     }
     Ok(text)
 }

@@ -1,6 +1,9 @@
 //! `wharf rollout`: shows and reverts updates of a service, and restarts its tasks.
 
-use crate::commands::stacks::follow::{self, Scope, StateBeforeChange};
+use crate::commands::{
+    source,
+    stacks::follow::{self, Scope, StateBeforeChange},
+};
 use crate::{
     cli::{Format, RolloutCommand},
     client::{Client, into_services, list_request, request_id},
@@ -9,6 +12,7 @@ use crate::{
     output::{self, Table, print_line, sanitize, strip_digest, time::format_age},
 };
 use std::{
+    collections::BTreeMap,
     io::{Write, stdout},
     time::Duration,
 };
@@ -27,10 +31,10 @@ pub(crate) async fn run(client: &Client, command: RolloutCommand, wait_timeout: 
         RolloutCommand::Status { service, now } => {
             show_status(client, names::resolve_service(client, &service).await?, now, wait_timeout).await
         }
-        RolloutCommand::History { service, output } => print_history(
-            &get_service(client, &names::resolve_service(client, &service).await?).await?,
-            output,
-        ),
+        RolloutCommand::History { service, output } => {
+            let service = get_service(client, &names::resolve_service(client, &service).await?).await?;
+            print_history(&service, &source::list_commits(client, &service.stack).await, output)
+        }
         RolloutCommand::Undo { service, to, detach } => {
             let service = names::resolve_service(client, &service).await?;
             let before = follow::record_state_of_services(client, std::slice::from_ref(&service)).await?;
@@ -95,9 +99,11 @@ async fn show_status(client: &Client, name: String, now: bool, wait_timeout: Dur
     follow::wait_until_running(client, &Scope::Services(vec![name]), &before, wait_timeout).await
 }
 
-fn print_history(service: &Service, format: Format) -> Result<()> {
+fn print_history(service: &Service, commits: &BTreeMap<u64, String>, format: Format) -> Result<()> {
     match format {
-        Format::Table | Format::Wide => Ok(write!(stdout().lock(), "{}", version_table(service).render())?),
+        Format::Table | Format::Wide => {
+            Ok(write!(stdout().lock(), "{}", version_table(service, commits).render())?)
+        }
         Format::Json | Format::Yaml => output::print_value(&service.history, format),
         Format::Name => {
             service.history.iter().try_for_each(|version| print_line(&version.version.to_string()))
@@ -105,24 +111,29 @@ fn print_history(service: &Service, format: Format) -> Result<()> {
     }
 }
 
-/// Returns a table of the versions of a service, with the differences from the previous version.
-pub fn version_table(service: &Service) -> Table {
-    let mut table = Table::new(&["VERSION", "IMAGE", "RUNNING", "AGE", "CURRENT", "CHANGES"]);
+/// Returns a table of the versions of a service, with the differences from the previous version. `commits` are those that a source
+/// has applied, by time.
+pub fn version_table(service: &Service, commits: &BTreeMap<u64, String>) -> Table {
+    let mut headings = vec!["VERSION", "IMAGE", "RUNNING", "AGE", "CURRENT"];
+    headings.extend((!commits.is_empty()).then_some("COMMIT").into_iter().chain(["CHANGES"]));
+    let mut table = Table::new(&headings);
     let mut previous: Option<&TemplateVersion> = None;
     for version in &service.history {
         let container = version.template.as_ref().and_then(|template| template.container.as_ref());
         let image = container.map_or("", |container| &container.image);
         let changes =
             previous.iter().flat_map(|previous| compare_versions(&service.stack, previous, version));
-        table.add_row(vec![
+        let mut row = vec![
             version.version.to_string(),
             strip_digest(image).to_owned(),
             version.running.to_string(),
             format_age(version.created),
             // `template` is the number of the current version.
             if version.version == service.template { "*".to_owned() } else { String::new() },
-            changes.map(|change| change.to_string()).collect::<Vec<_>>().join("; "),
-        ]);
+        ];
+        row.extend((!commits.is_empty()).then(|| commits.get(&version.created).cloned().unwrap_or_default()));
+        row.push(changes.map(|change| change.to_string()).collect::<Vec<_>>().join("; "));
+        table.add_row(row);
         previous = Some(version);
     }
     table

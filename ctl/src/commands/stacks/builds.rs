@@ -41,7 +41,7 @@ pub(crate) async fn build_images(
         .iter()
         .map(|image| (image.service.to_owned(), image.container.image.clone()))
         .collect();
-    for (service, build) in sort_by_dependency(project)? {
+    for (service, build) in project.sort_builds().map_err(|error| Failure::usage(error.to_string()))? {
         // The spec has every service of the project, so none is left out.
         let Some(image) = images.get(service).cloned() else { continue };
         eprintln!("building {image} for {}/{service}", project.name);
@@ -56,32 +56,6 @@ pub(crate) async fn build_images(
         images.insert(service.to_owned(), format!("{image}@{}", built.digest));
     }
     Ok(())
-}
-
-/// Returns the services with a build section. Each service comes after the services whose images its build uses.
-fn sort_by_dependency(project: &Project) -> Result<Vec<(&str, &Build)>> {
-    let mut waiting: Vec<(&str, &Build)> = project
-        .services
-        .values()
-        .filter_map(|service| Some((service.name.as_str(), service.build.as_ref()?)))
-        .collect();
-    let mut sorted = Vec::with_capacity(waiting.len());
-    while !waiting.is_empty() {
-        let is_ready = |(_, build): &(&str, &Build)| {
-            let mut others = build.additional_contexts.values();
-            !others.any(|context| match context {
-                BuildContext::Service(name) => waiting.iter().any(|(waiting, _)| waiting == name),
-                BuildContext::Directory(_) | BuildContext::Image(_) => false,
-            })
-        };
-        let Some(next) = waiting.iter().position(is_ready) else {
-            let names: Vec<&str> = waiting.iter().map(|(name, _)| *name).collect();
-            let message = format!("the builds of services {} depend on each other", names.join(", "));
-            return Err(Failure::usage(message));
-        };
-        sorted.push(waiting.remove(next));
-    }
-    Ok(sorted)
 }
 
 /// Returns the named build contexts. `images` holds the images of services, which can also be contexts.
@@ -164,30 +138,9 @@ pub(in crate::commands) fn parse_platforms(texts: &[String]) -> Result<Vec<Platf
     Ok(platforms)
 }
 
-/// Parses a cache image of the option `option`: `NAME` or `type=registry,ref=NAME[,mode=min|max]`. `NAME` alone exports
-/// all steps. The second form has the default of BuildKit, and exports only steps whose layers are part of the image.
+/// Parses the cache image of the option `option`.
 pub(in crate::commands) fn parse_cache<'a>(option: &str, text: &'a str) -> Result<(&'a str, CacheMode)> {
-    if !text.contains('=') {
-        return Ok((text, CacheMode::Max));
-    }
-    let invalid = |reason: &str| Failure::usage(format!("--{option} {text:?}: {reason}"));
-    let (mut name, mut mode) = (None, CacheMode::Min);
-    for field in text.split(',') {
-        match field.split_once('=') {
-            Some(("type", "registry")) => {}
-            Some(("type", _)) => {
-                return Err(invalid("only registries can store caches; write type=registry"));
-            }
-            Some(("ref", value)) => name = Some(value).filter(|value| !value.is_empty()),
-            Some(("mode", "min")) => mode = CacheMode::Min,
-            Some(("mode", "max")) => mode = CacheMode::Max,
-            Some(("mode", _)) => return Err(invalid("mode must be min or max")),
-            // The cache always has this format.
-            Some(("image-manifest" | "oci-mediatypes", "true")) => {}
-            _ => return Err(invalid(&format!("{field} is not supported"))),
-        }
-    }
-    name.map(|name| (name, mode)).ok_or_else(|| invalid("ref=NAME is missing"))
+    CacheMode::parse_image(text).map_err(|reason| Failure::usage(format!("--{option} {text:?}: {reason}")))
 }
 
 /// Returns the settings for the commands of RUN instructions.

@@ -3,7 +3,7 @@
 use super::{Draft, redact_command};
 use crate::{
     access::{Action, User},
-    command::{Command, DeploymentStep},
+    command::{Command, DeploymentStep, Preparation},
     event::Event,
     level::Level,
     model::{
@@ -111,27 +111,24 @@ pub(super) fn advance<'a>(name: &'a str, number: u64, step: &'a DeploymentStep) 
                 (next.state, next.commit, next.message) =
                     (DeploymentState::Failed, commit.clone(), message.clone());
             }
-            DeploymentStep::Skip { commit, fingerprint } => {
-                if !stack.is_unchanged_by(found, fingerprint) {
+            DeploymentStep::Skip { prepared } => {
+                if !stack.is_unchanged_by(found, &prepared.fingerprint) {
                     return Err(refuse_late(name));
                 }
-                (next.state, next.commit) = (DeploymentState::Unchanged, commit.clone());
-                next.fingerprint.clone_from(fingerprint);
+                record_preparation(&mut next, prepared, DeploymentState::Unchanged);
             }
-            DeploymentStep::Wait { commit, plan, changes } => {
+            DeploymentStep::Wait { prepared, plan } => {
                 if next.plan.replace(plan.clone()).is_some() {
                     "the plan has changed since it was approved".clone_into(&mut next.message);
                 }
                 // An approval of the earlier plan does not count for this one.
                 next.number = draft.take_number();
-                (next.state, next.commit, next.changes) =
-                    (DeploymentState::Waiting, commit.clone(), changes.clone());
+                record_preparation(&mut next, prepared, DeploymentState::Waiting);
             }
-            DeploymentStep::Apply { commit, fingerprint, changes, command } => {
+            DeploymentStep::Apply { prepared, command } => {
                 events = begin_trial(&mut draft, name, stack, command)?;
-                (next.state, next.commit, next.changes) =
-                    (DeploymentState::Deploying, commit.clone(), changes.clone());
-                (next.fingerprint, next.applied) = (fingerprint.clone(), Some(state.now));
+                record_preparation(&mut next, prepared, DeploymentState::Deploying);
+                next.applied = Some(state.now);
             }
             DeploymentStep::Succeed => {
                 next.state = DeploymentState::Deployed;
@@ -149,6 +146,11 @@ pub(super) fn advance<'a>(name: &'a str, number: u64, step: &'a DeploymentStep) 
         // The source comes first, so that the other events delete no content that its fallback needs.
         Ok(draft.finish().into_iter().chain(events).collect())
     })
+}
+
+fn record_preparation(deployment: &mut Deployment, prepared: &Preparation, state: DeploymentState) {
+    let Preparation { commit, fingerprint, builds, changes } = prepared.clone();
+    *deployment = Deployment { state, commit, fingerprint, builds, changes, ..std::mem::take(deployment) };
 }
 
 fn refuse_late(name: &str) -> Rejection {

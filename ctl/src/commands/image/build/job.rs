@@ -12,13 +12,11 @@ use std::{
     path::{Path, PathBuf},
 };
 use wharf_build::{
-    context::{
-        ContextManifest,
-        scan::{self, DigestCache},
-    },
+    context::scan::{self, DigestCache},
     dockerfile::{self, DockerfileError},
     graph::{BuildGraph, GraphOptions, NamedContext},
     settings::{CacheMode, CommandSettings},
+    upload::ContextFiles,
     wire::{BuildRequest, ImageOutput},
 };
 use wharf_image::{Digest, ImageName, Platform};
@@ -66,14 +64,6 @@ pub enum ContextSource {
     Directory(PathBuf),
     /// Full name of an image.
     Image(String),
-}
-
-/// Directory whose files are sent to the node.
-pub(super) struct ContextFiles {
-    /// Name in the Dockerfile, or `None` for the main build context.
-    pub(super) name: Option<String>,
-    pub(super) root: PathBuf,
-    pub(super) manifest: ContextManifest,
 }
 
 /// Loaded Dockerfile.

@@ -3,7 +3,7 @@
 
 use super::{
     display::Display,
-    job::{ContextFiles, Job, Output, dockerfile_error},
+    job::{Job, Output, dockerfile_error},
     output::OutputWriter,
 };
 use crate::{
@@ -13,32 +13,25 @@ use crate::{
 };
 use futures::FutureExt;
 use std::{
-    collections::BTreeMap,
-    io::Read,
     path::{Path, PathBuf},
     pin::pin,
     sync::Arc,
     time::Duration,
 };
 use tokio::sync::mpsc;
-use tonic::{Code, Status, codegen::Bytes};
+use tonic::{Code, Status};
 use wharf_build::{
-    context::EntryKind,
     dockerfile::DockerfileError,
     ssh::client::{LocalSshAgents, SshAgentConnections},
-    wire::{self, BATCH_SIZE, BuildRequest, Decoder, Message},
+    upload::Upload,
+    wire::{self, Decoder, Message},
 };
 use wharf_image::Digest;
 use wharf_proto::{
     interact::FRAME_DATA_SIZE,
-    v1::{
-        Build, BuildPushes, Cause, ClientFrame, Interaction, client_frame, interaction::What,
-        server_frame::Frame,
-    },
+    v1::{Build, BuildPushes, Cause, Interaction, client_frame, interaction::What, server_frame::Frame},
 };
 
-/// Maximum size of a message with a part of a file. It is sent in several frames.
-const FILE_CHUNK_SIZE: usize = 8 * FRAME_DATA_SIZE;
 /// Time for the upload to report its own error, after the node has ended the build with an error.
 const UPLOAD_ERROR_TIMEOUT: Duration = Duration::from_millis(100);
 
@@ -70,11 +63,17 @@ pub(crate) async fn run_job(client: &Client, mut job: Job) -> Result<wire::Build
     let interaction = Interaction { target: job.node.clone(), what: Some(What::Build(build)) };
     let (sender, mut frames) = interact::open_session(client, interaction).await?.split();
     let (missing_sender, missing_receiver) = mpsc::channel(1);
-    let upload = Upload { sender, files, ssh_agent_messages };
+    let upload = Upload {
+        sender,
+        create_frame: |bytes| client_frame::Frame::Input(bytes).into(),
+        frame_size: FRAME_DATA_SIZE,
+        files,
+        ssh_agent_messages,
+    };
     let uploading = tokio::spawn(async move { upload.run(request, missing_receiver).await });
     let uploading = tokio_util::task::AbortOnDropHandle::new(uploading);
     // Returns the error of the upload, if it fails.
-    let uploading = async { uploading.await.ok()?.err() };
+    let uploading = async { uploading.await.ok()?.err().map(|error| Failure::failed(error.to_string())) };
     let mut uploading = pin!(uploading.fuse());
     let mut handler = MessageHandler {
         display: Display::new(job.progress),
@@ -190,103 +189,5 @@ impl MessageHandler {
             _ => {}
         }
         Ok(result)
-    }
-}
-
-/// Upload of the request and the files to the node.
-struct Upload {
-    sender: mpsc::Sender<ClientFrame>,
-    files: Vec<ContextFiles>,
-    /// Messages of SSH agents, which are sent after the files.
-    ssh_agent_messages: mpsc::Receiver<Message>,
-}
-
-impl Upload {
-    async fn run(mut self, request: BuildRequest, mut missing: mpsc::Receiver<Vec<Digest>>) -> Result<()> {
-        // The names of the contexts are sent as separate messages. A node that does not support named contexts rejects
-        // these messages, instead of building another image.
-        let names: Vec<String> = request.contexts.keys().cloned().collect();
-        self.send(&Message::Request(Box::new(request))).await?;
-        // `None` is the main context.
-        for name in std::iter::once(None).chain(names.into_iter().map(Some)) {
-            if let Some(name) = &name {
-                self.send(&Message::Context(name.clone())).await?;
-            }
-            let files = self.files.iter().find(|files| files.name == name);
-            let entries: Vec<_> = files.iter().flat_map(|files| files.manifest.entries()).cloned().collect();
-            for batch in entries.chunks(BATCH_SIZE) {
-                self.send(&Message::Entries(batch.to_vec())).await?;
-            }
-        }
-        self.send(&Message::EndOfEntries).await?;
-        let Some(missing) = missing.recv().await else { return Ok(()) };
-        let mut paths: BTreeMap<Digest, (PathBuf, u64)> = BTreeMap::new();
-        for files in &self.files {
-            for entry in files.manifest.entries() {
-                if let EntryKind::File { digest, size } = &entry.kind {
-                    paths.insert(*digest, (files.root.join(&entry.path), *size));
-                }
-            }
-        }
-        for digest in missing {
-            let Some((path, size)) = paths.get(&digest) else {
-                return Err(Failure::failed(format!(
-                    "the node requested {digest}, which is not in the build context"
-                )));
-            };
-            self.send_file(digest, path, *size).await?;
-        }
-        // Keep the stream open until the node has finished. Its end would mean that this client has exited.
-        loop {
-            tokio::select! {
-                Some(message) = self.ssh_agent_messages.recv() => self.send(&message).await?,
-                () = self.sender.closed() => return Ok(()),
-            }
-        }
-    }
-
-    async fn send_file(&self, digest: Digest, path: &Path, size: u64) -> Result<()> {
-        let failed =
-            |error: std::io::Error| Failure::failed(format!("cannot read {}: {error}", path.display()));
-        self.send(&Message::Content(digest, size)).await?;
-        let mut file = std::fs::File::open(path).map_err(failed)?;
-        // The file may have changed since its digest was calculated, such as a log to which another program writes.
-        let changed = || {
-            Failure::failed(format!(
-                "{} changed while it was read; start the build again, or add the file to .dockerignore",
-                path.display()
-            ))
-        };
-        let mut hasher = digest.hasher();
-        let mut remaining = size;
-        while remaining > 0 {
-            let size = usize::try_from(remaining).unwrap_or(usize::MAX).min(FILE_CHUNK_SIZE);
-            let mut chunk = vec![0; size];
-            let count = file.read(&mut chunk).map_err(failed)?;
-            if count == 0 {
-                return Err(changed());
-            }
-            chunk.truncate(count);
-            remaining -= count as u64;
-            hasher.update(&chunk);
-            // The node never gets the end of a changed file, so the user sees this error and not that of the node.
-            if remaining == 0 && hasher.clone().finish() != digest {
-                return Err(changed());
-            }
-            self.send(&Message::Data(chunk)).await?;
-        }
-        Ok(())
-    }
-
-    async fn send(&self, message: &Message) -> Result<()> {
-        let bytes = Bytes::from(message.encode().map_err(|error| Failure::failed(error.to_string()))?);
-        for start in (0..bytes.len()).step_by(FRAME_DATA_SIZE) {
-            let chunk = bytes.slice(start..bytes.len().min(start + FRAME_DATA_SIZE));
-            if self.sender.send(client_frame::Frame::Input(chunk).into()).await.is_err() {
-                // The session has ended. The receiving side reports the reason.
-                return Ok(());
-            }
-        }
-        Ok(())
     }
 }

@@ -1,0 +1,120 @@
+//! Polls the repository of a source. A webhook or a user only makes the next look happen sooner.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::{
+    sync::{Notify, watch},
+    time::{Instant, sleep_until, timeout},
+};
+use tonic::Status;
+
+use super::{MAX_MESSAGE_LENGTH, Trouble, clean_text, find_rights, git::Git, propose};
+use crate::{core::Core, propose::WriteError};
+use wharf_cluster::{
+    command::{Look, SourceChange},
+    model::Source,
+    sources::{Listing, plan_look},
+};
+
+/// Shortest time between the beginnings of two looks, however many webhooks arrive.
+const MIN_INTERVAL: Duration = Duration::from_millis(500);
+/// Interval while a failure is new. Its user is probably adding the deploy key.
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// Time for which a failure is new, in milliseconds.
+const RETRY_TIME: u64 = 5 * 60 * 1000;
+/// Longest time for a server to list its references.
+const LOOK_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Connection between the task that polls a repository and those that need a look.
+pub(super) struct Signals {
+    requested: Notify,
+    /// Beginning of the last look whose result is in the state.
+    recorded: watch::Sender<Instant>,
+}
+
+fn find_signals(core: &Core, name: &str) -> Arc<Signals> {
+    let create =
+        || Arc::new(Signals { requested: Notify::new(), recorded: watch::Sender::new(Instant::now()) });
+    core.sources.signals.lock().entry(name.into()).or_insert_with(create).clone()
+}
+
+/// Has the leader look at the repository of a source soon.
+///
+/// # Errors
+/// When this controller is not the leader.
+pub(crate) fn request_look(core: &Core, name: &str) -> Result<(), Status> {
+    if !core.is_leading() {
+        return Err(Status::unavailable("this controller is not the leader; try again"));
+    }
+    find_signals(core, name).requested.notify_one();
+    Ok(())
+}
+
+/// Waits up to `limit` for the result of a look that begins after this call.
+pub(super) async fn look_now(core: &Core, name: &str, limit: Duration) {
+    let (signals, asked) = (find_signals(core, name), Instant::now());
+    let mut recorded = signals.recorded.subscribe();
+    signals.requested.notify_one();
+    // A slow server delays the look, and not the caller.
+    let _ = timeout(limit, recorded.wait_for(|began| *began > asked)).await;
+}
+
+/// Looks at the repository of a source at its interval, and on request, until the source is removed.
+pub(super) async fn poll(core: Arc<Core>, name: Arc<str>) {
+    let signals = find_signals(&core, &name);
+    loop {
+        let Some(source) = core.published.state().source(&name).cloned() else { return };
+        let began = Instant::now();
+        let listed = list_references(&core, &source).await;
+        let is_failure_new = listed.is_err()
+            && source
+                .error
+                .as_ref()
+                .is_none_or(|error| core.proposer.now().millis_since(error.since) < RETRY_TIME);
+        let recorded = record(&core, &source, listed).await;
+        if recorded.is_ok() {
+            signals.recorded.send_replace(began);
+        }
+        sleep_until(began + MIN_INTERVAL).await;
+        if let Err(error) = recorded {
+            tracing::debug!(source = &*name, %error, "cannot record a look at a repository; looking again");
+            continue;
+        }
+        let interval = Duration::from_millis(source.spec.interval);
+        let interval = if is_failure_new { interval.min(RETRY_INTERVAL) } else { interval };
+        tokio::select! {
+            () = signals.requested.notified() => {}
+            () = sleep_until(began + interval) => {}
+        }
+    }
+}
+
+async fn list_references(core: &Arc<Core>, source: &Arc<Source>) -> Result<Listing, Trouble> {
+    let rights = find_rights(&core.published.state(), source, &source.name)?;
+    let _turn = core.sources.looks.acquire().await;
+    let git = Git::new(core, source, rights)?;
+    let server = git.connect(&git.remote).await?;
+    let mut arguments = vec!["ls-remote", "--symref", "origin", "HEAD"];
+    let branch = format!("refs/heads/{}", source.spec.branch);
+    arguments.push(if source.spec.previews.is_empty() && !source.spec.branch.is_empty() {
+        &branch
+    } else {
+        "refs/heads/*"
+    });
+    arguments.extend((!source.spec.tags.is_empty()).then_some("refs/tags/*"));
+    Ok(Listing::parse(&git.run(&server, None, &arguments, LOOK_TIMEOUT).await?))
+}
+
+async fn record(core: &Core, source: &Source, listed: Result<Listing, Trouble>) -> Result<(), WriteError> {
+    let listed = listed.map_err(|trouble| clean_text(&trouble.to_string(), MAX_MESSAGE_LENGTH));
+    let Some(change) = plan_look(&core.published.state(), source, listed) else { return Ok(()) };
+    let gone: Vec<&str> = match &change {
+        SourceChange::RecordLook { look: Look::Found { stacks, .. }, .. } => {
+            source.stacks.keys().map(|name| &**name).filter(|name| !stacks.contains_key(*name)).collect()
+        }
+        _ => Vec::new(),
+    };
+    let audited = (!gone.is_empty())
+        .then(|| ("stack.remove", gone.join(","), "no branch needs this preview".to_owned()));
+    propose(core, source, change, audited).await
+}

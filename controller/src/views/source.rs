@@ -1,0 +1,78 @@
+//! Sources, as clients read them.
+
+use super::{Affected, Filter, SortKey, View};
+use crate::core::Core;
+use wharf_cluster::{
+    access::{Action, Rights},
+    event::Event,
+    model::{self, SourceSecret},
+    sources::list_changes_by_hand,
+    state::State,
+};
+use wharf_proto::v1;
+
+impl View for v1::Source {
+    fn select(filter: &Filter, _: &Core, state: &State) -> impl Iterator<Item = (SortKey, Self)> {
+        let has_stack = |source: &model::Source| {
+            filter.stack.is_empty()
+                || *filter.stack == *source.name
+                || source.stacks.contains_key(filter.stack.as_str())
+        };
+        let selected =
+            state.sources().filter(move |source| filter.selects_name(&source.name) && has_stack(source));
+        selected.map(|source| (SortKey::from_name(&source.name), convert_source(state, source)))
+    }
+
+    fn restrict(&mut self, _: &State, rights: &Rights) -> bool {
+        self.stacks.retain(|stack| rights.allows(Action::Read, &stack.name));
+        for stack in self.stacks.iter_mut().filter(|stack| !rights.allows(Action::ReadValues, &stack.name)) {
+            // Warnings, and the further lines of a message, can quote files and the output of builds.
+            for deployment in stack.deployments.iter_mut().chain(&mut stack.running) {
+                deployment.changes.clear();
+                deployment
+                    .message
+                    .truncate(deployment.message.find('\n').unwrap_or(deployment.message.len()));
+            }
+        }
+        rights.allows(Action::Read, &self.name)
+    }
+
+    fn add_affected(event: &Event, _: &State, affected: &mut Affected) {
+        // Changes of stacks and services may be changes by hand.
+        affected.everything |= matches!(
+            event,
+            Event::SourceRecorded { .. }
+                | Event::SourceRemoved { .. }
+                | Event::StackUpdated { .. }
+                | Event::StackRemoved { .. }
+                | Event::ServiceUpdated { .. }
+        );
+    }
+}
+
+/// Converts a source, without its secrets.
+fn convert_source(state: &State, source: &model::Source) -> v1::Source {
+    // The name of the main stack is the beginning of all others, so it comes first.
+    let stacks = source.stacks.iter().map(|(name, stack)| v1::SourceStack {
+        name: name.to_string(),
+        is_preview: *name != source.name,
+        deployments: stack.deployments.iter().rev().map(|deployment| (&**deployment).into()).collect(),
+        running: stack.running.as_deref().map(Into::into),
+        changes_by_hand: list_changes_by_hand(state, name, stack),
+    });
+    v1::Source {
+        name: source.name.to_string(),
+        version: source.version,
+        settings: Some(source.spec.clone().into()),
+        author: source.author.name.clone(),
+        deploy_key: source.deploy_key.clone(),
+        host_keys: source.host_keys.clone(),
+        has_token: source.secrets.contains_key(&SourceSecret::Token),
+        has_forge_token: source.secrets.contains_key(&SourceSecret::ForgeToken),
+        error: source.error.as_ref().map(|error| error.message.clone()).unwrap_or_default(),
+        error_since: source.error.as_ref().map_or(0, |error| error.since.0),
+        stacks: stacks.collect(),
+        skipped_branches: source.skipped_branches.clone(),
+        created: source.created.0,
+    }
+}

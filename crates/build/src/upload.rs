@@ -1,0 +1,158 @@
+//! Client side of a build session: sends the request, the lists of files, and the contents that the node lacks.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Read;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Result, anyhow};
+use bytes::Bytes;
+use tokio::sync::mpsc;
+use wharf_image::{Digest, Platform};
+
+use crate::context::{ContextManifest, EntryKind};
+use crate::dockerfile::{Dockerfile, DockerfileError};
+use crate::graph::{BuildGraph, GraphOptions};
+use crate::wire::{BATCH_SIZE, BuildRequest, Message};
+
+/// Number of frames in which a message with a part of a file is sent.
+const FRAMES_PER_CHUNK: usize = 8;
+
+/// Passes the digests of the contents that the node lacks to an [`Upload`], once their list is complete.
+pub type MissingSender = mpsc::Sender<Vec<Digest>>;
+
+/// Directory whose files are sent to the node.
+pub struct ContextFiles {
+    /// Name in the Dockerfile, or `None` for the main build context.
+    pub name: Option<String>,
+    /// Its path.
+    pub root: PathBuf,
+    /// Its files.
+    pub manifest: ContextManifest,
+}
+
+/// Upload of the request and the files to the node, in frames of the type `F`.
+pub struct Upload<F> {
+    /// Sender of the session.
+    pub sender: mpsc::Sender<F>,
+    /// Returns the frame with these bytes.
+    pub create_frame: fn(Bytes) -> F,
+    /// Largest number of bytes in a frame.
+    pub frame_size: usize,
+    /// Contexts.
+    pub files: Vec<ContextFiles>,
+    /// Messages of SSH agents, which are sent after the files.
+    pub ssh_agent_messages: mpsc::Receiver<Message>,
+}
+
+impl BuildRequest {
+    /// Returns the images that the Dockerfile uses. The node needs the logins for their registries.
+    ///
+    /// # Errors
+    /// If the Dockerfile is invalid.
+    pub fn list_used_images(&self) -> Result<BTreeSet<String>, DockerfileError> {
+        let options = GraphOptions {
+            args: self.args.clone(),
+            target: self.target.clone(),
+            platform: self.platforms.first().cloned().unwrap_or_else(Platform::host),
+            build_platform: Platform::host(),
+            contexts: self.contexts.clone(),
+        };
+        Ok(BuildGraph::new(&Dockerfile::parse(&self.dockerfile)?, &options)?.list_images())
+    }
+}
+
+impl<F: Send> Upload<F> {
+    /// Sends the request and the lists of files, and then the contents that arrive in `missing`. Ends with the session.
+    ///
+    /// # Errors
+    /// If a file cannot be read, or changes.
+    pub async fn run(
+        mut self,
+        request: BuildRequest,
+        mut missing: mpsc::Receiver<Vec<Digest>>,
+    ) -> Result<()> {
+        // The names of the contexts are sent as separate messages. A node that does not support named contexts rejects
+        // these messages, instead of building another image.
+        let names: Vec<String> = request.contexts.keys().cloned().collect();
+        self.send(&Message::Request(Box::new(request))).await?;
+        // `None` is the main context.
+        for name in std::iter::once(None).chain(names.into_iter().map(Some)) {
+            if let Some(name) = &name {
+                self.send(&Message::Context(name.clone())).await?;
+            }
+            let files = self.files.iter().find(|files| files.name == name);
+            let entries: Vec<_> = files.iter().flat_map(|files| files.manifest.entries()).cloned().collect();
+            for batch in entries.chunks(BATCH_SIZE) {
+                self.send(&Message::Entries(batch.to_vec())).await?;
+            }
+        }
+        self.send(&Message::EndOfEntries).await?;
+        let Some(missing) = missing.recv().await else { return Ok(()) };
+        let mut paths: BTreeMap<Digest, (PathBuf, u64)> = BTreeMap::new();
+        for files in &self.files {
+            for entry in files.manifest.entries() {
+                if let EntryKind::File { digest, size } = &entry.kind {
+                    paths.insert(*digest, (files.root.join(&entry.path), *size));
+                }
+            }
+        }
+        for digest in missing {
+            let Some((path, size)) = paths.get(&digest) else {
+                return Err(anyhow!("the node requested {digest}, which is not in the build context"));
+            };
+            self.send_file(digest, path, *size).await?;
+        }
+        // Keep the stream open until the node has finished. Its end would mean that this client has exited.
+        loop {
+            tokio::select! {
+                Some(message) = self.ssh_agent_messages.recv() => self.send(&message).await?,
+                () = self.sender.closed() => return Ok(()),
+            }
+        }
+    }
+
+    async fn send_file(&self, digest: Digest, path: &Path, size: u64) -> Result<()> {
+        let failed = |error: std::io::Error| anyhow!("cannot read {}: {error}", path.display());
+        self.send(&Message::Content(digest, size)).await?;
+        let mut file = std::fs::File::open(path).map_err(failed)?;
+        // The file may have changed since its digest was calculated, such as a log to which another program writes.
+        let changed = || {
+            anyhow!(
+                "{} changed while it was read; start the build again, or add the file to .dockerignore",
+                path.display()
+            )
+        };
+        let mut hasher = digest.hasher();
+        let mut remaining = size;
+        while remaining > 0 {
+            let size =
+                usize::try_from(remaining).unwrap_or(usize::MAX).min(FRAMES_PER_CHUNK * self.frame_size);
+            let mut chunk = vec![0; size];
+            let count = file.read(&mut chunk).map_err(failed)?;
+            if count == 0 {
+                return Err(changed());
+            }
+            chunk.truncate(count);
+            remaining -= count as u64;
+            hasher.update(&chunk);
+            // The node never gets the end of a changed file, so the user sees this error and not that of the node.
+            if remaining == 0 && hasher.clone().finish() != digest {
+                return Err(changed());
+            }
+            self.send(&Message::Data(chunk)).await?;
+        }
+        Ok(())
+    }
+
+    async fn send(&self, message: &Message) -> Result<()> {
+        let bytes = Bytes::from(message.encode()?);
+        for start in (0..bytes.len()).step_by(self.frame_size) {
+            let chunk = bytes.slice(start..bytes.len().min(start + self.frame_size));
+            if self.sender.send((self.create_frame)(chunk)).await.is_err() {
+                // The session has ended. The receiving side reports the reason.
+                return Ok(());
+            }
+        }
+        Ok(())
+    }
+}

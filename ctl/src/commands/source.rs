@@ -1,0 +1,272 @@
+//! `wharf source`: lets stacks follow Git repositories.
+
+mod settings;
+
+use super::{confirm, queries, stacks::plan::print_plan};
+use crate::{
+    cli::{Describe, SourceCommand},
+    client::{Client, explain_unknown_call, list_request, request_id},
+    failure::{Failure, Result},
+    output::{print_line, sanitize},
+};
+use futures::StreamExt;
+use std::{collections::BTreeMap, pin::pin, time::Duration};
+use tonic::{Response, Status};
+use wharf_client::{
+    Transport,
+    watch::{Update, Watch},
+};
+use wharf_cluster::model::{DeploymentState, SourceSpec};
+use wharf_proto::{
+    kinds::FromObject,
+    v1::{
+        ApproveSourceRequest, GetRequest, Kind, ReadSourceResponse, SetSourceRequest, Source,
+        SourceDeployment, SourceRequest, SourceStack, source_api_client::SourceApiClient,
+    },
+};
+
+/// Runs a subcommand of `wharf source`.
+///
+/// # Errors
+/// If the cluster rejects the request, or the deployment fails.
+pub(crate) async fn run(client: &Client, command: SourceCommand, wait_timeout: Duration) -> Result<()> {
+    let (name, first_number, detach) = match command {
+        SourceCommand::Ls { output } => {
+            return queries::get::list(client, &list_request(Kind::Source), output).await;
+        }
+        SourceCommand::Show { name } => return show(client, &name).await,
+        SourceCommand::Rm { name } => return remove(client, name).await,
+        SourceCommand::Add { name, url, settings } => {
+            let (current, detach) = (SourceSpec { url, ..SourceSpec::default() }, settings.detach);
+            let request = settings::create_request(&name, current.into(), *settings)?;
+            call(client, async |mut api| api.set_source(request.clone()).await).await?;
+            let source = fetch(client, &name).await?;
+            print_line(&format!("source {name} added"))?;
+            print_deploy_key(&source)?;
+            if !source.error.is_empty() {
+                // The user had no key to add so far, so this is no failure.
+                eprintln!(
+                    "{}\nThe cluster keeps trying. To follow it: wharf get sources -w",
+                    sanitize(&source.error)
+                );
+                return Ok(());
+            }
+            (name, 0, detach)
+        }
+        SourceCommand::Set { name, url, removed_variables, forget_host_keys, renew_keys, settings } => {
+            let (source, detach) = (fetch(client, &name).await?, settings.detach);
+            if source.name != name {
+                return Err(Failure::usage(format!(
+                    "{name} is a preview; its settings are those of source {}",
+                    source.name
+                )));
+            }
+            let mut current = source.settings.unwrap_or_default();
+            current.url = url.unwrap_or(current.url);
+            let request = SetSourceRequest {
+                expected_version: source.version,
+                removed_variables,
+                forget_host_keys,
+                renew_keys,
+                ..settings::create_request(&name, current, *settings)?
+            };
+            call(client, async |mut api| api.set_source(request.clone()).await).await?;
+            print_line(&format!("source {name} updated"))?;
+            if renew_keys {
+                return print_deploy_key(&fetch(client, &name).await?);
+            }
+            (name, source.version + 1, detach)
+        }
+        SourceCommand::Deploy { name, detach } => {
+            let request = SourceRequest { request_id: request_id(), name: name.clone() };
+            call(client, async |mut api| api.deploy_source(request.clone()).await).await?;
+            (name, 0, detach)
+        }
+        SourceCommand::Approve { name, commit, yes, detach } => {
+            approve(client, &name, commit.as_deref(), yes).await?;
+            (name, 0, detach)
+        }
+    };
+    if detach {
+        return Ok(());
+    }
+    let followed = tokio::time::timeout(wait_timeout, follow(client, &name, first_number)).await;
+    followed.map_err(|_| Failure::failed(format!("the deployment goes on; see: wharf source show {name}")))?
+}
+
+async fn call<T>(
+    client: &Client,
+    call: impl AsyncFn(SourceApiClient<Transport>) -> std::result::Result<Response<T>, Status>,
+) -> Result<T> {
+    let (call, explain) = (&call, |status| explain_unknown_call(status, "has no sources yet"));
+    client
+        .call_service(|channel| async move { call(SourceApiClient::new(channel)).await.map_err(explain) })
+        .await
+}
+
+fn select(stack: &str) -> GetRequest {
+    GetRequest { stack: stack.to_owned(), ..list_request(Kind::Source) }
+}
+
+/// Returns the source that a stack follows.
+async fn fetch(client: &Client, stack: &str) -> Result<Source> {
+    client.list::<Source>(&select(stack)).await?.pop().ok_or_else(|| Failure::missing("source", stack))
+}
+
+async fn read_details(client: &Client, name: &str) -> Result<ReadSourceResponse> {
+    let request = SourceRequest { name: name.to_owned(), ..SourceRequest::default() };
+    call(client, async |mut api| api.read_source(request.clone()).await).await
+}
+
+fn find_stack<'a>(source: &'a Source, name: &str) -> Option<&'a SourceStack> {
+    source.stacks.iter().find(|stack| stack.name == name)
+}
+
+fn describe_commit(deployment: &SourceDeployment) -> String {
+    let SourceDeployment { author, subject, .. } = deployment;
+    let rest = if author.is_empty() { String::new() } else { format!(" by {author}: {subject}") };
+    sanitize(&format!("{}{rest}", deployment.short_commit()))
+}
+
+/// Returns a text of several lines without other control characters.
+fn sanitize_lines(text: &str) -> String {
+    text.lines().map(sanitize).collect::<Vec<_>>().join("\n")
+}
+
+/// Returns the commits that a source has applied to a stack, by the times of these changes.
+pub(super) async fn list_commits(client: &Client, stack: &str) -> BTreeMap<u64, String> {
+    // Most stacks have no source, and older controllers know none.
+    let Ok(source) = fetch(client, stack).await else { return BTreeMap::new() };
+    let deployments = find_stack(&source, stack).into_iter().flat_map(|stack| &stack.deployments);
+    deployments
+        .map(|found| (found.applied, format!("{} by {}", found.short_commit(), found.author)))
+        .collect()
+}
+
+fn print_deploy_key(source: &Source) -> Result<()> {
+    if source
+        .settings
+        .as_ref()
+        .is_some_and(|settings| settings.url.starts_with("http") && settings.url.contains("://"))
+    {
+        return Ok(());
+    }
+    print_line(&format!(
+        "\nThe repository needs this deploy key, without the right to write:\n{}\n",
+        source.deploy_key
+    ))
+}
+
+async fn show(client: &Client, name: &str) -> Result<()> {
+    let source = fetch(client, name).await?;
+    queries::describe::describe(client, &Describe { words: vec!["source".to_owned(), source.name.clone()] })
+        .await?;
+    let stack = find_stack(&source, name);
+    if let Some(wanted) = stack.and_then(SourceStack::wanted) {
+        print_line(&format!("\nStack {name}, commit {}", describe_commit(wanted)))?;
+        let by_hand = stack
+            .into_iter()
+            .flat_map(|stack| &stack.changes_by_hand)
+            .map(|change| format!("by hand: {change}"));
+        let mut lines =
+            wanted.changes.iter().cloned().chain(by_hand).chain(wanted.message.lines().map(str::to_owned));
+        lines.try_for_each(|line| print_line(&format!("  {}", sanitize(&line))))?;
+    }
+    print_deploy_key(&source)?;
+    source.host_keys.iter().try_for_each(|key| print_line(&format!("Key of a server: {}", sanitize(key))))?;
+    let details = match read_details(client, name).await {
+        Ok(details) => details,
+        Err(failure) => {
+            eprintln!("The plan and the webhook are not shown: {}", failure.message);
+            return Ok(());
+        }
+    };
+    if !details.webhook_secret.is_empty() {
+        print_line(&format!("Secret of the webhook: {}", details.webhook_secret))?;
+    }
+    if let Some(plan) = &details.plan {
+        print_line(&format!("\nThis plan waits for: wharf source approve {name}"))?;
+        print_plan(name, plan)?;
+    }
+    Ok(())
+}
+
+async fn approve(client: &Client, name: &str, commit: Option<&str>, yes: bool) -> Result<()> {
+    let (details, source) = (read_details(client, name).await?, fetch(client, name).await?);
+    let waiting = find_stack(&source, name)
+        .and_then(SourceStack::wanted)
+        .filter(|wanted| wanted.number == details.deployment);
+    let (Some(plan), Some(waiting)) = (&details.plan, waiting) else {
+        return Err(Failure::conflict(format!(
+            "no plan of {name} waits for approval; see: wharf source show {name}"
+        )));
+    };
+    if commit.is_some_and(|commit| commit.is_empty() || !waiting.commit.starts_with(commit)) {
+        return Err(Failure::conflict(format!(
+            "the plan is that of commit {}; nothing was approved",
+            waiting.short_commit()
+        )));
+    }
+    print_line(&format!("Commit {}", describe_commit(waiting)))?;
+    print_plan(name, plan)?;
+    confirm("Apply these changes?", yes).await?;
+    let request = ApproveSourceRequest {
+        request_id: request_id(),
+        name: name.to_owned(),
+        deployment: details.deployment,
+    };
+    call(client, async |mut api| api.approve_source(request.clone()).await).await.map(drop)
+}
+
+async fn remove(client: &Client, name: String) -> Result<()> {
+    let source = fetch(client, &name).await?;
+    let request = SourceRequest { request_id: request_id(), name };
+    call(client, async |mut api| api.remove_source(request.clone()).await).await?;
+    print_line(&format!("source {} removed", request.name))?;
+    let applied =
+        source.stacks.iter().filter(|stack| stack.deployments.iter().any(|found| found.applied != 0));
+    let stacks: Vec<&str> = applied.map(|stack| stack.name.as_str()).collect();
+    if !stacks.is_empty() {
+        eprintln!("Its stacks keep running. To remove them: wharf down {}", stacks.join(" "));
+    }
+    Ok(())
+}
+
+/// Prints the states of a stack's newest deployment, until it has ended or needs a person. Those before `first_number` do not count.
+async fn follow(client: &Client, name: &str, first_number: u64) -> Result<()> {
+    let (mut updates, mut printed) = (pin!(Watch::new(client, select(name)).updates()), String::new());
+    while let Some(update) = updates.next().await {
+        let source = match update? {
+            Update::Set(object) => Source::from_object(object).unwrap_or_default(),
+            Update::Removed(_) => break,
+            Update::Listed => continue,
+        };
+        if !source.error.is_empty() {
+            return Err(Failure::failed(sanitize(&source.error)));
+        }
+        let wanted = find_stack(&source, name).and_then(SourceStack::wanted);
+        let Some(wanted) = wanted.filter(|wanted| wanted.number >= first_number) else { continue };
+        let (commit, message) = (describe_commit(wanted), sanitize_lines(&wanted.message));
+        let line = match wanted.state() {
+            Some(DeploymentState::Failed | DeploymentState::RolledBack) => {
+                return Err(Failure::failed(format!("{} {commit}\n{message}", wanted.state)));
+            }
+            Some(DeploymentState::Waiting) => {
+                return print_line(&format!(
+                    "waiting {commit}\nTo see and apply its plan: wharf source approve {name}"
+                ));
+            }
+            Some(DeploymentState::Deployed | DeploymentState::Unchanged) => {
+                print_line(&format!("{} {commit}", wanted.state))?;
+                return queries::routes::print_stack_routes(client, name).await;
+            }
+            _ if message.is_empty() => format!("{} {commit}", wanted.state),
+            _ => format!("{message}; trying again"),
+        };
+        if line != printed {
+            print_line(&line)?;
+            printed = line;
+        }
+    }
+    Err(Failure::failed(format!("{name} follows no source any more")))
+}
