@@ -28,12 +28,14 @@ use crate::{
 };
 use public::PublicConsole;
 use wharf_console::{Visitor, refuse_request};
+use wharf_identity::CredentialsCell;
 use wharf_proto::v1::{ConsoleLink, CreateLinkRequest, EngineData, console_api_server::ConsoleApi};
 
 /// Console of this controller.
 pub(crate) struct Console {
     core: Arc<Core>,
     channel: Channel,
+    credentials: CredentialsCell,
     /// Large pages and the output of shells must not delay Raft or the agents' heartbeats. So the console has a thread of its
     /// own, from its first request on.
     thread: OnceCell<Handle>,
@@ -41,8 +43,8 @@ pub(crate) struct Console {
 
 impl Console {
     /// Creates the console. `channel` leads to the gate of this controller.
-    pub(crate) fn new(core: Arc<Core>, channel: Channel) -> Arc<Self> {
-        Arc::new(Console { core, channel, thread: OnceCell::new() })
+    pub(crate) fn new(core: Arc<Core>, channel: Channel, credentials: CredentialsCell) -> Arc<Self> {
+        Arc::new(Console { core, channel, credentials, thread: OnceCell::new() })
     }
 
     /// Answers the request of a browser.
@@ -72,7 +74,9 @@ impl Console {
                 call
             },
         ));
-        let visitor = Visitor { name: actor.name.to_string(), rights: actor.rights, has_session, transport };
+        let authority = self.credentials.get().ca_hash();
+        let visitor =
+            Visitor { name: actor.name.to_string(), rights: actor.rights, has_session, transport, authority };
         // The work ends if the browser leaves.
         AbortOnDropHandle::new(self.find_thread().await?.spawn(wharf_console::answer(visitor, request)))
             .await

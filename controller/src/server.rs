@@ -48,7 +48,7 @@ pub(crate) async fn serve(
     let own_api = open_own_api(&core, &credentials);
     let engine = engine::Endpoint::new(core.clone(), own_api.clone(), &credentials);
     let engine = Arc::new(engine.context("cannot create the endpoint of the Docker Engine API")?);
-    let console = Console::new(core.clone(), own_api);
+    let console = Console::new(core.clone(), own_api, credentials.clone());
     let routes = Routes::new(IdentityService::server(core.clone()))
         .add_service(ControlService::server(core.clone()))
         .add_service(crate::history::HistoryService::server(core.clone()))

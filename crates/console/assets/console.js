@@ -2,6 +2,7 @@
 "use strict";
 
 const find = (id) => document.getElementById(id);
+const TUNNEL_HINT = location.protocol === "http:" ? " Is wharf console still running?" : "";
 
 // ---- Times
 
@@ -16,7 +17,9 @@ function formatTime(time, format) {
   if (format === "clock") return time.toDateString() === new Date().toDateString() ? local.slice(11) : local;
   const seconds = (time - Date.now()) / 1000;
   const unit = AGE_UNITS.find(([, length]) => Math.abs(seconds) >= length);
-  return unit ? ages.format(Math.trunc(seconds / unit[1]), unit[0]) : "just now";
+  if (unit) return ages.format(Math.trunc(seconds / unit[1]), unit[0]);
+  // The clocks of browser and cluster differ a little.
+  return seconds > 5 ? "within a minute" : "just now";
 }
 
 function showTimes(root, selector = "time") {
@@ -94,12 +97,12 @@ async function leaveIfRefused() {
   if (response?.status === 403) location.reload();
 }
 
-// Keeps a WebSocket open while the page is visible.
+// Keeps a WebSocket open while the page is visible. Returns a function that opens another one, for a new address.
 function stayConnected(onMessage, onOpen) {
   let socket = null;
   let delay = 0;
   const showLost = (isLost) => {
-    find("connection").textContent = isLost ? "No connection, so this page is outdated. Is wharf console still running? Trying again…" : "";
+    find("connection").textContent = isLost ? `No connection, so this page is outdated.${TUNNEL_HINT} Trying again…` : "";
     document.body.classList.toggle("outdated", isLost);
   };
   const connect = () => {
@@ -123,42 +126,69 @@ function stayConnected(onMessage, onOpen) {
   };
   document.addEventListener("visibilitychange", () => (document.hidden ? socket?.close() : connect()));
   connect();
+  return () => {
+    if (socket) socket.onmessage = socket.onclose = null;
+    socket?.close();
+    socket = null;
+    connect();
+  };
 }
 
 // ---- Actions
 
 let noticeTimer = 0;
+// True once an action has opened another page.
+let isLeaving = false;
 
 function showFailure(text) {
   patch('<div id="notice" role="status"><p class="bad"><span></span><button type="button" data-dismiss>Close</button></p></div>');
   find("notice").querySelector("span").textContent = text;
 }
 
-function ask(question, answer) {
+// With `name`, the user has to type that first.
+function ask(question, answer, name) {
   const dialog = find("confirm");
+  const [yes, input] = [dialog.querySelector(".primary"), dialog.querySelector("input")];
   find("question").textContent = question;
-  dialog.querySelector(".primary").textContent = answer;
+  find("proof").hidden = !name;
+  find("proof").firstElementChild.textContent = `To confirm, type ${name}`;
+  yes.textContent = answer;
+  yes.disabled = Boolean(name);
+  yes.classList.toggle("danger", Boolean(name));
+  input.value = "";
+  input.oninput = () => (yes.disabled = input.value.trim() !== name);
+  // Enter would press the first button, which cancels.
+  input.onkeydown = (event) => {
+    if (event.key !== "Enter") return;
+    event.preventDefault();
+    yes.click();
+  };
   dialog.returnValue = "";
   dialog.showModal();
+  if (name) input.focus();
   return new Promise((resolve) => dialog.addEventListener("close", () => resolve(dialog.returnValue === "yes"), { once: true }));
 }
 
-// Sends a form, and shows the answer unless `isWanted` says that it is outdated.
+// Sends a form, and shows the answer unless `isWanted` says that it is outdated. Returns true if it is no refusal.
 async function post(action, fields, isWanted = () => true) {
   let response, text;
   try {
     response = await fetch(action, { method: "POST", body: fields });
     text = await response.text();
   } catch {
-    return showFailure("No answer, so the result is unknown. Is wharf console still running?");
+    return showFailure(`No answer, so the result is unknown.${TUNNEL_HINT}`);
   }
   const nextPage = response.headers.get("wharf-next-page");
-  if (nextPage) return location.assign(nextPage);
+  if (nextPage) {
+    isLeaving = true;
+    return location.assign(nextPage);
+  }
   if (!response.headers.get("content-type").startsWith("text/html")) return showFailure(text);
   if (text.startsWith("<!DOCTYPE")) return location.reload();
   if (isWanted()) patch(text);
   clearTimeout(noticeTimer);
   noticeTimer = setTimeout(() => find("notice").querySelector(".good")?.remove(), 8000);
+  return response.ok;
 }
 
 document.addEventListener("submit", async (event) => {
@@ -170,22 +200,96 @@ document.addEventListener("submit", async (event) => {
   // The page can change while the user reads the question. The request is that of the moment of the click.
   const fields = new URLSearchParams(new FormData(form));
   const action = button.getAttribute("formaction") ?? form.getAttribute("action");
-  const question = (button.dataset.confirm ?? form.dataset.confirm)?.replace("{replicas}", fields.get("replicas"));
-  if (question && !(await ask(question, button.textContent))) return;
+  const question = (button.dataset.confirm ?? form.dataset.confirm)?.replace(/\{(\w+)\}/g, (text, name) => fields.get(name) ?? text);
+  const typed = form.hasAttribute("data-type-name") && fields.get("name");
+  if (question && !(await ask(question, button.textContent, typed))) return;
+  if (typed) fields.set("typed", typed);
   find("notice").replaceChildren();
   form.ariaBusy = "true";
-  await post(action, fields);
+  const isDone = await post(action, fields);
   form.ariaBusy = null;
   form.dispatchEvent(new CustomEvent("answered"));
-  // A field shows the cluster's value again.
-  if (form.dataset.confirm) form.reset();
+  // A field shows the cluster's value again. Longer input stays after a refusal, so that the user can correct it.
+  if (form.hasAttribute("data-reset") ? isDone : form.dataset.confirm) form.reset();
 });
 
 document.addEventListener("click", (event) => {
   if (event.target.matches("[data-dismiss]")) event.target.parentElement.remove();
 });
 
+// Sends the forms that load a part of the page, each time that their version changes.
+const loadedVersions = new Map();
+function loadParts() {
+  for (const form of document.querySelectorAll("form[data-load]")) {
+    const version = form.dataset.load;
+    if (loadedVersions.get(form.id) === version) continue;
+    loadedVersions.set(form.id, version);
+    post(form.getAttribute("action"), new URLSearchParams(new FormData(form)), () => form.dataset.load === version);
+  }
+}
+
+// ---- Finding
+
+let finding = Promise.resolve();
+
+// One request runs at a time, and only for the latest text.
+function updateResults() {
+  const name = find("wanted").value;
+  const isLatest = () => name === find("wanted").value;
+  finding = finding.then(async () => {
+    if (!isLatest()) return;
+    // The dialog would hide the notice with the reason.
+    if (!(await post("find", new URLSearchParams({ name }), isLatest))) find("finder").close();
+  });
+}
+
+function openFinder() {
+  find("finder").showModal();
+  find("wanted").select();
+  updateResults();
+}
+
+find("open-finder")?.addEventListener("click", openFinder);
+find("wanted").addEventListener("input", updateResults);
+find("finder").addEventListener("click", (event) => event.target === find("finder") && find("finder").close());
+find("finder").addEventListener("keydown", async (event) => {
+  const step = { ArrowDown: 1, ArrowUp: -1 }[event.key];
+  if (step) {
+    event.preventDefault();
+    const stops = [find("wanted"), ...find("results").querySelectorAll("a")];
+    stops.at((stops.indexOf(event.target) + step) % stops.length).focus();
+  } else if (event.key === "Enter" && event.target === find("wanted") && !event.isComposing) {
+    event.preventDefault();
+    await finding;
+    if (find("finder").open) find("results").querySelector("a")?.click();
+  }
+});
+document.addEventListener("keydown", (event) => {
+  const isShortcut = event.ctrlKey || event.metaKey ? event.key === "k" : event.key === "/";
+  if (!isShortcut || !find("open-finder") || event.target.closest("input, textarea, select, dialog")) return;
+  event.preventDefault();
+  openFinder();
+});
+
+// Keeps the page up to date. The server applies the filter of its lists, which is a part of its address.
+function goLive() {
+  const reconnect = stayConnected((html) => {
+    patch(html);
+    loadParts();
+  });
+  let filterTimer = 0;
+  document.addEventListener("input", ({ target }) => {
+    if (target.id !== "narrow-down") return;
+    clearTimeout(filterTimer);
+    filterTimer = setTimeout(() => {
+      history.replaceState(null, "", target.value ? `?${new URLSearchParams({ filter: target.value })}` : location.pathname);
+      reconnect();
+    }, 150);
+  });
+  loadParts();
+}
+
 showTimes(document);
 setInterval(() => showTimes(document, "time[data-format=age]"), 15000);
 document.querySelector("nav [aria-current]")?.parentElement.parentElement.scrollTo(document.querySelector("nav [aria-current]").offsetLeft - 80, 0);
-if (document.body.hasAttribute("data-live")) stayConnected((html) => patch(html));
+if (document.body.hasAttribute("data-live")) goLive();

@@ -30,7 +30,7 @@ function noteChange() {
     // A large file takes a while, so checks must not pile up.
     await lastCheck;
     if (checked !== revision) return;
-    if (file.value.trim()) {
+    if (file.value.trim() && form.hasAttribute("data-checked")) {
       lastCheck = post("check", new URLSearchParams(new FormData(form)), () => checked === revision);
       await lastCheck;
     }
@@ -56,6 +56,10 @@ async function openFile(opened) {
 }
 
 form.addEventListener("input", noteChange);
+// Browsers ask before they drop the user's work.
+addEventListener("beforeunload", (event) => {
+  if (!isLeaving && file.value !== file.defaultValue) event.preventDefault();
+});
 form.addEventListener("submit", () => {
   if (form.ariaBusy) return;
   clearTimeout(checkTimer);

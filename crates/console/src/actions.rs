@@ -1,16 +1,27 @@
 //! Changes that the buttons of pages request.
 
+mod secrets;
+mod stacks;
+mod users;
+mod volumes;
+
+use futures::future::BoxFuture;
 use maud::Markup;
 use tonic::Status;
+use wharf_client::request_id;
 use wharf_proto::v1::{
-    RestartServiceRequest, ScaleServicesRequest, SetAvailabilityRequest, UndoRolloutRequest,
+    ApproveSourceRequest, RestartServiceRequest, ScaleServicesRequest, SetAvailabilityRequest,
+    SiteCertificateRequest, SourceRequest, UndoRolloutRequest, proxy_api_client::ProxyApiClient,
 };
 
 use crate::{
     api::{Result, Visitor},
     compose,
     html::{count, render_notice},
+    pages::source,
     route::Fields,
+    search::search,
+    stopping::Switch,
 };
 
 /// Reaction of the page to a finished action.
@@ -21,19 +32,62 @@ pub(crate) enum Reply {
     Open(String),
 }
 
+impl Reply {
+    /// Returns the notice that an action was successful.
+    fn done(text: &str) -> Self {
+        Reply::Show(render_notice(Ok(text)))
+    }
+}
+
 /// Executes an action. `registry` is that of the visitor's context.
-pub(crate) async fn execute(
-    visitor: &Visitor,
-    action: &str,
-    form: &Fields,
-    registry: Option<&str>,
-) -> Result<Reply> {
-    let (name, request_id, mut api) =
-        (form.get("name").to_owned(), wharf_client::request_id(), visitor.api());
+pub(crate) fn execute<'a>(
+    visitor: &'a Visitor,
+    action: &'a str,
+    form: &'a Fields,
+    registry: Option<&'a str>,
+) -> BoxFuture<'a, Result<Reply>> {
+    let name = form.get("name");
+    match action {
+        "find" => Box::pin(async move { search(visitor, name).await.map(Reply::Show) }),
+        "check" => Box::pin(compose::check(visitor, form)),
+        "plan" => Box::pin(compose::plan(visitor, form, registry)),
+        "apply" => Box::pin(compose::apply(visitor, form, registry)),
+        "stop-stack" => Box::pin(stacks::switch(visitor, name, Switch::Stop)),
+        "start-stack" => Box::pin(stacks::switch(visitor, name, Switch::Start)),
+        "remove-stack" => Box::pin(stacks::remove(visitor, form)),
+        "set-image" => Box::pin(stacks::set_image(visitor, form, registry)),
+        "read-plan" => Box::pin(async move { Ok(Reply::Show(source::load_plan(visitor, name).await)) }),
+        "volume-job" => Box::pin(volumes::start_job(visitor, form)),
+        "list-copies" => Box::pin(volumes::list_copies(visitor, name)),
+        "remove-volume" => Box::pin(volumes::remove(visitor, form)),
+        "add-secret" => Box::pin(secrets::store(visitor, form, false)),
+        "replace-secret" => Box::pin(secrets::store(visitor, form, true)),
+        "remove-file" => Box::pin(secrets::remove(visitor, form)),
+        "add-user" => Box::pin(users::add(visitor, form, registry)),
+        "remove-user" => Box::pin(users::remove(visitor, name)),
+        _ => Box::pin(make_call(visitor, action, form)),
+    }
+}
+
+/// Executes an action that is a single call.
+async fn make_call(visitor: &Visitor, action: &str, form: &Fields) -> Result<Reply> {
+    let (name, request_id, mut api) = (form.get("name").to_owned(), request_id(), visitor.api());
     let done = match action {
-        "check" => return compose::check(visitor, form).await,
-        "plan" => return compose::plan(visitor, form, registry).await,
-        "apply" => return compose::apply(visitor, form, registry).await,
+        "renew" => {
+            let request = SiteCertificateRequest { request_id, name: name.clone() };
+            ProxyApiClient::new(visitor.transport.clone()).renew_site_certificate(request).await?;
+            format!("Requesting a certificate for {name}.")
+        }
+        "deploy-source" => {
+            visitor.source_api().deploy_source(SourceRequest { request_id, name: name.clone() }).await?;
+            format!("Deploying the newest commit of {name}.")
+        }
+        "approve" => {
+            let deployment = parse_number(form, "deployment")?;
+            let request = ApproveSourceRequest { request_id, name: name.clone(), deployment };
+            visitor.source_api().approve_source(request).await?;
+            format!("Deploying {name}.")
+        }
         "scale" => {
             let replicas: u32 = parse_number(form, "replicas")?;
             api.scale_services(ScaleServicesRequest {
@@ -74,7 +128,16 @@ pub(crate) async fn execute(
         }
         _ => return Err(Status::not_found("there is no such action; load the page again")),
     };
-    Ok(Reply::Show(render_notice(Ok(&done))))
+    Ok(Reply::done(&done))
+}
+
+/// Returns the name of the object that an action destroys, if the user has typed it.
+fn check_typed_name(form: &Fields) -> Result<&str> {
+    let name = form.get("name");
+    match !name.is_empty() && form.get("typed") == name {
+        true => Ok(name),
+        false => Err(Status::invalid_argument("nothing was removed; type the name to confirm")),
+    }
 }
 
 pub(crate) fn parse_number<T: std::str::FromStr>(form: &Fields, name: &'static str) -> Result<T> {

@@ -7,8 +7,11 @@ pub use wharf_client::Transport;
 pub(crate) use wharf_client::objects::list_request as select;
 use wharf_client::{Api, Client, MAX_MESSAGE_BYTES, create_api};
 use wharf_cluster::access::{Action, Rights};
+use wharf_identity::CaHash;
 use wharf_proto::kinds::FromObject;
-use wharf_proto::v1::{self, GetRequest, Kind, proxy_api_client::ProxyApiClient};
+use wharf_proto::v1::{
+    self, GetRequest, Kind, proxy_api_client::ProxyApiClient, source_api_client::SourceApiClient,
+};
 
 /// Longest wait for nodes. A page is more important than the details that they know.
 pub(crate) const NODE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -26,11 +29,17 @@ pub struct Visitor {
     pub has_session: bool,
     /// Connection to the API, whose calls have the rights of the visitor.
     pub transport: Transport,
+    /// Hash of the cluster's newest authority, for the codes of new users.
+    pub authority: CaHash,
 }
 
 impl Visitor {
     pub(crate) fn api(&self) -> Api {
         create_api(self.transport.clone())
+    }
+
+    pub(crate) fn source_api(&self) -> SourceApiClient<Transport> {
+        SourceApiClient::new(self.transport.clone())
     }
 
     pub(crate) fn client(&self) -> Client {

@@ -4,11 +4,13 @@ mod draft;
 mod images;
 mod load;
 mod process;
+pub(crate) mod project;
 
 use maud::html;
 use prost::Message;
 use ring::digest::{SHA256, digest};
 use tonic::{Code, Status};
+use wharf_client::{ErrorKind, decryption::Keys, project::StoredProject};
 use wharf_cluster::access::Action;
 use wharf_proto::v1::StackSpec;
 
@@ -19,14 +21,17 @@ use crate::{
     pages::deploy::{render_findings, render_plan},
     route::{Fields, link},
 };
-use draft::Draft;
 pub(crate) use draft::Finding;
-use process::parse_form;
+use draft::{Draft, Edit};
+pub(crate) use images::pin_images;
 pub use process::{PARSER_COMMAND, run_parser};
+use process::{load_checked, parse_edit};
 
-/// Checks the text while the user types.
+/// Checks the text while the user types. Reading a stored project is too expensive for that, so the page only asks if the
+/// project has no other files.
 pub(crate) async fn check(visitor: &Visitor, form: &Fields) -> Result<Reply> {
-    Ok(Reply::Show(render_findings(&parse(visitor, form).await?.findings)))
+    let project = (!form.get("path").is_empty()).then(|| StoredProject::new(form.get("stack")).into());
+    Ok(Reply::Show(render_findings(&parse(visitor, &Edit { form: form.encode(), project }).await?.findings)))
 }
 
 pub(crate) async fn plan(visitor: &Visitor, form: &Fields, registry: Option<&str>) -> Result<Reply> {
@@ -60,16 +65,43 @@ pub(crate) async fn apply(visitor: &Visitor, form: &Fields, registry: Option<&st
 }
 
 /// Parsing is work for the controller that the API does not see, so only those who could deploy may cause it.
-async fn parse(visitor: &Visitor, form: &Fields) -> Result<Draft> {
+async fn parse(visitor: &Visitor, edit: &Edit) -> Result<Draft> {
     visitor.require(Action::Deploy)?;
-    parse_form(form).await
+    parse_edit(edit).await
 }
 
 /// Returns the stack with the digests of its images, or the errors in it.
 async fn prepare(visitor: &Visitor, form: &Fields, registry: Option<&str>) -> Result<Draft> {
-    let mut draft = parse(visitor, form).await?;
+    let (client, stack, path) = (visitor.client(), form.get("stack"), form.get("path"));
+    let stored = if path.is_empty() { None } else { client.read_project(stack).await? };
+    if !path.is_empty() && stored.as_ref().is_none_or(|stored| stored.read_file(path).is_err()) {
+        let error =
+            format!("stack {stack} no longer has the file {path}; copy your text, and load the page again");
+        return Ok(Draft::from_errors(vec![Finding::error(error)]));
+    }
+    let is_outdated =
+        stored.as_ref().is_some_and(|stored| project::hash_shown(stored, stack, path) != form.get("shown"));
+    let edit = Edit { form: form.encode(), project: stored.map(Into::into) };
+    let mut draft = parse(visitor, &edit).await?;
+    if is_outdated {
+        draft.findings.push(Finding::warning(
+            "somebody has changed this file or the variables since you opened them; your text replaces those changes",
+        ));
+    }
+    if draft.needs_key {
+        let mut loaded = load_checked(edit).await?;
+        match client.decrypt_stack(&mut loaded, &Keys::of_stack(&draft.spec.name)).await {
+            Ok(warnings) => draft.findings.extend(warnings.into_iter().map(Finding::warning)),
+            Err(error) if error.kind == ErrorKind::Invalid => {
+                draft.findings.push(Finding::error(error.message))
+            }
+            Err(error) => return Err(error.into()),
+        }
+        draft.spec = loaded.spec;
+    }
     if !draft.has_errors() {
-        images::pin_images(visitor, &mut draft, registry).await?;
+        let findings = pin_images(visitor, &mut draft.spec, registry).await?;
+        draft.findings.extend(findings);
     }
     Ok(draft)
 }

@@ -1,5 +1,6 @@
 //! Parts that several pages have. All HTML comes from `maud`, which escapes every text.
 
+pub(crate) mod addresses;
 pub(crate) mod buttons;
 pub(crate) mod layout;
 pub(crate) mod objects;
@@ -73,6 +74,22 @@ pub(crate) fn render_facts(facts: &[(&str, String)]) -> Markup {
 
 pub(crate) fn render_heading(title: &str, summary: &str) -> Markup {
     html! { header #heading { div { h1 { (title) } p .muted { (summary) } } } }
+}
+
+/// Renders the heading of a page with lists. While people type in its field, the script asks for the page with that filter.
+pub(crate) fn render_list_heading(title: &str, summary: &str, filter: &str) -> Markup {
+    html! {
+        header #heading {
+            div { h1 { (title) } p .muted { (summary) } }
+            input #narrow-down type="search" aria-label="Filter" placeholder="Filter" value=(filter) autocomplete="off" autocapitalize="off" spellcheck="false";
+        }
+    }
+}
+
+/// Renders a form that the script sends by itself, and again when `version` changes. It loads a part of the page that is too
+/// expensive for each update.
+pub(crate) fn render_loader(action: &str, name: &str, version: &str) -> Markup {
+    html! { form id={ "load-" (action) } hidden action=(action) data-load=(version) { input type="hidden" name="name" value=(name); } }
 }
 
 /// Renders the result of an action.

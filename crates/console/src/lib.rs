@@ -6,6 +6,7 @@
 //! * `graphs`: the history of nodes, services and routes
 //! * `live`: what an open page receives through its WebSocket
 //! * `actions`: changes that buttons request; `compose`: from the editor's text to a plan
+//! * `search`: finds objects by their names; `stopping`: decides how a stack is stopped and started
 
 mod actions;
 mod api;
@@ -17,7 +18,9 @@ mod live;
 pub mod login;
 mod pages;
 mod route;
+mod search;
 mod server;
+mod stopping;
 
 pub use api::{Transport, Visitor};
 pub use compose::{PARSER_COMMAND, run_parser};

@@ -1,15 +1,20 @@
 //! Pages. Each reads what it needs and renders it. An open page is loaded again whenever something changes.
 
-mod access;
+pub(crate) mod access;
 pub(crate) mod deploy;
+mod jobs;
 mod lists;
 mod logs;
 mod nodes;
+mod routes;
+mod secrets;
 mod service;
 mod shell;
+pub(crate) mod source;
 mod stack;
 mod start;
 mod stores;
+pub(crate) mod volume;
 
 use futures::future::BoxFuture;
 use maud::{Markup, html};
@@ -69,23 +74,31 @@ impl View {
 }
 
 pub(crate) fn load<'a>(visitor: &'a Visitor, route: &'a Route) -> BoxFuture<'a, Result<View>> {
-    let (query, name) = (&route.query, route.query.get("name"));
+    let (query, name, filter) = (&route.query, route.query.get("name"), route.query.get("filter"));
     match route.page.as_str() {
         "" => Box::pin(start::load(visitor)),
-        "stacks" => Box::pin(stack::load_list(visitor)),
+        "stacks" => Box::pin(stack::load_list(visitor, filter)),
         "stack" => Box::pin(stack::load(visitor, name)),
-        "service" => Box::pin(service::load(visitor, name)),
+        "service" => Box::pin(service::load(visitor, query)),
+        "source" => Box::pin(source::load(visitor, name)),
+        "routes" => Box::pin(routes::load_list(visitor, filter)),
+        "route" => Box::pin(routes::load(visitor, query)),
+        "jobs" => Box::pin(jobs::load(visitor, filter)),
         "logs" => Box::pin(logs::load(visitor, query)),
         "shell" => Box::pin(shell::load(visitor, query.get("task"))),
-        "deploy" => Box::pin(std::future::ready(deploy::load(visitor))),
-        "nodes" => Box::pin(nodes::load_list(visitor)),
-        "node" => Box::pin(nodes::load(visitor, name)),
-        "volumes" => Box::pin(stores::load_volumes(visitor)),
-        "images" => Box::pin(stores::load_images(visitor)),
-        "users" => Box::pin(access::load_users(visitor)),
+        "deploy" => Box::pin(deploy::load(visitor, query)),
+        "nodes" => Box::pin(nodes::load_list(visitor, filter)),
+        "node" => Box::pin(nodes::load(visitor, query)),
+        "volume" => Box::pin(volume::load(visitor, name)),
+        "volumes" => Box::pin(stores::load_volumes(visitor, filter)),
+        "images" => Box::pin(stores::load_images(visitor, filter)),
+        "users" => Box::pin(access::load_users(visitor, filter)),
         "audit" => Box::pin(access::load_audit(visitor, query)),
         address => match PAGES.iter().find(|page| page.address == address) {
-            Some(page) => Box::pin(lists::load(visitor, page)),
+            Some(page) if page.kinds.contains(&Kind::Secret) => {
+                Box::pin(secrets::load(visitor, page, filter))
+            }
+            Some(page) => Box::pin(lists::load(visitor, page, filter)),
             None => Box::pin(std::future::ready(Err(Status::not_found(
                 "the console has no page at this address",
             )))),

@@ -22,7 +22,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("problems", "cluster proto"),
     ("client", "cluster compose identity problems proto"),
     ("engine", "client cluster compose proto"),
-    ("console", "client cluster compose problems proto"),
+    ("console", "client cluster compose identity problems proto"),
     (
         "controller",
         "build client cluster compose console engine identity metrics notify problems proto routes traces",

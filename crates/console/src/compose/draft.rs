@@ -1,8 +1,19 @@
-//! Result of parsing the text of the editor. It is a message, because it comes from another process.
+//! Input and result of parsing the text of the editor. They are messages, because another process does that.
 
 use prost::Message;
 use wharf_compose::{Diagnostic, Severity};
-use wharf_proto::v1::StackSpec;
+use wharf_proto::v1::{Project, StackSpec};
+
+/// What the user has entered, and the project that it changes.
+#[derive(Clone, Message)]
+pub(super) struct Edit {
+    /// Encoded form of the editor.
+    #[prost(string, tag = "1")]
+    pub(super) form: String,
+    /// Absent if the text is the whole project.
+    #[prost(message, optional, tag = "2")]
+    pub(super) project: Option<Project>,
+}
 
 /// Stack of a text. It can only be used if no finding is an error.
 #[derive(Message)]
@@ -14,6 +25,9 @@ pub(super) struct Draft {
     pub(super) completing_services: Vec<String>,
     #[prost(message, repeated, tag = "3")]
     pub(super) findings: Vec<Finding>,
+    /// True if SOPS has encrypted some of its files.
+    #[prost(bool, tag = "4")]
+    pub(super) needs_key: bool,
 }
 
 impl Draft {
@@ -51,14 +65,16 @@ impl Finding {
         Finding { message: message.into(), ..Finding::default() }
     }
 
-    /// Converts a diagnostic. `editor_file` is the name that it has for the text of the editor; the only other file has the variables.
-    pub(super) fn from_diagnostic(diagnostic: Diagnostic, editor_file: &str) -> Self {
-        let Diagnostic { severity, file, line, column, message, hint, .. } = diagnostic;
+    /// Converts a diagnostic. `other_file` is the name of its file, unless that is the one in the editor.
+    pub(super) fn from_diagnostic(diagnostic: Diagnostic, other_file: Option<&str>) -> Self {
+        let Diagnostic { severity, line, column, message, hint, .. } = diagnostic;
         let finding = Finding { is_error: severity == Severity::Error, message, hint, line: 0, column: 0 };
-        match line {
-            0 => finding,
-            _ if file == editor_file => Finding { line: line as u64, column: column as u64, ..finding },
-            _ => Finding { message: format!("variables, line {line}: {}", finding.message), ..finding },
+        match (line, other_file) {
+            (0, _) => finding,
+            (_, None) => Finding { line: line as u64, column: column as u64, ..finding },
+            (_, Some(file)) => {
+                Finding { message: format!("{file}, line {line}: {}", finding.message), ..finding }
+            }
         }
     }
 }

@@ -3,37 +3,37 @@
 use std::collections::BTreeSet;
 
 use wharf_client::images::{self, CurrentImages, ImageProblem, PreferredRegistry, list_unpinned};
-use wharf_proto::v1::{Kind, Registry};
+use wharf_proto::v1::{Kind, Registry, StackSpec};
 
-use super::draft::{Draft, Finding};
+use super::draft::Finding;
 use crate::api::{Result, Visitor, select};
 
-/// Adds digests to the images, and findings for those without one. Their services keep the digest that they have.
-pub(super) async fn pin_images(
+/// Adds digests to the images, and returns findings for those without one. Their services keep the digest that they have.
+pub(crate) async fn pin_images(
     visitor: &Visitor,
-    draft: &mut Draft,
+    spec: &mut StackSpec,
     context_registry: Option<&str>,
-) -> Result<()> {
+) -> Result<Vec<Finding>> {
     let (client, request) = (visitor.client(), select(Kind::Registry));
     let (registries, current) =
-        tokio::try_join!(client.list::<Registry>(&request), CurrentImages::fetch(&client, &draft.spec.name))?;
+        tokio::try_join!(client.list::<Registry>(&request), CurrentImages::fetch(&client, &spec.name))?;
     let default_registry = images::find_default_registry(&registries);
     if let Some(host) = context_registry {
         let preferred = PreferredRegistry { host, default_registry, built: BTreeSet::new() };
-        let problems = preferred.apply(list_unpinned(&mut draft.spec), &current, &client).await;
-        for ImageProblem { service, image, cause, .. } in problems.iter().filter(|problem| problem.is_error) {
-            draft.findings.push(Finding::error(format!(
+        let problems = preferred.apply(list_unpinned(spec), &current, &client).await;
+        let describe = |ImageProblem { service, image, cause, .. }: &ImageProblem| {
+            Finding::error(format!(
                 "service {service}: cannot check for {image}: {cause}; try again, or write the image with its registry"
-            )));
-        }
-        if draft.has_errors() {
-            return Ok(());
+            ))
+        };
+        let errors: Vec<Finding> = problems.iter().filter(|problem| problem.is_error).map(describe).collect();
+        if !errors.is_empty() {
+            return Ok(errors);
         }
     }
-    images::qualify_images(list_unpinned(&mut draft.spec), default_registry);
-    let problems = images::pin_images(list_unpinned(&mut draft.spec), &current, &client).await;
-    draft.findings.extend(problems.iter().map(describe_problem));
-    Ok(())
+    images::qualify_images(list_unpinned(spec), default_registry);
+    let problems = images::pin_images(list_unpinned(spec), &current, &client).await;
+    Ok(problems.iter().map(describe_problem).collect())
 }
 
 fn describe_problem(problem: &ImageProblem) -> Finding {

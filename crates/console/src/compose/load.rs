@@ -1,22 +1,27 @@
-//! Parses the text of the editor. It has no directory, and never reads a file or a variable of the controller.
+//! Parses the text of the editor. Its only other files are those of the stored project. It never reads a file or a variable of the
+//! controller.
 
 use std::{io, path::Path};
 
 use anyhow::anyhow;
+use wharf_client::{
+    apply::{ApplyError, Stack},
+    project::StoredProject,
+};
 use wharf_cluster::model::{self, MountKind};
-use wharf_compose::{Diagnostic, LoadInput, Loaded, convert};
-use wharf_proto::v1::StackSpec;
+use wharf_compose::{Diagnostic, LoadInput, convert};
 
-use super::draft::{Draft, Finding};
+use super::{
+    draft::{Draft, Edit, Finding},
+    project::{MAX_FILE_BYTES, find_variables_file, normalize, write_text},
+};
 use crate::route::Fields;
 
 /// Name of the text in diagnostics.
 const FILE_NAME: &str = "compose.yaml";
-/// Directory in which the text pretends to be. It is so deep that paths with `..` stay below [`ROOT`].
+/// Directory in which a text without a project pretends to be while it is checked. It is so deep that paths with `..` stay below [`ROOT`].
 const DIRECTORY: &str = "/wharf-console/-/-/-/-/-/-/-/-/-/-/-/-/-/-/-/-/unnamed-stack-of-the-console";
 const ROOT: &str = "/wharf-console";
-/// Largest size of the text in bytes.
-const MAX_FILE_BYTES: usize = 1 << 20;
 
 fn refuse_file() -> io::Error {
     io::Error::new(
@@ -25,11 +30,68 @@ fn refuse_file() -> io::Error {
     )
 }
 
-pub(super) fn load_draft(form: &Fields) -> Result<Draft, Vec<Finding>> {
-    let fail = |message: String| vec![Finding::error(message)];
+fn fail(message: impl Into<String>) -> Vec<Finding> {
+    vec![Finding::error(message)]
+}
+
+pub(super) fn load_draft(edit: Edit) -> Result<Draft, Vec<Finding>> {
+    let (stack, findings) = load_stack(edit)?;
+    let needs_key = stack.needs_key();
+    Ok(Draft { spec: stack.spec, completing_services: stack.completing_services, findings, needs_key })
+}
+
+/// Returns the stack of the changed project, and the warnings.
+pub(super) fn load_stack(edit: Edit) -> Result<(Stack, Vec<Finding>), Vec<Finding>> {
+    let form = Fields::parse(edit.form.as_bytes());
     if form.get("file").len() + form.get("variables").len() > MAX_FILE_BYTES {
-        return Err(fail("the file is larger than 1 MiB; use: wharf apply".to_owned()));
+        return Err(fail("the file is larger than 1 MiB; use: wharf apply"));
     }
+    let (name, mut project) = match edit.project {
+        Some(project) => (
+            form.get("stack").to_owned(),
+            StoredProject::try_from(project).map_err(|error| fail(error.message))?,
+        ),
+        None => check_single_text(&form).map(|name| (name.clone(), StoredProject::new(&name)))?,
+    };
+    let path = match project.read_file(form.get("path")) {
+        Ok(_) => form.get("path").to_owned(),
+        Err(_) => project.compose_files().first().cloned().unwrap_or_default(),
+    };
+    let variables_file = find_variables_file(&project, &name);
+    let variables = form.list("variables").next().map(|text| (&variables_file, text));
+    for (path, text) in variables.into_iter().chain([(&path, form.get("file"))]) {
+        write_text(&mut project, path, text)
+            .map_err(|error| fail(format!("cannot change {path}: {error}")))?;
+    }
+    let mut input = project.input(&name);
+    for (variable, value) in form.list("variable").zip(form.list("value")) {
+        // A browser changes the ends of lines also in a value that nobody has touched.
+        if input.environment.get(variable).is_none_or(|known| normalize(known) != normalize(value)) {
+            input.environment.insert(variable.to_owned(), normalize(value));
+        }
+    }
+    let convert = |diagnostics: Vec<Diagnostic>| {
+        let convert = |found: Diagnostic| {
+            let absolute = input.working_dir.join(&found.file);
+            let file = absolute.strip_prefix(project.root()).unwrap_or(&absolute).to_string_lossy();
+            let shown: &str = if *file == *variables_file { "variables" } else { &file };
+            Finding::from_diagnostic(found, (*file != *path).then_some(shown))
+        };
+        diagnostics.into_iter().map(convert).collect::<Vec<_>>()
+    };
+    let loaded = project.loader().load_stack(&input);
+    match loaded {
+        Ok(mut stack) => {
+            let warnings = convert(std::mem::take(&mut stack.warnings));
+            Ok((stack, warnings))
+        }
+        Err(ApplyError::InvalidFile(errors)) => Err(convert(errors.0)),
+        Err(error) => Err(fail(error.to_string())),
+    }
+}
+
+/// Checks that a text needs no files beside it, and returns the name of its stack.
+fn check_single_text(form: &Fields) -> Result<String, Vec<Finding>> {
     let read_file = |path: &Path| match path.strip_prefix(DIRECTORY).ok().and_then(Path::to_str) {
         Some(FILE_NAME) => Ok(form.get("file").as_bytes().to_vec()),
         Some(".env") => Ok(form.get("variables").as_bytes().to_vec()),
@@ -42,31 +104,33 @@ pub(super) fn load_draft(form: &Fields) -> Result<Draft, Vec<Finding>> {
         project_name,
         ..LoadInput::default()
     };
-    let Loaded { project, completing_services, mut warnings } =
-        wharf_compose::load(&input, &read_file).map_err(|errors| convert_diagnostics(errors.0))?;
-    warnings.extend(convert::find_unknown_placeholders(&project));
+    let project =
+        wharf_compose::load(&input, &read_file).map_err(|errors| convert_diagnostics(errors.0))?.project;
     let mut spec = convert::to_stack_spec(&project).map_err(|error| fail(format!("{error:#}")))?;
-    convert::add_file_contents(&project, &mut spec, |_, _| Err(refuse_file()))
+    convert::add_file_contents(&project, &mut spec, &|_, _| Err(refuse_file()))
         .map_err(|reason| fail(format!("{reason:#}").replace(DIRECTORY, ".")))?;
     // A stack without a name gets that of its directory.
     if DIRECTORY.rsplit('/').next() == Some(&spec.name) {
         return Err(fail(
-            "the stack has no name; add a line such as `name: shop`, or enter one above the file".to_owned(),
+            "the stack has no name; add a line such as `name: shop`, or enter one above the file",
         ));
     }
     check_paths(&spec).map_err(|error| fail(error.to_string()))?;
-    let spec = StackSpec::from(&spec);
-    model::StackSpec::try_from(spec.clone()).map_err(|error| fail(error.to_string()))?;
-    Ok(Draft { spec, completing_services, findings: convert_diagnostics(warnings) })
+    Ok(spec.name)
 }
 
 fn convert_diagnostics(diagnostics: Vec<Diagnostic>) -> Vec<Finding> {
-    let hide_directory =
-        |found: Diagnostic| Diagnostic { message: found.message.replace(DIRECTORY, "."), ..found };
-    diagnostics.into_iter().map(|found| Finding::from_diagnostic(hide_directory(found), FILE_NAME)).collect()
+    let convert = |found: Diagnostic| {
+        let other_file = (found.file != FILE_NAME).then_some("variables");
+        Finding::from_diagnostic(
+            Diagnostic { message: found.message.replace(DIRECTORY, "."), ..found },
+            other_file,
+        )
+    };
+    diagnostics.into_iter().map(convert).collect()
 }
 
-/// Refuses relative paths. `wharf apply` would resolve them differently, so a database would start in an empty directory.
+/// Refuses relative paths. Their files are on the user's machine, so the containers would get empty directories.
 fn check_paths(spec: &model::StackSpec) -> anyhow::Result<()> {
     for (name, service) in &spec.services {
         for mount in &service.template.container.mounts {
@@ -96,7 +160,7 @@ mod tests {
         let form = form_urlencoded::Serializer::new(String::new())
             .extend_pairs([("file", file), ("variables", "TAG=2\r\n")])
             .finish();
-        load_draft(&Fields::parse(form.as_bytes())).map_err(|errors| errors[0].message.clone())
+        load_draft(Edit { form, project: None }).map_err(|errors| errors[0].message.clone())
     }
 
     #[test]
@@ -105,6 +169,28 @@ mod tests {
             load("name: shop\r\nservices: {web: {image: 'web:${TAG}${PATH:-}', volumes: ['/srv:/srv']}}")
                 .unwrap();
         assert_eq!(draft.spec.services["web"].template.clone().unwrap().container.unwrap().image, "web:2");
+    }
+
+    #[test]
+    fn an_edit_keeps_the_other_files_of_its_project() {
+        let mut project = StoredProject::new("shop");
+        let file = "services: {web: {image: web, env_file: web.env, volumes: ['./web.conf:/web.conf:ro']}}";
+        for (path, text) in [("compose.yaml", file), ("web.env", "A=1\n"), ("web.conf", "old\r\n")] {
+            project.write_file(path, text.as_bytes()).unwrap();
+        }
+        let edit = |path: &str, text: &str| {
+            let form = form_urlencoded::Serializer::new(String::new())
+                .extend_pairs([("stack", "shop"), ("path", path), ("file", text), ("variables", "")])
+                .finish();
+            load_draft(Edit { form, project: Some(project.clone().into()) })
+        };
+        let spec = edit("web.conf", "new\n").unwrap().spec;
+        assert_eq!(spec.services["web"].template.clone().unwrap().container.unwrap().environment["A"], "1");
+        assert!(spec.project.unwrap().chunks.values().any(|chunk| chunk == "new\r\n"));
+        let errors = edit("compose.yaml", "services:\n  web: {imgae: web}").unwrap_err();
+        assert_eq!(errors[0].line, 2);
+        let errors = edit("web.env", "A='").unwrap_err();
+        assert_eq!(errors[0].line, 1, "{errors:?}");
     }
 
     #[test]

@@ -16,24 +16,25 @@ use tokio::{
     time::timeout,
 };
 use tonic::Status;
+use wharf_client::apply::Stack;
 
 use super::{
-    draft::{Draft, Finding},
-    load::load_draft,
+    draft::{Draft, Edit, Finding},
+    load::{load_draft, load_stack},
 };
-use crate::{api::Result, route::Fields};
+use crate::api::Result;
 
 /// Subcommand with which the program that contains the console runs [`run_parser`].
 pub const PARSER_COMMAND: &str = "parse-compose";
 const MAX_MEMORY_BYTES: u64 = 512 << 20;
-/// Largest encoded stack. Controllers accept no larger request.
-const MAX_DRAFT_BYTES: u64 = 8 << 20;
+/// Largest encoded stack: the largest request that controllers accept, and the files of the largest project.
+const MAX_DRAFT_BYTES: u64 = (8 + 24) << 20;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// One parser runs at a time.
 static TURN: Semaphore = Semaphore::const_new(1);
 
-/// Reads the editor's form from standard input, and writes its stack to standard output.
+/// Reads the editor's form and its project from standard input, and writes its stack to standard output.
 ///
 /// # Errors
 /// If the limits cannot be set, or the console has left.
@@ -42,17 +43,17 @@ pub fn run_parser() -> io::Result<()> {
     for (resource, limit) in [(Resource::Data, MAX_MEMORY_BYTES), (Resource::Core, 0)] {
         setrlimit(resource, Rlimit { current: Some(limit), maximum: Some(limit) })?;
     }
-    let mut form = Vec::new();
-    io::stdin().read_to_end(&mut form)?;
+    let mut input = Vec::new();
+    io::stdin().read_to_end(&mut input)?;
+    let edit = Edit::decode(input.as_slice())?;
     let mut output = io::stdout();
-    output
-        .write_all(&load_draft(&Fields::parse(&form)).unwrap_or_else(Draft::from_errors).encode_to_vec())?;
+    output.write_all(&load_draft(edit).unwrap_or_else(Draft::from_errors).encode_to_vec())?;
     output.flush()
 }
 
-pub(super) async fn parse_form(form: &Fields) -> Result<Draft> {
+pub(super) async fn parse_edit(edit: &Edit) -> Result<Draft> {
     let _turn = TURN.acquire().await;
-    let parsed = timeout(TIMEOUT, start_parser(form)).await.unwrap_or(Ok(None));
+    let parsed = timeout(TIMEOUT, start_parser(edit)).await.unwrap_or(Ok(None));
     let parsed = parsed.map_err(|error| {
         Status::internal(format!("cannot run the parser of Compose files: {error}; use: wharf apply"))
     })?;
@@ -61,8 +62,22 @@ pub(super) async fn parse_form(form: &Fields) -> Result<Draft> {
     }))
 }
 
+/// Loads a stack within this process, because its decryption needs more than a draft has. Call it only after [`parse_edit`] has
+/// shown that the stack stays within the limits.
+pub(super) async fn load_checked(edit: Edit) -> Result<Stack> {
+    let turn = TURN.acquire().await;
+    let loaded = tokio::task::spawn_blocking(move || {
+        let _turn = turn;
+        load_stack(edit).ok()
+    });
+    let loaded = loaded.await.ok().flatten();
+    loaded
+        .map(|(stack, _)| stack)
+        .ok_or_else(|| Status::internal("cannot load the stack again; use: wharf apply"))
+}
+
 /// Returns `None` if the parser has reached a limit.
-async fn start_parser(form: &Fields) -> io::Result<Option<Draft>> {
+async fn start_parser(edit: &Edit) -> io::Result<Option<Draft>> {
     // This path is the running program, also after an upgrade has replaced its file.
     let mut command = Command::new("/proc/self/exe");
     command
@@ -74,7 +89,7 @@ async fn start_parser(form: &Fields) -> io::Result<Option<Draft>> {
     let mut parser = command.kill_on_drop(true).spawn()?;
     let (mut input, output) =
         parser.stdin.take().zip(parser.stdout.take()).ok_or(io::ErrorKind::BrokenPipe)?;
-    input.write_all(form.encode().as_bytes()).await?;
+    input.write_all(&edit.encode_to_vec()).await?;
     drop(input);
     // A parser with more output fails when this closes the pipe.
     let mut encoded = Vec::new();

@@ -2,13 +2,28 @@
 
 use maud::{Markup, html};
 
-fn render_button(action: &str, fields: &[(&str, &str)], label: &str, question: &str) -> Markup {
+pub(crate) fn render_button(action: &str, fields: &[(&str, &str)], label: &str, question: &str) -> Markup {
     html! {
         form method="post" action=(action) data-confirm=(question) {
             @for (name, value) in fields { input type="hidden" name=(name) value=(value); }
             button { (label) }
         }
     }
+}
+
+/// Renders a button for what cannot be undone. People have to type the name of the object.
+pub(crate) fn render_final(action: &str, name: &str, label: &str, question: &str) -> Markup {
+    html! {
+        form method="post" action=(action) data-confirm=(question) data-type-name {
+            input type="hidden" name="name" value=(name);
+            button .danger { (label) }
+        }
+    }
+}
+
+pub(crate) fn render_backup(volume: &str) -> Markup {
+    let question = format!("Back up {volume} now? Its programs may be paused or stopped for a moment.");
+    render_button("volume-job", &[("name", volume), ("job", "back-up")], "Back up now", &question)
 }
 
 pub(crate) fn render_restart(service: &str) -> Markup {

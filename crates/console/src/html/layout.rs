@@ -1,7 +1,7 @@
 //! The frame around the content of each page.
 
 use maud::{DOCTYPE, Markup, html};
-use wharf_cluster::access::Action;
+use wharf_cluster::access::{Action, Rights};
 use wharf_proto::kinds::PAGES;
 
 use crate::{api::Visitor, assets::link_asset, pages::View};
@@ -10,9 +10,11 @@ use crate::{api::Visitor, assets::link_asset, pages::View};
 type Section = (&'static str, &'static str, Action, &'static str);
 
 /// Entries before the lists that the descriptions of kinds have.
-const FIRST_SECTIONS: [Section; 5] = [
+const FIRST_SECTIONS: [Section; 7] = [
     ("./", "Overview", Action::Read, "M2 9h3l2-5 3 9 2-4h4"),
     ("stacks", "Stacks", Action::Read, "M9 2l7 3.5L9 9 2 5.5zM2 9l7 3.5L16 9M2 12.5L9 16l7-3.5"),
+    ("routes", "Routes", Action::Read, "M2 9a7 7 0 1014 0A7 7 0 002 9h14M9 2c-4 4-4 10 0 14 4-4 4-10 0-14"),
+    ("jobs", "Jobs and backups", Action::Read, "M2 9a7 7 0 1014 0A7 7 0 002 9M9 5v4l3 2"),
     ("logs", "Logs", Action::Logs, "M3 4h12M3 7.5h8M3 11h12M3 14.5h6"),
     ("deploy", "Deploy", Action::Deploy, "M9 12V3M5 7l4-4 4 4M3 12v3h12v-3"),
     ("nodes", "Nodes", Action::Read, "M3 3h12v5H3zM3 10h12v5H3zM5.5 5.5h1M5.5 12.5h1"),
@@ -45,8 +47,17 @@ pub(crate) fn render_page(visitor: Option<&Visitor>, view: &View) -> Markup {
                 dialog #confirm aria-labelledby="question" {
                     form method="dialog" {
                         p #question {}
+                        label #proof hidden { span {} input autocomplete="off" autocapitalize="off" spellcheck="false"; }
                         div .actions { button autofocus { "Cancel" } button .primary value="yes" {} }
                     }
+                }
+                dialog #finder aria-label="Find" {
+                    form .spread method="dialog" {
+                        input #wanted type="text" aria-label="Find" placeholder="Stack, service, host name, node, volume…" enterkeyhint="go"
+                            autocomplete="off" autocapitalize="off" spellcheck="false";
+                        button { "Close" }
+                    }
+                    div #results {}
                 }
             }
         }
@@ -61,15 +72,26 @@ pub(crate) fn render_main(view: &View) -> Markup {
     html! { main #main tabindex="-1" { (view.content) } }
 }
 
-fn render_navigation(visitor: Option<&Visitor>, current: &str) -> Markup {
-    let is_allowed = |action| visitor.is_some_and(|visitor| visitor.rights.check_anywhere(action).is_ok());
+/// Returns the entries of the navigation that these roles allow.
+pub(crate) fn list_sections(rights: &Rights) -> Vec<Section> {
     let lists = PAGES.iter().map(|page| (page.address, page.label, Action::Read, page.icon));
     let sections = FIRST_SECTIONS.into_iter().chain(lists).chain(LAST_SECTIONS);
+    sections.filter(|(_, _, action, _)| rights.check_anywhere(*action).is_ok()).collect()
+}
+
+fn render_navigation(visitor: Option<&Visitor>, current: &str) -> Markup {
+    let sections = visitor.map(|visitor| list_sections(&visitor.rights)).unwrap_or_default();
     html! {
         nav aria-label="Pages" {
             a .brand href="./" { img src=(link_asset("icon.svg")) alt="" width="26" height="26"; "Wharf" }
+            @if !sections.is_empty() {
+                button #open-finder type="button" aria-keyshortcuts="/ Control+K" {
+                    svg viewBox="0 0 18 18" aria-hidden="true" { path d="M3 8a5 5 0 1010 0A5 5 0 003 8M12 12l4 4" {} }
+                    "Find" kbd aria-hidden="true" { "/" }
+                }
+            }
             ul {
-                @for (address, name, _, icon) in sections.filter(|(_, _, action, _)| is_allowed(*action)) {
+                @for (address, name, _, icon) in sections {
                     li {
                         a href=(address) aria-current=[(address == current).then_some("page")] {
                             svg viewBox="0 0 18 18" aria-hidden="true" { path d=(icon) {} }

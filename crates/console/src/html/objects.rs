@@ -6,12 +6,13 @@ use wharf_cluster::{
     model::{ContainerHealth, NodeState, RolloutState, TaskState},
 };
 use wharf_proto::{
-    display::{format_ports, format_running, listed_task_state, service_image, strip_digest},
+    display::{format_running, listed_task_state, service_image, strip_digest},
     v1::{Event, Problem, Service, Task},
 };
 
 use super::{
     Tone,
+    addresses::Addresses,
     problems::find_tone,
     render_age, render_state,
     table::{
@@ -66,9 +67,9 @@ pub(crate) fn judge_service(service: &Service, problems: &[Problem]) -> (Tone, &
     }
 }
 
-pub(crate) fn render_services(services: &[Service], problems: &[Problem]) -> Markup {
+pub(crate) fn render_services(services: &[Service], problems: &[Problem], addresses: &Addresses) -> Markup {
     let columns =
-        &[Main("Service"), Main("State"), Main("Tasks"), Extra("Image"), Extra("Ports"), Extra("Changed")];
+        &[Main("Service"), Main("State"), Main("Tasks"), Main("Address"), Extra("Image"), Extra("Changed")];
     let table = Table {
         name: "services",
         columns,
@@ -78,15 +79,14 @@ pub(crate) fn render_services(services: &[Service], problems: &[Problem]) -> Mar
     table.render(services, |service| {
         let (tone, state) = judge_service(service, problems);
         let image = html! { code { (strip_digest(&service_image(service))) } };
-        let ports = format_ports(service).replace(',', ", ").replace("->", " → ");
         (
             service.id.clone(),
             cells![
                 link_service(&service.name),
                 render_state(tone, state),
                 format_running(service),
+                addresses.render(service),
                 image,
-                ports,
                 render_age(service.updated)
             ],
         )

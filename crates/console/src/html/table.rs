@@ -2,6 +2,8 @@
 
 use maud::{Markup, html};
 
+use crate::search::split_words;
+
 /// Largest number of rows. More would make the page slow, and nobody reads them.
 const MAX_ROWS: usize = 500;
 
@@ -30,6 +32,14 @@ impl Column {
     }
 }
 
+/// Rows that a table shows.
+#[derive(Clone, Copy)]
+pub(crate) enum Selection<'a> {
+    First(usize),
+    /// Those that match a filter, which may be empty.
+    Matching(&'a str),
+}
+
 /// Key of an object, by which the script finds its row in the next version of the page, and the cells.
 pub(crate) type Row = (String, Vec<Markup>);
 
@@ -54,7 +64,62 @@ impl Table<'_> {
         objects: &[T],
         create_row: impl Fn(&T) -> Row,
     ) -> Markup {
-        self.render_rows(&objects.iter().take(limit).map(create_row).collect::<Vec<_>>(), objects.len())
+        self.render_selected(Selection::First(limit), objects, create_row)
+    }
+
+    /// Renders the rows whose text contains all words of a filter. It also finds those beyond the limit of a table.
+    pub(crate) fn render_matching<T>(
+        &self,
+        filter: &str,
+        objects: &[T],
+        create_row: impl Fn(&T) -> Row,
+    ) -> Markup {
+        self.render_selected(Selection::Matching(filter), objects, create_row)
+    }
+
+    pub(crate) fn render_selected<T>(
+        &self,
+        selection: Selection,
+        objects: &[T],
+        create_row: impl Fn(&T) -> Row,
+    ) -> Markup {
+        self.select_rows(selection, objects.len(), &|index| create_row(&objects[index]))
+    }
+
+    fn select_rows(&self, selection: Selection, total: usize, create_row: &dyn Fn(usize) -> Row) -> Markup {
+        let (limit, filter) = match selection {
+            Selection::First(limit) => (limit, ""),
+            Selection::Matching(filter) => (MAX_ROWS, filter),
+        };
+        // The texts of cells are escaped, so the words must be.
+        let words: Vec<String> =
+            split_words(filter).iter().map(|word| html! { (word) }.into_string()).collect();
+        if words.is_empty() || total == 0 {
+            return self.render_rows(&Vec::from_iter((0..total.min(limit)).map(create_row)), total);
+        }
+        let mut matching = (0..total).map(create_row).filter(|(_, cells)| {
+            let text = self.extract_text(cells);
+            words.iter().all(|word| text.contains(word))
+        });
+        let rows: Vec<Row> = matching.by_ref().take(limit).collect();
+        let empty = format!("No {} match the filter.", self.name);
+        Table { empty: &empty, ..*self }.render_rows(&rows, rows.len() + matching.count())
+    }
+
+    /// Returns the text of a row in small letters, without its buttons, and without times, which the script rewrites.
+    fn extract_text(&self, cells: &[Markup]) -> String {
+        let mut text = String::new();
+        for (cell, _) in
+            cells.iter().zip(self.columns).filter(|(_, column)| !matches!(column, Column::Actions))
+        {
+            for (index, part) in cell.0.split('<').enumerate() {
+                let (tag, content) = part.split_once('>').filter(|_| index > 0).unwrap_or(("", part));
+                if !tag.starts_with("time") {
+                    text.extend([content, " "]);
+                }
+            }
+        }
+        text.to_lowercase()
     }
 
     fn render_rows(&self, rows: &[Row], total: usize) -> Markup {
@@ -97,3 +162,29 @@ macro_rules! cells {
     ($($cell:expr),* $(,)?) => { vec![$(maud::Render::render(&$cell)),*] };
 }
 pub(crate) use cells;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_filter_finds_only_visible_text_and_also_beyond_the_limit() {
+        let table = Table {
+            name: "items",
+            columns: &[Column::Main("Name"), Column::Actions],
+            empty: "",
+            command: "",
+        };
+        let count_rows = |filter| {
+            let html = table.render_matching(filter, &Vec::from_iter(0..MAX_ROWS + 100), |number| {
+                let name = html! { a href="target" { "<Item-" (number) ">" } (crate::html::render_age(1)) };
+                (number.to_string(), cells![name, "Remove"])
+            });
+            html.into_string().matches("data-key").count()
+        };
+        assert_eq!(
+            ["", "item", "<ITEM -599>", "target", "remove", "1970"].map(count_rows),
+            [MAX_ROWS, MAX_ROWS, 1, 0, 0, 0]
+        );
+    }
+}

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use maud::html;
+use maud::{Markup, html};
 use wharf_cluster::{keywords::Keyword, model::AuditResult};
 use wharf_proto::v1::{
     AccessRecord, ListAccessRequest, ReadAuditRequest, access_record::Value, audit_api_client::AuditApiClient,
@@ -12,9 +12,10 @@ use super::View;
 use crate::{
     api::{Result, Visitor},
     html::{
-        Tone, render_age, render_commands, render_heading, render_state, render_time,
+        Tone, buttons, render_age, render_command, render_commands, render_heading, render_list_heading,
+        render_state, render_time,
         table::{
-            Column::{Extra, Main},
+            Column::{Actions, Extra, Main},
             Table, cells,
         },
     },
@@ -37,55 +38,109 @@ fn list_group_roles(record: &AccessRecord) -> &[String] {
     if let Some(Value::Group(group)) = &record.value { &group.roles } else { &[] }
 }
 
-pub(super) async fn load_users(visitor: &Visitor) -> Result<View> {
+pub(super) async fn load_users(visitor: &Visitor, filter: &str) -> Result<View> {
     let (accounts, groups) =
         tokio::try_join!(list_records(visitor, "account"), list_records(visitor, "group"))?;
-    let columns =
-        &[Main("Name"), Main("Kind"), Main("Roles"), Main("Groups"), Extra("Expires"), Extra("Created")];
+    let columns = &[
+        Main("Name"),
+        Main("Kind"),
+        Main("Roles"),
+        Main("Groups"),
+        Extra("Expires"),
+        Extra("Created"),
+        Actions,
+    ];
     let table = Table {
         name: "users",
         columns,
         empty: "Only the certificates of admins have access.",
         command: "wharf user ls",
     };
-    let accounts = table.render(&accounts, |record| {
+    let accounts = table.render_matching(filter, &accounts, |record| {
         let account = if let Some(Value::Account(account)) = &record.value {
             account.clone()
         } else {
             Default::default()
         };
-        let name = html! { a href=(link("audit", "user", &record.name)) { (record.name) } };
+        let name = html! { a href=(link("audit", "user", &record.name)) { span .long { (record.name) } } };
         let joined = groups.iter().filter(|group| account.groups.contains(&group.name));
         let roles: BTreeSet<&str> =
             account.roles.iter().chain(joined.flat_map(list_group_roles)).map(String::as_str).collect();
         let roles = html! { code { (Vec::from_iter(roles).join(", ")) } @if account.locked_out { " " (render_state(Tone::Bad, "locked out")) } };
+        let question = format!("Remove {}? Its access ends at once.", record.name);
+        let remove = html! {
+            @if record.name != visitor.name { (buttons::render_button("remove-user", &[("name", &record.name)], "Remove", &question)) }
+        };
         let expires = render_age(account.expires.unwrap_or_default());
         (
             record.name.clone(),
-            cells![name, account.kind, roles, account.groups.join(", "), expires, render_age(record.created)],
+            cells![name, account.kind, roles, account.groups.join(", "), expires, render_age(record.created), remove],
         )
     });
+    let form = render_form(&groups);
     let table = Table {
         name: "groups",
         columns: &[Main("Group"), Main("Roles")],
         empty: "There are no groups.",
         command: "wharf group ls",
     };
-    let groups = table.render(&groups, |record| {
+    let groups = table.render_matching(filter, &groups, |record| {
         (record.name.clone(), cells![record.name, html! { code { (list_group_roles(record).join(", ")) } }])
     });
     let content = html! {
-        (render_heading("Users", "People, tokens of programs, and current logins."))
-        section #accounts aria-label="Users" { (accounts) }
+        (render_list_heading("Users", "People, tokens of programs, and current logins.", filter))
+        section #accounts aria-label="Users" { (form) div #invitation role="status" data-keep {} (accounts) }
         section #groups { h2 { "Groups" } (groups) }
         (render_commands(&[
-            ("Add a user", "wharf user add NAME --role deploy:STACK"),
+            ("Change roles", "wharf user set NAME --add-role deploy:STACK"),
             ("Add a token", "wharf auth token add NAME --role view:STACK"),
-            ("Remove a user", "wharf user rm NAME"),
+            ("Give a user a new code", "wharf user reset NAME"),
             ("Show quotas", "wharf quota ls"),
         ]))
     };
     Ok(View::new("Users", "users", content))
+}
+
+fn render_form(groups: &[AccessRecord]) -> Markup {
+    let roles = [
+        ("view", "view: reads state and logs"),
+        ("operate", "operate: also restarts and enters"),
+        ("deploy", "deploy: changes everything"),
+        ("admin", "admin: the whole cluster"),
+    ];
+    html! {
+        details #add .adder {
+            summary .button { "Add a user" }
+            form .card .filter method="post" action="add-user" data-reset {
+                label .grow { "Name" input name="name" required autocomplete="off" autocapitalize="off" spellcheck="false"; }
+                label {
+                    "Role"
+                    select name="role" {
+                        @for (role, label) in roles { option value=(role) { (label) } }
+                        @if !groups.is_empty() { option value="" { "only those of the group" } }
+                    }
+                }
+                label .grow { "In the stacks" input name="stacks" placeholder="shop, team-a-*" autocomplete="off" autocapitalize="off" spellcheck="false"; }
+                @if !groups.is_empty() {
+                    label { "Group" select name="group" { option value="" { "none" } @for group in groups { option { (group.name) } } } }
+                }
+                button .primary { "Add" }
+            }
+        }
+    }
+}
+
+/// Renders the code of a new user. It stays on the page until that is left, and is stored nowhere.
+pub(crate) fn render_invitation(name: &str, code: &str, expires: u64) -> Markup {
+    html! {
+        div #invitation role="status" {
+            div .card .problem .good {
+                p { strong { (name) " is added." } " Pass this code on. It is shown only now, and works once, until " (render_time(expires, "full")) "." }
+                p { (render_command(code)) }
+                p .muted { (name) " logs in with it by: " (render_command("wharf auth login")) }
+            }
+        }
+    }
 }
 
 pub(super) async fn load_audit(visitor: &Visitor, query: &Fields) -> Result<View> {

@@ -3,46 +3,142 @@
 use std::collections::BTreeMap;
 
 use maud::{Markup, html};
+use tonic::Status;
+use wharf_client::project::StoredProject;
 use wharf_cluster::access::Action;
 use wharf_proto::{plans::has_changes, v1::PlanStackResponse};
 
-use super::View;
+use super::{View, source::find_source};
 use crate::{
     api::{Result, Visitor},
-    compose::Finding,
+    compose::{
+        Finding,
+        project::{MAX_FILE_BYTES, find_variables_file, hash_shown, read_text},
+    },
     html::{
         Tone, count, render_heading, render_state,
         table::{Column::Main, Table, cells},
     },
+    route::{Fields, link},
 };
 
 const EXAMPLE: &str = "name: shop\nservices:\n  web:\n    image: nginx:1.27\n    ports: [\"8080:80\"]\n    deploy:\n      replicas: 3";
 
-pub(super) fn load(visitor: &Visitor) -> Result<View> {
+/// Largest number of files that the page offers.
+const MAX_FILES: usize = 300;
+
+/// What the editor begins with.
+#[derive(Default)]
+struct Start {
+    /// Fields above the text.
+    head: Markup,
+    text: String,
+    /// `None` if the file with the variables is no text.
+    variables: Option<String>,
+    /// Variables of the shell in which the stack was applied.
+    environment: BTreeMap<String, String>,
+    /// True if the text can be checked without reading the project.
+    is_alone: bool,
+}
+
+pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
     visitor.require(Action::Deploy)?;
+    let (stack, client) = (query.get("stack"), visitor.client());
+    let (project, source) = match stack {
+        "" => (None, None),
+        _ => (client.read_project(stack).await?, find_source(visitor, stack).await?),
+    };
+    let start = match &project {
+        Some(project) => open_project(project, stack, query.get("file"))?,
+        None => Start {
+            head: html! { label .grow { "Stack name (default: from the file)" input name="stack" value=(stack) autocomplete="off"; } },
+            variables: Some(String::new()),
+            is_alone: true,
+            ..Start::default()
+        },
+    };
+    let title = if stack.is_empty() { "Deploy".to_owned() } else { format!("Edit {stack}") };
+    let summary = match (stack, &project) {
+        ("", _) => "Paste or open a Compose file.",
+        (_, Some(_)) => "This is the file as it was last applied.",
+        (_, None) => {
+            "The cluster has no file of this stack. Docker's clients and older ones store none. Paste or open it."
+        }
+    };
+    // HTML drops a line feed at the beginning of a text area.
     let content = html! {
-        (render_heading("Deploy", "Paste or open a Compose file. Nothing changes until you apply its plan."))
-        form #deploy method="post" action="plan" {
+        (render_heading(&title, &format!("{summary} Nothing changes until you apply its plan.")))
+        @if source.is_some() {
+            div .card .problem .warning { p { "This stack follows " a href=(link("source", "name", stack)) { "a repository" } ". A later commit replaces what you change here." } }
+        }
+        form #deploy method="post" action="plan" autocomplete="off" data-checked[start.is_alone] {
             div .source {
-                div .filter {
-                    label .grow { "Stack name (default: from the file)" input name="stack" autocomplete="off"; }
-                    label .button .file { "Open a file" input #open .unseen type="file"; }
-                }
+                div .filter { (start.head) label .button .file { "Open a file" input #open .unseen type="file"; } }
                 div .editor {
                     div #numbers aria-hidden="true" {}
-                    textarea #file name="file" aria-label="Compose file" aria-describedby="findings" placeholder=(EXAMPLE) wrap="off" spellcheck="false"
-                        autocapitalize="off" required {}
+                    textarea #file name="file" aria-label="Text of the file" aria-describedby="findings" placeholder=(EXAMPLE) wrap="off" spellcheck="false"
+                        autocapitalize="off" required { "\n" (start.text) }
                 }
                 details {
                     summary { "Variables" }
-                    label { "One in each line, as in a file .env" textarea name="variables" rows="4" spellcheck="false" autocomplete="off" placeholder="TAG=1.27" {} }
+                    @if let Some(variables) = &start.variables {
+                        label { "One in each line, as in a file .env" textarea name="variables" rows="4" spellcheck="false" autocapitalize="off" placeholder="TAG=1.27" { "\n" (variables) } }
+                    }
+                    @for (name, value) in &start.environment {
+                        input type="hidden" name="variable" value=(name);
+                        label { (name) ", from the shell of wharf apply" textarea name="value" rows="1" spellcheck="false" autocapitalize="off" { "\n" (value) } }
+                    }
                 }
                 div .actions { button .primary { "Show the plan" } }
             }
             div .result { (render_findings(&[])) div #plan {} }
         }
     };
-    Ok(View { script: Some("editor.js"), ..View::new("Deploy", "deploy", content) })
+    Ok(View { script: Some("editor.js"), ..View::new(&title, "deploy", content) })
+}
+
+/// Returns the editor's content for one file of a project; without a name, for its main Compose file.
+fn open_project(project: &StoredProject, stack: &str, file: &str) -> Result<Start> {
+    let variables_file = find_variables_file(project, stack);
+    let path = match project.compose_files().first() {
+        Some(main) if file.is_empty() || file == variables_file => main.as_str(),
+        _ => file,
+    };
+    let text = read_text(project, path).ok_or_else(|| {
+        Status::not_found(format!(
+            "{path} is no text of up to 1 MiB in stack {stack}; to get all files: wharf download {stack}"
+        ))
+    })?;
+    let mut files: Vec<&str> = (project.files())
+        .filter(|(other, size)| *other != variables_file && *size <= MAX_FILE_BYTES as u64)
+        .map(|(other, _)| other)
+        .collect();
+    files.sort_by_key(|other| !project.compose_files().iter().any(|known| known == other));
+    let head = html! {
+        input type="hidden" name="stack" value=(stack);
+        input type="hidden" name="path" value=(path);
+        input type="hidden" name="shown" value=(hash_shown(project, stack, path));
+        @if files.len() > 1 {
+            details .picker .grow {
+                summary { (path) }
+                ul {
+                    @for other in files.iter().take(MAX_FILES) {
+                        li { a href={ (link("deploy", "stack", stack)) "&" (link("", "file", other).trim_start_matches('?')) } { (other) } }
+                    }
+                }
+            }
+        } @else {
+            code .grow { (path) }
+        }
+    };
+    let has_variables = project.read_file(&variables_file).is_ok();
+    Ok(Start {
+        head,
+        text,
+        variables: if has_variables { read_text(project, &variables_file) } else { Some(String::new()) },
+        environment: project.variables().clone(),
+        is_alone: project.files().all(|(other, _)| other == path || other == variables_file),
+    })
 }
 
 pub(crate) fn render_findings(findings: &[Finding]) -> Markup {
@@ -66,12 +162,6 @@ pub(crate) fn render_findings(findings: &[Finding]) -> Markup {
 
 /// Renders a plan with the button that applies it. `fingerprint` identifies the spec that it is for.
 pub(crate) fn render_plan(stack: &str, plan: &PlanStackResponse, fingerprint: &str) -> Markup {
-    let judge = |action: &str| match action {
-        "create" => Tone::Good,
-        "remove" => Tone::Bad,
-        "unchanged" => Tone::Quiet,
-        _ => Tone::Busy,
-    };
     let removed: Vec<&str> = plan
         .changes
         .iter()
@@ -83,34 +173,48 @@ pub(crate) fn render_plan(stack: &str, plan: &PlanStackResponse, fingerprint: &s
     html! {
         div #plan tabindex="-1" {
             h2 { "Plan for " (stack) " " span .tag { @if plan.version == 0 { "new" } @else { "version " (plan.version) } } }
-            ul .card .changes {
-                @for change in &plan.changes {
-                    li {
-                        (render_state(judge(&change.action), &change.action)) " " strong { (change.service) }
-                        @if change.tasks > 0 { span .muted { " " (count(change.tasks, "task")) } }
-                        @if matches!(&*change.action, "update" | "scale") {
-                            ul .differences { @for difference in &change.differences { li { (difference.replace(" -> ", " → ")) } } }
-                        }
-                        @for note in plan.notes.iter().filter(|note| note.service == change.service) { small { "Note: " (note.text) } }
-                    }
-                }
-                @for object in &plan.objects { li { (render_state(judge(&object.action), &object.action)) " " (object.kind) " " strong { (object.name) } } }
-            }
-            @for failure in &plan.unplaced {
-                @let tasks = if failure.tasks == 0 { "any task".to_owned() } else { count(failure.tasks, "task") };
-                @if failure.is_wait() { p .muted { "Not started yet: " (tasks) " of " (failure.service) ", " (failure.reason) } } @else {
-                    div .card .problem .warning { p { strong { "No node for " (tasks) " of " (failure.service) } } p .reason { (failure.reason) } }
-                }
-            }
-            @if !plan.placements.is_empty() { h3 { "Nodes of the new tasks" } (render_placements(plan)) }
+            (render_changes(plan))
+            input type="hidden" name="version" value=(plan.version);
+            input type="hidden" name="fingerprint" value=(fingerprint);
             @if has_changes(plan) {
-                input type="hidden" name="version" value=(plan.version);
-                input type="hidden" name="fingerprint" value=(fingerprint);
                 div .actions { button .primary formaction="apply" data-confirm=[question] { "Apply this plan" } }
             } @else {
-                p { "Nothing changes." }
+                p { "Nothing changes for the services." }
+                div .actions { button formaction="apply" { "Store the file" } }
             }
         }
+    }
+}
+
+/// Renders what a plan changes, and the nodes of its tasks.
+pub(super) fn render_changes(plan: &PlanStackResponse) -> Markup {
+    let judge = |action: &str| match action {
+        "create" => Tone::Good,
+        "remove" => Tone::Bad,
+        "unchanged" => Tone::Quiet,
+        _ => Tone::Busy,
+    };
+    html! {
+        ul .card .changes {
+            @for change in &plan.changes {
+                li {
+                    (render_state(judge(&change.action), &change.action)) " " strong { (change.service) }
+                    @if change.tasks > 0 { span .muted { " " (count(change.tasks, "task")) } }
+                    @if matches!(&*change.action, "update" | "scale") {
+                        ul .differences { @for difference in &change.differences { li { (difference.replace(" -> ", " → ")) } } }
+                    }
+                    @for note in plan.notes.iter().filter(|note| note.service == change.service) { small { "Note: " (note.text) } }
+                }
+            }
+            @for object in &plan.objects { li { (render_state(judge(&object.action), &object.action)) " " (object.kind) " " strong { (object.name) } } }
+        }
+        @for failure in &plan.unplaced {
+            @let tasks = if failure.tasks == 0 { "any task".to_owned() } else { count(failure.tasks, "task") };
+            @if failure.is_wait() { p .muted { "Not started yet: " (tasks) " of " (failure.service) ", " (failure.reason) } } @else {
+                div .card .problem .warning { p { strong { "No node for " (tasks) " of " (failure.service) } } p .reason { (failure.reason) } }
+            }
+        }
+        @if !plan.placements.is_empty() { h3 { "Nodes of the new tasks" } (render_placements(plan)) }
     }
 }
 

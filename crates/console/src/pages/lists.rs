@@ -4,7 +4,7 @@ use futures::future::try_join_all;
 use maud::{Markup, html};
 use wharf_proto::{
     display::{format_bytes, strip_digest},
-    kinds::{Cell, Page, Value},
+    kinds::{Cell, Described, Page, Value},
     v1::Object,
 };
 
@@ -14,41 +14,47 @@ use crate::{
     html::{
         count,
         objects::link_services,
-        render_age, render_commands, render_heading, render_time,
+        render_age, render_commands, render_list_heading, render_time,
         table::{Column, Row, Table},
     },
 };
 
-pub(super) async fn load(visitor: &Visitor, page: &'static Page) -> Result<View> {
+pub(super) async fn load(visitor: &Visitor, page: &'static Page, filter: &str) -> Result<View> {
     let requests: Vec<_> = page.kinds.iter().map(|kind| visitor.get::<Object>(select(*kind))).collect();
     let objects: Vec<Object> = try_join_all(requests).await?.into_iter().flatten().collect();
     let messages: Vec<_> = objects.iter().filter_map(Object::message).collect();
+    let columns = messages.first().map(|first| list_columns(*first)).unwrap_or_default();
+    let list = render_list(page, &columns, filter, &messages, |message| {
+        (message.key().into_owned(), render_cells(*message))
+    });
+    Ok(create_view(page, filter, &list))
+}
+
+pub(super) fn list_columns(message: &dyn Described) -> Vec<Column> {
     let to_column =
         |cell: Cell| if cell.is_wide { Column::Extra(cell.heading) } else { Column::Main(cell.heading) };
-    let columns: Vec<Column> =
-        messages.iter().take(1).flat_map(|first| first.page_row().0).map(to_column).collect();
-    let list = render_list(page, &columns, &messages, |message| {
-        (
-            message.key().into_owned(),
-            message.page_row().0.iter().map(|cell| render_value(&cell.value)).collect(),
-        )
-    });
-    Ok(create_view(page, &list))
+    message.page_row().0.into_iter().map(to_column).collect()
+}
+
+pub(super) fn render_cells(message: &dyn Described) -> Vec<Markup> {
+    message.page_row().0.iter().map(|cell| render_value(&cell.value)).collect()
 }
 
 pub(super) fn render_list<T>(
     page: &Page,
     columns: &[Column],
+    filter: &str,
     objects: &[T],
     create_row: impl Fn(&T) -> Row,
 ) -> Markup {
     let name = &page.title.to_lowercase();
-    Table { name, columns, empty: page.empty, command: page.list_command }.render(objects, create_row)
+    Table { name, columns, empty: page.empty, command: page.list_command }
+        .render_matching(filter, objects, create_row)
 }
 
-pub(super) fn create_view(page: &Page, list: &Markup) -> View {
+pub(super) fn create_view(page: &Page, filter: &str, list: &Markup) -> View {
     let Page { title, summary, commands, .. } = page;
-    let content = html! { (render_heading(title, summary)) section #list aria-label=(title) { (list) } (render_commands(commands)) };
+    let content = html! { (render_list_heading(title, summary, filter)) section #list aria-label=(title) { (list) } (render_commands(commands)) };
     View {
         watches: page.kinds.iter().copied().map(select).collect(),
         ..View::new(title, page.address, content)

@@ -1,5 +1,7 @@
 //! The list of nodes and controllers, and the page of a node.
 
+use std::collections::BTreeMap;
+
 use maud::{Markup, html};
 use wharf_cluster::{
     access::Rights,
@@ -8,34 +10,37 @@ use wharf_cluster::{
 use wharf_problems::find_node_problem;
 use wharf_proto::{
     display::{format_bytes, format_cpus, node_state},
-    v1::{Controller, Event, GetRequest, Kind, Node, Task},
+    v1::{Controller, Event, GetRequest, Kind, Node, NodeUse, Task},
 };
 
 use super::View;
 use crate::{
     api::{Result, Visitor, select},
+    graphs::{self, Subject},
     html::{
         Tone, buttons,
         objects::{link_node, render_events, render_tasks},
         problems::{find_tone, render_problems},
-        render_age, render_bar, render_commands, render_facts, render_heading, render_state,
+        render_age, render_bar, render_commands, render_facts, render_list_heading, render_state,
         table::{
             Column::{Actions, Extra, Main},
-            Table, cells,
+            Selection, Table, cells,
         },
     },
     live::usage::select_measured,
+    route::Fields,
 };
 
-pub(super) async fn load_list(visitor: &Visitor) -> Result<View> {
-    let (nodes, controllers) = tokio::try_join!(
+pub(super) async fn load_list(visitor: &Visitor, filter: &str) -> Result<View> {
+    let (nodes, controllers, used) = tokio::try_join!(
         visitor.get::<Node>(select(Kind::Node)),
-        visitor.get::<Controller>(select(Kind::Controller))
+        visitor.get::<Controller>(select(Kind::Controller)),
+        async { Ok(graphs::load_node_use(visitor).await) },
     )?;
     let content = html! {
-        (render_heading("Nodes", "Nodes run the containers. Controllers decide where."))
-        section #nodes aria-label="Nodes" { (render_list(&nodes, Some(&visitor.rights), 1000)) }
-        section #controllers { h2 { "Controllers" } (render_controllers(&controllers)) }
+        (render_list_heading("Nodes", "Nodes run the containers. Controllers decide where.", filter))
+        section #nodes aria-label="Nodes" { (render_list(&nodes, &used, Some(&visitor.rights), Selection::Matching(filter))) }
+        section #controllers { h2 { "Controllers" } (render_controllers(&controllers, filter)) }
         (render_commands(&[
             ("Add a node", "wharf token show --role agent"),
             ("Label a node", "wharf node label NODE KEY=VALUE"),
@@ -63,16 +68,14 @@ fn judge_node(node: &Node) -> (Tone, String) {
 }
 
 /// Renders nodes, those with problems first. With `rights`, an admin gets buttons.
-pub(super) fn render_list(nodes: &[Node], rights: Option<&Rights>, limit: usize) -> Markup {
-    let columns = [
-        Main("Node"),
-        Main("State"),
-        Main("Tasks"),
-        Extra("CPUs reserved"),
-        Extra("Memory reserved"),
-        Extra("Address"),
-        Actions,
-    ];
+pub(super) fn render_list(
+    nodes: &[Node],
+    used: &BTreeMap<String, NodeUse>,
+    rights: Option<&Rights>,
+    selection: Selection,
+) -> Markup {
+    let columns =
+        [Main("Node"), Main("State"), Main("Tasks"), Main("CPUs"), Main("Memory"), Extra("Disk"), Actions];
     let columns = &columns[..columns.len() - usize::from(!rights.is_some_and(Rights::is_admin))];
     let mut nodes: Vec<_> = nodes.iter().map(|node| (judge_node(node), node)).collect();
     nodes.sort_by_key(|((tone, _), _)| *tone.min(&Tone::Busy));
@@ -82,16 +85,38 @@ pub(super) fn render_list(nodes: &[Node], rights: Option<&Rights>, limit: usize)
         empty: "No machine has joined as a node.",
         command: "wharf get nodes",
     };
-    table.render_first(limit, &nodes, |((tone, state), node)| {
-        let (machine, reserved) = (node.description.clone().unwrap_or_default(), node.reserved.unwrap_or_default());
-        let share = |part, total, format: fn(u64) -> String| html! { (format(part)) " of " (format(total)) (render_bar(part, total)) };
-        let (cpus, memory) = (share(reserved.nano_cpus, machine.nano_cpus, format_cpus), share(reserved.memory, machine.memory, format_bytes));
+    table.render_selected(selection, &nodes, |((tone, state), node)| {
+        let [cpus, memory, disk] = render_use(node, used.get(&node.id));
+        let name = html! { (link_node(&node.name)) @if let Some(machine) = &node.description { small { (machine.address) } } };
         let actions = buttons::render_availability(&node.name, &node.availability);
-        (node.id.clone(), cells![link_node(&node.name), render_state(*tone, state), node.tasks, cpus, memory, machine.address, actions])
+        (node.id.clone(), cells![name, render_state(*tone, state), node.tasks, cpus, memory, disk, actions])
     })
 }
 
-fn render_controllers(controllers: &[Controller]) -> Markup {
+/// Renders the use of CPUs, memory and the fullest disk, with the reservations. A node that is down or old reports no use.
+fn render_use(node: &Node, used: Option<&NodeUse>) -> [Markup; 3] {
+    let (cpus, memory) =
+        node.description.as_ref().map_or((0, 0), |machine| (machine.nano_cpus, machine.memory));
+    let render = |part: Option<u64>, reserved: u64, total: u64, format: fn(u64) -> String| {
+        html! {
+            span .whole { strong { @if let Some(part) = part { (format(part)) } @else { "?" } } " of " (format(total)) }
+            @if let Some(part) = part { (render_bar(part, total)) }
+            @if reserved > 0 { small { (format(reserved)) " reserved" } }
+        }
+    };
+    let disks = used.iter().flat_map(|used| &used.disks);
+    let fullest = disks.min_by_key(|disk| disk.available.checked_div(disk.size / 1000).unwrap_or(u64::MAX));
+    let reserved = node.reserved.unwrap_or_default();
+    [
+        render(used.map(|used| used.nano_cpus), reserved.nano_cpus, cpus, format_cpus),
+        render(used.map(|used| used.memory), reserved.memory, memory, format_bytes),
+        fullest
+            .map(|disk| render(Some(disk.size.saturating_sub(disk.available)), 0, disk.size, format_bytes))
+            .unwrap_or_default(),
+    ]
+}
+
+fn render_controllers(controllers: &[Controller], filter: &str) -> Markup {
     let columns = &[Main("Controller"), Main("State"), Main("Role"), Extra("Address"), Extra("Version")];
     let table = Table {
         name: "controllers",
@@ -99,7 +124,7 @@ fn render_controllers(controllers: &[Controller]) -> Markup {
         empty: "No controller is known.",
         command: "wharf get controllers",
     };
-    table.render(controllers, |controller| {
+    table.render_matching(filter, controllers, |controller| {
         let state = html! {
             (if controller.reachable { render_state(Tone::Good, "reachable") } else { render_state(Tone::Bad, "unreachable") })
             @if !controller.message.is_empty() { small { (controller.message) } }
@@ -108,11 +133,18 @@ fn render_controllers(controllers: &[Controller]) -> Markup {
     })
 }
 
-pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
-    let node: Node = visitor.find(Kind::Node, name).await?;
+pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
+    let node: Node = visitor.find(Kind::Node, query.get("name")).await?;
     let own_tasks = GetRequest { node: node.id.clone(), ..select(Kind::Task) };
-    let (tasks, events) =
-        tokio::try_join!(visitor.get::<Task>(own_tasks.clone()), visitor.get::<Event>(select(Kind::Event)))?;
+    let (tasks, events, used, graphs) = tokio::try_join!(
+        visitor.get::<Task>(own_tasks.clone()),
+        visitor.get::<Event>(select(Kind::Event)),
+        async { Ok(graphs::load_node_use(visitor).await) },
+        async { Ok(graphs::load(visitor, query, Subject::Node(&node.name)).await) },
+    )?;
+    let figures = ["CPUs in use", "Memory in use", "Disk in use"]
+        .into_iter()
+        .zip(render_use(&node, used.get(&node.id)));
     let mut problems = visitor.list_problems("").await?;
     let own: Vec<String> = problems
         .iter()
@@ -123,7 +155,6 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
     let ((tone, state), machine) = (judge_node(&node), node.description.clone().unwrap_or_default());
     let facts = [
         ("Address", machine.address),
-        ("Size", format!("{} CPUs, {}", format_cpus(machine.nano_cpus), format_bytes(machine.memory))),
         ("Kernel", machine.kernel),
         ("Agent", machine.version),
         (
@@ -137,7 +168,9 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
             @if visitor.rights.is_admin() { div .actions { (buttons::render_availability(&node.name, &node.availability)) } }
         }
         (render_problems(&problems, &visitor.rights))
+        dl #figures { @for (name, figure) in figures.filter(|(_, figure)| !figure.0.is_empty()) { div .card { dt { (name) } dd { (figure) } } } }
         section #tasks { h2 { "Tasks" } (render_tasks(&tasks, &visitor.rights)) }
+        (graphs)
         section #machine {
             h2 { "Machine" }
             dl .card .facts { (render_facts(&facts)) }

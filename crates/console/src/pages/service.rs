@@ -8,16 +8,19 @@ use wharf_cluster::{
 use wharf_proto::{
     display::{
         compare_versions, describe_routes, format_bytes, format_cpus, format_ports, format_running,
-        list_further_settings,
+        list_further_settings, service_image, strip_digest,
     },
     v1::{Event, GetRequest, Kind, Reservation, Route, Service, Task, service_spec::Mode},
 };
 
-use super::{View, select_kinds};
+use super::{View, jobs, select_kinds};
 use crate::{
     api::{Result, Visitor},
+    graphs::{self, Subject},
     html::{
-        Tone, buttons, count,
+        Tone,
+        addresses::{Addresses, load_publishers},
+        buttons, count,
         objects::{judge_service, render_ended_tasks, render_events, render_tasks},
         problems::render_problems,
         render_age, render_bar, render_command, render_facts, render_state,
@@ -27,15 +30,17 @@ use crate::{
         },
     },
     live::usage::select_measured,
-    route::link,
+    route::{Fields, link},
 };
 
-pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
-    let service: Service = visitor.find(Kind::Service, name).await?;
+pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
+    let service: Service = visitor.find(Kind::Service, query.get("name")).await?;
     let scope = GetRequest { service: service.name.clone(), ..GetRequest::default() };
-    let (tasks, events) = tokio::try_join!(
+    let (tasks, events, nodes, graphs) = tokio::try_join!(
         visitor.get::<Task>(GetRequest { kind: Kind::Task.into(), all: true, ..scope.clone() }),
         visitor.get::<Event>(GetRequest { kind: Kind::Event.into(), ..scope.clone() }),
+        load_publishers(visitor, std::slice::from_ref(&service)),
+        async { Ok(graphs::load(visitor, query, Subject::Service(&service.name)).await) },
     )?;
     let mut problems = visitor.list_problems(&service.owner).await?;
     let own = problems.iter().filter(|problem| problem.service == service.name);
@@ -49,22 +54,26 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
     ended.sort_by_key(|task| std::cmp::Reverse(task.since));
     let (rights, (tone, state)) = (&visitor.rights, judge_service(&service, &problems));
     let running = format_running(&service);
+    let addresses = Addresses { routes: &routes, nodes: &nodes, tasks: &current }.render(&service);
     let content = html! {
         header #heading {
             div {
                 h1 { a href=(link("stack", "name", &service.owner)) { (service.owner) } (service.name.strip_prefix(&service.stack).unwrap_or_default()) }
-                p .muted { span role="status" { (render_state(tone, state)) @if state != running { " · tasks: " (running) } } " · version " (service.template) }
+                p .muted { span role="status" { (render_state(tone, state)) @if state != running { " · tasks: " (running) } } " · version " (service.template) @if service.schedule().is_some() { " · next run: " (jobs::render_next_run(&service)) } }
+                (addresses)
             }
             div .actions { a .button href=(link("logs", "of", &service.name)) { "Logs" } (render_actions(&service, rights)) }
         }
         (render_problems(&problems, rights))
         (render_rollout(&service))
+        @if service.schedule().is_some() { section #runs { h2 { "Runs" } (jobs::render_runs(&service)) } }
         section #tasks {
             h2 { "Tasks" }
             (render_tasks(&current, rights))
             @if !ended.is_empty() { details #ended { summary { "Earlier tasks (" (ended.len()) ")" } (render_ended_tasks(&ended)) } }
         }
-        section #versions { h2 { "Versions" } (render_versions(&service, rights)) }
+        (graphs)
+        section #versions { h2 { "Versions" } (render_image_form(&service, rights)) (render_versions(&service, rights)) }
         section #settings { h2 { "Settings" } (render_settings(&service, &routes)) }
         (render_events("Events", events.iter()))
     };
@@ -80,6 +89,27 @@ fn render_actions(service: &Service, rights: &Rights) -> Markup {
         }
         @if let Some(Mode::Replicated(mode)) = service.spec.as_ref().and_then(|spec| spec.mode).filter(|_| allows(Action::Scale)) {
             (buttons::render_scale(&service.name, mode.replicas))
+        }
+    }
+}
+
+fn render_image_form(service: &Service, rights: &Rights) -> Markup {
+    let image = service_image(service);
+    let question = format!(
+        "Replace the tasks of {} with ones of {{image}}? Its Compose file stays as it is.",
+        service.name
+    );
+    html! {
+        // A command in the container of another service has no image.
+        @if service.stack != RUN_STACK && !image.is_empty() && rights.allows(Action::Deploy, &service.stack) {
+            details #change-image .adder {
+                summary .button { "Change the image" }
+                form .card .filter method="post" action="set-image" data-confirm=(question) data-reset {
+                    input type="hidden" name="name" value=(service.name);
+                    label .grow { "Image" input name="image" value=(strip_digest(&image)) required autocomplete="off" autocapitalize="off" spellcheck="false"; }
+                    button .primary { "Update" }
+                }
+            }
         }
     }
 }

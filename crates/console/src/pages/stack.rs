@@ -4,37 +4,49 @@ use std::collections::BTreeMap;
 
 use maud::{Markup, html};
 use tonic::Status;
-use wharf_cluster::model::RUN_STACK;
-use wharf_proto::v1::{Event, GetRequest, Kind, Problem, Service, Stack, Task};
+use wharf_cluster::{
+    access::{Action, Rights},
+    model::RUN_STACK,
+};
+use wharf_proto::v1::{Event, GetRequest, Kind, Problem, Service, Source, Stack, Task};
 
-use super::{View, select_kinds};
+use super::{View, select_kinds, source};
 use crate::{
     api::{Result, Visitor, select},
     html::{
-        Tone, count,
+        Tone,
+        addresses::{Addresses, load_publishers},
+        buttons, count,
         objects::{judge_service, render_events, render_services, render_tasks},
         problems::{find_tone, render_problems},
-        render_age, render_commands, render_heading, render_state,
+        render_age, render_commands, render_list_heading, render_state,
         table::{
             Column::{Extra, Main},
-            Table, cells,
+            Selection, Table, cells,
         },
     },
     live::usage::select_measured,
     route::link,
+    stopping::Switch,
 };
 
 /// Label with the project of a container that `docker compose` has created.
 const PROJECT_LABEL: &str = "com.docker.compose.project";
 
-pub(super) async fn load_list(visitor: &Visitor) -> Result<View> {
-    let (services, problems) =
-        tokio::try_join!(visitor.get::<Service>(select(Kind::Service)), visitor.list_problems(""))?;
+pub(super) async fn load_list(visitor: &Visitor, filter: &str) -> Result<View> {
+    let (services, problems, sources) = tokio::try_join!(
+        visitor.get::<Service>(select(Kind::Service)),
+        visitor.list_problems(""),
+        source::list_sources(visitor)
+    )?;
+    let sources: Vec<_> = sources.iter().map(|source| (source, source.name.as_str())).collect();
     let content = html! {
-        (render_heading("Stacks", "A stack is everything that one Compose file declares."))
-        section #stacks aria-label="Stacks" { (render_list(visitor, &services, &problems, 1000)) }
+        (render_list_heading("Stacks", "A stack is everything that one Compose file declares.", filter))
+        section #stacks aria-label="Stacks" { (render_list(visitor, &services, &problems, Selection::Matching(filter))) }
+        @if !sources.is_empty() { section #sources { h2 { "From Git" } (source::render_list(&sources, filter)) } }
     };
-    Ok(View { watches: vec![select(Kind::Service)], ..View::new("Stacks", "stacks", content) })
+    let watches = vec![select(Kind::Service), select(Kind::Source)];
+    Ok(View { watches, ..View::new("Stacks", "stacks", content) })
 }
 
 /// Returns the state of the service that needs most attention. Backups, certificates and sources count, too.
@@ -57,7 +69,7 @@ pub(super) fn render_list(
     visitor: &Visitor,
     services: &[Service],
     problems: &[Problem],
-    limit: usize,
+    selection: Selection,
 ) -> Markup {
     let mut stacks: BTreeMap<&str, Vec<&Service>> = BTreeMap::new();
     for service in services {
@@ -79,7 +91,7 @@ pub(super) fn render_list(
         },
         command: "wharf get stacks",
     };
-    table.render_first(limit, &stacks, |((tone, state), name, services)| {
+    table.render_selected(selection, &stacks, |((tone, state), name, services)| {
         let sum =
             |read: fn(&Service) -> u32| services.iter().map(|service| u64::from(read(service))).sum::<u64>();
         let desired = sum(|service| service.desired.saturating_sub(service.finished.max(service.completed)));
@@ -108,7 +120,14 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
     if name.is_empty() || stacks.is_empty() && services.is_empty() {
         return Err(Status::not_found(format!("there is no stack {name}")));
     }
-    let problems = visitor.list_problems(name).await?;
+    let (problems, routes, nodes, source) = tokio::try_join!(
+        visitor.list_problems(name),
+        // The routes of a standalone container belong to the stack of its owner.
+        visitor.list_routes(""),
+        load_publishers(visitor, &services),
+        source::find_source(visitor, name),
+    )?;
+    let addresses = Addresses { routes: &routes, nodes: &nodes, tasks: &tasks };
     let (tone, state) = judge_stack(name, services.iter(), &problems);
     let declared = stacks.first().filter(|stack| !stack.undeclared);
     let is_project = |service: &Service| {
@@ -122,20 +141,52 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
                 p .muted {
                     span role="status" { (render_state(tone, state)) } " · " (count(services.len(), "service"))
                     @if let Some(stack) = declared { " · version " (stack.version) ", changed " (render_age(stack.updated)) }
+                    @if let Some(source) = &source { " · newest commit: " (source::render_progress(source, name)) }
                 }
             }
-            div .actions { a .button href=(link("logs", "stack", name)) { "Logs" } }
+            div .actions {
+                a .button href=(link("logs", "stack", name)) { "Logs" }
+                @if source.is_some() { a .button href=(link("source", "name", name)) { "Commits" } }
+                @if let Some(stack) = stacks.first().filter(|_| name != RUN_STACK) { (render_actions(stack, &services, source.as_ref(), &visitor.rights)) }
+            }
         }
         (render_problems(&problems, &visitor.rights))
         @for service in &services { (super::service::render_rollout(service)) }
-        section #services { h2 { "Services" } (render_services(&services, &problems)) }
+        section #services { h2 { "Services" } (render_services(&services, &problems, &addresses)) }
         section #tasks { h2 { "Tasks" } (render_tasks(&tasks, &visitor.rights)) }
         (render_events("Events", events.iter()))
-        @if declared.is_some() { (render_commands(&[("Change it", "wharf apply -f FILE"), ("Remove it", &format!("wharf down {name}"))])) }
+        @if declared.is_some() { (render_commands(&[("Get its files", &format!("wharf download {name}")), ("Change it with other files", "wharf apply -f FILE")])) }
         @else if services.iter().any(is_project) {
             (render_commands(&[("Change it", &format!("docker compose -p {name} up -d")), ("Remove it", &format!("docker compose -p {name} down"))]))
         }
     };
     let watches = select_kinds(&scope, &[Kind::Service, Kind::Task, Kind::Event]);
     Ok(View { watches, measured: select_measured(&tasks), ..View::new(name, "stacks", content) })
+}
+
+fn render_actions(stack: &Stack, services: &[Service], source: Option<&Source>, rights: &Rights) -> Markup {
+    let (name, is_declared) = (stack.name.as_str(), !stack.undeclared);
+    let may_deploy = is_declared && rights.allows(Action::Deploy, name);
+    let can = |switch: Switch| {
+        (if is_declared { may_deploy } else { rights.allows(Action::Restart, name) })
+            && services.iter().any(|service| switch.affects(service, is_declared))
+    };
+    let returns = if source.is_some() { " A later commit may deploy it again." } else { "" };
+    let mut stop = format!("Stop {name}?");
+    if is_declared {
+        stop += " Its volumes stay. Other files that its containers have written are lost.";
+        let global = services.iter().filter(|service| service.mode == "global");
+        stop.extend(global.map(|service| format!(" {} is global, and keeps running.", service.name)));
+        stop += returns;
+    }
+    let remove = format!(
+        "Remove {name} with its services, secrets and stored files? Its volumes stay. Routes of other stacks that use its \
+         middlewares will fail.{returns}"
+    );
+    html! {
+        @if may_deploy && source.is_none() { a .button href=(link("deploy", "stack", name)) { "Edit" } }
+        @if can(Switch::Start) { (buttons::render_button("start-stack", &[("name", name)], "Start", &format!("Start {name} again?"))) }
+        @if can(Switch::Stop) { (buttons::render_button("stop-stack", &[("name", name)], "Stop", &stop)) }
+        @if may_deploy { (buttons::render_final("remove-stack", name, "Remove", &remove)) }
+    }
 }

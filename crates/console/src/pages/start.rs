@@ -1,5 +1,7 @@
 //! The start page: is everything all right, and if not, why?
 
+use std::collections::BTreeMap;
+
 use maud::{Markup, html};
 use tonic::Code;
 use wharf_cluster::{
@@ -9,22 +11,24 @@ use wharf_cluster::{
 use wharf_problems::split_consequences;
 use wharf_proto::{
     display::{format_bytes, format_cpus},
-    v1::{Event, GetRequest, Kind, Node, Problem, Problems, Service},
+    v1::{Event, GetRequest, Kind, Node, NodeUse, Problem, Problems, Service},
 };
 
 use super::{Outlook, View, nodes, select_kinds, stack};
 use crate::{
     api::{Result, Visitor, select},
+    graphs::load_node_use,
     html::{
         Tone, count,
         objects::{judge_service, render_events},
         problems::{find_tone, render_problems},
         render_bar, render_command,
+        table::Selection,
     },
 };
 
-/// Largest numbers of stacks and of nodes on this page. Those with problems come first.
-const MAX_ROWS: usize = 12;
+/// Stacks and nodes on this page. Those with problems come first.
+const ROWS: Selection = Selection::First(12);
 
 pub(super) async fn load(visitor: &Visitor) -> Result<View> {
     // Without a leader, an admin can still read what this controller knows.
@@ -36,10 +40,11 @@ pub(super) async fn load(visitor: &Visitor) -> Result<View> {
     };
     let select = |kind| GetRequest { stale, ..select(kind) };
     let client = visitor.client();
-    let (services, events, Problems { problems, incomplete }) = tokio::try_join!(
+    let (services, events, Problems { problems, incomplete }, used) = tokio::try_join!(
         visitor.get::<Service>(select(Kind::Service)),
         visitor.get::<Event>(select(Kind::Event)),
         async { wharf_client::problems::list_problems(&client, "").await.map_err(tonic::Status::from) },
+        async { Ok(load_node_use(visitor).await) },
     )?;
     let roots = split_consequences(&problems).len();
     let title = if roots == 0 { "Overview".to_owned() } else { count(roots, "problem") };
@@ -47,12 +52,12 @@ pub(super) async fn load(visitor: &Visitor) -> Result<View> {
         (render_verdict(&services, &nodes, &problems, roots))
         @if !incomplete.is_empty() { p #incomplete .muted { "Problems may be missing: " (incomplete) "." } }
         (render_problems(&problems, &visitor.rights))
-        (render_figures(&services, &nodes))
+        (render_figures(&services, &nodes, &used))
         section #stacks {
             h2 { a href="stacks" { "Stacks" } }
-            @if services.is_empty() { (render_first_steps(visitor, &nodes)) } @else { (stack::render_list(visitor, &services, &problems, MAX_ROWS)) }
+            @if services.is_empty() { (render_first_steps(visitor, &nodes)) } @else { (stack::render_list(visitor, &services, &problems, ROWS)) }
         }
-        section #nodes { h2 { a href="nodes" { "Nodes" } } (nodes::render_list(&nodes, None, MAX_ROWS)) }
+        section #nodes { h2 { a href="nodes" { "Nodes" } } (nodes::render_list(&nodes, &used, None, ROWS)) }
         (render_events("Recent changes", events.iter().filter(|event| event.kind() != Some(Kind::Task))))
     };
     let watches = select_kinds(&GetRequest::default(), &[Kind::Event, Kind::Service, Kind::Node]);
@@ -78,7 +83,7 @@ fn render_verdict(services: &[Service], nodes: &[Node], problems: &[Problem], ro
     html! { header #heading { div role="status" { h1 class={ "state " (tone.class()) } { (verdict) } } } }
 }
 
-fn render_figures(services: &[Service], nodes: &[Node]) -> Markup {
+fn render_figures(services: &[Service], nodes: &[Node], used: &BTreeMap<String, NodeUse>) -> Markup {
     let lasting = || {
         services
             .iter()
@@ -89,17 +94,24 @@ fn render_figures(services: &[Service], nodes: &[Node]) -> Markup {
         lasting().map(|service| u64::from(service.desired.saturating_sub(service.finished))).sum();
     let ready = || nodes.iter().filter(|node| node.state() == Some(NodeState::Ready));
     let usable = || ready().filter(|node| node.availability() != Some(Availability::Drained));
-    let sum = |read: fn(&Node) -> Option<u64>| usable().filter_map(read).sum::<u64>();
-    let cpus =
-        (sum(|node| Some(node.reserved?.nano_cpus)), sum(|node| Some(node.description.as_ref()?.nano_cpus)));
-    let memory =
-        (sum(|node| Some(node.reserved?.memory)), sum(|node| Some(node.description.as_ref()?.memory)));
+    // Without measurements, as with old agents, the reservations are all that is known.
+    let is_measured = usable().any(|node| used.contains_key(&node.id));
+    let (mut cpus, mut memory) = ((0, 0), (0, 0));
+    for node in usable().filter(|node| !is_measured || used.contains_key(&node.id)) {
+        let Some(machine) = &node.description else { continue };
+        let reserved = node.reserved.unwrap_or_default();
+        let part = used
+            .get(&node.id)
+            .map_or((reserved.nano_cpus, reserved.memory), |used| (used.nano_cpus, used.memory));
+        cpus = (part.0.saturating_add(cpus.0), machine.nano_cpus.saturating_add(cpus.1));
+        memory = (part.1.saturating_add(memory.0), machine.memory.saturating_add(memory.1));
+    }
     let format_number: fn(u64) -> String = |number| number.to_string();
     let figures = [
         ("Tasks running", (running, desired), format_number),
         ("Nodes ready", (ready().count() as u64, nodes.len() as u64), format_number),
-        ("CPUs reserved", cpus, format_cpus),
-        ("Memory reserved", memory, format_bytes),
+        (if is_measured { "CPUs in use" } else { "CPUs reserved" }, cpus, format_cpus),
+        (if is_measured { "Memory in use" } else { "Memory reserved" }, memory, format_bytes),
     ];
     html! {
         dl #figures {

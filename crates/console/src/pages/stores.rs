@@ -18,6 +18,7 @@ use wharf_proto::{
 use super::{
     View,
     lists::{create_view, format_size, render_list},
+    volume::{link_volume, render_last_backup},
 };
 use crate::{
     api::{NODE_TIMEOUT, Result, Visitor, select},
@@ -35,7 +36,7 @@ use crate::{
 /// Number of nodes that are asked at the same time.
 const PARALLEL_REQUESTS: usize = 32;
 
-pub(super) async fn load_volumes(visitor: &Visitor) -> Result<View> {
+pub(super) async fn load_volumes(visitor: &Visitor, filter: &str) -> Result<View> {
     let volumes: Vec<Volume> = visitor.get(select(Kind::Volume)).await?;
     let homes =
         volumes.iter().flat_map(|volume| &volume.homes).filter(|home| home.state() == Some(NodeState::Ready));
@@ -51,32 +52,27 @@ pub(super) async fn load_volumes(visitor: &Visitor) -> Result<View> {
         Main("Last backup"),
         Extra("Created"),
     ];
-    let list = render_list(&VOLUME_PAGE, columns, &volumes, |volume| {
+    let list = render_list(&VOLUME_PAGE, columns, filter, &volumes, |volume| {
         let nodes = html! {
             @for home in &volume.homes { (link_node(&home.node)) " " }
             @if !volume.moving_to.is_empty() { small { "moving to " (volume.moving_to) } }
         };
         let size: Option<u64> =
             volume.homes.iter().map(|home| sizes.get(&home.node_id)?.get(&volume.name)).sum();
-        let backup = html! {
-            @if let Some(last) = &volume.last_backup { (render_age(last.at)) " " } @else if volume.failed_backup.is_none() { span .muted { "none" } }
-            @if let Some(failed) = &volume.failed_backup { (render_state(Tone::Bad, "failed")) small { (failed.message) } }
-            @if volume.backups_paused { (render_state(Tone::Warning, "paused")) }
-        };
         let size = size.filter(|_| !volume.homes.is_empty()).map(format_size).unwrap_or_default();
         (
             volume.name.clone(),
             cells![
-                volume.name,
+                link_volume(&volume.name),
                 nodes,
                 size,
                 link_services(&volume.used_by),
-                backup,
+                render_last_backup(volume),
                 render_age(volume.created)
             ],
         )
     });
-    Ok(create_view(&VOLUME_PAGE, &list))
+    Ok(create_view(&VOLUME_PAGE, filter, &list))
 }
 
 /// Returns a node with the sizes of its volumes by their names; none if it does not answer.
@@ -92,7 +88,7 @@ async fn read_volume_sizes(visitor: &Visitor, node: String) -> (String, BTreeMap
     (node, BTreeMap::new())
 }
 
-pub(super) async fn load_images(visitor: &Visitor) -> Result<View> {
+pub(super) async fn load_images(visitor: &Visitor, filter: &str) -> Result<View> {
     let request = NodeImagesRequest {
         nodes: Vec::new(),
         what: Some(node_images_request::What::List(ListNodeImages {})),
@@ -119,31 +115,37 @@ pub(super) async fn load_images(visitor: &Visitor) -> Result<View> {
     }
     merge_unnamed(&mut images);
     let columns = &[Main("Image"), Extra("Digest"), Main("Size"), Extra("Nodes"), Main("State")];
-    let list = render_list(&IMAGE_PAGE, columns, &Vec::from_iter(images), |((name, _), (image, nodes))| {
-        let digest = html! { code .whole { (image.digest.trim_start_matches("sha256:").chars().take(12).collect::<String>()) } };
-        let nodes = html! { @if nodes.len() > 5 { (count(nodes.len(), "node")) } @else { @for node in nodes { (link_node(node)) " " } } };
-        let state = if image.in_use {
-            render_state(Tone::Good, "in use")
-        } else {
-            render_state(Tone::Quiet, "unused")
-        };
-        (
-            format!("{name} {}", image.digest),
-            cells![
-                html! { @if name.is_empty() { span .muted { "no name" } } @else { code { (name) } } },
-                digest,
-                format_size(image.size),
-                nodes,
-                state
-            ],
-        )
-    });
+    let list = render_list(
+        &IMAGE_PAGE,
+        columns,
+        filter,
+        &Vec::from_iter(images),
+        |((name, _), (image, nodes))| {
+            let digest = html! { code .whole { (image.digest.trim_start_matches("sha256:").chars().take(12).collect::<String>()) } };
+            let nodes = html! { @if nodes.len() > 5 { (count(nodes.len(), "node")) } @else { @for node in nodes { (link_node(node)) " " } } };
+            let state = if image.in_use {
+                render_state(Tone::Good, "in use")
+            } else {
+                render_state(Tone::Quiet, "unused")
+            };
+            (
+                format!("{name} {}", image.digest),
+                cells![
+                    html! { @if name.is_empty() { span .muted { "no name" } } @else { code { (name) } } },
+                    digest,
+                    format_size(image.size),
+                    nodes,
+                    state
+                ],
+            )
+        },
+    );
     let list = html! {
         (list)
         @for (node, error) in &failures { p .muted .more { "The images of " (node) " are missing: " (error) } }
         @if Instant::now() >= deadline { p .muted .more { "Some nodes have not answered yet." } }
     };
-    Ok(create_view(&IMAGE_PAGE, &list))
+    Ok(create_view(&IMAGE_PAGE, filter, &list))
 }
 
 /// Adds each image without a name to a row that has a name for the same digest, if there is one.

@@ -1,0 +1,46 @@
+//! Stores and removes secrets and configs.
+
+use tonic::Status;
+use wharf_client::request_id;
+use wharf_cluster::access::STACK_LABEL;
+use wharf_proto::v1::{Kind, RemoveFileRequest, StoreFileRequest, StoredFile};
+
+use super::Reply;
+use crate::{
+    api::{Result, Visitor},
+    route::Fields,
+};
+
+/// Creates a secret, or with `replace` gives an existing one a new value.
+pub(super) async fn store(visitor: &Visitor, form: &Fields, replace: bool) -> Result<Reply> {
+    let (name, stack) = (form.get("name").trim(), form.get("stack").trim());
+    // Some browsers send the lines of a text area as Windows ends them.
+    let value = form.get("value").replace("\r\n", "\n");
+    if value.is_empty() {
+        return Err(Status::invalid_argument("value: is empty"));
+    }
+    let mut labels = match replace {
+        true => visitor.find::<StoredFile>(Kind::Secret, name).await?.labels,
+        false => Default::default(),
+    };
+    if !stack.is_empty() {
+        labels.insert(STACK_LABEL.to_owned(), stack.to_owned());
+    }
+    let request = StoreFileRequest {
+        request_id: request_id(),
+        kind: "secret".to_owned(),
+        name: name.to_owned(),
+        labels,
+        data: value.into(),
+        replace,
+    };
+    visitor.api().store_file(request).await?;
+    Ok(Reply::done(&format!("Secret {name} {}.", if replace { "has its new value" } else { "is stored" })))
+}
+
+pub(super) async fn remove(visitor: &Visitor, form: &Fields) -> Result<Reply> {
+    let (kind, name) = (form.get("kind").to_owned(), form.get("name").to_owned());
+    let done = format!("The {kind} {name} is removed.");
+    visitor.api().remove_file(RemoveFileRequest { request_id: request_id(), kind, name }).await?;
+    Ok(Reply::done(&done))
+}

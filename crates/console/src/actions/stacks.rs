@@ -1,0 +1,123 @@
+//! Stops, starts and removes stacks, and changes the image of a service.
+
+use futures::future::join_all;
+use tonic::Status;
+use wharf_client::request_id;
+use wharf_cluster::{access::Action, model::RUN_STACK};
+use wharf_proto::{
+    display::{service_image, strip_digest},
+    v1::{
+        ApplyStackRequest, GetRequest, Kind, RemoveStackRequest, Service, Stack, StackSpec, StartContainer,
+        StopContainer, Task, interaction::What, server_frame::Frame,
+    },
+};
+
+use super::{Reply, check_typed_name};
+use crate::{
+    api::{Result, Visitor, select},
+    compose,
+    route::Fields,
+    stopping::{Switch, is_lasting_container},
+};
+
+/// Stops or starts the services of a stack, or the containers of a project of Docker Compose.
+pub(super) async fn switch(visitor: &Visitor, name: &str, switch: Switch) -> Result<Reply> {
+    // The version is read before the services, so that a change in between is detected.
+    let stack: Stack = visitor.find(Kind::Stack, name).await?;
+    let scope = GetRequest { stack: stack.name.clone(), by_owner: true, ..select(Kind::Service) };
+    let services: Vec<Service> = visitor.get(scope.clone()).await?;
+    if stack.undeclared {
+        let tasks: Vec<Task> =
+            visitor.get(GetRequest { kind: Kind::Task.into(), all: true, ..scope }).await?;
+        let is_chosen = |task: &&Task| {
+            services.iter().any(|service| service.id == task.service_id && is_lasting_container(service))
+        };
+        let results = tasks.iter().filter(is_chosen).map(|task| switch_container(visitor, task, switch));
+        join_all(results.collect::<Vec<_>>()).await.into_iter().collect::<Result<()>>()?;
+    } else {
+        let changed = services.iter().filter_map(|service| {
+            Some((service.name.split_once('/')?.1.to_owned(), switch.change_spec(service)?))
+        });
+        let changes = StackSpec { name: stack.name, services: changed.collect(), ..StackSpec::default() };
+        if !changes.services.is_empty() {
+            visitor.client().check_stack_level(&changes).await?;
+            apply_changes(visitor, changes, stack.version).await?;
+        }
+    }
+    Ok(Reply::done(&match switch {
+        Switch::Stop => format!("Stopping {name}."),
+        Switch::Start => format!("Starting {name}."),
+    }))
+}
+
+async fn switch_container(visitor: &Visitor, task: &Task, switch: Switch) -> Result<()> {
+    let what = match switch {
+        Switch::Stop => What::Stop(StopContainer::default()),
+        Switch::Start => What::Start(StartContainer::default()),
+    };
+    let mut session = visitor.client().interact(&task.id, what).await?;
+    while let Some(frame) = session.frames.next().await? {
+        match frame {
+            // The code of a stop is that of the program.
+            Frame::Ended(ended) if ended.code == 0 || switch == Switch::Stop => return Ok(()),
+            Frame::Ended(ended) => {
+                return Err(Status::failed_precondition(format!("{}: {}", task.name, ended.message)));
+            }
+            _ => {}
+        }
+    }
+    Err(Status::unavailable(format!("{}: the connection to node {} was lost", task.name, task.node)))
+}
+
+pub(super) async fn remove(visitor: &Visitor, form: &Fields) -> Result<Reply> {
+    let stack = check_typed_name(form)?.to_owned();
+    visitor.api().remove_stack(RemoveStackRequest { request_id: request_id(), stack }).await?;
+    Ok(Reply::Open("stacks".to_owned()))
+}
+
+/// Does what `wharf update --image` does.
+pub(super) async fn set_image(visitor: &Visitor, form: &Fields, registry: Option<&str>) -> Result<Reply> {
+    let (name, image) = (form.get("name"), form.get("image").trim());
+    let (stack, short_name) = name
+        .split_once('/')
+        .filter(|(stack, _)| *stack != RUN_STACK)
+        .ok_or_else(|| Status::invalid_argument(format!("{name} is not a service of a stack")))?;
+    visitor.rights.check(Action::Deploy, stack).map_err(|refusal| Status::permission_denied(refusal.0))?;
+    if image.is_empty() {
+        return Err(Status::invalid_argument("image: is empty; enter a name such as nginx:1.27"));
+    }
+    let version = visitor.find::<Stack>(Kind::Stack, stack).await?.version;
+    let service: Service = visitor.find(Kind::Service, name).await?;
+    let current = service_image(&service);
+    let services = [(short_name.to_owned(), service.spec.unwrap_or_default())].into();
+    let mut changes = StackSpec { name: stack.to_owned(), services, ..StackSpec::default() };
+    for found in wharf_client::images::list_images(&mut changes) {
+        image.clone_into(&mut found.container.image);
+    }
+    let findings = compose::pin_images(visitor, &mut changes, registry).await?;
+    if let Some(error) = findings.iter().find(|finding| finding.is_error) {
+        return Err(Status::failed_precondition(format!("{}; nothing was changed", error.message)));
+    }
+    let pinned =
+        wharf_client::images::list_images(&mut changes).pop().map(|found| found.container.image.clone());
+    let mut text = match pinned.filter(|pinned| *pinned != current) {
+        Some(pinned) => {
+            apply_changes(visitor, changes, version).await?;
+            format!("Updating {name} to {}.", strip_digest(&pinned))
+        }
+        None => format!("{name} has this image already."),
+    };
+    text.extend(findings.iter().map(|finding| format!(" Warning: {}.", finding.message)));
+    Ok(Reply::done(&text))
+}
+
+/// Replaces the specs of some services, if their stack still has this version.
+async fn apply_changes(visitor: &Visitor, changes: StackSpec, version: u64) -> Result<()> {
+    let request = ApplyStackRequest {
+        request_id: request_id(),
+        expected_version: Some(version),
+        changes: Some(changes),
+        ..ApplyStackRequest::default()
+    };
+    visitor.api().apply_stack(request).await.map(drop)
+}

@@ -1,0 +1,114 @@
+//! Adds and removes users. As with `wharf user add`, the cluster stores only the hash of a new user's code.
+
+use std::time::Duration;
+
+use tonic::Status;
+use wharf_client::request_id;
+use wharf_cluster::model::{AccessKind, AccountKind, Grant};
+use wharf_identity::{AccessToken, ClusterUrl, OneTimeCode};
+use wharf_proto::v1::{
+    AccessRecord, Account, AccountSecret, Controller, Kind, RemoveAccessRequest, StoreAccessRequest,
+    access_record::Value,
+};
+
+use super::Reply;
+use crate::{
+    api::{Result, Visitor, read_clock, select},
+    pages::access::render_invitation,
+    route::Fields,
+};
+
+/// Time for which the code of a new user works.
+const CODE_LIFETIME: Duration = Duration::from_secs(24 * 3600);
+
+/// Adds a user, and shows its code. `registry` is that of the visitor's context.
+pub(super) async fn add(visitor: &Visitor, form: &Fields, registry: Option<&str>) -> Result<Reply> {
+    let (name, roles) = (form.get("name").trim(), parse_roles(form.get("role"), form.get("stacks"))?);
+    let groups: Vec<String> =
+        form.list("group").filter(|group| !group.is_empty()).map(str::to_owned).collect();
+    if roles.is_empty() && groups.is_empty() {
+        return Err(Status::invalid_argument(
+            "choose a role or a group; without one, the user may do nothing",
+        ));
+    }
+    let controllers: Vec<Controller> = visitor.get(select(Kind::Controller)).await?;
+    let addresses = controllers.into_iter().map(|controller| controller.address);
+    let cluster = ClusterUrl {
+        addresses: addresses.filter(|address| !address.is_empty()).collect(),
+        ca_hash: visitor.authority,
+        registry: registry.map(str::to_owned),
+    };
+    let code =
+        OneTimeCode(AccessToken::generate(cluster).map_err(|error| Status::internal(error.to_string()))?);
+    if code.to_string().parse::<OneTimeCode>().is_err() {
+        return Err(Status::failed_precondition(
+            "the addresses of the controllers do not fit into a code; use: wharf user add",
+        ));
+    }
+    let expires = read_clock() + CODE_LIFETIME.as_secs() * 1000;
+    let account = Account {
+        id: code.0.account.clone(),
+        kind: AccountKind::User.to_string(),
+        roles,
+        groups,
+        secret: Some(AccountSecret { hash: code.0.hash_secret(), expires: Some(expires) }),
+        ..Account::default()
+    };
+    // With the version 0, an existing user is not replaced.
+    let record = AccessRecord {
+        name: name.to_owned(),
+        value: Some(Value::Account(account)),
+        ..AccessRecord::default()
+    };
+    let request = StoreAccessRequest { request_id: request_id(), record: Some(record), try_provider: false };
+    visitor.api().store_access(request).await?;
+    Ok(Reply::Show(render_invitation(name, &code.to_string(), expires)))
+}
+
+/// Returns one role for each of the stacks, which commas or spaces separate.
+fn parse_roles(role: &str, stacks: &str) -> Result<Vec<String>> {
+    let stacks: Vec<&str> = stacks.split([',', ' ']).filter(|stack| !stack.is_empty()).collect();
+    let roles = match (role, stacks.is_empty()) {
+        ("", true) => Vec::new(),
+        ("admin", true) => vec![role.to_owned()],
+        ("", false) => return Err(Status::invalid_argument("choose the role for these stacks")),
+        ("admin", false) => {
+            return Err(Status::invalid_argument(
+                "an admin has all stacks; choose deploy, or name no stacks",
+            ));
+        }
+        (_, true) => {
+            return Err(Status::invalid_argument(format!(
+                "name the stacks of the role {role}, or * for all"
+            )));
+        }
+        (_, false) => stacks.iter().map(|stack| format!("{role}:{stack}")).collect(),
+    };
+    for role in &roles {
+        role.parse::<Grant>().map_err(|error| Status::invalid_argument(error.to_string()))?;
+    }
+    Ok(roles)
+}
+
+pub(super) async fn remove(visitor: &Visitor, name: &str) -> Result<Reply> {
+    let kind = AccessKind::Account.to_string();
+    let request = RemoveAccessRequest { request_id: request_id(), kind, name: name.to_owned() };
+    visitor.api().remove_access(request).await?;
+    Ok(Reply::done(&format!("{name} is removed.")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_role_never_reaches_further_than_the_form_says() {
+        assert_eq!(parse_roles("view", "shop, team-*").unwrap(), ["view:shop", "view:team-*"]);
+        assert_eq!(parse_roles("admin", " ").unwrap(), ["admin"]);
+        for (role, stacks) in
+            [("deploy", ""), ("admin", "shop"), ("", "shop"), ("view", "a/b"), ("root", "a")]
+        {
+            assert!(parse_roles(role, stacks).is_err(), "{role} {stacks}");
+        }
+    }
+}

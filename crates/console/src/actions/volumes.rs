@@ -1,0 +1,90 @@
+//! Backs up, restores and deletes volumes.
+
+use std::time::Duration;
+
+use tokio::time::timeout;
+use tonic::{Status, Streaming};
+use wharf_client::request_id;
+use wharf_proto::v1::{
+    Kind, NoArguments, RemoveVolumeRequest, SavedCopy, Volume, VolumeJobProgress, VolumeJobRequest,
+    volume_job_request::What,
+};
+
+use super::{Reply, check_typed_name};
+use crate::{
+    api::{Result, Visitor},
+    pages::volume::render_copies,
+    route::Fields,
+};
+
+/// Longest wait for the end of a job. After it, the page shows the job's progress.
+const PATIENCE: Duration = Duration::from_secs(2);
+/// Longest wait for a list. Another program can lock a repository for much longer.
+const LIST_TIMEOUT: Duration = Duration::from_secs(30);
+
+fn create_request(name: &str, what: What) -> VolumeJobRequest {
+    VolumeJobRequest { names: vec![name.to_owned()], what: Some(what), ..VolumeJobRequest::default() }
+}
+
+/// Starts the job of a button.
+pub(super) async fn start_job(visitor: &Visitor, form: &Fields) -> Result<Reply> {
+    let (name, id) = (form.get("name"), form.get("id").to_owned());
+    let (what, noun) = match form.get("job") {
+        "back-up" | "resume" => (What::CreateBackup(NoArguments {}), "backup"),
+        "snapshot" => {
+            (What::CreateSnapshot(jiff::Timestamp::now().strftime("%Y%m%dT%H%M%SZ").to_string()), "snapshot")
+        }
+        // Each id begins with an empty text.
+        _ if id.is_empty() => return Err(Status::invalid_argument("id: is missing; load the page again")),
+        "restore-backup" => (What::RestoreBackup(id), "restore"),
+        "restore-snapshot" => (What::RestoreSnapshot(id), "restore"),
+        "remove-snapshot" => (What::RemoveSnapshot(id), "removal of the snapshot"),
+        "cancel" => (What::CancelJob(id), "cancellation of the job"),
+        _ => return Err(Status::invalid_argument("job: is unknown; load the page again")),
+    };
+    let request = VolumeJobRequest { resume: form.get("job") == "resume", ..create_request(name, what) };
+    let progress = visitor.api().run_volume_job(request).await?.into_inner();
+    // The leader cancels a job whose client leaves. This task stays when the browser does not.
+    let text = match timeout(PATIENCE, tokio::spawn(wait_for_end(progress))).await {
+        Ok(Ok(result)) => result.map(|_| format!("The {noun} of {name} is complete."))?,
+        _ => format!("The {noun} of {name} has begun. It goes on if you leave this page."),
+    };
+    Ok(Reply::done(&text))
+}
+
+/// Returns the snapshots or backups that a job has named.
+async fn wait_for_end(mut progress: Streaming<VolumeJobProgress>) -> Result<Vec<SavedCopy>> {
+    let mut copies = Vec::new();
+    while let Some(message) = progress.message().await? {
+        if message.complete {
+            return Ok(copies);
+        }
+        copies.extend(message.copies);
+    }
+    Err(Status::unavailable("lost the connection; the job is cancelled unless it was already complete"))
+}
+
+/// Lists the backups and the snapshots of a volume.
+pub(super) async fn list_copies(visitor: &Visitor, name: &str) -> Result<Reply> {
+    let volume: Volume = visitor.find(Kind::Volume, name).await?;
+    let has_backups = volume.spec.as_ref().is_some_and(|spec| spec.backup.is_some());
+    let (backups, snapshots) = tokio::join!(
+        read_list(visitor, name, has_backups.then_some(What::ListBackups(NoArguments {}))),
+        read_list(visitor, name, (!volume.homes.is_empty()).then_some(What::ListSnapshots(NoArguments {}))),
+    );
+    Ok(Reply::Show(render_copies(&volume, &visitor.rights, &backups, &snapshots)))
+}
+
+async fn read_list(visitor: &Visitor, name: &str, what: Option<What>) -> Result<Vec<SavedCopy>> {
+    let Some(what) = what else { return Ok(Vec::new()) };
+    let progress = visitor.api().run_volume_job(create_request(name, what)).await?.into_inner();
+    let late = |_| Status::deadline_exceeded("there is no answer; load the page again to try once more");
+    timeout(LIST_TIMEOUT, wait_for_end(progress)).await.map_err(late)?
+}
+
+pub(super) async fn remove(visitor: &Visitor, form: &Fields) -> Result<Reply> {
+    let name = check_typed_name(form)?.to_owned();
+    let request = RemoveVolumeRequest { request_id: request_id(), name, ..RemoveVolumeRequest::default() };
+    visitor.api().remove_volume(request).await?;
+    Ok(Reply::Open("volumes".to_owned()))
+}

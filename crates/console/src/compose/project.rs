@@ -1,0 +1,46 @@
+//! Files of a stored project, as the editor shows and changes them.
+
+use std::{io, path::Path};
+
+use ring::digest::{SHA256, digest};
+use wharf_client::project::StoredProject;
+use wharf_compose::encoding;
+
+/// Largest size of a text in bytes.
+pub(crate) const MAX_FILE_BYTES: usize = 1 << 20;
+
+/// Returns a text with the ends of lines that a browser gives it.
+pub(super) fn normalize(text: &str) -> String {
+    text.replace("\r\n", "\n").replace('\r', "\n")
+}
+
+/// Returns the content of a file, unless it is missing, too large or no text.
+pub(crate) fn read_text(project: &StoredProject, path: &str) -> Option<String> {
+    let content = project.read_file(path).ok().filter(|content| content.len() <= MAX_FILE_BYTES)?;
+    encoding::decode(content).ok().filter(|text| !text.contains('\0'))
+}
+
+/// Changes a file, and keeps its ends of lines. One with the same text keeps all its bytes, so no service that mounts it is
+/// replaced. An empty text creates no file.
+pub(super) fn write_text(project: &mut StoredProject, path: &str, text: &str) -> io::Result<()> {
+    let (known, text) = (read_text(project, path).unwrap_or_default(), normalize(text));
+    if normalize(&known) == text {
+        return Ok(());
+    }
+    let has_returns =
+        project.read_file(path).is_ok_and(|content| content.windows(2).any(|pair| pair == b"\r\n"));
+    project.write_file(path, if has_returns { text.replace('\n', "\r\n") } else { text }.as_bytes())
+}
+
+/// Returns the path of the file whose variables have precedence. It need not exist.
+pub(crate) fn find_variables_file(project: &StoredProject, stack: &str) -> String {
+    let named = project.input(stack).env_files.and_then(|mut files| files.pop());
+    let path = named.and_then(|path| Some(path.strip_prefix(project.root()).ok()?.to_owned()));
+    path.unwrap_or_else(|| Path::new(project.directory()).join(".env")).to_string_lossy().into_owned()
+}
+
+/// Returns a hash of all that the editor shows of a project with this file. It tells if somebody else has changed that.
+pub(crate) fn hash_shown(project: &StoredProject, stack: &str, path: &str) -> String {
+    let files = [path, &find_variables_file(project, stack)].map(|path| read_text(project, path));
+    hex::encode(digest(&SHA256, format!("{files:?} {:?}", project.variables()).as_bytes()))
+}

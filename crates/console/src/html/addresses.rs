@@ -1,0 +1,176 @@
+//! Addresses at which people reach a service: its routes and its published ports.
+
+use std::net::IpAddr;
+
+use maud::{Markup, html};
+use wharf_cluster::{
+    keywords::Keyword,
+    model::{NodeState, PortMode, TaskState},
+};
+use wharf_proto::v1::{Kind, Node, Port, Route, Service, Task};
+
+use crate::api::{Result, Visitor, select};
+
+/// Largest number of addresses of one service on a page.
+const MAX_ADDRESSES: usize = 4;
+/// Ports of programs that no browser can open: SSH, mail, DNS, databases and queues.
+const OTHER_PROTOCOLS: [u32; 16] =
+    [22, 25, 53, 143, 465, 587, 993, 1433, 1883, 3306, 5432, 5672, 6379, 9092, 11211, 27017];
+
+#[derive(Debug, PartialEq, Eq)]
+struct Address {
+    text: String,
+    /// `None` if a browser cannot open it.
+    url: Option<String>,
+}
+
+/// Objects from which the addresses of services follow.
+pub(crate) struct Addresses<'a> {
+    pub(crate) routes: &'a [Route],
+    /// Result of [`load_publishers`].
+    pub(crate) nodes: &'a [Node],
+    pub(crate) tasks: &'a [Task],
+}
+
+impl Addresses<'_> {
+    pub(crate) fn render(&self, service: &Service) -> Markup {
+        render_addresses(&self.list(service))
+    }
+
+    fn list(&self, service: &Service) -> Vec<Address> {
+        let routes = self.routes.iter().filter(|route| route.service == service.name && !route.unusable);
+        let mut addresses: Vec<Address> = routes.flat_map(list_route_addresses).collect();
+        let find_host = |id: Option<&str>| {
+            let mut ready = self.nodes.iter().filter(|node| node.state() == Some(NodeState::Ready));
+            Some(ready.find(|node| id.is_none_or(|id| node.id == id))?.description.as_ref()?.address.as_str())
+        };
+        // Every node has the ports of the mode `ingress`, so one of them is enough.
+        let is_everywhere = |port: &&Port| port.mode == PortMode::Ingress.keyword();
+        for port in list_ports(service).iter().filter(is_everywhere) {
+            addresses.extend(find_host(None).zip(port.published).map(|(host, published)| {
+                describe_port(host, port.host_ip(), (published, port.target), &port.protocol)
+            }));
+        }
+        let is_running =
+            |task: &&Task| task.service_id == service.id && task.state() == Some(TaskState::Running);
+        for task in self.tasks.iter().filter(is_running).take(MAX_ADDRESSES + 1) {
+            let Some(host) = find_host(Some(&task.node_id)) else { continue };
+            let own = task.ports.iter().filter(|own| {
+                !list_ports(service)
+                    .iter()
+                    .filter(is_everywhere)
+                    .any(|port| port.published == Some(own.published))
+            });
+            addresses.extend(own.map(|port| {
+                describe_port(host, &port.host_ip, (port.published, port.target), &port.protocol)
+            }));
+        }
+        // A redirect to HTTPS has the same text.
+        let mut distinct: Vec<Address> = Vec::new();
+        for address in addresses {
+            match distinct.iter().position(|known| known.text == address.text) {
+                Some(index) if address.url > distinct[index].url => distinct[index] = address,
+                None if distinct.len() <= MAX_ADDRESSES => distinct.push(address),
+                _ => {}
+            }
+        }
+        distinct
+    }
+}
+
+/// Returns the nodes, if one of the services has a port. Large clusters have many.
+pub(crate) async fn load_publishers(visitor: &Visitor, services: &[Service]) -> Result<Vec<Node>> {
+    match services.iter().all(|service| list_ports(service).is_empty()) {
+        true => Ok(Vec::new()),
+        false => visitor.get(select(Kind::Node)).await,
+    }
+}
+
+fn list_ports(service: &Service) -> &[Port] {
+    let container = service.spec.as_ref().and_then(|spec| spec.template.as_ref()?.container.as_ref());
+    container.map(|container| container.ports.as_slice()).unwrap_or_default()
+}
+
+pub(crate) fn render_route_addresses(route: &Route) -> Markup {
+    render_addresses(&list_route_addresses(route))
+}
+
+fn list_route_addresses(route: &Route) -> Vec<Address> {
+    let path = find_path(&route.rule);
+    let describe = |url: &String| {
+        let host = url.strip_prefix("https://").or_else(|| url.strip_prefix("http://"));
+        // This leaves out wildcards.
+        let is_plain = |host: &str| host.chars().all(|c| c.is_ascii_alphanumeric() || "-._:[]".contains(c));
+        Address {
+            text: format!("{}{path}", host.unwrap_or(url)),
+            url: host.is_some_and(is_plain).then(|| format!("{url}{path}")),
+        }
+    };
+    route.urls.iter().map(describe).collect()
+}
+
+/// Returns the first path that a rule requires; empty if it has none, or if the rule is too involved to tell.
+fn find_path(rule: &str) -> &str {
+    let starts =
+        ["Path(`", "PathPrefix(`"].into_iter().filter_map(|call| Some(rule.find(call)? + call.len()));
+    let path = starts.min().and_then(|start| rule[start..].split('`').next()).unwrap_or_default();
+    let is_plain = path.starts_with('/') && path != "/" && !path.contains('{') && !rule.contains('!');
+    if is_plain { path } else { "" }
+}
+
+/// Describes a published port. `bound` is the address to which it is limited; it may be empty.
+fn describe_port(node: &str, bound: &str, (published, target): (u32, u32), protocol: &str) -> Address {
+    let bound = bound.parse::<IpAddr>().ok().filter(|address| !address.is_unspecified());
+    let host = bound.map_or_else(|| node.to_owned(), |address| address.to_string());
+    let place =
+        if host.contains(':') { format!("[{host}]:{published}") } else { format!("{host}:{published}") };
+    // A loopback address would lead to the machine of the browser.
+    let is_web = protocol != "udp"
+        && !OTHER_PROTOCOLS.contains(&target)
+        && !bound.is_some_and(|address| address.is_loopback());
+    let scheme = if matches!(target, 443 | 8443) { "https" } else { "http" };
+    Address {
+        url: is_web.then(|| format!("{scheme}://{place}")),
+        text: format!("{place}{}", if protocol == "udp" { "/udp" } else { "" }),
+    }
+}
+
+fn render_addresses(addresses: &[Address]) -> Markup {
+    html! {
+        @if !addresses.is_empty() {
+            ul .addresses {
+                @for Address { text, url } in addresses.iter().take(MAX_ADDRESSES) {
+                    li { @if let Some(url) = url { a href=(url) target="_blank" rel="noreferrer" { (text) } } @else { (text) } }
+                }
+                @if addresses.len() > MAX_ADDRESSES { li .muted { "and more" } }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_a_browser_can_open_is_a_link() {
+        let link_route = |url: &str, rule: &str| {
+            let route = Route { urls: vec![url.to_owned()], rule: rule.to_owned(), ..Route::default() };
+            list_route_addresses(&route).remove(0).url
+        };
+        let api = "Host(`a.test`) && (Path(`/api`) || PathPrefix(`/api/`))";
+        assert_eq!(link_route("https://a.test:8443", api).unwrap(), "https://a.test:8443/api");
+        assert_eq!(link_route("http://a.test", "Host(`a.test`) && !Path(`/x`)").unwrap(), "http://a.test");
+        assert_eq!(link_route("http://a.test", "Path(`@b.test`)").unwrap(), "http://a.test");
+        for url in ["https://*.a.test", "javascript:alert(1)", "https://a.test@b.test"] {
+            assert_eq!(link_route(url, ""), None, "{url}");
+        }
+        let link_port = |bound, target, protocol| describe_port("fd00::2", bound, (80, target), protocol).url;
+        assert_eq!(link_port("0.0.0.0", 443, "").unwrap(), "https://[fd00::2]:80");
+        assert_eq!(link_port("10.0.0.1", 3000, "tcp").unwrap(), "http://10.0.0.1:80");
+        assert_eq!(
+            [link_port("127.0.0.1", 80, ""), link_port("", 5432, ""), link_port("", 80, "udp")],
+            [None, None, None]
+        );
+    }
+}

@@ -1,0 +1,159 @@
+//! Jobs and backups with their last and next runs.
+
+use maud::{Markup, html};
+use wharf_cluster::{
+    access::{Action, Rights},
+    model::{ExecutionState, RUN_STACK},
+};
+use wharf_proto::v1::{JobRun, Kind, Schedule, Service, Volume};
+
+use super::{View, volume};
+use crate::{
+    api::{Result, Visitor, select},
+    html::{
+        Tone, buttons,
+        objects::{judge_service, link_service},
+        render_age, render_list_heading, render_state, render_time,
+        table::{
+            Column::{Actions, Extra, Main},
+            Table, cells,
+        },
+    },
+    route::link,
+};
+
+pub(super) async fn load(visitor: &Visitor, filter: &str) -> Result<View> {
+    let (mut jobs, mut volumes, problems, work) = tokio::try_join!(
+        visitor.get::<Service>(select(Kind::Service)),
+        visitor.get::<Volume>(select(Kind::Volume)),
+        visitor.list_problems(""),
+        volume::read_jobs(visitor),
+    )?;
+    jobs.retain(|service| service.is_job() && service.stack != RUN_STACK);
+    jobs.sort_by_key(|job| judge_service(job, &problems).0.min(Tone::Busy));
+    volumes.retain(|volume| volume.backups_declared || volume.last_backup.is_some());
+    let rights = &visitor.rights;
+    let table = Table {
+        name: "jobs",
+        columns: &[
+            Main("Job"),
+            Main("Last run"),
+            Extra("Earlier runs"),
+            Main("Next run"),
+            Extra("Schedule"),
+            Actions,
+        ],
+        empty: "There are no jobs. A service becomes one with x-wharf-schedule in its section deploy.",
+        command: "wharf get jobs",
+    };
+    let jobs = table.render_matching(filter, &jobs, |job| {
+        let last = match (job.runs.last(), job.schedule()) {
+            (Some(run), _) => html! { (render_result(run)) " " (render_age(run.since)) @if !run.message.is_empty() { small { (run.message) } } },
+            (None, Some(_)) => html! { span .muted { "none yet" } },
+            (None, None) => {
+                let (tone, state) = judge_service(job, &problems);
+                render_state(tone, state)
+            }
+        };
+        let earlier = html! {
+            span .runs {
+                @for run in job.runs.iter().take(job.runs.len().saturating_sub(1)) {
+                    span class={ "state " (judge_run(run).class()) } role="img" aria-label=(run.state) title={ "Run " (run.number) ": " (run.state) } {}
+                }
+            }
+        };
+        let run = html! { @if rights.allows(Action::Restart, &job.stack) { (buttons::render_run(&job.name)) } };
+        (job.id.clone(), cells![link_service(&job.name), last, earlier, render_next_run(job), render_schedule(job.schedule()), run])
+    });
+    let content = html! {
+        (render_list_heading("Jobs and backups", "What runs by time, and how it went.", filter))
+        (volume::render_jobs(&work, &volumes, rights))
+        section #jobs { h2 { "Jobs" } (jobs) }
+        section #backups { h2 { "Backups" } (render_backups(&volumes, rights, filter)) }
+    };
+    let watches = vec![select(Kind::Service), select(Kind::Volume)];
+    Ok(View { watches, ..View::new("Jobs and backups", "jobs", content) })
+}
+
+fn render_backups(volumes: &[Volume], rights: &Rights, filter: &str) -> Markup {
+    let table = Table {
+        name: "backups",
+        columns: &[Main("Volume"), Main("Last backup"), Main("Next backup"), Extra("Schedule"), Actions],
+        empty: "No volume has backups. It gets them with x-wharf-backup in its Compose file.",
+        command: "wharf volume ls",
+    };
+    table.render_matching(filter, volumes, |found| {
+        let actions = html! {
+            @if volume::may_change(found, rights) {
+                @if found.last_backup.is_some() {
+                    a href=(link("volume", "name", &found.name)) aria-label={ "Restore " (found.name) } { "Restore…" }
+                }
+                (volume::render_backup_button(found))
+            }
+        };
+        let cells = cells![
+            volume::link_volume(&found.name),
+            volume::render_last_backup(found),
+            volume::render_next_backup(found),
+            render_schedule(volume::find_schedule(found)),
+            actions,
+        ];
+        (found.name.clone(), cells)
+    })
+}
+
+pub(super) fn render_schedule(schedule: Option<&Schedule>) -> Markup {
+    html! {
+        @if let Some(schedule) = schedule {
+            code .whole { (schedule.cron) } " " span .muted { @if schedule.time_zone.is_empty() { "UTC" } @else { (schedule.time_zone) } }
+        }
+    }
+}
+
+pub(super) fn render_next_run(job: &Service) -> Markup {
+    html! {
+        @if job.next_run > 0 { (render_age(job.next_run)) }
+        @else if job.schedule().is_some() { (render_state(Tone::Quiet, "suspended")) }
+        @else { span .muted { "by hand" } }
+    }
+}
+
+fn judge_run(run: &JobRun) -> Tone {
+    match run.state() {
+        Some(ExecutionState::Complete) => Tone::Good,
+        Some(ExecutionState::Failed) => Tone::Bad,
+        Some(ExecutionState::Running) => Tone::Busy,
+        Some(ExecutionState::Replaced | ExecutionState::Skipped) | None => Tone::Warning,
+    }
+}
+
+fn render_result(run: &JobRun) -> Markup {
+    render_state(judge_run(run), &run.state)
+}
+
+/// Renders the last runs of a job with a schedule, the newest first.
+pub(super) fn render_runs(job: &Service) -> Markup {
+    let table = Table {
+        name: "runs",
+        columns: &[Main("Started"), Main("Result"), Main("Took"), Extra("Cause"), Actions],
+        empty: "The job has not run yet.",
+        command: "wharf describe job NAME",
+    };
+    table.render(&Vec::from_iter(job.runs.iter().rev()), |run| {
+        let has_ended = !matches!(run.state(), Some(ExecutionState::Running | ExecutionState::Skipped));
+        let took = match run.since.saturating_sub(run.started) / 1000 {
+            _ if !has_ended => String::new(),
+            seconds @ 0..120 => format!("{seconds} s"),
+            seconds => format!("{} min", seconds / 60),
+        };
+        let task = run.find_task_with_log();
+        let cells = cells![
+            render_time(run.started, "full"),
+            html! { (render_result(run)) @if !run.message.is_empty() { small { (run.message) } } },
+            took,
+            if run.due == 0 { "a user" } else { "its schedule" },
+            html! { @if !task.is_empty() { a href=(link("logs", "of", task)) aria-label={ "Logs of run " (run.number) } { "Logs" } } },
+        ];
+        (run.number.to_string(), cells)
+    })
+}

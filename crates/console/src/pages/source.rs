@@ -1,0 +1,206 @@
+//! Stacks that follow a Git repository: their list, and the page with the commits of one.
+
+use maud::{Markup, html};
+use tonic::{Code, Status};
+use wharf_cluster::{access::Action, model::DeploymentState};
+use wharf_problems::{Subject, find_subject};
+use wharf_proto::{
+    kinds::Described,
+    v1::{Kind, Source, SourceDeployment, SourceRequest, SourceStack},
+};
+
+use super::{View, deploy::render_changes};
+use crate::{
+    api::{Result, Visitor, select},
+    html::{
+        Tone, buttons,
+        problems::render_problems,
+        render_age, render_command, render_commands, render_facts, render_loader, render_state,
+        table::{
+            Column::{Extra, Main},
+            Table, cells,
+        },
+    },
+    route::link,
+};
+
+/// Lines of `wharf describe` that the page shows in places of their own.
+const SHOWN_ELSEWHERE: [&str; 4] = ["Name", "State", "By hand", "Error"];
+
+/// Returns the sources that the visitor may see.
+pub(super) async fn list_sources(visitor: &Visitor) -> Result<Vec<Source>> {
+    match visitor.get(select(Kind::Source)).await {
+        // During an upgrade, the request may reach a controller without this kind.
+        Err(status) if status.code() == Code::InvalidArgument => Ok(Vec::new()),
+        result => result,
+    }
+}
+
+/// Returns the source that a stack follows, as its main stack or as a preview.
+pub(super) async fn find_source(visitor: &Visitor, stack: &str) -> Result<Option<Source>> {
+    let sources = list_sources(visitor).await?;
+    Ok(sources.into_iter().find(|source| source.name == stack || find_stack(source, stack).is_some()))
+}
+
+fn find_stack<'a>(source: &'a Source, name: &str) -> Option<&'a SourceStack> {
+    source.stacks.iter().find(|stack| stack.name == name)
+}
+
+pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
+    let (source, mut problems) = tokio::try_join!(find_source(visitor, name), visitor.list_problems(""))?;
+    let source = source.ok_or_else(|| Status::not_found(format!("no stack {name} follows a repository")))?;
+    problems.retain(|problem| {
+        matches!(find_subject(problem), Some(Subject::Source(own)) if own == name || own == source.name)
+    });
+    let stack = find_stack(&source, name).cloned().unwrap_or_default();
+    let waiting = stack.wanted().filter(|wanted| wanted.state() == Some(DeploymentState::Waiting));
+    let may_deploy = visitor.rights.allows(Action::Deploy, name);
+    let previews: Vec<_> = (source.stacks.iter())
+        .filter(|other| other.is_preview && !stack.is_preview)
+        .map(|other| (&source, other.name.as_str()))
+        .collect();
+    let details = source.details().0.into_iter().filter(|cell| !SHOWN_ELSEWHERE.contains(&cell.heading));
+    let facts: Vec<(&str, String)> = details
+        .filter_map(|cell| match cell.value {
+            wharf_proto::kinds::Value::Text(text) => Some((cell.heading, text)),
+            _ => None,
+        })
+        .collect();
+    let question = format!("Deploy the newest commit of {name} now? It replaces changes by hand.");
+    let content = html! {
+        header #heading {
+            div {
+                h1 { "Commits of " @if stack.deployments.iter().any(|known| known.applied > 0) || stack.running.is_some() { a href=(link("stack", "name", name)) { (name) } } @else { (name) } }
+                p .muted {
+                    span role="status" { (render_progress(&source, name)) }
+                    @if let Some(running) = &stack.running { " · runs " code { (running.short_commit()) } " of " (running.short_reference()) }
+                }
+            }
+            @if may_deploy { div .actions { (buttons::render_button("deploy-source", &[("name", name)], "Deploy now", &question)) } }
+        }
+        (render_problems(&problems, &visitor.rights))
+        // Its problem is only listed after a while.
+        @if !source.error.is_empty() && problems.is_empty() { div #unreadable .card .problem .warning { p .reason { (source.error) } } }
+        @if let Some(waiting) = waiting.filter(|_| may_deploy) {
+            (render_loader("read-plan", name, &waiting.number.to_string()))
+            div #plan data-keep { p .muted { "Reading the plan…" } }
+        }
+        @if !stack.changes_by_hand.is_empty() {
+            section #drift {
+                h2 { "Changed by hand" }
+                ul .card .changes .differences { @for change in &stack.changes_by_hand { li { (change) } } }
+            }
+        }
+        section #commits { h2 { "Commits" } (render_commits(&stack)) }
+        @if !previews.is_empty() { section #previews { h2 { "Previews" } (render_list(&previews, "")) } }
+        section #settings {
+            h2 { "Settings" }
+            dl .card .facts {
+                (render_facts(&facts))
+                @if !source.deploy_key.is_empty() { dt { "Deploy key" } dd { (render_command(&source.deploy_key)) } }
+            }
+        }
+        (render_commands(&[
+            ("Show the webhook", &format!("wharf source show {}", source.name)),
+            ("Stop following", &format!("wharf source rm {}", source.name)),
+        ]))
+    };
+    Ok(View {
+        watches: vec![select(Kind::Source)],
+        ..View::new(&format!("Commits of {name}"), "stacks", content)
+    })
+}
+
+/// Renders the plan that waits for approval. Its button names this plan, so it approves no later commit.
+pub(crate) async fn load_plan(visitor: &Visitor, name: &str) -> Markup {
+    let request = SourceRequest { name: name.to_owned(), ..SourceRequest::default() };
+    let answer = visitor.source_api().read_source(request).await.map(tonic::Response::into_inner);
+    html! {
+        div #plan {
+            h2 { "Plan that waits for approval" }
+            @match answer {
+                Ok(answer) => @if let Some(plan) = &answer.plan {
+                    (render_changes(plan))
+                    div .actions {
+                        (buttons::render_button(
+                            "approve",
+                            &[("name", name), ("deployment", &answer.deployment.to_string())],
+                            "Approve",
+                            &format!("Apply this plan to {name}?"),
+                        ))
+                    }
+                },
+                Err(status) => p .card .empty .reason { (status.message()) },
+            }
+        }
+    }
+}
+
+fn render_result(deployment: &SourceDeployment) -> Markup {
+    let (tone, state) = match deployment.state() {
+        Some(DeploymentState::Deployed | DeploymentState::Unchanged) => {
+            (Tone::Good, deployment.state.as_str())
+        }
+        Some(DeploymentState::Failed) => (Tone::Bad, "failed"),
+        Some(DeploymentState::RolledBack) => (Tone::Bad, "rolled back"),
+        Some(DeploymentState::Waiting) => (Tone::Warning, "needs approval"),
+        Some(DeploymentState::Superseded) => (Tone::Quiet, "superseded"),
+        _ => (Tone::Busy, deployment.state.as_str()),
+    };
+    render_state(tone, state)
+}
+
+/// Renders how far the wanted commit of one of a source's stacks has come.
+pub(super) fn render_progress(source: &Source, stack: &str) -> Markup {
+    match find_stack(source, stack).and_then(SourceStack::wanted) {
+        _ if !source.error.is_empty() => render_state(Tone::Bad, "unreadable"),
+        Some(wanted) => render_result(wanted),
+        None => render_state(Tone::Busy, "new"),
+    }
+}
+
+fn render_commit(deployment: &SourceDeployment) -> Markup {
+    html! { code .whole { (deployment.short_commit()) } " " span .subject { (deployment.subject) } }
+}
+
+fn render_commits(stack: &SourceStack) -> Markup {
+    let table = Table {
+        name: "commits",
+        columns: &[Main("Commit"), Main("Result"), Main("Differences"), Extra("Found")],
+        empty: "The repository has not been read yet.",
+        command: "wharf source show NAME",
+    };
+    table.render(&stack.deployments, |deployment| {
+        let is_running = stack.running.as_ref().is_some_and(|running| running.number == deployment.number);
+        let cells = cells![
+            html! { (render_commit(deployment)) @if is_running { " " span .tag { "running" } } small { (deployment.author) } },
+            html! { (render_result(deployment)) @if !deployment.message.is_empty() { small { (deployment.message) } } },
+            html! { @if !deployment.changes.is_empty() { ul .differences { @for change in &deployment.changes { li { (change) } } } } },
+            render_age(deployment.created),
+        ];
+        (deployment.number.to_string(), cells)
+    })
+}
+
+/// Renders stacks, each given by its source and its name.
+pub(super) fn render_list(stacks: &[(&Source, &str)], filter: &str) -> Markup {
+    let table = Table {
+        name: "sources",
+        columns: &[Main("Stack"), Main("State"), Main("Newest commit"), Extra("Follows")],
+        empty: "",
+        command: "wharf get sources",
+    };
+    table.render_matching(filter, stacks, |(source, name)| {
+        let wanted = find_stack(source, name).and_then(SourceStack::wanted);
+        let cells = cells![
+            html! { a href=(link("source", "name", name)) { (name) } },
+            render_progress(source, name),
+            wanted.map(render_commit).unwrap_or_default(),
+            html! {
+                @if let Some(wanted) = wanted { (wanted.short_reference()) }
+                @if let Some(settings) = &source.settings { small { (settings.url) } }
+            },
+        ];
+        ((*name).to_owned(), cells)
+    })
+}

@@ -1,0 +1,293 @@
+//! The page of a volume, with its backups and snapshots.
+
+use maud::{Markup, html};
+use wharf_cluster::{
+    access::{Action, Rights, find_owner},
+    ids::Timestamp,
+    model,
+    timetable::Timetable,
+};
+use wharf_problems::{Subject, find_subject};
+use wharf_proto::v1::{
+    Event, Kind, NoArguments, SavedCopy, Schedule, Volume, VolumeJobProgress, VolumeJobRequest,
+    volume_job_request::What,
+};
+
+use super::{View, jobs::render_schedule, lists::format_size};
+use crate::{
+    api::{Result, Visitor, read_clock, select},
+    html::{
+        Tone, buttons,
+        objects::{link_node, link_services, render_events},
+        problems::render_problems,
+        render_age, render_bar, render_facts, render_loader, render_state, render_time,
+        table::{
+            Column::{Actions, Extra, Main},
+            Table, cells,
+        },
+    },
+    route::link,
+};
+
+pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
+    let (volume, events, mut problems, mut work) = tokio::try_join!(
+        visitor.find::<Volume>(Kind::Volume, name),
+        visitor.get::<Event>(select(Kind::Event)),
+        visitor.list_problems(""),
+        read_jobs(visitor),
+    )?;
+    let (name, rights) = (&volume.name, &visitor.rights);
+    problems.retain(|problem| find_subject(problem) == Some(Subject::Volume(name)));
+    work.jobs.retain(|job| job.volumes.contains(name));
+    work.ended_jobs.retain(|job| job.volumes.contains(name));
+    let policy = volume.spec.as_ref().and_then(|spec| spec.backup.as_ref());
+    // Reading a repository is slow and may cost money, so the lists are only read again after a job.
+    let last_job = work.ended_jobs.last().map_or("", |job| job.id.as_str());
+    let version = format!("{} {last_job}", volume.last_backup.as_ref().map_or(0, |backup| backup.at));
+    let content = html! {
+        header #heading {
+            div { h1 { (name) } p .muted { "Volume · created " (render_age(volume.created)) @if volume.removing { " · is being deleted" } } }
+            @if may_change(&volume, rights) { div .actions { (render_actions(&volume)) } }
+        }
+        (render_problems(&problems, rights))
+        (render_jobs(&work, std::slice::from_ref(&volume), rights))
+        dl #facts .card .facts {
+            dt { "Node" }
+            dd {
+                @for home in &volume.homes { (link_node(&home.node)) " " }
+                @if volume.homes.is_empty() { span .muted { "none yet" } }
+                @if !volume.moving_to.is_empty() { "moving to " (volume.moving_to) }
+            }
+            dt { "Used by" }
+            dd { (link_services(&volume.used_by)) @if volume.used_by.is_empty() { span .muted { "no service" } } }
+            @if let Some(policy) = policy {
+                dt { "Last backup" } dd { (render_last_backup(&volume)) }
+                dt { "Next backup" } dd { (render_next_backup(&volume)) " " (render_schedule(find_schedule(&volume))) }
+                (render_facts(&[
+                    ("Repository", policy.repository.clone()),
+                    ("Kept", policy.keep.iter().map(|(rule, number)| format!("{rule}: {number}")).collect::<Vec<_>>().join(", ")),
+                ]))
+            }
+        }
+        (render_loader("list-copies", name, &version))
+        div #copies .stacked data-keep { p .muted { "Reading the backups and snapshots…" } }
+        (render_events("Events", events.iter().filter(|event| event.kind() == Some(Kind::Volume) && event.name == *name)))
+    };
+    Ok(View { watches: vec![select(Kind::Volume)], ..View::new(name, "volumes", content) })
+}
+
+fn render_actions(volume: &Volume) -> Markup {
+    let name = volume.name.as_str();
+    html! {
+        (render_backup_button(volume))
+        @if !volume.homes.is_empty() {
+            (buttons::render_button(
+                "volume-job",
+                &[("name", name), ("job", "snapshot")],
+                "Take a snapshot",
+                &format!("Copy {name} on its node? Its programs are paused or stopped for a moment."),
+            ))
+        }
+        @if volume.used_by.is_empty() && !volume.removing {
+            (buttons::render_final("remove-volume", name, "Delete", &format!("Delete {name} with all its data and snapshots? Only a backup can bring it back.")))
+        }
+    }
+}
+
+pub(super) fn link_volume(name: &str) -> Markup {
+    html! { a href=(link("volume", "name", name)) { (name) } }
+}
+
+pub(super) fn may_change(volume: &Volume, rights: &Rights) -> bool {
+    let stack = Some(volume.stack.as_str()).filter(|stack| !stack.is_empty());
+    volume
+        .spec
+        .as_ref()
+        .is_some_and(|spec| rights.allows(Action::Deploy, find_owner(&volume.name, stack, &spec.labels)))
+}
+
+pub(super) fn render_backup_button(volume: &Volume) -> Markup {
+    let name = volume.name.as_str();
+    html! {
+        @if volume.backups_paused {
+            (buttons::render_button(
+                "volume-job",
+                &[("name", name), ("job", "resume")],
+                "Resume backups",
+                &format!("The data of {name} was replaced since its last backup. Go on with the present data? In time, new backups replace the old ones."),
+            ))
+        } @else if volume.backups_declared && !volume.homes.is_empty() {
+            (buttons::render_backup(name))
+        }
+    }
+}
+
+pub(super) fn find_schedule(volume: &Volume) -> Option<&Schedule> {
+    volume.spec.as_ref()?.backup.as_ref().filter(|_| volume.backups_declared)?.schedule.as_ref()
+}
+
+pub(super) fn render_last_backup(volume: &Volume) -> Markup {
+    html! {
+        @match (&volume.last_backup, &volume.failed_backup) {
+            (last, Some(failed)) => {
+                (render_state(Tone::Bad, "failed")) " " (render_age(failed.at))
+                small { (failed.message) }
+                @if let Some(last) = last { small { "The last good one: " (render_age(last.at)) } }
+            }
+            (Some(last), None) => {
+                (render_state(Tone::Good, "saved")) " " (render_age(last.at))
+                @if !last.message.is_empty() { small { (last.message) } }
+            }
+            (None, None) => { span .muted { @if volume.backups_declared { "none yet" } @else { "none" } } }
+        }
+        @if volume.backups_paused { " " (render_state(Tone::Warning, "paused")) }
+    }
+}
+
+pub(super) fn render_next_backup(volume: &Volume) -> Markup {
+    let next = find_schedule(volume).and_then(|Schedule { cron, time_zone, .. }| {
+        let schedule =
+            model::Schedule { cron: cron.clone(), time_zone: time_zone.clone(), ..Default::default() };
+        Timetable::parse(&schedule).ok()?.find_next(Timestamp(read_clock()))
+    });
+    html! {
+        @match next {
+            _ if volume.backups_paused || !volume.backups_declared => { span .muted { "none" } }
+            Some(next) => { (render_age(next.0)) }
+            None => { span .muted { "by hand" } }
+        }
+    }
+}
+
+/// Returns the jobs with volumes that are running, and the results of the last ones.
+pub(super) async fn read_jobs(visitor: &Visitor) -> Result<VolumeJobProgress> {
+    let request =
+        VolumeJobRequest { what: Some(What::ListJobs(NoArguments {})), ..VolumeJobRequest::default() };
+    // A leader of an older version has no such list. The page's other requests show whether the cluster answers.
+    let Ok(answer) = visitor.api().run_volume_job(request).await else {
+        return Ok(VolumeJobProgress::default());
+    };
+    let mut work = answer.into_inner().message().await?.unwrap_or_default();
+    work.jobs.retain(|job| job.kind != "list");
+    Ok(work)
+}
+
+/// Renders the running jobs, and for each of `volumes` the result of the last job that a user has started.
+pub(super) fn render_jobs(work: &VolumeJobProgress, volumes: &[Volume], rights: &Rights) -> Markup {
+    let is_last = |index: usize, names: &[String]| {
+        let later = work.ended_jobs[index + 1..].iter().map(|job| &job.volumes);
+        !later.chain(work.jobs.iter().map(|job| &job.volumes)).any(|others| others == names)
+            && volumes.iter().any(|volume| names.contains(&volume.name))
+    };
+    // The volume itself has the results of its backups.
+    let ended: Vec<_> = (work.ended_jobs.iter().enumerate())
+        .filter(|(index, job)| job.kind != "backup" && is_last(*index, &job.volumes))
+        .map(|(_, job)| job)
+        .collect();
+    html! {
+        @if !work.jobs.is_empty() || !ended.is_empty() {
+            section #work aria-label="Work on volumes" {
+                @for job in &work.jobs {
+                    @let names = job.volumes.join(", ");
+                    div .card .rollout data-key=(job.id) {
+                        div .spread {
+                            p {
+                                (render_state(Tone::Busy, &job.kind)) " of " (names) ", began " (render_age(job.started))
+                                small { (job.step) @if job.total > 0 { " · " (format_size(job.bytes)) " of " (format_size(job.total)) } }
+                            }
+                            @if volumes.iter().any(|volume| job.volumes.contains(&volume.name) && may_change(volume, rights)) {
+                                (buttons::render_button(
+                                    "volume-job",
+                                    &[("name", &names), ("job", "cancel"), ("id", &job.id)],
+                                    "End it",
+                                    &format!("End the {} of {names} before it is complete?", job.kind),
+                                ))
+                            }
+                        }
+                        @if job.total > 0 { (render_bar(job.bytes, job.total)) }
+                    }
+                }
+                @for job in ended {
+                    @let (tone, result) = if job.failure.is_empty() { (Tone::Good, "complete") } else { (Tone::Bad, "failed") };
+                    p .card .rollout data-key={ "ended " (job.id) } {
+                        "The " (job.kind) " of " (job.volumes.join(", ")) ": " (render_state(tone, result)) " " (render_age(job.ended))
+                        @if !job.failure.is_empty() { small { (job.failure) } }
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Renders the backups and the snapshots, or why they cannot be read.
+pub(crate) fn render_copies(
+    volume: &Volume,
+    rights: &Rights,
+    backups: &Result<Vec<SavedCopy>>,
+    snapshots: &Result<Vec<SavedCopy>>,
+) -> Markup {
+    let has_policy = volume.spec.as_ref().is_some_and(|spec| spec.backup.is_some());
+    let backup_table = Table {
+        name: "backups",
+        columns: &[Main("Backup"), Main("Time of the data"), Extra("Started by"), Actions],
+        empty: if has_policy {
+            "There is no backup yet."
+        } else {
+            "This volume has no backups. It gets them with x-wharf-backup in its Compose file."
+        },
+        command: "wharf volume backups NAME",
+    };
+    let snapshot_table = Table {
+        name: "snapshots",
+        columns: &[Main("Snapshot"), Main("Time of the data"), Actions],
+        empty: "There are no snapshots.",
+        command: "wharf volume snapshots NAME",
+    };
+    let (name, may_change) = (volume.name.as_str(), may_change(volume, rights));
+    let restart = match volume.used_by.as_slice() {
+        [] => String::new(),
+        services => format!(", and restart {}", services.join(", ")),
+    };
+    let render_restore = |kind: &str, id: &str| {
+        let question = format!(
+            "Replace the data of {name} by {kind} {id}{restart}? The present data becomes a snapshot."
+        );
+        let fields: [(&str, &str); 3] = [("name", name), ("job", &format!("restore-{kind}")), ("id", id)];
+        buttons::render_button("volume-job", &fields, "Restore", &question)
+    };
+    let render_backup = |copy: &&SavedCopy| {
+        let started = if copy.by_hand { "a user" } else { "its schedule" };
+        let restore = html! { @if may_change { (render_restore("backup", &copy.id)) } };
+        (
+            copy.id.clone(),
+            cells![html! { code { (copy.id) } }, render_time(copy.created, "full"), started, restore],
+        )
+    };
+    let render_snapshot = |copy: &&SavedCopy| {
+        let question = format!("Delete snapshot {} of {name}? Its data is lost.", copy.id);
+        let fields: [(&str, &str); 3] = [("name", name), ("job", "remove-snapshot"), ("id", &copy.id)];
+        let actions = html! {
+            @if may_change { (render_restore("snapshot", &copy.id)) (buttons::render_button("volume-job", &fields, "Delete", &question)) }
+        };
+        (copy.id.clone(), cells![html! { code { (copy.id) } }, render_time(copy.created, "full"), actions])
+    };
+    let render_failure = |status: &tonic::Status| html! { p .card .empty .reason { "The list cannot be read: " (status.message()) } };
+    html! {
+        div #copies .stacked {
+            section #backups {
+                h2 { "Backups" }
+                @match backups {
+                    Ok(copies) => (backup_table.render(&Vec::from_iter(copies.iter().rev()), render_backup)),
+                    Err(status) => (render_failure(status)),
+                }
+            }
+            section #snapshots {
+                h2 { "Snapshots" }
+                @match snapshots {
+                    Ok(copies) => (snapshot_table.render(&Vec::from_iter(copies.iter().rev()), render_snapshot)),
+                    Err(status) => (render_failure(status)),
+                }
+            }
+        }
+    }
+}
