@@ -34,7 +34,10 @@ pub(super) async fn send_to_nodes(
         Some(What::List(_)) => Action::Read,
         Some(What::Pull(_) | What::Resolve(_)) => Action::Deploy,
         Some(What::Prune(_)) => Action::Manage,
-        Some(What::Probe(_)) | None => {
+        Some(What::Probe(_)) => {
+            return Err(Status::permission_denied("only the leader sends this request to nodes"));
+        }
+        None => {
             return Err(Status::invalid_argument("what: is missing, or not supported by this controller"));
         }
     };

@@ -33,9 +33,18 @@ impl Cluster {
     /// If that Python is not installed.
     #[must_use]
     pub fn python_command(&self, script: &str) -> Command {
+        self.python_command_on(&self.client, script)
+    }
+
+    /// Like [`Cluster::python_command`], on another host.
+    ///
+    /// # Panics
+    /// If that Python is not installed.
+    #[must_use]
+    pub fn python_command_on(&self, host: &Host, script: &str) -> Command {
         let python = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/python-tools/bin/python");
         assert!(std::path::Path::new(python).exists(), "deploy/test creates {python}");
-        let mut command = self.client.command(python);
+        let mut command = host.command(python);
         command.args(["-B", "-u", &format!("{}/{script}", env!("CARGO_MANIFEST_DIR"))]);
         command
             .env("WHARF", self.bin.join("wharf"))

@@ -400,11 +400,11 @@ fn refuse_admin(cluster: &Cluster, line: &str) -> String {
     cluster.run_err(&line.split(' ').collect::<Vec<_>>()).1
 }
 
-fn find_script(name: &str) -> String {
+pub fn find_script(name: &str) -> String {
     format!("{}/tests/clusters/logins/{name}", env!("CARGO_MANIFEST_DIR"))
 }
 
-fn start_provider(cluster: &Cluster, name: &str, args: &[&str]) -> Process {
+pub fn start_provider(cluster: &Cluster, name: &str, args: &[&str]) -> Process {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/login-provider");
     assert!(
         directory.join("complete").exists(),
@@ -416,7 +416,7 @@ fn start_provider(cluster: &Cluster, name: &str, args: &[&str]) -> Process {
     Process::spawn(command, Path::new(&cluster.path(&format!("{name}-provider.log"))))
 }
 
-fn set_next_token(cluster: &Cluster, key: &str, claims: &Value) {
+pub fn set_next_token(cluster: &Cluster, key: &str, claims: &Value) {
     cluster.write_file("next.json", &json!({"key": key, "claims": claims}).to_string());
 }
 

@@ -1,7 +1,8 @@
-//! Fuzz target for names of images, digests and platforms, as users write them.
+//! Fuzz target for names of images, digests, platforms and ranges of versions, as users write them.
 
 use std::str::{self, FromStr};
 
+use wharf_cluster::versions::VersionRange;
 use wharf_image::{Digest, ImageName, Platform};
 
 /// Parses the text as an image name, as a digest and as a platform. A valid value must stay the same when it is
@@ -20,6 +21,11 @@ pub fn check(data: &[u8]) {
         // These must not panic for any valid name.
         let _ = (name.manifest_reference(), name.in_registry("localhost:5000"), name.with_tag(text));
     }
+    if let Ok(range) = VersionRange::from_str(text) {
+        assert!(!range.is_successor(text, text), "no version succeeds itself");
+    }
+    let all = VersionRange::from_str("*").expect("it is a range");
+    let _ = (all.find_highest([text]), all.list_successors("1.2", [text]));
     if let Ok(digest) = Digest::from_str(text) {
         assert_eq!(Digest::from_str(&digest.to_string()).expect("a written digest can be parsed"), digest);
     }
@@ -41,6 +47,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
         "[::1]:5000/a",
         "localhost/a__b-c.d",
         "linux/arm64/v8",
+        ">=1.2, <2 || ^0.3.x || ~v4",
         DIGEST,
         &full_name,
     ]

@@ -32,7 +32,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("ctl", "build client cluster compose identity image problems proto routes traces"),
     // `testkit` is only for tests: other crates may use it as a dev-dependency.
     ("testkit", "controller"),
-    ("fuzz", "build compose engine identity image notify proto proxy routes"),
+    ("fuzz", "build cluster compose engine identity image notify proto proxy routes"),
     ("xtask", ""),
 ];
 

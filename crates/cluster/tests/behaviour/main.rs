@@ -10,6 +10,7 @@
 mod access;
 mod audit;
 mod backup_safety;
+mod console_host;
 mod containers;
 mod controllers;
 mod convergence;
@@ -24,6 +25,7 @@ mod feasibility;
 mod files;
 mod ids;
 mod image_rights;
+mod image_updates;
 mod jobs;
 mod level_six;
 mod levels;

@@ -8,6 +8,7 @@ mod container_settings;
 mod csi;
 mod encrypted_files;
 mod fixtures;
+mod image_policy;
 mod merging;
 mod moving_from_docker;
 mod ofelia;

@@ -244,6 +244,7 @@ impl Objects {
             "NodeImages/pull" => {
                 node_images(node_images_request::What::Pull(v1::PullNodeImage { name: image }))
             }
+            "NodeImages/probe" => node_images(node_images_request::What::Probe(v1::ProbeImage::default())),
             "NodeImages/resolve" => {
                 node_images(node_images_request::What::Resolve(v1::ResolveImage { name: image }))
             }

@@ -130,7 +130,11 @@ fn next_state(state: TaskState, assigned: &AssignedTask, failing: bool) -> Optio
         TaskState::Preparing if assigned.is_standalone => Some(TaskState::Running),
         TaskState::Preparing => Some(TaskState::Ready),
         TaskState::Ready if may_run => Some(TaskState::Starting),
-        TaskState::Starting if failing && assigned.image.starts_with("failing") => Some(TaskState::Failed),
+        TaskState::Starting
+            if failing && assigned.image.split('@').any(|part| part.starts_with("failing")) =>
+        {
+            Some(TaskState::Failed)
+        }
         TaskState::Starting => Some(TaskState::Running),
         TaskState::Running if !assigned.is_standalone && assigned.image.starts_with("job") => {
             Some(TaskState::Complete)
