@@ -3,7 +3,10 @@
 use crate::texts::write_deployment;
 use wharf_cluster::{
     ids::Timestamp,
-    model::{DesiredState, RUN_STACK, RolloutState, Service, Stack, Target, TargetUpdate, TaskState},
+    model::{
+        Deployment, DeploymentState, DesiredState, RUN_STACK, RolloutState, Service, Stack, Target,
+        TargetUpdate, TaskState,
+    },
     state::State,
 };
 use wharf_proto::display::strip_digest;
@@ -45,23 +48,22 @@ pub(crate) fn decide(
 
 /// Describes what has happened in a stack after the time `reported`. Returns `None` while it goes on.
 fn describe_stack(state: &State, stack: &Stack, reported: Timestamp, now: Timestamp) -> Option<TargetUpdate> {
-    let (mut lines, mut has_failed) = (Vec::new(), false);
-    for service in state.services_of(&stack.name) {
-        let name = &service.name.service;
-        match find_outcome(state, service, reported, now) {
-            None => {}
-            Some(Outcome::InProgress) => return None,
-            Some(Outcome::Done(verb)) => {
-                lines.push(format!(
-                    "Service {name} {verb}: {}",
-                    strip_digest(&service.spec.template.container.image)
-                ));
+    let (mut lines, mut has_failed) = describe_services(state, stack, reported, now)?;
+    if let Some(Deployment { commit, state: result, message, .. }) = find_commit(state, stack, reported) {
+        // Further lines can quote files, which not all readers may see.
+        let reason = message.lines().next().unwrap_or_default();
+        match result {
+            DeploymentState::Deploying => return None,
+            // The return looks like an update of the services.
+            DeploymentState::RolledBack => {
+                (lines, has_failed) = (vec![format!("It was rolled back: {reason}")], true)
             }
-            Some(Outcome::Failed(text)) => {
-                lines.insert(0, format!("Service {name} {text}"));
-                has_failed = true;
+            DeploymentState::Failed => {
+                (lines, has_failed) = (vec![format!("It does not work: {reason}")], true)
             }
+            _ => {}
         }
+        lines.insert(0, format!("From {}: {}", commit.describe(), commit.subject));
     }
     let title =
         format!("{}: stack {}", if has_failed { "Deployment failed" } else { "Deployed" }, stack.name);
@@ -72,6 +74,40 @@ fn describe_stack(state: &State, stack: &Stack, reported: Timestamp, now: Timest
         message,
         ..TargetUpdate::default()
     })
+}
+
+/// Returns the last deployment that a source has applied to a stack after the time `reported`.
+fn find_commit<'a>(state: &'a State, stack: &Stack, reported: Timestamp) -> Option<&'a Deployment> {
+    let followed = state.find_source_of(&stack.name)?.stacks.get(stack.name.as_str())?;
+    followed
+        .deployments
+        .iter()
+        .rev()
+        .find(|deployment| deployment.applied > Some(reported))
+        .map(|found| &**found)
+}
+
+/// Returns a line for each changed service, and whether one has failed; `None` while a change goes on.
+fn describe_services(
+    state: &State,
+    stack: &Stack,
+    reported: Timestamp,
+    now: Timestamp,
+) -> Option<(Vec<String>, bool)> {
+    let (mut lines, mut has_failed) = (Vec::new(), false);
+    for service in state.services_of(&stack.name) {
+        let (name, image) = (&service.name.service, strip_digest(&service.spec.template.container.image));
+        match find_outcome(state, service, reported, now) {
+            None => {}
+            Some(Outcome::InProgress) => return None,
+            Some(Outcome::Done(verb)) => lines.push(format!("Service {name} {verb}: {image}")),
+            Some(Outcome::Failed(text)) => {
+                lines.insert(0, format!("Service {name} {text}"));
+                has_failed = true;
+            }
+        }
+    }
+    Some((lines, has_failed))
 }
 
 /// Returns `None` if a service has got no new template after the time `reported`.

@@ -1,10 +1,15 @@
 //! Which messages a target gets, and when.
 
 use crate::leader::{Leader, MINUTE, create_problem, create_spec};
+use std::sync::Arc;
 use wharf_cluster::{
     command::Command,
     ids::Timestamp,
-    model::{Mode, NotifyChange, RolloutState, ServiceName, ServiceSpec, Silence, StackSpec, TargetSpec},
+    model::{
+        Commit, Deployment, DeploymentState, Mode, NotifyChange, RolloutState, ServiceName, ServiceSpec,
+        Silence, Source, SourceStack, StackSpec, TargetSpec,
+    },
+    state::SnapshotItem,
 };
 use wharf_proto::v1::Problem;
 
@@ -229,4 +234,36 @@ fn a_deployment_is_one_message_when_all_its_services_have_ended_it() {
     }
     assert_eq!(leader.collect_titles("ci", 10), ["Removed: stack shop"]);
     assert_eq!(leader.collect_titles("ops", 0), NONE);
+}
+
+#[test]
+fn the_return_from_a_failed_commit_is_not_reported_as_a_success() {
+    let mut leader = Leader::new();
+    leader.store(TargetSpec { reports_deployments: true, ..create_spec("ci") }, false).unwrap();
+    apply(&mut leader, "shop", "web:1");
+    let applied = Some(leader.now);
+    let set_result = |leader: &mut Leader, state| {
+        let commit =
+            Commit { id: "0123456789".to_owned(), author: "Ann".to_owned(), subject: "Go".to_owned() };
+        let message = "web crashes\nline of a file".to_owned();
+        let deployment = Deployment { commit, state, applied, message, ..Deployment::default() };
+        let stack = SourceStack { deployments: vec![Arc::new(deployment)], ..SourceStack::default() };
+        let stacks = [("shop".into(), Arc::new(stack))].into();
+        leader.state.restore_item(SnapshotItem::Source(Arc::new(Source {
+            name: "shop".into(),
+            stacks,
+            ..Source::default()
+        })));
+    };
+    set_result(&mut leader, DeploymentState::Deploying);
+    assert_eq!(leader.collect_titles("ci", 10), NONE);
+    set_result(&mut leader, DeploymentState::RolledBack);
+    leader.run(10);
+    let [message] = &leader.deliver("ci")[..] else { panic!("not one message") };
+    assert_eq!(message.title, "Deployment failed: stack shop");
+    assert!(
+        message.text.ends_with("From commit 0123456 by Ann: Go\nIt was rolled back: web crashes"),
+        "{}",
+        message.text
+    );
 }
