@@ -1,5 +1,6 @@
 //! WebSockets of open pages. Each message is HTML, whose elements replace those of the page with the same ids.
 
+mod colours;
 pub(crate) mod logs;
 mod refresh;
 mod shell;

@@ -10,15 +10,15 @@ use futures::{Stream, StreamExt, future::try_join_all, stream};
 use jiff::Timestamp;
 use maud::{Markup, html};
 use tonic::{Code, Status, Streaming};
-use wharf_proto::{
-    display::remove_escapes,
-    v1::{
-        GetRequest, Kind, LogEntry, LogsRequest, RemovedLogsRequest, Service,
-        history_api_client::HistoryApiClient,
-    },
+use wharf_proto::v1::{
+    GetRequest, Kind, LogEntry, LogsRequest, RemovedLogsRequest, Service,
+    history_api_client::HistoryApiClient,
 };
 
-use super::Output;
+use super::{
+    Output,
+    colours::{make_plain, render_coloured},
+};
 use crate::{
     actions::parse_number,
     api::{Result, Visitor, read_clock, select},
@@ -126,9 +126,7 @@ impl LogQuery {
 
     /// Returns the text of a line if it matches. Messages of Wharf itself always do, because they explain missing lines.
     fn filter(&self, entry: &LogEntry) -> Option<String> {
-        let mut text = remove_escapes(&String::from_utf8_lossy(&entry.line));
-        // Browsers would show these as boxes.
-        text.retain(|c| c == '\t' || !c.is_control());
+        let text = make_plain(&String::from_utf8_lossy(&entry.line));
         (self.search.is_empty()
             || entry.stream == "wharf"
             || text.to_ascii_lowercase().contains(&self.search))
@@ -216,7 +214,12 @@ fn render_line(entry: &LogEntry, text: &str, search: &str) -> Markup {
     html! {
         div data-at=(entry.at / 1000) class=[(entry.stream == "wharf").then_some("c11")] {
             (render_time(entry.at / 1_000_000, "clock")) " " b class={ "c" (colour) } { (entry.task) } " "
-            span { (before) @if found.is_some() { mark { (marked) } } (after) @if shown.len() < text.len() { "…" } }
+            // A match is easier to see without colours.
+            @if search.is_empty() && shown.len() == text.len() {
+                span { (render_coloured(&String::from_utf8_lossy(&entry.line))) }
+            } @else {
+                span { (before) @if found.is_some() { mark { (marked) } } (after) @if shown.len() < text.len() { "…" } }
+            }
         }
     }
 }

@@ -48,6 +48,8 @@ class Console:
         self.window.set_default_timeout(TIMEOUT)
         self.page = self.window.new_page()
         self.faults = []
+        # The editor asks before it drops a text.
+        self.page.on("dialog", lambda dialog: dialog.accept())
         self.page.on("pageerror", lambda error: self.faults.append(str(error)))
         self.page.on("console", lambda message: "Content Security Policy" in message.text and self.faults.append(message.text))
 

@@ -7,6 +7,7 @@ import time
 
 from playwright.sync_api import expect, sync_playwright
 
+import daily_work
 from browser import DESKTOP, Console, launch, wait_until, wharf
 
 DIRECTORY = sys.argv[1]
@@ -26,7 +27,7 @@ services:
       update_config: {monitor: 1s}
   db:
     image: busybox:1
-    command: [sh, -c, "printf '\\\\033]0;title\\\\007'; echo ready for connections; sleep 1h"]
+    command: [sh, -c, "printf '\\\\033]0;title\\\\007\\\\033[32m'; echo ready for connections; sleep 1h"]
     volumes: ["data:/data"]
     stop_signal: SIGKILL
     deploy: {placement: {constraints: [node.hostname == a1]}}
@@ -156,6 +157,7 @@ def read_logs(console):
     console.open("stack?name=shop")
     console.follow("Logs", within="#heading")
     console.shows("#lines", re.compile("shop/db.1 ready for connections"))
+    expect(page.locator("#lines span.c2").first).to_have_text("ready for connections")
     console.shows("#lines", re.compile("shop/web.[12] GET /orders/"))
     count = page.locator("#lines > div").count()
     expect(page.locator("#lines > div").nth(count + 1)).to_be_attached()
@@ -272,6 +274,7 @@ def show_project_and_job(console):
     expect(console.page.locator("#heading [role=status]")).to_have_text("idle")
     console.confirm("Run now")
     console.shows("#notice", "Running nightly/report")
+    console.shows("#runs", re.compile("complete.*a user", re.S))
     console.inspect("job")
     wharf("kill", "run/wiki-web-1")
 
@@ -305,6 +308,13 @@ def check_viewer(browser):
         expect(page.locator("main").get_by_role("button")).to_have_count(0)
         expect(page.get_by_role("link", name="Shell")).to_have_count(0)
         console.inspect("viewer")
+        for address in ("stack?name=shop", "volume?name=shop_data", "secrets", "jobs", "routes"):
+            text = console.window.request.get(console.base + address).text()
+            assert 'method="post"' not in text and "nightly" not in text, address
+        page.evaluate("post('find', new URLSearchParams({name: 'o'}))")
+        console.shows("#results", "shop/web")
+        expect(page.locator("#results")).not_to_contain_text(re.compile("blog|someone"))
+        assert console.window.request.get(console.base + "deploy?stack=shop").status == 403
         # The cluster refuses what the page does not offer.
         page.evaluate("post('scale', new URLSearchParams({name: 'shop/web', replicas: 0}))")
         console.shows("#notice", "you may not scale")
@@ -354,7 +364,7 @@ def main():
         with Console(browser, "test") as console:
             check_empty_cluster(console)
             check_strangers(console, browser)
-            for step in (deploy, update, read_logs, use_shell, read_lists, show_project_and_job, find_problems):
+            for step in (deploy, update, read_logs, use_shell, read_lists, show_project_and_job, *daily_work.STEPS, find_problems):
                 print(time.strftime("%T"), step.__name__)
                 step(console)
         check_viewer(browser)

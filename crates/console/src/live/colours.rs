@@ -1,0 +1,81 @@
+//! Colours in lines of logs. Each line begins without one, because the lines of several tasks are mixed.
+
+use maud::{Markup, html};
+use wharf_proto::display::remove_escapes;
+
+/// Largest number of changes of the colour in a line. The rest keeps the last one.
+const MAX_CHANGES: usize = 50;
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct Pen {
+    /// One of the 16 colours of terminals. Others and backgrounds are left out, because they may be unreadable on the page.
+    colour: Option<u8>,
+    is_bold: bool,
+}
+
+impl Pen {
+    /// Applies the numbers of a sequence such as `ESC [ 1;31 m`.
+    fn change(&mut self, numbers: &str) {
+        let mut numbers = numbers.split(';').map(|number| number.parse::<u8>().unwrap_or_default());
+        while let Some(number) = numbers.next() {
+            match number {
+                0 => *self = Pen::default(),
+                1 | 22 => self.is_bold = number == 1,
+                30..=37 => self.colour = Some(number - 30),
+                90..=97 => self.colour = Some(number - 90 + 8),
+                39 => self.colour = None,
+                // A number of a palette follows 5, and red, green and blue follow 2.
+                38 | 48 | 58 => {
+                    let colour = match numbers.next() {
+                        Some(5) => numbers.next().filter(|colour| *colour < 16),
+                        _ => numbers.nth(2).and(None),
+                    };
+                    self.colour = if number == 38 { colour } else { self.colour };
+                }
+                _ => {}
+            }
+        }
+    }
+
+    fn render(self, text: &str) -> Markup {
+        let text = make_plain(text);
+        // Black is the page's background.
+        let colour = self.colour.map(|colour| format!("c{}", if colour == 0 { 8 } else { colour }));
+        let classes: Vec<&str> =
+            colour.as_deref().into_iter().chain(self.is_bold.then_some("bold")).collect();
+        html! { @if classes.is_empty() || text.is_empty() { (text) } @else { span class=(classes.join(" ")) { (text) } } }
+    }
+}
+
+/// Returns a text without escape sequences, and without the characters that browsers would show as boxes.
+pub(super) fn make_plain(text: &str) -> String {
+    let mut text = remove_escapes(text);
+    text.retain(|c| c == '\t' || !c.is_control());
+    text
+}
+
+pub(super) fn render_coloured(line: &str) -> Markup {
+    let (mut parts, mut pen, mut start) = (Vec::new(), Pen::default(), 0);
+    for (position, opening) in line.match_indices("\x1b[").take(MAX_CHANGES) {
+        let rest = &line[position + opening.len()..];
+        let after = rest.trim_start_matches(|c: char| c.is_ascii_digit() || c == ';');
+        if after.starts_with('m') {
+            parts.push(pen.render(&line[start..position]));
+            pen.change(&rest[..rest.len() - after.len()]);
+            start = line.len() - after.len() + 1;
+        }
+    }
+    html! { @for part in parts { (part) } (pen.render(&line[start..])) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn colours_become_classes_and_the_rest_stays_text() {
+        let line = "a\x1b[1;31m<b>\x1b[Ké\x1b[22;48;2;1;31;1mc\x1b[38;5;200md\x1b[30me\x1b[mf\x07\x1b[";
+        let expected = "a<span class=\"c1 bold\">&lt;b&gt;é</span><span class=\"c1\">c</span>d<span class=\"c8\">e</span>f";
+        assert_eq!(render_coloured(line).into_string(), expected);
+    }
+}
