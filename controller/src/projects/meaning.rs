@@ -131,3 +131,65 @@ fn explain_node_path(offer: &OfferedMount, path: &str, initial: &Initial<'_>) ->
         (Meaning::Copy | Meaning::Project, _) => format!("{start}, as before; {remedy}"),
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_commands::{apply_shop, execute};
+    use wharf_cluster::model::{ServiceSpec, Submounts};
+
+    /// Returns a state in which the service `shop/web` mounts a path of its node at `/data`.
+    fn create_state(source: &str) -> State {
+        let source = source.to_owned();
+        let kind = MountKind::Bind {
+            source,
+            create_host_path: true,
+            propagation: None,
+            submounts: Submounts::Included,
+        };
+        let mut web = ServiceSpec::default();
+        web.template.container.mounts = vec![Mount { kind, target: "/data".to_owned(), read_only: false }];
+        let mut state = State::default();
+        execute(&mut state, apply_shop([("web", web)]));
+        state
+    }
+
+    fn offer(service: &str, meaning: Meaning) -> OfferedMount {
+        let (service, target, source) = (service.to_owned(), "/data".to_owned(), "./data".to_owned());
+        OfferedMount { service, target, source, meaning: meaning.into(), ..OfferedMount::default() }
+    }
+
+    #[test]
+    fn a_path_of_a_node_stays_one_until_the_user_chooses() {
+        let (path, state) = ("/home/a/shop/data", create_state("/home/a/shop/data"));
+        let past = Past::new(&state, "shop", None);
+        // A new service of the stack shares the path.
+        for offer in
+            [offer("web", Meaning::Project), offer("web", Meaning::Copy), offer("new", Meaning::Project)]
+        {
+            let decision = past.decide(&offer, path);
+            assert!(matches!(decision, Decision::Stay { initial: Initial::Nothing, .. }), "{decision:?}");
+        }
+        let chosen = OfferedMount { is_chosen: true, ..offer("web", Meaning::Project) };
+        assert_eq!(past.decide(&chosen, path), Decision::Travel { previous: None });
+    }
+
+    #[test]
+    fn data_stays_in_its_place_when_a_project_moves_to_a_repository_and_back() {
+        let (local, relocated) = ("/home/a/shop/data", "/var/lib/wharf/projects/shop/data");
+        for (old, new, root) in
+            [(local, relocated, Some("/var/lib/wharf/projects/shop")), (relocated, local, None)]
+        {
+            let state = create_state(old);
+            let decision = Past::new(&state, "shop", root).decide(&offer("web", Meaning::Node), new);
+            assert!(matches!(decision, Decision::Stay { path, .. } if path == old), "{decision:?}");
+        }
+        // The user may have moved the directory with its data, so another one counts. The plan warns.
+        let state = create_state(local);
+        let decision = Past::new(&state, "shop", None).decide(&offer("web", Meaning::Node), "/srv/shop/data");
+        let Decision::Stay { path: "/srv/shop/data", note: Some(note), .. } = decision else {
+            panic!("{decision:?}")
+        };
+        assert!(note.contains("the data in /home/a/shop/data stays there"), "{note}");
+    }
+}

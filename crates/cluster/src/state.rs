@@ -2,7 +2,7 @@
 //! changes. This file lists the parts of the state, and their items in snapshots.
 //!
 //! Each domain has a module with its queries, its commands (each a `handler`: effects, rights, feature level, audit
-//! entry and secrets) and its events (a `domain`). The domains are `cluster`, `nodes`, `services`, `tasks`, `files`,
+//! entry and secrets) and its events (a `domain`). The domains are `cluster`, `nodes`, `services`, `tasks`, `files`, `projects`,
 //! `volumes`, `directories`, `networks`, `registries`, `access`, `audit`, `certificates` and `proxy`.
 //!
 //! * `notify`: the domain of targets of messages, and of silences

@@ -14,6 +14,7 @@ mod logs;
 mod monitoring;
 mod names;
 mod networks;
+mod projects;
 mod restarting;
 mod shells;
 mod shortcuts;

@@ -53,6 +53,7 @@ mod node_networks;
 mod notifications;
 mod package;
 mod partition;
+mod project_files;
 mod published_compose_files;
 mod published_dockerfiles;
 mod real_servers;

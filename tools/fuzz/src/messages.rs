@@ -36,8 +36,22 @@ pub fn check(data: &[u8]) {
             decoder.push(bytes);
             while let Ok(Some(_)) = decoder.next() {}
         }
+        8 => v1::ProjectListing::decode(bytes).into_iter().for_each(check_listing),
         _ => drop(v1::ControllerMessage::decode(bytes)),
     }
+}
+
+/// Checks that no entry of an accepted listing leads out of it, and that the listing is complete.
+fn check_listing(listing: v1::ProjectListing) {
+    if listing.check().is_err() {
+        return;
+    }
+    let mut parts = listing.entries.iter().flat_map(|entry| std::path::Path::new(&entry.path).components());
+    assert!(parts.all(|part| matches!(part, std::path::Component::Normal(_))));
+    let size: u64 = listing.entries.iter().map(|entry| entry.size).sum();
+    assert_eq!(listing.chunks().map(|(_, size)| size as u64).sum::<u64>(), size);
+    let entries = listing.entries;
+    assert_eq!(v1::ProjectListing::from_entries(entries.clone()).entries, entries);
 }
 
 /// Checks a message of the protobuf type `M`, which is validated by converting it to the type `T` of the model.
@@ -60,7 +74,10 @@ pub fn seeds() -> Vec<Vec<u8>> {
         encode(&mut bytes);
         bytes
     };
-    let mut seeds = Vec::new();
+    let file =
+        v1::ProjectEntry { path: "a/b".into(), size: 1, chunks: vec!["1f".into()], ..Default::default() };
+    let listing = v1::ProjectListing::from_entries([file]);
+    let mut seeds = vec![seed(8, &|buffer| listing.encode_raw(buffer))];
     for entry in crate::codec::log_entries() {
         let envelope = codec::decode_command(&entry, Level::NEWEST).expect("the entry is valid");
         match envelope.command {

@@ -39,6 +39,7 @@ mod owners_and_issuers;
 mod placeholders;
 mod placement;
 mod preview;
+mod projects;
 mod random;
 mod recovery;
 mod redaction;

@@ -265,6 +265,8 @@ impl Objects {
             "ApplyService" => self.create_service_change(|spec| spec.labels = labels),
             "PlanStack" => encode!(PlanStackRequest { changes: unchanged }),
             "ApplyStack" => encode!(ApplyStackRequest { request_id: id, changes: unchanged }),
+            "ProjectApi.UploadProject" => encode!(UploadProjectRequest { stack: "shop" }),
+            "ProjectApi.ReadProject" => encode!(ReadProjectRequest { stack: "shop" }),
             "UndoRollout" => encode!(UndoRolloutRequest { request_id: id, service: "shop/idle" }),
             "CreateContainer" => encode!(CreateContainerRequest {
                 request_id: id,

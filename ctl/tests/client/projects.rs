@@ -1,0 +1,195 @@
+//! Loads projects with their files: what is offered to the cluster, and what a confined tree cannot reach.
+
+use std::{
+    fs,
+    os::unix::fs::symlink,
+    path::{Path, PathBuf},
+};
+use tempfile::TempDir;
+use wharf_client::{
+    LoadInput,
+    project::{Directory, Loader, StoredProject},
+    v1::{Project, offered_mount::Meaning},
+};
+
+/// Directory with the project `shop`, and with room for files beside it.
+struct Machine(TempDir);
+
+impl Machine {
+    /// A path that ends with a slash is a directory.
+    fn with(files: &[(&str, &str)]) -> Self {
+        let machine = Machine(tempfile::tempdir().unwrap());
+        for (path, content) in files {
+            let file = machine.path(path);
+            fs::create_dir_all(if path.ends_with('/') { file.as_path() } else { file.parent().unwrap() })
+                .unwrap();
+            if !path.ends_with('/') {
+                fs::write(file, content).unwrap();
+            }
+        }
+        machine
+    }
+
+    fn path(&self, path: &str) -> PathBuf {
+        self.0.path().join("shop").join(path)
+    }
+
+    fn load(&self, compose: &str, variables: &[(&str, &str)]) -> Result<Project, String> {
+        fs::write(self.path("compose.yaml"), compose).unwrap();
+        let mut input = create_input(&self.0.path().join("shop"));
+        input.environment =
+            variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+        Ok(Loader::local().load_stack(&input).map_err(|error| error.to_string())?.spec.project.unwrap())
+    }
+}
+
+fn create_input(directory: &Path) -> LoadInput {
+    LoadInput {
+        files: vec!["compose.yaml".into()],
+        working_dir: directory.to_owned(),
+        ..LoadInput::default()
+    }
+}
+
+fn mount(volumes: &str) -> String {
+    format!("services: {{web: {{image: a, volumes: [{volumes}]}}}}")
+}
+
+fn contains(project: &Project, text: &str) -> bool {
+    project.chunks.values().any(|chunk| String::from_utf8_lossy(chunk).contains(text))
+}
+
+#[test]
+fn the_files_of_a_mount_suggest_its_meaning() {
+    let machine = Machine::with(&[
+        ("nginx.conf", "a"),
+        ("conf/a.conf", "a"),
+        ("empty/sub/", ""),
+        ("kept/.gitkeep", ""),
+        ("pg/PG_VERSION", "16"),
+        ("app/app.sqlite", "a"),
+        ("acme.json", ""),
+        ("many/", ""),
+        ("../beside/a", "a"),
+    ]);
+    fs::File::create(machine.path("large")).unwrap().set_len((10 << 20) + 1).unwrap();
+    for number in 0..2000 {
+        fs::write(machine.path(&format!("many/{number}")), "").unwrap();
+    }
+    let absolute = machine.path("conf").display().to_string();
+    let long = |source: &str, from: &str| {
+        format!("{{type: bind, source: '{source}', target: /data, x-wharf-from: {from}}}")
+    };
+    let (to_node, to_project, chosen) =
+        (long("./conf", "node"), long("./conf", "project"), long(&absolute, "project"));
+    for (volume, meaning, reason) in [
+        ("./nginx.conf:/etc/nginx.conf", Meaning::Project, ""),
+        ("./conf:/var/lib/grafana/dashboards", Meaning::Project, ""),
+        ("./conf:/data:ro", Meaning::Project, ""),
+        ("./empty:/a:ro", Meaning::Project, ""),
+        (to_project.as_str(), Meaning::Project, ""),
+        (chosen.as_str(), Meaning::Project, ""),
+        ("./conf:/a:rw", Meaning::Copy, ":rw"),
+        ("./conf:/app/data", Meaning::Copy, "programs write to /app/data"),
+        ("./conf:/var/lib/app", Meaning::Copy, "programs write"),
+        ("./app:/a", Meaning::Copy, "app.sqlite"),
+        ("./acme.json:/a", Meaning::Copy, "programs write"),
+        ("./missing:/a", Meaning::Node, "does not exist"),
+        ("./empty:/a", Meaning::Node, "empty"),
+        ("./kept:/a", Meaning::Node, "empty"),
+        ("./pg:/a", Meaning::Node, "database"),
+        ("./large:/a:ro", Meaning::Node, "10 MiB"),
+        ("./many:/a:ro", Meaning::Node, "2000 entries"),
+        ("../beside:/a:ro", Meaning::Node, "outside"),
+        (to_node.as_str(), Meaning::Node, ""),
+    ] {
+        let offer = machine.load(&mount(volume), &[]).unwrap().mounts.remove(0);
+        assert!(offer.meaning() == meaning && offer.reason.contains(reason), "{volume}: {offer:?}");
+    }
+    assert_eq!(machine.load(&mount(&format!("{absolute}:/a:ro")), &[]).unwrap().mounts, []);
+    let error = machine.load(&mount(&long("./large", "project")), &[]).unwrap_err();
+    assert!(error.contains("./large has x-wharf-from: project, but it has more than 10 MiB"), "{error}");
+
+    // A reader sees what another service writes.
+    let both =
+        "services: {a: {image: a, volumes: ['./conf:/a:ro']}, b: {image: a, volumes: ['./conf:/data']}}";
+    assert!(machine.load(both, &[]).unwrap().mounts.iter().all(|offer| offer.meaning() == Meaning::Copy));
+    // A repository is the project.
+    fs::create_dir(machine.path("../.git")).unwrap();
+    let project = machine.load(&mount("../beside:/a:ro"), &[]).unwrap();
+    assert_eq!(
+        (project.mounts[0].meaning(), project.mounts[0].source.as_str()),
+        (Meaning::Project, "../beside")
+    );
+    assert_eq!(project.listing.unwrap().layout.unwrap().directory, "shop");
+}
+
+#[test]
+fn only_what_the_stack_needs_leaves_the_machine() {
+    let machine = Machine::with(&[
+        (".env", "TAG=1"),
+        ("notes.txt", "PRIVATE"),
+        ("app/main.py", "PROGRAM"),
+        ("app/.git/config", "PRIVATE"),
+        ("app/pg/PG_VERSION", "PRIVATE"),
+        ("../outside.env", "A=PRIVATE"),
+        ("../key", "PRIVATE"),
+    ]);
+    symlink(machine.path("../key"), machine.path("app/link")).unwrap();
+    let compose = "services:\n  web:\n    image: a:${TAG}\n    env_file: ../outside.env\n    \
+                   environment: {TOKEN: fixed, LEVEL: $LEVEL}\n    volumes: ['./app:/app', './app/pg:/pg']\n    \
+                   build: {context: ., args: [NPM=$NPM]}\n";
+    let variables = [("LEVEL", "debug"), ("TOKEN", "PRIVATE"), ("NPM", "PRIVATE"), ("OTHER", "PRIVATE")];
+    let project = machine.load(compose, &variables).unwrap();
+    assert!(contains(&project, "PROGRAM") && contains(&project, "TAG=1") && !contains(&project, "PRIVATE"));
+    let paths: Vec<&str> = project.trees["app"].entries.iter().map(|entry| entry.path.as_str()).collect();
+    assert_eq!(paths, ["", "link", "main.py"]);
+    let variables = project.listing.unwrap().layout.unwrap().variables;
+    assert_eq!(variables, [("LEVEL".to_owned(), "debug".to_owned())].into());
+}
+
+#[test]
+fn a_confined_tree_leads_to_nothing_outside() {
+    let machine = Machine::with(&[("../key", "A=PRIVATE"), (".git/config", "A=PRIVATE"), ("sub/own", "A=1")]);
+    let outside = machine.path("../key").canonicalize().unwrap().display().to_string();
+    for (link, target) in [
+        ("up", "../key"),
+        ("absolute", outside.as_str()),
+        ("git", ".git"),
+        ("loop", "loop"),
+        ("inner", "sub/own"),
+    ] {
+        symlink(target, machine.path(link)).unwrap();
+    }
+    let (tree, root) = (Directory(machine.path("")), Path::new("/projects/shop"));
+    let load = |compose: &str| {
+        fs::write(machine.path("compose.yaml"), compose).unwrap();
+        Loader::confined(&tree, root).load_stack(&create_input(root)).map_err(|error| error.to_string())
+    };
+    for path in ["../key", outside.as_str(), "./up", "./absolute", "./.git/config", "./git/config", "./loop"]
+    {
+        for keys in [
+            format!("env_file: {path}}}}}"),
+            format!("label_file: {path}}}}}"),
+            format!("extends: {{file: {path}, service: a}}}}}}"),
+            format!("security_opt: ['seccomp={path}']}}}}"),
+            format!("}}}}\ninclude: [{path}]"),
+            format!("}}}}\nsecrets: {{a: {{file: {path}}}}}"),
+            format!("}}}}\nconfigs: {{a: {{file: {path}}}}}"),
+            format!("volumes: [{{type: bind, source: {path}, target: /a, x-wharf-from: project}}]}}}}"),
+        ] {
+            let error = load(&format!("services: {{web: {{image: a, {keys}")).err().unwrap_or_default();
+            let is_refused = error.contains("not part of the project") || error.contains("too many levels");
+            assert!(is_refused && !error.contains("PRIVATE"), "{keys}: {error}");
+        }
+        let project = load(&mount(&format!("'{path}:/a:ro', '.:/all:ro'"))).unwrap().spec.project.unwrap();
+        assert!(!contains(&project, "PRIVATE"), "{path}");
+    }
+
+    // The stored project has the link and its target, so it can be loaded again.
+    let stack = load("services: {web: {image: a, env_file: inner}}").unwrap();
+    let mut stored = StoredProject::try_from(stack.spec.project.clone().unwrap()).unwrap();
+    assert_eq!(stored.loader().load_stack(&stored.input("shop")).unwrap().spec, stack.spec);
+    stored.write_file("inner", b"A=2").unwrap();
+    assert_eq!(stored.read_file("sub/own").unwrap(), b"A=2");
+}
