@@ -184,7 +184,7 @@ fn check_data(blog: &Project<'_>) {
         &["because programs write to /data. It begins as a copy", "because it does not exist in the project"],
     );
     fs::remove_dir_all(blog.directory.join("data")).unwrap();
-    cluster.run_ok(&["node", "uncordon", "a1"]);
+    cluster.run_ok(&["node", "activate", "a1"]);
     cluster.wait_for_running("blog/db", 1, 60);
     assert_eq!(
         run_in(cluster, "blog/db.1", "cat /data/seed; printf changed >/data/seed; printf row >/files/table"),
