@@ -106,17 +106,18 @@ impl From<&Schedule> for v1::Schedule {
 }
 
 fn convert_image_policy(message: v1::ImagePolicy) -> Result<Box<ImagePolicy>, Invalid> {
-    let v1::ImagePolicy { follow, interval, min_age, window, time_zone, report_only } = message;
-    limits::check_text("image_policy.window", &window)?;
-    let policy = ImagePolicy { follow, interval, min_age, window, time_zone, report_only };
+    let v1::ImagePolicy { follow, interval, min_age, window, time_zone, report_only, file_tag } = message;
+    limits::check_texts("image_policy", [&window, &file_tag].into_iter())?;
+    let policy = ImagePolicy { follow, interval, min_age, window, time_zone, report_only, file_tag };
     policy.check().map_err(|(field, reason)| Invalid::new(field, reason.0).within("image_policy"))?;
     Ok(Box::new(policy))
 }
 
 impl From<&ImagePolicy> for v1::ImagePolicy {
     fn from(policy: &ImagePolicy) -> Self {
-        let ImagePolicy { follow, interval, min_age, window, time_zone, report_only } = policy.clone();
-        v1::ImagePolicy { follow, interval, min_age, window, time_zone, report_only }
+        let ImagePolicy { follow, interval, min_age, window, time_zone, report_only, file_tag } =
+            policy.clone();
+        v1::ImagePolicy { follow, interval, min_age, window, time_zone, report_only, file_tag }
     }
 }
 

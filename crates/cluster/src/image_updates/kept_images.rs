@@ -5,7 +5,7 @@
 
 use super::{find_policy, list_volumes_to_back_up};
 use crate::{
-    model::{ImageParts, ImagePolicy, Service, ServiceName, StackSpec},
+    model::{ImageParts, ImagePolicy, Rollout, RolloutState, Service, ServiceName, StackSpec},
     state::State,
 };
 
@@ -15,6 +15,11 @@ pub fn keep_followed_images(state: &State, spec: &mut StackSpec) -> Vec<(Service
     let mut notes = Vec::new();
     for (name, wanted) in &mut spec.services {
         let Some(policy) = find_policy(state, wanted) else { continue };
+        let unset =
+            wanted.image_policy.as_mut().filter(|own| own.file_tag.is_empty() && own.find_range().is_some());
+        if let Some(own) = unset {
+            ImageParts::split(&wanted.template.container.image).tag.clone_into(&mut own.file_tag);
+        }
         let Some(service) = state.service_named(&ServiceName::new(&spec.name, name)) else { continue };
         let (current, image) = (&service.spec.template.container.image, &mut wanted.template.container.image);
         let Some(reason) = find_reason(state, service, &policy, image) else { continue };
@@ -33,12 +38,15 @@ fn find_reason(state: &State, service: &Service, policy: &ImagePolicy, image: &s
     let history = &service.image_history;
     let (current, wanted) =
         (ImageParts::split(&service.spec.template.container.image), ImageParts::split(image));
-    if current == wanted || current.repository != wanted.repository {
+    if current == wanted || current.repository != wanted.repository || undoes_failed_change(service, image) {
         return None;
     }
     if current.tag != wanted.tag {
         let is_ahead = policy.find_range().is_some_and(|range| range.is_successor(wanted.tag, current.tag));
-        return is_ahead.then_some("it follows a range and has a higher version");
+        // If the file had the present version, it has changed, and its user wants to go back.
+        let is_of_file =
+            service.spec.image_policy.as_ref().is_some_and(|known| known.file_tag == current.tag);
+        return (is_ahead && !is_of_file).then_some("it follows a range and has a higher version");
     }
     // The cluster has changed nothing, so applying the file remains the way to a new image.
     if policy.report_only && history.installed.is_none() {
@@ -54,4 +62,13 @@ fn find_reason(state: &State, service: &Service, policy: &ImagePolicy, image: &s
     } else {
         has_conditions().then_some("a new one first needs its age, its window or a backup")
     }
+}
+
+/// Returns whether `image` is the one from before a change by a user that has not completed.
+fn undoes_failed_change(service: &Service, image: &str) -> bool {
+    let is_open = |rollout: &&Rollout| matches!(rollout.state, RolloutState::Updating | RolloutState::Paused);
+    let before =
+        service.rollout.as_ref().filter(is_open).and_then(|rollout| service.templates.get(&rollout.from));
+    service.image_history.installed.is_none()
+        && before.is_some_and(|template| template.spec.container.image == image)
 }

@@ -22,6 +22,9 @@ pub struct ImagePolicy {
     pub time_zone: String,
     /// True if new images are only reported.
     pub report_only: bool,
+    /// Tag in the file that was applied last, if the service follows a range. The leader sets it.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub file_tag: String,
 }
 
 impl ImagePolicy {
@@ -38,6 +41,7 @@ impl Default for ImagePolicy {
             window: String::new(),
             time_zone: String::new(),
             report_only: false,
+            file_tag: String::new(),
         }
     }
 }

@@ -177,6 +177,7 @@ fn an_update_by_a_user_keeps_its_failure_action() {
         world.run_round();
     }
     assert_eq!(world.service(WEB).rollout.as_ref().unwrap().state, RolloutState::Paused);
+    assert_eq!(find_kept(&world, "web:1@b"), "web:1@b");
 }
 
 #[test]
@@ -193,6 +194,32 @@ fn a_range_moves_only_forward() {
     assert_eq!(check(&mut world, &images), "web:1.10@f");
     images.push("web:1.13@g");
     assert_eq!(check(&mut world, &images), "web:1.13@g");
+}
+
+#[test]
+fn only_the_file_that_has_raised_a_version_lowers_it() {
+    let create_spec = |image| follow(image, &[("follow", "1")]);
+    let mut world = start(create_spec("web:1.2@a"));
+    let apply_file = |world: &mut World, image| {
+        let services = [("web".to_owned(), create_spec(image))].into();
+        let mut spec = StackSpec { name: "shop".to_owned(), services, ..StackSpec::default() };
+        keep_followed_images(&world.state, &mut spec);
+        world.request(Command::ApplyStack { spec, expected_version: None }).unwrap();
+        world.run_for(1000);
+        world.running_images(WEB).remove(0)
+    };
+    assert_eq!(apply_file(&mut world, "web:1.5@b"), "web:1.5@b");
+    assert_eq!(apply_file(&mut world, "web:1.2@a"), "web:1.2@a");
+    assert_eq!(check(&mut world, &["web:1.2@a", "web:1.5@b"]), "web:1.2@a");
+
+    let by_hand = modify((*world.service(WEB).spec).clone(), |spec| {
+        spec.template.container.image = "web:1.5@b".to_owned()
+    });
+    world.apply("shop", vec![("web", by_hand)]).unwrap();
+    world.run_for(1000);
+    for image in ["web:1.2@a", "web:1.3@c", "web:1.2@a"] {
+        assert_eq!(apply_file(&mut world, image), "web:1.5@b", "{image}");
+    }
 }
 
 #[test]
