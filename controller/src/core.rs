@@ -82,6 +82,8 @@ pub struct CoreFields {
     pub replacement: ClusterReplacement,
     /// Collector for the traces of deployments.
     pub(crate) traces: Option<Arc<wharf_traces::Exporter>>,
+    /// Webhooks and statuses of commits.
+    pub(crate) forges: crate::forges::Forges,
     /// Downloads and polls of sources.
     pub(crate) sources: crate::sources::SourceWork,
     /// Entries of the audit log that are not committed yet.

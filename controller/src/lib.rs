@@ -9,7 +9,7 @@
 //! * `volume_jobs`: moves, snapshots, backups and restores of volumes, which the leader has agents do
 //! * `image_updates`: looks for new images of services, and installs them
 //! * [`history`]: measurements and logs of the past, which the agents store
-//! * `sources`: stacks that follow Git repositories
+//! * `sources`: stacks that follow Git repositories; `forges`: their webhooks, and the statuses of their commits
 //! * `audit`: the audit log
 //! * `notify`: messages about problems and deployments
 //! * `outgoing`: connections to servers that users have named
@@ -31,6 +31,7 @@ mod csi;
 mod delegation;
 pub mod disaster;
 mod engine;
+mod forges;
 pub mod gate;
 pub mod history;
 mod identity_api;

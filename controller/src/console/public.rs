@@ -21,6 +21,7 @@ use tonic::{Status, Streaming, body::Body};
 use super::{Console, sessions};
 use crate::{
     core::Core,
+    forges::webhooks,
     login::{BrowserLogin, BrowserLogins, list_providers},
     tunnel::open_tunnel,
 };
@@ -129,6 +130,9 @@ impl PublicConsole {
         let query = parse_fields(uri.query().unwrap_or_default());
         let explain = |answer: Answer| answer.unwrap_or_else(|status| self.show_login(Some(&status), "/"));
         match (&method, uri.path()) {
+            (&Method::POST, path) if path.starts_with(webhooks::PATH) => {
+                webhooks::answer(&self.core, ip, request).await
+            }
             _ if is_foreign => refuse_request(&Status::permission_denied(
                 "only the pages of the console may send this request",
             )),

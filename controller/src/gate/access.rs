@@ -159,6 +159,10 @@ pub fn find_access_rule(path: &str) -> AccessRule {
         ("wharf.v1.ControlApi", method) if STACK_METHODS.contains(&method) => {
             AccessRule { callers: Callers::Users, handler: Handler::Leader }
         }
+        ("wharf.v1.SourceApi", "WakeSource") => AccessRule {
+            callers: Callers::Certificates(&[Role::Controller]),
+            handler: Handler::ThisController,
+        },
         ("wharf.v1.SourceApi", _) => AccessRule { callers: Callers::Users, handler: Handler::Leader },
         ("wharf.v1.ProxyApi", "ListRoutes" | "ListSiteCertificates") => {
             AccessRule { callers: Callers::Users, handler: Handler::Leader }

@@ -1,5 +1,5 @@
 //! Serves `/metrics` and `/targets` over HTTPS, to readers with a token or a certificate. They get only the stacks of their roles.
-//! All other paths of this port belong to the console.
+//! The port also takes webhooks. All other paths belong to the console.
 
 use std::{convert::Infallible, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -24,6 +24,7 @@ use crate::{
     audit, clock,
     console::Console,
     control_api::refuse,
+    forges::webhooks,
     gate::{Caller, find_actor},
     login::find_token_account,
 };
@@ -74,6 +75,9 @@ pub(crate) async fn serve(
                 Ok::<_, Infallible>(match (request.method(), request.uri().path()) {
                     (&Method::GET, "/metrics" | "/targets") => {
                         answer(&collector, &logins, &caller, request).await
+                    }
+                    (&Method::POST, path) if path.starts_with(webhooks::PATH) => {
+                        webhooks::answer(&collector.core, caller.remote_address().ip(), request).await
                     }
                     _ => console.answer(&caller, request).await,
                 })

@@ -323,6 +323,7 @@ async fn start_replica(
         vault,
         replacement,
         traces: settings.traces.clone(),
+        forges: Default::default(),
         sources: crate::sources::SourceWork::new(&settings.data_dir),
         audit: Default::default(),
         problems: Default::default(),

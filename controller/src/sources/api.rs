@@ -87,6 +87,8 @@ impl SourceApi for SourceService {
         if call.rights().allows(Action::Deploy, &source.name) {
             let secret = call.vault.read_source_secret(&state, source, SourceSecret::WebhookSecret)?;
             response.webhook_secret = String::from_utf8_lossy(&secret.unwrap_or_default()).into_owned();
+            response.webhook_url = crate::forges::webhooks::format_url(&state, &source.name);
+            response.forge_error = call.forges.find_error(&source.name);
         }
         Ok(Response::new(response))
     }
@@ -101,6 +103,11 @@ impl SourceApi for SourceService {
         write(&call, &request.request_id, SourceChange::Request { stack: request.name }.into())
             .await
             .map(Response::new)
+    }
+
+    async fn wake_source(&self, request: Request<SourceRequest>) -> ApiResult<WriteResponse> {
+        super::request_look(&self.0, &request.get_ref().name)
+            .map(|()| Response::new(WriteResponse::default()))
     }
 
     async fn approve_source(&self, request: Request<ApproveSourceRequest>) -> ApiResult<WriteResponse> {

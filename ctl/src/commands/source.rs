@@ -182,7 +182,15 @@ async fn show(client: &Client, name: &str) -> Result<()> {
         }
     };
     if !details.webhook_secret.is_empty() {
+        let url = match details.webhook_url.as_str() {
+            "" => format!("https://CONTROLLER:7480/hooks/{}", source.name),
+            url => sanitize(url),
+        };
+        print_line(&format!("URL of the webhook: {url}"))?;
         print_line(&format!("Secret of the webhook: {}", details.webhook_secret))?;
+    }
+    if !details.forge_error.is_empty() {
+        print_line(&format!("The forge lacks the status of a commit: {}", sanitize(&details.forge_error)))?;
     }
     if let Some(plan) = &details.plan {
         print_line(&format!("\nThis plan waits for: wharf source approve {name}"))?;

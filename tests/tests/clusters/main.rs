@@ -35,6 +35,7 @@ mod encrypted_files;
 mod failing_disks;
 mod feature_levels;
 mod floating_address;
+mod forges;
 mod full_disk;
 mod heartbeats;
 mod history;

@@ -66,19 +66,3 @@ pub fn decode_marked_values(content: &[u8]) -> BTreeMap<String, String> {
     let mut texts = content.split(|byte| *byte == 0).map(|text| String::from_utf8_lossy(text).into_owned());
     std::iter::from_fn(|| Some((texts.next()?, texts.next()?))).collect()
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn known_marks_are_replaced_once() {
-        let values = [("A", "<encrypted:B>"), ("B", "b\n="), ("C", "")];
-        let values: BTreeMap<_, _> = values.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
-        assert_eq!(decode_marked_values(&encode_marked_values(&values)), values);
-        let text = "<encrypted:<encrypted:A>@<encrypted:B><encrypted:C><encrypted:D>";
-        assert_eq!(insert_marked_values(text, &values, &mut 15), None);
-        let replaced = insert_marked_values(text, &values, &mut 16).unwrap();
-        assert_eq!(replaced, "<encrypted:<encrypted:B>@b\n=<encrypted:D>");
-    }
-}

@@ -6,7 +6,10 @@ use crate::world::{
 };
 use wharf_cluster::{
     command::Command,
-    model::{FileKind, FileSpec, FileUse, StackSpec},
+    model::{
+        FileKind, FileSpec, FileUse, StackSpec, decode_marked_values, encode_marked_values,
+        insert_marked_values,
+    },
     state::{Rejection, Reply},
 };
 
@@ -152,4 +155,16 @@ fn a_stack_does_not_replace_files_created_outside_it() {
     without_data.services.clear();
     without_data.secrets = [("other_x".to_owned(), FileSpec { data: None, ..create_secret("three") })].into();
     assert!(matches!(apply(&mut world, without_data), Err(Rejection::Conflict(_))));
+}
+
+#[test]
+fn known_marks_are_replaced_once() {
+    let values = [("A", "<encrypted:B>"), ("B", "b\n="), ("C", "")];
+    let values: std::collections::BTreeMap<_, _> =
+        values.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+    assert_eq!(decode_marked_values(&encode_marked_values(&values)), values);
+    let text = "<encrypted:<encrypted:A>@<encrypted:B><encrypted:C><encrypted:D>";
+    assert_eq!(insert_marked_values(text, &values, &mut 15), None);
+    let replaced = insert_marked_values(text, &values, &mut 16).unwrap();
+    assert_eq!(replaced, "<encrypted:<encrypted:B>@b\n=<encrypted:D>");
 }

@@ -1,0 +1,30 @@
+//! What the servers of repositories do besides Git: GitHub, GitLab, Gitea or Forgejo, and Bitbucket.
+//!
+//! * `webhooks`: receives the calls that make a source look at its repository sooner
+//! * `statuses`: the leader's loop that shows the results of deployments at their commits; `api`: its requests
+
+mod api;
+pub(crate) mod statuses;
+pub(crate) mod webhooks;
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use parking_lot::Mutex;
+
+use wharf_identity::Throttle;
+
+/// What a controller remembers about forges.
+#[derive(Debug, Default)]
+pub(crate) struct Forges {
+    /// Limits the webhooks with a wrong signature.
+    senders: Throttle,
+    /// Reason why the last status was not accepted, by source. Only the leader knows it.
+    errors: Mutex<BTreeMap<Arc<str>, String>>,
+}
+
+impl Forges {
+    /// Returns why the forge of a source lacks a status; empty if it has accepted the last ones.
+    pub(crate) fn find_error(&self, source: &str) -> String {
+        self.errors.lock().get(source).cloned().unwrap_or_default()
+    }
+}

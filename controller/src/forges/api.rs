@@ -1,0 +1,243 @@
+//! Builds the request that sets the status of a commit at a forge. It has no I/O.
+
+use anyhow::{Context, Result};
+use reqwest::{StatusCode, Url};
+use ring::digest::{SHA256, digest};
+use serde_json::{Value, json};
+
+use wharf_cluster::{
+    model::{DeploymentState, SourceSpec},
+    sources::{Remote, Scheme},
+};
+
+/// Kind of an API.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Forge {
+    GitHub,
+    GitLab,
+    Gitea,
+    BitbucketCloud,
+    BitbucketDataCenter,
+}
+
+/// Result of a deployment, as far as forges distinguish it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Outcome {
+    Pending,
+    Success,
+    Failure,
+    Cancelled,
+}
+
+/// Repository at a forge.
+#[derive(Debug)]
+pub(super) struct Repository {
+    forge: Forge,
+    /// Address of the forge's pages, without a final slash.
+    site: String,
+    /// Path of the repository within the forge.
+    path: String,
+}
+
+/// Status of one stack at one commit.
+pub(super) struct CommitStatus<'a> {
+    pub(super) stack: &'a str,
+    pub(super) commit: &'a str,
+    pub(super) state: DeploymentState,
+    /// Page with details.
+    pub(super) link: Option<String>,
+}
+
+impl Repository {
+    /// Finds the forge of a source.
+    ///
+    /// # Errors
+    /// If neither its settings nor the name of its server tell the kind.
+    pub(super) fn find(spec: &SourceSpec) -> Result<Self> {
+        let remote = Remote::parse(&spec.url)?;
+        let host = match remote.host.as_str() {
+            // These take SSH at port 443.
+            "ssh.github.com" | "altssh.gitlab.com" | "altssh.bitbucket.org" => {
+                remote.host.split_once('.').map_or("", |(_, domain)| domain)
+            }
+            host => host,
+        };
+        let named = if spec.forge.is_empty() { host } else { spec.forge.as_str() };
+        let bitbucket =
+            if host == "bitbucket.org" { Forge::BitbucketCloud } else { Forge::BitbucketDataCenter };
+        let words = [
+            ("github", Forge::GitHub),
+            ("gitlab", Forge::GitLab),
+            ("gitea", Forge::Gitea),
+            ("forgejo", Forge::Gitea),
+            ("codeberg", Forge::Gitea),
+            ("bitbucket", bitbucket),
+        ];
+        let (_, forge) = words.into_iter().find(|(word, _)| named.contains(*word)).with_context(|| {
+            format!("the name {host} does not tell which kind of forge it is; set the source's --forge")
+        })?;
+        let full_path = remote.path.trim_matches('/').trim_end_matches(".git");
+        // Only GitLab has groups within groups. Elsewhere, more than two parts mean that the forge is in a directory.
+        let start =
+            full_path.rmatch_indices('/').nth(1).filter(|_| forge != Forge::GitLab).map_or(0, |(at, _)| at);
+        let (directory, path) = full_path.split_at(start);
+        let site = match remote.scheme {
+            _ if !spec.forge_url.is_empty() => {
+                let url = spec.forge_url.trim_end_matches('/');
+                let apis = ["/api/v1", "/api/v3", "/api/v4", "/2.0", "/rest/api/latest"];
+                apis.iter().find_map(|api| url.strip_suffix(*api)).unwrap_or(url).to_owned()
+            }
+            Scheme::Ssh if host.contains(':') => format!("https://[{host}]"),
+            Scheme::Ssh => format!("https://{host}"),
+            Scheme::Http | Scheme::Https => {
+                let directory = format!("/{directory}");
+                let directory = directory.strip_suffix("/scm").unwrap_or(&directory).to_owned();
+                Remote { path: directory, ..remote.clone() }.to_string().trim_end_matches('/').to_owned()
+            }
+        };
+        // Only `--forge-url` can tell the directory of a GitLab.
+        let own_directory =
+            site.splitn(4, '/').nth(3).filter(|_| forge == Forge::GitLab && remote.scheme != Scheme::Ssh);
+        let path = own_directory.and_then(|own| path.strip_prefix(own)?.strip_prefix('/')).unwrap_or(path);
+        Ok(Repository { forge, path: path.trim_start_matches('/').to_owned(), site })
+    }
+
+    /// Returns the address and the body of the POST request that sets a status.
+    ///
+    /// # Errors
+    /// If the address is invalid.
+    pub(super) fn build_request(&self, status: &CommitStatus<'_>) -> Result<(Url, Value)> {
+        let (Repository { forge, site, path }, commit) = (self, status.commit);
+        let url = match forge {
+            Forge::GitHub => match site.as_str() {
+                "https://github.com" | "https://api.github.com" => {
+                    format!("https://api.github.com/repos/{path}/statuses/{commit}")
+                }
+                _ => format!("{site}/api/v3/repos/{path}/statuses/{commit}"),
+            },
+            Forge::GitLab => format!("{site}/api/v4/projects/{}/statuses/{commit}", path.replace('/', "%2F")),
+            Forge::Gitea => format!("{site}/api/v1/repos/{path}/statuses/{commit}"),
+            Forge::BitbucketCloud => {
+                let api = site.replace("//bitbucket.org", "//api.bitbucket.org");
+                format!("{api}/2.0/repositories/{path}/commit/{commit}/statuses/build")
+            }
+            Forge::BitbucketDataCenter => {
+                format!(
+                    "{site}/rest/api/latest/projects/{}/commits/{commit}/builds",
+                    path.replace('/', "/repos/")
+                )
+            }
+        };
+        let (outcome, description) = describe(status.state);
+        let (state, context) = (name_outcome(*forge, outcome), format!("wharf/{}", status.stack));
+        let mut body = json!({ "state": state, "description": description });
+        if matches!(forge, Forge::BitbucketCloud | Forge::BitbucketDataCenter) {
+            // A key has at most 40 characters, and a link is required.
+            body["key"] = hex::encode(&digest(&SHA256, context.as_bytes()).as_ref()[..20]).into();
+            body["name"] = context.into();
+            body["url"] = status.link.as_deref().unwrap_or(site).into();
+        } else {
+            body["context"] = context.into();
+            if let Some(link) = &status.link {
+                body["target_url"] = link.as_str().into();
+            }
+        }
+        Ok((Url::parse(&url).context("the forge's address is invalid; correct --forge-url")?, body))
+    }
+
+    /// Returns whether a response means that the commit has the status.
+    pub(super) fn has_accepted(&self, state: DeploymentState, response: StatusCode) -> bool {
+        // GitLab refuses to repeat `running`.
+        let is_repeated =
+            self.forge == Forge::GitLab && !state.is_final() && response == StatusCode::BAD_REQUEST;
+        response.is_success() || is_repeated
+    }
+}
+
+/// Returns what the forge shows. The reason of a failure is left out, because a repository can be public.
+fn describe(state: DeploymentState) -> (Outcome, &'static str) {
+    match state {
+        DeploymentState::Preparing => (Outcome::Pending, "Preparing the deployment"),
+        DeploymentState::Waiting => (Outcome::Pending, "Waiting for approval"),
+        DeploymentState::Deploying => (Outcome::Pending, "Deploying"),
+        DeploymentState::Deployed => (Outcome::Success, "Deployed"),
+        DeploymentState::Unchanged => (Outcome::Success, "Changes nothing in this stack"),
+        DeploymentState::Failed => (Outcome::Failure, "Failed; wharf source show has the reason"),
+        DeploymentState::RolledBack => (Outcome::Failure, "Rolled back; wharf source show has the reason"),
+        DeploymentState::Superseded => (Outcome::Cancelled, "Replaced by a newer deployment"),
+    }
+}
+
+fn name_outcome(forge: Forge, outcome: Outcome) -> &'static str {
+    let [pending, success, failure, cancelled] = match forge {
+        Forge::GitHub => ["pending", "success", "failure", "error"],
+        Forge::Gitea => ["pending", "success", "failure", "warning"],
+        // GitLab's `pending` cannot follow `running`.
+        Forge::GitLab => ["running", "success", "failed", "canceled"],
+        Forge::BitbucketCloud => ["INPROGRESS", "SUCCESSFUL", "FAILED", "STOPPED"],
+        // Older versions know only three states.
+        Forge::BitbucketDataCenter => ["INPROGRESS", "SUCCESSFUL", "FAILED", "FAILED"],
+    };
+    match outcome {
+        Outcome::Pending => pending,
+        Outcome::Success => success,
+        Outcome::Failure => failure,
+        Outcome::Cancelled => cancelled,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn find(url: &str, forge: &str, forge_url: &str) -> Result<Repository> {
+        let (url, forge, forge_url) = (url.to_owned(), forge.to_owned(), forge_url.to_owned());
+        Repository::find(&SourceSpec { url, forge, forge_url, ..SourceSpec::default() })
+    }
+
+    #[test]
+    fn each_forge_gets_its_own_address_and_words() {
+        let status =
+            CommitStatus { stack: "shop", commit: "1a", state: DeploymentState::RolledBack, link: None };
+        for (settings, expected) in [
+            ("git@github.com:a/b.git", "https://api.github.com/repos/a/b/statuses/1a failure"),
+            ("ssh://git@ssh.github.com:443/a/b", "https://api.github.com/repos/a/b/statuses/1a failure"),
+            ("https://x.test/a/b/ github", "https://x.test/api/v3/repos/a/b/statuses/1a failure"),
+            ("git@gitlab.com:a/b/c.git", "https://gitlab.com/api/v4/projects/a%2Fb%2Fc/statuses/1a failed"),
+            (
+                "https://x.test/lab/a/b gitlab https://x.test/lab/api/v4/",
+                "https://x.test/lab/api/v4/projects/a%2Fb/statuses/1a failed",
+            ),
+            (
+                "http://gitea.test:3000/git/a/b.git",
+                "http://gitea.test:3000/git/api/v1/repos/a/b/statuses/1a failure",
+            ),
+            (
+                "ssh://git@x.test:2222/a/b gitea http://y.test",
+                "http://y.test/api/v1/repos/a/b/statuses/1a failure",
+            ),
+            (
+                "git@bitbucket.org:a/b.git",
+                "https://api.bitbucket.org/2.0/repositories/a/b/commit/1a/statuses/build FAILED",
+            ),
+            (
+                "https://bitbucket.test/scm/a/b.git",
+                "https://bitbucket.test/rest/api/latest/projects/a/repos/b/commits/1a/builds FAILED",
+            ),
+        ] {
+            let word = |index: usize| settings.split(' ').nth(index).unwrap_or_default();
+            let (url, body) = find(word(0), word(1), word(2)).unwrap().build_request(&status).unwrap();
+            assert_eq!(format!("{url} {}", body["state"].as_str().unwrap()), expected);
+            match body["key"].as_str() {
+                Some(key) => {
+                    assert!(key.len() == 40 && body["url"].is_string() && body["name"] == "wharf/shop")
+                }
+                None => assert_eq!(body["context"], "wharf/shop"),
+            }
+        }
+        assert!(find("git@x.test:a/b", "", "").unwrap_err().to_string().contains("--forge"));
+        let gitlab = find("git@x.test:a/b", "gitlab", "").unwrap();
+        assert!(gitlab.has_accepted(DeploymentState::Deploying, StatusCode::BAD_REQUEST));
+        assert!(!gitlab.has_accepted(DeploymentState::Deployed, StatusCode::BAD_REQUEST));
+    }
+}
