@@ -1,8 +1,11 @@
 """Steps of pages.py for what people otherwise do in a terminal."""
 
+import http.client
 import http.server
+import json
 import os
 import re
+import socket
 import subprocess
 import sys
 import threading
@@ -74,6 +77,7 @@ def open_site(console):
         console.inspect("empty-" + address)
     files = {"compose.yaml": SITE, ".env": "GREETING=hello\n", "password.txt": "secret", "www/index.html": "first page\n"}
     write_files(f"{DIRECTORY}/site", files)
+    os.mkdir(f"{DIRECTORY}/backups")
     wharf("apply", "-f", f"{DIRECTORY}/site/compose.yaml", "--yes")
     console.open("stack?name=site")
     expect(page.get_by_role("link", name="site.test")).to_have_attribute("href", "https://site.test")
@@ -236,6 +240,28 @@ def stop_and_remove(console):
     expect(page.locator("#list")).not_to_contain_text("site_data")
 
 
+def stop_project(console):
+    """The containers of `docker compose` are stopped and started as Docker does it."""
+    docker = http.client.HTTPConnection("localhost")
+    docker.sock = socket.socket(socket.AF_UNIX)
+    docker.sock.connect(f"{DIRECTORY}/c1/docker.sock")
+    container = {"Image": "busybox:1", "Cmd": ["sleep", "1h"], "StopSignal": "SIGKILL", "Labels": {"com.docker.compose.project": "notes"}}
+
+    def call(method, path, body=None):
+        docker.request(method, path, body and json.dumps(body), {"Content-Type": "application/json"})
+        response = docker.getresponse()
+        text = response.read()
+        assert response.status < 300, text
+
+    call("POST", "/containers/create?name=notes-web-1", container)
+    console.open("stack?name=notes")
+    for button, state in [("Start", "running"), ("Stop", "stopped")]:
+        console.confirm(button)
+        expect(console.page.locator("#heading .state")).to_have_text(state)
+        console.shows("#notice .good", "notes")
+    call("DELETE", "/containers/notes-web-1")
+
+
 class GitHandler(http.server.BaseHTTPRequestHandler):
     """Passes requests to Git's own server."""
 
@@ -285,9 +311,9 @@ def approve_commits(console):
     console.inspect("source")
     console.follow("docs", within="h1")
     console.shows("#heading", "needs approval")
-    wharf("source", "rm", "docs", "--yes")
+    wharf("source", "rm", "docs")
     wharf("rm", "stack", "docs", "--yes", "--detach")
     server.shutdown()
 
 
-STEPS = (open_site, edit_project, back_up_and_restore, find_things, add_secret_and_user, stop_and_remove, approve_commits)
+STEPS = (open_site, edit_project, back_up_and_restore, find_things, add_secret_and_user, stop_and_remove, stop_project, approve_commits)
