@@ -56,10 +56,10 @@ fn describe_stack(state: &State, stack: &Stack, reported: Timestamp, now: Timest
             DeploymentState::Deploying => return None,
             // The return looks like an update of the services.
             DeploymentState::RolledBack => {
-                (lines, has_failed) = (vec![format!("It was rolled back: {reason}")], true)
+                (lines, has_failed) = (vec![format!("It was rolled back: {reason}")], true);
             }
             DeploymentState::Failed => {
-                (lines, has_failed) = (vec![format!("It does not work: {reason}")], true)
+                (lines, has_failed) = (vec![format!("It does not work: {reason}")], true);
             }
             _ => {}
         }
