@@ -43,9 +43,9 @@ fn find_reason(state: &State, service: &Service, policy: &ImagePolicy, image: &s
     }
     if current.tag != wanted.tag {
         let is_ahead = policy.find_range().is_some_and(|range| range.is_successor(wanted.tag, current.tag));
-        // If the file had the present version, it has changed, and its user wants to go back.
-        let is_of_file =
-            service.spec.image_policy.as_ref().is_some_and(|known| known.file_tag == current.tag);
+        // If the file has brought the present version, it has changed, and its user wants to go back.
+        let is_of_file = history.installed.is_none()
+            && service.spec.image_policy.as_ref().is_some_and(|known| known.file_tag == current.tag);
         return (is_ahead && !is_of_file).then_some("it follows a range and has a higher version");
     }
     // The cluster has changed nothing, so applying the file remains the way to a new image.
