@@ -8,7 +8,7 @@ use wharf_tests::sim::{
     checks::Check,
     options::Options,
     run::{choose_options, run_seed_with_options},
-    scenario::run_deposed_leader_scenario,
+    scenario::{run_deposed_leader_scenario, sources::run_source_scenario},
     trace::TraceMode,
 };
 
@@ -42,6 +42,7 @@ fn suitable_checks(bug: Bug) -> &'static [Check] {
         Bug::DirectoriesIgnored => &[Check::EmptyDirectory],
         Bug::LostRunRepeated => &[Check::RunRepeated],
         Bug::ArrivalUnmarked => &[Check::SlotHeldTwice, Check::TwoWriters, Check::DataLost],
+        Bug::DeploymentRepeated => &[Check::DeploymentRepeated],
         Bug::LateRunsDropped => &[Check::RunLost],
         Bug::MovingVolumeUsed => &[Check::DataLost, Check::TwoWriters],
     }
@@ -112,8 +113,8 @@ macro_rules! test_bugs {
 
         #[test]
         fn every_bug_has_a_test() {
-            // `RemovedUnconfirmed` has a separate test.
-            let mut tested = vec![$(Bug::$bug,)* Bug::RemovedUnconfirmed];
+            // The last two have separate tests.
+            let mut tested = vec![$(Bug::$bug,)* Bug::RemovedUnconfirmed, Bug::DeploymentRepeated];
             tested.sort();
             assert_eq!(tested, Bug::ALL);
         }
@@ -154,4 +155,13 @@ fn a_removal_reported_by_a_previous_leader_is_found() {
     activate(None);
     let check = found.expect("the scenario triggers the bug").check;
     assert!(suitable_checks(Bug::RemovedUnconfirmed).contains(&check), "{check}");
+}
+
+#[test]
+fn a_commit_that_is_applied_twice_is_found() {
+    activate(Some(Bug::DeploymentRepeated));
+    let found = (1..MAX_SEEDS).find_map(|seed| run_source_scenario(seed).err());
+    activate(None);
+    let check = found.expect("a seed triggers the bug").check;
+    assert!(suitable_checks(Bug::DeploymentRepeated).contains(&check), "{check}");
 }

@@ -217,6 +217,25 @@ install_route_tools() {
     touch "$route_tools/complete"
 }
 
+# SSH server for the tests of sources.
+ssh_server=$root_dir/target/ssh-server
+
+# Unpacks OpenSSH's server, with its own C library. Installing it would start it on this machine.
+install_ssh_server() {
+    [ ! -e "$ssh_server/complete" ] || return 0
+    print_step "Unpacking sshd in $ssh_server"
+    rm -rf "$ssh_server"
+    unpack_packages bookworm "$ssh_server/root" install --download-only --no-install-recommends openssh-server || exit
+    copy_with_libraries "$ssh_server/root" "$ssh_server" usr/sbin/sshd || exit
+    rm -rf "$ssh_server/root"
+    local libraries
+    libraries=lib/$(gcc -print-multiarch)
+    printf '#!/bin/sh\nexec "%s" --library-path "%s" "%s" "$@"\n' "$ssh_server"/lib*/ld-linux-*.so.* \
+        "$ssh_server/$libraries:$ssh_server/usr/$libraries" "$ssh_server/usr/sbin/sshd" >"$ssh_server/sshd"
+    chmod +x "$ssh_server/sshd"
+    touch "$ssh_server/complete"
+}
+
 # Name server and forward proxy for the tests of ACME.
 acme_tools=$root_dir/target/acme-tools
 
@@ -268,5 +287,5 @@ copy_with_libraries() (
 install_test_tools() {
     install_forge_tools || return
     install_docker_clients && install_login_provider && install_python_tools && install_prometheus && install_test_servers &&
-        install_route_tools && install_acme_tools && install_message_tools
+        install_ssh_server && install_route_tools && install_acme_tools && install_message_tools
 }

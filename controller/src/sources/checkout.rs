@@ -74,38 +74,38 @@ async fn download_project(git: &Git, commit: &mut Commit) -> Result<PathBuf, Tro
 }
 
 /// Downloads one directory of a commit, or all of it.
-async fn download(
-    git: &Git,
-    server: &Server,
-    repository: &Repository,
-    commit: &str,
-    directory: &str,
-) -> Result<(), Trouble> {
+async fn download(git: &Git, server: &Server, repository: &Repository, commit: &str, directory: &str) -> Result<(), Trouble> {
+    // Each way downloads more than the one before. With the filter, the checkout gets the contents that it needs. Old servers, and
+    // those that only serve files, send nothing but whole branches and tags.
+    let ways: [&[&str]; 3] = [
+        &["--filter=blob:none", "--depth=1", "origin", commit],
+        &["--depth=1", "origin", commit],
+        &["origin", "+refs/heads/*:refs/remotes/origin/*", "+refs/tags/*:refs/tags/*"],
+    ];
+    let mut result = Ok(());
+    for way in ways.into_iter().skip(usize::from(directory.is_empty())) {
+        result = download_by(git, server, repository, commit, directory, way).await;
+        let is_unsupported = |text: &String| text.contains("unadvertised object") || text.contains("shallow");
+        if !matches!(&result, Err(Trouble::Passing(text)) if is_unsupported(text)) {
+            break;
+        }
+        fs::remove_dir_all(&repository.data).map_err(Trouble::passing)?;
+    }
+    result
+}
+
+/// Creates a repository, and checks a commit out. `way` are the arguments of `git fetch`.
+async fn download_by(git: &Git, server: &Server, repository: &Repository, commit: &str, directory: &str, way: &[&str]) -> Result<(), Trouble> {
     fs::create_dir_all(&repository.files).map_err(Trouble::passing)?;
     let format = if commit.len() == 64 { "--object-format=sha256" } else { "--object-format=sha1" };
     let place = Some(repository);
     git.run(server, place, &["init", "--quiet", "--template=", format], TIMEOUT).await?;
-    let mut fetch = vec!["fetch", "--quiet", "--no-tags", "--depth=1", "origin", commit];
     if !directory.is_empty() {
-        // The checkout then downloads the contents that it needs.
-        fetch.insert(1, "--filter=blob:none");
         git.run(server, place, &["config", "core.sparseCheckout", "true"], TIMEOUT).await?;
         select_files(repository, directory)?;
     }
-    match git.run(server, place, &fetch, TIMEOUT).await {
-        // Old servers, and those that only serve files, send nothing but whole branches and tags.
-        Err(Trouble::Passing(text)) if text.contains("unadvertised object") || text.contains("shallow") => {
-            let all = [
-                "fetch",
-                "--quiet",
-                "origin",
-                "+refs/heads/*:refs/remotes/origin/*",
-                "+refs/tags/*:refs/tags/*",
-            ];
-            git.run(server, place, &all, TIMEOUT).await
-        }
-        fetched => fetched,
-    }?;
+    let fetch: Vec<&str> = ["fetch", "--quiet", "--no-tags"].into_iter().chain(way.iter().copied()).collect();
+    git.run(server, place, &fetch, TIMEOUT).await?;
     git.run(server, place, &["checkout", "--quiet", "--force", "--detach", commit], TIMEOUT).await.map(drop)
 }
 

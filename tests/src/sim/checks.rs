@@ -84,6 +84,10 @@ pub enum Check {
     BatchTooEarly,
     /// Undoing an update started a version that had failed.
     FailedVersionRestored,
+    /// A commit of a source was applied twice.
+    DeploymentRepeated,
+    /// A commit of a source has no result, has failed although it works, or is not what its stack has.
+    DeploymentLost,
     /// A replica lost entries that it had acknowledged.
     LogLost,
     /// A replica stopped because of an error.
@@ -120,6 +124,8 @@ impl fmt::Display for Check {
             Check::HealthyTaskStopped => "a healthy task on a returning node was stopped",
             Check::BatchTooEarly => "an update started a batch too early",
             Check::FailedVersionRestored => "a version that had failed was restored",
+            Check::DeploymentRepeated => "a commit was applied twice",
+            Check::DeploymentLost => "the deployment of a commit was lost",
             Check::LogLost => "a replica lost its log",
             Check::ReplicaStopped => "a replica stopped by itself",
             Check::Panic => "a panic",

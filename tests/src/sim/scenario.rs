@@ -103,6 +103,7 @@ pub fn run_deposed_leader_scenario() -> Option<Violation> {
 pub mod distance;
 #[cfg(test)]
 mod lost_nodes;
+pub mod sources;
 #[cfg(test)]
 mod support;
 #[cfg(test)]

@@ -73,6 +73,7 @@ mod shared_resources;
 mod short_image_names;
 mod site_certificates;
 mod sites;
+mod sources;
 mod stack;
 mod stored_data;
 mod stores;

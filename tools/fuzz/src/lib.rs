@@ -15,6 +15,7 @@ pub mod layer;
 pub mod logins;
 pub mod messages;
 pub mod names;
+pub mod repositories;
 pub mod requests;
 pub mod routes;
 mod sandbox;
@@ -45,6 +46,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "logins", check: logins::check, seeds: logins::seeds },
     Target { name: "messages", check: messages::check, seeds: messages::seeds },
     Target { name: "names", check: names::check, seeds: names::seeds },
+    Target { name: "repositories", check: repositories::check, seeds: repositories::seeds },
     Target { name: "requests", check: requests::check, seeds: requests::seeds },
     Target { name: "routes", check: routes::check, seeds: routes::seeds },
     Target { name: "targets", check: targets::check, seeds: targets::seeds },

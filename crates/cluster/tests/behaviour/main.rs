@@ -59,6 +59,7 @@ mod services;
 mod single_attempts;
 mod single_services;
 mod single_writer;
+mod sources;
 mod stop_order;
 mod stop_reasons;
 mod storage_and_jobs;

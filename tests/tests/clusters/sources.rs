@@ -1,0 +1,196 @@
+//! Stacks follow repositories on real Git servers, over SSH and HTTP.
+
+use std::{os::unix::fs::symlink, path::Path};
+
+use serde_json::Value;
+use wharf_tests::{Cluster, GitRepository, GitServer, Options, directory_contains, import_busybox, wait_until};
+
+/// Returns a project whose service serves the directory `site`, unless `command` replaces that.
+fn write_project(image: &str, command: &str, more: &str) -> String {
+    format!(
+        "name: ignored
+services:
+  web:
+    {image}
+    command: [sh, -c, '{command}; exec httpd -f -p 8080 -h /site']
+    init: true
+    deploy: {{update_config: {{monitor: 2s}}, restart_policy: {{delay: 200ms}}}}
+{more}"
+    )
+}
+
+fn read_source(cluster: &Cluster) -> Value {
+    cluster.read_json(&["get", "sources", "shop"])[0].take()
+}
+
+/// Waits until the deployment of a commit has ended or waits, checks that state, and returns the deployment.
+#[track_caller]
+fn expect_result(cluster: &Cluster, commit: &str, state: &str) -> Value {
+    let find = |source: &Value| {
+        let mut newest = source["stacks"].as_array()?.iter().map(|stack| &stack["deployments"][0]);
+        newest.find(|found| found["commit"] == commit && found["state"] != "preparing" && found["state"] != "deploying").cloned()
+    };
+    let source = wait_until(&format!("{commit} is {state}"), 120, || read_source(cluster), |source| find(source).is_some());
+    let deployment = find(&source).unwrap();
+    assert_eq!(deployment["state"], state, "{deployment:#}");
+    deployment
+}
+
+/// Makes a commit that must not be applied, and removes it again, as a force push does.
+#[track_caller]
+fn expect_refusal(cluster: &Cluster, repository: &GitRepository, files: &[(&str, &str)], reason: &str) {
+    let failed = expect_result(cluster, &repository.commit(files), "failed");
+    assert!(failed["message"].as_str().unwrap().contains(reason) && failed["applied"] == 0, "{failed:#}");
+    repository.git(&["reset", "-q", "--hard", "HEAD^"]);
+}
+
+fn read_file(cluster: &Cluster, path: &str) -> String {
+    cluster.run_ok(&["exec", "shop/web", "--", "cat", path])
+}
+
+#[test]
+fn a_stack_follows_its_directory_over_ssh_through_failures_and_a_lost_leader() {
+    let mut cluster = Cluster::start_with(Options { agents: 1, ..Options::default() });
+    let (server, image) = (GitServer::start(&cluster), format!("image: {}", import_busybox(&cluster, "1")));
+    let (shop, library) = (server.create("shop"), server.create("library"));
+    // The submodule has another commit than its newest, and a relative address.
+    let pinned = library.commit(&[("logo.txt", "logo")]);
+    library.commit(&[("logo.txt", "later")]);
+    std::fs::create_dir_all(shop.0.join("apps/shop/site/library")).unwrap();
+    shop.git(&["update-index", "--add", "--cacheinfo", &format!("160000,{pinned},apps/shop/site/library")]);
+    let mounts = "    volumes: ['./site:/site:ro', '../shared/motd:/etc/motd:ro', 'data:/data']\nvolumes: {data: {}}\n";
+    let (file, page) = ("apps/shop/compose.yaml", "apps/shop/site/index.html");
+    let first = shop.commit(&[
+        (file, &write_project(&image, "true", mounts)),
+        (page, "one"),
+        ("apps/shared/motd", "hello"),
+        (".gitmodules", "[submodule \"library\"]\npath = apps/shop/site/library\nurl = ../library\n"),
+    ]);
+
+    let added = cluster.run_line(&format!("source add shop {} --directory apps/shop --interval 2s", server.ssh_url("shop")));
+    let is_refused = |source: &Value| source["error"].as_str().unwrap().contains("refuses the deploy key");
+    wait_until("the key is refused", 60, || read_source(&cluster), is_refused);
+    server.authorize(added.lines().find(|line| line.starts_with("ssh-ed25519 ")).expect("a deploy key is printed"));
+    assert_eq!(expect_result(&cluster, &first, "deployed")["author"], "Ann");
+    assert_eq!(cluster.run_line("exec shop/web -- cat /site/index.html /site/library/logo.txt /etc/motd"), "onelogohello");
+    cluster.run_ok(&["exec", "shop/web", "--", "sh", "-c", "echo kept > /data/file"]);
+
+    // A commit for another part of the repository neither restarts the task, nor undoes a change by hand.
+    let task = cluster.running_tasks("shop/web").remove(0).id;
+    cluster.run_line("scale shop/web=2 --detach");
+    expect_result(&cluster, &shop.commit(&[("apps/blog/compose.yaml", "invalid")]), "unchanged");
+    assert!(cluster.run_line("get sources").contains("web: deploy.replicas"));
+    assert!(cluster.run_line("source deploy shop").contains("deployed"));
+    assert_eq!(cluster.wait_for_running("shop/web", 1, 60).remove(0).id, task);
+
+    // The whole commit is rolled back, with its files.
+    let broken = shop.commit(&[(file, &write_project(&image, "exit 7", mounts)), (page, "two")]);
+    let failed = expect_result(&cluster, &broken, "rolled-back");
+    assert!(failed["message"].as_str().unwrap().contains("exit code 7"), "{failed:#}");
+    cluster.wait_for_running("shop/web", 1, 60);
+    assert_eq!(read_file(&cluster, "/site/index.html"), "one");
+
+    // A force push replaces that commit, and the leader is lost while it deploys the new one.
+    shop.git(&["reset", "-q", "--hard", &first]);
+    let (leader, forced) = (cluster.leader(), shop.commit(&[(page, "three")]));
+    let has_begun = |source: &Value| source["stacks"][0]["deployments"][0]["commit"] == forced.as_str();
+    wait_until("the deployment begins", 60, || read_source(&cluster), has_begun);
+    cluster.kill_controller(leader);
+    expect_result(&cluster, &forced, "deployed");
+    assert_eq!(cluster.run_line("exec shop/web -- cat /site/index.html /data/file"), "threekept\n");
+    let events = cluster.run_line("events");
+    for commit in [&broken, &forced] {
+        let described = format!("commit {} by Ann", &commit[..7]);
+        let is_start = |line: &&str| line.contains(" deploying ") && line.contains(&described);
+        assert_eq!(events.lines().filter(is_start).count(), 1, "{events}");
+        assert!(cluster.run_line("audit").contains(&described));
+    }
+    assert!(cluster.run_line("rollout history shop/web").contains(&format!("{} by Ann", &forced[..7])));
+
+    // The new leader insists on the server's key.
+    assert_eq!(read_source(&cluster)["host_keys"].as_array().unwrap().len(), 1);
+    let other_key = read_source(&cluster)["deploy_key"].as_str().unwrap().to_owned();
+    let (_, error) = cluster.run_err(&["source", "set", "shop", "--host-key", &other_key]);
+    assert!(error.contains("another key than before"), "{error}");
+    assert!(cluster.run_line("source set shop --forget-host-keys").contains("unchanged"));
+    cluster.run_line("source rm shop");
+    assert_eq!(cluster.running_tasks("shop/web").len(), 1);
+    assert!((1..=3).all(|number| !directory_contains(Path::new(&cluster.path(&format!("c{number}"))), "OPENSSH PRIVATE KEY")));
+}
+
+#[test]
+fn a_source_over_http_builds_and_previews_within_the_rights_of_its_user() {
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
+    let (server, base) = (GitServer::start(&cluster), import_busybox(&cluster, "1"));
+    cluster.run_ok(&["registry", "set", &cluster.registry_address(), "--default"]);
+    let context = cluster.path("bob.json");
+    cluster.run_ok(&["user", "add", "bob", "--context-file", &context, "--role", "deploy:shop", "--role", "deploy:shop-preview-*"]);
+    cluster.run_ok(&["context", "add", &context, "--name", "bob"]);
+    let shop = server.create("shop");
+    let routed = "    labels: {wharf.route: 'http://shop.test:8080'}\n    environment: [GREETING, HOME, RUST_BACKTRACE]\n";
+    let project = write_project("build: .", "true", routed);
+    let first = shop.commit(&[
+        ("compose.yaml", &project),
+        ("Dockerfile", &format!("FROM {base}\nCOPY index.html /site/\n")),
+        ("index.html", "one"),
+    ]);
+
+    let add = format!("--context bob source add shop {} --interval 1s --var GREETING=hello --detach", server.http_url("shop"));
+    cluster.expect_refusal(&add, "connect:10.88.0.60");
+    cluster.run_line("permit add shop connect:10.88.0.60:8000 host:shop.test");
+    cluster.run_line("permit add shop-preview-* host:*.shop.test");
+    cluster.run_line(&add);
+    cluster.expect_refusal("source deploy shop", "needs a valid token");
+    cluster.run_line(&format!("--context bob source set shop --token-file {} --detach", server.token_file()));
+    expect_result(&cluster, &first, "deployed");
+    assert_eq!(cluster.wait_for_route(0, "http://shop.test/", &[]), "one");
+    let environment = cluster.run_line("exec shop/web -- env");
+    assert!(environment.contains("GREETING=hello") && !environment.contains("RUST_BACKTRACE"), "{environment}");
+    expect_result(&cluster, &shop.commit(&[("README.md", "The image does not have this file.")]), "unchanged");
+
+    // None of these commits changes the stack.
+    let task = cluster.running_tasks("shop/web").remove(0).id;
+    let outside = cluster.write_file("outside.env", "GREETING=outside\n");
+    let with = |more: &str| write_project("build: .", "true", more);
+    expect_refusal(&cluster, &shop, &[("compose.yaml", "services: {}\n")], "services");
+    expect_refusal(&cluster, &shop, &[("compose.yaml", &with("    privileged: true\n"))], "privileged");
+    expect_refusal(&cluster, &shop, &[("compose.yaml", &with(&format!("    env_file: {outside}\n")))], "not part of the project");
+    symlink(&outside, shop.0.join("link")).unwrap();
+    expect_refusal(&cluster, &shop, &[("compose.yaml", &with("    env_file: link\n"))], "not part of the project");
+    symlink(&outside, shop.0.join(".dockerignore")).unwrap();
+    expect_refusal(&cluster, &shop, &[], "not part of the project");
+    let pointer = "version https://git-lfs.github.com/spec/v1\noid sha256:00\nsize 9\n";
+    expect_refusal(&cluster, &shop, &[("index.html", pointer)], "index.html is stored in Git LFS");
+    expect_refusal(&cluster, &shop, &[("Dockerfile", &format!("FROM {base}\nRUN echo no compiler | tr a-z A-Z; exit 1\n"))], "NO COMPILER");
+    assert_eq!(cluster.running_tasks("shop/web").remove(0).id, task);
+
+    // A branch gets a stack and a host name, which go away with it.
+    cluster.run_line("--context bob source set shop --branch main --previews feature/* --detach");
+    shop.git(&["checkout", "-q", "-b", "draft"]);
+    let draft = shop.commit(&[("index.html", "draft")]);
+    shop.git(&["branch", "feature/x"]);
+    shop.git(&["checkout", "-q", "main"]);
+    expect_result(&cluster, &draft, "deployed");
+    assert_eq!(cluster.wait_for_route(0, "http://preview-feature-x.shop.test/", &[]), "draft");
+    assert_eq!(cluster.wait_for_route(0, "http://shop.test/", &[]), "one");
+    shop.git(&["branch", "-D", "feature/x"]);
+    wait_until("the preview is removed", 60, || cluster.run_line("get stacks -o name"), |stacks| !stacks.contains("preview"));
+
+    // A tag waits for approval.
+    cluster.run_line("--context bob source set shop --tags ^1 --needs-approval --detach");
+    let release = shop.commit(&[("index.html", "two")]);
+    shop.git(&["tag", "-a", "-m", "Release", "v1.0.0"]);
+    expect_result(&cluster, &release, "waiting");
+    assert!(cluster.run_line("source show shop").contains("image: another build of"));
+    assert_eq!(read_file(&cluster, "/site/index.html"), "one");
+    cluster.expect_refusal(&format!("source approve shop --yes --commit {first}"), "nothing was approved");
+    cluster.run_line(&format!("source approve shop --yes --commit {release}"));
+    assert_eq!(read_file(&cluster, "/site/index.html"), "two");
+
+    // The source loses its rights with its user, and another address does not get the token.
+    cluster.run_line("user rm bob");
+    cluster.expect_refusal("source deploy shop", "the source has the rights of bob");
+    cluster.expect_refusal(&format!("source set shop --url {}/", server.http_url("shop")), "needs a valid token");
+    let token = std::fs::read_to_string(server.token_file()).unwrap();
+    assert!(!directory_contains(Path::new(&cluster.path("c1")), token.trim()) && !cluster.read_log("c1").contains(token.trim()));
+}
