@@ -40,26 +40,38 @@ impl GitServer {
         let (host, directory) = (cluster.add_host("git", 60), PathBuf::from(cluster.path("git")));
         let write = |name: &str, text: &str, mode: u32| {
             let path = directory.join(name);
-            fs::write(&path, text).and_then(|()| fs::set_permissions(&path, PermissionsExt::from_mode(mode))).expect("write a file");
+            fs::write(&path, text)
+                .and_then(|()| fs::set_permissions(&path, PermissionsExt::from_mode(mode)))
+                .expect("write a file");
         };
         fs::create_dir_all(directory.join("cgi-bin")).expect("create a directory");
-        let backend = format!("#!/bin/sh\nGIT_PROJECT_ROOT={} GIT_HTTP_EXPORT_ALL=1 exec git http-backend\n", directory.display());
+        let backend = format!(
+            "#!/bin/sh\nGIT_PROJECT_ROOT={} GIT_HTTP_EXPORT_ALL=1 exec git http-backend\n",
+            directory.display()
+        );
         write("cgi-bin/git", &backend, 0o755);
         write("httpd.conf", &format!("/:x-access-token:{TOKEN}\n"), 0o600);
         write("token", &format!("{TOKEN}\n"), 0o600);
         write("authorized_keys", "", 0o600);
         let mut keygen = Command::new("ssh-keygen");
-        let created = keygen.args(["-q", "-t", "ed25519", "-N", "", "-f"]).arg(directory.join("host_key")).status();
+        let created =
+            keygen.args(["-q", "-t", "ed25519", "-N", "", "-f"]).arg(directory.join("host_key")).status();
         assert!(created.expect("ssh-keygen can be run").success());
         let sshd = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/ssh-server/sshd");
         assert!(sshd.exists(), "deploy/test creates {}", sshd.display());
         let (mut ssh, mut http) = (host.command("unshare"), host.command("busybox"));
         ssh.args(["--mount", "sh", "-c", START_SSH]).arg(sshd).current_dir(&directory).env("PWD", &directory);
         http.args(["httpd", "-f", "-p", "8000", "-c", "httpd.conf"]).current_dir(&directory);
-        let programs = [Process::spawn(ssh, &directory.join("sshd.log")), Process::spawn(http, &directory.join("httpd.log"))];
+        let programs = [
+            Process::spawn(ssh, &directory.join("sshd.log")),
+            Process::spawn(http, &directory.join("httpd.log")),
+        ];
         wait_for("the Git server listens", 30, || {
             let sockets = host.command("ss").arg("-Hltn").output().expect("ss can be run").stdout;
-            [":2222", ":8000"].iter().all(|port| String::from_utf8_lossy(&sockets).contains(port)).then_some(())
+            [":2222", ":8000"]
+                .iter()
+                .all(|port| String::from_utf8_lossy(&sockets).contains(port))
+                .then_some(())
         });
         GitServer { directory, _programs: programs, host }
     }
@@ -118,7 +130,8 @@ impl GitRepository {
     /// If it fails.
     pub fn git(&self, args: &[&str]) -> String {
         let mut git = Command::new("git");
-        git.args(["-c", "user.name=Ann", "-c", "user.email=ann@example.org"]).env("GIT_CONFIG_GLOBAL", "/dev/null");
+        git.args(["-c", "user.name=Ann", "-c", "user.email=ann@example.org"])
+            .env("GIT_CONFIG_GLOBAL", "/dev/null");
         let output = git.args(args).current_dir(&self.0).output().expect("git can be run");
         assert!(output.status.success(), "git {args:?}: {}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8_lossy(&output.stdout).trim().to_owned()

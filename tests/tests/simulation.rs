@@ -52,12 +52,15 @@ fn faults_repeat_no_deployment_of_a_source_and_lose_none() {
     let seeds = first..first + read_number("WHARF_SIM_SEEDS").unwrap_or(0).max(8);
     let (mut deployed, mut rolled_back, mut takeovers) = (0, 0, 0);
     for seed in seeds {
-        let results = run_source_scenario(seed).unwrap_or_else(|violation| panic!("seed {seed}: {violation:?}"));
+        let results =
+            run_source_scenario(seed).unwrap_or_else(|violation| panic!("seed {seed}: {violation:?}"));
         deployed += results.deployed;
         rolled_back += results.rolled_back;
         takeovers += results.takeovers;
     }
-    println!("{deployed} commits deployed, {rolled_back} rolled back, {takeovers} taken over by another leader");
+    println!(
+        "{deployed} commits deployed, {rolled_back} rolled back, {takeovers} taken over by another leader"
+    );
     assert!(deployed > 0 && rolled_back > 0 && takeovers > 0);
 }
 

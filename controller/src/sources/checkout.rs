@@ -74,7 +74,13 @@ async fn download_project(git: &Git, commit: &mut Commit) -> Result<PathBuf, Tro
 }
 
 /// Downloads one directory of a commit, or all of it.
-async fn download(git: &Git, server: &Server, repository: &Repository, commit: &str, directory: &str) -> Result<(), Trouble> {
+async fn download(
+    git: &Git,
+    server: &Server,
+    repository: &Repository,
+    commit: &str,
+    directory: &str,
+) -> Result<(), Trouble> {
     // Each way downloads more than the one before. With the filter, the checkout gets the contents that it needs. Old servers, and
     // those that only serve files, send nothing but whole branches and tags.
     let ways: [&[&str]; 3] = [
@@ -95,7 +101,14 @@ async fn download(git: &Git, server: &Server, repository: &Repository, commit: &
 }
 
 /// Creates a repository, and checks a commit out. `way` are the arguments of `git fetch`.
-async fn download_by(git: &Git, server: &Server, repository: &Repository, commit: &str, directory: &str, way: &[&str]) -> Result<(), Trouble> {
+async fn download_by(
+    git: &Git,
+    server: &Server,
+    repository: &Repository,
+    commit: &str,
+    directory: &str,
+    way: &[&str],
+) -> Result<(), Trouble> {
     fs::create_dir_all(&repository.files).map_err(Trouble::passing)?;
     let format = if commit.len() == 64 { "--object-format=sha256" } else { "--object-format=sha1" };
     let place = Some(repository);

@@ -3,7 +3,9 @@
 use std::{os::unix::fs::symlink, path::Path};
 
 use serde_json::Value;
-use wharf_tests::{Cluster, GitRepository, GitServer, Options, directory_contains, import_busybox, wait_until};
+use wharf_tests::{
+    Cluster, GitRepository, GitServer, Options, directory_contains, import_busybox, wait_until,
+};
 
 /// Returns a project whose service serves the directory `site`, unless `command` replaces that.
 fn write_project(image: &str, command: &str, more: &str) -> String {
@@ -28,9 +30,18 @@ fn read_source(cluster: &Cluster) -> Value {
 fn expect_result(cluster: &Cluster, commit: &str, state: &str) -> Value {
     let find = |source: &Value| {
         let mut newest = source["stacks"].as_array()?.iter().map(|stack| &stack["deployments"][0]);
-        newest.find(|found| found["commit"] == commit && found["state"] != "preparing" && found["state"] != "deploying").cloned()
+        newest
+            .find(|found| {
+                found["commit"] == commit && found["state"] != "preparing" && found["state"] != "deploying"
+            })
+            .cloned()
     };
-    let source = wait_until(&format!("{commit} is {state}"), 120, || read_source(cluster), |source| find(source).is_some());
+    let source = wait_until(
+        &format!("{commit} is {state}"),
+        120,
+        || read_source(cluster),
+        |source| find(source).is_some(),
+    );
     let deployment = find(&source).unwrap();
     assert_eq!(deployment["state"], state, "{deployment:#}");
     deployment
@@ -67,12 +78,18 @@ fn a_stack_follows_its_directory_over_ssh_through_failures_and_a_lost_leader() {
         (".gitmodules", "[submodule \"library\"]\npath = apps/shop/site/library\nurl = ../library\n"),
     ]);
 
-    let added = cluster.run_line(&format!("source add shop {} --directory apps/shop --interval 2s", server.ssh_url("shop")));
+    let added = cluster
+        .run_line(&format!("source add shop {} --directory apps/shop --interval 2s", server.ssh_url("shop")));
     let is_refused = |source: &Value| source["error"].as_str().unwrap().contains("refuses the deploy key");
     wait_until("the key is refused", 60, || read_source(&cluster), is_refused);
-    server.authorize(added.lines().find(|line| line.starts_with("ssh-ed25519 ")).expect("a deploy key is printed"));
+    server.authorize(
+        added.lines().find(|line| line.starts_with("ssh-ed25519 ")).expect("a deploy key is printed"),
+    );
     assert_eq!(expect_result(&cluster, &first, "deployed")["author"], "Ann");
-    assert_eq!(cluster.run_line("exec shop/web -- cat /site/index.html /site/library/logo.txt /etc/motd"), "onelogohello");
+    assert_eq!(
+        cluster.run_line("exec shop/web -- cat /site/index.html /site/library/logo.txt /etc/motd"),
+        "onelogohello"
+    );
     cluster.run_ok(&["exec", "shop/web", "--", "sh", "-c", "echo kept > /data/file"]);
 
     // A commit for another part of the repository neither restarts the task, nor undoes a change by hand.
@@ -115,7 +132,10 @@ fn a_stack_follows_its_directory_over_ssh_through_failures_and_a_lost_leader() {
     assert!(cluster.run_line("source set shop --forget-host-keys").contains("unchanged"));
     cluster.run_line("source rm shop");
     assert_eq!(cluster.running_tasks("shop/web").len(), 1);
-    assert!((1..=3).all(|number| !directory_contains(Path::new(&cluster.path(&format!("c{number}"))), "OPENSSH PRIVATE KEY")));
+    assert!((1..=3).all(|number| !directory_contains(
+        Path::new(&cluster.path(&format!("c{number}"))),
+        "OPENSSH PRIVATE KEY"
+    )));
 }
 
 #[test]
@@ -124,7 +144,17 @@ fn a_source_over_http_builds_and_previews_within_the_rights_of_its_user() {
     let (server, base) = (GitServer::start(&cluster), import_busybox(&cluster, "1"));
     cluster.run_ok(&["registry", "set", &cluster.registry_address(), "--default"]);
     let context = cluster.path("bob.json");
-    cluster.run_ok(&["user", "add", "bob", "--context-file", &context, "--role", "deploy:shop", "--role", "deploy:shop-preview-*"]);
+    cluster.run_ok(&[
+        "user",
+        "add",
+        "bob",
+        "--context-file",
+        &context,
+        "--role",
+        "deploy:shop",
+        "--role",
+        "deploy:shop-preview-*",
+    ]);
     cluster.run_ok(&["context", "add", &context, "--name", "bob"]);
     let shop = server.create("shop");
     let routed = "    labels: {wharf.route: 'http://shop.test:8080'}\n    environment: [GREETING, HOME, RUST_BACKTRACE]\n";
@@ -135,7 +165,10 @@ fn a_source_over_http_builds_and_previews_within_the_rights_of_its_user() {
         ("index.html", "one"),
     ]);
 
-    let add = format!("--context bob source add shop {} --interval 1s --var GREETING=hello --detach", server.http_url("shop"));
+    let add = format!(
+        "--context bob source add shop {} --interval 1s --var GREETING=hello --detach",
+        server.http_url("shop")
+    );
     cluster.expect_refusal(&add, "connect:10.88.0.60");
     cluster.run_line("permit add shop connect:10.88.0.60:8000 host:shop.test");
     cluster.run_line("permit add shop-preview-* host:*.shop.test");
@@ -145,8 +178,15 @@ fn a_source_over_http_builds_and_previews_within_the_rights_of_its_user() {
     expect_result(&cluster, &first, "deployed");
     assert_eq!(cluster.wait_for_route(0, "http://shop.test/", &[]), "one");
     let environment = cluster.run_line("exec shop/web -- env");
-    assert!(environment.contains("GREETING=hello") && !environment.contains("RUST_BACKTRACE"), "{environment}");
-    expect_result(&cluster, &shop.commit(&[("README.md", "The image does not have this file.")]), "unchanged");
+    assert!(
+        environment.contains("GREETING=hello") && !environment.contains("RUST_BACKTRACE"),
+        "{environment}"
+    );
+    expect_result(
+        &cluster,
+        &shop.commit(&[("README.md", "The image does not have this file.")]),
+        "unchanged",
+    );
 
     // None of these commits changes the stack.
     let task = cluster.running_tasks("shop/web").remove(0).id;
@@ -154,14 +194,29 @@ fn a_source_over_http_builds_and_previews_within_the_rights_of_its_user() {
     let with = |more: &str| write_project("build: .", "true", more);
     expect_refusal(&cluster, &shop, &[("compose.yaml", "services: {}\n")], "services");
     expect_refusal(&cluster, &shop, &[("compose.yaml", &with("    privileged: true\n"))], "privileged");
-    expect_refusal(&cluster, &shop, &[("compose.yaml", &with(&format!("    env_file: {outside}\n")))], "not part of the project");
+    expect_refusal(
+        &cluster,
+        &shop,
+        &[("compose.yaml", &with(&format!("    env_file: {outside}\n")))],
+        "not part of the project",
+    );
     symlink(&outside, shop.0.join("link")).unwrap();
-    expect_refusal(&cluster, &shop, &[("compose.yaml", &with("    env_file: link\n"))], "not part of the project");
+    expect_refusal(
+        &cluster,
+        &shop,
+        &[("compose.yaml", &with("    env_file: link\n"))],
+        "not part of the project",
+    );
     symlink(&outside, shop.0.join(".dockerignore")).unwrap();
     expect_refusal(&cluster, &shop, &[], "not part of the project");
     let pointer = "version https://git-lfs.github.com/spec/v1\noid sha256:00\nsize 9\n";
     expect_refusal(&cluster, &shop, &[("index.html", pointer)], "index.html is stored in Git LFS");
-    expect_refusal(&cluster, &shop, &[("Dockerfile", &format!("FROM {base}\nRUN echo no compiler | tr a-z A-Z; exit 1\n"))], "NO COMPILER");
+    expect_refusal(
+        &cluster,
+        &shop,
+        &[("Dockerfile", &format!("FROM {base}\nRUN echo no compiler | tr a-z A-Z; exit 1\n"))],
+        "NO COMPILER",
+    );
     assert_eq!(cluster.running_tasks("shop/web").remove(0).id, task);
 
     // A branch gets a stack and a host name, which go away with it.
@@ -174,7 +229,12 @@ fn a_source_over_http_builds_and_previews_within_the_rights_of_its_user() {
     assert_eq!(cluster.wait_for_route(0, "http://preview-feature-x.shop.test/", &[]), "draft");
     assert_eq!(cluster.wait_for_route(0, "http://shop.test/", &[]), "one");
     shop.git(&["branch", "-D", "feature/x"]);
-    wait_until("the preview is removed", 60, || cluster.run_line("get stacks -o name"), |stacks| !stacks.contains("preview"));
+    wait_until(
+        "the preview is removed",
+        60,
+        || cluster.run_line("get stacks -o name"),
+        |stacks| !stacks.contains("preview"),
+    );
 
     // A tag waits for approval.
     cluster.run_line("--context bob source set shop --tags ^1 --needs-approval --detach");
@@ -190,7 +250,13 @@ fn a_source_over_http_builds_and_previews_within_the_rights_of_its_user() {
     // The source loses its rights with its user, and another address does not get the token.
     cluster.run_line("user rm bob");
     cluster.expect_refusal("source deploy shop", "the source has the rights of bob");
-    cluster.expect_refusal(&format!("source set shop --url {}/", server.http_url("shop")), "needs a valid token");
+    cluster.expect_refusal(
+        &format!("source set shop --url {}/", server.http_url("shop")),
+        "needs a valid token",
+    );
     let token = std::fs::read_to_string(server.token_file()).unwrap();
-    assert!(!directory_contains(Path::new(&cluster.path("c1")), token.trim()) && !cluster.read_log("c1").contains(token.trim()));
+    assert!(
+        !directory_contains(Path::new(&cluster.path("c1")), token.trim())
+            && !cluster.read_log("c1").contains(token.trim())
+    );
 }

@@ -19,8 +19,8 @@ pub mod repositories;
 pub mod requests;
 pub mod routes;
 mod sandbox;
-pub mod targets;
 pub mod sops;
+pub mod targets;
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -10,10 +10,13 @@ use wharf_cluster::{
     command::{Command, DeploymentStep, Preparation, SourceChange},
     ids::Timestamp,
     model::{
-        Blob, Commit, Delegate, Deployment, DeploymentState, FailureAction, FileKind, FileSpec, FileUse, Order, Port,
-        ServiceName, ServiceSpec, Source, SourceSecret, SourceSpec, SourceStack, StackSpec,
+        Blob, Commit, Delegate, Deployment, DeploymentState, FailureAction, FileKind, FileSpec, FileUse,
+        Grant, Order, Port, ServiceName, ServiceSpec, Source, SourceSecret, SourceSpec, SourceStack,
+        StackSpec,
     },
-    sources::{Listing, Remote, adapt_for_preview, check_source, judge_trial, list_changes_by_hand, plan_look},
+    sources::{
+        Listing, Remote, adapt_for_preview, check_source, judge_trial, list_changes_by_hand, plan_look,
+    },
     state::{Outcome, SnapshotItem},
 };
 
@@ -29,7 +32,8 @@ fn start(spec: SourceSpec) -> World {
 
 /// Returns the listing of a repository whose references have commits of one repeated digit.
 fn list(references: &[(&str, char)]) -> Listing {
-    let lines = references.iter().map(|(name, digit)| format!("{}\trefs/{name}\n", digit.to_string().repeat(40)));
+    let lines =
+        references.iter().map(|(name, digit)| format!("{}\trefs/{name}\n", digit.to_string().repeat(40)));
     Listing::parse(&format!("ref: refs/heads/main\tHEAD\n{}", lines.collect::<String>()))
 }
 
@@ -50,7 +54,8 @@ fn read_last(world: &World) -> Deployment {
 fn take_step(world: &mut World, name: &str, create: impl FnOnce(Preparation) -> DeploymentStep) -> Outcome {
     let last = read_stack(world, name).deployments.pop().unwrap();
     let commit = Commit { author: "Ann".to_owned(), ..last.commit.clone() };
-    let step = Box::new(create(Preparation { fingerprint: commit.id.clone(), commit, ..Preparation::default() }));
+    let step =
+        Box::new(create(Preparation { fingerprint: commit.id.clone(), commit, ..Preparation::default() }));
     world.propose(SourceChange::Advance { stack: name.to_owned(), number: last.number, step }.into())
 }
 
@@ -87,7 +92,8 @@ fn deploy(world: &mut World, commit: char, services: &[(&str, ServiceSpec)]) -> 
 
 fn watch(image: &str, replicas: u32) -> ServiceSpec {
     modify(replicated(image, replicas), |spec| {
-        (spec.update, spec.template.restart.delay) = (update_config(1, Order::StopFirst, FailureAction::Pause), 1000);
+        (spec.update, spec.template.restart.delay) =
+            (update_config(1, Order::StopFirst, FailureAction::Pause), 1000);
     })
 }
 
@@ -96,15 +102,32 @@ fn a_failed_commit_is_rolled_back_as_a_whole_and_skipped() {
     let mut world = start(SourceSpec::default());
     let with_secret = |version: &str, services: &[(&str, ServiceSpec)]| {
         let mut spec = create_spec("shop", services);
-        let file = FileSpec { version: version.to_owned(), data: Some(vec![1].into()), ..FileSpec::default() };
+        let file =
+            FileSpec { version: version.to_owned(), data: Some(vec![1].into()), ..FileSpec::default() };
         spec.secrets.insert("shop_key".to_owned(), file);
         spec
     };
-    let key = FileUse { kind: FileKind::Secret, source: "shop_key".to_owned(), ..FileUse::default() };
+    let key = FileUse {
+        kind: FileKind::Secret,
+        source: "shop_key".to_owned(),
+        version: String::new(),
+        target: "/key".to_owned(),
+        uid: 0,
+        gid: 0,
+        mode: 0o400,
+    };
     let old = modify(with_volume(watch("old:1", 1)), |spec| spec.template.container.files = vec![key]);
     look(&mut world, &[("heads/main", '1')]);
-    apply(&mut world, with_secret("a", &[("web", watch("web:1", 3)), ("api", watch("api:1", 1)), ("old", old)])).unwrap();
-    assert_eq!(await_verdict(&mut world, 3).state, DeploymentState::Deploying, "new tasks are watched for 5 s");
+    apply(
+        &mut world,
+        with_secret("a", &[("web", watch("web:1", 3)), ("api", watch("api:1", 1)), ("old", old)]),
+    )
+    .unwrap();
+    assert_eq!(
+        await_verdict(&mut world, 3).state,
+        DeploymentState::Deploying,
+        "new tasks are watched for 5 s"
+    );
     assert_eq!(await_verdict(&mut world, 9).state, DeploymentState::Deployed);
 
     // The second commit is not known to work when the third one comes, so the stack returns to the first.
@@ -143,12 +166,22 @@ fn new_services_jobs_and_tasks_without_a_node_are_judged() {
     assert_eq!(first.state, DeploymentState::Failed);
     assert!(first.message.ends_with("there is no earlier version to return to"), "{}", first.message);
     let web = ("web", watch("web:1", 1));
-    assert_eq!(deploy(&mut world, '2', &[web.clone(), ("seed", job("job:1", 2, 2))]).state, DeploymentState::Deployed);
-    assert_eq!(deploy(&mut world, '3', &[web.clone(), ("new", watch("failing:1", 1))]).state, DeploymentState::RolledBack);
+    assert_eq!(
+        deploy(&mut world, '2', &[web.clone(), ("seed", job("job:1", 2, 2))]).state,
+        DeploymentState::Deployed
+    );
+    assert_eq!(
+        deploy(&mut world, '3', &[web.clone(), ("new", watch("failing:1", 1))]).state,
+        DeploymentState::RolledBack
+    );
     let huge = modify(watch("new:1", 1), |spec| spec.template.resources.reservations.memory = 5000);
     let late = deploy(&mut world, '4', &[web, ("new", huge)]);
     assert_eq!(late.state, DeploymentState::RolledBack);
-    assert!(late.message.contains("no progress for 600s") && late.message.contains("memory"), "{}", late.message);
+    assert!(
+        late.message.contains("no progress for 600s") && late.message.contains("memory"),
+        "{}",
+        late.message
+    );
 }
 
 #[test]
@@ -157,7 +190,10 @@ fn a_lost_node_fails_no_commit() {
     deploy(&mut world, '1', &[("db", with_volume(watch("db:1", 1)))]);
     let node = world.running("shop/db")[0].node.unwrap();
     world.lose_node(node);
-    assert_eq!(deploy(&mut world, '2', &[("db", with_volume(watch("db:2", 1)))]).state, DeploymentState::Deploying);
+    assert_eq!(
+        deploy(&mut world, '2', &[("db", with_volume(watch("db:2", 1)))]).state,
+        DeploymentState::Deploying
+    );
     world.return_node(node);
     assert_eq!(await_verdict(&mut world, 60).state, DeploymentState::Deployed);
 }
@@ -170,14 +206,21 @@ fn changes_by_hand_are_shown_and_kept() {
     world.request(Command::RestartService { service: web.clone() }).unwrap();
     assert!(list_changes_by_hand(&world.state, "shop", &read_stack(&world, "shop")).is_empty());
     world.request(Command::ScaleServices { replicas: vec![(web, 0)] }).unwrap();
-    world.request(Command::RemoveService { service: ServiceName::new("shop", "api"), volumes: false }).unwrap();
+    world
+        .request(Command::RemoveService { service: ServiceName::new("shop", "api"), volumes: false })
+        .unwrap();
     look(&mut world, &[("heads/main", '2')]);
     assert!(take_step(&mut world, "shop", |prepared| DeploymentStep::Skip { prepared }).is_err());
-    let same = |prepared: Preparation| DeploymentStep::Skip { prepared: Preparation { fingerprint: "1".repeat(40), ..prepared } };
+    let same = |prepared: Preparation| DeploymentStep::Skip {
+        prepared: Preparation { fingerprint: "1".repeat(40), ..prepared },
+    };
     take_step(&mut world, "shop", same).unwrap();
     let stack = read_stack(&world, "shop");
     assert_eq!(stack.running.as_ref().unwrap().commit.id, "2".repeat(40));
-    assert_eq!(list_changes_by_hand(&world.state, "shop", &stack), ["api was removed", "web: deploy.replicas"]);
+    assert_eq!(
+        list_changes_by_hand(&world.state, "shop", &stack),
+        ["api was removed", "web: deploy.replicas"]
+    );
 
     // A rollback does not undo the repair that somebody makes meanwhile.
     look(&mut world, &[("heads/main", '3')]);
@@ -192,21 +235,26 @@ fn changes_by_hand_are_shown_and_kept() {
 fn a_rollback_stays_within_the_rights_of_the_author() {
     let mut world = start(SourceSpec::default());
     deploy(&mut world, '1', &[("web", watch("web:1", 1))]);
-    let author = Delegate { name: "bob".to_owned(), account: Some("removed".to_owned()), ..Delegate::default() };
+    let author =
+        Delegate { name: "bob".to_owned(), account: Some("removed".to_owned()), ..Delegate::default() };
     let source = Box::new(Source { author, ..Source::clone(world.state.source("shop").unwrap()) });
     let command = Command::from(SourceChange::Set { source });
-    let rights = |role: &str| Rights::from_iter([role.parse::<wharf_cluster::model::Grant>().unwrap()]);
+    let rights = |role: &str| Rights::from_iter([role.parse::<Grant>().unwrap()]);
     assert!(check_command(&world.state, &rights("operate:shop"), &command).is_err());
     assert!(check_command(&world.state, &rights("deploy:shop"), &command).is_ok());
     world.request(command).unwrap();
     let failed = deploy(&mut world, '2', &[("web", watch("failing:1", 1))]);
-    assert!(failed.state == DeploymentState::Failed && failed.message.contains("can't go back"), "{failed:?}");
+    assert!(
+        failed.state == DeploymentState::Failed && failed.message.contains("can't go back"),
+        "{failed:?}"
+    );
 }
 
 #[test]
 fn late_looks_steps_and_approvals_change_nothing() {
     let mut world = start(SourceSpec::default());
-    let slow = plan_look(&world.state, world.state.source("shop").unwrap(), Ok(list(&[("heads/main", '1')]))).unwrap();
+    let slow = plan_look(&world.state, world.state.source("shop").unwrap(), Ok(list(&[("heads/main", '1')])))
+        .unwrap();
     look(&mut world, &[("heads/main", '2')]);
     assert!(world.propose(slow.into()).is_err());
     let wait = |prepared| DeploymentStep::Wait { prepared, plan: b"plan".to_vec().into() };
@@ -229,17 +277,24 @@ fn late_looks_steps_and_approvals_change_nothing() {
 fn tags_are_followed_by_their_range() {
     let mut world = start(SourceSpec { tags: "^1.2".to_owned(), ..SourceSpec::default() });
     look(&mut world, &[("heads/main", '1'), ("tags/v2.0.0", '2')]);
-    assert!(world.state.source("shop").unwrap().error.as_ref().unwrap().message.contains("no tag in the range"));
-    look(&mut world, &[("tags/v1.9.0", '3'), ("tags/v1.10.0", '4'), ("tags/v1.10.0^{}", '5'), ("tags/v1.11.0-rc1", '6')]);
+    assert!(
+        world.state.source("shop").unwrap().error.as_ref().unwrap().message.contains("no tag in the range")
+    );
+    look(
+        &mut world,
+        &[("tags/v1.9.0", '3'), ("tags/v1.10.0", '4'), ("tags/v1.10.0^{}", '5'), ("tags/v1.11.0-rc1", '6')],
+    );
     let last = read_last(&world);
     assert_eq!((last.reference.as_str(), last.commit.id), ("refs/tags/v1.10.0", "5".repeat(40)));
 }
 
 #[test]
 fn previews_come_and_go_with_their_branches() {
-    let mut world = start(SourceSpec { previews: "f*/*".to_owned(), max_previews: 2, ..SourceSpec::default() });
+    let mut world =
+        start(SourceSpec { previews: "f*/*".to_owned(), max_previews: 2, ..SourceSpec::default() });
     world.apply("shop-preview-f-taken", vec![("web", watch("web:1", 1))]).unwrap();
-    let mut branches = vec![("heads/main", '1'), ("heads/f/Log_in", '2'), ("heads/f/taken", '3'), ("heads/other/x", '4')];
+    let mut branches =
+        vec![("heads/main", '1'), ("heads/f/Log_in", '2'), ("heads/f/taken", '3'), ("heads/other/x", '4')];
     look(&mut world, &branches);
     let preview = "shop-preview-f-log-in";
     apply(&mut world, create_spec(preview, &[("db", with_volume(watch("db:1", 1)))])).unwrap();
@@ -268,20 +323,41 @@ fn previews_come_and_go_with_their_branches() {
 fn a_preview_gets_no_requests_ports_or_data_of_the_main_stack() {
     let adapt = |change: &dyn Fn(&mut ServiceSpec)| {
         let mut spec = create_spec("shop-preview-x", &[("web", modify(watch("web:1", 1), change))]);
-        adapt_for_preview("shop", &mut spec).map(|()| spec.services.remove("web").unwrap()).map_err(|error| error.0)
+        adapt_for_preview("shop", &mut spec)
+            .map(|()| spec.services.remove("web").unwrap())
+            .map_err(|error| error.0)
     };
     let label = |key: &str, value: &str| {
         let adapted = adapt(&|spec| spec.labels = BTreeMap::from([(key.to_owned(), value.to_owned())]));
         adapted.map(|spec| spec.labels[key].clone())
     };
-    assert_eq!(label("wharf.route", "a.test:80/api, http://*.A.test").unwrap(), "preview-x.a.test:80/api, http://*.preview-x.A.test");
+    assert_eq!(
+        label("wharf.route", "a.test:80/api, http://*.A.test").unwrap(),
+        "preview-x.a.test:80/api, http://*.preview-x.A.test"
+    );
     let rule = "traefik.http.routers.web.rule";
-    assert_eq!(label(rule, "Host(`a.test`) || Host(`www.a.test`)").unwrap(), "Host(`preview-x.a.test`) || Host(`preview-x.www.a.test`)");
-    assert!(label(rule, "Host(`a.test`) || PathPrefix(`/api`)").unwrap_err().contains("give its rule a Host()"));
+    assert_eq!(
+        label(rule, "Host(`a.test`) || Host(`www.a.test`)").unwrap(),
+        "Host(`preview-x.a.test`) || Host(`preview-x.www.a.test`)"
+    );
+    assert!(
+        label(rule, "Host(`a.test`) || PathPrefix(`/api`)").unwrap_err().contains("give its rule a Host()")
+    );
     let port = Port { target: 80, published: Some(8080), ..Port::default() };
-    assert_eq!(adapt(&|spec| spec.template.container.ports = vec![port.clone()]).unwrap().template.container.ports[0].published, None);
-    assert!(adapt(&|spec| spec.template.container.mounts = vec![volume_mount("shop-preview-x_data")]).is_ok());
-    assert!(adapt(&|spec| spec.template.container.mounts = vec![volume_mount("shop_data")]).unwrap_err().contains("shop_data"));
+    assert_eq!(
+        adapt(&|spec| spec.template.container.ports = vec![port.clone()]).unwrap().template.container.ports
+            [0]
+        .published,
+        None
+    );
+    assert!(
+        adapt(&|spec| spec.template.container.mounts = vec![volume_mount("shop-preview-x_data")]).is_ok()
+    );
+    assert!(
+        adapt(&|spec| spec.template.container.mounts = vec![volume_mount("shop_data")])
+            .unwrap_err()
+            .contains("shop_data")
+    );
     for (name, is_allowed) in [("shop_key", false), ("shop-preview_key", true)] {
         let mut spec = create_spec("shop-preview-x", &[]);
         spec.secrets.insert(name.to_owned(), FileSpec { external: true, ..FileSpec::default() });
@@ -291,11 +367,26 @@ fn a_preview_gets_no_requests_ports_or_data_of_the_main_stack() {
 
 #[test]
 fn only_addresses_of_servers_are_accepted() {
-    for (text, host, port) in [(URL, "forge.test", 22), ("ssh://git@[::1]:2222/a", "::1", 2222), ("https://forge.test/a%20b", "forge.test", 443)] {
+    for (text, host, port) in [
+        (URL, "forge.test", 22),
+        ("ssh://git@[::1]:2222/a", "::1", 2222),
+        ("https://forge.test/a%20b", "forge.test", 443),
+    ] {
         let remote = Remote::parse(text).unwrap();
         assert_eq!((remote.host.as_str(), remote.port, remote.to_string().as_str()), (host, port, text));
     }
-    for text in ["/var/lib/wharf", "file:///a/b", "ext::sh", "git://a/b", "-o@a:b", "git@-o:b", "git@a:-b", "git@a:b@[c]:d", "ssh://git@a/%40b", "https://a/"] {
+    for text in [
+        "/var/lib/wharf",
+        "file:///a/b",
+        "ext::sh",
+        "git://a/b",
+        "-o@a:b",
+        "git@-o:b",
+        "git@a:-b",
+        "git@a:b@[c]:d",
+        "ssh://git@a/%40b",
+        "https://a/",
+    ] {
         assert!(Remote::parse(text).is_err(), "{text}");
     }
     assert!(!Remote::parse("https://ann:secret@forge.test/a").unwrap_err().0.contains("secret"));

@@ -101,7 +101,11 @@ impl Scenario {
         for controller in 0..self.world.controllers.len() {
             let changes = self.decide(controller).unwrap_or_default();
             if !changes.is_empty() {
-                self.world.propose_commands(controller, Proposer::Other, changes.into_iter().map(Command::from).collect());
+                self.world.propose_commands(
+                    controller,
+                    Proposer::Other,
+                    changes.into_iter().map(Command::from).collect(),
+                );
             }
         }
         self.check_progress()
@@ -109,7 +113,8 @@ impl Scenario {
 
     /// Returns what a controller proposes now, if it leads.
     fn decide(&mut self, controller: usize) -> Option<Vec<SourceChange>> {
-        let (leadership, machine) = (self.world.find_leadership(controller)?, &self.world.controllers[controller]);
+        let (leadership, machine) =
+            (self.world.find_leadership(controller)?, &self.world.controllers[controller]);
         let state = machine.process.as_ref().filter(|_| machine.paused_events.is_none())?.published.state();
         let (now, time) = (self.world.now, self.world.proposal_time(controller));
         let Some(source) = state.source(STACK) else {
@@ -131,7 +136,10 @@ impl Scenario {
             work.look = Some((now + self.rng.exponential(SECOND), source.clone(), listing));
         }
         if let Some(deployment) = stack.and_then(|stack| stack.find_preparation()) {
-            let end = *work.attempts.entry(deployment.number).or_insert_with(|| now + self.rng.exponential(2 * SECOND));
+            let end = *work
+                .attempts
+                .entry(deployment.number)
+                .or_insert_with(|| now + self.rng.exponential(2 * SECOND));
             if end <= now {
                 // The leader tries again if it sees no effect, although its proposal may still be on its way.
                 work.attempts.remove(&deployment.number);
@@ -156,14 +164,23 @@ impl Scenario {
             }
         }
         self.unchecked = state.history().last().map_or(0, |record| record.sequence + 1);
-        let Some(stack) = state.source(STACK).and_then(|source| source.stacks.get(STACK)) else { return Ok(()) };
-        let has_failed = |found: &&Arc<Deployment>| matches!(found.state, DeploymentState::Failed | DeploymentState::RolledBack);
+        let Some(stack) = state.source(STACK).and_then(|source| source.stacks.get(STACK)) else {
+            return Ok(());
+        };
+        let has_failed = |found: &&Arc<Deployment>| {
+            matches!(found.state, DeploymentState::Failed | DeploymentState::RolledBack)
+        };
         let lost = stack.deployments.iter().filter(has_failed).find(|failed| works(&failed.commit.id));
-        ensure(lost.is_none(), Check::DeploymentLost, || format!("a commit that works has failed: {lost:?}"))?;
+        ensure(lost.is_none(), Check::DeploymentLost, || {
+            format!("a commit that works has failed: {lost:?}")
+        })?;
         let Some(running) = stack.running.as_ref().filter(|_| stack.trial.is_none()) else { return Ok(()) };
-        let template = state.service_named(&ServiceName::new(STACK, "web")).map(|service| &service.spec.template);
+        let template =
+            state.service_named(&ServiceName::new(STACK, "web")).map(|service| &service.spec.template);
         let is_right = template == Some(&read_service(&running.commit.id).template);
-        ensure(is_right, Check::DeploymentLost, || format!("the stack does not have {}", running.commit.describe()))
+        ensure(is_right, Check::DeploymentLost, || {
+            format!("the stack does not have {}", running.commit.describe())
+        })
     }
 
     fn is_finished(&self) -> bool {
@@ -205,7 +222,9 @@ pub fn run_source_scenario(seed: u64) -> Result<Results, Violation> {
     scenario.world.stop_faults();
     let deadline = scenario.world.now + scenario.world.options.recovery_time;
     while !scenario.is_finished() {
-        ensure(scenario.world.now < deadline, Check::DeploymentLost, || format!("push {} has no result", scenario.pushes))?;
+        ensure(scenario.world.now < deadline, Check::DeploymentLost, || {
+            format!("push {} has no result", scenario.pushes)
+        })?;
         scenario.step()?;
     }
     while let Err(difference) = scenario.world.check_converged() {

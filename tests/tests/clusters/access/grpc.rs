@@ -258,7 +258,10 @@ impl Objects {
                 encode!(SetSilenceRequest { request_id: id, stack: "shop", duration: 1000_u64 })
             }
             "SourceApi.SetSource" => encode!(SetSourceRequest { request_id: id, name: "shop" }),
-            "SourceApi.RemoveSource" | "SourceApi.ReadSource" | "SourceApi.DeploySource" | "SourceApi.ApproveSource" => {
+            "SourceApi.RemoveSource"
+            | "SourceApi.ReadSource"
+            | "SourceApi.DeploySource"
+            | "SourceApi.ApproveSource" => {
                 encode!(SourceRequest { request_id: id, name: "shop" })
             }
             "RestartService" => encode!(RestartServiceRequest { request_id: id, service: "shop/idle" }),

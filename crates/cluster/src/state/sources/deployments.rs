@@ -45,7 +45,7 @@ fn find_stack<'a>(
 
 fn refuse_unread(source: &Source) -> Rejection {
     let reason = source.error.as_ref().map_or("try again in a moment", |error| &error.message);
-    Rejection::Precondition(format!("source {} has not read its repository: {reason}", source.name))
+    Rejection::Precondition(format!("source {} does not know its newest commit: {reason}", source.name))
 }
 
 fn describe(state: &State, action: &str, name: &str) -> AuditEntry {
