@@ -54,6 +54,7 @@ mod node_networks;
 mod notifications;
 mod package;
 mod partition;
+mod problems;
 mod project_files;
 mod published_compose_files;
 mod published_dockerfiles;
