@@ -10,6 +10,8 @@ mod queue;
 mod rounds;
 mod routes;
 mod services;
+#[cfg(test)]
+mod tests;
 
 pub(crate) use api::{ProblemService, collect_problems, read_own_problems};
 pub(crate) use rounds::run;
