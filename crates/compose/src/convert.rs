@@ -74,6 +74,8 @@ pub fn to_stack_spec(project: &compose::Project) -> Result<cluster::StackSpec> {
         networks: networks::network_specs(project),
         secrets,
         configs,
+        // The cluster sets the version of the stored project.
+        project: String::new(),
     };
     ofelia::add_jobs(project, &mut stack)?;
     Ok(stack)
