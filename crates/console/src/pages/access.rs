@@ -5,12 +5,13 @@ use std::collections::BTreeSet;
 use maud::{Markup, html};
 use wharf_cluster::{keywords::Keyword, model::AuditResult};
 use wharf_proto::v1::{
-    AccessRecord, ListAccessRequest, ReadAuditRequest, access_record::Value, audit_api_client::AuditApiClient,
+    AccessRecord, Kind, ListAccessRequest, ReadAuditRequest, access_record::Value,
+    audit_api_client::AuditApiClient,
 };
 
 use super::View;
 use crate::{
-    api::{Result, Visitor},
+    api::{Result, Visitor, select},
     html::{
         Tone, buttons, render_age, render_command, render_commands, render_heading, render_list_heading,
         render_state, render_time,
@@ -98,7 +99,7 @@ pub(super) async fn load_users(visitor: &Visitor, filter: &str) -> Result<View> 
             ("Show quotas", "wharf quota ls"),
         ]))
     };
-    Ok(View::new("Users", "users", content))
+    Ok(View { watches: vec![select(Kind::Account)], ..View::new("Users", "users", content) })
 }
 
 fn render_form(groups: &[AccessRecord]) -> Markup {

@@ -128,11 +128,11 @@ fn render_certificates(certificates: &[SiteCertificate], rights: &Rights, filter
 pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
     let name = query.get("name");
     let stack = name.split('/').next().unwrap_or_default();
-    let route = visitor.list_routes("").await?.into_iter().find(|route| route.name() == name);
+    let route = visitor.list_routes(stack).await?.into_iter().find(|route| route.name() == name);
     let route = route.ok_or_else(|| Status::not_found(format!("there is no route {name}")))?;
     let (certificates, problems, graphs) = tokio::join!(
         visitor.get::<SiteCertificate>(select(Kind::Certificate)),
-        visitor.list_problems(""),
+        visitor.list_problems(stack),
         graphs::load(visitor, query, graphs::Subject::Route { name, service: &route.service }),
     );
     let (mut certificates, mut problems) = (certificates?, problems?);

@@ -6,7 +6,7 @@ use wharf_cluster::{access::Action, model::DeploymentState};
 use wharf_problems::{Subject, find_subject};
 use wharf_proto::{
     kinds::Described,
-    v1::{Kind, Source, SourceDeployment, SourceRequest, SourceStack},
+    v1::{GetRequest, Kind, Source, SourceDeployment, SourceRequest, SourceStack},
 };
 
 use super::{View, deploy::render_changes};
@@ -27,18 +27,18 @@ use crate::{
 /// Lines of `wharf describe` that the page shows in places of their own.
 const SHOWN_ELSEWHERE: [&str; 4] = ["Name", "State", "By hand", "Error"];
 
-/// Returns the sources that the visitor may see.
-pub(super) async fn list_sources(visitor: &Visitor) -> Result<Vec<Source>> {
-    match visitor.get(select(Kind::Source)).await {
+/// Returns the source of a stack, or with an empty name all that the visitor may see.
+pub(super) async fn list_sources(visitor: &Visitor, stack: &str) -> Result<Vec<Source>> {
+    match visitor.get(GetRequest { stack: stack.to_owned(), ..select(Kind::Source) }).await {
         // During an upgrade, the request may reach a controller without this kind.
-        Err(status) if status.code() == Code::InvalidArgument => Ok(Vec::new()),
+        Err(status) if matches!(status.code(), Code::InvalidArgument | Code::NotFound) => Ok(Vec::new()),
         result => result,
     }
 }
 
 /// Returns the source that a stack follows, as its main stack or as a preview.
 pub(super) async fn find_source(visitor: &Visitor, stack: &str) -> Result<Option<Source>> {
-    let sources = list_sources(visitor).await?;
+    let sources = list_sources(visitor, stack).await?;
     Ok(sources.into_iter().find(|source| source.name == stack || find_stack(source, stack).is_some()))
 }
 

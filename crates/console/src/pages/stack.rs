@@ -37,7 +37,7 @@ pub(super) async fn load_list(visitor: &Visitor, filter: &str) -> Result<View> {
     let (services, problems, sources) = tokio::try_join!(
         visitor.get::<Service>(select(Kind::Service)),
         visitor.list_problems(""),
-        source::list_sources(visitor)
+        source::list_sources(visitor, "")
     )?;
     let sources: Vec<_> = sources.iter().map(|source| (source, source.name.as_str())).collect();
     let content = html! {
@@ -122,8 +122,7 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
     }
     let (problems, routes, nodes, source) = tokio::try_join!(
         visitor.list_problems(name),
-        // The routes of a standalone container belong to the stack of its owner.
-        visitor.list_routes(""),
+        visitor.list_routes(name),
         load_publishers(visitor, &services),
         source::find_source(visitor, name),
     )?;
