@@ -108,13 +108,7 @@ impl Attempt<'_> {
         }
         self.pin_images(&client, &mut stack.spec).await?;
         let plan = client.plan_stack(&stack.spec, &stack.completing_services).await?;
-        prepared.changes.splice(0..0, describe_plan(&plan));
-        prepared.changes = prepared
-            .changes
-            .iter()
-            .take(MAX_CHANGES)
-            .map(|line| clean_text(line, MAX_CHANGE_LENGTH))
-            .collect();
+        prepared.changes = limit_lines(describe_plan(&plan).iter().chain(&prepared.changes));
         if source.spec.needs_approval && has_changes(&plan) && !self.is_approved(&plan)? {
             let plan = core
                 .vault
@@ -160,8 +154,7 @@ impl Attempt<'_> {
             (project.listing, project.chunks) = (None, BTreeMap::new());
         }
         let fingerprint = vault_key.digest("source/stack", &meaning.encode_to_vec());
-        let changes =
-            warnings.iter().filter_map(|warning| warning.lines().next()).map(str::to_owned).collect();
+        let changes = limit_lines(warnings.iter());
         Ok((stack, Preparation { commit: commit.clone(), fingerprint, builds, changes }))
     }
 
@@ -228,4 +221,10 @@ fn describe_plan(plan: &PlanStackResponse) -> Vec<String> {
         plan.objects.iter().map(|object| format!("{} {} {}", object.action, object.kind, object.name));
     let notes = plan.notes.iter().map(|note| format!("note on {}: {}", note.service, note.text));
     services.chain(objects).chain(notes).collect()
+}
+
+/// Returns the beginnings of the first texts, which is what the state keeps.
+fn limit_lines<'a>(texts: impl Iterator<Item = &'a String>) -> Vec<String> {
+    let lines = texts.filter_map(|text| text.lines().next()).take(MAX_CHANGES);
+    lines.map(|line| clean_text(line, MAX_CHANGE_LENGTH)).collect()
 }

@@ -35,7 +35,7 @@ impl Listing {
             let name = name.strip_suffix("^{}").unwrap_or(name);
             match value.strip_prefix("ref: ") {
                 Some(branch) if name == "HEAD" && is_reference(branch) => {
-                    listing.head = Some(branch.to_owned())
+                    listing.head = Some(branch.to_owned());
                 }
                 None if is_commit(value) && name.starts_with("refs/") && is_reference(name) => {
                     listing.commits.insert(name.to_owned(), value.to_ascii_lowercase());

@@ -4,7 +4,6 @@ use super::{Draft, redact_command};
 use crate::{
     access::{Action, User},
     command::{Command, DeploymentStep, Preparation},
-    event::Event,
     level::Level,
     model::{
         AuditEntry, Deployment, DeploymentState, FileKind, ServiceSpecs, Source, SourceStack, StackSpec,
@@ -105,7 +104,7 @@ pub(super) fn advance<'a>(name: &'a str, number: u64, step: &'a DeploymentStep) 
         next.message.clear();
         match step {
             DeploymentStep::Delay { commit, message } => {
-                (next.commit, next.message) = (commit.clone(), message.clone())
+                (next.commit, next.message) = (commit.clone(), message.clone());
             }
             DeploymentStep::Refuse { commit, message } => {
                 (next.state, next.commit, next.message) =
@@ -150,7 +149,7 @@ pub(super) fn advance<'a>(name: &'a str, number: u64, step: &'a DeploymentStep) 
 
 fn record_preparation(deployment: &mut Deployment, prepared: &Preparation, state: DeploymentState) {
     let Preparation { commit, fingerprint, builds, changes } = prepared.clone();
-    *deployment = Deployment { state, commit, fingerprint, builds, changes, ..std::mem::take(deployment) };
+    *deployment = Deployment { commit, state, changes, fingerprint, builds, ..std::mem::take(deployment) };
 }
 
 fn refuse_late(name: &str) -> Rejection {
