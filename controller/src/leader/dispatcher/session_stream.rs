@@ -99,7 +99,7 @@ impl Sessions {
                 Message::RecentUsage(usage) => self.reported.set_usage(key.node, usage),
                 Message::StoredNames(names) => self.reported.set_names(key.node, names),
                 _ => {
-                    self.with_dispatcher(|dispatcher, _, now| dispatcher.handle_message(key, message, now))?
+                    self.with_dispatcher(|dispatcher, _, now| dispatcher.handle_message(key, message, now))?;
                 }
             }
         }

@@ -92,7 +92,7 @@ async fn read_usage(client: &Client, request: &UsageRequest) -> Result<UsageHist
         let mut api = HistoryApiClient::new(transport).max_decoding_message_size(MAX_MESSAGE_BYTES);
         api.read_usage(request.clone()).await
     };
-    Ok(client.call_service(read).await?)
+    client.call_service(read).await
 }
 
 fn render_steps(kind: Kind, history: &UsageHistory) -> String {
