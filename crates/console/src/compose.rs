@@ -93,7 +93,7 @@ async fn prepare(visitor: &Visitor, form: &Fields, registry: Option<&str>) -> Re
         match client.decrypt_stack(&mut loaded, &Keys::of_stack(&draft.spec.name)).await {
             Ok(warnings) => draft.findings.extend(warnings.into_iter().map(Finding::warning)),
             Err(error) if error.kind == ErrorKind::Invalid => {
-                draft.findings.push(Finding::error(error.message))
+                draft.findings.push(Finding::error(error.message));
             }
             Err(error) => return Err(error.into()),
         }
