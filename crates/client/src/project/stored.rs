@@ -99,7 +99,7 @@ impl StoredProject {
             }
             Ok(_) => return Err(io::Error::other("it is no regular file")),
             Err(index) => {
-                entries.insert(index, scan::create_file(path, NEW_FILE_MODE, content, &mut self.chunks))
+                entries.insert(index, scan::create_file(path, NEW_FILE_MODE, content, &mut self.chunks));
             }
         }
         Ok(())

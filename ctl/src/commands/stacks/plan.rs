@@ -2,7 +2,7 @@
 
 use super::{image_names, pin, project};
 use crate::{
-    cli::{ComposeFileArgs, Format, Plan},
+    cli::{Format, Plan},
     client::Client,
     failure::Result,
     output::{self, sanitize},
