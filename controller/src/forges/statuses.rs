@@ -92,15 +92,14 @@ async fn follow_source(core: Arc<Core>, name: Arc<str>, mut woken: watch::Receiv
         let states =
             core.published.state().source(&name).map(|source| list_states(source, now)).unwrap_or_default();
         sent.retain(|key, state| states.get(key) == Some(state));
-        let (is_due, mut failure) = (sent.len() < states.len(), None);
-        for (key, state) in states {
-            if !sent.contains_key(&key) {
-                let result = send(&core, &name, &key.0, &key.1, state).await;
-                match result {
-                    Ok(()) => drop(sent.insert(key, state)),
-                    // A commit that the forge has lost must not hold back the others.
-                    Err(error) => failure = Some(format!("{error:#}")),
-                }
+        let due: States = states.into_iter().filter(|(key, _)| !sent.contains_key(key)).collect();
+        let (is_due, mut failure) = (!due.is_empty(), None);
+        for (key, state) in due {
+            let result = send(&core, &name, &key.0, &key.1, state).await;
+            match result {
+                Ok(()) => drop(sent.insert(key, state)),
+                // A commit that the forge has lost must not hold back the others.
+                Err(error) => failure = Some(format!("{error:#}")),
             }
         }
         let delay = match failure {
