@@ -37,7 +37,7 @@ fn change(labels: &mut ImageLabels, name: &str, value: &str) -> Result<(), Inval
         "label" => value.strip_prefix("label=").unwrap_or(value).clone_into(&mut labels.filter),
         "report-only" => labels.policy.report_only = parse_switch()?,
         "interval" | "min-age" | "window" | "time-zone" => {
-            labels.policy.set(&name.replace('-', "_"), value)?
+            labels.policy.set(&name.replace('-', "_"), value)?;
         }
         _ => return Err(InvalidValue("is unknown to this controller; upgrade the controllers".to_owned())),
     }
