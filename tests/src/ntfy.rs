@@ -5,7 +5,7 @@ use serde::Deserialize;
 use std::path::{Path, PathBuf};
 
 /// Last byte of the server's address.
-const HOST_NUMBER: u8 = 60;
+const HOST_NUMBER: u8 = 62;
 /// Longest wait for a message, in seconds.
 const TIMEOUT: u64 = 90;
 
@@ -42,7 +42,7 @@ pub struct NtfyMessage {
 }
 
 impl Ntfy {
-    /// Starts the server at 10.88.0.60, and waits until it answers.
+    /// Starts the server at 10.88.0.62, and waits until it answers.
     #[must_use]
     pub fn start(cluster: &Cluster) -> Self {
         let mut ntfy = Ntfy {

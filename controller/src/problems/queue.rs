@@ -107,7 +107,7 @@ impl Queue {
             }
             Event::StackRemoved { stack } => self.add_volumes_of(state, stack),
             Event::ProxyRecordStored { .. } | Event::SiteCertificateRemoved { .. } => {
-                self.add(Part::Certificates)
+                self.add(Part::Certificates);
             }
             Event::SourceRecorded { source } => self.add(Part::Source(source.name.clone())),
             Event::SourceRemoved { name } => self.add(Part::Source(name.clone())),
