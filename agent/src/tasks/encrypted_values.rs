@@ -37,3 +37,26 @@ pub fn insert_encrypted_values(
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use wharf_cluster::model::{ENVIRONMENT_TARGET, FileKind};
+    use wharf_proto::v1::AssignedFile;
+
+    #[test]
+    fn values_are_only_inserted_for_a_run_directory_in_memory() {
+        let directory = tempfile::tempdir().unwrap();
+        let secrets = Secrets::open(directory.path()).unwrap();
+        let (name, version, data) = ("a".to_owned(), "1".to_owned(), b"A\0hunter2\0".to_vec().into());
+        secrets.store(&AssignedFile { kind: "secret".into(), name, version, data }).unwrap();
+        let (source, version, target) = ("a".to_owned(), "1".to_owned(), ENVIRONMENT_TARGET.to_owned());
+        let files = [FileUse { kind: FileKind::Secret, source, version, target, uid: 0, gid: 0, mode: 0 }];
+        let mut variables = ["B=<encrypted:A>".to_owned()];
+        let error =
+            insert_encrypted_values(&secrets, &files, Path::new("/proc"), &mut variables).unwrap_err();
+        assert!(error.to_string().contains("on a tmpfs"), "{error}");
+        insert_encrypted_values(&secrets, &files, Path::new("/dev/shm"), &mut variables).unwrap();
+        assert_eq!(variables, ["B=hunter2"]);
+    }
+}

@@ -103,6 +103,16 @@ impl EncryptedVariables {
         found
     }
 
+    /// Returns whether a text has a mark without a value, as in the output of `wharf config`.
+    pub(crate) fn has_unknown_mark(&self, text: &str) -> bool {
+        let mut is_found = false;
+        replace_marks(text, |name| {
+            is_found |= !self.has_mark(name);
+            None
+        });
+        is_found
+    }
+
     /// Records a file, and returns its variables with marks for the encrypted values.
     pub(crate) fn add_file(
         &mut self,

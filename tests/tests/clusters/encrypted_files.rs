@@ -88,6 +88,20 @@ secrets: {{key: {{file: key.pem}}, settings: {{file: settings.json}}, token: {{e
     assert_eq!(read_db(&cluster), first);
     assert!(cluster.run_line("exec shop/web.1 -- env").contains("API_KEY=xyzzy-api\n"));
 
+    let (key, settings) = (fs::read_to_string(&user_key).unwrap(), cluster.path("settings"));
+    fs::create_dir_all(format!("{settings}/sops/age")).unwrap();
+    cluster.write_file("settings/sops/age/keys.txt", &key);
+    for (name, value) in [
+        ("SOPS_AGE_KEY", key),
+        ("SOPS_AGE_KEY_CMD", format!("cat '{user_key}'")),
+        ("XDG_CONFIG_HOME", settings),
+    ] {
+        assert!(
+            run(cluster.client_command(&["plan", "-f", &file]).env(name, value)).contains("Nothing changes")
+        );
+    }
+    cluster.expect_refusal(&format!("run --env-file {} {image} true", path(".env")), "needs a stack");
+
     // The same values restart nothing, also after a restart of the agent. Another value restarts only its service.
     let find_task = |cluster: &Cluster, service: &str| cluster.wait_for_running(service, 1, 90).remove(0).id;
     let (db, web) = (find_task(&cluster, "shop/db"), find_task(&cluster, "shop/web"));
@@ -135,6 +149,19 @@ secrets: {{key: {{file: key.pem}}, settings: {{file: settings.json}}, token: {{e
     let import = format!("--context bob secret recipient my_blog --import {user_key}");
     assert_eq!(cluster.run_line(&import).trim(), user);
     cluster.expect_refusal(&format!("secret recipient shop --import {user_key}"), "has a key already");
+
+    // Builds get plain secrets, too.
+    let check =
+        "RUN --mount=type=secret,id=key --mount=type=secret,id=token test $(cat /run/secrets/* | wc -c) = 21";
+    cluster.write_file("project/Dockerfile", &format!("FROM {image}\n{check}\n"));
+    let built = format!(
+        "name: shop
+services: {{app: {{image: '{}/app:1', build: {{context: ., secrets: [key, token]}}}}}}
+secrets: {{key: {{file: key.pem}}, token: {{environment: TOKEN}}}}",
+        cluster.registry_address()
+    );
+    cluster
+        .run_line(&format!("apply --build --plan -f {}", cluster.write_file("project/built.yaml", &built)));
 
     // The key outlives its stack, until somebody removes it.
     cluster.run_line("down --yes shop");

@@ -56,6 +56,15 @@ pub(super) fn read_environment(
         }
     }
     for (name, value) in &environment {
+        if session.encrypted.has_unknown_mark(value) {
+            let message =
+                format!("{}.environment: {name:?} has only the mark of an encrypted value", service.path());
+            session.report.error_hint(
+                service.pos(),
+                message,
+                "use the original files, not the output of wharf config",
+            );
+        }
         let message = if value.contains('\0') {
             format!("{}.environment: {name:?} contains a NUL character", service.path())
         } else if name.len() + value.len() > MAX_VARIABLE_SIZE {

@@ -184,6 +184,8 @@ fn values_are_refused_where_others_could_read_them() {
             "{service}: {error}"
         );
     }
+    let printed = to_yaml(&load("services: {web: {image: a, env_file: web.env}}").unwrap()).unwrap();
+    assert!(crate::common::load_diagnostics(&printed).contains("has only the mark"));
     let error = load("services: {web: {image: a, env_file: data.bin}}").unwrap_err();
     assert!(error.contains("--input-type dotenv"), "{error}");
     let mut project = load("services: {web: {image: a, env_file: open-quote.env}}").unwrap();
