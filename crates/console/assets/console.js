@@ -137,8 +137,6 @@ function stayConnected(onMessage, onOpen) {
 // ---- Actions
 
 let noticeTimer = 0;
-// True once an action has opened another page.
-let isLeaving = false;
 
 function showFailure(text) {
   patch('<div id="notice" role="status"><p class="bad"><span></span><button type="button" data-dismiss>Close</button></p></div>');
@@ -180,7 +178,7 @@ async function post(action, fields, isWanted = () => true) {
   }
   const nextPage = response.headers.get("wharf-next-page");
   if (nextPage) {
-    isLeaving = true;
+    document.body.toggleAttribute("data-leaving", true);
     return location.assign(nextPage);
   }
   if (!response.headers.get("content-type").startsWith("text/html")) return showFailure(text);

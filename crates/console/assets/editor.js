@@ -56,9 +56,9 @@ async function openFile(opened) {
 }
 
 form.addEventListener("input", noteChange);
-// Browsers ask before they drop the user's work.
+// Browsers ask before they drop the user's work, unless it has just been applied.
 addEventListener("beforeunload", (event) => {
-  if (!isLeaving && file.value !== file.defaultValue) event.preventDefault();
+  if (!document.body.hasAttribute("data-leaving") && file.value !== file.defaultValue) event.preventDefault();
 });
 form.addEventListener("submit", () => {
   if (form.ariaBusy) return;

@@ -281,7 +281,6 @@ class GitHandler(http.server.BaseHTTPRequestHandler):
 
 
 def approve_commits(console):
-    page = console.page
     repository = f"{DIRECTORY}/docs"
     git = lambda *args: subprocess.run(["git", "-C", repository, "-c", "user.name=Eve", "-c", "user.email=eve@site.test", *args], capture_output=True, check=True)
 
