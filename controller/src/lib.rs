@@ -65,3 +65,4 @@ mod volume_jobs;
 
 pub use program::cli::Cli;
 pub use program::start::{Controller, ControllerError, StopReason, find_exit_code};
+pub use sources::run_source_parser;

@@ -37,6 +37,9 @@ fn execute(cli: Cli) -> anyhow::Result<()> {
     if cli.is_parser() {
         return Ok(wharf_console::run_parser()?);
     }
+    if cli.is_source_parser() {
+        return Ok(wharf_controller::run_source_parser()?);
+    }
     let filter = EnvFilter::try_new(&cli.log).with_context(|| format!("--log {}", cli.log))?;
     let colours = stderr().is_terminal();
     tracing_subscriber::fmt().with_env_filter(filter).with_ansi(colours).with_writer(stderr).init();

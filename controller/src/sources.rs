@@ -4,6 +4,7 @@
 //! * `api`: the gRPC service; `keys`: deploy keys
 //! * `looks`: polls a repository; `git`: runs the program; `checkout`: downloads a commit
 //! * `deployment`: takes a commit to its stack, with `project` (Compose files) and `builds` (images)
+//! * `parser`: limits the memory and time that their files can take
 
 mod api;
 mod builds;
@@ -12,10 +13,13 @@ mod deployment;
 mod git;
 mod keys;
 mod looks;
+mod parser;
 mod project;
 
 pub(crate) use api::SourceService;
 pub(crate) use looks::request_look;
+pub(crate) use parser::PARSER_COMMAND;
+pub use parser::run_source_parser;
 
 use std::{
     collections::BTreeMap,

@@ -18,7 +18,7 @@ exec "$0" -D -e -r -f /dev/null -p 2222 -h "$PWD/host_key" -o PidFile=none -o St
     -o PasswordAuthentication=no -o "AuthorizedKeysFile=$PWD/authorized_keys" -o 'ForceCommand=git-shell -c "$SSH_ORIGINAL_COMMAND"'
 "#;
 
-/// Running server on the host 10.88.0.60. Dropping it stops the server.
+/// Running server on the host 10.88.0.61. Dropping it stops the server.
 #[derive(Debug)]
 pub struct GitServer {
     directory: PathBuf,
@@ -37,7 +37,7 @@ impl GitServer {
     /// If it does not start.
     #[must_use]
     pub fn start(cluster: &Cluster) -> Self {
-        let (host, directory) = (cluster.add_host("git", 60), PathBuf::from(cluster.path("git")));
+        let (host, directory) = (cluster.add_host("git", 61), PathBuf::from(cluster.path("git")));
         let write = |name: &str, text: &str, mode: u32| {
             let path = directory.join(name);
             fs::write(&path, text)

@@ -110,6 +110,9 @@ enum Command {
     /// Parse a Compose file for the console
     #[command(name = wharf_console::PARSER_COMMAND, hide = true)]
     Parse,
+    /// Parse the files of a commit for a source
+    #[command(name = crate::sources::PARSER_COMMAND, hide = true)]
+    ParseCommit,
 }
 
 #[derive(Args, Debug)]
@@ -210,6 +213,12 @@ impl Cli {
     #[must_use]
     pub fn is_parser(&self) -> bool {
         matches!(self.command, Some(Command::Parse))
+    }
+
+    /// Returns whether a source has started this process as its parser.
+    #[must_use]
+    pub fn is_source_parser(&self) -> bool {
+        matches!(self.command, Some(Command::ParseCommit))
     }
 
     /// Returns the data directory to recover and whether `--yes` was given, or `None` without `--recover`.

@@ -14,6 +14,7 @@ use tonic::Code;
 
 use super::{
     Trouble,
+    parser::list_used_images,
     project::{Checkout, MAX_POINTER_BYTES, refuse_pointer},
     run_blocking,
 };
@@ -236,9 +237,7 @@ impl Builder<'_> {
         request: BuildRequest,
         files: Vec<ContextFiles>,
     ) -> Result<String, Trouble> {
-        let used = request
-            .list_used_images()
-            .map_err(|error| Trouble::Lasting(format!("the Dockerfile is invalid\n{error}")))?;
+        let used = list_used_images(&request).await?;
         let pushed: Vec<String> = request.names.iter().chain(&request.cache_to).cloned().collect();
         let find_registry = |image: &String| {
             image_registry(&qualify_image_name(image, self.state.default_registry())).to_owned()

@@ -10,8 +10,14 @@ use std::{
 use prost::Message;
 
 use super::{
-    MAX_MESSAGE_LENGTH, Trouble, builds::Builder, checkout::check_out, clean_text, find_rights, git::Git,
-    project::Checkout, propose, run_blocking,
+    MAX_MESSAGE_LENGTH, Trouble,
+    builds::Builder,
+    checkout::check_out,
+    clean_text, find_rights,
+    git::Git,
+    parser::load_project,
+    project::{Checkout, ProjectRequest},
+    propose,
 };
 use crate::{
     core::Core,
@@ -137,9 +143,15 @@ impl Attempt<'_> {
         let variables =
             vault.read_source_variables(&state, self.source).map_err(wharf_client::Error::from)?;
         let vault_key = vault.key_for_stored_data(&state).map_err(wharf_client::Error::from)?;
-        let (files, source, name, id) =
-            (checkout.clone(), self.source.clone(), self.name.to_owned(), commit.id.clone());
-        let mut stack = run_blocking(move || files.load(&source, &name, &id, variables)).await?;
+        let request = ProjectRequest {
+            files: checkout.directory().to_owned(),
+            source: self.source.name.to_string(),
+            spec: self.source.spec.clone(),
+            stack: self.name.to_owned(),
+            commit: commit.id.clone(),
+            variables,
+        };
+        let mut stack = load_project(request).await?;
         let is_preview = *self.source.name != *self.name;
         let keys = if is_preview { Keys::of_previews(&self.source.name) } else { Keys::of_stack(self.name) };
         let mut warnings = client.decrypt_stack(&mut stack, &keys).await?;

@@ -5,6 +5,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use serde::{Deserialize, Serialize};
+
 use super::Trouble;
 use wharf_client::{
     LoadInput,
@@ -12,7 +14,7 @@ use wharf_client::{
     project::{Directory, Loader, default_root},
 };
 use wharf_cluster::{
-    model::{Source, StackSpec},
+    model::{SourceSpec, StackSpec},
     sources::{adapt_for_preview, find_preview_label},
 };
 use wharf_proto::v1;
@@ -27,6 +29,18 @@ pub(super) struct Checkout {
     tree: Directory,
     /// Path at which the files pretend to be. It is the same for all commits and leaders, because `./data` is a path of nodes.
     root: PathBuf,
+}
+
+/// Everything that decides the stack of a commit.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct ProjectRequest {
+    /// Directory of the checkout.
+    pub(super) files: PathBuf,
+    pub(super) source: String,
+    pub(super) spec: SourceSpec,
+    pub(super) stack: String,
+    pub(super) commit: String,
+    pub(super) variables: BTreeMap<String, String>,
 }
 
 /// Fails for the pointer of a file in Git LFS. Its content would be deployed in place of the file.
@@ -44,6 +58,10 @@ impl Checkout {
         Checkout { tree: Directory(files), root: default_root(stack) }
     }
 
+    pub(super) fn directory(&self) -> &Path {
+        &self.tree.0
+    }
+
     pub(super) fn create_loader(&self) -> Loader<'_> {
         Loader::confined(&self.tree, &self.root)
     }
@@ -58,27 +76,24 @@ impl Checkout {
         let shorten = |text: &str, root: &Path| text.replace(&format!("{}/", root.display()), "");
         shorten(&shorten(text, &self.root), &self.tree.0)
     }
+}
 
-    /// Loads a stack of a source.
-    pub(super) fn load(
-        &self,
-        source: &Source,
-        name: &str,
-        commit: &str,
-        mut variables: BTreeMap<String, String>,
-    ) -> Result<Stack, Trouble> {
-        let (spec, loader) = (&source.spec, self.create_loader());
-        let preview = find_preview_label(&source.name, name);
-        variables.insert("WHARF_COMMIT".to_owned(), commit.to_owned());
+impl ProjectRequest {
+    /// Loads the stack, without a limit on memory or time.
+    pub(super) fn load(self) -> Result<Stack, Trouble> {
+        let ProjectRequest { files, source, spec, stack: name, commit, mut variables } = self;
+        let checkout = Checkout::new(files, &name);
+        let (loader, preview) = (checkout.create_loader(), find_preview_label(&source, &name));
+        variables.insert("WHARF_COMMIT".to_owned(), commit);
         variables.insert("WHARF_PREVIEW".to_owned(), preview.unwrap_or_default().to_owned());
         let mut input = LoadInput {
             files: spec.files.iter().map(PathBuf::from).collect(),
-            project_name: Some(name.to_owned()),
+            project_name: Some(name.clone()),
             project_dir: None,
             working_dir: if spec.directory.is_empty() {
-                self.root.clone()
+                checkout.root.clone()
             } else {
-                self.root.join(&spec.directory)
+                checkout.root.join(&spec.directory)
             },
             environment: variables,
             env_files: (!spec.env_files.is_empty())
@@ -91,8 +106,8 @@ impl Checkout {
             let found = loader.find_files(&input).filter(|found| found.files.first().is_some_and(is_own));
             let found = found.ok_or_else(|| {
                 Trouble::Lasting(format!(
-                    "the commit has no Compose file in /{}; to name one: wharf source set {} --directory DIRECTORY --file FILE",
-                    spec.directory, source.name
+                    "the commit has no Compose file in /{}; to name one: wharf source set {source} --directory DIRECTORY --file FILE",
+                    spec.directory
                 ))
             })?;
             (input.files, input.env_files) = (found.files, found.env_files);
@@ -100,7 +115,7 @@ impl Checkout {
         let mut stack = loader.load_stack(&input).map_err(|error| {
             let cause =
                 if matches!(error, ApplyError::InvalidFile(_)) { "Compose files are" } else { "stack is" };
-            Trouble::Lasting(format!("the {cause} invalid\n{}", self.shorten_paths(&error.to_string())))
+            Trouble::Lasting(format!("the {cause} invalid\n{}", checkout.shorten_paths(&error.to_string())))
         })?;
         if stack.spec.services.is_empty() {
             return Err(Trouble::Lasting(format!(
@@ -112,7 +127,7 @@ impl Checkout {
             let project = stack.spec.project.take();
             let mut adapted =
                 StackSpec::try_from(std::mem::take(&mut stack.spec)).map_err(Trouble::lasting)?;
-            adapt_for_preview(&source.name, &mut adapted).map_err(Trouble::lasting)?;
+            adapt_for_preview(&source, &mut adapted).map_err(Trouble::lasting)?;
             stack.spec = v1::StackSpec { project, ..v1::StackSpec::from(&adapted) };
         }
         Ok(stack)

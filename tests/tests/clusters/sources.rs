@@ -169,8 +169,8 @@ fn a_source_over_http_builds_and_previews_within_the_rights_of_its_user() {
         "--context bob source add shop {} --interval 1s --var GREETING=hello --detach",
         server.http_url("shop")
     );
-    cluster.expect_refusal(&add, "connect:10.88.0.60");
-    cluster.run_line("permit add shop connect:10.88.0.60:8000 host:shop.test");
+    cluster.expect_refusal(&add, "connect:10.88.0.61");
+    cluster.run_line("permit add shop connect:10.88.0.61:8000 host:shop.test");
     cluster.run_line("permit add shop-preview-* host:*.shop.test");
     cluster.run_line(&add);
     cluster.expect_refusal("source deploy shop", "needs a valid token");
@@ -209,6 +209,13 @@ fn a_source_over_http_builds_and_previews_within_the_rights_of_its_user() {
     );
     symlink(&outside, shop.0.join(".dockerignore")).unwrap();
     expect_refusal(&cluster, &shop, &[], "not part of the project");
+    let variables = format!("A={}\nB={}\n", "x".repeat(1000), "${A}".repeat(1000));
+    let repeat = |line: &str| String::from_iter((0..1000).map(|n| line.replace('#', &n.to_string())));
+    let huge = with(&format!("    environment:\n{}", repeat("      V#: ${B}\n")));
+    expect_refusal(&cluster, &shop, &[("compose.yaml", &huge), (".env", &variables)], "too large");
+    let arguments = String::from_iter(variables.lines().map(|line| format!("ARG {line}\n")));
+    let huge = format!("FROM {base}\n{arguments}{}", repeat("ENV V#=${B}\n"));
+    expect_refusal(&cluster, &shop, &[("Dockerfile", &huge)], "Dockerfile is too large");
     let pointer = "version https://git-lfs.github.com/spec/v1\noid sha256:00\nsize 9\n";
     expect_refusal(&cluster, &shop, &[("index.html", pointer)], "index.html is stored in Git LFS");
     expect_refusal(

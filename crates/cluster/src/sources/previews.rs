@@ -9,8 +9,10 @@ use wharf_routes::labels::{Labels, ROUTE_LABEL, Router, is_traefik_label, read_l
 
 /// Text between the names of a source and of a branch. Other stacks, whose volumes may be left, rarely have it.
 const MARK: &str = "-preview-";
-/// Longest name of a stack, in bytes.
-const MAX_STACK_NAME: usize = 63;
+/// Longest name of a preview, in bytes. The names of its secrets and configs begin with it, and have at most 63.
+const MAX_STACK_NAME: usize = 40;
+/// Room for the name of a branch, in bytes, that also a source with a long name gives.
+const MIN_LABEL_ROOM: usize = 12;
 /// Longest name of a source that leaves room for the name of a branch.
 pub(super) const MAX_NAME_WITH_PREVIEWS: usize = 40;
 
@@ -18,7 +20,7 @@ pub(super) const MAX_NAME_WITH_PREVIEWS: usize = 40;
 pub(super) fn name_preview(source: &str, branch: &str) -> String {
     let words = branch.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
     let mut label = words.collect::<Vec<_>>().join("-").to_ascii_lowercase();
-    let room = MAX_STACK_NAME.saturating_sub(source.len() + MARK.len());
+    let room = MAX_STACK_NAME.saturating_sub(source.len() + MARK.len()).max(MIN_LABEL_ROOM);
     if label.is_empty() || label.len() > room {
         // FNV-1a keeps branches with the same beginning apart.
         let hash = branch

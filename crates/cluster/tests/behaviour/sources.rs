@@ -303,7 +303,7 @@ fn previews_come_and_go_with_their_branches() {
     branches.extend([(long.as_str(), '5'), ("heads/f/b", '6'), ("heads/f/Log-in", '7')]);
     look(&mut world, &branches);
     let source = Source::clone(world.state.source("shop").unwrap());
-    assert_eq!(source.stacks.keys().map(|name| name.len()).collect::<Vec<_>>(), [4, 63, preview.len()]);
+    assert_eq!(source.stacks.keys().map(|name| name.len()).collect::<Vec<_>>(), [4, 40, preview.len()]);
     assert_eq!(read_stack(&world, preview).wanted.unwrap().commit, "2".repeat(40));
     assert_eq!(source.skipped_branches.len(), 3, "{:?}", source.skipped_branches);
 
