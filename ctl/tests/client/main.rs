@@ -19,6 +19,7 @@ mod restarting;
 mod shells;
 mod shortcuts;
 mod stats;
+mod status;
 mod support;
 mod update;
 mod variables;
