@@ -1,11 +1,14 @@
 //! Decides when a change of a stack has ended, and describes it. A stack gets one message, however many services have changed.
+//! Also reports the new images of services that do not install them.
 
-use crate::texts::write_deployment;
+use crate::texts::{write_deployment, write_images};
 use wharf_cluster::{
+    access::find_service_owner,
     ids::Timestamp,
+    image_updates::{Stage, assess},
     model::{
-        Deployment, DeploymentState, DesiredState, RUN_STACK, RolloutState, Service, Stack, Target,
-        TargetUpdate, TaskState,
+        Deployment, DeploymentState, DesiredState, RUN_STACK, RolloutState, Service, ServiceName, Stack,
+        Target, TargetUpdate, TaskState,
     },
     state::State,
 };
@@ -15,6 +18,8 @@ use wharf_proto::display::strip_digest;
 const STABLE_TIME: u64 = 3000;
 /// Time in milliseconds after which a new service that does not run is reported as such.
 const START_TIMEOUT: u64 = 10 * 60 * 1000;
+/// Largest number of new images in a message. The others follow in later ones.
+const MAX_IMAGES: usize = 8;
 
 /// Result of a change of one service.
 enum Outcome {
@@ -30,7 +35,8 @@ pub(crate) fn decide(
     selects: &dyn Fn(&str) -> bool,
     now: Timestamp,
 ) -> Option<TargetUpdate> {
-    if let Some(name) = target.deployed.keys().find(|name| state.stack(name).is_none()) {
+    if let Some(name) = target.deployed.keys().find(|name| !name.contains('/') && state.stack(name).is_none())
+    {
         let message =
             selects(name).then(|| write_deployment(format!("Removed: stack {name}"), &[], now, now));
         return Some(TargetUpdate {
@@ -43,6 +49,38 @@ pub(crate) fn decide(
         let reported = target.deployed.get(&stack.name).copied().unwrap_or_default();
         let is_due = stack.updated > reported && stack.name != RUN_STACK && selects(&stack.name);
         is_due.then(|| describe_stack(state, stack, reported, now)).flatten()
+    })
+}
+
+/// Returns the decision about the new images that are only reported.
+pub(crate) fn report_images(
+    state: &State,
+    target: &Target,
+    selects: &dyn Fn(&str) -> bool,
+    now: Timestamp,
+) -> Option<TargetUpdate> {
+    let is_gone = |name: &&String| {
+        name.split_once('/')
+            .is_some_and(|(stack, service)| state.service_named(&ServiceName::new(stack, service)).is_none())
+    };
+    let mut deployed: Vec<_> =
+        target.deployed.keys().filter(is_gone).map(|name| (name.clone(), None)).collect();
+    let mut images = Vec::new();
+    for service in state.services().filter(|service| !service.image_history.candidates.is_empty()) {
+        let Some(found) = assess(state, service, now).filter(|found| found.stage == Stage::Available) else {
+            continue;
+        };
+        let name = service.name.to_string();
+        let is_new = target.deployed.get(&name).is_none_or(|reported| found.since > *reported);
+        if is_new && images.len() < MAX_IMAGES && selects(find_service_owner(&service.name, &service.spec)) {
+            deployed.push((name.clone(), Some(found.since)));
+            images.push((name, found.remedy));
+        }
+    }
+    (!deployed.is_empty()).then(|| TargetUpdate {
+        deployed,
+        message: write_images(&images, now),
+        ..TargetUpdate::default()
     })
 }
 

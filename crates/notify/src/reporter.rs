@@ -27,6 +27,8 @@ const RETURN_TIME: u64 = 60 * MINUTE;
 /// Number of messages that a target can get at once. After them, it gets one for each [`MESSAGE_INTERVAL`].
 const BURST: u64 = 30;
 const MESSAGE_INTERVAL: u64 = MINUTE;
+/// Interval of the searches for new images, each of which reads all services.
+const IMAGE_INTERVAL: u64 = 30_000;
 /// Largest number of problems of stacks that are remembered for a target, and of problems in one decision.
 const MAX_REPORTED: usize = 2000;
 const MAX_CHANGES: usize = 500;
@@ -55,6 +57,8 @@ pub struct Reporter {
     ended: BTreeMap<String, Timestamp>,
     /// Time at which the messages so far would have been sent, with one for each [`MESSAGE_INTERVAL`].
     busy_until: Timestamp,
+    /// Time of the next search for new images.
+    next_image_search: Timestamp,
 }
 
 /// Returns the time until which a problem is silenced.
@@ -111,13 +115,20 @@ impl Reporter {
             (self.report_beginnings(target, situation), self.report_ends(target, situation));
         let may_send = self.busy_until.millis_since(now) <= (BURST - 1) * MESSAGE_INTERVAL;
         let report_deployment = || {
-            target
-                .spec
-                .reports_deployments
-                .then(|| deployments::decide(state, target, &selects, now))
-                .flatten()
+            let update = deployments::decide(state, target, &selects, now);
+            if update.is_some() || now < self.next_image_search {
+                return update;
+            }
+            self.next_image_search = now.plus(IMAGE_INTERVAL);
+            deployments::report_images(state, target, &selects, now)
         };
-        let update = may_send.then(|| beginnings.or(ends).or_else(report_deployment)).flatten();
+        let update = may_send
+            .then(|| {
+                beginnings
+                    .or(ends)
+                    .or_else(|| target.spec.reports_deployments.then(report_deployment).flatten())
+            })
+            .flatten();
         if update.as_ref().is_some_and(|update| update.message.is_some()) {
             self.busy_until = self.busy_until.max(now).plus(MESSAGE_INTERVAL);
         }

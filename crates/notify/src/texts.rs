@@ -152,6 +152,20 @@ pub(crate) fn write_deployment(title: String, lines: &[String], at: Timestamp, n
     create_message(MessageKind::Deployment, title, join_parts(parts, "\n", "."), now)
 }
 
+/// Writes the message about new images. Each has the name of its service, and the command that installs it.
+pub(crate) fn write_images(images: &[(String, String)], now: Timestamp) -> Option<Message> {
+    let title = match images {
+        [] => return None,
+        [(name, _)] => format!("New image for {name}"),
+        _ => format!("New images for {} services", images.len()),
+    };
+    let parts = images.iter().map(|(name, command)| match command.len() <= MAX_LINE_BYTES {
+        true => vec![format!("To install it: {}", clean(command, MAX_LINE_BYTES))],
+        false => vec![format!("To see it: wharf describe {name}")],
+    });
+    Some(create_message(MessageKind::Deployment, title, join_parts(parts, "\n", "."), now))
+}
+
 /// Writes the message with which a user tries a target.
 #[must_use]
 pub fn write_test(target: &str, user: &str, now: Timestamp) -> Message {

@@ -124,7 +124,7 @@ fn check_permits(cluster: &Cluster, servers: &Servers) {
     cluster.expect_refusal("--context ann notify test ann", "without a star");
     servers.host.run_ip(&format!("addr add {PUBLIC_SERVER}/32 dev eth0"));
     (0..3).for_each(|index| {
-        cluster.controller_host(index).run_ip(&format!("route add {PUBLIC_SERVER} via {SERVER}"))
+        cluster.controller_host(index).run_ip(&format!("route add {PUBLIC_SERVER} via {SERVER}"));
     });
     cluster.run_line(&add(PUBLIC_SERVER, "/public"));
     cluster.expect_refusal(&add(PUBLIC_SERVER, "/moved"), "redirects are not followed");

@@ -43,7 +43,7 @@ pub struct Target {
     pub revision: u64,
     /// Problems of which it was told, by their ids.
     pub reported: OrdMap<String, ReportedProblem>,
-    /// Time of each stack's last change that needs no further message.
+    /// Time of each stack's last change that needs no further message. For `STACK/SERVICE`, the time of its last reported image.
     pub deployed: OrdMap<String, Timestamp>,
     /// Messages that it has not accepted yet, the oldest first.
     pub waiting: Vector<Arc<Message>>,

@@ -6,8 +6,8 @@ use wharf_cluster::{
     command::Command,
     ids::Timestamp,
     model::{
-        Commit, Deployment, DeploymentState, Mode, NotifyChange, RolloutState, ServiceName, ServiceSpec,
-        Silence, Source, SourceStack, StackSpec, TargetSpec,
+        Commit, Deployment, DeploymentState, ImageNews, ImagePolicy, Mode, NotifyChange, RolloutState,
+        ServiceName, ServiceSpec, Silence, Source, SourceStack, StackSpec, TargetSpec,
     },
     state::SnapshotItem,
 };
@@ -266,4 +266,33 @@ fn the_return_from_a_failed_commit_is_not_reported_as_a_success() {
         "{}",
         message.text
     );
+}
+
+#[test]
+fn an_image_that_is_not_installed_is_reported_once() {
+    let mut leader = Leader::new();
+    leader.store(TargetSpec { reports_deployments: true, ..create_spec("ci") }, false).unwrap();
+    let policy = ImagePolicy { report_only: true, ..ImagePolicy::default() };
+    let mut service = ServiceSpec { image_policy: Some(Box::new(policy)), ..ServiceSpec::default() };
+    "web:1@a".clone_into(&mut service.template.container.image);
+    let spec = StackSpec {
+        name: "shop".to_owned(),
+        services: [("web".to_owned(), service)].into(),
+        ..StackSpec::default()
+    };
+    leader.execute(Command::ApplyStack { spec, expected_version: None }).unwrap();
+    assert_eq!(leader.collect_titles("ci", 10), ["Deployed: stack shop"]);
+    for (image, count) in [("web:1@b", 1), ("web:1@b", 0), ("web:1@c", 1)] {
+        let service = leader.state.service_named(&ServiceName::new("shop", "web")).unwrap();
+        let (service, version, news) =
+            (service.id, service.version, ImageNews::Found(vec![image.to_owned()]));
+        leader.execute(Command::RecordImageNews { service, version, news }).unwrap();
+        leader.run(MINUTE);
+        leader.fail_over();
+        let texts: Vec<String> = leader.deliver("ci").into_iter().map(|message| message.text).collect();
+        assert_eq!(texts, vec![format!("To install it: wharf update shop/web --image {image}"); count]);
+    }
+    leader.execute(Command::RemoveStack { stack: "shop".to_owned() }).unwrap();
+    assert_eq!(leader.collect_titles("ci", MINUTE), ["Removed: stack shop"]);
+    assert!(leader.state.target("ci").unwrap().deployed.is_empty());
 }
