@@ -42,7 +42,7 @@ fn expect_result(cluster: &Cluster, commit: &str, state: &str) -> Value {
         || read_source(cluster),
         |source| find(source).is_some(),
     );
-    let deployment = find(&source).unwrap();
+    let deployment = find(&source).expect("the awaited deployment");
     assert_eq!(deployment["state"], state, "{deployment:#}");
     deployment
 }
@@ -51,7 +51,10 @@ fn expect_result(cluster: &Cluster, commit: &str, state: &str) -> Value {
 #[track_caller]
 fn expect_refusal(cluster: &Cluster, repository: &GitRepository, files: &[(&str, &str)], reason: &str) {
     let failed = expect_result(cluster, &repository.commit(files), "failed");
-    assert!(failed["message"].as_str().unwrap().contains(reason) && failed["applied"] == 0, "{failed:#}");
+    assert!(
+        failed["message"].as_str().expect("a message").contains(reason) && failed["applied"] == 0,
+        "{failed:#}"
+    );
     repository.git(&["reset", "-q", "--hard", "HEAD^"]);
 }
 
