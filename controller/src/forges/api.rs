@@ -230,7 +230,7 @@ mod tests {
             assert_eq!(format!("{url} {}", body["state"].as_str().unwrap()), expected);
             match body["key"].as_str() {
                 Some(key) => {
-                    assert!(key.len() == 40 && body["url"].is_string() && body["name"] == "wharf/shop")
+                    assert!(key.len() == 40 && body["url"].is_string() && body["name"] == "wharf/shop");
                 }
                 None => assert_eq!(body["context"], "wharf/shop"),
             }

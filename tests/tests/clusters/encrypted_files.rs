@@ -1,5 +1,7 @@
 //! Files that the real `sops` has encrypted, with `wharf apply`.
 
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
+
 use std::{fs, path::Path, process::Command};
 use wharf_tests::{Cluster, Options, directory_contains, import_busybox};
 

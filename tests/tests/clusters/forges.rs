@@ -1,5 +1,7 @@
 //! The way from a push to a real Gitea, through its webhook, to a container with decrypted values and a status at the commit.
 
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
+
 use crate::encrypted_files::{check_disks, encrypt, find_tool, run};
 use serde_json::{Value, json};
 use std::{
