@@ -12,7 +12,7 @@ use wharf_proto::v1::{
 };
 
 use crate::{
-    CRITICAL, Disk, Kind, Ledger, ProblemList, WARNING, find_backup_problem, find_certificate_problems,
+    CRITICAL, Disk, Kind, Ledger, WARNING, find_backup_problem, find_certificate_problems,
     find_controller_problems, find_disk_problem, find_node_problem, find_overdue_time, find_route_errors,
     find_route_problem, problem::create_problem, select_problems,
 };
@@ -190,10 +190,10 @@ fn a_problem_that_is_not_listed_yet_has_not_ended() {
     let mut ledger = Ledger::default();
     let cause = Problem { severity: CRITICAL.to_owned(), ..create(Kind::NoNode, "shop/web", "") };
     ledger.record((), vec![cause, create(Kind::ServiceWaiting, "shop/app", "")]);
-    let list = ledger.compile(HOUR);
+    let mut list = ledger.compile(HOUR);
     assert!(list.problems.is_empty(), "a consequence does not appear before its cause");
     assert!(!list.has_ended("node-lost:a1"));
-    let list = ProblemList { is_complete: true, ..list };
+    list.is_complete = true;
     assert!(
         list.has_ended("node-lost:a1")
             && !list.has_ended("no-node:shop/web")

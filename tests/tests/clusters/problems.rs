@@ -312,10 +312,9 @@ fn break_services(cluster: &Cluster, image: &str) {
     import_busybox(cluster, "1.1");
     cluster.run_err(&["volume", "backup", "bad_lost"]);
     // Its task runs, but does not listen.
-    let is_refused =
-        |answer: &Result<String, String>| answer.as_ref().is_err_and(|error| error.contains("502"));
+    let fetch = || cluster.fetch_route(0, "http://errors.test/", &[]).err().unwrap_or_default();
     for _ in 0..10 {
-        wait_until("the route fails", 90, || cluster.fetch_route(0, "http://errors.test/", &[]), is_refused);
+        wait_until("the route fails", 90, fetch, |error| error.contains("502"));
     }
 }
 
