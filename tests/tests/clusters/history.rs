@@ -132,6 +132,21 @@ fn measurements_and_logs_outlive_their_tasks_and_only_their_users_read_them() {
     let mut script = cluster.python_command("tests/clusters/console/history.py");
     assert!(script.status().unwrap().success(), "a step of console/history.py has failed");
 
+    // A project without a record exists since its oldest container.
+    let docker = cluster.docker();
+    let create = |command: &str, name: &str| {
+        let line =
+            format!("{command} --name {name} -l com.docker.compose.project=blog {image} echo {name} post");
+        docker.run_ok(&Vec::from_iter(line.split(' ')));
+    };
+    create("run --rm", "earlier");
+    create("create", "oldest");
+    create("run --rm", "later");
+    wait_for_output(&cluster, "logs --all blog", &["earlier post", "later post"]);
+    let logs = wait_for_output(&cluster, "--context bob logs --all blog", &["later post"]);
+    assert!(!logs.contains("earlier post"), "{logs}");
+    docker.run_ok(&["rm", "oldest"]);
+
     // Samples and logs survive a crash of their agent, and are missing meanwhile.
     let directory = cluster.agent_dirs(1).1.join("history/1m");
     let has_stored_worker = || {
