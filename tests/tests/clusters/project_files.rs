@@ -1,6 +1,8 @@
 //! Tests that the files of a project reach the nodes. The nodes of a test cluster share the machine's disk, so the project is moved
 //! away while tasks start.
 
+#![allow(clippy::unwrap_used, reason = "a test may panic")]
+
 use std::{
     collections::BTreeSet,
     fs::{self, Permissions},

@@ -2,7 +2,10 @@
 
 use crate::{
     access::permit,
-    world::{World, modify, replicated},
+    world::{
+        World,
+        spec::{modify, replicated},
+    },
 };
 use std::{collections::BTreeMap, sync::Arc};
 use wharf_cluster::{
