@@ -70,8 +70,13 @@ impl StagedProject {
         }
         let key = match call.vault.key_for_new_data(state) {
             Ok(key) => key,
-            // A stack without files must not depend on the key.
-            Err(_) if project.mounts.is_empty() => return Ok(staged),
+            // A new cluster has its key in a moment. One that has lost it can still apply stacks without files.
+            Err(_)
+                if project.mounts.is_empty()
+                    && state.cluster().is_some_and(|info| !info.vault.is_empty()) =>
+            {
+                return Ok(staged);
+            }
             Err(status) => return Err(status),
         };
         let contents = Contents::new(key, state, &stack);

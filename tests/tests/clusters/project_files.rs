@@ -79,7 +79,7 @@ fn files_travel_with_their_version_and_what_containers_write_stays() {
     cluster.run_ok(&["down", "shop", "blog", "--yes"]);
     cluster.expect_refusal("download shop", "there is no stack shop");
     let is_kept =
-        || [0, 1].map(|index| directory_contains(&cluster.agent_dirs(index).1.join("secrets"), PASSWORD));
+        || [0, 1].map(|index| directory_contains(&cluster.agent_dirs(index).0.join("secrets"), PASSWORD));
     wait_until("the nodes forget the files", 60, is_kept, |kept| *kept == [false, false]);
 }
 
@@ -124,7 +124,7 @@ fn check_travelling_files(shop: &Project<'_>) {
         );
     }
     fs::rename(&moved, &shop.directory).unwrap();
-    for directory in [cluster.path("c1").into(), cluster.agent_dirs(0).0, cluster.agent_dirs(1).0] {
+    for directory in [cluster.path("c1").into(), cluster.agent_dirs(0).1, cluster.agent_dirs(1).1] {
         assert!(directory.exists() && !directory_contains(&directory, PASSWORD), "{}", directory.display());
     }
 
