@@ -141,6 +141,8 @@ fn check_permits(cluster: &Cluster, servers: &Servers) {
 fn messages_arrive_once_although_the_leader_and_the_target_fail() {
     let mut cluster = Cluster::start_with(Options { agents: 2, ..Options::default() });
     let (mut ntfy, servers) = (Ntfy::start(&cluster), Servers::start(&cluster));
+    // The nodes use the disk of this machine, which may really be filling up.
+    cluster.run_line("notify silence disk-filling");
     cluster.run_ok(&["notify", "add", "ops", &ntfy.url("ops")]);
     assert_eq!(ntfy.messages("ops")[0].title, "Test message from Wharf");
     add_mail_targets(&cluster, &servers);
