@@ -58,7 +58,7 @@ impl Resources {
         Resources {
             counters,
             memory: usage.memory.as_ref().map_or(0, |memory| memory.total.saturating_sub(memory.available)),
-            disk: disk.map_or(0, |disk| disk.size.saturating_sub(disk.free)),
+            disk: disk.map_or(0, |disk| disk.size.saturating_sub(disk.available)),
         }
     }
 

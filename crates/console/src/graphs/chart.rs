@@ -65,8 +65,11 @@ const CPU: Graph =
     Graph { title: "CPU", unit: Unit::Percent, lines: &[("Of one CPU", |at| Some(at.cpus * 100.0))] };
 const MEMORY: Graph =
     Graph { title: "Memory", unit: Unit::Bytes, lines: &[("Used", |at| Some(at.memory as f64))] };
-const DISK_SPACE: Graph =
-    Graph { title: "Disk space", unit: Unit::Bytes, lines: &[("Used", |at| Some(at.disk_used as f64))] };
+const DISK_SPACE: Graph = Graph {
+    title: "Disk space",
+    unit: Unit::Bytes,
+    lines: &[("Used or reserved", |at| Some(at.disk_used as f64))],
+};
 const DISK: Graph = Graph {
     title: "Disk",
     unit: Unit::BytesPerSecond,

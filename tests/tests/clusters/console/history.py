@@ -4,7 +4,7 @@ import re
 
 from playwright.sync_api import expect, sync_playwright
 
-from browser import Console, launch
+from browser import Console, launch, wharf
 
 with sync_playwright() as playwright, Console(launch(playwright), "test") as console:
     page = console.page
@@ -20,6 +20,12 @@ with sync_playwright() as playwright, Console(launch(playwright), "test") as con
     console.shows("#history-graphs", "Disk space")
     console.shows("#graph-marks", "shop/worker restarted")
     console.inspect("graphs-of-node")
+
+    route = wharf("stats", "--since", "1h", "--routes", "-o", "name").split()[0]
+    console.open(f"route?name={route}")
+    console.shows("#history-graphs", re.compile("All: total [1-9]"))
+    console.shows("#graph-marks", "shop/web was deployed")
+    console.inspect("graphs-of-route")
 
     console.open("logs?of=shop/web")
     page.get_by_label("Also removed tasks").check()
