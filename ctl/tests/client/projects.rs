@@ -69,6 +69,8 @@ fn the_files_of_a_mount_suggest_its_meaning() {
         ("pg/PG_VERSION", "16"),
         ("app/app.sqlite", "a"),
         ("acme.json", ""),
+        ("server/main.js", "a"),
+        ("server/logs/.gitkeep", ""),
         ("many/", ""),
         ("../beside/a", "a"),
     ]);
@@ -93,6 +95,7 @@ fn the_files_of_a_mount_suggest_its_meaning() {
         ("./conf:/app/data", Meaning::Copy, "programs write to /app/data"),
         ("./conf:/var/lib/app", Meaning::Copy, "programs write"),
         ("./app:/a", Meaning::Copy, "app.sqlite"),
+        ("./server:/a", Meaning::Copy, "contains logs"),
         ("./acme.json:/a", Meaning::Copy, "programs write"),
         ("./missing:/a", Meaning::Node, "does not exist"),
         ("./empty:/a", Meaning::Node, "empty"),

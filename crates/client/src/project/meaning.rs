@@ -64,6 +64,8 @@ pub(super) fn guess_meaning(
         format!("programs write to {target}")
     } else if let Some(path) = find_inner(is_written_file) {
         format!("it contains {path}")
+    } else if let Some(directory) = inner().find_map(|entry| find_prepared_directory(&entry.path)) {
+        format!("it contains {directory}, to which programs write")
     } else if !is_directory && (is_written_file(find_name(source)) || source.ends_with(".log")) {
         "programs write to such files".to_owned()
     } else {
@@ -79,6 +81,13 @@ fn find_name(path: &str) -> &str {
 fn is_placeholder(name: &str) -> bool {
     matches!(name, ".gitkeep" | ".gitignore" | ".keep" | ".empty" | ".placeholder" | ".DS_Store")
         || name.starts_with("README")
+}
+
+/// Returns the directory of a placeholder such as `logs/.gitkeep`, if it is kept for a program's data.
+fn find_prepared_directory(path: &str) -> Option<&str> {
+    let (directory, name) = path.rsplit_once('/')?;
+    let is_kept = matches!(name, ".gitkeep" | ".keep" | ".gitignore");
+    (is_kept && DATA_TARGETS.contains(&find_name(directory))).then_some(directory)
 }
 
 fn is_written_file(name: &str) -> bool {
