@@ -217,7 +217,7 @@ fn a_source_over_http_builds_and_previews_within_the_rights_of_its_user() {
     let huge = with(&format!("    environment:\n{}", repeat("      V#: ${B}\n")));
     expect_refusal(&cluster, &shop, &[("compose.yaml", &huge), (".env", &variables)], "too large");
     let arguments = String::from_iter(variables.lines().map(|line| format!("ARG {line}\n")));
-    let huge = format!("FROM {base}\n{arguments}{}", repeat("ENV V#=${B}\n"));
+    let huge = format!("{arguments}{}FROM {base}\n", repeat("ARG V#=${B}\n"));
     expect_refusal(&cluster, &shop, &[("Dockerfile", &huge)], "Dockerfile is too large");
     let pointer = "version https://git-lfs.github.com/spec/v1\noid sha256:00\nsize 9\n";
     expect_refusal(&cluster, &shop, &[("index.html", pointer)], "index.html is stored in Git LFS");
