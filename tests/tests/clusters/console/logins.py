@@ -1,5 +1,6 @@
 """Logins at the console's host name in Chromium: with a link, and at the provider of logins/provider.py."""
 
+import re
 import shutil
 
 from browser import PHONE, PICTURES, TIMEOUT, wharf
@@ -22,6 +23,13 @@ def inspect(page, name):
         page.screenshot(path=f"{PICTURES}/{name}-phone.png")
 
 
+def expect_end(page):
+    """Waits until an open page shows no data any more. It is loaded again if its WebSocket closes before the refusal arrives."""
+    expect(page.locator("h1")).to_have_text(re.compile("No access|Log in to Wharf"))
+    page.goto(page.url)
+    expect(page.locator("h1")).to_have_text("Log in to Wharf")
+
+
 def a_logout_ends_all_pages(window, faults):
     page, other = open_page(window, faults), open_page(window, faults)
     page.goto(wharf("console", "--link").strip())
@@ -37,8 +45,8 @@ def a_logout_ends_all_pages(window, faults):
     wharf("apply", "--yes", "-f", "-", stdin="{name: blog, services: {web: {image: '10.88.0.20:5000/busybox:1', scale: 0}}}")
     expect(other.locator("main")).to_contain_text("blog")
     page.get_by_role("button", name="Log out").click()
-    for each in (page, other):
-        expect(each.locator("h1")).to_have_text("Log in to Wharf")
+    expect(page.locator("h1")).to_have_text("Log in to Wharf")
+    expect_end(other)
     assert not window.cookies()
     other.close()
     return page
@@ -54,7 +62,7 @@ def a_person_logs_in_at_the_provider(page):
     page.get_by_role("dialog").get_by_role("button", name="Restart").click()
     expect(page.locator("#notice .good")).to_be_visible()
     wharf("user", "rm", "team:bob")
-    expect(page.locator("h1")).to_have_text("Log in to Wharf")
+    expect_end(page)
 
 
 with sync_playwright() as playwright:
