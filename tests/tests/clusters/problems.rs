@@ -42,8 +42,7 @@ services:
   job:
     <<: *base
     command: ["false"]
-    deploy: { <<: *deploy, mode: replicated-job, restart_policy: { condition: none } }
-    x-wharf-schedule: "@yearly"
+    deploy: { <<: *deploy, mode: replicated-job, restart_policy: { condition: none }, x-wharf-schedule: "@yearly" }
   ended:
     <<: *base
     command: ["true"]
