@@ -6,7 +6,7 @@ use std::{
     collections::BTreeMap,
     convert::Infallible,
     net::{IpAddr, Ipv4Addr, SocketAddr},
-    sync::Arc,
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
@@ -20,8 +20,10 @@ use tonic::{Status, Streaming, body::Body};
 
 use super::{Console, sessions};
 use crate::{
+    clock,
     core::Core,
     forges::webhooks,
+    gate::{Caller, find_actor},
     login::{BrowserLogin, BrowserLogins, list_providers},
     tunnel::open_tunnel,
 };
@@ -91,15 +93,29 @@ impl PublicConsole {
             .map_err(|_| Status::resource_exhausted("the console has too many connections; try again"))?;
         let thread = self.console.find_thread().await?.clone();
         let (stream, responses) = open_tunnel(requests);
+        // A proxy sends the requests of all browsers through a connection, until one of them makes it its WebSocket.
+        let owner: Arc<OnceLock<Caller>> = Arc::default();
+        let known_owner = owner.clone();
         let service = service_fn(move |request| {
-            let public = self.clone();
-            async move { Ok::<_, Infallible>(public.answer_securely(request).await) }
+            let (public, owner) = (self.clone(), owner.clone());
+            async move {
+                let mut response = public.answer_securely(request).await;
+                if let Some(caller) = response.extensions_mut().remove::<Caller>() {
+                    owner.get_or_init(|| caller);
+                }
+                Ok::<_, Infallible>(response)
+            }
         });
         let mut builder = http1::Builder::new();
         builder.timer(TokioTimer::new()).header_read_timeout(READ_TIMEOUT);
         thread.spawn(builder.serve_connection(TokioIo::new(stream), service).with_upgrades());
         Ok(responses.take_until(async move {
-            while may_forward(&core, node) && !core.stopping.is_cancelled() {
+            let is_logged_in =
+                |caller: &Caller| find_actor(&core.published.state(), caller, clock::now()).is_ok();
+            while may_forward(&core, node)
+                && known_owner.get().is_none_or(is_logged_in)
+                && !core.stopping.is_cancelled()
+            {
                 tokio::time::sleep(CHECK_INTERVAL).await;
             }
             drop(turn);
@@ -171,7 +187,11 @@ impl PublicConsole {
             return asset;
         }
         request.headers_mut().remove(header::COOKIE);
-        self.console.answer(&caller, request).await
+        let mut response = self.console.answer(&caller, request).await;
+        if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+            response.extensions_mut().insert(caller);
+        }
+        response
     }
 
     /// Returns the page with the ways to log in. Afterwards, the browser gets `page`.

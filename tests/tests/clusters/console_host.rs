@@ -88,7 +88,7 @@ fn no_route_gets_its_requests(cluster: &Cluster) {
     cluster.expect_refusal("proxy set --console-host *.team.test", "must be one host name");
     cluster.run_line("proxy set --console-host wharf.team.test");
     let plan = cluster.apply(&create_stack("wharf.team.test:80/version"));
-    assert!(plan.contains("a route of another stack comes first"), "{plan}");
+    assert!(plan.contains("the console has this host name"), "{plan}");
     let read_page = || request(cluster, "/version", &[]);
     let (_, page) = wait_until("the proxy serves the console", 120, read_page, |(status, _)| *status == 403);
     assert!(page.contains("Log in to Wharf") && page.contains("strict-transport-security"), "{page}");

@@ -2,7 +2,7 @@
 
 use super::Routing;
 use std::collections::BTreeMap;
-use wharf_routes::table::Route;
+use wharf_routes::table::{CONSOLE_STACK, Route};
 
 /// Largest number of comparisons for one route.
 const MAX_STEPS: u32 = 10_000;
@@ -39,6 +39,9 @@ impl Routing {
 /// Says why a route gets no requests. `may_name` is true if the reader may know the route that gets them.
 #[must_use]
 pub fn describe_shadow(shadow: &Route, may_name: bool) -> String {
+    if shadow.stack == CONSOLE_STACK {
+        return "the console has this host name; choose another one".to_owned();
+    }
     let name = if may_name {
         format!("route {}/{}", shadow.stack, shadow.name)
     } else {

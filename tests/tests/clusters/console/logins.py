@@ -1,6 +1,5 @@
 """Logins at the console's host name in Chromium: with a link, and at the provider of logins/provider.py."""
 
-import re
 import shutil
 
 from browser import PHONE, PICTURES, TIMEOUT, wharf
@@ -24,9 +23,7 @@ def inspect(page, name):
 
 
 def expect_end(page):
-    """Waits until an open page shows no data any more. It is loaded again if its WebSocket closes before the refusal arrives."""
-    expect(page.locator("h1")).to_have_text(re.compile("No access|Log in to Wharf"))
-    page.goto(page.url)
+    """Waits until an open page has given way to the login page by itself."""
     expect(page.locator("h1")).to_have_text("Log in to Wharf")
 
 
