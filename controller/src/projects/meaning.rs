@@ -125,7 +125,7 @@ fn explain_node_path(offer: &OfferedMount, path: &str, initial: &Initial<'_>) ->
         // The user has said so.
         (Meaning::Node, _) if reason.is_empty() => return None,
         (_, Initial::Offered) => format!(
-            "{start}, because {reason}. It begins as a copy of the project's files, and later changes do not travel; {remedy}"
+            "{start}, because {reason}. A node that lacks it gets a copy of the project's files, but no later changes; {remedy}"
         ),
         (Meaning::Node, _) => format!("{start}, because {reason}"),
         (Meaning::Copy | Meaning::Project, _) => format!("{start}, as before; {remedy}"),

@@ -183,7 +183,10 @@ fn check_data(blog: &Project<'_>) {
     let plan = cluster.run_ok(&["apply", "--yes", "--detach", "-f", &blog.file()]);
     assert_contains(
         &plan,
-        &["because programs write to /data. It begins as a copy", "because it does not exist in the project"],
+        &[
+            "because programs write to /data. A node that lacks it gets a copy",
+            "because it does not exist in the project",
+        ],
     );
     fs::remove_dir_all(blog.directory.join("data")).unwrap();
     cluster.run_ok(&["node", "activate", "a1"]);

@@ -80,7 +80,7 @@ impl BindMount<'_> {
                 if !self.create || self.read_only || self.is_file(covered) {
                     return Err(self.reject(format!(
                         "{} does not exist, and cannot be mounted at {}. Bind mounts use the node's own disk, not that of the machine \
-                         with the Compose file: create it on the node, or use configs for the content of files",
+                         with the Compose file: create it on the node, use configs, or mount a file of the project by its relative path",
                         self.path.display(),
                         self.target.display()
                     )));
