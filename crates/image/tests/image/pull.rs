@@ -265,6 +265,28 @@ async fn tries_mirrors_before_the_registry() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_probe_asks_mirrors_only_if_the_registry_is_unreachable() {
+    let (registry, mirror, directory) =
+        (Registry::start().await, Registry::start().await, TestDirectory::new());
+    let [new, old] = [(&registry, b"2"), (&mirror, b"1")].map(|(place, data)| {
+        TestImage::new().layer(Archive::new().file("a", data)).publish(place, "app", "latest")
+    });
+    // A socket that does not listen refuses connections, and keeps others from taking its port.
+    let closed = tokio::net::TcpSocket::new_v4().unwrap();
+    closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let (closed_host, images) = (closed.local_addr().unwrap().to_string(), open_images(&directory));
+    let mirrors = [registry.address.to_string(), closed_host.clone()]
+        .map(|host| (host, vec![mirror.address.to_string()]));
+    images
+        .registry()
+        .update_settings(RegistrySettings { mirrors: mirrors.into(), ..RegistrySettings::default() });
+    assert_eq!(images.registry().probe_digest(&registry.name("app")).await.unwrap(), new.manifest);
+    assert_eq!(mirror.take_requests(), [""; 0]);
+    let unreachable = format!("{closed_host}/app").parse().unwrap();
+    assert_eq!(images.registry().probe_digest(&unreachable).await.unwrap(), old.manifest);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_cache_replaces_missing_mirrors() {
     let (registry, cache, directory) =
         (Registry::start().await, Registry::start().await, TestDirectory::new());
