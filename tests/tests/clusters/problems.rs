@@ -228,6 +228,7 @@ fn each_kind_of_problem_is_listed_and_reported_and_ends() {
     observer.expect(&cluster, &["port-taken:a2", "proxy-failing:a2"]);
     drop(programs);
     lose_node(&mut cluster, &observer);
+    cluster.run_ok(&["registry", "set", &cluster.registry_address(), "--cache"]);
     let project = "com.docker.compose.project=blog";
     cluster.docker().run_ok(&["run", "-d", "--name", "blog-web-1", "--label", project, &image, "false"]);
     break_machines(&mut cluster, &observer);
