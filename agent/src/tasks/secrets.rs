@@ -174,6 +174,25 @@ impl Secrets {
         fs::read(&path).map_err(|error| FsError::new("read", &path, error))
     }
 
+    /// Lets user 0 of a container with a user namespace pass through the directories to the files of its task. The OCI runtime
+    /// mounts them as this user, whose id on the node is `first_host_id`.
+    ///
+    /// # Errors
+    /// If the permissions of a directory cannot be changed.
+    pub fn allow_traversal(&self, task: TaskId, first_host_id: u32) -> Result<(), FsError> {
+        let paths = [
+            self.directory.clone(),
+            self.directory.join(TASKS_DIR),
+            self.task_dir(task),
+            self.project_dir(task),
+        ];
+        paths.iter().filter(|path| path.exists()).try_for_each(|path| {
+            chown(path, None, Some(first_host_id))
+                .and_then(|()| fs::set_permissions(path, Permissions::from_mode(0o710)))
+                .map_err(|error| FsError::new("change the permissions of", path, error))
+        })
+    }
+
     /// Removes the files of a task.
     ///
     /// # Errors

@@ -66,7 +66,16 @@ fn assert_contains(text: &str, parts: &[&str]) {
 
 #[test]
 fn files_travel_with_their_version_and_what_containers_write_stays() {
-    let cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::default() });
+    let mut cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::default() });
+    // The second node maps the users of its containers to other ids.
+    let (run, data) = cluster.agent_dirs(1);
+    for directory in [run, data] {
+        fs::set_permissions(directory.parent().unwrap(), Permissions::from_mode(0o711)).unwrap();
+    }
+    let address = cluster.agent_host(1).address.clone();
+    cluster.kill_agent(1);
+    cluster.start_agent_with_options(1, &["--advertise", &address, "--userns-remap", "300000:65536"]);
+    cluster.wait_until_nodes_are_ready();
     let image = import_busybox(&cluster, "1");
     let context = cluster.path("anna.json");
     cluster.run_ok(&["user", "add", "anna", "--role", "deploy:shop", "--context-file", &context]);

@@ -381,6 +381,9 @@ impl Worker {
             .map_err(PreparationFailure::temporary)?;
         let files = components.secrets.write_task_files(task.id, &spec.files, first_id);
         mounts.extend(files.map_err(PreparationFailure::temporary)?);
+        if user_namespace.is_some() {
+            components.secrets.allow_traversal(task.id, first_id).map_err(PreparationFailure::temporary)?;
+        }
         if spec.uses_project_files() {
             self.create_inner_mount_points(task.id, &mounts, first_id)
                 .map_err(PreparationFailure::temporary)?;
