@@ -148,7 +148,7 @@ impl Observer {
         let read_status = || {
             let output = cluster.run(&["status", "-o", "json"]);
             let text = String::from_utf8_lossy(&output.stdout).into_owned();
-            (lacks(&text), output.status.code(), list_ids(&text))
+            (lacks(&text), output.status.code(), list_reasons(&text))
         };
         wait_until("wharf status lists them", 150, read_status, |(missing, code, _)| {
             missing.is_empty() && *code == Some(1)
@@ -175,6 +175,10 @@ fn run_curl(cluster: &Cluster, args: &[&str]) -> String {
 fn list_problems(json: &str) -> Vec<Value> {
     let list: Value = serde_json::from_str(json).unwrap_or_default();
     list["problems"].as_array().cloned().unwrap_or_default()
+}
+
+fn list_reasons(json: &str) -> Vec<String> {
+    list_problems(json).iter().map(|problem| format!("{} {}", problem["id"], problem["reason"])).collect()
 }
 
 fn list_ids(json: &str) -> Vec<String> {
@@ -227,7 +231,7 @@ fn each_kind_of_problem_is_listed_and_reported_and_ends() {
     let _server = break_sources(&cluster, &image);
     observer.expect(&cluster, &["port-taken:a2", "proxy-failing:a2"]);
     drop(programs);
-    lose_node(&mut cluster, &observer);
+    lose_node(&cluster, &observer);
     cluster.run_ok(&["registry", "set", &cluster.registry_address(), "--cache"]);
     let project = "com.docker.compose.project=blog";
     cluster.docker().run_ok(&["run", "-d", "--name", "blog-web-1", "--label", project, &image, "false"]);
@@ -329,10 +333,10 @@ fn break_sources(cluster: &Cluster, image: &str) -> GitServer {
     server
 }
 
-fn lose_node(cluster: &mut Cluster, observer: &Observer) {
+fn lose_node(cluster: &Cluster, observer: &Observer) {
     cluster.wait_for_running("shop/db", 3, 90);
     let start = Instant::now();
-    cluster.cut_power(2);
+    cluster.agent_host(2).disconnect();
     let first = observer.ntfy.wait_for_problem("ops", "node-lost:a3");
     println!("from the loss of a node to the message: {:.1?}", start.elapsed());
     assert!(first.message.contains("4 tasks") && first.message.contains("wharf node rm a3"), "{first:?}");
@@ -347,7 +351,7 @@ fn lose_node(cluster: &mut Cluster, observer: &Observer) {
     observer.expect_listed(cluster, &["node-lost:a3", "no-node:shop/db", "route-down:shop/db"]);
     // Consequences have no messages of their own.
     observer.seen.borrow_mut().retain(|id| !id.ends_with(":shop/db"));
-    cluster.restore_power(2);
+    cluster.agent_host(2).reconnect();
 }
 
 fn break_machines(cluster: &mut Cluster, observer: &Observer) {
