@@ -71,8 +71,18 @@ fn may_manage(call: &Call, target: &Target) -> bool {
     call.rights().is_admin() || target.spec.owner.is_some() && target.spec.owner == call.actor.account
 }
 
+/// The error quotes a name, but must not quote a URL that was given in its place.
+fn check_target_name(name: &str) -> Result<(), Status> {
+    if name.contains([':', '/']) {
+        return Err(Status::invalid_argument(
+            "name: looks like a URL; write the name of the target, such as ops",
+        ));
+    }
+    Ok(check_name("name", name)?)
+}
+
 fn check_settings(request: &AddTargetRequest) -> Result<Vec<StackPattern>, Status> {
-    check_name("name", &request.name)?;
+    check_target_name(&request.name)?;
     let has_filter = !request.stacks.is_empty() || request.critical_only || request.deployments;
     let fault = if request.interval != 0 && !INTERVALS.contains(&request.interval) {
         "interval: must be between 5 seconds and a day".to_owned()
@@ -235,14 +245,14 @@ impl NotifyApi for NotifyService {
     async fn remove_target(&self, request: Request<TargetRequest>) -> ApiResult<WriteResponse> {
         let call = self.begin(&request, Action::Deploy)?;
         let TargetRequest { request_id, name } = request.into_inner();
-        check_name("name", &name)?;
+        check_target_name(&name)?;
         let change = NotifyChange::Remove { name, owner: find_owner(&call) };
         write(&call, &request_id, Command::Notify { change }).await.map(Response::new)
     }
 
     async fn test_target(&self, request: Request<TargetRequest>) -> ApiResult<WriteResponse> {
         let (call, name) = (self.begin(&request, Action::Deploy)?, request.into_inner().name);
-        check_name("name", &name)?;
+        check_target_name(&name)?;
         let target = call.read_latest().await?.state.target(&name).cloned();
         let target = target
             .filter(|target| may_manage(&call, target))

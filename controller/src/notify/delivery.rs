@@ -172,9 +172,7 @@ async fn send_request(
     for (name, value) in headers {
         builder = builder.header(name, value);
     }
-    let sent = builder.body(body).send().await;
-    let mut response =
-        sent.map_err(|error| Failure::new(format!("cannot reach the server: {}", HttpError::from(error))))?;
+    let mut response = builder.body(body).send().await.map_err(describe_request_error)?;
     let retry_after = response.headers().get(header::RETRY_AFTER).cloned();
     let mut body = Vec::new();
     // The status counts also if the rest does not arrive.
@@ -185,6 +183,17 @@ async fn send_request(
     }
     let retry_after = retry_after.as_ref().and_then(|value| value.to_str().ok());
     check_response(hook, response.status().as_u16(), retry_after, &body, clock::now())
+}
+
+fn describe_request_error(error: reqwest::Error) -> Failure {
+    let cause = HttpError::from(error).to_string();
+    // These are the words of rustls for an answer in plain HTTP.
+    if cause.contains("InvalidContentType") {
+        return Failure::new(
+            "the server has no TLS at this port; check the port, or ask for plain HTTP in the URL",
+        );
+    }
+    Failure::new(format!("cannot reach the server: {cause}"))
 }
 
 fn configure_tls(ca_pem: &str) -> Result<ClientConfig, HttpError> {
