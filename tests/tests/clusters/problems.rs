@@ -6,6 +6,7 @@ use std::{
     collections::BTreeSet,
     fs,
     path::{Path, PathBuf},
+    process::Command,
     time::Instant,
 };
 
@@ -214,12 +215,10 @@ fn apply_detached(cluster: &Cluster, text: &str, image: &str) {
 
 #[test]
 fn each_kind_of_problem_is_listed_and_reported_and_ends() {
-    let size = Some(96 << 20);
-    let mut cluster = Cluster::start_with(Options {
-        agent_disk_size: size,
-        controller_disk_size: size,
-        ..Options::default()
-    });
+    // The leader needs room for checkouts.
+    let (agent_disk_size, controller_disk_size) = (Some(96 << 20), Some(1 << 30));
+    let mut cluster =
+        Cluster::start_with(Options { agent_disk_size, controller_disk_size, ..Options::default() });
     let (image, observer) = (import_busybox(&cluster, "1.0"), Observer::start(&cluster));
     let is_well = |text: &String| text == "everything is all right\n";
     wait_until("the list is complete", 60, || read_output(&cluster, "status"), is_well);
@@ -357,6 +356,8 @@ fn lose_node(cluster: &Cluster, observer: &Observer) {
 fn break_machines(cluster: &mut Cluster, observer: &Observer) {
     let follower = (cluster.leader() + 1) % 3;
     let name = format!("c{}", follower + 1);
+    let shrunk = Command::new("mount").args(["-o", "remount,size=96m", &cluster.path(&name)]).status();
+    assert!(shrunk.expect("mount can be run").success());
     let mut files = vec![fill_until(cluster, &name, 3), fill_until(cluster, "a2", 8)];
     let others = [0, 2].map(|index| cluster.agent_host(index).address.as_str());
     cluster.agent_host(1).drop_packets(Direction::Both, &others, ALL_PACKETS);
