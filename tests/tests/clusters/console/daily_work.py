@@ -92,7 +92,7 @@ def open_site(console):
     console.inspect("routes")
     with page.expect_navigation():
         page.locator("#routes tbody a").first.click()
-    console.shows("#settings", "Host(`site.test`)")
+    console.shows("#settings", "site.test:80")
     expect(page.locator("#history-graphs")).to_be_visible()
     console.inspect("route")
 
@@ -197,7 +197,7 @@ def add_secret_and_user(console):
     page.get_by_label("Name", exact=True).fill("token")
     page.get_by_label("Value").fill("new")
     console.press("Add")
-    console.shows("#notice", "exists")
+    console.shows("#notice", "already")
     expect(page.locator("#list tr", has_text="token")).to_contain_text("9 bytes")
     console.confirm("Replace an existing one")
     expect(page.locator("#list tr", has_text="token")).to_contain_text("3 bytes")
@@ -245,7 +245,7 @@ def stop_project(console):
     docker = http.client.HTTPConnection("localhost")
     docker.sock = socket.socket(socket.AF_UNIX)
     docker.sock.connect(f"{DIRECTORY}/c1/docker.sock")
-    container = {"Image": "busybox:1", "Cmd": ["sleep", "1h"], "StopSignal": "SIGKILL", "Labels": {"com.docker.compose.project": "notes"}}
+    container = {"Image": "10.88.0.20:5000/busybox:1", "Cmd": ["sleep", "1h"], "StopSignal": "SIGKILL", "Labels": {"com.docker.compose.project": "notes"}}
 
     def call(method, path, body=None):
         docker.request(method, path, body and json.dumps(body), {"Content-Type": "application/json"})
@@ -253,6 +253,7 @@ def stop_project(console):
         text = response.read()
         assert response.status < 300, text
 
+    call("POST", f"/images/create?fromImage={container['Image']}")
     call("POST", "/containers/create?name=notes-web-1", container)
     console.open("stack?name=notes")
     for button, state in [("Start", "running"), ("Stop", "stopped")]:
@@ -302,7 +303,7 @@ def approve_commits(console):
     console.confirm("Approve")
     console.shows("#commits", re.compile("Begin <marquee>.*running.*Eve.*deployed", re.S))
     wharf("scale", "docs/web=2", "--detach")
-    console.shows("#drift", "docs/web")
+    console.shows("#drift", "replicas")
     commit("Sleep longer", "2h")
     console.confirm("Deploy now")
     console.shows("#plan", re.compile("command.*2h"))

@@ -61,7 +61,11 @@ def request_fault(fault):
 
 
 def check_empty_cluster(console):
-    console.shows("h1", "Everything is all right")
+    # The nodes have the disk of the test's machine, which other programs may be filling.
+    is_all_right = """() => document.querySelector('#problems')
+        ? !document.querySelector('#problems article:not([data-key^=disk-filling])')
+        : document.querySelector('h1').textContent === 'Everything is all right'"""
+    wait_until("there is no problem", lambda: console.page.evaluate(is_all_right))
     console.shows("#stacks", "Nothing runs here yet")
     assert "There are no stacks." in console.window.request.get(console.base + "stacks").text()
     console.inspect("empty")
@@ -234,7 +238,7 @@ def read_lists(console):
     console.shows("#list", "tool:1")
     expect(console.page.locator("#list")).not_to_contain_text(re.compile("docker/|not answered"))
     for name, expected in [
-        ("Overview", "Everything is all right"),
+        ("Overview", "Memory in use"),
         ("Stacks", "shop"),
         ("Volumes", "shop_data"),
         ("Networks", "shop_default"),
