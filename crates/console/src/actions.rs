@@ -80,7 +80,7 @@ async fn make_call(visitor: &Visitor, action: &str, form: &Fields) -> Result<Rep
         }
         "deploy-source" => {
             visitor.source_api().deploy_source(SourceRequest { request_id, name: name.clone() }).await?;
-            format!("Deploying the newest commit of {name}.")
+            format!("Fetching the newest commit of {name}.")
         }
         "approve" => {
             let deployment = parse_number(form, "deployment")?;

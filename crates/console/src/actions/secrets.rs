@@ -1,6 +1,6 @@
 //! Stores and removes secrets and configs.
 
-use tonic::Status;
+use tonic::{Code, Status};
 use wharf_client::request_id;
 use wharf_cluster::access::STACK_LABEL;
 use wharf_proto::v1::{Kind, RemoveFileRequest, StoreFileRequest, StoredFile};
@@ -34,7 +34,13 @@ pub(super) async fn store(visitor: &Visitor, form: &Fields, replace: bool) -> Re
         data: value.into(),
         replace,
     };
-    visitor.api().store_file(request).await?;
+    visitor.api().store_file(request).await.map_err(|status| match status.code() {
+        // The cluster's message names an option of `wharf`.
+        Code::AlreadyExists => Status::already_exists(format!(
+            "there is already a secret {name}; choose another name, or replace it"
+        )),
+        _ => status,
+    })?;
     Ok(Reply::done(&format!("Secret {name} {}.", if replace { "has its new value" } else { "is stored" })))
 }
 

@@ -113,7 +113,14 @@ fn list_route_addresses(route: &Route) -> Vec<Address> {
 fn find_path(rule: &str) -> &str {
     let starts =
         ["Path(`", "PathPrefix(`"].into_iter().filter_map(|call| Some(rule.find(call)? + call.len()));
-    let path = starts.min().and_then(|start| rule[start..].split('`').next()).unwrap_or_default();
+    let path = match rule.contains('(') {
+        true => starts.min().and_then(|start| rule[start..].split('`').next()),
+        // The short form is `[http://]HOST[:PORT][/PATH]`.
+        false => {
+            Some(rule.rsplit_once("://").map_or(rule, |(_, rest)| rest).trim_start_matches(|c| c != '/'))
+        }
+    };
+    let path = path.unwrap_or_default();
     let is_plain = path.starts_with('/') && path != "/" && !path.contains('{') && !rule.contains('!');
     if is_plain { path } else { "" }
 }
@@ -162,6 +169,8 @@ mod tests {
         assert_eq!(link_route("https://a.test:8443", api).unwrap(), "https://a.test:8443/api");
         assert_eq!(link_route("http://a.test", "Host(`a.test`) && !Path(`/x`)").unwrap(), "http://a.test");
         assert_eq!(link_route("http://a.test", "Path(`@b.test`)").unwrap(), "http://a.test");
+        assert_eq!(link_route("http://a.test", "http://a.test:80/b/c").unwrap(), "http://a.test/b/c");
+        assert_eq!(link_route("https://a.test", "a.test:80").unwrap(), "https://a.test");
         for url in ["https://*.a.test", "javascript:alert(1)", "https://a.test@b.test"] {
             assert_eq!(link_route(url, ""), None, "{url}");
         }

@@ -63,7 +63,7 @@ pub(super) async fn load(visitor: &Visitor, filter: &str) -> Result<View> {
             }
         };
         let run = html! { @if rights.allows(Action::Restart, &job.stack) { (buttons::render_run(&job.name)) } };
-        (job.id.clone(), cells![link_service(&job.name), last, earlier, render_next_run(job), render_schedule(job.schedule()), run])
+        (job.id.clone(), cells![link_service(&job.name), last, earlier, html! { (render_next_run(job)) @if job.next_run > 0 { small { (render_time(job.next_run, "full")) } } }, render_schedule(job.schedule()), run])
     });
     let content = html! {
         (render_list_heading("Jobs and backups", "What runs by time, and how it went.", filter))

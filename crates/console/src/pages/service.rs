@@ -10,7 +10,7 @@ use wharf_proto::{
         compare_versions, describe_routes, format_bytes, format_cpus, format_ports, format_running,
         list_further_settings, service_image, strip_digest,
     },
-    v1::{Event, GetRequest, Kind, Reservation, Route, Service, Task, service_spec::Mode},
+    v1::{Event, GetRequest, ImageUpdate, Kind, Reservation, Route, Service, Task, service_spec::Mode},
 };
 
 use super::{View, jobs, select_kinds};
@@ -72,8 +72,8 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
             (render_tasks(&current, rights))
             @if !ended.is_empty() { details #ended { summary { "Earlier tasks (" (ended.len()) ")" } (render_ended_tasks(&ended)) } }
         }
-        (graphs)
         section #versions { h2 { "Versions" } (render_image_form(&service, rights)) (render_versions(&service, rights)) }
+        (graphs)
         section #settings { h2 { "Settings" } (render_settings(&service, &routes)) }
         (render_events("Events", events.iter()))
     };
@@ -173,6 +173,7 @@ fn render_settings(service: &Service, routes: &[Route]) -> Markup {
         further.iter().map(|(name, values)| (name.as_str(), values.join("\n"))).collect();
     let settings = [
         ("Image", container.image.clone()),
+        ("Image updates", service.image_update.as_ref().map(describe_image_update).unwrap_or_default()),
         ("Mode", service.mode.clone()),
         (
             "Schedule",
@@ -200,6 +201,11 @@ fn render_settings(service: &Service, routes: &[Route]) -> Markup {
             dd { (render_command(&format!("wharf inspect {}", service.name))) }
         }
     }
+}
+
+fn describe_image_update(update: &ImageUpdate) -> String {
+    let lines = [update.stage.as_str(), strip_digest(&update.image), &update.message, &update.remedy];
+    lines.into_iter().filter(|line| !line.is_empty()).collect::<Vec<_>>().join("\n")
 }
 
 fn describe_resources(amounts: Option<Reservation>) -> String {

@@ -170,7 +170,12 @@ fn render_commits(stack: &SourceStack) -> Markup {
         empty: "The repository has not been read yet.",
         command: "wharf source show NAME",
     };
-    table.render(&stack.deployments, |deployment| {
+    // "Deploy now" replaces the attempt that its own look at the repository has begun.
+    let mut deployments: Vec<_> = stack.deployments.iter().collect();
+    deployments.dedup_by(|older, newer| {
+        older.commit == newer.commit && older.state() == Some(DeploymentState::Superseded)
+    });
+    table.render(&deployments, |deployment| {
         let is_running = stack.running.as_ref().is_some_and(|running| running.number == deployment.number);
         let cells = cells![
             html! { (render_commit(deployment)) @if is_running { " " span .tag { "running" } } small { (deployment.author) } },

@@ -62,7 +62,8 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
             dd { (link_services(&volume.used_by)) @if volume.used_by.is_empty() { span .muted { "no service" } } }
             @if let Some(policy) = policy {
                 dt { "Last backup" } dd { (render_last_backup(&volume)) }
-                dt { "Next backup" } dd { (render_next_backup(&volume)) " " (render_schedule(find_schedule(&volume))) }
+                dt { "Next backup" } dd { (render_next_backup(&volume)) }
+                @if let Some(schedule) = find_schedule(&volume) { dt { "Schedule" } dd { (render_schedule(Some(schedule))) } }
                 (render_facts(&[
                     ("Repository", policy.repository.clone()),
                     ("Kept", policy.keep.iter().map(|(rule, number)| format!("{rule}: {number}")).collect::<Vec<_>>().join(", ")),
@@ -153,7 +154,7 @@ pub(super) fn render_next_backup(volume: &Volume) -> Markup {
     html! {
         @match next {
             _ if volume.backups_paused || !volume.backups_declared => { span .muted { "none" } }
-            Some(next) => { (render_age(next.0)) }
+            Some(next) => { (render_age(next.0)) small { (render_time(next.0, "full")) } }
             None => { span .muted { "by hand" } }
         }
     }

@@ -15,6 +15,7 @@ from playwright.sync_api import expect
 from browser import wait_until, wharf
 
 DIRECTORY = sys.argv[1]
+SOPS = os.path.dirname(sys.argv[0]) + "/../../../../target/forge-tools/bin/sops"
 # The address of the client's machine in the cluster's network.
 OWN_ADDRESS = "10.88.0.2"
 SITE = f"""# Only the stored project has this line.
@@ -24,6 +25,7 @@ services:
     image: busybox:1
     command: [httpd, -f, -p, "80", -h, /www]
     environment: {{GREETING: "${{GREETING}}"}}
+    env_file: token.env
     volumes: ["./www:/www:ro", "data:/data"]
     ports: ["8090:80"]
     x-wharf-route: site.test:80
@@ -75,9 +77,11 @@ def open_site(console):
         console.open(address)
         console.shows("main", text)
         console.inspect("empty-" + address)
-    files = {"compose.yaml": SITE, ".env": "GREETING=hello\n", "password.txt": "secret", "www/index.html": "first page\n"}
+    files = {"compose.yaml": SITE, ".env": "GREETING=hello\n", "token.env": "TOKEN=hidden\n", "password.txt": "secret", "www/index.html": "first page\n"}
     write_files(f"{DIRECTORY}/site", files)
     os.mkdir(f"{DIRECTORY}/backups")
+    recipient = wharf("secret", "recipient", "site").strip()
+    subprocess.run([SOPS, "encrypt", "--age", recipient, "--in-place", f"{DIRECTORY}/site/token.env"], check=True)
     wharf("apply", "-f", f"{DIRECTORY}/site/compose.yaml", "--yes")
     console.open("stack?name=site")
     expect(page.get_by_role("link", name="site.test")).to_have_attribute("href", "https://site.test")
@@ -113,7 +117,7 @@ def edit_project(console):
     console.shows("#plan", "GREETING")
     console.inspect("edit")
     console.follow("Apply this plan", "button")
-    wait_for_output("echo $GREETING $(cat /www/index.html)", "welcome first page")
+    wait_for_output("echo $GREETING $TOKEN $(cat /www/index.html)", "welcome hidden first page")
     console.follow("Edit")
     expect(page.locator("#file")).to_have_value(SITE + "# A new line.\n")
     page.locator(".picker summary").click()
@@ -224,11 +228,15 @@ def add_secret_and_user(console):
 
 def stop_and_remove(console):
     page = console.page
+    console.open("stack?name=nightly")
+    for button, is_suspended in [("Stop", True), ("Start", False)]:
+        console.confirm(button)
+        wait_until(button, lambda: ("suspended" in console.window.request.get(console.base + "jobs").text()) == is_suspended)
     console.open("stack?name=site")
     console.confirm("Stop")
     expect(page.locator("#heading .state")).to_have_text("stopped")
     console.confirm("Start")
-    wait_for_output("cat /data/state", "saved")
+    wait_for_output("echo $TOKEN $(cat /data/state)", "hidden saved")
     page.evaluate("post('remove-stack', new URLSearchParams({name: 'site'}))")
     console.shows("#notice", "type the name")
     destroy(console, "Remove", "site")
