@@ -28,6 +28,8 @@ const ROUND_BUDGET: usize = 50_000;
 const PART_COST: usize = 20;
 /// Time between two examinations of the certificates, which expire, in milliseconds.
 const CERTIFICATE_INTERVAL: u64 = 60_000;
+/// Shortest time over which the growth of a disk counts. A build or a restore can write for minutes.
+const MIN_TREND_SECONDS: u64 = 1800;
 
 /// Input of one round.
 pub(super) struct Facts {
@@ -174,7 +176,7 @@ impl Examiner {
                 path: &disk.path,
                 size: disk.size,
                 available: disk.available,
-                hourly_growth: disk.growth,
+                hourly_growth: if disk.observed >= MIN_TREND_SECONDS { disk.growth } else { 0 },
             });
             find_disk_problem(&state.node(*id)?.name, disks)
         });

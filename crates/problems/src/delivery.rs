@@ -26,15 +26,18 @@ pub fn find_source_problems(source: &Source) -> Vec<Problem> {
         let problem = create_problem(Kind::SourceFailing, name, WARNING, title, &error.message, remedies);
         Problem { stack: name.to_owned(), since: error.since.0, ..problem }
     });
-    let of_stacks =
-        source.stacks.iter().filter_map(|(name, stack)| judge_deployment(name, stack.deployments.last()?));
+    let of_stacks = source
+        .stacks
+        .iter()
+        .filter_map(|(name, stack)| judge_deployment(&source.name, name, stack.deployments.last()?));
     of_repository.into_iter().chain(of_stacks).collect()
 }
 
-fn judge_deployment(stack: &str, deployment: &Deployment) -> Option<Problem> {
+fn judge_deployment(source: &str, stack: &str, deployment: &Deployment) -> Option<Problem> {
     let commit = Commit::shorten(&deployment.commit.id);
-    let message = &*deployment.message;
-    let retry = || advise("Push a correction, or try it again:", format!("wharf source deploy {stack}"));
+    // Further lines can quote files, which not every reader of the stack may see.
+    let message = deployment.message.lines().next().unwrap_or_default();
+    let retry = || advise("Push a correction. For details:", format!("wharf source show {source}"));
     let (kind, title, reason, remedy) = match deployment.state {
         DeploymentState::Failed => (Kind::CommitFailed, "has failed", message, retry()),
         DeploymentState::RolledBack => (Kind::CommitFailed, "was rolled back", message, retry()),

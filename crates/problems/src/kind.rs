@@ -100,7 +100,9 @@ impl Kind {
     pub(crate) fn delay(self) -> u64 {
         match self {
             Kind::NoNode => 3_000,
-            Kind::ControllerUnreachable | Kind::ProxyFailing | Kind::CommitDelayed => 10_000,
+            Kind::ControllerUnreachable | Kind::NodesUnreached | Kind::ProxyFailing | Kind::CommitDelayed => {
+                10_000
+            }
             // The errors of the moment in which a node is lost count for 15 seconds.
             Kind::RouteErrors => 25_000,
             Kind::BackupOverdue | Kind::SourceFailing | Kind::TargetFailing => 30_000,

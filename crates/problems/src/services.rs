@@ -170,7 +170,10 @@ fn find_long_wait(service: &Service, now: u64) -> Option<Problem> {
     (!service.waiting.is_empty() && service.updated + SETTLING_TIME < now).then(|| {
         let remedies = vec![advise("For details:", format!("wharf describe {name}"))];
         let title = format!("{name} is still waiting");
-        create_problem(Kind::ServiceWaiting, name, WARNING, title, &service.waiting, remedies)
+        let dependencies = service.spec.iter().flat_map(|spec| spec.depends_on.keys());
+        let suspects = Vec::from_iter(dependencies.map(|other| format!("{}/{other}", service.stack)));
+        let problem = create_problem(Kind::ServiceWaiting, name, WARNING, title, &service.waiting, remedies);
+        Problem { cause: suspects.join(" "), ..problem }
     })
 }
 

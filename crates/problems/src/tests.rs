@@ -14,7 +14,7 @@ use wharf_proto::v1::{
 use crate::{
     CRITICAL, Disk, Kind, Ledger, WARNING, find_backup_problem, find_certificate_problems,
     find_controller_problems, find_disk_problem, find_node_problem, find_overdue_time, find_route_errors,
-    find_route_problem, problem::create_problem, select_problems,
+    find_route_problem, list_at_once, problem::create_problem, select_problems,
 };
 
 const HOUR: u64 = 3_600_000;
@@ -185,11 +185,25 @@ fn a_lost_node_is_one_problem_with_consequences_until_they_outlast_it() {
     assert_eq!(problems[0].since, HOUR);
 }
 
+fn create_wait(service: &str, dependencies: &str) -> Problem {
+    Problem { cause: dependencies.to_owned(), ..create(Kind::ServiceWaiting, service, "") }
+}
+
+#[test]
+fn only_its_dependencies_explain_why_a_service_waits() {
+    let waits = [("s/a", "s/db"), ("s/b", "s/a"), ("s/c", "s/well"), ("s/x", "s/y"), ("s/y", "s/x")];
+    let mut found = Vec::from(waits.map(|(service, dependencies)| create_wait(service, dependencies)));
+    found.push(create(Kind::ServiceFailing, "s/db", ""));
+    let problems = list_at_once(&found);
+    let causes = Vec::from_iter(problems.iter().map(|problem| &*problem.cause));
+    assert_eq!(causes, ["", "service-failing:s/db", "service-failing:s/db", "", "", ""]);
+}
+
 #[test]
 fn a_problem_that_is_not_listed_yet_has_not_ended() {
     let mut ledger = Ledger::default();
-    let cause = Problem { severity: CRITICAL.to_owned(), ..create(Kind::NoNode, "shop/web", "") };
-    ledger.record((), vec![cause, create(Kind::ServiceWaiting, "shop/app", "")]);
+    ledger
+        .record((), vec![create(Kind::NoNode, "shop/web", ""), create_wait("shop/app", "shop/db shop/web")]);
     let mut list = ledger.compile(HOUR);
     assert!(list.problems.is_empty(), "a consequence does not appear before its cause");
     assert!(!list.has_ended("node-lost:a1"));

@@ -39,7 +39,8 @@ services:
     healthcheck: { test: [CMD, "false"], interval: 1h }
   waiting:
     <<: *base
-    depends_on: { slow: { condition: service_healthy } }
+    depends_on: { endless: { condition: service_completed_successfully } }
+  endless: *base
   job:
     <<: *base
     command: ["false"]
