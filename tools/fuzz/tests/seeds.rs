@@ -107,4 +107,4 @@ macro_rules! test_targets {
     };
 }
 
-test_targets! { codec compose dockerfile documents entries layer logins messages names repositories requests routes sops }
+test_targets! { codec compose dockerfile documents entries layer logins messages names repositories requests routes targets sops }
