@@ -6,8 +6,6 @@ mod peer;
 mod sockets;
 mod tunnel;
 
-pub(crate) use tunnel::{MAX_WAITING, copy_connection};
-
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 

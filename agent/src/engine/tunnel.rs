@@ -1,17 +1,13 @@
 //! Forwards connections of containers to the endpoint of the cluster: the Docker Engine API for all nodes, which every
 //! controller serves.
 
-use std::future::pending;
 use std::sync::Arc;
 
 use anyhow::{Result, anyhow};
-use futures::StreamExt;
 use http::StatusCode;
-use tokio::io::AsyncWriteExt;
 use tokio::net::UnixStream;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tokio_util::io::ReaderStream;
 use tonic::{Request, Streaming};
 use wharf_cluster::ids::TaskId;
 use wharf_engine::refuse_connection;
@@ -21,14 +17,11 @@ use wharf_proto::v1::engine_api_client::EngineApiClient;
 
 use super::peer;
 use crate::error::format_error;
+use crate::host::connection::{MAX_WAITING, copy_connection};
 use crate::worker::Worker;
 
 /// Metadata with the id of the task that has connected.
 const TASK_HEADER: &str = "wharf-task";
-/// Largest number of bytes in a message.
-const CHUNK_BYTES: usize = 32 << 10;
-/// Largest number of messages that wait to be sent to the controller.
-pub(crate) const MAX_WAITING: usize = 4;
 
 /// Forwards a connection in both directions until the controller closes it. Only containers that mount the socket of
 /// this endpoint may connect.
@@ -49,40 +42,6 @@ pub(super) async fn forward(worker: Arc<Worker>, dialer: Dialer, stream: UnixStr
         }
     };
     copy_connection(stream, sender, responses).await;
-}
-
-/// Copies between a connection and the messages of a call, until the controller closes it.
-pub(crate) async fn copy_connection(
-    stream: UnixStream,
-    sender: mpsc::Sender<EngineData>,
-    mut responses: Streaming<EngineData>,
-) {
-    let (from_client, mut to_client) = stream.into_split();
-    let mut chunks = ReaderStream::with_capacity(from_client, CHUNK_BYTES);
-    let sending = async move {
-        // An error counts as the end of the client's data.
-        while let Some(Ok(data)) = chunks.next().await {
-            if sender.send(EngineData { data }).await.is_err() {
-                break;
-            }
-        }
-        // The controller learns of the end, and may still send responses.
-        drop(sender);
-        pending::<()>().await;
-    };
-    let receiving = async {
-        while let Ok(Some(EngineData { data })) = responses.message().await {
-            if to_client.write_all(&data).await.is_err() {
-                return;
-            }
-        }
-        // The client may have disconnected.
-        let _ = to_client.shutdown().await;
-    };
-    tokio::select! {
-        () = receiving => {}
-        () = sending => {}
-    }
 }
 
 /// Opens a stream to a controller.

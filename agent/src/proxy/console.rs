@@ -24,8 +24,8 @@ use wharf_proto::v1::EngineData;
 use wharf_proto::v1::console_api_client::ConsoleApiClient;
 use wharf_routes::control::CONSOLE_SOCKET;
 
-use crate::engine::{MAX_WAITING, copy_connection};
 use crate::error::format_error;
+use crate::host::connection::{MAX_WAITING, copy_connection};
 
 /// Largest number of connections. Further ones wait.
 const MAX_CONNECTIONS: usize = 256;

@@ -51,6 +51,8 @@ const MAX_FORM_BYTES: usize = 256;
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// Largest number of connections of all nodes.
 const MAX_CONNECTIONS: usize = 1024;
+/// Largest number of open requests that need no login, and may be slow. The other connections of a node stay free for visitors.
+const MAX_STRANGERS: usize = 128;
 /// Interval at which a connection checks that it may stay open.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -64,6 +66,7 @@ pub(super) struct PublicConsole {
     /// Steps of logins by address.
     attempts: Throttle,
     connections: Arc<Semaphore>,
+    strangers: Semaphore,
 }
 
 impl PublicConsole {
@@ -74,6 +77,7 @@ impl PublicConsole {
             providers: BrowserLogins::default(),
             attempts: Throttle::default(),
             connections: Arc::new(Semaphore::new(MAX_CONNECTIONS)),
+            strangers: Semaphore::new(MAX_STRANGERS),
         })
     }
 
@@ -144,6 +148,13 @@ impl PublicConsole {
         // Browsers send cookies with the requests of other hosts in the same domain, too, which may belong to any user.
         let is_foreign = !is_read && read_header(request.headers(), "origin") != origin;
         let query = parse_fields(uri.query().unwrap_or_default());
+        let needs_turn =
+            uri.path().starts_with(webhooks::PATH) || matches!(uri.path(), "/login" | CALLBACK_PATH);
+        let Ok(_turn) = needs_turn.then(|| self.strangers.try_acquire()).transpose() else {
+            return refuse_request(&Status::resource_exhausted(
+                "too many logins and webhooks are open; try again",
+            ));
+        };
         let explain = |answer: Answer| answer.unwrap_or_else(|status| self.show_login(Some(&status), "/"));
         match (&method, uri.path()) {
             (&Method::POST, path) if path.starts_with(webhooks::PATH) => {

@@ -5,10 +5,13 @@ use crate::{model::ServiceName, state::State};
 use std::collections::BTreeSet;
 use wharf_routes::{
     labels::create_console_router,
-    step::Step,
+    step::{RequestGroup, Step},
     table::{Backend, CONSOLE_SERVICE, CONSOLE_STACK, Pool, Route, Target},
     tls::DEFAULT_OPTIONS,
 };
+
+/// Largest number of open requests and pages of one address at a node. So one client cannot take all connections of the agent.
+const MAX_REQUESTS: u32 = 64;
 
 impl Routing {
     /// Inserts the route, if the console has a host name.
@@ -26,7 +29,10 @@ impl Routing {
             // Otherwise, a route of a user could answer those who type the name without its scheme.
             serves_http: true,
             serves_https: true,
-            steps: vec![Step::RedirectScheme { scheme: "https".to_owned(), port: None, is_permanent: true }],
+            steps: vec![
+                Step::RedirectScheme { scheme: "https".to_owned(), port: None, is_permanent: true },
+                Step::LimitInFlight { amount: MAX_REQUESTS, group: RequestGroup::Client },
+            ],
             target: Target::Tasks(Box::new(Backend {
                 name: router.name.clone(),
                 pool,

@@ -7,7 +7,7 @@ use wharf_cluster::{
     routing::{Routing, certificates::list_wanted},
     state::Outcome,
 };
-use wharf_routes::table::CONSOLE_STACK;
+use wharf_routes::{step::Step, table::CONSOLE_STACK};
 
 fn set_host(world: &mut World, host: &str) {
     change_settings(world, |settings| settings.console_host = host.to_owned());
@@ -32,6 +32,7 @@ fn no_route_gets_the_requests_for_the_console() {
         "~routers.r.rule=Host(`wharf.shop.org`) && PathPrefix(`/login`)\n~routers.r.priority=1000000000";
     world.request(create_stack("shop", labels)).unwrap();
     let routing = Routing::derive(&world.state);
+    assert!(matches!(routing.table.routes[0].steps[..], [_, Step::LimitInFlight { amount: 64, .. }]));
     assert_eq!(routing.find_shadows()[1].map(|route| &*route.stack), Some(CONSOLE_STACK));
     assert!(
         list_wanted(&world.state, &routing, world.now)
