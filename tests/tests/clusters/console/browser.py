@@ -83,9 +83,10 @@ class Console:
         self.page.get_by_role("button", name=name, exact=True).first.click()
 
     def confirm(self, name):
-        """Clicks a button, and then the one with the same name in its question."""
+        """Clicks a button, and then the one with the same name in its question. Waits for the answer."""
         self.press(name)
-        self.page.get_by_role("dialog").get_by_role("button", name=name).click()
+        with self.page.expect_response(lambda response: response.request.method == "POST"):
+            self.page.get_by_role("dialog").get_by_role("button", name=name).click()
 
     def shows(self, selector, text):
         expect(self.page.locator(selector)).to_contain_text(text)
