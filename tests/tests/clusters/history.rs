@@ -133,6 +133,7 @@ fn measurements_and_logs_outlive_their_tasks_and_only_their_users_read_them() {
     assert!(script.status().unwrap().success(), "a step of console/history.py has failed");
 
     // A project without a record exists since its oldest container.
+    cluster.run_ok(&["registry", "set", &cluster.registry_address(), "--cache", "--default"]);
     let docker = cluster.docker();
     let create = |command: &str, name: &str| {
         let line =
