@@ -23,6 +23,8 @@ use wharf_proto::v1;
 const LFS_POINTER: &[u8] = b"version https://git-lfs.github.com/spec/";
 /// Largest size of such a file, in bytes.
 pub(super) const MAX_POINTER_BYTES: u64 = 1024;
+/// Beginning of the variables of a source that its previews get, without that beginning.
+const PREVIEW_PREFIX: &str = "PREVIEW_";
 
 /// Files of a commit, as the project of one stack.
 pub(super) struct Checkout {
@@ -84,6 +86,14 @@ impl ProjectRequest {
         let ProjectRequest { files, source, spec, stack: name, commit, mut variables } = self;
         let checkout = Checkout::new(files, &name);
         let (loader, preview) = (checkout.create_loader(), find_preview_label(&source, &name));
+        if preview.is_some() {
+            // Whoever can push a branch could read the others.
+            let rename = |(name, value): (String, String)| {
+                Some((name.strip_prefix(PREVIEW_PREFIX)?.to_owned(), value))
+            };
+            variables =
+                variables.into_iter().filter_map(rename).filter(|(name, _)| !name.is_empty()).collect();
+        }
         variables.insert("WHARF_COMMIT".to_owned(), commit);
         variables.insert("WHARF_PREVIEW".to_owned(), preview.unwrap_or_default().to_owned());
         let mut input = LoadInput {

@@ -230,7 +230,7 @@ fn a_source_over_http_builds_and_previews_within_the_rights_of_its_user() {
     assert_eq!(cluster.running_tasks("shop/web").remove(0).id, task);
 
     // A branch gets a stack and a host name, which go away with it.
-    cluster.run_line("--context bob source set shop --branch main --previews feature/* --detach");
+    cluster.run_line("--context bob source set shop --branch main --previews feature/* --var PREVIEW_RUST_BACKTRACE=draft --detach");
     shop.git(&["checkout", "-q", "-b", "draft"]);
     let draft = shop.commit(&[("index.html", "draft")]);
     shop.git(&["branch", "feature/x"]);
@@ -238,6 +238,8 @@ fn a_source_over_http_builds_and_previews_within_the_rights_of_its_user() {
     expect_result(&cluster, &draft, "deployed");
     assert_eq!(cluster.wait_for_route(0, "http://preview-feature-x.shop.test/", &[]), "draft");
     assert_eq!(cluster.wait_for_route(0, "http://shop.test/", &[]), "one");
+    let environment = cluster.run_line("exec shop-preview-feature-x/web -- env");
+    assert!(environment.contains("RUST_BACKTRACE=draft") && !environment.contains("hello"), "{environment}");
     shop.git(&["branch", "-D", "feature/x"]);
     wait_until(
         "the preview is removed",
