@@ -32,6 +32,8 @@ use crate::{
 
 /// Label with the project of a container that `docker compose` has created.
 const PROJECT_LABEL: &str = "com.docker.compose.project";
+/// Part of the questions before all tasks of a stack end.
+const KEPT_DATA: &str = " The volumes that its file declares stay. Other files in its containers are lost.";
 
 pub(super) async fn load_list(visitor: &Visitor, filter: &str) -> Result<View> {
     let (services, problems, sources) = tokio::try_join!(
@@ -173,14 +175,14 @@ fn render_actions(stack: &Stack, services: &[Service], source: Option<&Source>, 
     let returns = if source.is_some() { " A later commit may deploy it again." } else { "" };
     let mut stop = format!("Stop {name}?");
     if is_declared {
-        stop += " Its volumes stay. Other files that its containers have written are lost.";
+        stop += KEPT_DATA;
         let global = services.iter().filter(|service| service.mode == "global");
         stop.extend(global.map(|service| format!(" {} is global, and keeps running.", service.name)));
         stop += returns;
     }
     let remove = format!(
-        "Remove {name} with its services, secrets and stored files? Its volumes stay. Routes of other stacks that use its \
-         middlewares will fail.{returns}"
+        "Remove {name} with its services, secrets and stored files? Routes of other stacks that use its middlewares \
+         will fail.{KEPT_DATA}{returns}"
     );
     html! {
         @if may_deploy && source.is_none() { a .button href=(link("deploy", "stack", name)) { "Edit" } }
