@@ -16,7 +16,7 @@ pub(crate) fn find_container_problem(service: &Service, task: &Task, now: u64) -
     let container = task.container.as_ref()?;
     let has_just_ended = container.finished.is_some_and(|end| end + SETTLING_TIME > now);
     let restarts = || format!("It was restarted {} times.", container.restarts);
-    let mut remedies = vec![offer_log(&task.id)];
+    let mut remedies = vec![offer_log(&task.id, &service.name)];
     let (severity, title, reason) = match container.phase()? {
         ContainerPhase::Running if container.health() == Some(ContainerHealth::Unhealthy) => {
             (CRITICAL, "is unhealthy", "Its health check fails.".to_owned())

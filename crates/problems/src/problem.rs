@@ -64,8 +64,9 @@ pub(crate) fn advise(text: &str, command: impl Into<String>) -> Remedy {
     Remedy { text: text.to_owned(), command: command.into(), ..Remedy::default() }
 }
 
-pub(crate) fn offer_log(task: &str) -> Remedy {
-    let advice = advise("Read its last log:", format!("wharf logs {task}"));
+/// Offers the log of the task with this id. The command has its name or that of its service, which people can read.
+pub(crate) fn offer_log(task: &str, name: &str) -> Remedy {
+    let advice = advise("Read its last log:", format!("wharf logs --tail 50 {name}"));
     Remedy { action: "logs".to_owned(), task: task.to_owned(), ..advice }
 }
 

@@ -89,7 +89,9 @@ fn find_problem(service: &Service, tasks: &[Task], now: u64) -> Option<Problem> 
             .remedies
             .insert(0, Remedy { action: "roll-back".to_owned(), version: rollout.from, ..advice });
     }
-    if problem.kind == Kind::SlowStart.name() && rollout.state().is_some_and(RolloutState::is_active) {
+    // An update that leaves no task running is an outage, and nobody may be watching it.
+    let is_harmless = problem.kind == Kind::SlowStart.name() && service.running > 0;
+    if is_harmless && rollout.state().is_some_and(RolloutState::is_active) {
         Work::Rollout.name().clone_into(&mut problem.planned);
     }
     Some(problem)
@@ -138,7 +140,8 @@ fn find_failed_run(job: &Service) -> Option<Problem> {
         .rev()
         .filter(|run| matches!(run.state(), Some(ExecutionState::Complete | ExecutionState::Failed)));
     let run = results.next().filter(|run| run.state() == Some(ExecutionState::Failed))?;
-    let log = Some(run.find_task_with_log()).filter(|task| !task.is_empty()).map(offer_log);
+    let log =
+        Some(run.find_task_with_log()).filter(|task| !task.is_empty()).map(|task| offer_log(task, &job.name));
     let remedies = log.into_iter().chain([offer_restart("Run it again:", job)]).collect();
     let title = format!("The last run of {} has failed", job.name);
     let problem = create_problem(Kind::JobFailed, &job.name, CRITICAL, title, &run.message, remedies);
@@ -265,7 +268,7 @@ fn describe_end(task: &Task) -> String {
 /// Offers the log of a task that has had a container.
 fn offer_any_log(task: &Task) -> Option<Remedy> {
     (task.state() >= Some(TaskState::Starting) && task.state() != Some(TaskState::Rejected))
-        .then(|| offer_log(&task.id))
+        .then(|| offer_log(&task.id, &task.name))
 }
 
 #[cfg(test)]
@@ -328,7 +331,7 @@ mod tests {
         );
         for problem in [judge(0, "ready", 2, 0).unwrap(), judge(1, "running", 2, 1000).unwrap()] {
             assert_eq!((&*problem.severity, &*problem.reason), (CRITICAL, "shop/web.1 on a1: exit code 3"));
-            assert_eq!(problem.remedies[0], offer_log("1"));
+            assert_eq!(problem.remedies[0], offer_log("1", "shop/web.1"));
         }
         assert!(judge(1, "running", 2, SETTLING_TIME + 1).is_none());
     }
@@ -378,6 +381,18 @@ mod tests {
         assert!(find(&create_service(0), &[create_task("preparing", 0, 1000)]).is_none());
         let problem = find(&create_service(0), &[create_task("preparing", 0, SETTLING_TIME + 1)]).unwrap();
         assert!(problem.reason.starts_with("shop/web.1 is preparing on a1"), "{problem:?}");
+    }
+
+    #[test]
+    fn a_slow_update_is_planned_work_only_while_a_task_runs() {
+        let rollout = Some(Rollout { state: "updating".to_owned(), ..Rollout::default() });
+        for (running, planned) in [(1, "rollout"), (0, "")] {
+            let service = Service { rollout: rollout.clone(), ..create_service(running) };
+            assert_eq!(
+                find(&service, &[create_task("starting", 0, SETTLING_TIME + 1)]).unwrap().planned,
+                planned
+            );
+        }
     }
 
     #[test]
