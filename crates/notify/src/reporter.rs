@@ -210,7 +210,9 @@ fn list_unreported<'a>(target: &Target, situation: Situation<'a>) -> Vec<&'a Pro
     let is_selected = |problem: &&Problem| {
         selects_problem(target, rights, problem) && (is_critical(problem) || !target.spec.is_critical_only)
     };
-    let selected: Vec<&Problem> = problems.iter().filter(is_selected).collect();
+    // A silenced problem explains no other one, because the silence may be that of another stack.
+    let is_heard = |problem: &&Problem| find_silence(state, problem, now).is_none();
+    let selected: Vec<&Problem> = problems.iter().filter(is_selected).filter(is_heard).collect();
     let ids: BTreeSet<&str> = selected.iter().map(|problem| problem.id.as_str()).collect();
     let find_open = |id: &str| target.reported.get(id).filter(|record| record.ended.is_none());
     let mut room = MAX_REPORTED.saturating_sub(target.reported.len());
@@ -224,7 +226,7 @@ fn list_unreported<'a>(target: &Target, situation: Situation<'a>) -> Vec<&'a Pro
             find_open(&problem.id).is_some_and(|record| record.is_critical || !is_critical(problem));
         let needs_room = !problem.stack.is_empty() && !target.reported.contains_key(&problem.id);
         let is_quiet = is_explained || is_known || !problem.planned.is_empty() || needs_room && room == 0;
-        if !is_quiet && find_silence(state, problem, now).is_none() {
+        if !is_quiet {
             room -= usize::from(needs_room);
             due.push(problem);
         }

@@ -135,6 +135,19 @@ fn a_silence_delays_the_problems_that_it_names_and_their_consequences() {
 }
 
 #[test]
+fn the_silence_of_one_stack_hides_nothing_of_another() {
+    let mut leader = Leader::new();
+    let silence = Silence { stack: "blog".to_owned(), until: leader.now.plus(100_000), ..Silence::default() };
+    leader.change(NotifyChange::Silence(silence)).unwrap();
+    let cause = "certificate-failing:blog/a.example".to_owned();
+    leader.problems = vec![
+        create_problem(&cause),
+        Problem { cause, ..create_problem("certificate-failing:shop/a.example") },
+    ];
+    assert_eq!(leader.collect_titles("ops", 5), ["Critical: shop/a.example is broken"]);
+}
+
+#[test]
 fn a_warning_that_gets_critical_is_reported_again() {
     let mut leader = Leader::new();
     leader.store(TargetSpec { is_critical_only: true, ..create_spec("pager") }, false).unwrap();
