@@ -113,6 +113,12 @@ fn the_files_of_a_mount_suggest_its_meaning() {
     let error = machine.load(&mount(&long("./large", "project")), &[]).unwrap_err();
     assert!(error.contains("./large has x-wharf-from: project, but it has more than 10 MiB"), "{error}");
 
+    for name in ["first", "second", "third"] {
+        fs::File::create(machine.path(name)).unwrap().set_len(7 << 20).unwrap();
+    }
+    let offers = machine.load(&mount("./first:/a:ro, ./second:/b:ro, ./third:/c:ro"), &[]).unwrap().mounts;
+    assert!(offers[1].reason.is_empty() && offers[2].reason.contains("more than 20 MiB"), "{offers:?}");
+
     // A reader sees what another service writes.
     let both =
         "services: {a: {image: a, volumes: ['./conf:/a:ro']}, b: {image: a, volumes: ['./conf:/data']}}";

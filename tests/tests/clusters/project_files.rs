@@ -57,6 +57,14 @@ fn list_ids(cluster: &Cluster, service: &str) -> Vec<String> {
     cluster.running_tasks(service).into_iter().map(|task| task.id).collect()
 }
 
+/// Returns the bytes that the client's machine has sent to others.
+fn count_sent_bytes(cluster: &Cluster) -> usize {
+    let table = cluster.client_host().command("cat").arg("/proc/net/dev").output().unwrap().stdout;
+    let table = String::from_utf8(table).unwrap();
+    let links = table.lines().filter_map(|line| line.split_once(':')).filter(|(name, _)| name.trim() != "lo");
+    links.map(|(_, counters)| counters.split_whitespace().nth(8).unwrap().parse::<usize>().unwrap()).sum()
+}
+
 #[track_caller]
 fn assert_contains(text: &str, parts: &[&str]) {
     for part in parts {
@@ -140,10 +148,12 @@ fn check_travelling_files(shop: &Project<'_>) {
     let job = list_ids(cluster, "shop/job");
     shop.write("conf/a.conf", "two");
     shop.write("conf/b.conf", "new");
-    let started = Instant::now();
+    let (started, sent) = (Instant::now(), count_sent_bytes(cluster));
     let plan = shop.apply(&as_anna);
     println!("a changed file runs after {:?}, with one second of monitoring", started.elapsed());
     assert_contains(&plan, &["./conf/a.conf: changed", "./conf/b.conf: added", "unchanged  shop/job"]);
+    let sent_again = count_sent_bytes(cluster) - sent;
+    assert!(sent > large.len() && sent_again < large.len() / 4, "{sent} bytes, then {sent_again}");
     assert!(!plan.contains("./conf/large"), "{plan}");
     assert_eq!(run_in(cluster, "shop/web.1", "cat /etc/app/a.conf"), "two");
     assert_contains(&shop.apply(&as_anna), &["Nothing changes."]);

@@ -12,7 +12,7 @@ use wharf_cluster::{
     access::{Rights, check_command},
     command::Command,
     level::Level,
-    model::{Mount, MountKind, NodeDescription, ProjectContent, StackSpec, Submounts},
+    model::{AccessValue, Mount, MountKind, NodeDescription, ProjectContent, Quota, StackSpec, Submounts},
     state::Rejection,
 };
 
@@ -106,6 +106,12 @@ fn uploads_wait_for_an_hour_and_are_limited() {
     let refusal = check_command(&world.state, &rights, &upload("shop5", "v1", 200 << 20)).unwrap_err();
     assert!(refusal.0.contains("the cluster"), "{refusal}");
     assert!(check_command(&world.state, &rights, &upload("bank", "v1", 1)).is_err());
+
+    let quota = Quota { stacks: vec!["shop*".parse().unwrap()], ..Quota::default() };
+    let value = Box::new(AccessValue::Quota(quota));
+    world.request(Command::StoreAccess { name: "team".to_owned(), value, expected_version: 0 }).unwrap();
+    let refusal = check_command(&world.state, &rights, &upload("shop5", "v1", 1)).unwrap_err();
+    assert!(refusal.0.contains("quota team"), "{refusal}");
 
     let mut printed = upload("shop", "v1", 1);
     assert_eq!(printed.level(), Level::SIXTH);
