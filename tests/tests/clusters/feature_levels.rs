@@ -21,16 +21,18 @@ fn the_level_rises_when_no_controller_needs_the_previous_one() {
     let (image, repository) = (import_busybox(&cluster, "1"), cluster.path("repository"));
     fs::create_dir(&repository).unwrap();
     cluster.write_file("word", "word");
-    cluster.apply(&format!(
+    let stack = format!(
         "name: shop
 services:
-  db: {{image: {image}, command: sleep 1h, stop_signal: SIGKILL, volumes: [data:/data]}}
+  db: {{image: {image}, command: sleep 1h, stop_signal: SIGKILL, volumes: [data:/data, ./word:/word:ro]}}
   job: {{image: {image}, command: 'true', deploy: {{mode: global-job, x-wharf-schedule: '@yearly'}}}}
 volumes:
   data: {{x-wharf-backup: {{repository: {repository}, secrets: {{password: word}}, schedule: '@yearly'}}}}
 secrets: {{word: {{file: ./word}}}}
 "
-    ));
+    );
+    let plan = cluster.apply(&stack);
+    assert!(plan.contains("./word is a path of the node"), "{plan}");
     let find_container =
         |cluster: &Cluster| cluster.running_tasks("shop/db").pop().map(|task| (task.id, task.pid));
     let container = find_container(&cluster);
@@ -69,5 +71,11 @@ secrets: {{word: {{file: ./word}}}}
         cluster.run_line(request);
     }
     wait_until("the repository is checked", 60, read_check, |failure| failure == "");
+    // A mount keeps its meaning, and the files of a new one travel.
+    cluster.write_file("page", "page");
+    let web =
+        format!("services:\n  web: {{image: {image}, command: sleep 1h, volumes: [./page:/page:ro]}}\n");
+    let plan = cluster.apply(&stack.replace("services:\n", &web));
+    assert!(plan.contains("./page travels") && plan.contains("unchanged  shop/db"), "{plan}");
     assert_eq!(find_container(&cluster), container);
 }
