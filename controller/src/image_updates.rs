@@ -20,6 +20,7 @@ use wharf_cluster::{
     ids::NodeId,
     image_updates::{create_update, find_due_image, find_policy, is_check_due, list_volumes_to_back_up},
     model::{ImageNews, Service},
+    state::Rejection,
 };
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -77,7 +78,7 @@ impl Job {
         };
         match result {
             // A user has changed the service, so it is checked again.
-            Ok(()) | Err(WriteError::Rejected(_)) => {}
+            Ok(()) | Err(WriteError::Rejected(Rejection::Conflict(_))) => {}
             Err(error) => {
                 tracing::warn!(service = %self.service.name, %error, "cannot store a step of an image update");
                 tokio::time::sleep(FAILURE_DELAY).await;
