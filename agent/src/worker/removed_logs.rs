@@ -1,6 +1,7 @@
 //! Keeps the logs of tasks that are no longer assigned, for a limited time and size. Such a log stays in its directory, with a
 //! record that says whose it was.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -12,7 +13,6 @@ use prost::Message;
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
 use wharf_cluster::ids::TaskId;
-use wharf_cluster::model::RUN_STACK;
 use wharf_files::{Durability, write_atomically};
 use wharf_proto::history::DAY;
 use wharf_proto::v1::RemovedLog;
@@ -88,36 +88,32 @@ fn create_record(task: &TaskAssignment) -> Option<RemovedLog> {
     })
 }
 
-/// Returns the logs that exceed a limit. The service with the largest share loses its oldest log first, so that one that fails again
-/// and again displaces no others.
+/// Returns the logs that exceed a limit. The stack with the largest share loses a log first, and in it the service with the largest
+/// share its oldest one. So a service that fails again and again displaces no others.
 fn select_surplus(logs: &BTreeMap<TaskId, KeptLog>, now: u64, max_bytes: u64) -> Vec<TaskId> {
-    let (mut surplus, mut count, mut total) = (Vec::new(), 0, 0);
-    let mut groups: BTreeMap<&str, Vec<(u64, TaskId, u64)>> = BTreeMap::new();
-    for (id, KeptLog { record, bytes }) in logs {
-        let Some(bytes) = *bytes else { continue };
-        if now.saturating_sub(record.removed) > MAX_AGE {
-            surplus.push(*id);
-            continue;
+    let complete = logs.iter().filter_map(|(id, log)| Some((*id, &log.record, log.bytes?)));
+    let (expired, mut kept): (Vec<_>, Vec<_>) =
+        complete.partition(|(_, record, _)| now.saturating_sub(record.removed) > MAX_AGE);
+    let mut surplus: Vec<TaskId> = expired.into_iter().map(|(id, ..)| id).collect();
+    loop {
+        let is_too_large = kept.iter().map(|(.., bytes)| bytes).sum::<u64>() > max_bytes;
+        if !is_too_large && kept.len() <= MAX_LOGS {
+            return surplus;
         }
-        // Each single container is a service of its own, so these count together with the others of their stack.
-        let is_run = record.service.split_once('/').is_some_and(|(stack, _)| stack == RUN_STACK);
-        let group = if is_run { &record.stack } else { &record.service };
-        groups.entry(group).or_default().push((record.removed, *id, bytes));
-        (count, total) = (count + 1, total + bytes);
-    }
-    // The oldest log of each group comes last.
-    groups.values_mut().for_each(|group| group.sort_unstable_by(|a, b| b.cmp(a)));
-    while count > MAX_LOGS || total > max_bytes {
-        let is_too_large = total > max_bytes;
-        let largest = groups.values_mut().max_by_key(|group| {
-            let share = group.iter().map(|(_, _, bytes)| if is_too_large { *bytes } else { 1 }).sum::<u64>();
-            (share, group.last().map(|(removed, ..)| std::cmp::Reverse(*removed)))
+        let mut stacks: BTreeMap<&str, u64> = BTreeMap::new();
+        let mut services: BTreeMap<&str, u64> = BTreeMap::new();
+        for &(_, record, bytes) in &kept {
+            let share = if is_too_large { bytes } else { 1 };
+            *stacks.entry(record.stack.as_str()).or_default() += share;
+            *services.entry(record.service.as_str()).or_default() += share;
+        }
+        let first = (0..kept.len()).max_by_key(|index| {
+            let record = kept[*index].1;
+            (stacks[record.stack.as_str()], services[record.service.as_str()], Reverse(record.removed))
         });
-        let Some((_, id, bytes)) = largest.and_then(Vec::pop) else { break };
-        surplus.push(id);
-        (count, total) = (count - 1, total - bytes);
+        let Some(first) = first else { return surplus };
+        surplus.push(kept.swap_remove(first).0);
     }
-    surplus
 }
 
 impl Worker {
@@ -216,8 +212,9 @@ mod tests {
         logs: impl IntoIterator<Item = (&'a str, u64, Option<u64>)>,
     ) -> BTreeMap<TaskId, KeptLog> {
         let create = |(service, age, bytes): (&str, u64, Option<u64>)| {
+            let stack = service.split('/').next().unwrap().to_owned();
             let (service, removed) = (service.to_owned(), NOW - age);
-            KeptLog { record: RemovedLog { service, removed, ..RemovedLog::default() }, bytes }
+            KeptLog { record: RemovedLog { stack, service, removed, ..RemovedLog::default() }, bytes }
         };
         (0..).map(TaskId).zip(logs.into_iter().map(create)).collect()
     }
@@ -240,8 +237,8 @@ mod tests {
         );
         let logs = create_logs([quiet, ("shop/web", 1, Some(128 << 20)), ("shop/web", 2, Some(128 << 20))]);
         assert_eq!(select_surplus(&logs, NOW, MAX_BYTES), [TaskId(2)]);
-        let logs = create_logs([("shop/db", DAY, Some(3)), ("run/a", 2, Some(2)), ("run/b", 1, Some(2))]);
-        assert_eq!(select_surplus(&logs, NOW, 6), [TaskId(1)], "single containers count together");
+        let logs = create_logs([("shop/db", DAY, Some(3)), ("blog/a", 2, Some(2)), ("blog/b", 1, Some(2))]);
+        assert_eq!(select_surplus(&logs, NOW, 6), [TaskId(1)], "the share of the stack comes first");
     }
 
     #[test]
