@@ -173,7 +173,7 @@ fn render_settings(service: &Service, routes: &[Route]) -> Markup {
         further.iter().map(|(name, values)| (name.as_str(), values.join("\n"))).collect();
     let settings = [
         ("Image", container.image.clone()),
-        ("Image updates", service.image_update.as_ref().map(describe_image_update).unwrap_or_default()),
+        ("Image updates", service.image_update.as_deref().map(describe_image_update).unwrap_or_default()),
         ("Mode", service.mode.clone()),
         (
             "Schedule",
