@@ -23,6 +23,10 @@ jobs:
         with:
           persist-credentials: false
       - run: rustup component add clippy rustfmt
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
       - run: .ci/run
 
   # This also runs for each change, because the gate compiles only for x86-64.

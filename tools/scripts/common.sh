@@ -41,6 +41,10 @@ install_dev_tools() {
     done
 }
 
+need_micromamba() {
+    command -v micromamba >/dev/null || die "the tests need micromamba for Gitea, SOPS and ntfy; install it, and run this command again"
+}
+
 # nextest ARGUMENT...: runs `cargo nextest` with the settings of the tests.
 nextest() {
     install_dev_tools cargo-nextest=0.9.100 >&2
@@ -94,7 +98,7 @@ message_tools=$root_dir/target/message-tools
 install_message_tools() {
     [ ! -e "$message_tools/complete" ] || return 0
     print_step "Installing ntfy, aiosmtpd and standardwebhooks in $message_tools"
-    command -v micromamba >/dev/null || die "the tests need micromamba to install ntfy; install it, and run this command again"
+    need_micromamba
     rm -rf "$message_tools"
     micromamba create --yes --quiet --prefix "$message_tools/ntfy" --override-channels --channel conda-forge ntfy=2.21.0 >/dev/null ||
         die "cannot install ntfy; see the messages of micromamba above"
@@ -262,7 +266,7 @@ forge_tools=$root_dir/target/forge-tools
 install_forge_tools() {
     [ ! -e "$forge_tools/complete" ] || return 0
     print_step "Installing Gitea, SOPS and age in $forge_tools"
-    command -v micromamba >/dev/null || die "the tests need micromamba to install Gitea and SOPS; install it, and run this command again"
+    need_micromamba
     rm -rf "$forge_tools"
     micromamba create --yes --quiet --prefix "$forge_tools" --override-channels --channel conda-forge gitea=1.25.5 go-sops=3.13.1 \
         age=1.3.1 >/dev/null || die "cannot install Gitea and SOPS; see the messages of micromamba above"
