@@ -37,7 +37,16 @@ pub(super) fn spawn(log: &Arc<Log>, client: &Client, node: &str) {
         // A network is on no node before its first use. The controller sends a node only those that its users may see.
         let node = if kind == v1::Kind::Network { String::new() } else { node.to_owned() };
         let request = GetRequest { kind: kind.into(), node, all: true, ..GetRequest::default() };
-        tokio::spawn(watch(Arc::downgrade(log), client.clone(), scope.clone(), request));
+        let watching = watch(Arc::downgrade(log), client.clone(), scope.clone(), request);
+        let mut listed = log.listed_kinds.subscribe();
+        tokio::spawn(async move {
+            tokio::select! {
+                biased;
+                // This wait ends only with the log. A later attempt would be a call in the name of a user who may be removed.
+                _ = listed.wait_for(|_| false) => {}
+                () = watching => {}
+            }
+        });
     }
 }
 
@@ -54,7 +63,7 @@ async fn watch(log: Weak<Log>, client: Client, scope: Scope, request: GetRequest
         publishes_changes: false,
     };
     let mut subscription = Subscription::new(&watcher.client, request).with_interval(RETRY_INTERVAL);
-    while watcher.log.strong_count() > 0 {
+    loop {
         match subscription.next().await {
             Ok(Message::Opened) => watcher.existing = Some(HashSet::new()),
             Ok(Message::Received(response)) => watcher.apply(response).await,
