@@ -33,7 +33,8 @@ function showTimes(root, selector = "time") {
 
 // ---- Updates
 
-const getKey = (node) => (node.nodeType === Node.ELEMENT_NODE && (node.id || node.dataset.key)) || "";
+// The property `id` of a form is its field with that name.
+const getKey = (node) => (node.nodeType === Node.ELEMENT_NODE && (node.getAttribute("id") || node.dataset.key)) || "";
 
 // Changes an element to look like another one. What stays the same keeps its focus, its selection and its input.
 function morph(element, wanted) {

@@ -79,12 +79,12 @@ class Console:
         with self.page.expect_navigation():
             self.page.locator(within).get_by_role(role, name=name, exact=True).first.click()
 
-    def press(self, name):
-        self.page.get_by_role("button", name=name, exact=True).first.click()
+    def press(self, name, within="body"):
+        self.page.locator(within).get_by_role("button", name=name, exact=True).first.click()
 
-    def confirm(self, name):
+    def confirm(self, name, within="body"):
         """Clicks a button, and then the one with the same name in its question. Waits for the answer."""
-        self.press(name)
+        self.press(name, within)
         with self.page.expect_response(lambda response: response.request.method == "POST"):
             self.page.get_by_role("dialog").get_by_role("button", name=name).click()
 

@@ -205,7 +205,8 @@ def add_secret_and_user(console):
     expect(page.locator("#list tr", has_text="token")).to_contain_text("9 bytes")
     console.confirm("Replace an existing one")
     expect(page.locator("#list tr", has_text="token")).to_contain_text("3 bytes")
-    console.confirm("Remove")
+    console.confirm("Remove", within="#list tr:has-text('token')")
+    expect(page.locator("#list tr", has_text="sops-key")).not_to_contain_text("Remove")
     expect(page.locator("#list tbody")).not_to_contain_text("token")
 
     console.open("users")
