@@ -122,6 +122,8 @@ impl IdentityService {
         if description.hostname.is_empty() {
             description.hostname.clone_from(&request.name);
         }
+        // The agent may be newer than the cluster. Its session reports the rest when the level has risen.
+        let description = description.lowered_to(self.core.published.state().level());
         let command = Command::RegisterNode { description };
         match self.core.proposer.propose(Some(request_id), command).await?.reply {
             Reply::Node(id) => Ok(Member { id: id.to_string(), raft_id: 0, names: Vec::new() }),
