@@ -213,7 +213,7 @@ fn only_the_file_that_has_raised_a_version_lowers_it() {
     assert_eq!(check(&mut world, &["web:1.2@a", "web:1.5@b"]), "web:1.2@a");
 
     let by_hand = modify((*world.service(WEB).spec).clone(), |spec| {
-        spec.template.container.image = "web:1.5@b".to_owned()
+        spec.template.container.image = "web:1.5@b".to_owned();
     });
     world.apply("shop", vec![("web", by_hand)]).unwrap();
     world.run_for(1000);
