@@ -78,7 +78,8 @@ fn explain_unreached_nodes(state: &State, node: &model::Node) -> String {
     let unreached = own.iter().filter_map(|id| state.node(*id)).filter(|other| {
         other.status.state == model::NodeState::Ready && other.description.unreached_nodes.len() <= own.len()
     });
-    let unreached: Vec<_> = unreached.collect();
+    let mut unreached: Vec<_> = unreached.collect();
+    unreached.sort_by_key(|other| other.name.as_str());
     let Some(first) = unreached.first() else { return String::new() };
     let names: Vec<&str> = unreached.iter().take(NAMED_NODES).map(|other| other.name.as_str()).collect();
     let others = if unreached.len() > NAMED_NODES { " and others" } else { "" };
