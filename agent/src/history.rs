@@ -62,7 +62,7 @@ pub struct History {
 
 /// Time since the last stored sample.
 struct CurrentMinute {
-    /// What has happened up to `latest`. Queries add to it, so that nothing that they have shown is missing later.
+    /// Usage up to `latest`. Queries add to it, so that nothing that they have shown is missing later.
     sample: Sample,
     latest: Reading,
 }

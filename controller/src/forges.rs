@@ -1,4 +1,4 @@
-//! What the servers of repositories do besides Git: GitHub, GitLab, Gitea or Forgejo, and Bitbucket.
+//! Webhooks and commit statuses of the servers of repositories: GitHub, GitLab, Gitea or Forgejo, and Bitbucket.
 //!
 //! * `webhooks`: receives the calls that make a source look at its repository sooner
 //! * `statuses`: the leader's loop that shows the results of deployments at their commits; `api`: its requests
@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 
 use wharf_identity::Throttle;
 
-/// What a controller remembers about forges.
+/// State of forges in the memory of a controller.
 #[derive(Debug, Default)]
 pub(crate) struct Forges {
     /// Limits the webhooks with a wrong signature.

@@ -59,7 +59,7 @@ const PARALLEL_DOWNLOADS: usize = 4;
 /// Longest text in the state, in characters.
 const MAX_MESSAGE_LENGTH: usize = 2000;
 
-/// What the work for all sources shares on one controller.
+/// State that all sources share on one controller.
 pub(crate) struct SourceWork {
     /// Directory for checkouts. They last for one attempt.
     directory: PathBuf,

@@ -31,7 +31,7 @@ pub(super) enum Initial<'a> {
     Kept(&'a str),
 }
 
-/// What the mounts of a stack have meant so far.
+/// Earlier meanings of a stack's mounts.
 pub(super) struct Past<'a> {
     state: &'a State,
     stack: &'a str,

@@ -47,7 +47,7 @@ use wharf_proto::{
 /// Number of bytes at the end of a failed step's output that users see.
 const KEPT_OUTPUT_BYTES: usize = 1200;
 
-/// What the builds of one commit need.
+/// Inputs of the builds of one commit.
 pub(super) struct Builder<'a> {
     pub(super) client: &'a Client,
     pub(super) state: &'a State,

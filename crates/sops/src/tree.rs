@@ -17,7 +17,7 @@ pub(crate) enum Value {
     Null,
     /// String. It is no UTF-8 only in a binary file.
     Text(Vec<u8>),
-    /// What YAML writes without quotes: a number, a boolean, a time, or a simple string.
+    /// Value that YAML writes without quotes: a number, a boolean, a time, or a simple string.
     Plain(String),
     /// Value in the form `ENC[…]`.
     Encrypted(String),

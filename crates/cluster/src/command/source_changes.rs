@@ -48,7 +48,7 @@ pub enum Look {
     Failed(String),
 }
 
-/// What the leader has learned about a commit. The fields become those of its deployment.
+/// The leader's findings about a commit. The fields become those of its deployment.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the fields are those of a deployment")]
 pub struct Preparation {

@@ -58,7 +58,7 @@ pub struct ImageLabels {
     pub policy: ImagePolicy,
 }
 
-/// What the cluster knows about the images of a service. Images have a tag and a digest.
+/// Known images of a service. Images have a tag and a digest.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ImageHistory {

@@ -218,7 +218,7 @@ pub struct Service {
     pub created: Timestamp,
     /// Time of the last change of the spec, or of the start of the removal.
     pub updated: Timestamp,
-    /// What the cluster knows about new images. (Since feature level 6.)
+    /// Results of the checks for new images. (Since feature level 6.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub image_history: Arc<ImageHistory>,
     /// Latest executions of a job with a schedule, oldest first. (Since feature level 5.)

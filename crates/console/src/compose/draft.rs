@@ -4,7 +4,7 @@ use prost::Message;
 use wharf_compose::{Diagnostic, Severity};
 use wharf_proto::v1::{Project, StackSpec};
 
-/// What the user has entered, and the project that it changes.
+/// Input of the user, and the project that it changes.
 #[derive(Clone, Message)]
 pub(super) struct Edit {
     /// Encoded form of the editor.

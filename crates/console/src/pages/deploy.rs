@@ -27,7 +27,7 @@ const EXAMPLE: &str = "name: shop\nservices:\n  web:\n    image: nginx:1.27\n   
 /// Largest number of files that the page offers.
 const MAX_FILES: usize = 300;
 
-/// What the editor begins with.
+/// Initial content of the editor.
 #[derive(Default)]
 struct Start {
     /// Fields above the text.

@@ -39,7 +39,7 @@ pub struct Results {
     pub takeovers: u32,
 }
 
-/// What one leader has in its memory.
+/// State in the memory of one leader.
 struct Work {
     leading_since: Timestamp,
     /// End of the current look, with the source and the repository at its beginning.
