@@ -16,6 +16,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "proxy",
         "source_api",
         "problems",
+        "neighbours",
     ]
     .map(|name| format!("proto/wharf/v1/{name}.proto"));
     let files = [&files[..], &["proto/csi/v1/csi.proto".to_owned()]].concat();
@@ -41,7 +42,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             ".wharf.v1.ProxyFile",
         ])
         .skip_debug([".wharf.v1.Project", ".wharf.v1.ProjectLayout", ".wharf.v1.UploadProjectRequest"])
-        .skip_debug([".wharf.v1.ReadTaskFilesResponse"])
+        .skip_debug([".wharf.v1.ReadTaskFilesResponse", ".wharf.v1.OfferedImages"])
         // `wharf` can print messages as JSON.
         .type_attribute(".wharf.v1", "#[derive(serde::Serialize)] #[serde(rename_all = \"snake_case\")]")
         // An object is printed without the name of its kind.

@@ -11,6 +11,7 @@
 //! * [`display`], [`plans`]: texts with which clients show objects and plans
 //! * [`docker_names`]: ids, names and labels as clients of Docker see them
 //! * [`history`]: rules for measurements and logs of the past
+//! * [`neighbours`]: tickets for images that nodes get from each other
 //! * [`project`]: listings of the files of a Compose project
 //! * [`backup`]: the backup file, which contains a cluster's complete state
 
@@ -25,6 +26,7 @@ pub mod history;
 pub mod interact;
 pub mod kinds;
 mod limits;
+pub mod neighbours;
 pub mod plans;
 pub mod project;
 mod states;

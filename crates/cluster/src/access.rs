@@ -6,7 +6,7 @@
 //! * `privileges`: settings that reach beyond a stack; `permits`: checks them against the exceptions that admins have made
 //! * `commands`: checks that the rules of commands use; `objects`: those about volumes, networks, secrets and configs
 //! * `sockets`: rights of containers that mount Docker's socket; `containers`: who may enter a container
-//! * `images`: who may write an image; `routes`: who may use a host name
+//! * `images`: who may write an image; `pulls`: what nodes get from each other; `routes`: who may use a host name
 //! * `connections`: who may make a controller call a server
 //! * `authors`: what happens later without a caller stays within the rights of whoever wrote the spec
 //! * `quotas`: limits and usage
@@ -22,6 +22,7 @@ mod objects;
 mod owners;
 mod permits;
 mod privileges;
+mod pulls;
 mod quotas;
 mod rights;
 mod routes;
@@ -45,6 +46,7 @@ pub use owners::{
 };
 pub use permits::{check_privilege, is_permitted_for};
 pub use privileges::{PRIVILEGE_KINDS, Privilege};
+pub use pulls::{find_pinned_digest, may_get_image};
 pub use quotas::{Usage, check_new_limits, check_quotas, list_missing_limits, measure_usage};
 pub use rights::{Refusal, Rights};
 pub(crate) use routes::{

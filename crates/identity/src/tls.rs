@@ -7,7 +7,7 @@ use rustls::client::{ResolvesClientCert, Resumption};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, ServerConfig, SignatureScheme};
-use wharf_tls::{configure_client_trusting, configure_server, disable_resumption};
+use wharf_tls::{ServerTrust, configure_client_trusting, configure_server, disable_resumption};
 
 use crate::credentials::CredentialsCell;
 use crate::pin::PinnedVerifier;
@@ -49,11 +49,20 @@ pub fn server_config(cell: &CredentialsCell, protocols: Protocols) -> Result<Arc
 
 /// Returns the settings of a client that uses the credentials in the cell and trusts only the cell's cluster.
 pub fn client_config(cell: &CredentialsCell) -> Result<Arc<ClientConfig>, TlsError> {
-    let mut config = configure_client_trusting(ServerVerifier(cell.clone()))?
-        .with_client_cert_resolver(Arc::new(CurrentCredentials(cell.clone())));
+    let mut config = build_member_config(cell, ServerVerifier(cell.clone()))?;
     config.alpn_protocols = Protocols::Http2.alpn_names();
-    config.resumption = Resumption::disabled();
     Ok(Arc::new(config))
+}
+
+/// Returns the settings of a client that uses the credentials in the cell, and names no protocol.
+pub(crate) fn build_member_config(
+    cell: &CredentialsCell,
+    trust: impl ServerTrust,
+) -> Result<ClientConfig, TlsError> {
+    let mut config = configure_client_trusting(trust)?
+        .with_client_cert_resolver(Arc::new(CurrentCredentials(cell.clone())));
+    config.resumption = Resumption::disabled();
+    Ok(config)
 }
 
 /// Returns the settings of a joining member without an identity. It trusts any controller of the cluster whose

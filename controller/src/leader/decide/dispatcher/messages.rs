@@ -221,8 +221,8 @@ impl DispatcherState {
                 self.confirm_network_updates(session.node, message.sequence);
             }
             Message::ProxyStatus(status) => self.handle_proxy_status(session.node, status),
-            // No decision of the dispatcher depends on measurements.
-            Message::RecentUsage(_) | Message::StoredNames(_) => {}
+            // No decision of the dispatcher depends on measurements, or on the images of a node.
+            Message::RecentUsage(_) | Message::StoredNames(_) | Message::OfferedImages(_) => {}
             Message::Hello(_) => {
                 return Err(SessionRefusal::Invalid(
                     "hello: is only valid as the first message of a session".to_owned(),

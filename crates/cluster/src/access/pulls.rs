@@ -1,0 +1,50 @@
+//! Decides which images a node may get from other nodes, and what a tag means while its registry does not answer.
+
+use super::{ImageWrite, check_image_write};
+use crate::{
+    ids::NodeId,
+    model::{DesiredState, ImageParts, Service},
+    state::State,
+};
+
+/// Returns whether a node may get an image from other nodes. `target` is the digest that the name refers to.
+#[must_use]
+pub fn may_get_image(state: &State, node: NodeId, image: &str, target: &str) -> bool {
+    ImageParts::split(image).digest.is_none_or(|pinned| pinned == target) && has_task_with(state, node, image)
+}
+
+/// Returns the digest to which a service has last pinned the tag of a node's task.
+///
+/// Anybody can write any digest after a tag. So a service counts only if its writer could have moved the tag.
+#[must_use]
+pub fn find_pinned_digest<'a>(state: &'a State, node: NodeId, image: &str) -> Option<&'a str> {
+    if !has_task_with(state, node, image) {
+        return None;
+    }
+    let ImageParts { repository, tag, .. } = ImageParts::split(image);
+    let prefix = format!("{repository}:{tag}@");
+    let pins = state.services().filter(|service| !is_of_node_user(service)).filter_map(|service| {
+        let template = service.templates.get(&service.template_version)?;
+        let digest = template.spec.container.image.strip_prefix(prefix.as_str())?;
+        let may_move_tag = template.author.as_ref().is_none_or(|author| {
+            check_image_write(state, &author.to_rights(), ImageWrite::Push(image)).is_ok()
+        });
+        may_move_tag.then_some((template.created, digest))
+    });
+    pins.max().map(|(_, digest)| digest)
+}
+
+/// Returns whether a task with this image has to run on a node.
+fn has_task_with(state: &State, node: NodeId, image: &str) -> bool {
+    let live = state.find_load(node).into_iter().flat_map(|load| &load.tasks);
+    live.filter_map(|id| state.task(*id)).any(|task| {
+        task.desired <= DesiredState::Running
+            && state.template_of(task).is_some_and(|template| template.container.image == image)
+            && state.service(task.service).is_some_and(|service| !is_of_node_user(service))
+    })
+}
+
+/// Users of a node's own socket have no rights on the cluster.
+fn is_of_node_user(service: &Service) -> bool {
+    service.spec.run.is_some_and(|run| run.created_by_node_user)
+}

@@ -1,0 +1,53 @@
+//! Tickets with which the leader lets one node read one blob from another.
+
+use ring::hmac;
+
+use crate::v1::ImageBlob;
+
+/// Largest number of keys in [`crate::v1::OfferedImages`].
+pub const MAX_OFFERED_KEYS: usize = 2000;
+/// Length of a ticket key in bytes.
+pub const TICKET_KEY_LENGTH: usize = 32;
+
+/// Returns the ticket for the node with the id `reader`. `key` is that of the node with the blob.
+#[must_use]
+pub fn sign_ticket(key: &[u8], reader: &str, blob: &ImageBlob) -> Vec<u8> {
+    hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), &encode_claim(reader, blob)).as_ref().to_vec()
+}
+
+/// Returns whether a ticket is the result of [`sign_ticket`] for the other arguments.
+#[must_use]
+pub fn is_valid_ticket(key: &[u8], reader: &str, blob: &ImageBlob, ticket: &[u8]) -> bool {
+    hmac::verify(&hmac::Key::new(hmac::HMAC_SHA256, key), &encode_claim(reader, blob), ticket).is_ok()
+}
+
+/// Puts the length before each part, so that no text can move from one part to the next.
+fn encode_claim(reader: &str, blob: &ImageBlob) -> Vec<u8> {
+    let parts = [reader, blob.image.as_str(), blob.target.as_str(), blob.digest.as_str()];
+    parts.map(|part| format!("{}:{part}", part.len())).concat().into_bytes()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_ticket_is_for_one_reader_and_one_blob_at_one_node() {
+        let blob = |image: &str, target: &str, digest: &str| ImageBlob {
+            image: image.to_owned(),
+            target: target.to_owned(),
+            digest: digest.to_owned(),
+        };
+        let own = blob("app", "t", "d");
+        let ticket = sign_ticket(b"key", "1", &own);
+        assert!(is_valid_ticket(b"key", "1", &own, &ticket));
+        assert!(!is_valid_ticket(b"key", "2", &own, &ticket));
+        assert!(!is_valid_ticket(b"other", "1", &own, &ticket));
+        assert!(!is_valid_ticket(b"key", "1", &own, b""));
+        for other in
+            [blob("db", "t", "d"), blob("app", "u", "d"), blob("app", "t", "e"), blob("ap", "pt", "d")]
+        {
+            assert!(!is_valid_ticket(b"key", "1", &other, &ticket));
+        }
+    }
+}
