@@ -77,6 +77,15 @@ impl NodeNetwork {
     pub(super) fn encrypts(&self, peer: &PeerNode) -> bool {
         self.encrypted || peer.way != Way::Plain
     }
+
+    fn change_peers(&mut self, changes: &v1::PeerChanges) {
+        // A peer that has lost its address is left out, as in the description of a whole network.
+        for node in changes.gone_nodes.iter().chain(changes.peers.iter().map(|peer| &peer.node)) {
+            node.parse().ok().and_then(|node| self.peers.remove(&node));
+        }
+        self.peers.extend(changes.peers.iter().filter_map(read_peer));
+        self.spans_sites = self.peers.values().any(|peer| peer.way != Way::Plain);
+    }
 }
 
 /// Network that CNI plugins create.
@@ -227,6 +236,11 @@ impl ClusterView {
                     network = name,
                     "cannot read the controller's description of a network: ignoring it"
                 );
+            }
+        }
+        for changes in update.peer_changes {
+            if let Some(network) = self.networks.get_mut(&changes.vni) {
+                network.change_peers(&changes);
             }
         }
         for service in update.services {
@@ -396,25 +410,6 @@ fn with_flag(
 
 /// Converts the description of a network. Returns `None` if it is not valid.
 fn read_network(message: v1::NodeNetwork) -> Option<(u32, NodeNetwork)> {
-    let peer = |peer: v1::NetworkPeer| {
-        let (address, subnet) = (peer.address.parse().ok()?, peer.subnet.parse().ok()?);
-        let addresses = peer.addresses.iter().filter_map(|address| address.parse().ok()).collect();
-        let fixed_addresses =
-            peer.fixed_addresses.iter().filter_map(|address| address.parse().ok()).collect();
-        let keys = peer.wireguard_key.parse().ok();
-        let (way, translated_address) = (read_way(&peer), peer.translated_address.parse().ok());
-        let node = PeerNode {
-            address,
-            addresses,
-            subnet,
-            fixed_addresses,
-            keys,
-            way,
-            translated_address,
-            route_mtu: None,
-        };
-        Some((peer.node.parse().ok()?, node))
-    };
     let network = NodeNetwork {
         name: message.name,
         bridge: message.driver == "bridge",
@@ -426,9 +421,24 @@ fn read_network(message: v1::NodeNetwork) -> Option<(u32, NodeNetwork)> {
         mtu: Some(message.mtu).filter(|mtu| *mtu != 0),
         spans_sites: message.peers.iter().any(|peer| read_way(peer) != Way::Plain),
         // A peer without a known address is reported again as soon as it has one.
-        peers: message.peers.into_iter().filter_map(peer).collect(),
+        peers: message.peers.iter().filter_map(read_peer).collect(),
     };
     Some((message.vni, network))
+}
+
+/// Converts the description of a peer. Returns `None` if it is not valid.
+fn read_peer(peer: &v1::NetworkPeer) -> Option<(NodeId, PeerNode)> {
+    let node = PeerNode {
+        address: peer.address.parse().ok()?,
+        addresses: peer.addresses.iter().filter_map(|address| address.parse().ok()).collect(),
+        subnet: peer.subnet.parse().ok()?,
+        fixed_addresses: peer.fixed_addresses.iter().filter_map(|address| address.parse().ok()).collect(),
+        keys: peer.wireguard_key.parse().ok(),
+        way: read_way(peer),
+        translated_address: peer.translated_address.parse().ok(),
+        route_mtu: None,
+    };
+    Some((peer.node.parse().ok()?, node))
 }
 
 /// Returns the way to a node. One that only newer versions know is not plain.
@@ -533,5 +543,29 @@ mod tests {
         assert!(view.starting_tasks.is_empty());
         view.apply_update(v1::NetworkNews { full: true, ..Default::default() });
         assert_eq!(view, ClusterView::default());
+    }
+
+    #[test]
+    fn changes_of_peers_lead_to_the_same_view_as_a_whole_network() {
+        let peer = |node: u64, address: &str, way: &str| v1::NetworkPeer {
+            node: NodeId(node).to_string(),
+            address: address.to_owned(),
+            subnet: format!("10.64.{node}.0/24"),
+            way: way.to_owned(),
+            ..Default::default()
+        };
+        let create_view = |peers| {
+            let (subnet, own) = ("10.64.0.0/18".to_owned(), "10.64.9.0/24".to_owned());
+            let networks = vec![v1::NodeNetwork { vni: 7, subnet, own, peers, ..Default::default() }];
+            let mut view = ClusterView::default();
+            view.apply_update(v1::NetworkNews { networks, ..Default::default() });
+            view
+        };
+        let mut view = create_view((1..=4).map(|node| peer(node, "192.0.2.1", "")).collect());
+        let peers = vec![peer(2, "192.0.2.2", "direct"), peer(3, "", ""), peer(5, "192.0.2.5", "")];
+        let expected = create_view([peers.clone(), vec![peer(4, "192.0.2.1", "")]].concat());
+        let peer_changes = vec![v1::PeerChanges { vni: 7, peers, gone_nodes: vec![NodeId(1).to_string()] }];
+        view.apply_update(v1::NetworkNews { peer_changes, ..Default::default() });
+        assert_eq!((view.networks[&7].peers.len(), &view), (3, &expected));
     }
 }
