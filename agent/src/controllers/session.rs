@@ -1,9 +1,10 @@
 //! Keeps one session with the leading controller, and starts a new one whenever it ends. Running tasks do not depend on
 //! it.
 
-mod backoff;
+pub mod backoff;
 mod commands;
 mod connected;
+pub mod exchange;
 mod heartbeat;
 pub mod order;
 
@@ -16,7 +17,6 @@ use tokio::sync::watch;
 use tonic::Code;
 use wharf_identity::{DialError, Dialer, explain};
 use wharf_proto::v1::NodeDescription;
-use wharf_proto::v1::agent_api_client::AgentApiClient;
 
 use crate::controllers::streams::Streams;
 use crate::network::floating::FloatingAddress;
@@ -24,12 +24,6 @@ use crate::store::Store;
 use crate::tasks::reports::Reports;
 use crate::worker::{AssignError, Worker};
 use backoff::Backoff;
-
-/// Time for a controller to answer the first message.
-const WELCOME_TIMEOUT: Duration = Duration::from_secs(10);
-/// Largest message that is accepted. The full assignment of a node, or the tasks in the networks of a large cluster,
-/// can be large.
-const MAX_MESSAGE_BYTES: usize = 64 << 20;
 
 /// Components that a session uses.
 pub struct Session {
@@ -99,6 +93,18 @@ pub enum SessionError {
     Protocol(&'static str),
 }
 
+impl SessionError {
+    /// Sets the controller that is tried first after a session with the one at `address` has ended like this.
+    pub fn choose_next_controller(&self, dialer: &Dialer, address: &str) {
+        match self {
+            SessionError::Redirected(leader) if !leader.is_empty() => dialer.prefer(leader),
+            // This controller is not moved to the end of the list: it may still lead, and only a new session is needed.
+            SessionError::Gap(_) | SessionError::Failed { code: Code::AlreadyExists, .. } => {}
+            _ => dialer.demote(address),
+        }
+    }
+}
+
 impl From<tonic::Status> for SessionError {
     fn from(status: tonic::Status) -> Self {
         let message = explain(&status).unwrap_or_else(|| status.message().to_owned());
@@ -139,14 +145,9 @@ impl Session {
                 }
                 _ => tracing::warn!(%end, "no session; retrying"),
             }
-            match (&end, address) {
-                (SessionError::Redirected(leader), _) if !leader.is_empty() => self.dialer.prefer(leader),
-                // This controller is not moved to the end of the list: it may still lead, and only a new session is
-                // needed.
-                (SessionError::Gap(_) | SessionError::Failed { code: Code::AlreadyExists, .. }, _) => {}
-                // Other controllers are tried first.
-                (_, Some(address)) => self.dialer.demote(&address),
-                (_, None) => self.add_join_addresses(),
+            match address {
+                Some(address) => end.choose_next_controller(&self.dialer, &address),
+                None => self.add_join_addresses(),
             }
             tokio::time::sleep(delay).await;
         }
@@ -171,7 +172,7 @@ impl Session {
             Err(error) => return (None, error.into()),
         };
         self.worker.secrets().project_files().set_controller(connected.channel.clone());
-        let client = AgentApiClient::new(connected.channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
+        let client = exchange::create_client(connected.channel);
         let end = match self.run_session(client, was_connected).await {
             Ok(never) => match never {},
             Err(end) => end,

@@ -21,18 +21,19 @@ const MAX_FAST_REDIRECTS: u32 = 3;
 
 /// Counts failures and redirects in a row.
 #[derive(Debug, Default)]
-pub(super) struct Backoff {
+pub struct Backoff {
     failures: usize,
     redirects: u32,
 }
 
 impl Backoff {
-    pub(super) fn reset(&mut self) {
+    /// Forgets the failures, because a controller has accepted a session.
+    pub fn reset(&mut self) {
         *self = Backoff::default();
     }
 
     /// Returns the delay before the next session.
-    pub(super) fn next_delay(&mut self, end: &SessionError) -> Duration {
+    pub fn next_delay(&mut self, end: &SessionError) -> Duration {
         // The address is empty if the controller knows no leader.
         if let SessionError::Redirected(leader) = end
             && !leader.is_empty()

@@ -2,39 +2,28 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
-use std::pin::pin;
 use std::sync::LazyLock;
 use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until, timeout};
-use tokio_stream::wrappers::ReceiverStream;
+use tokio::time::{Instant, MissedTickBehavior, interval};
 use tonic::transport::Channel;
-use tonic::{Code, Streaming};
 use wharf_cluster::ids::TaskId;
 use wharf_proto::v1::agent_api_client::AgentApiClient;
 use wharf_proto::v1::{
-    AgentMessage, ControllerMessage, Generation, Hello, NetworkNewsFollowed, NodeDescription, ProxyStatus,
-    TaskReports, UsedDirectories, UsedDirectory, VolumesHeld, VolumesRemoved, Welcome, agent_message,
-    controller_message,
+    AgentMessage, Generation, Hello, NetworkNewsFollowed, NodeDescription, ProxyStatus, UsedDirectories,
+    UsedDirectory, VolumesHeld, VolumesRemoved, agent_message, controller_message,
 };
 
 use super::commands::end_unauthorized_commands;
-use super::heartbeat::Heartbeats;
-use super::order::Position;
-use super::{Session, SessionError, WELCOME_TIMEOUT};
+use super::exchange::{Exchange, send};
+use super::{Session, SessionError};
 use crate::worker::{AssignmentChange, TaskDirectories};
 
-/// Number of messages that can wait to be sent.
-const MAX_QUEUED_MESSAGES: usize = 16;
-/// Maximum number of task reports in one message.
-const MAX_REPORTS: usize = 1000;
 /// Interval at which the node's volumes are listed.
 const VOLUMES_INTERVAL: Duration = Duration::from_secs(5);
 /// Smallest number of heartbeats between two messages with measurements. Heartbeats become rarer in large clusters.
 const HEARTBEATS_PER_USAGE: u32 = 4;
-/// Time for which heartbeats continue while one message is being handled.
-const MAX_BUSY_TIME: Duration = Duration::from_secs(60);
 
 /// Distinguishes this process from another agent with the same identity.
 static PROCESS_ID: LazyLock<String> = LazyLock::new(|| format!("{:032x}", fastrand::u128(..)));
@@ -43,8 +32,6 @@ static PROCESS_ID: LazyLock<String> = LazyLock::new(|| format!("{:032x}", fastra
 struct ConnectedSession<'a> {
     session: &'a Session,
     client: AgentApiClient<Channel>,
-    /// Last change of the assignment that was accepted.
-    position: Position,
     /// Name of this node in the cluster.
     node: String,
     /// Description of the machine. Marked as changed if the controller does not have the current one.
@@ -56,11 +43,6 @@ struct ConnectedSession<'a> {
     /// Status of the proxy. Marked as changed if the controller does not have the current one.
     proxy_status: watch::Receiver<Option<ProxyStatus>>,
     to_controller: mpsc::Sender<AgentMessage>,
-    /// Sequence number of the last message with reports.
-    last_report_sequence: u64,
-    /// Set unless the controller still has to acknowledge the message `last_report_sequence`. Until then, no other
-    /// reports are sent.
-    reports_acknowledged: bool,
     /// Set once this session has named the node's part in the floating address.
     has_floating_part: bool,
 }
@@ -73,7 +55,6 @@ impl Session {
         mut client: AgentApiClient<Channel>,
         was_connected: &mut bool,
     ) -> Result<Infallible, SessionError> {
-        let (to_controller, queue) = mpsc::channel(MAX_QUEUED_MESSAGES);
         let generation = self.worker.generation();
         let mut description = self.description.clone();
         self.worker.refresh_volumes().await;
@@ -84,69 +65,45 @@ impl Session {
             held: (generation != Generation::default()).then_some(generation),
             process: PROCESS_ID.clone(),
             volumes: Some(build_volumes_held(&volumes.borrow_and_update())),
+            takes_peer_changes: true,
         };
-        send(&to_controller, agent_message::Message::Hello(hello)).await?;
-        let timed_out = || SessionError::Failed {
-            code: Code::DeadlineExceeded,
-            message: "it did not answer in time".into(),
-        };
-        let call = client.session(ReceiverStream::new(queue));
-        let (headers, mut inbound, _) =
-            timeout(WELCOME_TIMEOUT, call).await.map_err(|_| timed_out())??.into_parts();
-        let welcome =
-            timeout(WELCOME_TIMEOUT, receive_welcome(&mut inbound)).await.map_err(|_| timed_out())??;
-        let position = Position::start(welcome.term, welcome.session, &generation)?;
+        let mut exchange = Exchange::open(&mut client, hello, &self.reports).await?;
         *was_connected = true;
-        let seen = headers.get(wharf_proto::SEEN_ADDRESS_HEADER);
-        self.seen_address.send_replace(seen.and_then(|address| address.to_str().ok()?.parse().ok()));
+        self.seen_address.send_replace(exchange.seen_address);
         self.worker.set_connected(true);
         self.floating_address.set_connected(true);
+        let welcome = &exchange.welcome;
         tracing::info!(
             term = welcome.term,
             session = welcome.session,
             node = welcome.node_name,
             "connected to the leading controller"
         );
-        // Reports of the previous session may have been lost.
-        self.reports.mark_all_unsent();
         let node = welcome.node_name.clone();
         let mut directories = self.worker.used_directories();
         if !directories.borrow().is_empty() {
             directories.mark_changed();
         }
         let proxy_status = match &self.proxy {
-            Some(proxy) => proxy.begin_session().await,
+            Some(proxy) => exchange.keep_alive_during(proxy.begin_session()).await,
             None => watch::channel(None).1,
         };
         let checks = end_unauthorized_commands(&self.worker, client.clone());
         let connected = ConnectedSession {
             session: self,
             client,
-            position,
             node,
             description,
             volumes,
             directories,
             proxy_status,
-            to_controller,
-            last_report_sequence: 0,
-            reports_acknowledged: true,
+            to_controller: exchange.to_controller.clone(),
             has_floating_part: false,
         };
         tokio::select! {
-            ended = connected.run(inbound, &welcome) => ended,
+            ended = connected.run(exchange) => ended,
             never = checks => match never {},
         }
-    }
-}
-
-/// Receives the first message, which is a welcome if the controller leads.
-async fn receive_welcome(inbound: &mut Streaming<ControllerMessage>) -> Result<Welcome, SessionError> {
-    use controller_message::Message;
-    match inbound.message().await?.ok_or(SessionError::Closed)?.message {
-        Some(Message::Welcome(welcome)) => Ok(welcome),
-        Some(Message::Redirect(redirect)) => Err(SessionError::Redirected(redirect.leader)),
-        _ => Err(SessionError::Protocol("the first message is no welcome")),
     }
 }
 
@@ -165,39 +122,19 @@ fn build_used_directories(tasks: &BTreeMap<TaskId, TaskDirectories>) -> UsedDire
     UsedDirectories { directories: directories.collect() }
 }
 
-async fn send(to: &mpsc::Sender<AgentMessage>, message: agent_message::Message) -> Result<(), SessionError> {
-    to.send(AgentMessage { message: Some(message) }).await.map_err(|_| SessionError::Closed)
-}
-
 impl ConnectedSession<'_> {
     /// Exchanges messages until the session ends. Returns the reason for the end.
-    async fn run(
-        mut self,
-        mut inbound: Streaming<ControllerMessage>,
-        welcome: &Welcome,
-    ) -> Result<Infallible, SessionError> {
-        let mut heartbeats = Heartbeats::new(welcome.heartbeat, welcome.ttl);
-        let mut last_received = Instant::now();
+    async fn run(mut self, mut exchange: Exchange<'_>) -> Result<Infallible, SessionError> {
         let mut volumes_interval = interval(VOLUMES_INTERVAL);
         volumes_interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut history, mut next_usage) = (self.session.streams.watch_history(), Instant::now());
         loop {
-            let timeout = heartbeats.timeout;
             tokio::select! {
-                message = inbound.message() => {
-                    let message = message?.ok_or(SessionError::Closed)?.message;
-                    if let Some(controller_message::Message::Pace(pace)) = &message {
-                        heartbeats = Heartbeats::new(pace.heartbeat, pace.ttl);
+                due = exchange.wait() => {
+                    let message = exchange.handle(due?).await?;
+                    if message.is_some() {
+                        exchange.keep_alive_during(self.apply_message(message)).await?;
                     }
-                    self.handle(message, &mut heartbeats).await?;
-                    // The time is read after the message was handled, because handling it may have taken long.
-                    last_received = Instant::now();
-                }
-                reports = self.session.reports.take(MAX_REPORTS), if self.reports_acknowledged => {
-                    self.last_report_sequence += 1;
-                    self.reports_acknowledged = false;
-                    let message = TaskReports { sequence: self.last_report_sequence, reports };
-                    send(&self.to_controller, agent_message::Message::Reports(message)).await?;
                 }
                 Ok(()) = self.description.changed() => {
                     let description = self.description.borrow_and_update().clone();
@@ -223,7 +160,7 @@ impl ConnectedSession<'_> {
                 Ok(()) = history.usage.changed(), if Instant::now() >= next_usage => {
                     let usage = history.usage.borrow_and_update().clone();
                     if let Some(usage) = usage {
-                        next_usage = Instant::now() + heartbeats.get_period() * HEARTBEATS_PER_USAGE;
+                        next_usage = Instant::now() + exchange.get_period() * HEARTBEATS_PER_USAGE;
                         send(&self.to_controller, agent_message::Message::RecentUsage(usage)).await?;
                     }
                 }
@@ -237,30 +174,6 @@ impl ConnectedSession<'_> {
                     // The volumes are listed in a task of its own, as the disk may be slow.
                     let worker = self.session.worker.clone();
                     drop(tokio::spawn(async move { worker.refresh_volumes().await }));
-                }
-                () = heartbeats.tick() => send(&self.to_controller, heartbeats.message(&self.position)).await?,
-                () = sleep_until(last_received + timeout) => return Err(SessionError::TimedOut(timeout)),
-            }
-        }
-    }
-
-    /// Handles a message while heartbeats continue for a limited time, so that a node with a slow disk stays connected.
-    /// A node whose disk hangs is declared down.
-    async fn handle(
-        &mut self,
-        message: Option<controller_message::Message>,
-        heartbeats: &mut Heartbeats,
-    ) -> Result<(), SessionError> {
-        let (to_controller, heartbeat) = (self.to_controller.clone(), heartbeats.message(&self.position));
-        let mut handling = pin!(self.apply_message(message));
-        let busy_until = Instant::now() + MAX_BUSY_TIME;
-        loop {
-            tokio::select! {
-                biased;
-                done = &mut handling => return done,
-                () = heartbeats.tick(), if Instant::now() < busy_until => {
-                    // Sending fails if the queue is full. It then already contains a heartbeat like this.
-                    let _ = to_controller.try_send(AgentMessage { message: Some(heartbeat.clone()) });
                 }
             }
         }
@@ -289,7 +202,7 @@ impl ConnectedSession<'_> {
         let worker = &self.session.worker;
         match message {
             Some(Message::Full(full)) => {
-                let generation = self.position.accept_full(full.generation)?;
+                let generation = full.generation.unwrap_or_default();
                 if !self.has_floating_part {
                     self.session.floating_address.resign().await;
                 }
@@ -302,7 +215,7 @@ impl ConnectedSession<'_> {
                 worker.assign(change).await?;
             }
             Some(Message::Difference(difference)) => {
-                let generation = self.position.accept_difference(difference.generation)?;
+                let generation = difference.generation.unwrap_or_default();
                 // An id that cannot be parsed belongs to no task on this node.
                 let removed = difference.removed.iter().filter_map(|id| id.parse().ok()).collect();
                 worker
@@ -313,12 +226,6 @@ impl ConnectedSession<'_> {
                         removed,
                     })
                     .await?;
-            }
-            Some(Message::ReportsTaken(taken)) => {
-                self.reports_acknowledged = taken.sequence >= self.last_report_sequence;
-                if self.reports_acknowledged {
-                    self.session.reports.mark_stored();
-                }
             }
             // Controllers cannot connect to agents, so they ask for each stream, such as the logs of a task.
             Some(Message::OpenStream(open)) => {
@@ -381,12 +288,16 @@ impl ConnectedSession<'_> {
                 let removed = agent_message::Message::VolumesRemoved(VolumesRemoved { names });
                 send(&self.to_controller, removed).await?;
             }
-            Some(Message::Redirect(redirect)) => return Err(SessionError::Redirected(redirect.leader)),
-            Some(Message::Welcome(_)) => return Err(SessionError::Protocol("a second welcome")),
             Some(Message::HeartbeatTaken(taken)) => worker.set_releases_tasks(taken.releases_tasks),
-            // `run` has handled `Pace`. An empty list of controllers is ignored. `None` may be a message that only newer
-            // versions know.
-            Some(Message::Controllers(_) | Message::Pace(_)) | None => {}
+            // An empty list of controllers is ignored. The exchange has handled the others.
+            Some(
+                Message::Controllers(_)
+                | Message::Pace(_)
+                | Message::ReportsTaken(_)
+                | Message::Redirect(_)
+                | Message::Welcome(_),
+            )
+            | None => {}
         }
         Ok(())
     }

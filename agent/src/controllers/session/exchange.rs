@@ -1,0 +1,210 @@
+//! The protocol of one session: its start, heartbeats, the order of assignments, and reports. It knows nothing about
+//! containers, so the nodes of benchmarks use it, too.
+
+use std::net::IpAddr;
+use std::pin::pin;
+use std::time::Duration;
+
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep_until, timeout};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::Channel;
+use tonic::{Code, Streaming};
+use wharf_proto::v1::agent_api_client::AgentApiClient;
+use wharf_proto::v1::controller_message::Message;
+use wharf_proto::v1::{
+    AgentMessage, ControllerMessage, Hello, TaskReport, TaskReports, Welcome, agent_message,
+};
+
+use super::SessionError;
+use super::heartbeat::Heartbeats;
+use super::order::Position;
+use crate::tasks::reports::Reports;
+
+/// Time for a controller to answer the first message.
+const WELCOME_TIMEOUT: Duration = Duration::from_secs(10);
+/// Largest message that is accepted. The full assignment of a node, or the tasks in the networks of a large cluster,
+/// can be large.
+const MAX_MESSAGE_BYTES: usize = 64 << 20;
+/// Number of messages that can wait to be sent.
+const MAX_QUEUED_MESSAGES: usize = 16;
+/// Maximum number of task reports in one message.
+const MAX_REPORTS: usize = 1000;
+/// Time for which heartbeats continue while one message is being handled.
+const MAX_BUSY_TIME: Duration = Duration::from_secs(60);
+
+/// Session that a controller has accepted.
+pub struct Exchange<'a> {
+    /// First message of the controller.
+    pub welcome: Welcome,
+    /// Address from which the controller has seen the connection come.
+    pub seen_address: Option<IpAddr>,
+    /// Queue of the messages to the controller.
+    pub to_controller: mpsc::Sender<AgentMessage>,
+    inbound: Streaming<ControllerMessage>,
+    reports: &'a Reports,
+    /// Last change of the assignment that was accepted.
+    position: Position,
+    heartbeats: Heartbeats,
+    last_received: Instant,
+    /// Sequence number of the last message with reports.
+    last_report_sequence: u64,
+    /// Set unless the controller still has to acknowledge the message `last_report_sequence`. Until then, no other
+    /// reports are sent.
+    reports_acknowledged: bool,
+}
+
+/// Work for [`Exchange::handle`].
+pub enum Due {
+    /// A message has arrived.
+    Received(Box<ControllerMessage>),
+    /// These reports have to be sent.
+    Reports(Vec<TaskReport>),
+    /// A heartbeat has to be sent.
+    Heartbeat,
+}
+
+/// Returns a client for the session and its streams.
+pub fn create_client(channel: Channel) -> AgentApiClient<Channel> {
+    AgentApiClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES)
+}
+
+/// Adds a message to the queue of a session.
+///
+/// # Errors
+/// If the session has ended.
+pub async fn send(
+    to: &mpsc::Sender<AgentMessage>,
+    message: agent_message::Message,
+) -> Result<(), SessionError> {
+    to.send(AgentMessage { message: Some(message) }).await.map_err(|_| SessionError::Closed)
+}
+
+impl<'a> Exchange<'a> {
+    /// Starts a session, in which all of `reports` will be sent.
+    ///
+    /// # Errors
+    /// If the controller does not lead, refuses the node, or does not answer.
+    pub async fn open(
+        client: &mut AgentApiClient<Channel>,
+        hello: Hello,
+        reports: &'a Reports,
+    ) -> Result<Self, SessionError> {
+        let (to_controller, queue) = mpsc::channel(MAX_QUEUED_MESSAGES);
+        let held = hello.held.unwrap_or_default();
+        send(&to_controller, agent_message::Message::Hello(hello)).await?;
+        let timed_out = || SessionError::Failed {
+            code: Code::DeadlineExceeded,
+            message: "it did not answer in time".into(),
+        };
+        let call = client.session(ReceiverStream::new(queue));
+        let (headers, mut inbound, _) =
+            timeout(WELCOME_TIMEOUT, call).await.map_err(|_| timed_out())??.into_parts();
+        let welcome =
+            timeout(WELCOME_TIMEOUT, receive_welcome(&mut inbound)).await.map_err(|_| timed_out())??;
+        let position = Position::start(welcome.term, welcome.session, &held)?;
+        let seen = headers.get(wharf_proto::SEEN_ADDRESS_HEADER);
+        // Reports of the previous session may have been lost.
+        reports.mark_all_unsent();
+        Ok(Exchange {
+            heartbeats: Heartbeats::new(welcome.heartbeat, welcome.ttl),
+            welcome,
+            seen_address: seen.and_then(|address| address.to_str().ok()?.parse().ok()),
+            to_controller,
+            inbound,
+            reports,
+            position,
+            last_received: Instant::now(),
+            last_report_sequence: 0,
+            reports_acknowledged: true,
+        })
+    }
+
+    /// Returns the time between two heartbeats.
+    pub fn get_period(&self) -> Duration {
+        self.heartbeats.get_period()
+    }
+
+    /// Waits for work. Nothing is lost if the wait is cancelled.
+    ///
+    /// # Errors
+    /// If the session has ended, or the controller is silent for too long.
+    pub async fn wait(&mut self) -> Result<Due, SessionError> {
+        let timeout = self.heartbeats.timeout;
+        tokio::select! {
+            message = self.inbound.message() => Ok(Due::Received(Box::new(message?.ok_or(SessionError::Closed)?))),
+            reports = self.reports.take(MAX_REPORTS), if self.reports_acknowledged => Ok(Due::Reports(reports)),
+            () = self.heartbeats.tick() => Ok(Due::Heartbeat),
+            () = sleep_until(self.last_received + timeout) => Err(SessionError::TimedOut(timeout)),
+        }
+    }
+
+    /// Does the work. Returns a received message, which the node has to apply. An assignment in it is in the right order.
+    ///
+    /// # Errors
+    /// If the session has to end.
+    pub async fn handle(&mut self, due: Due) -> Result<Option<Message>, SessionError> {
+        let outgoing = match due {
+            Due::Received(received) => {
+                self.last_received = Instant::now();
+                // An empty message may be one that only newer versions know.
+                return received.message.map(|message| self.accept(message)).transpose();
+            }
+            Due::Reports(reports) => {
+                self.last_report_sequence += 1;
+                self.reports_acknowledged = false;
+                agent_message::Message::Reports(TaskReports { sequence: self.last_report_sequence, reports })
+            }
+            Due::Heartbeat => self.heartbeats.message(&self.position),
+        };
+        send(&self.to_controller, outgoing).await.map(|()| None)
+    }
+
+    fn accept(&mut self, message: Message) -> Result<Message, SessionError> {
+        match &message {
+            Message::Full(full) => _ = self.position.accept_full(full.generation)?,
+            Message::Difference(difference) => _ = self.position.accept_difference(difference.generation)?,
+            Message::Pace(pace) => self.heartbeats = Heartbeats::new(pace.heartbeat, pace.ttl),
+            Message::ReportsTaken(taken) => {
+                self.reports_acknowledged = taken.sequence >= self.last_report_sequence;
+                if self.reports_acknowledged {
+                    self.reports.mark_stored();
+                }
+            }
+            Message::Redirect(redirect) => return Err(SessionError::Redirected(redirect.leader.clone())),
+            Message::Welcome(_) => return Err(SessionError::Protocol("a second welcome")),
+            _ => {}
+        }
+        Ok(message)
+    }
+
+    /// Runs `work` while heartbeats continue for a limited time, so that a node with a slow disk stays connected. A node
+    /// whose disk hangs is declared down.
+    pub async fn keep_alive_during<T>(&mut self, work: impl Future<Output = T>) -> T {
+        let (mut work, busy_until) = (pin!(work), Instant::now() + MAX_BUSY_TIME);
+        loop {
+            tokio::select! {
+                biased;
+                done = &mut work => {
+                    // No message could be received meanwhile.
+                    self.last_received = Instant::now();
+                    return done;
+                }
+                () = self.heartbeats.tick(), if Instant::now() < busy_until => {
+                    // Sending fails if the queue is full. It then already contains a heartbeat like this.
+                    let message = Some(self.heartbeats.message(&self.position));
+                    let _ = self.to_controller.try_send(AgentMessage { message });
+                }
+            }
+        }
+    }
+}
+
+/// Receives the first message, which is a welcome if the controller leads.
+async fn receive_welcome(inbound: &mut Streaming<ControllerMessage>) -> Result<Welcome, SessionError> {
+    match inbound.message().await?.ok_or(SessionError::Closed)?.message {
+        Some(Message::Welcome(welcome)) => Ok(welcome),
+        Some(Message::Redirect(redirect)) => Err(SessionError::Redirected(redirect.leader)),
+        _ => Err(SessionError::Protocol("the first message is no welcome")),
+    }
+}
