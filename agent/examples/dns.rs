@@ -105,6 +105,7 @@ fn dns_data(clients: &[Ipv4Addr]) -> DnsData {
                 addresses: [(NETWORK, address)].into(),
                 ipv6: false,
                 exposed_port: None,
+                canary: None,
                 aliases: Vec::new(),
             };
             data.view.tasks.insert(TaskId(task.into()), endpoint);

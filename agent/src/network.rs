@@ -3,6 +3,7 @@
 
 pub mod address;
 mod attachment;
+mod canaries;
 pub mod cni;
 mod conntrack;
 pub(crate) mod dns_supervisor;

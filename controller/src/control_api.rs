@@ -113,6 +113,7 @@ implement_calls! {
         remove_service(RemoveServiceRequest) -> WriteResponse = stacks::remove_service;
         scale_services(ScaleServicesRequest) -> WriteResponse = stacks::scale_services;
         restart_service(RestartServiceRequest) -> WriteResponse = stacks::restart_service;
+        promote_rollout(PromoteRolloutRequest) -> WriteResponse = stacks::promote_rollout;
         undo_rollout(UndoRolloutRequest) -> WriteResponse = stacks::undo_rollout;
         restart_tasks(RestartTasksRequest) -> WriteResponse = restart::restart_tasks;
         store_file(StoreFileRequest) -> WriteResponse = storage::store_file;

@@ -11,6 +11,7 @@ mod removed_logs;
 mod reported;
 mod usage;
 
+pub(crate) use agents::ask_agents;
 pub(crate) use api::HistoryService;
 pub(crate) use removed_logs::{list_removed_logs, select_named_logs};
 pub use reported::{Recent, Reported};

@@ -7,12 +7,14 @@
 //! * `schedule`: selects the nodes of new tasks
 //! * `backups`: starts the backups of volumes that are due; [`crate::csi`] has the loop for CSI volumes, and `crate::proxy`
 //!   those for routes
+//! * `canaries`: collects the figures of canaries, and promotes or rejects them
 //! * `members`: changes the Raft group when controllers are added or removed
 //! * `reachability`: gives leadership to a controller that more agents reach
 //! * `vault`: gives all controllers the key that encrypts secrets
 //! * `offload`: runs long decisions on other threads
 
 mod backups;
+mod canaries;
 pub mod decide;
 pub mod dispatcher;
 mod members;
@@ -50,6 +52,7 @@ pub(crate) async fn run(core: Arc<Core>, stop: CancellationToken) {
         let sessions = core.dispatcher.start_term(&core, current.term, &mut loops);
         loops.spawn(crate::audit::delivery::run(core.clone()));
         loops.spawn(backups::run(core.clone(), sessions.clone()));
+        loops.spawn(canaries::run(core.clone(), sessions.clone()));
         loops.spawn(crate::csi::run(core.clone(), sessions.clone()));
         loops.spawn(crate::image_updates::run(core.clone(), sessions.clone()));
         loops.spawn(crate::login::cleanup::run(core.clone()));

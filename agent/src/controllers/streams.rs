@@ -130,10 +130,13 @@ impl Streams {
                     Err(error) => return send_error(format_error(&error), sender, stream).await,
                 }
             }
-            Some(What::Usage(_)) => {
+            Some(What::Usage(request)) => {
                 let counters =
                     OptionFuture::from(self.proxy.as_ref().map(|proxy| proxy.read_counters())).await;
-                let mut usage = Box::new(Box::pin(usage::read_usage(&self.worker)).await);
+                let mut usage = match request.only_proxy {
+                    true => Box::default(),
+                    false => Box::new(Box::pin(usage::read_usage(&self.worker)).await),
+                };
                 let json = counters.flatten().and_then(|counters| serde_json::to_vec(&counters).ok());
                 usage.proxy = json.unwrap_or_default().into();
                 // This fails if the leader no longer waits.

@@ -58,6 +58,7 @@ fn task(service: u64, slot: u32, hostname: &str, addresses: &[(u32, Ipv4Addr)]) 
         aliases: Vec::new(),
         ipv6: false,
         exposed_port: None,
+        canary: None,
     }
 }
 

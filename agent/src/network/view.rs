@@ -11,6 +11,7 @@ use wharf_cluster::keywords::Keyword;
 use wharf_cluster::model::{INGRESS_NETWORK, Protocol, Subnet};
 use wharf_cluster::ways::Way;
 use wharf_proto::v1;
+use wharf_routes::control::CanaryShare;
 
 use super::RequestedNetwork;
 use super::address::dual_stack_addresses;
@@ -30,7 +31,7 @@ pub struct ClusterView {
     pub services: BTreeMap<ServiceId, Service>,
     /// Running and healthy tasks of these services, on all nodes.
     pub tasks: BTreeMap<TaskId, TaskEndpoint>,
-    /// Tasks that have not passed their health check yet. Only their own names resolve to them.
+    /// Tasks that have not passed their health check yet, and canaries. Only their own names resolve to them.
     #[serde(default)]
     pub starting_tasks: BTreeMap<TaskId, TaskEndpoint>,
     /// Ports of these services that this node does not publish, because its programs keep them. The agent sets this itself.
@@ -200,6 +201,9 @@ pub struct TaskEndpoint {
     /// Lowest TCP port that its image exposes.
     #[serde(default)]
     pub exposed_port: Option<u16>,
+    /// Set for a canary that gets requests.
+    #[serde(default)]
+    pub canary: Option<CanaryShare>,
 }
 
 impl ClusterView {
@@ -495,6 +499,7 @@ fn read_endpoint(message: v1::TaskEndpoint) -> Option<(TaskId, TaskEndpoint)> {
         aliases: message.aliases.into_iter().map(|alias| (alias.vni, alias.name)).collect(),
         ipv6: message.ipv6,
         exposed_port: u16::try_from(message.exposed_port).ok().filter(|port| *port != 0),
+        canary: message.canary.map(|v1::CanaryShare { update, percent }| CanaryShare { update, percent }),
     };
     Some((message.id.parse().ok()?, endpoint))
 }

@@ -21,7 +21,7 @@ use wharf_routes::control::{Certificate, Challenge, Counters, Entrance, Reply, R
 use wharf_routes::table::Table;
 
 use super::orders::Orders;
-use super::servers::list_servers;
+use super::servers::{list_servers, omit_canaries};
 use super::{ProxyPaths, sockets};
 use crate::error::format_error;
 use crate::host::subprocess;
@@ -93,8 +93,11 @@ impl Processes {
         }
         let servers = list_servers(&orders.table, &networks.view);
         for (name, process) in &mut self.known {
+            // An older program may take canaries for ordinary tasks, and nobody reads its figures.
+            let reduced = (*name != self.active_name).then(|| omit_canaries(servers.clone()));
+            let servers = reduced.as_ref().unwrap_or(&servers);
             let updated =
-                process.update(&self.paths.sockets.join(name), orders, &servers, &mut self.listening).await;
+                process.update(&self.paths.sockets.join(name), orders, servers, &mut self.listening).await;
             if *name == self.active_name {
                 problems.extend(updated.err().map(|error| format!("the proxy does not answer: {error}")));
                 problems.extend(process.problems.clone());

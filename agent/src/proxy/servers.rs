@@ -14,12 +14,17 @@ pub(super) fn list_servers(table: &Table, view: &ClusterView) -> Servers {
                 *service,
                 addresses
                     .iter()
-                    .map(|address| Server { address: *address, source: None, exposed_port: None })
+                    .map(|address| Server {
+                        address: *address,
+                        source: None,
+                        exposed_port: None,
+                        canary: None,
+                    })
                     .collect(),
             );
         }
     }
-    for task in view.tasks.values() {
+    for task in view.tasks.values().chain(view.canaries()) {
         let Some(Reach::Network(preferred)) = table.services.get(&task.service.0) else { continue };
         // Until this node is in the chosen network, requests must not take another one, which may not be encrypted.
         let candidates = task.addresses.iter().filter(|_| view.networks.contains_key(preferred));
@@ -31,8 +36,15 @@ pub(super) fn list_servers(table: &Table, view: &ClusterView) -> Servers {
                 address,
                 source,
                 exposed_port: task.exposed_port,
+                canary: task.canary,
             });
         }
     }
+    servers
+}
+
+/// Returns the tasks without the canaries.
+pub(super) fn omit_canaries(mut servers: Servers) -> Servers {
+    servers.values_mut().for_each(|tasks| tasks.retain(|task| task.canary.is_none()));
     servers
 }

@@ -9,8 +9,8 @@ use wharf_cluster::{
     model::{RUN_STACK, ServiceName},
 };
 use wharf_proto::v1::{
-    ApplyStackRequest, RemoveServiceRequest, RemoveStackRequest, RestartServiceRequest, ScaleServicesRequest,
-    UndoRolloutRequest, WriteResponse,
+    ApplyStackRequest, PromoteRolloutRequest, RemoveServiceRequest, RemoveStackRequest,
+    RestartServiceRequest, ScaleServicesRequest, UndoRolloutRequest, WriteResponse,
 };
 
 /// Largest number of services that one request scales.
@@ -102,4 +102,12 @@ pub(super) async fn restart_service(
 pub(super) async fn undo_rollout(call: &Call, request: UndoRolloutRequest) -> Result<WriteResponse, Status> {
     let service = parse_service_name(&request.service)?;
     write(call, &request.request_id, Command::UndoRollout { service, to: request.to }).await
+}
+
+pub(super) async fn promote_rollout(
+    call: &Call,
+    request: PromoteRolloutRequest,
+) -> Result<WriteResponse, Status> {
+    let service = parse_service_name(&request.service)?;
+    write(call, &request.request_id, Command::PromoteRollout { service }).await
 }

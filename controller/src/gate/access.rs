@@ -40,6 +40,7 @@ const STACK_METHODS: [&str; 25] = [
     "MoveTask",
     "MoveVolume",
     "NodeImages",
+    "PromoteRollout",
     "RemoveFile",
     "RemoveNetwork",
     "RemoveService",

@@ -17,7 +17,7 @@ const PARALLEL_REQUESTS: usize = 128;
 const MAX_PARTS: usize = 32;
 
 /// Calls `take` with each message of the complete answers. Returns the sorted names of the nodes without one.
-pub(super) async fn ask_agents(
+pub(crate) async fn ask_agents(
     sessions: &Sessions,
     state: &State,
     nodes: Vec<NodeId>,

@@ -65,7 +65,8 @@ impl Collector {
             return Some(self.describe_own());
         }
         let mut client = MetricsApiClient::new(self.core.peers.channel(controller.id.0).ok()?);
-        let response = timeout(CONTROLLER_TIMEOUT, client.get_controller_metrics(GetMetricsRequest {})).await;
+        let response =
+            timeout(CONTROLLER_TIMEOUT, client.get_controller_metrics(GetMetricsRequest::default())).await;
         Some(response.ok()?.ok()?.into_inner().text)
     }
 
@@ -81,7 +82,7 @@ impl Collector {
         }
         let client = MetricsApiClient::new(self.core.peers.channel(leader).ok()?);
         let mut client = client.max_decoding_message_size(MAX_USAGE_BYTES);
-        let response = timeout(CONTROLLER_TIMEOUT, client.collect_usage(GetMetricsRequest {})).await;
+        let response = timeout(CONTROLLER_TIMEOUT, client.collect_usage(GetMetricsRequest::default())).await;
         Some(response.ok()?.ok()?.into_inner())
     }
 
@@ -107,7 +108,8 @@ impl Collector {
 
 /// Returns the id of a node with its counters. Agents of older versions answer with an error.
 async fn ask_agent(sessions: &Sessions, node: NodeId) -> Option<(String, NodeUsage)> {
-    let mut stream = sessions.open_stream(node, open_stream::What::Usage(GetMetricsRequest {})).await.ok()?;
+    let mut stream =
+        sessions.open_stream(node, open_stream::What::Usage(GetMetricsRequest::default())).await.ok()?;
     match stream.inbound.message().await.ok()??.data? {
         Data::Usage(usage) => Some((node.to_string(), *usage)),
         _ => None,

@@ -12,6 +12,7 @@ use super::{
 use crate::core::Core;
 use wharf_cluster::{
     access::{Action, Rights, find_service_owner},
+    canary::awaits_promotion,
     current_tasks::CurrentTasks,
     dependency,
     event::Event,
@@ -254,7 +255,7 @@ pub fn convert_service(state: &State, service: &model::Service) -> v1::Service {
         spec: Some((&*service.spec).into()),
         template: service.template_version,
         history: versions.collect(),
-        rollout: service.rollout.as_ref().map(convert_rollout),
+        rollout: service.rollout.as_ref().map(|rollout| convert_rollout(state, service, rollout)),
         unplaced,
         removing: service.removing,
         created: service.created.0,
@@ -346,7 +347,7 @@ fn find_unmet_dependency(state: &State, service: &model::Service) -> Option<Stri
     if has_started || service.removing { None } else { dependency::find_unmet(state, service) }
 }
 
-fn convert_rollout(rollout: &model::Rollout) -> v1::Rollout {
+fn convert_rollout(state: &State, service: &model::Service, rollout: &model::Rollout) -> v1::Rollout {
     v1::Rollout {
         state: rollout.state.to_string(),
         from: rollout.from,
@@ -355,6 +356,8 @@ fn convert_rollout(rollout: &model::Rollout) -> v1::Rollout {
         since: rollout.since.0,
         message: rollout.message.to_string(),
         automatic: rollout.is_automatic_rollback(),
+        canary: service.runs_canary(),
+        awaits_promotion: awaits_promotion(state, service),
     }
 }
 

@@ -227,7 +227,7 @@ impl Client {
         let settings = if needed == Level::FIFTH {
             "volume plugins, backups and schedules"
         } else {
-            "files of projects, image updates, suspended schedules and options of snapshots"
+            "canaries, files of projects, image updates, suspended schedules and options of snapshots"
         };
         Err(Error::failed(format!(
             "{settings} need feature level {needed}, and the cluster has level {level}: upgrade every controller first"
@@ -240,6 +240,7 @@ fn find_service_level(spec: &ServiceSpec) -> Option<Level> {
     let container = spec.template.as_ref().and_then(|template| template.container.as_ref());
     match &spec.schedule {
         _ if spec.image_policy.is_some() => Some(Level::SIXTH),
+        _ if spec.canary.is_some() => Some(Level::SIXTH),
         Some(schedule) if schedule.suspended => Some(Level::SIXTH),
         Some(_) => Some(Level::FIFTH),
         None => container?.csi_driver.is_some().then_some(Level::FIFTH),

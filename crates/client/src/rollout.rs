@@ -152,7 +152,8 @@ pub async fn record_state(client: &Client, stacks: &[&str]) -> Result<StateBefor
 }
 
 /// Waits until every service has the desired number of tasks of its current version, and no others. New tasks have to
-/// stay up for the monitoring period of updates, unless they have passed a health check.
+/// stay up for the monitoring period of updates, unless they have passed a health check. A canary that only a user can
+/// promote ends the wait when it runs.
 ///
 /// # Errors
 /// If an update is paused or rolled back, tasks fail repeatedly, no node can run them, or the timeout expires.
@@ -173,8 +174,10 @@ pub async fn wait_until_running(
     };
     let Ok(ended) = timeout(wait_timeout, follower.run(client, report)).await else {
         let message = format!("not all tasks run after {}", humantime::format_duration(wait_timeout));
-        let incomplete =
-            follower.services.values().filter(|service| count_reached(service) < service.desired);
+        let incomplete = follower.services.values().filter(|service| {
+            count_reached(service) < service.desired
+                || service.rollout.as_ref().is_some_and(|rollout| rollout.canary)
+        });
         follower.failed_services = incomplete.map(|service| service.name.clone()).collect();
         return Err(follower.create_error(follower.add_task_reasons(&message), true));
     };
@@ -257,6 +260,8 @@ impl Follower<'_> {
             by_service.entry(&task.service).or_default().push(task);
         }
         let mut is_done = self.scope.expected_services().iter().all(|name| self.services.contains_key(name));
+        let mut rollouts = self.services.values().filter_map(|service| service.rollout.as_ref());
+        let awaits_promotion = rollouts.any(|rollout| rollout.awaits_promotion);
         let mut failures = Vec::new();
         for service in self.services.values() {
             let tasks = by_service.remove(service.name.as_str()).unwrap_or_default();
@@ -287,6 +292,8 @@ impl Follower<'_> {
             report(Progress::Status(&service, &status));
             match status {
                 ServiceStatus::Done => {}
+                // It may depend on a service that only a user can promote.
+                ServiceStatus::Pending(_) if awaits_promotion && !service.waiting.is_empty() => {}
                 ServiceStatus::Pending(_) => is_done = false,
                 ServiceStatus::Failed(reason) => {
                     failures.push(format!("service {}: {reason}", service.name));

@@ -164,6 +164,11 @@ pub enum Command {
         /// Template version to return to; `None` means the previous one.
         to: Option<u64>,
     },
+    /// Lets an update continue after its canary. (Since feature level 6.)
+    PromoteRollout { service: ServiceName },
+    /// Proposed by the leader: what the canary of a service has shown. The command is ignored unless the service has this
+    /// version, and its canary still runs. (Since feature level 6.)
+    JudgeCanary { service: ServiceId, version: u64, verdict: crate::model::CanaryVerdict, message: Arc<str> },
 
     /// Proposed by the leader: the result of a check for new images, or of the backup before an update. The command is ignored
     /// unless the service has this version. (Since feature level 6.)
@@ -528,6 +533,10 @@ impl Command {
             Command::ScaleServices { replicas } => services::scale(replicas),
             Command::RestartService { service } => services::restart(service),
             Command::UndoRollout { service, to } => services::undo(service, *to),
+            Command::PromoteRollout { service } => services::canaries::promote(service),
+            Command::JudgeCanary { service, version, verdict, message } => {
+                services::canaries::judge(*service, *version, *verdict, message)
+            }
             Command::SetRollout { service, to, state: next, message } => {
                 services::set_rollout(*service, *to, *next, message)
             }

@@ -20,6 +20,7 @@
 //! * [`scheduler`]: chooses nodes for tasks, and explains why some tasks have none
 //! * [`orchestrator`]: creates, stops and deletes tasks (replicas, global services, jobs, restarts, rollouts,
 //!   reaping)
+//! * [`canary`]: decides whether an update continues after its first tasks
 //! * [`timetable`]: calculates when jobs with a schedule are due
 //! * [`access`]: decides what a user may do; [`audit`]: describes it for the audit log
 //! * [`backup`]: decisions about snapshots and backups of volumes
@@ -35,6 +36,7 @@
 pub mod access;
 pub mod audit;
 pub mod backup;
+pub mod canary;
 pub mod command;
 pub mod csi;
 pub mod current_tasks;

@@ -11,6 +11,7 @@ mod access;
 mod allocation;
 mod audit;
 mod backup;
+mod canary;
 mod certificate;
 mod console_session;
 mod container;
@@ -59,6 +60,7 @@ pub use audit::{AuditEntry, AuditRecord, AuditResult, AuditServer};
 pub use backup::{
     BackupHistory, BackupPolicy, BackupResult, CopyMode, REPOSITORY_SECRETS, RETENTION_RULES, RepositoryCheck,
 };
+pub use canary::{Canary, CanaryVerdict};
 pub use certificate::{CertificateHolder, HolderRole, NewAuthority, Rotation};
 pub use console_session::ConsoleSession;
 pub use container::{

@@ -9,7 +9,7 @@
 //!   of `wharf run`
 //! * `scheduled_job`: starts and skips the executions of jobs with a schedule; `execution`: follows their tasks to the end
 //! * `restart`: replaces tasks that ended or cannot stay on their node; `backoff`: delays of restarts after failures
-//! * `rollout`: moves tasks to a new template
+//! * `rollout`: moves tasks to a new template; `canary`: runs only its first tasks, until it is promoted
 //! * `handover`: lets tasks continue on a drained node until their successors run
 //! * `lost_tasks`: tasks on nodes that are down and may return; `node_trouble`: tasks on nodes with a full disk, for
 //!   example
@@ -20,6 +20,7 @@
 //! * `reconcile_queue`: finds the services that events concern
 
 mod backoff;
+mod canary;
 mod context;
 mod execution;
 mod global;

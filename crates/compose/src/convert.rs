@@ -131,6 +131,7 @@ fn convert_service(project: &compose::Project, service: &compose::Service) -> Re
         },
         update: update(&deploy.update_config),
         rollback: update(&deploy.rollback_config),
+        canary: deploy.canary,
         local_traffic: service.local_traffic,
         image_policy: service.image_policy.clone().map(Box::new),
         endpoint_mode: deploy.endpoint_mode,

@@ -3,6 +3,7 @@
 
 mod backup;
 pub(crate) mod build;
+mod canary;
 pub(crate) mod command;
 mod completion;
 mod container_names;

@@ -15,6 +15,8 @@ use crate::{
 pub(crate) const SETTLING_TIME: u64 = 60_000;
 /// Time for which an automatic rollback is shown.
 const ROLLBACK_MEMORY: u64 = 24 * 3_600_000;
+/// Time after its duration at which a canary needs a person.
+const CANARY_PATIENCE: u64 = 10 * 60_000;
 /// Number of restarts in a row from which a task keeps failing, and the time within which as many tasks have ended.
 pub(crate) const REPEATED_RESTARTS: u32 = 2;
 const FAILURE_MEMORY: u64 = 10 * 60_000;
@@ -68,7 +70,10 @@ pub fn find_next_deadline(service: &Service, tasks: &[Task], now: u64) -> Option
     });
     let rollback = service.rollout.as_ref().filter(|rollout| rollout.automatic);
     let of_service = rollback.map(|rollout| rollout.since + ROLLBACK_MEMORY).into_iter();
-    let all = of_tasks.chain(of_service).chain([service.updated + SETTLING_TIME]);
+    let all = of_tasks
+        .chain(of_service)
+        .chain(find_canary_deadline(service))
+        .chain([service.updated + SETTLING_TIME]);
     all.filter(|time| *time >= now).min().map(|time| time.saturating_add(1))
 }
 
@@ -79,6 +84,7 @@ fn find_problem(service: &Service, tasks: &[Task], now: u64) -> Option<Problem> 
         .or_else(|| find_interruption(service, tasks))
         .or_else(|| find_failures(service, tasks, now))
         .or_else(|| find_slow_start(service, tasks, now))
+        .or_else(|| find_waiting_canary(service, now))
         .or_else(|| find_long_wait(service, now))
         .or_else(|| find_automatic_rollback(service, now))?;
     let Some(rollout) = &service.rollout else { return Some(problem) };
@@ -119,6 +125,25 @@ fn find_paused_update(service: &Service, tasks: &[Task]) -> Option<Problem> {
         since: rollout.since,
         ..describe(service, Kind::UpdateStopped, title, &rollout.message, remedies)
     })
+}
+
+/// Returns the time from which the canary of a service has waited too long for requests or for a user.
+fn find_canary_deadline(service: &Service) -> Option<u64> {
+    let rollout = service.rollout.as_ref().filter(|rollout| rollout.canary)?;
+    Some(
+        rollout
+            .started
+            .saturating_add(service.spec.as_ref()?.canary?.duration)
+            .saturating_add(CANARY_PATIENCE),
+    )
+}
+
+fn find_waiting_canary(service: &Service, now: u64) -> Option<Problem> {
+    let (since, name) = (find_canary_deadline(service).filter(|deadline| *deadline < now)?, &service.name);
+    let remedies = vec![advise("Or let it continue:", format!("wharf rollout promote {name}"))];
+    let (title, reason) =
+        (format!("The update of {name} waits for a decision"), &service.rollout.as_ref()?.message);
+    Some(Problem { since, ..create_problem(Kind::UpdateStopped, name, WARNING, title, reason, remedies) })
 }
 
 fn find_missing_node(service: &Service) -> Option<Problem> {

@@ -120,11 +120,13 @@ impl Control {
                     .sum(),
             )
         };
+        let canaries = self.proxy.pools.lock().read_canaries();
         Counters {
             connections: [Entrance::Http, Entrance::Https].map(count).into(),
             reloads: self.reloads,
             reloaded: self.reloaded,
             routes: self.proxy.ledger.lock().read(),
+            canaries,
         }
     }
 }

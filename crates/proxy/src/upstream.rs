@@ -1,5 +1,6 @@
 //! Sends a request to a task. It tries other tasks as long as none can have acted on the request.
 
+mod canary;
 mod connect;
 mod http1;
 mod http2;
@@ -21,6 +22,7 @@ use crate::{
     record::Record,
     request::Refusal,
 };
+use canary::Sample;
 
 /// Interval at which a request that waits for a task looks for one.
 const WAIT_INTERVAL: Duration = Duration::from_millis(25);
@@ -53,14 +55,30 @@ enum Failure {
 
 pub(crate) async fn send(
     delivery: &Delivery<'_>,
+    request: Request<RequestBody>,
+    record: &mut Record,
+) -> Result<Response<ResponseBody>, Refusal> {
+    let mut sample = Sample::begin(&delivery.pool.canaries.read(), delivery.preferred);
+    let result = try_tasks(delivery, request, record, sample.as_deref_mut()).await;
+    if let Some(sample) = &mut sample {
+        sample.is_error =
+            result.as_ref().map_or_else(|refusal| refusal.status, Response::status).is_server_error();
+    }
+    result
+}
+
+async fn try_tasks(
+    delivery: &Delivery<'_>,
     mut request: Request<RequestBody>,
     record: &mut Record,
+    mut sample: Option<&mut Sample>,
 ) -> Result<Response<ResponseBody>, Refusal> {
     let thread = record.client().place.worker.index;
     let (mut failures, mut may_reuse, mut waiting_since) = (0, true, None);
     let mut refusal = None;
     loop {
-        let Some(server) = delivery.pool.choose(delivery.preferred, failures) else {
+        let canary = sample.as_mut().and_then(|sample| sample.find_canary(&mut failures));
+        let Some(server) = canary.or_else(|| delivery.pool.choose(delivery.preferred, failures)) else {
             // During an update, the next task is worth waiting for.
             if !delivery.pool.is_changing()
                 || waiting_since.get_or_insert_with(Instant::now).elapsed() > MAX_WAIT
@@ -92,6 +110,9 @@ pub(crate) async fn send(
             (Ok(response), _) => return Ok(response),
             (Err(Failure::Unreachable(request, error)), _) => {
                 server.mark_failed();
+                if let Some(sample) = &sample {
+                    sample.count_refusal(&error);
+                }
                 let is_timeout = error.kind() == std::io::ErrorKind::TimedOut;
                 let status = if is_timeout { StatusCode::GATEWAY_TIMEOUT } else { StatusCode::BAD_GATEWAY };
                 let cause = format!(

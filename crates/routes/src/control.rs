@@ -8,6 +8,9 @@ use crate::table::Table;
 
 /// Upper limits of the buckets for the duration of requests, in seconds. They are those of Traefik.
 pub const DURATION_BUCKETS: [f64; 4] = [0.1, 0.3, 1.2, 5.0];
+/// Times in milliseconds by which the answers of canaries are compared. Each is about 1.4 times the one before.
+pub const ANSWER_TIMES: [u64; 16] =
+    [70, 100, 140, 200, 280, 400, 560, 800, 1_100, 1_600, 2_200, 3_200, 4_500, 6_400, 9_000, 13_000];
 
 /// Names of the files with the access log, the newest first.
 pub const LOG_FILES: [&str; 2] = ["access.log", "access.log.1"];
@@ -82,6 +85,18 @@ pub struct Server {
     pub source: Option<Ipv4Addr>,
     /// Lowest TCP port that its image exposes.
     pub exposed_port: Option<u16>,
+    /// Set for a canary. Proxies of earlier versions would take it for an ordinary task.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub canary: Option<CanaryShare>,
+}
+
+/// Part of a service's requests that its canaries get together.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CanaryShare {
+    /// Number that differs for each update of the service.
+    pub update: u64,
+    /// Percentage, above 0.
+    pub percent: u32,
 }
 
 /// Certificate with its key.
@@ -128,6 +143,51 @@ pub struct Counters {
     pub reloaded: u64,
     /// Requests by their routes.
     pub routes: Vec<RouteCounters>,
+    /// Answers of the services that have canaries.
+    pub canaries: Vec<CanaryCounters>,
+}
+
+/// Answers of a service since a proxy has got the canaries of an update.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CanaryCounters {
+    /// Id of the service.
+    pub service: u64,
+    /// Number of the update.
+    pub update: u64,
+    /// Answers of the canaries.
+    pub new: Answers,
+    /// Answers to the other requests.
+    pub old: Answers,
+}
+
+/// Answers of one version of a service.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Answers {
+    /// Number of requests.
+    pub requests: u64,
+    /// Number of those with a status of 500 or more.
+    pub errors: u64,
+    /// Number of those whose answer began later than each of [`ANSWER_TIMES`].
+    pub slower: [u64; ANSWER_TIMES.len()],
+}
+
+impl Answers {
+    /// Returns the numbers for one request, whose answer began after some milliseconds.
+    #[must_use]
+    pub fn of_request(is_error: bool, millis: u64) -> Self {
+        Answers {
+            requests: 1,
+            errors: is_error.into(),
+            slower: ANSWER_TIMES.map(|limit| u64::from(millis > limit)),
+        }
+    }
+
+    /// Adds other answers.
+    pub fn add(&mut self, other: &Answers) {
+        self.requests = self.requests.saturating_add(other.requests);
+        self.errors = self.errors.saturating_add(other.errors);
+        self.slower.iter_mut().zip(other.slower).for_each(|(sum, count)| *sum = sum.saturating_add(count));
+    }
 }
 
 /// Requests of a route. For those without a route, the names are empty.

@@ -114,6 +114,7 @@ Examples:
         after_help = "\
 Examples:
   wharf rollout status shop/web
+  wharf rollout promote shop/web
   wharf rollout undo shop/web --to 3"
     )]
     Rollout(RolloutCommand),

@@ -195,6 +195,16 @@ pub enum RolloutCommand {
         #[arg(short, long, default_value = "table", value_name = "FORMAT")]
         output: Format,
     },
+    /// Let an update continue after its canary
+    ///
+    /// The new version then replaces all tasks, whatever its figures are. To reject it: wharf rollout undo
+    Promote {
+        /// Service, as STACK/SERVICE
+        service: String,
+        /// Exit immediately instead of waiting until the update finishes
+        #[arg(short, long)]
+        detach: bool,
+    },
     /// Roll back a service to an earlier version
     Undo {
         /// Service, as STACK/SERVICE

@@ -9,8 +9,8 @@ use crate::{
 use std::collections::BTreeMap;
 use wharf_cluster::keywords::Keyword;
 use wharf_cluster::model::{
-    Dependency, ImagePolicy, Mode, Placement, Platform, Preference, Reservation, Resources, RestartPolicy,
-    Schedule, ServiceName, ServiceSpec, TaskTemplate, UpdateConfig,
+    Canary, Dependency, ImagePolicy, Mode, Placement, Platform, Preference, Reservation, Resources,
+    RestartPolicy, Schedule, ServiceName, ServiceSpec, TaskTemplate, UpdateConfig,
 };
 use wharf_cluster::timetable::{ScheduleError, Timetable};
 
@@ -51,8 +51,9 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
                 "is only possible for jobs with a schedule",
             ));
         }
-        Ok(ServiceSpec {
+        let spec = ServiceSpec {
             mode,
+            canary: message.canary.map(Canary::try_from).transpose()?,
             schedule: message.schedule.map(|schedule| convert_job_schedule(schedule, mode)).transpose()?,
             labels: message.labels,
             template,
@@ -68,7 +69,27 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
             docker_settings: message.posted,
             declared_by: message.declared_by,
             image_policy: message.image_policy.map(convert_image_policy).transpose()?,
-        })
+        };
+        if let Some(canary) = &spec.canary {
+            canary.check(&spec).map_err(|reason| Invalid::new("canary", reason.0))?;
+        }
+        Ok(spec)
+    }
+}
+
+impl TryFrom<v1::Canary> for Canary {
+    type Error = Invalid;
+
+    fn try_from(message: v1::Canary) -> Result<Self, Invalid> {
+        let v1::Canary { share, blue_green, duration, min_requests, auto_promote } = message;
+        let duration = limits::check_duration("canary.duration", duration)?;
+        Ok(Canary { share, blue_green, duration, min_requests, auto_promote })
+    }
+}
+
+impl From<Canary> for v1::Canary {
+    fn from(Canary { share, blue_green, duration, min_requests, auto_promote }: Canary) -> Self {
+        v1::Canary { share, blue_green, duration, min_requests, auto_promote }
     }
 }
 
@@ -187,6 +208,7 @@ impl From<&ServiceSpec> for v1::ServiceSpec {
             template: Some((&service.template).into()),
             update: Some((&service.update).into()),
             rollback: Some((&service.rollback).into()),
+            canary: service.canary.map(Into::into),
             endpoint_mode: service.endpoint_mode.keyword().to_owned(),
             local_traffic: service.local_traffic,
             depends_on: service.depends_on.iter().map(|(name, other)| (name.clone(), other.into())).collect(),

@@ -27,7 +27,10 @@ pub const JOBS: Description = Description { plural: "jobs", aliases: &["job"], .
 
 /// Returns the state of the rollout. After its end, a new image that has not come is more important.
 fn describe_rollout(service: &Service) -> String {
-    let rollout = service.rollout.as_ref().map(|rollout| rollout.state.clone());
+    let rollout = service.rollout.as_ref().map(|rollout| match rollout.state() {
+        Some(RolloutState::Updating) if rollout.canary => "canary".to_owned(),
+        _ => rollout.state.clone(),
+    });
     let has_ended = |state: &String| {
         [RolloutState::Completed, RolloutState::RolledBack].iter().any(|end| end.to_string() == *state)
     };

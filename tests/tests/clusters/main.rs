@@ -9,6 +9,7 @@ mod backup_safety;
 mod bad_input;
 mod bind_mounts;
 mod builds;
+mod canaries;
 mod certificates;
 mod cleanup;
 mod client;

@@ -35,6 +35,8 @@ pub fn service_status(service: &Service, tasks: &[&Task], is_old: impl Fn(&Task)
         && let Some(status) = rollout_status(service, rollout)
     {
         match status {
+            ServiceStatus::Pending(_) if rollout.awaits_promotion => return ServiceStatus::Done,
+            ServiceStatus::Pending(_) if rollout.canary => return status,
             // The cluster decides whether an update has failed, unless the update continues after failures.
             ServiceStatus::Pending(_) if !continues_on_failure(service) => return status,
             ServiceStatus::Failed(_) => return status,
@@ -156,6 +158,9 @@ fn explain_no_matching_node(service: &Service) -> Option<String> {
 
 fn rollout_status(service: &Service, rollout: &Rollout) -> Option<ServiceStatus> {
     let reason = match (rollout.message.is_empty(), unplaced_reason(service)) {
+        (false, Some(why)) if rollout.state() == Some(RolloutState::Updating) => {
+            format!(": {}; {}", rollout.message, explain_unplaced(service, why))
+        }
         (false, _) => format!(": {}", rollout.message),
         (true, Some(why)) => format!(": {}", explain_unplaced(service, why)),
         (true, None) => String::new(),

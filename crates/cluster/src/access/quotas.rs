@@ -11,7 +11,10 @@ use crate::{
     },
     state::{State, derive_events},
 };
-use std::{collections::BTreeMap, fmt::Write};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Write,
+};
 
 /// Largest number of services that an error names.
 const MAX_NAMED: usize = 5;
@@ -127,10 +130,14 @@ fn measure_declared(state: &State, service: &Service) -> Usage {
     let has_ended = service.is_run()
         && !service.is_standalone()
         && state.tasks_of(service.id).all(|task| task.is_final());
-    if service.removing || has_ended { Usage::default() } else { measure_spec(state, &service.spec) }
+    if service.removing || has_ended {
+        Usage::default()
+    } else {
+        measure_spec(state, &service.name, &service.spec)
+    }
 }
 
-fn measure_spec(state: &State, spec: &ServiceSpec) -> Usage {
+fn measure_spec(state: &State, name: &ServiceName, spec: &ServiceSpec) -> Usage {
     let tasks = match spec.mode {
         // A job with a schedule starts all its tasks at once.
         Mode::ReplicatedJob { completions, concurrent } if concurrent > 0 && spec.schedule.is_none() => {
@@ -139,7 +146,22 @@ fn measure_spec(state: &State, spec: &ServiceSpec) -> Usage {
         Mode::Replicated { replicas: count } | Mode::ReplicatedJob { completions: count, .. } => count.into(),
         Mode::Global | Mode::GlobalJob => state.nodes().count() as u64,
     };
-    measure_tasks(&spec.template, tasks)
+    let Some(canary) = &spec.canary else { return measure_tasks(&spec.template, tasks) };
+    // Canaries may run for any time. Until their promotion, new slots get an old version, which may have higher limits.
+    let mut slots = measure_tasks(&spec.template, tasks);
+    if let Some(service) = state.service_named(name) {
+        let wanted = state.tasks_of(service.id).filter(|task| task.is_wanted());
+        let versions: BTreeSet<u64> =
+            wanted.map(|task| task.template_version).chain([service.find_proven_version()]).collect();
+        for old in versions.iter().filter_map(|version| service.templates.get(version)) {
+            slots = slots.combine(measure_tasks(&old.spec, tasks), u64::max);
+        }
+    }
+    let extra = match spec.template.container.writes_data() {
+        true => 0,
+        false => canary.count_tasks(u32::try_from(tasks).unwrap_or(u32::MAX), false),
+    };
+    slots.plus(Usage { ports: 0, ..measure_tasks(&spec.template, extra.into()) })
 }
 
 fn measure_tasks(template: &TaskTemplate, tasks: u64) -> Usage {
@@ -212,7 +234,7 @@ pub fn check_quotas(state: &State, command: &Command) -> Result<(), Refusal> {
             }
         }
         for (service, spec) in affected {
-            let usage = measure_spec(state, spec);
+            let usage = measure_spec(state, service, spec);
             let is_reduced =
                 state.service_named(service).is_some_and(|known| known.spec.template == spec.template)
                     && usage.tasks <= before.get(service).map_or(0, |known| known.tasks);

@@ -153,6 +153,7 @@ impl ServiceSpec {
             template,
             update,
             rollback,
+            canary,
             endpoint_mode: _,
             local_traffic,
             run,
@@ -163,6 +164,9 @@ impl ServiceSpec {
             image_policy,
             author,
         } = self;
+        if canary.is_some() {
+            return Level::SIXTH;
+        }
         if author.is_some() || schedule.as_ref().is_some_and(|schedule| schedule.suspended) {
             return Level::SIXTH;
         }

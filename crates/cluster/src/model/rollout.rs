@@ -106,6 +106,10 @@ pub struct Rollout {
     /// True if the cluster has started this rollback, because an update failed. (Since feature level 5.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_automatic: bool,
+    /// Template versions that have run as canaries, and were not promoted. They include `to` until its promotion. (Since
+    /// feature level 6.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub canary_versions: Vec<u64>,
 }
 
 impl Rollout {

@@ -2,6 +2,7 @@
 
 use super::{
     access::Author,
+    canary::Canary,
     dependency::Dependency,
     image_updates::{ImageHistory, ImagePolicy},
     is_default,
@@ -70,6 +71,9 @@ pub struct ServiceSpec {
     pub update: UpdateConfig,
     /// Settings for rollbacks.
     pub rollback: UpdateConfig,
+    /// Set if an update begins with canaries. (Since feature level 6.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub canary: Option<Canary>,
     /// Addresses under which other services reach this one: a virtual IP, or the addresses of its tasks.
     pub endpoint_mode: EndpointMode,
     /// True if a connection to a port that is published on every node goes to a task on the node that
@@ -292,11 +296,12 @@ impl Service {
     }
 
     /// Returns whether a task of the template version `old` keeps running while its successor of version `new` starts:
-    /// the update's order is start-first, and at most one of the two writes data. Two tasks of a slot never write at
-    /// the same time.
+    /// the update's order is start-first or one of them is a canary, and at most one of the two writes data. Two tasks of
+    /// a slot never write at the same time.
     #[must_use]
     pub fn starts_successor_first(&self, old: u64, new: u64) -> bool {
-        self.active_update_config().order == Order::StartFirst
+        let has_canary = self.is_canary_version(old) || self.is_canary_version(new);
+        (self.active_update_config().order == Order::StartFirst || has_canary)
             && (!(self.writes_data(old) && self.writes_data(new))
                 // Tests activate this bug to prove that the simulation detects it.
                 || planted_bugs::is_active(Bug::WritersOverlap))

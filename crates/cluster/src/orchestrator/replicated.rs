@@ -1,6 +1,7 @@
 //! Replicated services: a fixed number of slots, each with a task. Adds and removes slots when the service is scaled.
 
 use super::{
+    canary,
     context::{Context, SlotTasks},
     reconciliation::ReconciliationBuilder,
     restart,
@@ -30,6 +31,11 @@ pub(super) fn reconcile(context: &Context<'_>, replicas: u32, changes: &mut Reco
     }
     let missing = wanted - slots.len();
     let numbers: BTreeSet<Slot> = slots.iter().map(|slot| slot.slot).collect();
+    if context.service.runs_canary() {
+        canary::reconcile(context, &slots, changes);
+        add_slots(context, missing, &numbers, &leaving, changes);
+        return;
+    }
     let reconciled_slots: Vec<ReconciledSlot<'_>> = slots
         .into_iter()
         .map(|slot| {
@@ -66,13 +72,13 @@ fn add_slots(
             || context.choose_first_start(slot),
             |previous| restart::choose_start(context, previous),
         );
-        changes.create_task(context.service.id, slot, context.service.template_version, start);
+        changes.create_task(context.service.id, slot, context.service.find_proven_version(), start);
     }
 }
 
 /// Sorts slots by the order of their removal when a service is scaled down:
 ///
-/// * group 0: slots without a task
+/// * group 0: slots without a task, or with only a canary
 /// * group 1: slots whose task has no node or cannot stay on it
 /// * group 2: slots whose task is not running yet
 /// * group 3: the others
@@ -82,7 +88,8 @@ fn add_slots(
 fn sort_for_removal(context: &Context<'_>, slots: &mut [SlotTasks<'_>]) {
     let mut tasks_per_node: BTreeMap<NodeId, usize> = BTreeMap::new();
     slots.sort_by_cached_key(|slot| {
-        let Some(task) = slot.wanted().max_by_key(|task| task.status.state) else {
+        let proven = slot.wanted().filter(|task| !context.service.is_canary(task));
+        let Some(task) = proven.max_by_key(|task| task.status.state) else {
             return (0, Reverse(0), Reverse(slot.slot));
         };
         let Some(node) = task.node.filter(|_| !context.cannot_stay(task)) else {

@@ -117,15 +117,19 @@ pub(super) fn continue_rollout(
 /// the old template and one with the new template. If the service is changed again during the update, it can have
 /// several of each. Only the most advanced new task is kept, and the old tasks stop when it can take over. Without a
 /// new task, the most advanced old task is kept.
-fn stop_replaced_tasks(context: &Context<'_>, slot: &SlotTasks<'_>, changes: &mut ReconciliationBuilder) {
+pub(super) fn stop_replaced_tasks(
+    context: &Context<'_>,
+    slot: &SlotTasks<'_>,
+    changes: &mut ReconciliationBuilder,
+) {
     // A task that leaves a drained node later is not surplus: its successor does not run yet.
     let wanted = slot.wanted().filter(|task| !handover::awaits_successor(context, task));
     let (current, old): (Vec<_>, Vec<_>) = wanted.partition(|task| context.current.contains(task));
-    let (new, surplus) = split_most_advanced(current);
+    let (new, surplus) = split_most_advanced(context, current);
     surplus.into_iter().for_each(|task| changes.set_desired(task, DesiredState::Shutdown));
     let Some(new) = new else {
         // The most advanced old task continues until the slot is updated.
-        let (_, surplus) = split_most_advanced(old);
+        let (_, surplus) = split_most_advanced(context, old);
         surplus.into_iter().for_each(|task| changes.set_desired(task, DesiredState::Shutdown));
         return;
     };
@@ -160,9 +164,12 @@ fn can_take_over(context: &Context<'_>, new: &Task, old: &Task) -> bool {
     old.node.is_none() || new.status.state >= TaskState::Ready
 }
 
-/// Splits off the most advanced task, the latest among equals.
-fn split_most_advanced(mut tasks: Vec<&Arc<Task>>) -> (Option<&Arc<Task>>, Vec<&Arc<Task>>) {
-    tasks.sort_by_key(|task| (task.status.state, task.id));
+/// Splits off the most advanced task, the latest among equals. Canaries come last, because they get few requests or none.
+fn split_most_advanced<'a>(
+    context: &Context<'_>,
+    mut tasks: Vec<&'a Arc<Task>>,
+) -> (Option<&'a Arc<Task>>, Vec<&'a Arc<Task>>) {
+    tasks.sort_by_key(|task| (!context.service.is_canary(task), task.status.state, task.id));
     (tasks.pop(), tasks)
 }
 
@@ -170,7 +177,7 @@ fn split_most_advanced(mut tasks: Vec<&Arc<Task>>) -> (Option<&Arc<Task>>, Vec<&
 /// can take over.
 fn start_replacement(context: &Context<'_>, slot: &SlotTasks<'_>, changes: &mut ReconciliationBuilder) {
     let service = context.service;
-    let (old, others) = split_most_advanced(slot.wanted().collect());
+    let (old, others) = split_most_advanced(context, slot.wanted().collect());
     // A task that starts first waits only for tasks of a removed service with the same name. Others also wait for the end of
     // the slot's old task.
     let start = match old {
@@ -220,15 +227,15 @@ fn retry_replacement(
 
 /// Reacts to too many failed tasks: pauses the rollout, rolls it back, or ignores them. Returns whether the rollout
 /// stops.
-fn handle_failure(
+pub(super) fn handle_failure(
     context: &Context<'_>,
     rollout: &Rollout,
     message: &str,
     changes: &mut ReconciliationBuilder,
 ) -> bool {
     let can_roll_back = rollout.from != rollout.to && context.service.templates.contains_key(&rollout.from);
-    // Nobody watches an update that the cluster has begun by itself.
-    let action = match context.service.is_installing_image() {
+    // Nobody watches an update that the cluster has begun by itself. A canary exists to be given up.
+    let action = match context.service.is_installing_image() || context.service.runs_canary() {
         true => FailureAction::Rollback,
         false => context.update_config().failure_action,
     };

@@ -2,9 +2,10 @@
 //! node.
 
 use crate::{
+    canary,
     model::{ContainerSpec, Mode, MountKind, Order, Service, Slot, Task},
     scheduler::explain_shared_nodes,
-    state::State,
+    state::{State, services::canaries::list_versions_to_compare},
 };
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -26,7 +27,7 @@ pub(super) fn write_notes(
         };
         return vec![note.to_owned()];
     }
-    let mut notes = Vec::new();
+    let mut notes = Vec::from_iter(explain_canary(before, service));
     let has_node = |task: &&Arc<Task>| task.is_wanted() && task.node.is_some();
     // A task of an older template keeps running if its successor has no node, or if the templates differ only in the
     // placement rules and the node meets the new ones.
@@ -50,6 +51,27 @@ pub(super) fn write_notes(
         notes.extend(explain_shared_nodes(after, service));
     }
     notes
+}
+
+/// Returns a note on how the update of a service with canaries begins.
+fn explain_canary(before: &State, service: &Service) -> Option<String> {
+    let (settings, known) = (service.spec.canary?, before.service(service.id)?);
+    if known.template_version == service.template_version {
+        if !known.runs_canary() {
+            return None;
+        }
+    } else if list_versions_to_compare(before, service, known.rollout.as_ref()).is_empty() {
+        return Some("there is no canary, because no task runs or the version has run before".to_owned());
+    }
+    let tasks = match canary::count_tasks(service) {
+        0 => String::new(),
+        1 => format!("first, 1 canary gets {}% of the requests; ", settings.share),
+        count => format!("first, {count} canaries get {}% of the requests; ", settings.share),
+    };
+    Some(match canary::explain_manual_promotion(before, service) {
+        Some(reason) => format!("{tasks}the update waits for wharf rollout promote, because {reason}"),
+        None => format!("{tasks}the update continues if the new version is no worse"),
+    })
 }
 
 /// Returns a note that tasks stay on their nodes, because those have the data of their bind mounts.

@@ -26,7 +26,7 @@ pub(super) enum Setting {
 
 /// Prefixes of paths in the serialized spec, with their names in Compose. The first match counts. Some fields are
 /// serialized under another name, such as `kernel_settings` as `bounds`.
-const NAMES: [(&str, &str); 26] = [
+const NAMES: [(&str, &str); 27] = [
     ("template.container.joins_ingress", "in the network ingress for its routes"),
     ("template.container.socket_account", "account for Docker's socket"),
     ("template.container.isolation.", ""),
@@ -50,19 +50,21 @@ const NAMES: [(&str, &str); 26] = [
     ("update.", "deploy.update_config."),
     ("rollback.max_failure_ppm", "deploy.rollback_config.max_failure_ratio"),
     ("rollback.", "deploy.rollback_config."),
+    ("canary.", "deploy.x-wharf-canary."),
     ("labels.", "deploy.labels."),
     ("image_policy.", "x-wharf-update."),
     ("schedule.", "deploy.x-wharf-schedule."),
 ];
 
 /// Settings that are times in milliseconds.
-const DURATIONS: [&str; 14] = [
+const DURATIONS: [&str; 15] = [
     "deploy.restart_policy.delay",
     "deploy.restart_policy.window",
     "deploy.rollback_config.delay",
     "deploy.rollback_config.monitor",
     "deploy.update_config.delay",
     "deploy.update_config.monitor",
+    "deploy.x-wharf-canary.duration",
     "deploy.x-wharf-schedule.start_deadline",
     "healthcheck.interval",
     "healthcheck.start_interval",

@@ -34,8 +34,22 @@ pub(super) fn simulate(state: &State, spec: &StackSpec) -> Result<State, Rejecti
     let removing = copy.services().filter(|service| service.removing && *service.name.stack == spec.name);
     let affected: BTreeSet<ServiceId> =
         declared.iter().copied().chain(removing.map(|service| service.id)).collect();
-    run_until_stable(&mut copy, SimulatedServices { reconciled: &affected, awaited: &declared })?;
-    Ok(copy)
+    loop {
+        run_until_stable(&mut copy, SimulatedServices { reconciled: &affected, awaited: &declared })?;
+        // The preview shows the result of canaries that pass, unless they find no node.
+        let passed = copy.services_of(&spec.name).filter(|service| {
+            service.runs_canary()
+                && !service.is_paused()
+                && !service.unplaced.contains_key(&service.template_version)
+        });
+        let promotions: Vec<Command> =
+            passed.map(|service| Command::PromoteRollout { service: service.name.clone() }).collect();
+        if promotions.is_empty() {
+            return Ok(copy);
+        }
+        let now = copy.now();
+        promotions.into_iter().try_for_each(|command| execute(&mut copy, now, command))?;
+    }
 }
 
 /// Services that a simulation concerns.

@@ -235,7 +235,8 @@ impl<'a> Group<'a> {
         // The previous task continues while the service's rollout is paused, and if its successor has to start first.
         let starts_first = self.service.starts_successor_first(previous.template_version, self.version);
         let must_continue = self.service.is_paused()
-            || starts_first && !self.can_never_run_together(view, position, template);
+            || starts_first
+                && (self.service.runs_canary() || !self.can_never_run_together(view, position, template));
         let (previous_task, candidate) = ((previous, &**template), self.candidate(task.slot));
         if previous.is_wanted() && must_continue
             || view.check_without(position, previous_task, candidate).is_err()

@@ -3,6 +3,7 @@
 use super::drift::list_changed_settings;
 use crate::{
     access::{check_command, check_quotas},
+    canary,
     command::{DeploymentStep, SourceChange},
     current_tasks::CurrentTasks,
     ids::Timestamp,
@@ -121,6 +122,10 @@ fn judge_service(state: &State, service: &Service, since: Timestamp, now: Timest
     if let Some(failed) = rollout.filter(|rollout| service.is_paused() || rollout.is_automatic_rollback()) {
         return Status::Failed(failed.message.to_string());
     }
+    // A canary may wait for requests or for a person for any time.
+    if canary::is_ready(state, service) {
+        return Status::Pending { progress: now };
+    }
     let is_updating = rollout.is_some_and(|rollout| rollout.state == RolloutState::Updating);
     // The cluster decides whether an update has failed, unless the update continues after failures.
     let counts_failures = !is_updating || spec.update.failure_action == FailureAction::Continue;
@@ -144,7 +149,8 @@ fn judge_service(state: &State, service: &Service, since: Timestamp, now: Timest
             && task.created >= since
             && !task.status.node_trouble
     };
-    let (mut working_slots, mut has_open_slots, mut progress) = (0, false, since);
+    let promoted = rollout.filter(|_| is_updating && spec.canary.is_some()).map(|rollout| rollout.since);
+    let (mut working_slots, mut has_open_slots, mut progress) = (0, false, promoted.unwrap_or(since));
     for (_, tasks) in state.slots_of(service.id) {
         for task in &tasks {
             progress = progress.max(find_progress(state, spec, task, now));

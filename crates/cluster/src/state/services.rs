@@ -3,6 +3,7 @@
 //!
 //! `single_services` creates and changes services without the rest of their stack.
 
+pub(crate) mod canaries;
 pub(crate) mod containers;
 pub(crate) mod events;
 pub(crate) mod executions;
@@ -302,48 +303,57 @@ fn restore_template(state: &State, service: &Service, to: u64) -> EventsResult {
 
 /// Changes the state of the rollout to template version `to`, unless another rollout has replaced it.
 pub(crate) fn set_rollout(id: ServiceId, to: u64, next: RolloutState, message: &Arc<str>) -> Handler<'_> {
-    Rules::for_controllers(Level::FIRST).with_effects(move |state| {
-        let Some(service) = state.service(id) else { return Ok(Vec::new()) };
-        let Some(rollout) =
-            service.rollout.as_ref().filter(|rollout| rollout.to == to && rollout.state != next)
-        else {
-            return Ok(Vec::new());
-        };
-        if next == RolloutState::RollingBack {
-            let mut events = match restore_template(state, service, rollout.from) {
-                Ok(events) => events,
-                // The older template was deleted, so the rollout keeps its state.
-                Err(Rejection::NotFound(_)) => return Ok(Vec::new()),
-                // A port or network that the older template needs is not available any more: a user has to
-                // decide.
-                Err(reason) => {
-                    let message = format!("{message}; it can't go back: {reason}").into();
-                    let rollout = Rollout {
-                        state: RolloutState::Paused,
-                        since: state.now(),
-                        message,
-                        ..rollout.clone()
-                    };
-                    return Ok(vec![Event::RolloutChanged { id, rollout }]);
-                }
-            };
-            // The rollback is a rollout in the opposite direction.
-            let rollout = Rollout {
-                state: next,
-                from: rollout.to,
-                to: rollout.from,
-                started: state.now(),
-                since: state.now(),
-                message: message.clone(),
-                is_automatic: state.level() >= Level::FIFTH,
-            };
-            events.push(Event::RolloutChanged { id, rollout });
-            return Ok(events);
+    Rules::for_controllers(Level::FIRST).with_events(move |state| {
+        let Some(service) = state.service(id) else { return Vec::new() };
+        // The command may be meant for an earlier rollout to the same version.
+        let skips_canary =
+            service.runs_canary() && !matches!(next, RolloutState::Paused | RolloutState::RollingBack);
+        match &service.rollout {
+            Some(rollout) if rollout.to == to && rollout.state != next && !skips_canary => {
+                derive_rollout_state(state, service, rollout, next, message)
+            }
+            _ => Vec::new(),
         }
-        let rollout =
-            Rollout { state: next, since: state.now(), message: message.clone(), ..rollout.clone() };
-        Ok(vec![Event::RolloutChanged { id, rollout }])
     })
+}
+
+/// Returns the events that give the rollout of a service another state.
+fn derive_rollout_state(
+    state: &State,
+    service: &Service,
+    rollout: &Rollout,
+    next: RolloutState,
+    message: &Arc<str>,
+) -> Vec<Event> {
+    let (id, now) = (service.id, state.now());
+    let change = |state, message| {
+        vec![Event::RolloutChanged { id, rollout: Rollout { state, since: now, message, ..rollout.clone() } }]
+    };
+    if next != RolloutState::RollingBack {
+        return change(next, message.clone());
+    }
+    let mut events = match restore_template(state, service, rollout.from) {
+        Ok(events) => events,
+        // The older template was deleted, so the rollout keeps its state.
+        Err(Rejection::NotFound(_)) => return Vec::new(),
+        // A port or network that the older template needs is not available any more: a user has to decide.
+        Err(reason) => {
+            return change(RolloutState::Paused, format!("{message}; it can't go back: {reason}").into());
+        }
+    };
+    // The rollback is a rollout in the opposite direction.
+    let rollout = Rollout {
+        state: next,
+        from: rollout.to,
+        to: rollout.from,
+        started: now,
+        since: now,
+        message: message.clone(),
+        is_automatic: state.level() >= Level::FIFTH,
+        canary_versions: canaries::list_other_versions(service, rollout, rollout.from),
+    };
+    events.push(Event::RolloutChanged { id, rollout });
+    events
 }
 
 /// Deletes the record of a removed service that has no tasks left.

@@ -10,6 +10,7 @@
 mod access;
 mod audit;
 mod backup_safety;
+mod canaries;
 mod console_host;
 mod containers;
 mod controllers;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use wharf_cluster::model::{
-    EndpointMode, FailureAction, Order, Placement, Resources, RestartCondition, Schedule,
+    Canary, EndpointMode, FailureAction, Order, Placement, Resources, RestartCondition, Schedule,
 };
 
 /// Section `deploy:` with its defaults and with the equivalent keys of the service (`restart`, `mem_limit`,
@@ -29,6 +29,8 @@ pub struct Deploy {
     pub update_config: Option<UpdateConfig>,
     /// Settings of rollbacks. The default is the cluster's.
     pub rollback_config: Option<UpdateConfig>,
+    /// Settings of the first tasks of an update (`x-wharf-canary`).
+    pub canary: Option<Canary>,
     /// Name resolution of the service.
     pub endpoint_mode: EndpointMode,
     /// Times at which a job runs (`x-wharf-schedule`, or the labels of swarm-cronjob).
@@ -47,6 +49,7 @@ impl Default for Deploy {
             restart_policy: None,
             update_config: None,
             rollback_config: None,
+            canary: None,
             endpoint_mode: EndpointMode::Vip,
             schedule: None,
         }

@@ -6,6 +6,7 @@ use wharf_cluster::model::{
     Reservation, Resources, RestartCondition, Strategy,
 };
 
+use super::canary::parse_canary;
 use super::devices;
 use super::field::{Field, Object};
 use super::schedule;
@@ -61,6 +62,7 @@ pub(super) fn parse_deploy(service: &Object<'_>, report: &mut Report) -> Deploy 
             .and_then(|field| parse_update_config(&field, ConfigKind::Update, report)),
         rollback_config: get_field("rollback_config")
             .and_then(|field| parse_update_config(&field, ConfigKind::Rollback, report)),
+        canary: get_field("x-wharf-canary").and_then(|field| parse_canary(&field, report)),
         endpoint_mode: get_field("endpoint_mode")
             .and_then(|field| field.parse_choice(report, EndpointMode::KEYWORDS))
             .unwrap_or_default(),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use wharf_cluster::model::{Constraint, Preference, Reservation, Schedule};
+use wharf_cluster::model::{Canary, Constraint, Preference, Reservation, Schedule};
 use wharf_units::format_cpus;
 
 use super::{Mapping, Print, Value, print_as};
@@ -29,6 +29,7 @@ impl Print for Deploy {
             .with("restart_policy", &self.restart_policy)
             .with("update_config", &self.update_config)
             .with("rollback_config", &self.rollback_config)
+            .with("x-wharf-canary", &self.canary)
             .with_set_text("endpoint_mode", &self.endpoint_mode)
             .with("x-wharf-schedule", &self.schedule)
             .into()
@@ -88,6 +89,18 @@ impl Print for UpdateConfig {
             .with("monitor", &self.monitor)
             .with("max_failure_ratio", &self.max_failure_ratio)
             .with("order", &self.order.to_string())
+            .into()
+    }
+}
+
+impl Print for Canary {
+    fn print(&self) -> Value {
+        Mapping::default()
+            .with("share", &format!("{}%", self.share))
+            .with("blue_green", &self.blue_green)
+            .with("duration", &Duration::from_millis(self.duration))
+            .with("min_requests", &self.min_requests)
+            .with("auto_promote", &self.auto_promote)
             .into()
     }
 }

@@ -449,6 +449,17 @@ static MOUNT_VOLUME: Shape = Shape {
 static ULIMIT: Shape =
     Shape { keys: &[key("hard", Value, Replace), key("soft", Value, Replace)], unsupported: &[] };
 
+static CANARY: Shape = Shape {
+    keys: &[
+        key("auto_promote", Value, Replace),
+        key("blue_green", Value, Replace),
+        key("duration", Value, Replace),
+        key("min_requests", Value, Replace),
+        key("share", Value, Replace),
+    ],
+    unsupported: &[],
+};
+
 static DEPLOY: Shape = Shape {
     keys: &[
         key("endpoint_mode", Value, Replace),
@@ -460,6 +471,7 @@ static DEPLOY: Shape = Shape {
         key("restart_policy", Object(&RESTART_POLICY), Deep),
         key("rollback_config", Object(&UPDATE_CONFIG), Deep),
         key("update_config", Object(&UPDATE_CONFIG), Deep),
+        key("x-wharf-canary", Object(&CANARY), Deep),
         key("x-wharf-schedule", Object(&SCHEDULE), Deep),
     ],
     unsupported: &[],

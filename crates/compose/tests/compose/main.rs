@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod backups;
+mod canary;
 mod common;
 mod container_settings;
 mod csi;

@@ -76,6 +76,7 @@ services:
       restart_policy: {condition: none, delay: 0s, max_attempts: 0, window: 1h}
       update_config: {max_failure_ratio: 0.1234567, order: start-first, monitor: 5s, failure_action: rollback}
       rollback_config: {}
+      x-wharf-canary: {share: 5%, blue_green: true, duration: 90s, min_requests: 0, auto_promote: false}
   b: {image: b, ipc: none, pid: host, uts: host, cgroup: host, network_mode: host, healthcheck: {disable: true, retries: 2}, logging: {}, security_opt: [seccomp=profiles/none.json, seccomp=unconfined], cpus: 1.5, pids_limit: -1, shm_size: 0, mem_swappiness: -1, blkio_config: {}, deploy: {mode: global}}
   c: {image: c, network_mode: "service:b", healthcheck: {}, ipc: shareable, pull_policy: never, deploy: {mode: replicated-job}, logging: {driver: none}}
   d: {image: d, network_mode: none, healthcheck: {test: x y}, ipc: host, mem_limit: 8m, memswap_limit: 9m, deploy: {mode: global-job}, build: {dockerfile_inline: FROM scratch}}

@@ -9,7 +9,7 @@ use crate::{body::ResponseBody, record::Record};
 /// Reason why a request does not reach a task, or gets no answer from it.
 #[derive(Debug)]
 pub(crate) struct Refusal {
-    status: StatusCode,
+    pub(crate) status: StatusCode,
     cause: Cow<'static, str>,
 }
 

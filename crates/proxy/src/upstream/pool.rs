@@ -13,16 +13,21 @@ use std::{
 
 use parking_lot::{Mutex, RwLock};
 use wharf_routes::{
-    control::{self, CONSOLE_SOCKET, Servers},
+    control::{self, CONSOLE_SOCKET, CanaryCounters, Servers},
     table::{self, CONSOLE_SERVICE, Scheme},
 };
 
-use super::{http1::Http1Connection, http2::Http2Connection, sockets::OpenSockets};
+use super::{
+    canary::{Canaries, Ledgers},
+    http1::Http1Connection,
+    http2::Http2Connection,
+    sockets::OpenSockets,
+};
 
 /// Time for which requests wait after the last task has left: until it has stopped, and its successor is healthy.
 const REPLACEMENT_TIME: Duration = Duration::from_secs(30);
 /// Time for which requests wait for a new task to listen. Without a health check, it counts as healthy from its start.
-const START_TIME: Duration = Duration::from_secs(10);
+pub(super) const START_TIME: Duration = Duration::from_secs(10);
 /// Time for which other tasks are preferred after a connection has failed.
 const FAILURE_TIME: Duration = Duration::from_secs(1);
 /// Time after which an unused connection is closed. Many servers close theirs after 5 s, which could hit a request.
@@ -62,7 +67,7 @@ impl Server {
         *self.failed.lock() = Some(Instant::now());
     }
 
-    fn has_failed(&self) -> bool {
+    pub(super) fn has_failed(&self) -> bool {
         self.failed.lock().is_some_and(|time| time.elapsed() < FAILURE_TIME)
     }
 
@@ -86,6 +91,8 @@ impl Server {
 #[derive(Default)]
 pub(crate) struct Pool {
     servers: RwLock<Vec<Arc<Server>>>,
+    /// They are not among `servers`.
+    pub(super) canaries: RwLock<Vec<Canaries>>,
     next: AtomicUsize,
     /// End of the time in which requests wait for a task.
     changing_until: Mutex<Option<Instant>>,
@@ -114,24 +121,38 @@ impl Pool {
         self.changing_until.lock().is_some_and(|end| Instant::now() < end)
     }
 
+    /// Returns all tasks, also the canaries.
+    fn list_servers(&self) -> Vec<Arc<Server>> {
+        let mut all = self.servers.read().clone();
+        self.canaries.read().iter().for_each(|canaries| all.extend_from_slice(&canaries.servers));
+        all
+    }
+
     /// Replaces the tasks. Returns the sockets of those that have left.
-    fn update(&self, key: &table::Pool, all: &Servers, threads: usize) -> Vec<Weak<OpenSockets>> {
-        let mut known: HashMap<_, _> = self
-            .servers
-            .read()
-            .iter()
-            .map(|server| ((server.address, server.source), server.clone()))
-            .collect();
-        let (mut servers, mut has_new) = (Vec::new(), false);
+    fn update(
+        &self,
+        key: &table::Pool,
+        all: &Servers,
+        threads: usize,
+        ledgers: &mut Ledgers,
+    ) -> Vec<Weak<OpenSockets>> {
+        let mut known: HashMap<_, _> =
+            self.list_servers().into_iter().map(|server| ((server.address, server.source), server)).collect();
+        let (mut servers, mut canaries, mut has_new) = (Vec::new(), Vec::new(), false);
         let is_console = key.services == [CONSOLE_SERVICE];
         let agent = is_console.then_some(control::Server {
             address: Ipv4Addr::UNSPECIFIED,
             source: None,
             exposed_port: None,
+            canary: None,
         });
-        for task in key.services.iter().filter_map(|service| all.get(service)).flatten().chain(&agent) {
+        let tasks = key
+            .services
+            .iter()
+            .flat_map(|service| all.get(service).into_iter().flatten().map(move |task| (*service, task)));
+        for (service, task) in tasks.chain(agent.iter().map(|agent| (CONSOLE_SERVICE, agent))) {
             let address = SocketAddrV4::new(task.address, key.port.choose(task.exposed_port));
-            servers.push(known.remove(&(address, task.source)).unwrap_or_else(|| {
+            let server = known.remove(&(address, task.source)).unwrap_or_else(|| {
                 has_new = true;
                 let mut id = DefaultHasher::new();
                 (&key.services, address).hash(&mut id);
@@ -147,13 +168,18 @@ impl Pool {
                     failed: Mutex::default(),
                     connections: (0..threads).map(|_| Mutex::default()).collect(),
                 })
-            }));
+            });
+            match task.canary {
+                Some(share) => ledgers.add(&mut canaries, service, share, server),
+                None => servers.push(server),
+            }
         }
         if has_new || !known.is_empty() {
             *self.changing_until.lock() =
                 Some(Instant::now() + if servers.is_empty() { REPLACEMENT_TIME } else { START_TIME });
         }
         *self.servers.write() = servers;
+        *self.canaries.write() = canaries;
         known.values().for_each(|server| server.remove());
         known.values().map(|server| Arc::downgrade(&server.sockets)).collect()
     }
@@ -166,17 +192,24 @@ pub(crate) struct Pools {
     pools: HashMap<table::Pool, Weak<Pool>>,
     /// Sockets of the tasks that have left their pools.
     departed: Vec<Weak<OpenSockets>>,
+    ledgers: Ledgers,
 }
 
 impl Pools {
     pub(crate) fn new(threads: usize) -> Self {
-        Pools { threads, servers: Servers::new(), pools: HashMap::new(), departed: Vec::new() }
+        Pools {
+            threads,
+            servers: Servers::new(),
+            pools: HashMap::new(),
+            departed: Vec::new(),
+            ledgers: Ledgers::default(),
+        }
     }
 
     pub(crate) fn open(&mut self, key: &table::Pool) -> Arc<Pool> {
         self.pools.get(key).and_then(Weak::upgrade).unwrap_or_else(|| {
             let pool = Arc::new(Pool::default());
-            pool.update(key, &self.servers, self.threads);
+            pool.update(key, &self.servers, self.threads, &mut self.ledgers);
             self.pools.insert(key.clone(), Arc::downgrade(&pool));
             pool
         })
@@ -187,10 +220,14 @@ impl Pools {
             .pools
             .iter()
             .filter(|(key, _)| key.services.iter().any(|id| servers.get(id) != self.servers.get(id)));
-        changed
-            .filter_map(|(key, pool)| Some((key, pool.upgrade()?)))
-            .for_each(|(key, pool)| self.departed.extend(pool.update(key, &servers, self.threads)));
+        changed.filter_map(|(key, pool)| Some((key, pool.upgrade()?))).for_each(|(key, pool)| {
+            self.departed.extend(pool.update(key, &servers, self.threads, &mut self.ledgers))
+        });
         self.servers = servers;
+    }
+
+    pub(crate) fn read_canaries(&self) -> Vec<CanaryCounters> {
+        self.ledgers.read()
     }
 
     /// Returns the sockets of tasks that have left their pools, but still have requests.
@@ -202,7 +239,7 @@ impl Pools {
     pub(crate) fn close_unused(&mut self) {
         self.pools.retain(|_, pool| pool.strong_count() > 0);
         for pool in self.pools.values().filter_map(Weak::upgrade) {
-            for connections in pool.servers.read().iter().flat_map(|server| &server.connections) {
+            for connections in pool.list_servers().iter().flat_map(|server| &server.connections) {
                 let mut connections = connections.lock();
                 connections.http1.retain(|(_, used)| used.elapsed() < IDLE_TIME);
                 connections.http2.retain(|connection| connection.is_in_use(IDLE_TIME));

@@ -81,7 +81,12 @@ impl Bench {
 
     /// Replaces the tasks. All have the same port, and only that at `127.0.0.1` listens.
     pub fn set_tasks(&self, addresses: &[Ipv4Addr]) {
-        let servers = addresses.iter().map(|&address| Server { address, source: None, exposed_port: None });
+        let servers = addresses.iter().map(|&address| Server {
+            address,
+            source: None,
+            exposed_port: None,
+            canary: None,
+        });
         self.call(&Request::SetServers([(1, servers.collect())].into()), &[]);
     }
 

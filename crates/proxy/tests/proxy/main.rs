@@ -4,6 +4,7 @@
 
 mod access_log;
 mod bench;
+mod canaries;
 mod certificates;
 mod http1;
 mod http2;

@@ -1,4 +1,4 @@
-//! `wharf rollout`: shows and reverts updates of a service, and restarts its tasks.
+//! `wharf rollout`: shows, promotes and reverts updates of a service, and restarts its tasks.
 
 use crate::commands::{
     source,
@@ -19,7 +19,8 @@ use std::{
 use wharf_cluster::model::RolloutState;
 use wharf_proto::display::compare_versions;
 use wharf_proto::v1::{
-    GetRequest, Kind, RestartServiceRequest, Service, TemplateVersion, UndoRolloutRequest,
+    GetRequest, Kind, PromoteRolloutRequest, RestartServiceRequest, Service, TemplateVersion,
+    UndoRolloutRequest,
 };
 
 /// Runs a subcommand of `wharf rollout`.
@@ -34,6 +35,16 @@ pub(crate) async fn run(client: &Client, command: RolloutCommand, wait_timeout: 
         RolloutCommand::History { service, output } => {
             let service = get_service(client, &names::resolve_service(client, &service).await?).await?;
             print_history(&service, &source::list_commits(client, &service.stack).await, output)
+        }
+        RolloutCommand::Promote { service, detach } => {
+            let service = names::resolve_service(client, &service).await?;
+            let before = follow::record_state_of_services(client, std::slice::from_ref(&service)).await?;
+            let request = PromoteRolloutRequest { request_id: request_id(), service: service.clone() };
+            client.write(request, async |mut api, request| api.promote_rollout(request).await).await?;
+            if detach {
+                return Ok(());
+            }
+            follow::wait_until_running(client, &Scope::Services(vec![service]), &before, wait_timeout).await
         }
         RolloutCommand::Undo { service, to, detach } => {
             let service = names::resolve_service(client, &service).await?;

@@ -233,6 +233,13 @@ impl ControlApi for FakeControl {
         self.0.write("restart", &request.into_inner().request_id).await
     }
 
+    async fn promote_rollout(
+        &self,
+        request: Request<wharf_proto::v1::PromoteRolloutRequest>,
+    ) -> Reply<WriteResponse> {
+        self.0.write("promote", &request.into_inner().request_id).await
+    }
+
     async fn undo_rollout(&self, request: Request<UndoRolloutRequest>) -> Reply<WriteResponse> {
         self.0.write("undo", &request.into_inner().request_id).await
     }

@@ -274,6 +274,7 @@ impl Objects {
             "ApplyStack" => encode!(ApplyStackRequest { request_id: id, changes: unchanged }),
             "ProjectApi.UploadProject" => encode!(UploadProjectRequest { stack: "shop" }),
             "ProjectApi.ReadProject" => encode!(ReadProjectRequest { stack: "shop" }),
+            "PromoteRollout" => encode!(PromoteRolloutRequest { request_id: id, service: "shop/idle" }),
             "UndoRollout" => encode!(UndoRolloutRequest { request_id: id, service: "shop/idle" }),
             "CreateContainer" => encode!(CreateContainerRequest {
                 request_id: id,

@@ -18,7 +18,7 @@ use wharf_cluster::{
     state::State,
 };
 use wharf_engine::container_id;
-use wharf_proto::v1::{TaskAlias, TaskEndpoint};
+use wharf_proto::v1::{CanaryShare, TaskAlias, TaskEndpoint};
 
 /// Number of digits of a container's id that Docker's clients show.
 const SHORT_ID_LENGTH: usize = 12;
@@ -71,7 +71,7 @@ pub(super) struct NetworkMembers {
 pub(super) struct Endpoint {
     pub(super) node: NodeId,
     /// The task has not passed its health check yet. It can be reached by its own names only, so that the members of a
-    /// cluster, such as etcd, find each other before they are healthy.
+    /// cluster, such as etcd, find each other before they are healthy. A canary counts as starting, too.
     pub(super) is_starting: bool,
     /// Message with which all nodes are informed about the task, encoded once.
     pub(super) message: TaskEndpoint,
@@ -173,7 +173,10 @@ impl NetworkIndex {
         match event {
             Event::ServiceUpdated { id, .. }
             | Event::ServiceRemoving { id, .. }
-            | Event::RolloutChanged { id, .. } => self.notify_service(*id, notify),
+            | Event::RolloutChanged { id, .. } => {
+                self.notify_service(*id, notify);
+                self.update_canaries(state, *id, notify);
+            }
             Event::ServiceRenamed { id, .. } => {
                 self.notify_service(*id, notify);
                 for task in state.tasks_of(*id) {
@@ -315,6 +318,21 @@ impl NetworkIndex {
             members.nodes.iter().for_each(|other| notify(*other, NetworkItem::Network(*vni)));
         }
         changes.with_new_partners.into_iter().for_each(|other| notify(other, NetworkItem::RelayPartners));
+    }
+
+    /// Updates the index entries of the tasks that were canaries so far. Tasks that have to stop wait for their own event,
+    /// which begins their draining.
+    fn update_canaries(
+        &mut self,
+        state: &State,
+        service: ServiceId,
+        notify: &mut impl FnMut(NodeId, NetworkItem),
+    ) {
+        for task in state.tasks_of(service).filter(|task| task.is_wanted()) {
+            if self.endpoints.get(&task.id).is_some_and(|endpoint| endpoint.is_starting) {
+                self.update_task(state, task.id, notify);
+            }
+        }
     }
 
     /// Updates the index entries of all tasks on a node.
@@ -487,6 +505,8 @@ fn find_endpoint(state: &State, id: TaskId, expected_nodes: &BTreeSet<NodeId>) -
     let id_aliases =
         addresses.keys().filter_map(|vni| Some(TaskAlias { vni: *vni, name: short_id.clone()? }));
     let aliases = aliases.chain(id_aliases);
+    let (is_starting, percent) = (task.status.state == TaskState::Starting, service.find_canary_share(task));
+    let update = service.rollout.as_ref().filter(|_| percent > 0 && !is_starting);
     let message = TaskEndpoint {
         id: id.to_string(),
         service: service.id.to_string(),
@@ -511,8 +531,9 @@ fn find_endpoint(state: &State, id: TaskId, expected_nodes: &BTreeSet<NodeId>) -
             .any(|name| state.network(name).is_some_and(|network| network.spec.ipv6)),
         addresses,
         exposed_port: task.status.exposed_port.unwrap_or(0).into(),
+        canary: update.map(|rollout| CanaryShare { update: rollout.started.0, percent }),
     };
-    Some(Endpoint { node: node.id, is_starting: task.status.state == TaskState::Starting, message })
+    Some(Endpoint { node: node.id, is_starting: is_starting || service.is_canary(task), message })
 }
 
 /// Returns whether a task is running, has to stop, and may still receive connections from other tasks. If its service

@@ -52,7 +52,9 @@ impl Domain for Services {
                     state.remove_published_ports(*id, &service.spec);
                     state.add_declared_ports(*id, spec);
                 }
+                let previous = state.services.get(id).and_then(|service| service.rollout.clone());
                 update_service(state, *id, spec, *template_version, *rollout);
+                super::canaries::follow_change(state, *id, previous.as_ref(), *rollout);
             }
             Event::ServiceRenamed { id, name, spec } => standalone::rename(state, *id, name, spec),
             Event::ServiceRemoving { id, volumes } => {
@@ -126,6 +128,13 @@ impl Domain for Services {
             }
             Event::ServiceRemoving { id, .. } => Content::new("service", service(*id), "removing", ""),
             Event::ServiceRemoved { id } => Content::new("service", service(*id), "removed", ""),
+            // The figures of a running canary change all the time.
+            Event::RolloutChanged { rollout, .. }
+                if rollout.state == RolloutState::Updating
+                    && rollout.canary_versions.contains(&rollout.to) =>
+            {
+                return None;
+            }
             Event::RolloutChanged { id, rollout } => {
                 Content::new("service", service(*id), &format!("rollout {}", rollout.state), &rollout.message)
             }
@@ -299,6 +308,7 @@ fn update_service(
             since: now,
             message: "".into(),
             is_automatic: false,
+            canary_versions: Vec::new(),
         });
     }
     service
@@ -340,7 +350,8 @@ fn find_rollback_version(service: &Service, to: u64) -> u64 {
     match &service.rollout {
         Some(rollout)
             if matches!(rollout.state, RolloutState::Updating | RolloutState::Paused)
-                && rollout.from != to =>
+                && rollout.from != to
+                && !service.is_canary_version(rollout.from) =>
         {
             rollout.from
         }

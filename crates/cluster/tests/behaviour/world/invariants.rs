@@ -90,7 +90,9 @@ impl Invariants {
     /// loss of a node.
     fn check_slots(&mut self, state: &State, agents: &BTreeMap<NodeId, Agent>) {
         let starts_first = state.services().filter(|service| {
-            service.spec.update.order == Order::StartFirst || service.spec.rollback.order == Order::StartFirst
+            service.spec.update.order == Order::StartFirst
+                || service.spec.rollback.order == Order::StartFirst
+                || service.spec.canary.is_some()
         });
         self.start_first.extend(starts_first.map(|service| service.id));
         let is_down = |id| state.node(id).is_none_or(|node| node.status.state == NodeState::Down);

@@ -48,6 +48,11 @@ impl Display {
                 Some(run) => format!("run {} {}; {}", run.number, run.state, describe_next_run(service)),
                 None => describe_next_run(service),
             },
+            ServiceStatus::Done
+                if service.rollout.as_ref().is_some_and(|rollout| rollout.awaits_promotion) =>
+            {
+                format!("the update waits for: wharf rollout promote {}", service.name)
+            }
             ServiceStatus::Done => String::new(),
             ServiceStatus::Pending(reason) => sanitize(reason),
             // The error message has the reason.

@@ -1,5 +1,6 @@
 //! Describes after a failure what still runs, and the commands that help.
 
+use crate::output::sanitize;
 use std::collections::BTreeMap;
 use wharf_client::rollout::count_reached;
 use wharf_cluster::model::{Availability, NodeState, RolloutState};
@@ -31,6 +32,10 @@ pub fn describe_next_steps(
         let is_incomplete = |rollout: &Rollout| {
             matches!(rollout.state(), Some(RolloutState::Updating | RolloutState::Paused))
         };
+        if let Some(rollout) = service.rollout.as_ref().filter(|rollout| rollout.canary) {
+            lines.push(sanitize(&rollout.message));
+            lines.push(format!("to continue the update: wharf rollout promote {}", service.name));
+        }
         if service.rollout.as_ref().is_some_and(is_incomplete) && count_reached(service) < service.desired {
             lines.push(format!("to return to the previous version: wharf rollout undo {}", service.name));
         }

@@ -1,0 +1,204 @@
+//! Judges the canary of an update: compares the answers of both versions, which the proxies have counted.
+//!
+//! A canary fails if its errors, or its slow answers, exceed a limit by more than chance explains. It passes if they are within
+//! the limit. In between it continues, because more requests settle the question.
+
+use crate::{
+    access::check_automatic_rollback,
+    command::Command,
+    ids::Timestamp,
+    model::{Canary, CanaryVerdict, Mode, Service, TaskState},
+    routing::read_declarations,
+    state::State,
+};
+use std::time::Duration;
+use wharf_routes::control::{ANSWER_TIMES, Answers};
+use wharf_units::format_duration;
+
+/// Factor by which a rate of the new version may exceed that of the old one.
+const TOLERATED_FACTOR: f64 = 1.25;
+/// Rates of errors and of slow answers that are tolerated on top. A new task is slow until its caches are filled.
+const TOLERATED_ERRORS: f64 = 0.002;
+const TOLERATED_SLOW_ANSWERS: f64 = 0.05;
+/// Number of standard deviations within which a measured rate may differ from the true one.
+const DEVIATIONS: f64 = 3.0;
+
+/// Answers of both versions since the canary began, on all nodes.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Measurements {
+    /// Answers of the canaries.
+    pub new: Answers,
+    /// Answers to the other requests.
+    pub old: Answers,
+    /// True if too many nodes have not sent their numbers, so that a promotion could overlook errors.
+    pub is_partial: bool,
+}
+
+/// Number of bad answers among all answers of one version.
+#[derive(Clone, Copy)]
+struct Rate {
+    bad: u64,
+    all: u64,
+}
+
+impl Rate {
+    fn value(self) -> f64 {
+        (self.bad as f64 / self.all.max(1) as f64).min(1.0)
+    }
+
+    /// Returns the lowest and the highest true rate that fits the measurement (Wilson's interval).
+    fn find_bounds(self) -> (f64, f64) {
+        let (rate, all, square) = (self.value(), self.all.max(1) as f64, DEVIATIONS * DEVIATIONS);
+        let centre = rate + square / (2.0 * all);
+        let radius = DEVIATIONS * (rate * (1.0 - rate) / all + square / (4.0 * all * all)).sqrt();
+        ((centre - radius) / (1.0 + square / all), (centre + radius) / (1.0 + square / all))
+    }
+}
+
+/// Rates of both versions for one kind of bad answers.
+struct Comparison {
+    new: Rate,
+    old: Rate,
+    tolerance: f64,
+}
+
+impl Comparison {
+    fn is_within_limit(&self) -> bool {
+        self.new.value() <= self.old.value() * TOLERATED_FACTOR + self.tolerance
+    }
+
+    fn is_surely_worse(&self) -> bool {
+        self.new.find_bounds().0 > self.old.find_bounds().1 * TOLERATED_FACTOR + self.tolerance
+    }
+}
+
+/// Returns the command with the verdict on a service's canary, or `None` if none runs.
+#[must_use]
+pub fn judge(state: &State, service: &Service, measured: &Measurements, now: Timestamp) -> Option<Command> {
+    let rollout = service.rollout.as_ref().filter(|_| service.runs_canary() && !service.is_paused())?;
+    let (mut verdict, mut message) = decide(state, service, service.spec.canary.as_ref()?, measured, now);
+    if verdict == CanaryVerdict::Failed
+        && let Err(refusal) = check_automatic_rollback(state, service, rollout.from)
+    {
+        (verdict, message) = (CanaryVerdict::Stuck, format!("{message}; it can't go back: {refusal}"));
+    }
+    Some(Command::JudgeCanary {
+        service: service.id,
+        version: service.version,
+        verdict,
+        message: message.into(),
+    })
+}
+
+fn decide(
+    state: &State,
+    service: &Service,
+    settings: &Canary,
+    measured: &Measurements,
+    now: Timestamp,
+) -> (CanaryVerdict, String) {
+    let Measurements { new, old, is_partial } = measured;
+    let compare = |count: &dyn Fn(&Answers) -> u64, tolerance| {
+        let [new, old] = [new, old].map(|answers| Rate { bad: count(answers), all: answers.requests });
+        Comparison { new, old, tolerance }
+    };
+    let step = find_slow_step(old);
+    let errors = compare(&|answers| answers.errors, TOLERATED_ERRORS);
+    let times = compare(&|answers| answers.slower[step], TOLERATED_SLOW_ANSWERS);
+    let figures = format!(
+        "{} of {} requests failed and {} took over {} (old version: {} of {}, and {})",
+        new.errors,
+        new.requests,
+        times.new.bad,
+        format_duration(Duration::from_millis(ANSWER_TIMES[step])),
+        old.errors,
+        old.requests,
+        times.old.bad
+    );
+    let start = find_start(state, service);
+    let has_lasted = start.is_some_and(|start| start.plus(settings.duration) <= now);
+    if errors.is_surely_worse() {
+        return (CanaryVerdict::Failed, format!("the canary has more errors: {figures}"));
+    }
+    if has_lasted && times.is_surely_worse() {
+        return (CanaryVerdict::Failed, format!("the canary is slower: {figures}"));
+    }
+    let awaited = if start.is_none() && count_tasks(service) > 0 {
+        "is starting".to_owned()
+    } else if let Some(reason) = explain_manual_promotion(state, service) {
+        format!("waits for wharf rollout promote {}, because {reason}", service.name)
+    } else if !has_lasted {
+        format!("runs for {}", format_duration(Duration::from_millis(settings.duration)))
+    } else if *is_partial {
+        "waits for the figures of nodes that do not answer".to_owned()
+    } else if new.requests < u64::from(settings.min_requests) {
+        format!("waits for {} requests", settings.min_requests)
+    } else if !(errors.is_within_limit() && times.is_within_limit()) {
+        "waits for more requests, because it may be worse".to_owned()
+    } else {
+        return (CanaryVerdict::Passed, format!("the canary has passed: {figures}"));
+    };
+    let figures = if new.requests > 0 { format!("; {figures}") } else { String::new() };
+    (CanaryVerdict::Open, format!("the canary {awaited}{figures}"))
+}
+
+/// Returns the position in [`ANSWER_TIMES`] from which an answer is slow: the step after the time within which the old version
+/// answers nine of ten requests.
+fn find_slow_step(old: &Answers) -> usize {
+    let usual = old.slower.iter().take_while(|slower| **slower > old.requests / 10).count();
+    (usual + 1).min(ANSWER_TIMES.len() - 1)
+}
+
+/// Returns the number of canaries that an update of the service has.
+#[must_use]
+pub fn count_tasks(service: &Service) -> u32 {
+    let (Some(settings), Mode::Replicated { replicas }) = (&service.spec.canary, service.spec.mode) else {
+        return 0;
+    };
+    settings.count_tasks(replicas, service.writes_data(service.template_version))
+}
+
+/// Returns the time since which the oldest canary runs, or `None` unless all of them run.
+fn find_start(state: &State, service: &Service) -> Option<Timestamp> {
+    let running = state.tasks_of(service.id).filter(|task| {
+        task.is_wanted()
+            && task.status.state == TaskState::Running
+            && service.has_equivalent_templates(task.template_version, service.template_version)
+    });
+    let starts: Vec<Timestamp> = running.filter_map(|task| task.status.running).collect();
+    starts.iter().copied().min().filter(|_| starts.len() >= count_tasks(service) as usize)
+}
+
+/// Returns why the cluster does not promote the canaries of a service by itself, if that is so.
+#[must_use]
+pub fn explain_manual_promotion(state: &State, service: &Service) -> Option<&'static str> {
+    let settings = service.spec.canary.as_ref()?;
+    let reads_traefik = !state.proxy_settings().ignores_traefik_labels;
+    let has_routes = read_declarations(&service.name.service, &service.spec, reads_traefik)
+        .is_some_and(|found| found.gets_requests());
+    if !settings.auto_promote {
+        Some("auto_promote is false")
+    } else if count_tasks(service) == 0 {
+        Some("the service has no replica to spare for a canary")
+    } else if settings.min_requests == 0 {
+        None
+    } else if settings.share == 0 {
+        Some("its share is 0%")
+    } else {
+        (!has_routes).then_some("only the requests of routes are measured, and it has none")
+    }
+}
+
+/// Returns whether an update has done all that it can do before a user promotes it.
+#[must_use]
+pub fn awaits_promotion(state: &State, service: &Service) -> bool {
+    is_ready(state, service) && explain_manual_promotion(state, service).is_some()
+}
+
+/// Returns whether an update has started all its canaries, and waits for the verdict.
+#[must_use]
+pub fn is_ready(state: &State, service: &Service) -> bool {
+    service.runs_canary()
+        && !service.is_paused()
+        && (count_tasks(service) == 0 || find_start(state, service).is_some())
+}

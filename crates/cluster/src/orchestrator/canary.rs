@@ -1,0 +1,121 @@
+//! Tasks of a service whose update has yet to be promoted. Some slots have a canary beside their old task, so that a return
+//! starts no container. A canary that writes data takes the place of the old task instead, because a slot has one writer.
+//!
+//! The old tasks are restarted and moved as if there was no update. [`crate::canary`] judges the canaries.
+
+use super::{
+    context::{Context, SlotTasks},
+    node_trouble,
+    reconciliation::ReconciliationBuilder,
+    restart, rollout,
+};
+use crate::{
+    dependency,
+    ids::Timestamp,
+    model::{DesiredState, Task, TaskState},
+};
+use std::sync::Arc;
+
+/// Slot with its tasks divided by their versions.
+struct DividedSlot<'a, 'b> {
+    all: &'b SlotTasks<'a>,
+    old: SlotTasks<'a>,
+    /// Also those of earlier updates.
+    canaries: SlotTasks<'a>,
+    /// Canary that may continue.
+    usable: Option<&'a Arc<Task>>,
+}
+
+/// Reconciles the existing slots of a service that runs a canary.
+pub(super) fn reconcile(context: &Context<'_>, slots: &[SlotTasks<'_>], changes: &mut ReconciliationBuilder) {
+    let service = context.service;
+    let (Some(rollout), Some(settings)) = (&service.rollout, &service.spec.canary) else { return };
+    let mut slots: Vec<DividedSlot<'_, '_>> = slots.iter().map(|slot| divide_slot(context, slot)).collect();
+    if let Some(message) = find_failure(context, &slots, rollout.started).filter(|_| !context.is_paused()) {
+        rollout::handle_failure(context, rollout, &message, changes);
+        return;
+    }
+    // Dependencies are updated first.
+    let must_wait = slots.iter().all(|slot| slot.usable.is_none())
+        && dependency::find_unmet(context.state, service).is_some();
+    let writes_data = service.writes_data(service.template_version);
+    let count = match context.is_paused() || must_wait {
+        true => 0,
+        false => settings.count_tasks(u32::try_from(slots.len()).unwrap_or(u32::MAX), writes_data) as usize,
+    };
+    // In a slot without a running old task, a canary interrupts nothing. There, it may also have changed the data already.
+    slots.sort_by_cached_key(|slot| {
+        (slot.usable.is_none(), slot.old.wanted().any(|task| task.status.state == TaskState::Running))
+    });
+    for (position, slot) in slots.iter().enumerate() {
+        let is_chosen = position < count;
+        let kept = slot.usable.filter(|_| is_chosen);
+        for task in slot.canaries.tasks.iter().filter(|task| kept.is_none_or(|kept| kept.id != task.id)) {
+            changes.set_desired(task, DesiredState::Shutdown);
+        }
+        if !(is_chosen && writes_data) {
+            keep_old_task(context, &slot.old, changes);
+        }
+        match kept {
+            // This is a step of an ordinary update.
+            Some(_) if writes_data => {
+                restart::reconcile_slot(context, slot.all, changes);
+                rollout::stop_replaced_tasks(context, slot.all, changes);
+            }
+            Some(_) => restart::run_waiting_tasks(context, &slot.canaries, changes),
+            None if is_chosen => start_canary(context, slot.all, changes),
+            None => {}
+        }
+    }
+}
+
+fn divide_slot<'a, 'b>(context: &Context<'_>, all: &'b SlotTasks<'a>) -> DividedSlot<'a, 'b> {
+    let (canaries, old): (Vec<_>, Vec<_>) =
+        all.tasks.iter().copied().partition(|task| context.service.is_canary(task));
+    let [canaries, old] = [canaries, old].map(|tasks| SlotTasks { slot: all.slot, tasks });
+    let usable = canaries.wanted().find(|task| {
+        context.current.contains(task) && !context.cannot_stay(task) && !node_trouble::is_stuck(context, task)
+    });
+    DividedSlot { all, old, canaries, usable }
+}
+
+/// Returns the reason if a canary of the update that began at `started` has ended by itself.
+fn find_failure(context: &Context<'_>, slots: &[DividedSlot<'_, '_>], started: Timestamp) -> Option<String> {
+    let task = slots.iter().flat_map(|slot| slot.canaries.unreplaced()).find(|task| {
+        restart::ended_by_itself(task)
+            && task.status.since >= started
+            && context.current.is_equivalent_version(task.template_version)
+            && !node_trouble::has_caused_end(context, task)
+    })?;
+    let reason = match &*task.status.message {
+        "" => String::new(),
+        message => format!(": {message}"),
+    };
+    Some(format!("the canary has ended; {} {}{reason}", context.state.task_name(task), task.status.state))
+}
+
+/// Ensures that a slot has one task of an old version. `old` are its tasks without the canaries.
+fn keep_old_task(context: &Context<'_>, old: &SlotTasks<'_>, changes: &mut ReconciliationBuilder) {
+    if old.tasks.is_empty() {
+        let version = context.service.find_proven_version();
+        changes.create_task(context.service.id, old.slot, version, context.choose_first_start(old.slot));
+    } else {
+        restart::reconcile_slot(context, old, changes);
+        // An earlier update may have been replacing a task.
+        rollout::stop_replaced_tasks(context, old, changes);
+    }
+}
+
+fn start_canary(context: &Context<'_>, slot: &SlotTasks<'_>, changes: &mut ReconciliationBuilder) {
+    let service = context.service;
+    if changes.can_create_task() {
+        changes.create_task(
+            service.id,
+            slot.slot,
+            service.template_version,
+            context.choose_first_start(slot.slot),
+        );
+    } else {
+        changes.reconcile_at(service.id, context.now);
+    }
+}

@@ -1,0 +1,39 @@
+//! Parses `x-wharf-canary`: how the first tasks of an update are tried.
+
+use wharf_cluster::model::Canary;
+
+use super::field::Field;
+use crate::report::Report;
+
+/// Parses a text, which is short for `share`, or a mapping.
+pub(super) fn parse_canary(field: &Field<'_>, report: &mut Report) -> Option<Canary> {
+    let default = Canary::default();
+    let Some(section) = field.as_object() else {
+        return Some(Canary { share: parse_share(field, report)?, ..default });
+    };
+    let find = |key: &str| section.field(key);
+    let duration = find("duration").and_then(|field| field.parse_duration(report));
+    Some(Canary {
+        share: find("share").and_then(|field| parse_share(&field, report)).unwrap_or(default.share),
+        blue_green: section.parse_flag("blue_green", report),
+        duration: duration
+            .map_or(default.duration, |duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)),
+        min_requests: find("min_requests")
+            .and_then(|field| field.parse_count(report))
+            .unwrap_or(default.min_requests),
+        auto_promote: find("auto_promote")
+            .and_then(|field| field.parse_boolean(report))
+            .unwrap_or(default.auto_promote),
+    })
+}
+
+fn parse_share(field: &Field<'_>, report: &mut Report) -> Option<u32> {
+    let text = field.parse_text(report)?;
+    // Without the sign, 1 could mean all requests, and 5 a number of tasks.
+    let share = text.strip_suffix('%').and_then(|number| number.trim().parse::<u32>().ok());
+    share.filter(|share| *share <= Canary::MAX_SHARE).or_else(|| {
+        let message =
+            format!("expected a whole percentage from 0% to {}%, found {text:?}", Canary::MAX_SHARE);
+        field.reject_with_hint(report, message, "for example 10%")
+    })
+}

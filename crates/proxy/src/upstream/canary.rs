@@ -1,0 +1,147 @@
+//! Gives canaries their share of a pool's requests, and counts the answers of both versions for the leader's verdict.
+
+use std::{
+    collections::HashMap,
+    hash::{DefaultHasher, Hash, Hasher},
+    io,
+    sync::{Arc, Weak},
+    time::Instant,
+};
+
+use parking_lot::Mutex;
+use wharf_routes::control::{Answers, CanaryCounters, CanaryShare};
+
+use super::pool::{START_TIME, Server};
+
+/// Credit that one request to a canary costs. Each request adds the percentage of the share.
+const PRICE: u64 = 100;
+/// Largest credit, so that canaries which could not be reached get no burst afterwards.
+const MAX_CREDIT: u64 = 3 * PRICE;
+
+/// Canaries of one service in a pool.
+pub(super) struct Canaries {
+    ledger: Arc<Ledger>,
+    percent: u32,
+    pub(super) servers: Vec<Arc<Server>>,
+}
+
+/// Numbers of one update. All pools of its service share them.
+struct Ledger {
+    opened: Instant,
+    counters: Mutex<CanaryCounters>,
+    turns: Mutex<Turns>,
+}
+
+#[derive(Default)]
+struct Turns {
+    credit: u64,
+    /// Number of requests that the canaries have got.
+    taken: usize,
+}
+
+impl Turns {
+    /// Counts a request. Returns the number of the turn if it is for a canary.
+    fn take(&mut self, percent: u32) -> Option<usize> {
+        self.credit = (self.credit + u64::from(percent)).min(MAX_CREDIT);
+        // With a fixed rhythm, the canaries could always get the same one of a client's requests.
+        let mut delay = DefaultHasher::new();
+        self.taken.hash(&mut delay);
+        (self.credit >= PRICE + delay.finish() % PRICE).then(|| {
+            (self.credit, self.taken) = (self.credit - PRICE, self.taken.wrapping_add(1));
+            self.taken
+        })
+    }
+}
+
+/// Numbers of the updates whose canaries are in a pool, by the id of the service and the number of the update.
+#[derive(Default)]
+pub(super) struct Ledgers(HashMap<(u64, u64), Weak<Ledger>>);
+
+impl Ledgers {
+    /// Adds a canary to those of a pool.
+    pub(super) fn add(
+        &mut self,
+        all: &mut Vec<Canaries>,
+        service: u64,
+        share: CanaryShare,
+        server: Arc<Server>,
+    ) {
+        let update = share.update;
+        self.0.retain(|_, ledger| ledger.strong_count() > 0);
+        let ledger = self.0.get(&(service, update)).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let counters = Mutex::new(CanaryCounters { service, update, ..CanaryCounters::default() });
+            Arc::new(Ledger { opened: Instant::now(), counters, turns: Mutex::default() })
+        });
+        self.0.insert((service, update), Arc::downgrade(&ledger));
+        match all.iter_mut().find(|known| Arc::ptr_eq(&known.ledger, &ledger)) {
+            Some(known) => known.servers.push(server),
+            None => all.push(Canaries { ledger, percent: share.percent, servers: vec![server] }),
+        }
+    }
+
+    pub(super) fn read(&self) -> Vec<CanaryCounters> {
+        self.0.values().filter_map(Weak::upgrade).map(|ledger| *ledger.counters.lock()).collect()
+    }
+}
+
+/// Request to a pool that has canaries. It is counted when this is dropped, so also if the client gives up.
+pub(super) struct Sample {
+    started: Instant,
+    /// Numbers of all updates in the pool.
+    ledgers: Vec<Arc<Ledger>>,
+    /// Canary that gets the request, with the numbers of its update.
+    chosen: Option<(Arc<Server>, Arc<Ledger>)>,
+    pub(super) is_error: bool,
+}
+
+impl Sample {
+    /// Decides which version gets a request. A client whose cookie names a task keeps its version.
+    pub(super) fn begin(all: &[Canaries], preferred: Option<u64>) -> Option<Box<Sample>> {
+        if all.is_empty() {
+            return None;
+        }
+        let chosen = all.iter().find_map(|canaries| {
+            let mut usable = canaries.servers.iter().filter(|server| !server.has_failed());
+            let server = match preferred {
+                Some(id) => usable.find(|server| server.id == id),
+                None => {
+                    let turn = canaries.ledger.turns.lock().take(canaries.percent)?;
+                    usable.cycle().nth(turn % canaries.servers.len())
+                }
+            };
+            Some((server?.clone(), canaries.ledger.clone()))
+        });
+        let ledgers = all.iter().map(|canaries| canaries.ledger.clone()).collect();
+        Some(Box::new(Sample { started: Instant::now(), ledgers, chosen, is_error: false }))
+    }
+
+    /// Returns the canary for the next attempt. After a failed one, the old version gets the request, and `failures` counts anew.
+    pub(super) fn find_canary(&mut self, failures: &mut usize) -> Option<Arc<Server>> {
+        if self.chosen.take_if(|(server, _)| *failures > 0 || server.is_removed()).is_some() {
+            (*failures, self.started) = (0, Instant::now());
+        }
+        self.chosen.as_ref().map(|(server, _)| server.clone())
+    }
+
+    /// Counts a failed connection against a canary that should listen by now. Other causes say nothing about its version.
+    pub(super) fn count_refusal(&self, error: &io::Error) {
+        if let Some((server, ledger)) = &self.chosen
+            && error.kind() == io::ErrorKind::ConnectionRefused
+            && ledger.opened.elapsed() > START_TIME
+            && !server.is_removed()
+        {
+            ledger.counters.lock().new.add(&Answers::of_request(true, 0));
+        }
+    }
+}
+
+impl Drop for Sample {
+    fn drop(&mut self) {
+        let millis = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let answer = Answers::of_request(self.is_error, millis);
+        match &self.chosen {
+            Some((_, ledger)) => ledger.counters.lock().new.add(&answer),
+            None => self.ledgers.iter().for_each(|ledger| ledger.counters.lock().old.add(&answer)),
+        }
+    }
+}
