@@ -43,6 +43,7 @@ fn suitable_checks(bug: Bug) -> &'static [Check] {
         Bug::LostRunRepeated => &[Check::RunRepeated],
         Bug::ArrivalUnmarked => &[Check::SlotHeldTwice, Check::TwoWriters, Check::DataLost],
         Bug::DeploymentRepeated => &[Check::DeploymentRepeated],
+        Bug::VictimsNotSpared => &[Check::DisplacedInVain],
         Bug::LateRunsDropped => &[Check::RunLost],
         Bug::MovingVolumeUsed => &[Check::DataLost, Check::TwoWriters],
     }
@@ -81,13 +82,15 @@ fn assert_found(bug: Bug) {
         bug,
         Bug::LostRunRepeated | Bug::LateRunsDropped | Bug::MovingVolumeUsed | Bug::ArrivalUnmarked
     );
+    let has_priorities = bug == Bug::VictimsNotSpared;
     let found = seeds.find_map(|seed| {
         let options = Some(choose_options(seed))
+            .filter(|options| options.has_priorities || !has_priorities)
             .filter(|options| options.has_schedules_and_moves || !has_schedules_and_moves)?;
         let undoes_twice = bug == Bug::FailedVersionRestored;
         run_seed_with_options(
             seed,
-            Options { has_schedules_and_moves, undoes_twice, ..options },
+            Options { has_schedules_and_moves, has_priorities, undoes_twice, ..options },
             TraceMode::Off,
         )
         .failure
@@ -128,6 +131,7 @@ test_bugs! {
     a_replica_with_a_local_clock_is_found: LocalTime,
     an_incomplete_snapshot_is_found: SnapshotWithoutRequests,
     an_unconfirmed_read_is_found: ReadUnconfirmed,
+    a_needless_displacement_is_found: VictimsNotSpared,
     an_unchecked_placement_is_found: PlacementUnchecked,
     a_task_state_that_moves_back_is_found: ReportsGoBack,
     two_tasks_in_a_slot_are_found: SlotShared,

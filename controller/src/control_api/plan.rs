@@ -8,11 +8,12 @@ use super::Call;
 use super::stack_spec;
 use crate::{projects::StagedProject, propose::WriteError};
 use wharf_cluster::{
+    access::Rights,
     command::Command,
     ids::Timestamp,
     image_updates::keep_followed_images,
     model::{Mode, ServiceName, Slot, StackSpec},
-    preview::{Action, PlannedTask, Preview, preview},
+    preview::{Action, DisplacedTask, PlannedTask, Preview, preview},
     state::{Rejection, State},
     timetable::format_next_times,
 };
@@ -45,10 +46,12 @@ pub(super) async fn plan_stack(
     call.check(&state, &Command::ApplyStack { spec: spec.clone(), expected_version })?;
     // The time of the state is that of the last change.
     let now = call.proposer.now();
+    let rights = call.rights().clone();
     let planned = tokio::task::spawn_blocking(move || {
         let mut planned = preview(&state, &spec).map_err(|rejection| convert_rejection(rejection, &spec))?;
         planned.notes.extend(describe_next_runs(&spec, now));
         planned.notes.extend(kept_images);
+        planned.notes.extend(describe_displaced(&planned.displaced, &rights));
         let mut response = create_response(&state, &spec, &planned);
         project.add_to_plan(&mut response);
         Ok(response)
@@ -70,6 +73,39 @@ fn describe_next_runs(spec: &StackSpec, now: Timestamp) -> impl Iterator<Item = 
         let times = format_next_times(service.active_schedule()?, now, SHOWN_RUNS).join(", ");
         Some((ServiceName::new(&spec.name, name), format!("next runs: {times}")))
     })
+}
+
+/// Returns notes that name the tasks which each service displaces. Tasks that the caller may not see are only counted.
+fn describe_displaced(displaced: &[DisplacedTask], rights: &Rights) -> Vec<(ServiceName, String)> {
+    const MAX_NAMED_TASKS: usize = 20;
+    let is_visible =
+        |service: &ServiceName| rights.allows(wharf_cluster::access::Action::Read, &service.stack);
+    let mut by_service: BTreeMap<&ServiceName, Vec<&DisplacedTask>> = BTreeMap::new();
+    for task in displaced.iter().filter(|task| is_visible(&task.by)) {
+        by_service.entry(&task.by).or_default().push(task);
+    }
+    let mut notes = Vec::new();
+    for (by, tasks) in by_service {
+        let mut unnamed = tasks.len();
+        for task in tasks.iter().filter(|task| is_visible(&task.service)).take(MAX_NAMED_TASKS) {
+            let fate =
+                task.new_node.as_ref().map_or("has no node".to_owned(), |node| format!("starts on {node}"));
+            notes.push((
+                by.clone(),
+                format!("it displaces {} on {}, which then {fate}", task.task, task.node),
+            ));
+            unnamed -= 1;
+        }
+        if unnamed > 0 {
+            let (more, plural) =
+                (if unnamed < tasks.len() { " more" } else { "" }, if unnamed == 1 { "" } else { "s" });
+            notes.push((
+                by.clone(),
+                format!("it displaces {unnamed}{more} task{plural} with a lower priority"),
+            ));
+        }
+    }
+    notes
 }
 
 fn create_response(state: &State, spec: &StackSpec, planned: &Preview) -> PlanStackResponse {

@@ -61,6 +61,7 @@ mod tests {
                 hold_until: None,
                 connections: Default::default(),
                 lost: false,
+                claimed_node: None,
                 allocation: None,
                 stopping: Timestamp(0),
                 restarts: 0,

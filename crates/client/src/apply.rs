@@ -227,7 +227,7 @@ impl Client {
         let settings = if needed == Level::FIFTH {
             "volume plugins, backups and schedules"
         } else {
-            "canaries, files of projects, image updates, suspended schedules and options of snapshots"
+            "canaries, priorities, affinities, files of projects, image updates, suspended schedules and options of snapshots"
         };
         Err(Error::failed(format!(
             "{settings} need feature level {needed}, and the cluster has level {level}: upgrade every controller first"
@@ -238,6 +238,10 @@ impl Client {
 /// Returns the feature level that a service needs, if older controllers would ignore a part of it.
 fn find_service_level(spec: &ServiceSpec) -> Option<Level> {
     let container = spec.template.as_ref().and_then(|template| template.container.as_ref());
+    let placement = spec.template.as_ref().and_then(|template| template.placement.as_ref());
+    if placement.is_some_and(|placement| placement.priority != 0 || !placement.affinities.is_empty()) {
+        return Some(Level::SIXTH);
+    }
     match &spec.schedule {
         _ if spec.image_policy.is_some() => Some(Level::SIXTH),
         _ if spec.canary.is_some() => Some(Level::SIXTH),

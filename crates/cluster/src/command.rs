@@ -4,11 +4,13 @@
 //! exchanges messages with agents, the orchestrators, which create and stop tasks, and the scheduler, which
 //! chooses their nodes.
 
+mod displacement;
 mod envelope;
 mod new_task;
 mod reports;
 mod source_changes;
 
+pub use displacement::Displacement;
 pub use envelope::Envelope;
 pub use new_task::NewTask;
 pub use reports::{DirectoryReport, TaskReport};
@@ -435,6 +437,9 @@ pub enum Command {
     /// Proposed by the scheduler: nodes for tasks. Placements that are no longer feasible are ignored, the
     /// others apply.
     PlaceTasks { placements: Vec<(TaskId, NodeId)> },
+    /// Proposed by the scheduler: tasks that stop for more important ones. Displacements that would no longer help are
+    /// ignored. (Since feature level 6.)
+    DisplaceTasks { displacements: Vec<Displacement> },
     /// Proposed by the scheduler: reasons why tasks of a service's template version have no node; `None`
     /// deletes the reason.
     ExplainUnplaced {
@@ -568,6 +573,7 @@ impl Command {
             Command::ReportTasks { reports } => tasks::report(reports),
             Command::CreateTasks { tasks } => tasks::create(tasks),
             Command::PlaceTasks { placements } => tasks::place(placements),
+            Command::DisplaceTasks { displacements } => tasks::displacement::displace(displacements),
             Command::ExplainUnplaced { reasons, waits } => tasks::explain(reasons, waits),
             Command::SetDesired { tasks } => tasks::set_desired(tasks),
             Command::SetLost { tasks } => tasks::set_lost(tasks),

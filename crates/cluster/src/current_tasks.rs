@@ -53,7 +53,7 @@ impl<'a> CurrentTasks<'a> {
         }
         let candidate = Candidate { template: &template.spec, service: self.service.id, slot: task.slot };
         match task.node.and_then(|node| self.state.node(node)) {
-            Some(node) => check_placement_rules(candidate, node).is_ok(),
+            Some(node) => check_placement_rules(candidate, node).is_ok() && !self.state.breaks_affinity(task),
             // The scheduler will choose a node by the placement rules of the task's own version. An older version may
             // have outdated rules.
             None => task.template_version == version,

@@ -232,6 +232,10 @@ pub enum Event {
     TaskMoved { id: TaskId, node: NodeId },
     /// The desired state of a task changed.
     TaskDesired { id: TaskId, desired: DesiredState },
+    /// A task was asked to stop because the service `by` has a higher priority.
+    TaskDisplaced { id: TaskId, by: ServiceId },
+    /// Other tasks stop on a node to make room for this one.
+    RoomClaimed { id: TaskId, node: NodeId },
     /// A task lost its slot together with its node, or got it back.
     TaskLost { id: TaskId, lost: bool },
     /// An agent reported the state of a task.
@@ -287,6 +291,8 @@ impl Event {
             | Event::TaskMoving { .. }
             | Event::TaskMoved { .. }
             | Event::TaskDesired { .. }
+            | Event::TaskDisplaced { .. }
+            | Event::RoomClaimed { .. }
             | Event::TaskLost { .. }
             | Event::TaskReported { .. }
             | Event::TaskEnded { .. }

@@ -30,6 +30,8 @@ pub enum Reason {
     Runtime(String),
     /// A placement constraint does not hold.
     Constraint(String),
+    /// A required affinity does not hold.
+    Affinity(String),
     /// Not enough unreserved CPUs.
     Cpus,
     /// Not enough unreserved memory.
@@ -79,7 +81,8 @@ impl fmt::Display for Reason {
                 f.write_str("its agent is too old for the files of a project (wharf upgrade)")
             }
             Reason::Directory(elsewhere) => elsewhere.fmt(f),
-            Reason::Volume(text)
+            Reason::Affinity(text)
+            | Reason::Volume(text)
             | Reason::Network(text)
             | Reason::NamespaceOwner(text)
             | Reason::Devices(text) => f.write_str(text),
@@ -151,6 +154,7 @@ pub fn compute_allocation(
     check_eligibility(locations.state, candidate, node)?;
     let namespace_owners = locations.find_namespace_owners(candidate, node)?;
     locations.check(candidate, node, load)?;
+    locations.state.check_affinities(candidate, node.id, load)?;
     // Tasks that will share the namespaces of this one have to run on the same node.
     let (user_reservation, user_devices) = locations.check_namespace_users(candidate, node, load)?;
     let template = candidate.template;

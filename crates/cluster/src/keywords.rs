@@ -3,9 +3,9 @@
 use crate::model::{
     AccessKind, AccessRole, AccountKind, AuditResult, Availability, CgroupMode, CgroupNamespace, Condition,
     ContainerHealth, ContainerPhase, ContainerRestart, CopyMode, CsiRole, CsiScope, CsiSharing, DesiredState,
-    EndpointMode, ExecutionState, FailureAction, FileKind, HolderRole, IpcMode, JoinRole, LogDriver,
-    MessageKind, NetworkDriver, NetworkMode, NodeState, Order, Overlap, PluginScope, PortMode, Propagation,
-    Protocol, PullPolicy, RestartCondition, RolloutState, Strategy, Submounts, TaskState,
+    Distance, EndpointMode, ExecutionState, FailureAction, FileKind, HolderRole, IpcMode, JoinRole,
+    LogDriver, MessageKind, NetworkDriver, NetworkMode, NodeState, Order, Overlap, PluginScope, PortMode,
+    Propagation, Protocol, PullPolicy, RestartCondition, RolloutState, Strategy, Submounts, TaskState,
 };
 use crate::{model::DeploymentState, ways::Way};
 use std::fmt;
@@ -52,6 +52,7 @@ keywords!(
     AuditResult::Done => "done", AuditResult::Allowed => "allowed", AuditResult::Refused => "refused",
     AuditResult::NotFound => "not-found", AuditResult::Conflict => "conflict", AuditResult::Failed => "failed",
 );
+keywords!(Distance, None, Distance::Near => "near", Distance::Far => "far");
 keywords!(
     HolderRole, None,
     HolderRole::Controller => "controller", HolderRole::Agent => "agent", HolderRole::Registry => "registry",

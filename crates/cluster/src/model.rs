@@ -8,6 +8,7 @@
 //! `access` and `provider` contain what decides the rights of users.
 
 mod access;
+mod affinity;
 mod allocation;
 mod audit;
 mod backup;
@@ -55,6 +56,7 @@ pub use access::{
     AccessKind, AccessRecord, AccessRole, AccessValue, Account, AccountKind, AccountSecret, Author, Grant,
     Group, Permit, Quota, RemovedAccount, StackPattern,
 };
+pub use affinity::{Affinity, Distance, MAX_AFFINITIES};
 pub use allocation::Allocation;
 pub use audit::{AuditEntry, AuditRecord, AuditResult, AuditServer};
 pub use backup::{
@@ -101,7 +103,10 @@ pub use notify::{
     MAX_WAITING_MESSAGES, Message, MessageKind, NotifyChange, ReportedProblem, Silence, Target, TargetSpec,
     TargetUpdate,
 };
-pub use placement::{Comparison, Constraint, NodeProperty, Placement, Preference, Strategy};
+pub use placement::{
+    Comparison, Constraint, MAX_PRIORITY, NodeProperty, PRIORITY_LABEL, Placement, Preference, Strategy,
+    parse_priority,
+};
 pub use project::{ProjectContent, ProjectRecord};
 pub use provider::{GITHUB_ISSUER, JOB_OWNER_CLAIMS, LoginRule, Provider};
 pub use proxy::{

@@ -50,13 +50,15 @@ pub enum Bug {
     MovingVolumeUsed,
     /// The new node of a task that is being moved gets it like any other task.
     ArrivalUnmarked,
+    /// All tasks with a lower priority on a node are displaced, also those whose room is not needed.
+    VictimsNotSpared,
     /// A leader takes a commit that is applied already for one that it has to prepare.
     DeploymentRepeated,
 }
 
 impl Bug {
     /// All bugs.
-    pub const ALL: [Bug; 24] = [
+    pub const ALL: [Bug; 25] = [
         Bug::SentBeforeDurable,
         Bug::VoteForgotten,
         Bug::RequestsForgotten,
@@ -80,6 +82,7 @@ impl Bug {
         Bug::LateRunsDropped,
         Bug::MovingVolumeUsed,
         Bug::ArrivalUnmarked,
+        Bug::VictimsNotSpared,
         Bug::DeploymentRepeated,
     ];
 }

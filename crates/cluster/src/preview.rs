@@ -2,6 +2,7 @@
 //! task goes.
 
 mod diff;
+mod displaced;
 mod drain;
 mod drain_plan;
 mod listing;
@@ -10,6 +11,7 @@ mod settings;
 mod simulation;
 
 pub use diff::{Difference, diff_specs, diff_templates};
+pub use displaced::{DisplacedTask, list_displaced};
 pub use drain::{DrainImpact, preview_drain};
 pub use drain_plan::{DrainPlan, DrainedTask, Fate, PlannedMove, plan_drain};
 pub use listing::list_settings;
@@ -43,6 +45,8 @@ pub struct Preview {
     pub placements: Vec<PlannedTask>,
     /// Tasks that would have no node.
     pub unplaced: Vec<Unplaced>,
+    /// Tasks of all stacks that would stop for more important ones.
+    pub displaced: Vec<DisplacedTask>,
     /// Notes for users, by service.
     pub notes: Vec<(ServiceName, String)>,
 }
@@ -167,6 +171,7 @@ pub fn preview(state: &State, spec: &StackSpec) -> Result<Preview, Rejection> {
         objects: collect_object_changes(state, &events),
         placements,
         unplaced,
+        displaced: list_displaced(state, &after),
         notes,
     })
 }

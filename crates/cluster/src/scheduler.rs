@@ -6,17 +6,21 @@
 //!
 //! * `order`: chooses the order of the groups
 //! * `group`: places the tasks of one group; `node_queue`: its suitable nodes, the best first; `rank`: compares nodes
+//! * `room`: displaces tasks with a lower priority; `claims`: keeps the room that this makes; `neighbours`: affinities
 //! * `cluster_view`: the nodes with their loads, including the tasks placed so far
 //! * `container`: chooses the node of a new single container (`wharf run` or `docker run`)
 //! * `explain`: reasons for users
 
+mod claims;
 mod cluster_view;
 mod container;
 mod explain;
 mod group;
+mod neighbours;
 mod node_queue;
 mod order;
 mod rank;
+mod room;
 
 pub use container::choose_container_node;
 pub use explain::{
@@ -24,14 +28,18 @@ pub use explain::{
 };
 
 use crate::{
-    command::Command,
+    command::{Command, Displacement},
     ids::{NodeId, ServiceId, TaskId},
     model::DesiredState,
     state::{NodeLoad, State},
 };
 use cluster_view::ClusterView;
 use group::Group;
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 /// Largest number of tasks that one call places, so that log entries stay small.
 pub const MAX_PLACEMENTS: usize = 10_000;
@@ -43,6 +51,8 @@ pub struct Decisions {
     pub placed: Vec<(TaskId, NodeId)>,
     /// Running tasks that have to stop first, because their successors need their resources.
     pub stopped: Vec<TaskId>,
+    /// Room that tasks wait for, by node. It has no victims if enough tasks are stopping already.
+    pub displacements: BTreeMap<NodeId, Displacement>,
     /// Tasks without a suitable node.
     pub unplaced: Vec<UnplacedGroup>,
     /// Services and template versions whose tasks all have nodes now, although the state still contains a reason why
@@ -77,6 +87,12 @@ impl Decisions {
         let mut commands = Vec::new();
         if !self.placed.is_empty() {
             commands.push(Command::PlaceTasks { placements: self.placed.clone() });
+        }
+        let displacements =
+            self.displacements.values().filter(|displacement| !displacement.victims.is_empty());
+        let displacements: Vec<Displacement> = displacements.cloned().collect();
+        if !displacements.is_empty() {
+            commands.push(Command::DisplaceTasks { displacements });
         }
         if !self.stopped.is_empty() {
             let tasks = self.stopped.iter().map(|task| (*task, DesiredState::Shutdown)).collect();
@@ -113,11 +129,15 @@ pub fn schedule(state: &State) -> Decisions {
     }
     // The state has no load for nodes without tasks.
     let empty_load = NodeLoad::default();
-    let view = ClusterView::new(state, &empty_load);
+    let mut view = ClusterView::new(state, &empty_load);
     let mut groups: Vec<Group<'_>> =
         groups.into_iter().filter_map(|(id, version)| Group::new(state, id, version)).collect();
-    // Successors come first, because the resources that previous tasks release are reserved for them.
-    groups.sort_by_key(|group| !group.has_replacements);
+    // Among equally important groups, successors come first, because the resources that previous tasks release are reserved
+    // for them. Groups with affinities follow the services that these are about.
+    groups.sort_by_key(|group| {
+        (Reverse(group.precedence), !group.has_replacements, !group.template.placement.affinities.is_empty())
+    });
+    claims::hold_room(&mut view, &groups);
     let mut decisions = order::place_groups(&view, &groups);
     obsolete_reasons.extend(decisions.obsolete_reasons.drain(..));
     decisions.obsolete_reasons = obsolete_reasons.into_iter().collect();

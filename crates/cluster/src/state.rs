@@ -12,11 +12,13 @@
 //! * `load`: resources that a node's tasks use
 //! * `locations`: nodes of volumes and networks; `node_subnets`: addresses that nodes have in networks
 //! * `namespaces`: tasks that share namespaces; `slot_claims`: tasks of a slot that must not run at the same time
+//! * `affinities`: services that are near or far from others; `priorities`: tasks that may displace others
 //! * `csi`: nodes that can reach the volumes of CSI drivers
 //! * `console_sessions`: the domain of the browsers that are logged in to the console
 //! * `queries`, `dependencies`, `stack_specs`: queries
 
 pub(crate) mod access;
+mod affinities;
 pub(crate) mod audit;
 pub(crate) mod certificates;
 pub(crate) mod cluster;
@@ -36,6 +38,7 @@ pub(crate) mod networks;
 mod node_subnets;
 pub(crate) mod nodes;
 pub(crate) mod notify;
+pub(crate) mod priorities;
 pub(crate) mod projects;
 pub(crate) mod proxy;
 mod queries;
@@ -149,6 +152,10 @@ pub struct State {
     published_ports: OrdSet<(u16, Protocol, ServiceId)>,
     /// Pairs of a service and another one that depends on it.
     dependents: OrdSet<(ServiceName, ServiceName)>,
+    /// Services that have an affinity, by the name of the service that it is about. Usually empty.
+    affinity_owners: OrdMap<ServiceName, OrdSet<ServiceId>>,
+    /// Services whose priority is not 0, with the priority. Usually empty.
+    priorities: OrdSet<(i32, ServiceId)>,
     /// Tasks that lost their slots with their nodes. Usually empty.
     lost_tasks: OrdSet<TaskId>,
     /// Wanted tasks without a node, by service and template version. The scheduler decides for each group at once.

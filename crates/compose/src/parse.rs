@@ -23,6 +23,7 @@ mod links;
 mod logging;
 mod mounts;
 mod names;
+mod neighbours;
 mod networks;
 mod ofelia;
 mod ports;

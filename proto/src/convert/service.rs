@@ -9,8 +9,9 @@ use crate::{
 use std::collections::BTreeMap;
 use wharf_cluster::keywords::Keyword;
 use wharf_cluster::model::{
-    Canary, Dependency, ImagePolicy, Mode, Placement, Platform, Preference, Reservation, Resources,
-    RestartPolicy, Schedule, ServiceName, ServiceSpec, TaskTemplate, UpdateConfig,
+    Affinity, Canary, Dependency, ImagePolicy, MAX_AFFINITIES, MAX_PRIORITY, Mode, Placement, Platform,
+    Preference, Reservation, Resources, RestartPolicy, Schedule, ServiceName, ServiceSpec, TaskTemplate,
+    UpdateConfig,
 };
 use wharf_cluster::timetable::{ScheduleError, Timetable};
 
@@ -42,6 +43,11 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
             )
         };
         let mode = convert_mode(message.mode)?;
+        reject_if(
+            mode.is_global() && !template.placement.affinities.is_empty(),
+            "template.placement.affinities",
+            "are not possible for a global service, which has a task on each node",
+        )?;
         if let Some(service) = &message.declared_by {
             limits::check_name("declared_by", service)?;
         }
@@ -314,6 +320,16 @@ impl TryFrom<v1::Placement> for Placement {
             limits::check_text("platforms", &platform.os)?;
             limits::check_text("platforms", &platform.architecture)?;
         }
+        reject_if(
+            !(-MAX_PRIORITY..=MAX_PRIORITY).contains(&message.priority),
+            "priority",
+            format_args!("must lie between -{MAX_PRIORITY} and {MAX_PRIORITY}"),
+        )?;
+        reject_if(
+            message.affinities.len() > MAX_AFFINITIES,
+            "affinities",
+            format_args!("at most {MAX_AFFINITIES} are allowed"),
+        )?;
         let constraints = message.constraints.iter().map(|text| text.parse());
         let preferences = message.spread.iter().map(|text| text.parse().map(|spread| Preference { spread }));
         Ok(Placement {
@@ -326,7 +342,28 @@ impl TryFrom<v1::Placement> for Placement {
             max_replicas_per_node: message.max_replicas_per_node,
             platforms: message.platforms.into_iter().map(Platform::from).collect(),
             strategy: parse_keyword("strategy", &message.strategy)?,
+            priority: message.priority,
+            affinities: message.affinities.iter().map(convert_affinity).collect::<Result<_, _>>()?,
         })
+    }
+}
+
+fn convert_affinity(message: &v1::Affinity) -> Result<Affinity, Invalid> {
+    let distance = parse_keyword("affinities.distance", &message.distance)?;
+    let affinity = Affinity::new(distance, &message.service, !message.preferred);
+    for name in affinity.stack.iter().chain([&affinity.service]) {
+        limits::check_name("affinities.service", name)?;
+    }
+    Ok(affinity)
+}
+
+impl From<&Affinity> for v1::Affinity {
+    fn from(affinity: &Affinity) -> Self {
+        v1::Affinity {
+            distance: affinity.distance.keyword().to_owned(),
+            service: affinity.format_name(),
+            preferred: !affinity.required,
+        }
     }
 }
 
@@ -338,6 +375,8 @@ impl From<&Placement> for v1::Placement {
             max_replicas_per_node: placement.max_replicas_per_node,
             platforms: placement.platforms.iter().map(v1::Platform::from).collect(),
             strategy: placement.strategy.keyword().to_owned(),
+            priority: placement.priority,
+            affinities: placement.affinities.iter().map(v1::Affinity::from).collect(),
         }
     }
 }

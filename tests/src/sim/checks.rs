@@ -5,6 +5,7 @@
 
 mod agents;
 mod directories;
+mod displacements;
 mod failure_detection;
 mod history;
 mod joins;
@@ -19,6 +20,7 @@ mod writers;
 
 pub use agents::Agents;
 pub use directories::Directories;
+pub use displacements::check_displacements;
 pub use failure_detection::FailureDetection;
 pub use history::ExpectedHistory;
 pub use joins::Joins;
@@ -62,6 +64,8 @@ pub enum Check {
     RunRepeated,
     /// A running task was stopped for a successor that no node can run.
     StoppedWithoutReplacement,
+    /// A task was displaced although it is protected, or although that was not necessary or did not help.
+    DisplacedInVain,
     /// A task was assigned to a node that cannot run it.
     BadPlacement,
     /// A read does not contain a write that was acknowledged before it started.
@@ -113,6 +117,7 @@ impl fmt::Display for Check {
             Check::RunLost => "a run of a job was lost",
             Check::RunRepeated => "a run of a job was repeated",
             Check::StoppedWithoutReplacement => "a running task was stopped for one without a node",
+            Check::DisplacedInVain => "a task was displaced in vain",
             Check::BadPlacement => "a task was placed on a node that cannot run it",
             Check::StaleRead => "a stale read",
             Check::StaleAssignment => "an agent applied an old assignment",

@@ -58,6 +58,8 @@ pub struct Options {
     pub failures_enabled: bool,
     /// True if jobs have schedules, and clients move volumes and tasks.
     pub has_schedules_and_moves: bool,
+    /// True if services have priorities and affinities, and compete for memory.
+    pub has_priorities: bool,
     /// True if a client undoes an update as soon as the cluster has. By chance, that happens in few runs.
     pub undoes_twice: bool,
 }
@@ -103,6 +105,7 @@ impl Options {
             level,
             failures_enabled: true,
             has_schedules_and_moves: level == Level::NEWEST && rng.chance(0.6),
+            has_priorities: level == Level::NEWEST && rng.chance(0.4),
             undoes_twice: false,
         }
     }

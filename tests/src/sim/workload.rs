@@ -1,6 +1,8 @@
 //! Random operations of clients. They apply, change, scale, restart, roll back and remove stacks with all
 //! kinds of services, drain and label nodes, move volumes and tasks, and read.
 
+mod priorities;
+
 use super::{rng::Rng, world::World};
 use std::collections::BTreeMap;
 use wharf_cluster::{
@@ -246,6 +248,9 @@ impl World {
                 let mut spec = choose_service_spec(&mut self.rng, stack, service);
                 if self.options.has_schedules_and_moves {
                     add_schedule_or_volume(&mut self.rng, stack, name, &mut spec);
+                }
+                if self.options.has_priorities {
+                    priorities::add_priority_and_affinity(&mut self.rng, name, &mut spec);
                 }
                 services.insert((*name).to_owned(), spec);
             }

@@ -2,11 +2,11 @@
 //! the checks that several of them share.
 
 use super::{
-    Action, Refusal, Rights, Subject, find_service_owner, find_socket_rights,
+    Action, Privilege, Refusal, Rights, Subject, find_service_owner, find_socket_rights,
     objects::{check_network, check_references, check_volume},
     owners::find_owner,
     permits::check_privileges,
-    privileges::list_container_privileges,
+    privileges::{HIGH_PRIORITY, list_container_privileges},
     routes::check_routes,
 };
 use crate::{
@@ -89,7 +89,27 @@ impl<'a> User<'a> {
     fn check_spec(&self, name: &ServiceName, spec: &ServiceSpec) -> Result<(), Refusal> {
         self.rights.check_creation(find_service_owner(name, spec))?;
         self.check_container(name, spec, &spec.template.container)?;
+        self.check_placement(name, spec)?;
         self.check_labels(name, spec)
+    }
+
+    /// Checks the settings that concern other services: a priority displaces them, and an affinity shows their nodes.
+    fn check_placement(&self, name: &ServiceName, spec: &ServiceSpec) -> Result<(), Refusal> {
+        let placement = &spec.template.placement;
+        if placement.priority > 0 {
+            let privileges = [Privilege::new(HIGH_PRIORITY, placement.priority.to_string())];
+            check_privileges(
+                self.state,
+                find_service_owner(name, spec),
+                &format!("service {name}"),
+                &privileges,
+            )?;
+        }
+        placement.affinities.iter().try_for_each(|rule| {
+            let checked = self.rights.check(Action::Read, &rule.resolve(name).stack);
+            checked
+                .map_err(|refusal| Refusal(format!("service {name} has the affinity {rule}, but {refusal}")))
+        })
     }
 
     /// Checks that new labels of a service do not fill placeholders of a template that the user could not have written. Tasks

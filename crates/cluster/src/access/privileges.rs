@@ -8,13 +8,13 @@ use crate::{
     model::{
         CgroupNamespace, ContainerSpec, Devices, IpcMode, Isolation, KernelSettings, LogConfig, Mount,
         MountKind, NetworkDriver, NetworkMode, NetworkSpec, Port, PortRange, SIZE_OPTION, Seccomp, Submounts,
-        Subnet, VolumeSpec,
+        Subnet, VolumeSpec, parse_priority,
     },
 };
 use std::{fmt, net::Ipv4Addr, path::Path};
 
 /// All kinds of privileges: the word in a permit, the name of its value if it has one, and what it allows.
-pub const PRIVILEGE_KINDS: [(&str, &str, &str); 35] = [
+pub const PRIVILEGE_KINDS: [(&str, &str, &str); 36] = [
     ("all", "", "everything in this table, except the objects of other stacks"),
     ("privileged", "", "privileged containers, commands and hooks"),
     ("host-network", "", "the node's network, also in builds"),
@@ -31,6 +31,7 @@ pub const PRIVILEGE_KINDS: [(&str, &str, &str); 35] = [
     ("device-rules", "", "rules for the devices cgroup"),
     ("device-requests", "", "reserved devices, such as GPUs"),
     ("priority", "", "real-time scheduling, and protection from the OOM killer"),
+    (HIGH_PRIORITY, "NUMBER", "services with a priority up to this number, which displace other services"),
     ("runtime", "NAME", "another OCI runtime"),
     ("annotations", "", "annotations for the OCI runtime"),
     ("log-driver", "NAME", "a log driver that sends to a server"),
@@ -52,6 +53,8 @@ pub const PRIVILEGE_KINDS: [(&str, &str, &str); 35] = [
     ("middleware", "NAME", "a middleware of another stack"),
 ];
 
+/// Kind of the privilege to have a priority above 0.
+pub(super) const HIGH_PRIORITY: &str = "high-priority";
 /// Kinds that name objects of other stacks.
 const OBJECT_KINDS: [&str; 6] = ["network", "volume", "volume-id", "secret", "config", "middleware"];
 /// Capabilities that containers have anyway.
@@ -155,6 +158,7 @@ impl Privilege {
             _ if kind == CONNECT && parse_server(value).is_none() => Err(InvalidValue(format!(
                 "{kind} needs a server: write {kind}:example.org, {kind}:10.0.0.5:8080, {kind}:*.example.org or {kind}:*"
             ))),
+            _ if kind == HIGH_PRIORITY && value != "*" => parse_priority(value).map(drop),
             _ if is_path_kind(kind) && value != "*" && (value.ends_with('*') || !value.starts_with('/')) => {
                 Err(InvalidValue(format!(
                     "{kind} needs an absolute path without a star, because containers can create links that lead out of a directory"
@@ -179,6 +183,10 @@ impl Privilege {
         }
         match value.strip_suffix('*') {
             Some("") => true,
+            _ if kind == HIGH_PRIORITY => matches!(
+                (parse_priority(&self.value), parse_priority(value)),
+                (Ok(wanted), Ok(highest)) if wanted <= highest
+            ),
             _ if is_path_kind(kind) => Path::new(value) == Path::new(&self.value),
             Some(prefix) => self.value.starts_with(prefix) && !self.value.contains(".."),
             None => value == self.value,

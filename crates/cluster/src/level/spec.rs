@@ -170,6 +170,9 @@ impl ServiceSpec {
         if author.is_some() || schedule.as_ref().is_some_and(|schedule| schedule.suspended) {
             return Level::SIXTH;
         }
+        if template.placement.priority != 0 || !template.placement.affinities.is_empty() {
+            return Level::SIXTH;
+        }
         if image_policy.is_some() {
             return Level::SIXTH;
         }

@@ -1,9 +1,26 @@
 //! Placement rules: which nodes may run a service's tasks, and which of them are preferred.
 
-use super::node::Platform;
+use super::{affinity::Affinity, is_default, node::Platform};
 use crate::error::InvalidValue;
 use serde::{Deserialize, Serialize};
 use std::{fmt, str::FromStr};
+
+/// Highest priority. The lowest is its negative.
+pub const MAX_PRIORITY: i32 = 1000;
+/// Label of a service with its priority, for clients that do not know Wharf's Compose keys.
+pub const PRIORITY_LABEL: &str = "wharf.priority";
+
+/// Parses a priority.
+///
+/// # Errors
+/// When the text is no number within the limits.
+pub fn parse_priority(text: &str) -> Result<i32, InvalidValue> {
+    text.parse().ok().filter(|priority| (-MAX_PRIORITY..=MAX_PRIORITY).contains(priority)).ok_or_else(|| {
+        InvalidValue(format!(
+            "\"{text:.80}\" is not a priority: write a whole number from -{MAX_PRIORITY} to {MAX_PRIORITY}"
+        ))
+    })
+}
 
 /// Rules for choosing the nodes of tasks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,6 +36,12 @@ pub struct Placement {
     pub platforms: Vec<Platform>,
     /// Choice among suitable nodes.
     pub strategy: Strategy,
+    /// Importance. Tasks without room displace those with a lower priority. (Since feature level 6.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub priority: i32,
+    /// Rules about the nodes of other services. (Since feature level 6.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub affinities: Vec<Affinity>,
 }
 
 /// Choice among suitable nodes.

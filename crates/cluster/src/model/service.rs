@@ -307,6 +307,12 @@ impl Service {
                 || planted_bugs::is_active(Bug::WritersOverlap))
     }
 
+    /// Returns the priority of all its tasks, also of those with an older template.
+    #[must_use]
+    pub fn priority(&self) -> i32 {
+        self.spec.template.placement.priority
+    }
+
     /// Returns whether the service is a run. Runs are not part of a stack's file, so they stay when a stack that has
     /// the same name as theirs is updated or removed.
     #[must_use]

@@ -40,6 +40,9 @@ pub struct Task {
     /// its agent does not stop it. (Since feature level 4.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub lost: bool,
+    /// Node on which tasks were displaced for this one, until it has a node. (Since feature level 6.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub claimed_node: Option<NodeId>,
     /// Devices and shared namespaces that the task got on its node. (Since feature level 4.)
     // Stored under this name, so that other versions can read the field.
     #[serde(default, rename = "grant", skip_serializing_if = "is_default")]
@@ -104,6 +107,8 @@ pub enum StopReason {
     VolumeHeld,
     /// The task used namespaces of another one that has stopped.
     NamespacesLost,
+    /// A task of this service has a higher priority, and needs the room. (Since feature level 6.)
+    Displaced(ServiceId),
     /// Another task has the slot.
     Surplus,
     /// The task was to replace a lost one, whose node has returned. (Since feature level 6.)

@@ -134,11 +134,16 @@ impl ReconcileQueue {
         }
     }
 
-    /// Adds the services that depend on a service. They may wait for its start.
+    /// Adds the services that depend on a service, or have an affinity about it. They may wait for its start, or have to
+    /// move.
     pub(crate) fn add_dependents(&mut self, state: &State, id: ServiceId) {
         let Some(service) = state.service(id) else { return };
         for dependent in state.dependents_of(&service.name) {
             self.services.insert(dependent.id);
+            self.needs_scheduling = true;
+        }
+        for owner in state.list_affinity_owners(service) {
+            self.services.insert(owner);
             self.needs_scheduling = true;
         }
     }

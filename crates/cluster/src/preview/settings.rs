@@ -152,6 +152,7 @@ pub(super) fn collect_settings(stack: &str, spec: &ServiceSpec) -> Settings {
     list("deploy.placement.platforms", placement.platforms.iter().map(ToString::to_string).collect());
     let preferences = placement.preferences.iter().map(|preference| preference.spread.to_string());
     list("deploy.placement.preferences", preferences.collect());
+    list("deploy.placement.affinities", placement.affinities.iter().map(ToString::to_string).collect());
     let mut text = |name: &str, value: String| settings.insert(name.to_owned(), Setting::Text(value));
     text("healthcheck.test", format_value(&health_command));
     for (name, dependency) in &spec.depends_on {

@@ -68,11 +68,11 @@ pub(super) struct SimulatedServices<'a> {
 /// When a following command is rejected.
 pub(super) fn run_until_stable(copy: &mut State, services: SimulatedServices<'_>) -> Result<(), Rejection> {
     let mut now = copy.now();
-    let scope = Scope::Services(services.reconciled.clone());
+    let mut reconciled = services.reconciled.clone();
     // A preview shows the final result, so nothing has to be spread over time.
     let limits = Limits { max_moves: usize::MAX, max_creations: usize::MAX, ..Limits::default() };
     for _ in 0..MAX_ROUNDS * services.awaited.len().clamp(1, MAX_COUNTED_SERVICES) {
-        let mut changes = reconcile(copy, &scope, now, &limits);
+        let mut changes = reconcile(copy, &Scope::Services(reconciled.clone()), now, &limits);
         // Executions by a schedule are no effect of the change.
         changes.commands.retain(|command| !matches!(command, Command::StartExecution { .. }));
         let has_schedule = |id| copy.service(id).is_some_and(|service| service.spec.schedule.is_some());
@@ -87,7 +87,12 @@ pub(super) fn run_until_stable(copy: &mut State, services: SimulatedServices<'_>
             is_idle = false;
             execute(copy, now, command)?;
         }
-        let reports = simulate_reports(copy, services.reconciled, now);
+        // Tasks of any service may have to make room, and then need successors.
+        let others = decisions.displacements.keys().flat_map(|node| copy.list_live_tasks(*node));
+        for stopping in others.filter(|task| task.desired > DesiredState::Running) {
+            is_idle &= !reconciled.insert(stopping.service);
+        }
+        let reports = simulate_reports(copy, &reconciled, now);
         if !reports.is_empty() {
             is_idle = false;
             execute(copy, now, Command::ReportTasks { reports })?;

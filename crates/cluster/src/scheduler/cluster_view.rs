@@ -1,6 +1,7 @@
 //! Nodes and their loads while the scheduler places tasks. A load is borrowed from the state, and copied when a task is
 //! added to the node.
 
+use super::claims::Claims;
 use crate::{
     feasibility::{Candidate, Reason, check_feasibility, compute_allocation},
     ids::{NodeId, ServiceId, TaskId},
@@ -17,6 +18,8 @@ pub(super) struct ClusterView<'a> {
     locations: Locations<'a>,
     /// Nodes on which each volume and network exists in the state.
     applied_locations: Locations<'a>,
+    /// Room that tasks without a node will get.
+    pub(super) claims: Claims,
 }
 
 /// Node with its load.
@@ -73,11 +76,33 @@ impl<'a> ClusterView<'a> {
             NodeEntry { node, load: Cow::Borrowed(load), expected, hidden }
         });
         let locations = Locations::new(state);
-        ClusterView { entries: entries.collect(), applied_locations: locations.clone(), locations }
+        ClusterView {
+            entries: entries.collect(),
+            applied_locations: locations.clone(),
+            locations,
+            claims: Claims::default(),
+        }
     }
 
     pub(super) fn entries(&self) -> &[NodeEntry<'a>] {
         &self.entries
+    }
+
+    pub(super) fn state(&self) -> &'a State {
+        self.locations.state
+    }
+
+    pub(super) fn locations(&self) -> &Locations<'a> {
+        &self.locations
+    }
+
+    pub(super) fn load_mut(&mut self, position: usize) -> &mut NodeLoad {
+        self.entries[position].load.to_mut()
+    }
+
+    /// Records that the volumes and networks of `candidate` will be on the node at `position`.
+    pub(super) fn reserve_locations(&mut self, position: usize, candidate: Candidate<'_>) {
+        self.locations.reserve(candidate, self.entries[position].node.id);
     }
 
     /// Returns the position of a node in `entries`.
@@ -215,6 +240,7 @@ impl<'a> ClusterView<'a> {
             load.ports.insert(port);
         }
         self.locations.reserve(candidate, entry.node.id);
+        self.claims.promised.insert(previous.id);
     }
 }
 

@@ -2,7 +2,7 @@
 //! life.
 
 use super::{
-    Decisions,
+    Decisions, claims,
     cluster_view::ClusterView,
     group::{Group, GroupResult},
 };
@@ -34,6 +34,11 @@ pub fn choose_container_node(
     // Load of the nodes without tasks.
     let empty_load = NodeLoad::default();
     let mut view = ClusterView::new(&with_run, &empty_load);
+    // A container is never displaced, so it must not take the room that was made for an important task.
+    if state.has_priorities() {
+        let waiting = state.unplaced_groups().filter_map(|(id, version)| Group::new(&with_run, id, version));
+        claims::hold_room(&mut view, &waiting.collect::<Vec<_>>());
+    }
     let candidate = group.first_candidate().ok_or_else(no_node)?;
     let is_suitable =
         |node: &NodeId| view.find(*node).is_some_and(|position| view.check(position, candidate).is_ok());

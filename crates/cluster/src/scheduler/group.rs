@@ -1,10 +1,11 @@
 //! Places a group of tasks: those of one service and template version that have no node.
 
 use super::{
-    Decisions, MAX_PLACEMENTS, UnplacedGroup,
+    Decisions, MAX_PLACEMENTS, UnplacedGroup, claims,
     cluster_view::{ChangesWhileWaiting, ClusterView},
-    explain,
+    explain, neighbours,
     node_queue::NodeQueue,
+    room,
 };
 use crate::{
     dependency,
@@ -35,6 +36,8 @@ pub(super) struct Group<'a> {
     pub(super) template: &'a TaskTemplate,
     /// True if any task replaces a previous one of its slot.
     pub(super) has_replacements: bool,
+    /// Groups with a higher number are placed first.
+    pub(super) precedence: i32,
 }
 
 /// Result of placing a group.
@@ -58,12 +61,17 @@ impl<'a> Group<'a> {
         let has_replacements = state.unplaced_tasks_of(id, version).take(MAX_PLACEMENTS).any(|task| {
             state.slot_tasks(task.service, task.slot).next().is_some_and(|first| first.id < task.id)
         });
-        Some(Group { state, service, version, template, has_replacements })
+        let mut group =
+            Group { state, service, version, template, has_replacements, precedence: service.priority() };
+        if claims::keeps_room(&group) {
+            group.precedence = i32::MAX;
+        }
+        Some(group)
     }
 
     /// Places the tasks.
     pub(super) fn place_tasks(&self, view: &mut ClusterView<'_>, decisions: &mut Decisions) -> GroupResult {
-        if let Some(reason) = self.find_unmet_dependency() {
+        if let Some(reason) = self.find_wait() {
             let waiting: Vec<&Task> = self.tasks().collect();
             let is_wait = self.state.level() >= Level::SIXTH;
             let unplaced = self.describe_unplaced(&waiting, reason.into());
@@ -91,7 +99,9 @@ impl<'a> Group<'a> {
         }
         let others =
             self.tasks().filter(|task| successors.binary_search_by_key(&task.id, |other| other.id).is_err());
-        for task in successors.iter().copied().chain(others) {
+        let settled = claims::take_claimed_room(self, view, decisions);
+        let must_take_turns = neighbours::must_take_turns(self);
+        for task in successors.iter().copied().chain(others).filter(|task| !settled.contains(&task.id)) {
             if decisions.placed.len() >= MAX_PLACEMENTS {
                 return GroupResult::LimitReached;
             }
@@ -110,6 +120,10 @@ impl<'a> Group<'a> {
                 Some(node) => decisions.placed.push((task.id, node)),
                 None => unplaced_tasks.push(task),
             }
+            // The scheduler runs again after each placement.
+            if must_take_turns && node.is_some() {
+                break;
+            }
         }
         if unplaced_tasks.is_empty() {
             return GroupResult::Placed;
@@ -120,7 +134,7 @@ impl<'a> Group<'a> {
     }
 
     /// Returns whether the suitable nodes of a task depend on its slot.
-    fn is_bound_by_slot(&self, view: &ClusterView<'_>) -> bool {
+    pub(super) fn is_bound_by_slot(&self, view: &ClusterView<'_>) -> bool {
         self.template.container.is_bound_by_slot()
             || self.state.has_directories(&self.service.name)
             || view.has_namespace_users(self.service.id)
@@ -147,14 +161,19 @@ impl<'a> Group<'a> {
         if view.has_namespace_users(self.service.id) {
             return true;
         }
-        self.try_placement(view).len() == self.tasks().take(MAX_PLACEMENTS).count()
+        self.try_placement(view).len() == self.list_next_tasks().count()
+    }
+
+    /// Returns the tasks that one call would place.
+    fn list_next_tasks(&self) -> impl Iterator<Item = &Task> {
+        self.tasks().take(if neighbours::must_take_turns(self) { 1 } else { MAX_PLACEMENTS })
     }
 
     /// Adds the waiting tasks to `view`, and returns those that have found a node.
     fn try_placement(&self, view: &mut ClusterView<'_>) -> Vec<(&Task, NodeId)> {
         let avoided = BTreeSet::new();
         let mut queue: Option<NodeQueue<'_>> = None;
-        let placed = self.tasks().take(MAX_PLACEMENTS).filter_map(|task| {
+        let placed = self.list_next_tasks().filter_map(|task| {
             let candidate = self.candidate(task.slot);
             let node = match task.slot {
                 Slot::Node(node) => view.place_task_on(node, task.id, candidate),
@@ -180,8 +199,11 @@ impl<'a> Group<'a> {
     pub(super) fn find_changes_while_waiting(&self) -> ChangesWhileWaiting<'a> {
         let mut changes = ChangesWhileWaiting::default();
         let Some(last) = self.tasks().max_by_key(|task| task.id) else { return changes };
-        // Only the first tasks of a service wait.
-        if self.has_replacements || self.service.spec.depends_on.is_empty() {
+        // Only the first tasks of a service wait. Affinities are about the tasks that nodes really have.
+        if self.has_replacements
+            || self.service.spec.depends_on.is_empty()
+            || self.state.has_affinities(self.service)
+        {
             return changes;
         }
         let stack = self.state.services_of(&self.service.name.stack);
@@ -200,7 +222,7 @@ impl<'a> Group<'a> {
     }
 
     /// Stops the previous task of a slot if its new task has no node and lacks only the resources of the previous one.
-    /// Returns the reason why tasks have no node yet.
+    /// The other tasks displace less important ones if they can. Returns the reason why tasks have no node yet.
     fn stop_previous_tasks(
         &self,
         view: &mut ClusterView<'_>,
@@ -222,7 +244,11 @@ impl<'a> Group<'a> {
         if blocked.is_empty() {
             return "waits until the previous task has ended and released its resources".into();
         }
-        self.find_reason(view, &blocked)
+        room::make_room(self, view, &mut blocked, decisions);
+        if blocked.is_empty() {
+            return "waits until other tasks have stopped to make room for it".into();
+        }
+        room::add_to_reason(self, &blocked, self.find_reason(view, &blocked))
     }
 
     /// Returns whether `previous` may stop so that its successor `task` can use its resources. In this case,
@@ -232,19 +258,24 @@ impl<'a> Group<'a> {
         let (Some(position), Some(template)) = (position, self.state.template_of(previous)) else {
             return false;
         };
-        // The previous task continues while the service's rollout is paused, and if its successor has to start first.
-        let starts_first = self.service.starts_successor_first(previous.template_version, self.version);
-        let must_continue = self.service.is_paused()
-            || starts_first
-                && (self.service.runs_canary() || !self.can_never_run_together(view, position, template));
         let (previous_task, candidate) = ((previous, &**template), self.candidate(task.slot));
-        if previous.is_wanted() && must_continue
+        if previous.is_wanted() && self.must_continue(view, position, previous)
             || view.check_without(position, previous_task, candidate).is_err()
         {
             return false;
         }
         view.reserve_for_successor(position, previous_task, task.id, candidate);
         true
+    }
+
+    /// Returns whether `previous`, which is on the node at `position`, may not stop to make room for its successor.
+    pub(super) fn must_continue(&self, view: &ClusterView<'_>, position: usize, previous: &Task) -> bool {
+        let Some(template) = self.state.template_of(previous) else { return true };
+        // The previous task continues while the service's rollout is paused, and if its successor has to start first.
+        let starts_first = self.service.starts_successor_first(previous.template_version, self.version);
+        self.service.is_paused()
+            || starts_first
+                && (self.service.runs_canary() || !self.can_never_run_together(view, position, template))
     }
 
     /// Returns whether no task of this group can run beside a task of `previous` on the node at `position`,
@@ -263,7 +294,7 @@ impl<'a> Group<'a> {
     }
 
     /// Returns the previous tasks of the slot that have a node and have not ended.
-    fn previous_tasks(&self, task: &Task) -> impl Iterator<Item = &'a Arc<Task>> + use<'a> {
+    pub(super) fn previous_tasks(&self, task: &Task) -> impl Iterator<Item = &'a Arc<Task>> + use<'a> {
         let id = task.id;
         let others = self.state.slot_tasks(task.service, task.slot);
         others.filter(move |other| other.id < id && other.node.is_some() && !other.is_final())
@@ -280,6 +311,11 @@ impl<'a> Group<'a> {
             reason,
             is_wait: false,
         }
+    }
+
+    /// Returns why the tasks wait for another service.
+    pub(super) fn find_wait(&self) -> Option<String> {
+        self.find_unmet_dependency().or_else(|| neighbours::find_wait(self))
     }
 
     /// Returns the condition of `depends_on` that the tasks wait for. Only the first tasks of a template wait.
@@ -300,12 +336,12 @@ impl<'a> Group<'a> {
 
     /// Returns the tasks of the group, except those whose predecessor was lost with its node and is back now. An
     /// orchestrator first chooses one of the two.
-    fn tasks(&self) -> impl Iterator<Item = &Task> {
+    pub(super) fn tasks(&self) -> impl Iterator<Item = &Task> {
         let unplaced = self.state.unplaced_tasks_of(self.service.id, self.version).map(|task| &**task);
         unplaced.filter(|task| !self.state.has_returned_predecessor(task))
     }
 
-    fn candidate(&self, slot: Slot) -> Candidate<'_> {
+    pub(super) fn candidate(&self, slot: Slot) -> Candidate<'_> {
         Candidate { template: self.template, service: self.service.id, slot }
     }
 

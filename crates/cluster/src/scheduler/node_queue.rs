@@ -6,6 +6,7 @@
 
 use super::{
     cluster_view::ClusterView,
+    neighbours::Neighbours,
     rank::{Rank, rank},
 };
 use crate::{
@@ -26,6 +27,7 @@ pub(super) struct NodeQueue<'a> {
     task: Candidate<'a>,
     /// Nodes on which previous tasks failed repeatedly. In each leaf they come after the other nodes.
     avoided: &'a BTreeSet<NodeId>,
+    neighbours: Neighbours,
     uses_volumes_or_networks: bool,
     root: Branch,
 }
@@ -47,8 +49,14 @@ impl<'a> NodeQueue<'a> {
         let container = &task.template.container;
         let uses_volumes_or_networks =
             container.volume_names().next().is_some() || container.network_names().next().is_some();
-        let mut queue =
-            NodeQueue { task, avoided, uses_volumes_or_networks, root: Branch::Leaf(BinaryHeap::new()) };
+        let neighbours = Neighbours::new(view.state(), task);
+        let mut queue = NodeQueue {
+            task,
+            avoided,
+            neighbours,
+            uses_volumes_or_networks,
+            root: Branch::Leaf(BinaryHeap::new()),
+        };
         queue.root = queue.build_branch(view, &all, preferences);
         queue
     }
@@ -73,7 +81,11 @@ impl<'a> NodeQueue<'a> {
     fn rank(&self, view: &ClusterView<'_>, position: usize) -> Rank {
         let entry = &view.entries()[position];
         let strategy = self.task.template.placement.strategy;
-        rank(strategy, self.task.service, entry, position, self.avoided.contains(&entry.node.id))
+        let mut rank =
+            rank(strategy, self.task.service, entry, position, self.avoided.contains(&entry.node.id));
+        // Affinities count less than repeated failures on the node, and more than everything else.
+        rank[0] = (rank[0] << 32) | self.neighbours.count_missed(&entry.load);
+        rank
     }
 
     /// Builds the branch of the nodes at `positions`, which has a level for each of the remaining `preferences`.

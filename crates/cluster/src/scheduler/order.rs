@@ -1,6 +1,6 @@
 //! Chooses the order in which groups of tasks are placed.
 //!
-//! The order matters only if nodes are scarce. So groups are first placed in the given order, which needs no further
+//! Groups with a higher priority always come first. Apart from that, the order matters only if nodes are scarce. So groups are first placed in the given order, which needs no further
 //! work. If a group then lacks a node that it could have had, the same groups are placed again, those with the fewest
 //! suitable nodes first.
 
@@ -10,7 +10,7 @@ use super::{
     group::{Group, GroupResult},
 };
 use crate::ids::TaskId;
-use std::collections::BTreeSet;
+use std::{cmp::Reverse, collections::BTreeSet};
 
 /// Treatment of tasks that wait for their dependencies.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -42,7 +42,7 @@ pub(super) fn place_groups<'a>(view: &ClusterView<'a>, groups: &[Group<'a>]) -> 
         .collect();
     // A successor without a node may need resources that its previous task is releasing, so it stays in front.
     counted.sort_by_key(|(group, result, nodes)| {
-        (!(group.has_replacements && *result == GroupResult::Unplaced), *nodes)
+        (Reverse(group.precedence), !(group.has_replacements && *result == GroupResult::Unplaced), *nodes)
     });
     let mut best =
         Attempt::run(view, counted.iter().map(|(group, ..)| *group), WaitingTasks::Reserve).decisions;
@@ -50,7 +50,7 @@ pub(super) fn place_groups<'a>(view: &ClusterView<'a>, groups: &[Group<'a>]) -> 
     // new task may cost another task its node.
     let placed: BTreeSet<TaskId> = best.placed.iter().map(|(task, _)| *task).collect();
     if !first.decisions.placed.iter().all(|(task, _)| placed.contains(task)) {
-        counted.sort_by_key(|(group, _, nodes)| (!group.has_replacements, *nodes));
+        counted.sort_by_key(|(group, _, nodes)| (Reverse(group.precedence), !group.has_replacements, *nodes));
         best = Attempt::run(view, counted.iter().map(|(group, ..)| *group), WaitingTasks::Rank).decisions;
     }
     best.is_incomplete |= first.decisions.is_incomplete;

@@ -388,6 +388,7 @@ pub(super) fn restore(state: &mut State, service: Arc<Service>) {
         state.removing_services.insert((service.name.clone(), service.id));
     } else {
         state.add_dependencies(&service.name, &service.spec);
+        state.add_placement_rules(service.id, &service.name, &service.spec);
         state.add_declared_ports(service.id, &service.spec);
         state.service_names.insert(service.name.clone(), service.id);
     }

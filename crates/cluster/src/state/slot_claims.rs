@@ -75,6 +75,12 @@ impl State {
         same_slot.chain(removed_service_tasks).next()
     }
 
+    /// Returns whether a task could not start on `node`, because a task on a node that is down may write to the same data.
+    pub(crate) fn is_blocked_by_lost_node(&self, task: &Task, node: NodeId) -> bool {
+        let blocking = self.find_blocking_task(SlotClaim { node: Some(node), ..SlotClaim::from(task) });
+        blocking.and_then(|other| other.node).is_some_and(|other| self.is_down(other))
+    }
+
     /// Returns whether `task` prevents the task of `claim`, which has the same slot, from running.
     fn blocks(&self, service: &Service, task: &Task, claim: &SlotClaim) -> bool {
         // A prepared task does not start before its desired state changes.

@@ -95,7 +95,8 @@ impl State {
         }
         let node = self.node(task.node?)?;
         let candidate = Candidate { template: current, service: service.id, slot: task.slot };
-        check_placement_rules(candidate, node).is_err().then_some(StopReason::Misplaced)
+        let is_misplaced = check_placement_rules(candidate, node).is_err() || self.breaks_affinity(task);
+        is_misplaced.then_some(StopReason::Misplaced)
     }
 
     /// Returns whether the data of a volume that a task uses moves to another node, or is already there.
@@ -124,7 +125,8 @@ impl State {
                 previous.stop_reason,
                 Some(StopReason::NodeLost | StopReason::NodeDrained | StopReason::NodeShutDown)
             );
-            previous.stopping >= task.created && !is_node_gone
+            let has_lost_room = matches!(previous.stop_reason, Some(StopReason::Displaced(_)));
+            previous.stopping >= task.created && !is_node_gone && !has_lost_room
         })
     }
 
@@ -153,6 +155,9 @@ impl State {
             StopReason::VolumeMoved => format!("its volume was moved away from node {}", node()),
             StopReason::VolumeHeld => "its volume was copied or restored".to_owned(),
             StopReason::NamespacesLost => "the task whose namespaces it used has stopped".to_owned(),
+            StopReason::Displaced(by) => {
+                format!("displaced by {}, which has a higher priority", self.name_displacer(by))
+            }
             StopReason::Surplus => "another task has its slot".to_owned(),
             StopReason::Withdrawn => "the lost node has returned, and the previous task continues".to_owned(),
             StopReason::NodeTroubled => format!("node {} could not start tasks", node()),

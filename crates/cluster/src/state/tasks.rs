@@ -5,8 +5,10 @@
 //! A task that has started can become lost when its node goes down: it loses its slot to a successor, but may still run.
 //! It stays recoverable until it ends or is asked to stop: if the node returns, an orchestrator keeps one of the two tasks.
 //!
-//! `first_use` decides what belongs to a node after a task's first reports.
+//! `first_use` decides what belongs to a node after a task's first reports. `displacement` stops tasks for more
+//! important ones.
 
+pub(crate) mod displacement;
 pub(crate) mod events;
 mod first_use;
 mod network_changes;
@@ -94,7 +96,7 @@ pub(super) fn derive_creation(state: &State, tasks: &[NewTask]) -> Vec<Event> {
 fn is_leaving_node(state: &State, task: &Task) -> bool {
     let node = task.node.filter(|_| state.level() >= Level::FOURTH).and_then(|node| state.node(node));
     let (Some(node), Some(template)) = (node, state.template_of(task)) else { return false };
-    if state.level() >= Level::FIFTH && node.must_release_tasks() {
+    if state.level() >= Level::FIFTH && node.must_release_tasks() || state.breaks_affinity(task) {
         return true;
     }
     check_placement_rules(Candidate { template, service: task.service, slot: task.slot }, node).is_err()

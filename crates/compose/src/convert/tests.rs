@@ -176,6 +176,7 @@ fn every_key_is_converted() {
                 max_replicas_per_node: 2,
                 platforms: Vec::new(),
                 strategy: cluster::Strategy::Binpack,
+                ..cluster::Placement::default()
             },
             restarted: 0,
         },

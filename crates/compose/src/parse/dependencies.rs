@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use wharf_cluster::model::{Condition, Dependency, Hook};
 
 use super::field::{Field, Object};
-use super::{command, service};
+use super::{command, neighbours, service};
 use crate::model::CONDITIONS;
 use crate::report::{Pos, Report};
 use crate::schema::find_similar;
@@ -65,9 +65,36 @@ pub(super) fn check_dependencies(
             }
         }
     }
+    for (name, field) in services.iter().filter(|(name, _)| is_available(name)) {
+        add_neighbours(&mut graph, name, field, report);
+    }
     for (cycle, pos) in find_cycles(&graph) {
         let message = format!("services depend on each other: {}", cycle.join(" -> "));
         report.error_hint(pos, message, "remove one of these dependencies");
+    }
+}
+
+/// Checks the names in the affinities of a service. It waits for those that it must be near, so they join its dependencies.
+fn add_neighbours<'a>(
+    graph: &mut DependencyGraph<'a>,
+    name: &'a str,
+    service: &Field<'a>,
+    report: &mut Report,
+) {
+    let path = format!("services.{name}.deploy.placement.x-wharf-affinity");
+    for (other, pos, must_be_near) in neighbours::find_neighbours(service) {
+        if other == name {
+            let hint = "to keep its tasks apart, set max_replicas_per_node: 1";
+            report.error_hint(pos, format!("{path}: names the service itself"), hint);
+        } else if !graph.contains_key(other) {
+            let hint = match find_similar(other, graph.keys().copied()) {
+                Some(similar) => format!("did you mean {similar:?}?"),
+                None => "for a service of another stack, write STACK/SERVICE".to_owned(),
+            };
+            report.error_hint(pos, format!("{path}: there is no service {other:?}"), hint);
+        } else if must_be_near {
+            graph.entry(name).or_default().push((other, pos));
+        }
     }
 }
 

@@ -9,6 +9,7 @@ use wharf_cluster::model::{
 use super::canary::parse_canary;
 use super::devices;
 use super::field::{Field, Object};
+use super::neighbours;
 use super::schedule;
 use crate::model::{Deploy, DeployMode, DeviceRequest, RestartPolicy, UpdateConfig};
 use crate::report::Report;
@@ -53,9 +54,15 @@ pub(super) fn parse_deploy(service: &Object<'_>, report: &mut Report) -> Deploy 
         labels,
         resources,
         devices,
-        placement: get_field("placement")
-            .and_then(|field| parse_placement(&field, mode, report))
-            .unwrap_or_default(),
+        placement: Placement {
+            priority: section
+                .as_ref()
+                .and_then(|section| neighbours::parse_priority(section, report))
+                .unwrap_or(0),
+            ..get_field("placement")
+                .and_then(|field| parse_placement(&field, mode, report))
+                .unwrap_or_default()
+        },
         restart_policy: parse_restart_policy(service, get_field("restart_policy"), mode, report)
             .or(job.is_some().then_some(single_attempt)),
         update_config: get_field("update_config")
@@ -196,6 +203,9 @@ fn parse_placement(field: &Field<'_>, mode: DeployMode, report: &mut Report) -> 
         preferences: preferences.iter().filter_map(|item| parse_preference(item, report)).collect(),
         max_replicas_per_node: max_replicas.and_then(|field| field.parse_count(report)).unwrap_or(0),
         platforms: Vec::new(),
+        // A label can set the priority too, so the caller reads it.
+        priority: 0,
+        affinities: neighbours::parse_affinities(&object, mode, report),
         strategy: object
             .field("x-wharf-strategy")
             .and_then(|field| field.parse_choice(report, Strategy::KEYWORDS))

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use wharf_cluster::model::{Canary, Constraint, Preference, Reservation, Schedule};
+use wharf_cluster::keywords::Keyword;
+use wharf_cluster::model::{Affinity, Canary, Constraint, Preference, Reservation, Schedule};
 use wharf_units::format_cpus;
 
 use super::{Mapping, Print, Value, print_as};
@@ -19,6 +20,8 @@ impl Print for Deploy {
             .with_set("constraints", &self.placement.constraints)
             .with_set("preferences", &self.placement.preferences)
             .with_set("max_replicas_per_node", &self.placement.max_replicas_per_node)
+            .with_set("x-wharf-affinity", &self.placement.affinities)
+            .with_set("x-wharf-priority", &self.placement.priority)
             .with_set_text("x-wharf-strategy", &self.placement.strategy);
         Mapping::default()
             .with_text("mode", mode.map(|(keyword, _)| keyword))
@@ -64,6 +67,10 @@ impl Print for DeviceRequest {
         })
     }
 }
+
+print_as!(Affinity, |affinity| Mapping::default()
+    .with(affinity.distance.keyword(), &affinity.format_name())
+    .with("required", &affinity.required));
 
 print_as!(Constraint, |constraint| constraint.to_string());
 

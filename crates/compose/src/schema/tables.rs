@@ -505,8 +505,15 @@ static PLACEMENT: Shape = Shape {
         key("constraints", Value, Unique),
         key("max_replicas_per_node", Value, Replace),
         key("preferences", List(&PREFERENCE), Append),
+        key("x-wharf-affinity", List(&AFFINITY), Append),
+        key("x-wharf-priority", Value, Replace),
         key("x-wharf-strategy", Value, Replace),
     ],
+    unsupported: &[],
+};
+
+static AFFINITY: Shape = Shape {
+    keys: &[key("far", Value, Replace), key("near", Value, Replace), key("required", Value, Replace)],
     unsupported: &[],
 };
 

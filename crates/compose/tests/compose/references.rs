@@ -27,6 +27,11 @@ const MEANINGS: &[(&str, &str)] = &[
         "x-wharf-traffic",
         "With `local`, a node forwards a published port only to its own tasks, if it has any.",
     ),
+    ("x-wharf-affinity", "Rules about the nodes of other services."),
+    ("x-wharf-affinity[].far", "The node has no task of this service: `db`, or `STACK/db`."),
+    ("x-wharf-affinity[].near", "The node has a task of this service."),
+    ("x-wharf-affinity[].required", "With `false`, the rule is only a preference."),
+    ("x-wharf-priority", "From -1000 to 1000. Without room, it displaces lower ones. The default is `0`."),
     (
         "x-wharf-strategy",
         "`spread` selects the node with the fewest tasks, `binpack` the fullest one with room.",

@@ -125,6 +125,13 @@ pub(super) fn apply_changes(
         set_networks(container, requested_networks(after), context.references)?;
     }
     let mut warnings = change_template(template, &before.task_template, task, context)?;
+    let priority = after.labels.get(model::PRIORITY_LABEL);
+    if before.labels.get(model::PRIORITY_LABEL) != priority {
+        let parsed = priority.map(|text| model::parse_priority(text)).transpose();
+        let parsed =
+            parsed.map_err(|error| ApiError::invalid(format!("label {}: {error}", model::PRIORITY_LABEL)))?;
+        template.placement.get_or_insert_default().priority = parsed.unwrap_or(0);
+    }
     warnings.extend(schedule::apply_labels(spec, before, after)?);
     Ok(warnings)
 }
@@ -142,9 +149,11 @@ fn change_template(
         template.restart = Some(convert_restart_policy(after.restart_policy.clone().unwrap_or_default())?);
     }
     if before.placement != after.placement {
-        let strategy = template.placement.take().unwrap_or_default().strategy;
+        // Docker's API has no fields for these settings, so they stay.
+        let v1::Placement { strategy, priority, affinities, .. } =
+            template.placement.take().unwrap_or_default();
         let placement = convert_placement(&after.placement.clone().unwrap_or_default(), &mut warnings)?;
-        template.placement = Some(v1::Placement { strategy, ..placement });
+        template.placement = Some(v1::Placement { strategy, priority, affinities, ..placement });
     }
     let container = template.container.get_or_insert_default();
     if before.resources != after.resources {
@@ -314,7 +323,7 @@ fn convert_placement(placement: &Placement, warnings: &mut Vec<String>) -> Resul
         spread: spread.map(|spread| spread.spread_descriptor.clone()).collect(),
         max_replicas_per_node: u32::try_from(placement.max_replicas).unwrap_or(u32::MAX),
         platforms: platforms.collect(),
-        strategy: String::new(),
+        ..v1::Placement::default()
     })
 }
 

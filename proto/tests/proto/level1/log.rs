@@ -257,6 +257,7 @@ fn web() -> ServiceSpec {
                 max_replicas_per_node: 2,
                 platforms: vec![Platform { os: "linux".to_owned(), architecture: "amd64".to_owned() }],
                 strategy: Strategy::Binpack,
+                ..Placement::default()
             },
             restarted: 0,
         },

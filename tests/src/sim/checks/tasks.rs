@@ -7,7 +7,7 @@ use wharf_cluster::{
     event::Event,
     feasibility::{Candidate, check_eligibility},
     ids::{NodeId, TaskId},
-    model::{DesiredState, Protocol, Reservation, TaskState},
+    model::{DesiredState, Distance, Protocol, Reservation, TaskState},
     state::State,
 };
 
@@ -127,6 +127,16 @@ fn check_placement(state: &State, id: TaskId, node: NodeId, later: &BTreeSet<Tas
     let candidate = Candidate { template, service: task.service, slot: task.slot };
     if let Err(reason) = check_eligibility(state, candidate, target) {
         return violation(reason.to_string());
+    }
+    for rule in template.placement.affinities.iter().filter(|rule| rule.required) {
+        let other =
+            state.service(task.service).and_then(|service| state.service_named(&rule.resolve(&service.name)));
+        let mut others = other.into_iter().flat_map(|other| state.tasks_of(other.id));
+        let is_near =
+            others.any(|other| !other.is_final() && other.node == Some(node) && !later.contains(&other.id));
+        if is_near != (rule.distance == Distance::Near) {
+            return violation(format!("it breaks the affinity {rule}"));
+        }
     }
     let max_replicas = template.placement.max_replicas_per_node as usize;
     let replicas = state

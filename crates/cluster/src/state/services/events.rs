@@ -42,6 +42,7 @@ impl Domain for Services {
                 advance_next_id(state, id.0);
                 state.service_names.insert(name.clone(), *id);
                 state.add_dependencies(name, spec);
+                state.add_placement_rules(*id, name, spec);
                 state.add_declared_ports(*id, spec);
                 state.services.insert(*id, Arc::new(new_service(*id, name.clone(), spec, state.now)));
             }
@@ -49,6 +50,8 @@ impl Domain for Services {
                 if let Some(service) = state.services.get(id).cloned() {
                     state.remove_dependencies(&service.name, &service.spec);
                     state.add_dependencies(&service.name, spec);
+                    state.remove_placement_rules(&service);
+                    state.add_placement_rules(*id, &service.name, spec);
                     state.remove_published_ports(*id, &service.spec);
                     state.add_declared_ports(*id, spec);
                 }
@@ -60,6 +63,7 @@ impl Domain for Services {
             Event::ServiceRemoving { id, volumes } => {
                 if let Some(service) = state.services.get(id).cloned() {
                     state.remove_dependencies(&service.name, &service.spec);
+                    state.remove_placement_rules(&service);
                     state.remove_published_ports(*id, &service.spec);
                 }
                 // Below feature level 4, some controllers may have a version that does not change the time here.

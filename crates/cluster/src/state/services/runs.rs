@@ -80,6 +80,12 @@ fn create(state: &State, name: &str, spec: &ServiceSpec) -> Result<NewRun, Rejec
             "{name} is a run, which can neither use a service's namespaces nor have placeholders in volume names"
         )));
     }
+    // The runs of all users share one stack, so such a rule would steer the containers of others.
+    if !spec.template.placement.affinities.is_empty() {
+        return Err(Rejection::Invalid(format!(
+            "{name} is a run, which cannot have affinities: use a service"
+        )));
+    }
     if container.uses_project_files() {
         return Err(Rejection::Invalid(format!(
             "{name} is a run, which has no project whose files it could mount"

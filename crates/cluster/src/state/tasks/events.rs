@@ -6,7 +6,10 @@ use crate::{
     event::Event,
     ids::{NodeId, ServiceId, TaskId, Timestamp},
     level::Level,
-    model::{Connections, ContainerPhase, DesiredState, Slot, Task, TaskState, TaskStatus, TaskTemplate},
+    model::{
+        Connections, ContainerPhase, DesiredState, Slot, StopReason, Task, TaskState, TaskStatus,
+        TaskTemplate,
+    },
     orchestrator::ReconcileQueue,
     state::{
         State,
@@ -38,6 +41,7 @@ impl Domain for Tasks {
                 let now = state.now;
                 if let Some(task) = get_mut(&mut state.tasks, id) {
                     task.node = Some(*node);
+                    task.claimed_node = None;
                     task.allocation.clone_from(allocation);
                     task.status.state = TaskState::Assigned;
                     task.status.since = now;
@@ -55,6 +59,16 @@ impl Domain for Tasks {
             }
             Event::TaskMoved { id, node } => move_task(state, *id, *node),
             Event::TaskDesired { id, desired } => set_desired_state(state, *id, *desired),
+            Event::TaskDisplaced { id, by } => {
+                if let Some(task) = get_mut(&mut state.tasks, id) {
+                    task.stop_reason = Some(StopReason::Displaced(*by));
+                }
+            }
+            Event::RoomClaimed { id, node } => {
+                if let Some(task) = get_mut(&mut state.tasks, id) {
+                    task.claimed_node = Some(*node);
+                }
+            }
             Event::TaskLost { id, lost } => {
                 if let Some(task) = get_mut(&mut state.tasks, id) {
                     task.lost = *lost;
@@ -118,6 +132,9 @@ impl Domain for Tasks {
             Event::TaskConnected { id, network, .. } => Content::new("task", task(*id), "connected", network),
             Event::TaskDisconnected { id, network } => {
                 Content::new("task", task(*id), "disconnected", network)
+            }
+            Event::TaskDisplaced { id, by } => {
+                Content::new("task", task(*id), "displaced", &format!("by {}", state.name_displacer(*by)))
             }
             Event::TaskLost { id, lost: false } => {
                 Content::new("task", task(*id), "kept", "its node is back")
@@ -218,7 +235,9 @@ impl Domain for Tasks {
             // On a drained node, the previous task may wait for this one, which has no node now.
             Event::TaskPending { id } => queue.add_service_of(state, *id),
             // These events can change where tasks may be placed.
-            Event::TaskDisconnected { .. } => queue.needs_scheduling = true,
+            Event::TaskDisconnected { .. } | Event::TaskMoving { moving: None, .. } => {
+                queue.needs_scheduling = true
+            }
             _ => {}
         }
     }
@@ -246,6 +265,7 @@ fn create_task(
         hold_until,
         connections: Connections::new(),
         lost: false,
+        claimed_node: None,
         allocation: None,
         stopping: Timestamp::default(),
         restarts: count_restarts(state, service, slot, template_version),

@@ -1,0 +1,172 @@
+//! Keeps room for the tasks that it was made for. Displaced tasks need time to stop, and end one after the other. If another
+//! task took their room meanwhile, they would have stopped in vain.
+//!
+//! A claim adds a task to the load of a node in the view, beside the tasks that still have to leave. So no other task gets
+//! the room, neither now nor by a later claim.
+
+use super::{Decisions, MAX_PLACEMENTS, cluster_view::ClusterView, group::Group};
+use crate::{
+    feasibility::compute_allocation,
+    ids::{ServiceId, TaskId},
+    model::{DesiredState, Mode, NodeState, RestartCondition, Task, TaskState},
+    orchestrator::find_unreplaced_tasks,
+    state::{NodeLoad, priorities::is_protected},
+};
+use std::collections::BTreeSet;
+
+/// What the decisions so far have settled about tasks that leave their nodes.
+#[derive(Clone, Default)]
+pub(super) struct Claims {
+    /// Tasks that will stop because of these decisions.
+    pub(super) leaving: BTreeSet<TaskId>,
+    /// Tasks whose room is for their own successors.
+    pub(super) promised: BTreeSet<TaskId>,
+}
+
+/// Returns the load that the node at `position` has once the tasks have ended that are leaving it.
+pub(super) fn predict_load(view: &ClusterView<'_>, position: usize) -> NodeLoad {
+    let (state, entry) = (view.state(), &view.entries()[position]);
+    let mut load = NodeLoad::clone(&entry.load);
+    for task in state.list_live_tasks(entry.node.id) {
+        let is_leaving = task.desired > DesiredState::Running || view.claims.leaving.contains(&task.id);
+        if is_leaving && !view.claims.promised.contains(&task.id) {
+            state.release_room(&mut load, task);
+        }
+    }
+    load
+}
+
+/// Returns the previous tasks of the slot of `task` that stop on the node at `position` if that makes enough room for it.
+pub(super) fn list_replaced<'a>(
+    group: &Group<'a>,
+    view: &ClusterView<'_>,
+    position: usize,
+    task: &Task,
+) -> Vec<&'a Task> {
+    let node = view.entries()[position].node.id;
+    let is_replaced = |previous: &&Task| {
+        previous.node == Some(node) && previous.is_wanted() && !group.must_continue(view, position, previous)
+    };
+    group.previous_tasks(task).map(|previous| &**previous).filter(is_replaced).collect()
+}
+
+/// Claims the node at `position` for a task of `group`, if it fits once the leaving tasks and those that it replaces have ended.
+pub(super) fn claim(group: &Group<'_>, view: &mut ClusterView<'_>, position: usize, task: &Task) {
+    let (mut load, candidate) = (predict_load(view, position), group.candidate(task.slot));
+    for previous in list_replaced(group, view, position, task) {
+        group.state.release_room(&mut load, previous);
+    }
+    if let Ok(allocation) =
+        compute_allocation(candidate, view.entries()[position].node, &load, view.locations())
+    {
+        let load = view.load_mut(position);
+        load.add_task(task.id, task.service, group.template);
+        load.assign_devices(task.id, allocation.as_ref());
+    }
+}
+
+/// Keeps the room that earlier displacements have made, before any of the `groups` is placed.
+pub(super) fn hold_room(view: &mut ClusterView<'_>, groups: &[Group<'_>]) {
+    let state = view.state();
+    if !state.has_priorities() {
+        return;
+    }
+    for group in groups {
+        let claimed = list_claimed(group, view);
+        // The service that a task waits for may need the room.
+        if !claimed.is_empty() && group.find_wait().is_none() {
+            claimed.into_iter().for_each(|(task, position)| claim(group, view, position, task));
+        }
+    }
+    let successors = groups
+        .iter()
+        .filter(|group| group.has_replacements)
+        .flat_map(|group| group.tasks().take(MAX_PLACEMENTS));
+    let displacers: BTreeSet<ServiceId> = successors.filter_map(|task| state.find_displacer(task)).collect();
+    displacers.into_iter().for_each(|service| hold_room_of_restarts(view, service));
+}
+
+/// Keeps the room of a service's tasks that have failed and will be restarted. Otherwise the tasks that it has displaced would
+/// return after each failure, only to be displaced again.
+fn hold_room_of_restarts(view: &mut ClusterView<'_>, id: ServiceId) {
+    let state = view.state();
+    let Some(service) = state.service(id) else { return };
+    if service.removing || !matches!(service.spec.mode, Mode::Replicated { .. }) {
+        return;
+    }
+    let template = &service.spec.template;
+    let has_failed = |task: &Task| match task.status.state {
+        TaskState::Failed | TaskState::Rejected => true,
+        TaskState::Complete => template.restart.condition == RestartCondition::Any,
+        _ => false,
+    };
+    let failed = state.slots_of(id).filter_map(|(_, tasks)| {
+        let last = *tasks.last()?;
+        let awaits_restart = has_failed(last)
+            && last.desired <= DesiredState::Running
+            && !last.lost
+            && last.template_version == service.template_version;
+        (awaits_restart && !tasks.iter().any(|task| task.is_wanted())).then_some(last)
+    });
+    let failed: Vec<_> = failed.collect();
+    if failed.is_empty() {
+        return;
+    }
+    let given_up = find_unreplaced_tasks(state, service);
+    for task in failed {
+        let is_given_up = state.slot_tasks(id, task.slot).any(|other| given_up.contains(&other.id));
+        if let Some(position) = task.node.and_then(|node| view.find(node)).filter(|_| !is_given_up) {
+            let load = view.load_mut(position);
+            load.add_task(task.id, id, template);
+            load.assign_devices(task.id, task.allocation.as_ref());
+        }
+    }
+}
+
+/// Ends the claims of a group, and places the tasks whose claimed room is free. Returns these tasks.
+pub(super) fn take_claimed_room(
+    group: &Group<'_>,
+    view: &mut ClusterView<'_>,
+    decisions: &mut Decisions,
+) -> BTreeSet<TaskId> {
+    let claimed = list_claimed(group, view);
+    for (task, position) in &claimed {
+        group.state.release_room(view.load_mut(*position), task);
+    }
+    let mut placed = BTreeSet::new();
+    for (task, position) in claimed {
+        let candidate = group.candidate(task.slot);
+        if decisions.placed.len() < MAX_PLACEMENTS && view.check(position, candidate).is_ok() {
+            decisions.placed.push((task.id, view.place_task(position, task.id, candidate)));
+            placed.insert(task.id);
+        }
+    }
+    placed
+}
+
+/// Returns the tasks of a group for which others were displaced, each with the position of that node.
+fn list_claimed<'g>(group: &'g Group<'_>, view: &ClusterView<'_>) -> Vec<(&'g Task, usize)> {
+    if !group.state.has_priorities() {
+        return Vec::new();
+    }
+    group
+        .tasks()
+        .take(MAX_PLACEMENTS)
+        .filter_map(|task| Some((task, view.find(task.claimed_node?)?)))
+        .collect()
+}
+
+/// Returns whether a group continues tasks that may not be displaced. It then comes before all priorities. Otherwise an
+/// important task that waits would take the room of a database during its update.
+pub(super) fn keeps_room(group: &Group<'_>) -> bool {
+    let state = group.state;
+    let can_return = |task: &Task| {
+        let node = state.find_last_placed(task).and_then(|previous| state.node(previous.node?));
+        node.is_some_and(|node| node.status.state == NodeState::Ready && !node.must_release_tasks())
+    };
+    state.has_priorities()
+        && group.has_replacements
+        && !group.service.spec.mode.is_job()
+        && is_protected(group.service, group.template)
+        && group.tasks().take(MAX_PLACEMENTS).any(can_return)
+}

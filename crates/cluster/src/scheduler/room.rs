@@ -1,0 +1,279 @@
+//! Makes room for tasks that no node can take now, by displacing tasks with a lower priority.
+//!
+//! On each node, all tasks that may be displaced are left out first. If the task then fits, they are put back one by one, the
+//! most valuable first, unless their room is needed. Tasks that are stopping anyway count as gone. So a later call finds the
+//! same room again, and displaces nothing more.
+
+use super::{
+    Decisions, MAX_PLACEMENTS, claims, cluster_view::ClusterView, group::Group, neighbours::Neighbours,
+};
+use crate::{
+    command::Displacement,
+    feasibility::check_feasibility,
+    ids::TaskId,
+    model::{Slot, Task, TaskState},
+    planted_bugs::{self, Bug},
+    state::{
+        NodeLoad, State,
+        priorities::{Displacer, add_if_feasible},
+    },
+};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeSet, VecDeque},
+    sync::Arc,
+};
+
+/// Largest number of nodes with possible room that are compared. Examining a node costs as much as it has tasks.
+const MAX_COMPARED_NODES: usize = 100;
+
+/// Way to make room for a task on one node.
+struct Room<'a> {
+    position: usize,
+    victims: Vec<&'a Task>,
+    /// The lowest is the best: the highest priority of a victim; the numbers of victims with data, of started victims, of all
+    /// victims, of missed affinities and of the service's own tasks on the node; the position.
+    cost: (Option<i32>, [usize; 6]),
+}
+
+/// Search for the cheapest room. Tasks that need the same can share one.
+struct Search<'a> {
+    /// Positions of nodes, the most promising first.
+    unexamined: VecDeque<usize>,
+    rooms: Vec<Room<'a>>,
+}
+
+impl<'a> Search<'a> {
+    fn new(unexamined: VecDeque<usize>) -> Self {
+        Search { unexamined, rooms: Vec::new() }
+    }
+
+    fn take_best(&mut self, find_room: impl Fn(usize) -> Option<Room<'a>>) -> Option<Room<'a>> {
+        loop {
+            while self.rooms.len() < MAX_COMPARED_NODES
+                && let Some(position) = self.unexamined.pop_front()
+            {
+                self.rooms.extend(find_room(position));
+            }
+            let best = (0..self.rooms.len()).min_by_key(|index| self.rooms[*index].cost)?;
+            let position = self.rooms.swap_remove(best).position;
+            // The room was found for an earlier task, whose claim may have put a volume on another node.
+            if let Some(room) = find_room(position) {
+                self.unexamined.push_front(position);
+                return Some(room);
+            }
+        }
+    }
+}
+
+/// Claims room for tasks of `group` that have no node. Those that get room are removed from `blocked`.
+pub(super) fn make_room(
+    group: &Group<'_>,
+    view: &mut ClusterView<'_>,
+    blocked: &mut Vec<&Task>,
+    decisions: &mut Decisions,
+) {
+    let state = group.state;
+    if !state.outranks_any(group.service) {
+        return;
+    }
+    let displacer = Displacer::new(state, group.service);
+    let promising = list_promising_nodes(group, view);
+    let mut shared = Search::new(promising.clone());
+    let is_bound_by_slot = group.is_bound_by_slot(view);
+    blocked.retain(|task| {
+        if view.claims.leaving.len() >= MAX_PLACEMENTS || !displacer.is_entitled(task) {
+            return true;
+        }
+        let find = |position: usize| find_room(group, &displacer, view, position, task);
+        let claimed = task.claimed_node.and_then(|node| view.find(node)).and_then(find);
+        let room = claimed.filter(|room| room.victims.is_empty()).or_else(|| match task.slot {
+            Slot::Node(node) => view.find(node).and_then(find),
+            Slot::Replica(_)
+                if is_bound_by_slot || group.previous_tasks(task).any(|other| other.is_wanted()) =>
+            {
+                Search::new(promising.clone()).take_best(find)
+            }
+            Slot::Replica(_) => shared.take_best(find),
+        });
+        match room {
+            Some(room) if !state.is_blocked_by_lost_node(task, view.entries()[room.position].node.id) => {
+                take_room(group, view, &room, task, decisions);
+                false
+            }
+            _ => true,
+        }
+    });
+}
+
+/// Returns the nodes that have stopping or less important tasks. Those with stopping tasks come first, then those with the
+/// lowest priorities.
+fn list_promising_nodes(group: &Group<'_>, view: &ClusterView<'_>) -> VecDeque<usize> {
+    let mut nodes: Vec<(i32, usize)> = Vec::new();
+    for (position, entry) in view.entries().iter().enumerate() {
+        let services = entry.load.services().filter_map(|id| group.state.service(id));
+        let lowest = services.map(|service| service.priority()).min();
+        let has_stopping_tasks = entry.load.count_all_wanted_tasks() < entry.load.tasks.len();
+        let promise = if has_stopping_tasks { Some(i32::MIN) } else { lowest };
+        nodes.extend(
+            promise.filter(|promise| *promise < group.service.priority()).map(|promise| (promise, position)),
+        );
+    }
+    nodes.sort_unstable();
+    nodes.into_iter().map(|(_, position)| position).collect()
+}
+
+/// Returns the tasks that have to stop on the node at `position` for `task`; `None` if it would not fit even then.
+fn find_room<'a>(
+    group: &Group<'a>,
+    displacer: &Displacer<'a>,
+    view: &ClusterView<'_>,
+    position: usize,
+    task: &Task,
+) -> Option<Room<'a>> {
+    let (state, entry, candidate) = (group.state, &view.entries()[position], group.candidate(task.slot));
+    let fits = |load: &NodeLoad| check_feasibility(candidate, entry.node, load, view.locations()).is_ok();
+    // This rejects most nodes without a look at their tasks.
+    if !fits(&NodeLoad::default()) {
+        return None;
+    }
+    let mut load = claims::predict_load(view, position);
+    for previous in claims::list_replaced(group, view, position, task) {
+        state.release_room(&mut load, previous);
+    }
+    let mut victims = Vec::new();
+    if !fits(&load) {
+        victims = displacer.list_victims(entry.node.id);
+        victims
+            .retain(|victim| load.tasks.contains(&victim.id) && !view.claims.promised.contains(&victim.id));
+        for victim in &victims {
+            state.release_room(&mut load, victim);
+        }
+        if !fits(&load) {
+            return None;
+        }
+        spare_victims(state, &mut victims, load, fits);
+    }
+    let values: Vec<Value> = victims.iter().map(|victim| Value::of(state, victim)).collect();
+    let numbers = [
+        values.iter().filter(|value| value.has_data).count(),
+        values.iter().filter(|value| value.has_started).count(),
+        values.len(),
+        Neighbours::new(state, candidate).count_missed(&entry.load) as usize,
+        entry.load.count_wanted_tasks(task.service) as usize,
+        position,
+    ];
+    Some(Room { position, victims, cost: (values.iter().map(|value| value.priority).max(), numbers) })
+}
+
+/// What is lost if a task is displaced. Tasks with a higher value are spared first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Value {
+    priority: i32,
+    has_data: bool,
+    has_started: bool,
+    /// Reserved memory and CPUs. It is better to stop one large task than many small ones.
+    size: Reverse<(u64, u64)>,
+    /// An older task has done more work.
+    id: Reverse<TaskId>,
+}
+
+impl Value {
+    fn of(state: &State, task: &Task) -> Self {
+        let service = state.service(task.service);
+        let reserved =
+            state.template_of(task).map(|template| template.resources.reservations).unwrap_or_default();
+        Value {
+            priority: service.map_or(0, |service| service.priority()),
+            has_data: service.is_some_and(|service| service.writes_data(task.template_version)),
+            has_started: task.status.state >= TaskState::Starting,
+            size: Reverse((reserved.memory, reserved.nano_cpus)),
+            id: Reverse(task.id),
+        }
+    }
+}
+
+/// Removes the tasks from `victims` whose room is not needed. `load` is that of their node without all of them.
+fn spare_victims(
+    state: &State,
+    victims: &mut Vec<&Task>,
+    mut load: NodeLoad,
+    fits: impl Fn(&NodeLoad) -> bool,
+) {
+    // Tests activate this bug to prove that the simulation detects it.
+    if planted_bugs::is_active(Bug::VictimsNotSpared) {
+        return;
+    }
+    victims.sort_by_cached_key(|victim| Reverse(Value::of(state, victim)));
+    victims.retain(|victim| {
+        let Some(template) = state.template_of(victim) else { return true };
+        load.add_task(victim.id, victim.service, template);
+        load.assign_devices(victim.id, victim.allocation.as_ref());
+        let is_needed = !fits(&load);
+        if is_needed {
+            load.remove_task(victim.id, victim.service, template);
+        }
+        is_needed
+    });
+}
+
+/// Gives `room` to `task`.
+fn take_room(
+    group: &Group<'_>,
+    view: &mut ClusterView<'_>,
+    room: &Room<'_>,
+    task: &Task,
+    decisions: &mut Decisions,
+) {
+    let (position, node) = (room.position, view.entries()[room.position].node.id);
+    let replaced = claims::list_replaced(group, view, position, task);
+    view.claims.leaving.extend(room.victims.iter().chain(&replaced).map(|leaving| leaving.id));
+    claims::claim(group, view, position, task);
+    view.reserve_locations(position, group.candidate(task.slot));
+    let displacement = decisions
+        .displacements
+        .entry(node)
+        .or_insert_with(|| Displacement { node, ..Displacement::default() });
+    let has_earlier_victims = !displacement.victims.is_empty();
+    displacement.tasks.push(task.id);
+    displacement.victims.extend(room.victims.iter().map(|victim| (victim.id, task.service)));
+    if has_earlier_victims && !room.victims.is_empty() {
+        spare_earlier_victims(view, position, displacement);
+    }
+}
+
+/// Spares the victims that are no longer needed, because the victims of a later task make enough room for all.
+fn spare_earlier_victims(view: &mut ClusterView<'_>, position: usize, displacement: &mut Displacement) {
+    let state = view.state();
+    let find_task = |id: TaskId| state.task(id).map(|task| &**task);
+    let tasks: Vec<&Task> = displacement.tasks.iter().filter_map(|id| find_task(*id)).collect();
+    let mut victims: Vec<&Task> = displacement.victims.iter().filter_map(|(id, _)| find_task(*id)).collect();
+    let mut load = claims::predict_load(view, position);
+    for task in &tasks {
+        state.release_room(&mut load, task);
+    }
+    let node = view.entries()[position].node;
+    spare_victims(state, &mut victims, load, |load| {
+        add_if_feasible(&tasks, node, &mut load.clone(), view.locations())
+    });
+    let needed: BTreeSet<TaskId> = victims.iter().map(|victim| victim.id).collect();
+    for (spared, _) in displacement.victims.iter().filter(|(id, _)| !needed.contains(id)) {
+        view.claims.leaving.remove(spared);
+    }
+    displacement.victims.retain(|(id, _)| needed.contains(id));
+}
+
+/// Adds what priorities have to do with it to the reason why the tasks `blocked` have no node.
+pub(super) fn add_to_reason(group: &Group<'_>, blocked: &[&Task], reason: Arc<str>) -> Arc<str> {
+    let state = group.state;
+    if !state.has_priorities() {
+        return reason;
+    }
+    match blocked.iter().take(MAX_PLACEMENTS).find_map(|task| state.find_displacer(task)) {
+        Some(by) => format!("{reason}; displaced by {}", state.name_displacer(by)).into(),
+        None if group.service.priority() > 0 => {
+            format!("{reason}; displacing other tasks would not help").into()
+        }
+        None => reason,
+    }
+}

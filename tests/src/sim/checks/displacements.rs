@@ -1,0 +1,126 @@
+//! Check of the simulation: no task is displaced in vain. The scheduler also keeps room for tasks that its commands do not
+//! name, so the check counts every task that could have such a claim on a node.
+
+use super::{Check, Checked, ensure};
+use wharf_cluster::{
+    command::{Command, Displacement},
+    feasibility::{Candidate, check_feasibility},
+    ids::{NodeId, TaskId},
+    model::{DesiredState, RestartCondition, Task},
+    state::{Locations, NodeLoad, State},
+};
+
+/// Commands that the scheduler proposes together.
+struct Proposal<'a> {
+    state: &'a State,
+    placements: &'a [(TaskId, NodeId)],
+    displacements: &'a [Displacement],
+}
+
+/// Checks commands that the scheduler proposes together, based on `state`.
+///
+/// # Errors
+/// If a task is displaced although it is protected, or although its room is not needed or not enough.
+pub fn check_displacements(state: &State, commands: &[Command]) -> Checked {
+    let mut proposal = Proposal { state, placements: &[], displacements: &[] };
+    for command in commands {
+        match command {
+            Command::PlaceTasks { placements } => proposal.placements = placements,
+            Command::DisplaceTasks { displacements } => proposal.displacements = displacements,
+            _ => {}
+        }
+    }
+    proposal.displacements.iter().try_for_each(|displacement| proposal.check(displacement))
+}
+
+impl Proposal<'_> {
+    fn check(&self, displacement: &Displacement) -> Checked {
+        let (state, node) = (self.state, displacement.node);
+        let expect = |holds: bool, fault: &str| {
+            ensure(holds, Check::DisplacedInVain, || format!("{displacement:?}: {fault}"))
+        };
+        let is_victim = |task: &Task| displacement.victims.iter().any(|(id, _)| *id == task.id);
+        let is_replaced = |task: &Task| {
+            state.slot_tasks(task.service, task.slot).any(|other| displacement.tasks.contains(&other.id))
+        };
+        let mut emptiest = state.load(node);
+        self.remove_tasks(&mut emptiest, |task| {
+            is_victim(task) || is_replaced(task) || task.desired > DesiredState::Running
+        });
+        expect(self.fit(&displacement.tasks, node, emptiest), "the room is not enough")?;
+        for (id, by) in &displacement.victims {
+            let victim =
+                state.task(*id).and_then(|task| state.service(task.service).zip(state.template_of(task)));
+            let is_allowed = victim.zip(state.service(*by)).is_some_and(|((service, template), by)| {
+                service.priority() < by.priority()
+                    && template.restart.condition != RestartCondition::None
+                    && (service.priority() < 0 || !template.container.writes_data())
+            });
+            expect(is_allowed, "a victim is protected")?;
+            let mut load = self.find_fullest_load(node, &displacement.tasks);
+            self.remove_tasks(&mut load, |task| is_victim(task) && task.id != *id);
+            expect(!self.fit(&displacement.tasks, node, load), "a victim could stay")?;
+        }
+        for task in displacement.tasks.iter().filter_map(|id| state.task(*id)) {
+            // The same decisions may bind a new volume or directory to a node.
+            if state.template_of(task).is_some_and(|template| !template.container.mounts.is_empty()) {
+                continue;
+            }
+            // Other tasks may wait for stopping ones.
+            let quiet = state.nodes().filter(|other| {
+                let load = state.load(other.id);
+                other.id != node && load.count_all_wanted_tasks() == load.tasks.len()
+            });
+            for other in quiet {
+                let load = self.find_fullest_load(other.id, &[task.id]);
+                expect(!self.fit(&[task.id], other.id, load), "another node has room")?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the load of a node with all tasks that may get room there, except `left_out`.
+    fn find_fullest_load(&self, node: NodeId, left_out: &[TaskId]) -> NodeLoad {
+        let mut load = self.state.load(node);
+        for task in self.state.tasks().filter(|task| !left_out.contains(&task.id)) {
+            let mut slot = self.state.slot_tasks(task.service, task.slot);
+            let is_successor =
+                task.is_wanted() && task.node.is_none() && slot.any(|other| other.node == Some(node));
+            let awaits_restart =
+                task.is_final() && task.desired <= DesiredState::Running && task.node == Some(node);
+            let has_claim = task.claimed_node == Some(node)
+                || self.placements.contains(&(task.id, node))
+                || self
+                    .displacements
+                    .iter()
+                    .any(|other| other.node == node && other.tasks.contains(&task.id));
+            if let Some(template) =
+                self.state.template_of(task).filter(|_| is_successor || awaits_restart || has_claim)
+            {
+                load.add_task(task.id, task.service, template);
+            }
+        }
+        load
+    }
+
+    fn remove_tasks(&self, load: &mut NodeLoad, is_removed: impl Fn(&Task) -> bool) {
+        for task in self.state.tasks().filter(|task| is_removed(task) && task.node.is_some()) {
+            if let Some(template) = self.state.template_of(task) {
+                load.remove_task(task.id, task.service, template);
+            }
+        }
+    }
+
+    /// Returns whether all `tasks` fit on a node with this load.
+    fn fit(&self, tasks: &[TaskId], node: NodeId, mut load: NodeLoad) -> bool {
+        let locations = Locations::new(self.state);
+        tasks.iter().all(|id| {
+            let Some((task, node)) = self.state.task(*id).zip(self.state.node(node)) else { return false };
+            let Some(template) = self.state.template_of(task) else { return false };
+            let candidate = Candidate { template, service: task.service, slot: task.slot };
+            let fits = check_feasibility(candidate, node, &load, &locations).is_ok();
+            load.add_task(task.id, task.service, template);
+            fits
+        })
+    }
+}
