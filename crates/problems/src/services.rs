@@ -453,6 +453,20 @@ mod tests {
     }
 
     #[test]
+    fn an_overdue_canary_needs_a_decision() {
+        let canary = Some(wharf_proto::v1::Canary { duration: 60_000, ..Default::default() });
+        let service = Service {
+            rollout: Some(Rollout { state: "updating".to_owned(), canary: true, ..Rollout::default() }),
+            spec: Some(wharf_proto::v1::ServiceSpec { canary, ..Default::default() }),
+            ..create_service(1)
+        };
+        assert!(find_service_problem(&service, &[], 660_000).is_none());
+        assert_eq!(find_next_deadline(&service, &[], 600_000), Some(660_001));
+        let problem = find_service_problem(&service, &[], 660_001).unwrap();
+        assert_eq!(problem.remedies[1].command, "wharf rollout promote shop/web");
+    }
+
+    #[test]
     fn an_update_without_a_node_is_a_warning_and_can_be_rolled_back() {
         let rollout = Some(Rollout { state: "updating".to_owned(), from: 4, ..Rollout::default() });
         let unplaced = |reason: &str| Service {

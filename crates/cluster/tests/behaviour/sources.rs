@@ -185,6 +185,23 @@ fn new_services_jobs_and_tasks_without_a_node_are_judged() {
 }
 
 #[test]
+fn a_commit_waits_for_its_canary_for_any_time() {
+    let mut world = start(SourceSpec::default());
+    let web = |image| ("web", modify(watch(image, 2), |spec| spec.canary = Some(Default::default())));
+    assert_eq!(deploy(&mut world, '1', &[web("web:1")]).state, DeploymentState::Deployed);
+    assert_eq!(deploy(&mut world, '2', &[web("web:2")]).state, DeploymentState::Deploying);
+    world.request(Command::PromoteRollout { service: ServiceName::new("shop", "web") }).unwrap();
+    assert_eq!(await_verdict(&mut world, 60).state, DeploymentState::Deployed);
+    let failed = deploy(&mut world, '3', &[web("failing:3")]);
+    assert!(
+        failed.state == DeploymentState::RolledBack && failed.message.contains("the canary"),
+        "{failed:?}"
+    );
+    world.run_for(60_000);
+    assert_eq!(world.running_images("shop/web"), ["web:2"; 2]);
+}
+
+#[test]
 fn a_lost_node_fails_no_commit() {
     let mut world = start(SourceSpec::default());
     deploy(&mut world, '1', &[("db", with_volume(watch("db:1", 1)))]);

@@ -221,7 +221,7 @@ impl Pools {
             .iter()
             .filter(|(key, _)| key.services.iter().any(|id| servers.get(id) != self.servers.get(id)));
         changed.filter_map(|(key, pool)| Some((key, pool.upgrade()?))).for_each(|(key, pool)| {
-            self.departed.extend(pool.update(key, &servers, self.threads, &mut self.ledgers))
+            self.departed.extend(pool.update(key, &servers, self.threads, &mut self.ledgers));
         });
         self.servers = servers;
     }
