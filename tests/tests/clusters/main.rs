@@ -55,6 +55,7 @@ mod node_networks;
 mod notifications;
 mod package;
 mod partition;
+mod priorities;
 mod problems;
 mod project_files;
 mod published_compose_files;

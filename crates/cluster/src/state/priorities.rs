@@ -103,7 +103,7 @@ impl<'a> Displacer<'a> {
         let (state, service) = (self.state, self.service);
         // An update is about to replace a task of an older template, unless it waits for a decision.
         let is_current =
-            task.template_version == service.template_version || service.is_paused() || service.is_on_trial();
+            task.template_version == service.template_version || service.is_paused() || service.runs_canary();
         // The slot has a task that can stay where it is.
         let is_filled = state.slot_tasks(task.service, task.slot).any(|other| {
             let node = other.node.and_then(|node| state.node(node));

@@ -8,6 +8,7 @@
 #![allow(clippy::unwrap_used, reason = "the whole crate is a test; clippy only sees that of test functions")]
 
 mod access;
+mod affinities;
 mod audit;
 mod backup_safety;
 mod canaries;
@@ -40,6 +41,7 @@ mod owners_and_issuers;
 mod placeholders;
 mod placement;
 mod preview;
+mod priorities;
 mod projects;
 mod random;
 mod recovery;

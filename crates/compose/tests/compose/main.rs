@@ -12,6 +12,7 @@ mod fixtures;
 mod image_policy;
 mod merging;
 mod moving_from_docker;
+mod neighbours;
 mod ofelia;
 mod properties;
 mod real_files;

@@ -219,6 +219,13 @@ async fn describe_service(
         add_line(&mut text, "Reservations", &format_resources(reserved.nano_cpus, reserved.memory));
         if let Some(placement) = &template.placement {
             add_line(&mut text, "Constraints", &placement.constraints.join(", "));
+            for rule in &placement.affinities {
+                let preference = if rule.preferred { " (not required)" } else { "" };
+                add_line(&mut text, "Affinity", &format!("{}: {}{preference}", rule.distance, rule.service));
+            }
+            if placement.priority != 0 {
+                add_line(&mut text, "Priority", &placement.priority.to_string());
+            }
         }
     }
     networks::add_service_addresses(service, networks, &mut text);

@@ -11,9 +11,10 @@ use wharf_cluster::{
     command::Command,
     ids::NodeId,
     model::{
-        Availability, Condition, Dependency, DeviceRequest, FailureAction, Mode, NetworkSpec, NetworkUse,
-        NodeState, Order, Port, PortMode, Preference, RestartCondition, RestartPolicy, ServiceName,
-        ServiceSpec, StackSpec, Strategy as PlacementStrategy, TaskState, UpdateConfig,
+        Affinity, Availability, Condition, Dependency, DeviceRequest, Distance, FailureAction, Mode,
+        NetworkSpec, NetworkUse, NodeState, Order, Port, PortMode, Preference, RestartCondition,
+        RestartPolicy, ServiceName, ServiceSpec, StackSpec, Strategy as PlacementStrategy, TaskState,
+        UpdateConfig,
     },
     orchestrator::{ReconcileQueue, Scope, reconcile},
     scheduler::schedule,
@@ -90,6 +91,9 @@ pub struct ServiceVariant {
     device: bool,
     /// Shares the IPC namespace of `web`.
     shared_ipc: bool,
+    priority: i32,
+    /// Distance that `web` requires from `agent`, and `job` from `web`.
+    affinity: Option<Distance>,
     restart: RestartPolicy,
     update: UpdateConfig,
 }
@@ -143,6 +147,14 @@ impl ServiceVariant {
             }
             let placement = &mut spec.template.placement;
             placement.max_replicas_per_node = self.max_per_node;
+            placement.priority = self.priority;
+            if let (0 | 2, Some(distance)) = (service, self.affinity) {
+                placement.affinities.push(Affinity::new(
+                    distance,
+                    if service == 0 { "agent" } else { "web" },
+                    true,
+                ));
+            }
             if self.zone {
                 placement.constraints.push("node.labels.zone==a".parse().unwrap());
             }
@@ -206,6 +218,8 @@ fn generate_variant() -> impl Strategy<Value = ServiceVariant> {
         generate_rarely_true(),
         generate_rarely_true(),
         generate_rarely_true(),
+        prop::sample::select(vec![0, 0, 0, 0, -1, 1]),
+        prop::option::weighted(0.15, prop::sample::select(vec![Distance::Near, Distance::Far])),
     );
     let volume_and_dependency = (prop::bool::weighted(0.3), prop::option::weighted(0.3, any::<bool>()));
     let network_and_sharing =
@@ -214,7 +228,7 @@ fn generate_variant() -> impl Strategy<Value = ServiceVariant> {
         |(
             image,
             count,
-            (memory, host_port, max_per_node, zone, spread, binpack),
+            (memory, host_port, max_per_node, zone, spread, binpack, priority, affinity),
             (volume, depends_on_agent),
             (network, ingress_port, device, shared_ipc),
             restart,
@@ -234,6 +248,8 @@ fn generate_variant() -> impl Strategy<Value = ServiceVariant> {
             depends_on_agent,
             device,
             shared_ipc,
+            priority,
+            affinity,
             restart,
             update,
         },
