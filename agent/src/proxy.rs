@@ -3,6 +3,7 @@
 //! * `orders`: what the controllers have sent; `servers`: the tasks that get requests
 //! * `processes`: starts processes, and sends them requests; `sockets`: the listening sockets, which the agent opens for them
 //! * `log`: reads the access log; `console`: carries the requests for the console to the controllers
+//! * `wake`: learns at once that a request waits for a sleeping service
 
 mod console;
 mod log;
@@ -10,6 +11,7 @@ mod orders;
 mod processes;
 mod servers;
 mod sockets;
+mod wake;
 
 pub(crate) use processes::stop_all;
 
@@ -55,6 +57,7 @@ pub struct Proxy {
     /// `None` while the node has never had routes.
     status: watch::Sender<Option<ProxyStatus>>,
     console: Arc<ConsoleRelay>,
+    wake: Arc<wake::WakeListener>,
 }
 
 impl Proxy {
@@ -62,7 +65,14 @@ impl Proxy {
     pub fn start(paths: ProxyPaths, networks: watch::Receiver<Arc<DnsData>>, dialer: Dialer) -> Arc<Self> {
         let console = ConsoleRelay::new(dialer);
         let state = Mutex::new((Orders::load(&paths.orders), Processes::new(paths.clone())));
-        let proxy = Arc::new(Proxy { paths, networks, state, status: watch::Sender::default(), console });
+        let proxy = Arc::new(Proxy {
+            paths,
+            networks,
+            state,
+            status: watch::Sender::default(),
+            console,
+            wake: Arc::default(),
+        });
         tokio::spawn(proxy.clone().supervise());
         proxy
     }
@@ -118,6 +128,13 @@ impl Proxy {
             {
                 problem = format!("cannot open the socket for the console: {error}");
             }
+            if !orders.table.sleepers.is_empty()
+                && processes.find_active().is_some()
+                && let Err(error) = proxy.wake.listen(&proxy.paths.log)
+                && problem.is_empty()
+            {
+                problem = format!("cannot open the socket that wakes services: {error}");
+            }
             let status = Some(ProxyStatus { sequence: orders.sequence, ports, problem });
             proxy.status.send_if_modified(|last| {
                 let find_problem = |status: &Option<ProxyStatus>| {
@@ -141,6 +158,11 @@ impl Proxy {
         self.status.send_modify(|status| status.iter_mut().for_each(|status| status.sequence = 0));
         status.mark_changed();
         status
+    }
+
+    /// Waits until a request begins to wait for a sleeping service.
+    pub(crate) async fn wait_for_wake(&self) {
+        self.wake.received.notified().await;
     }
 
     /// Returns the counters of the proxy, or `None` if none runs.

@@ -53,9 +53,29 @@ pub fn format_running(service: &Service) -> String {
     let Service { running, desired, finished, .. } = service;
     match finished {
         _ if service.schedule().is_some() && *desired == 0 => "idle".to_owned(),
+        _ if *desired == 0 && can_sleep(service) => "asleep".to_owned(),
         0 => format!("{running}/{desired}"),
         _ if *running == 0 && finished >= desired => "done".to_owned(),
         _ => format!("{running}/{desired}, {finished} done"),
+    }
+}
+
+fn can_sleep(service: &Service) -> bool {
+    let policy = service.spec.as_ref().and_then(|spec| spec.scale);
+    !service.removing && policy.is_some_and(|policy| policy.min == 0 && !policy.suspended)
+}
+
+/// Describes how the number of a service's tasks follows its load now; empty if it does not.
+#[must_use]
+pub fn describe_scaling(service: &Service) -> String {
+    let Some(policy) = service.spec.as_ref().and_then(|spec| spec.scale) else { return String::new() };
+    let settings = wharf_cluster::model::ScalePolicy::from(policy).list_settings();
+    let settings = Vec::from_iter(settings.iter().map(|(key, value)| format!("{key} {value}"))).join(", ");
+    match service.scaling.as_ref().map_or("", |scaling| scaling.obstacle.as_str()) {
+        _ if policy.suspended => format!("{settings}; stopped by hand"),
+        "" if service.desired == 0 => format!("{settings}; asleep"),
+        "" => settings,
+        obstacle => format!("{settings}; {obstacle}"),
     }
 }
 
@@ -130,6 +150,7 @@ pub fn list_further_settings(service: &Service) -> Option<BTreeMap<String, Vec<S
     let lifecycle = spec.template.as_mut()?.container.as_mut()?.lifecycle.take();
     let mut settings = list_settings(&ServiceSpec::try_from(spec).ok()?);
     settings.retain(|name, _| !SUMMARIZED_SETTINGS.contains(&name.as_str()));
+    settings.retain(|name, _| !name.starts_with("deploy.x-wharf-scale."));
     // Docker's restart policy applies to a standalone container, and it is never updated.
     if let Some(lifecycle) = lifecycle {
         settings

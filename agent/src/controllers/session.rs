@@ -6,6 +6,7 @@ mod commands;
 mod connected;
 pub mod exchange;
 mod heartbeat;
+mod load;
 pub mod order;
 
 use std::convert::Infallible;

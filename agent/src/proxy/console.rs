@@ -1,10 +1,7 @@
 //! Carries the proxy's connections for the console's host name to the controllers. The proxy has no certificate of the cluster, and
 //! may not reach them.
 
-use std::fs::{self, File};
 use std::io;
-use std::os::fd::AsRawFd;
-use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -24,6 +21,7 @@ use wharf_proto::v1::EngineData;
 use wharf_proto::v1::console_api_client::ConsoleApiClient;
 use wharf_routes::control::CONSOLE_SOCKET;
 
+use super::sockets::bind_for_proxy;
 use crate::error::format_error;
 use crate::host::connection::{MAX_WAITING, copy_connection};
 
@@ -54,14 +52,7 @@ impl ConsoleRelay {
         if self.is_listening.load(Relaxed) {
             return Ok(());
         }
-        let directory = File::open(directory)?;
-        // The whole path may be too long for the address of a socket.
-        let path = format!("/proc/self/fd/{}/{CONSOLE_SOCKET}", directory.as_raw_fd());
-        // Only an earlier agent has left one. After any other failure, binding fails too.
-        let _ = fs::remove_file(&path);
-        let listener = UnixListener::bind(&path)?;
-        // The directory belongs to the proxy, so root follows no link in it.
-        lchown(&path, Some(directory.metadata()?.uid()), None)?;
+        let listener = bind_for_proxy(directory, CONSOLE_SOCKET, |path| UnixListener::bind(path))?;
         self.is_listening.store(true, Relaxed);
         tokio::spawn(self.clone().accept(listener));
         Ok(())

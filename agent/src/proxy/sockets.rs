@@ -1,8 +1,12 @@
 //! Listening sockets of the proxy. The agent opens them, so that the proxy needs no rights. It also keeps them, so that clients wait
 //! while one process replaces another.
 
+use std::fs::{self, File};
+use std::io;
 use std::net::{Ipv6Addr, SocketAddrV6};
 use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::unix::fs::{MetadataExt, lchown};
+use std::path::Path;
 
 use anyhow::{Result, anyhow};
 use nix::errno::Errno;
@@ -49,4 +53,21 @@ fn listen_at(port: u16) -> nix::Result<OwnedFd> {
 pub(super) fn find_port(socket: &OwnedFd) -> Option<u16> {
     let address: SockaddrStorage = getsockname(socket.as_raw_fd()).ok()?;
     address.as_sockaddr_in6().map(SockaddrIn6::port).or(address.as_sockaddr_in().map(SockaddrIn::port))
+}
+
+/// Creates a Unix socket with `bind` in the directory of a running proxy, and lets the proxy use it.
+pub(super) fn bind_for_proxy<T>(
+    directory: &Path,
+    name: &str,
+    bind: impl FnOnce(&str) -> io::Result<T>,
+) -> io::Result<T> {
+    let directory = File::open(directory)?;
+    // The whole path may be too long for the address of a socket.
+    let path = format!("/proc/self/fd/{}/{name}", directory.as_raw_fd());
+    // Only an earlier agent has left one. After any other failure, binding fails too.
+    let _ = fs::remove_file(&path);
+    let socket = bind(&path)?;
+    // The directory belongs to the proxy, so root follows no link in it.
+    lchown(&path, Some(directory.metadata()?.uid()), None)?;
+    Ok(socket)
 }

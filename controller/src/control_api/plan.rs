@@ -39,6 +39,7 @@ pub(super) async fn plan_stack(
     // specification can be compared with it.
     state.qualify_images(&mut spec);
     let kept_images = if is_whole { keep_followed_images(&state, &mut spec) } else { Vec::new() };
+    wharf_cluster::scaling::keep_scaled_numbers(&state, &mut spec);
     call.vault.encode_stack_contents(&state, &mut spec)?;
     project.set_version(&mut spec);
     let state = project.simulate_upload(call, &state)?;

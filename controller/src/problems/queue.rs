@@ -69,6 +69,7 @@ impl Queue {
         match event {
             Event::ServiceCreated { id, .. }
             | Event::ServiceUpdated { id, .. }
+            | Event::ServiceScaled { id, .. }
             | Event::ServiceRenamed { id, .. }
             | Event::ServiceRemoving { id, .. }
             | Event::ServiceRemoved { id }

@@ -116,5 +116,5 @@ fn is_meant_to_run(state: &State, service: &Service) -> bool {
         let mut containers = state.tasks_of(service.id).filter_map(|task| task.status.container.as_ref());
         return containers.any(|container| container.phase.is_active());
     }
-    !service.removing && service.spec.mode != Mode::Replicated { replicas: 0 }
+    !service.removing && (service.spec.can_sleep() || service.spec.mode != Mode::Replicated { replicas: 0 })
 }

@@ -53,6 +53,8 @@ impl View for v1::Service {
         match event {
             Event::ServiceCreated { id, .. }
             | Event::ServiceUpdated { id, .. }
+            | Event::ServiceScaled { id, .. }
+            | Event::ScalingExplained { id, .. }
             | Event::ServiceRenamed { id, .. }
             | Event::ServiceRemoving { id, .. }
             | Event::ServiceRemoved { id }
@@ -272,6 +274,7 @@ pub fn convert_service(state: &State, service: &model::Service) -> v1::Service {
         given_up: given_up.iter().map(ToString::to_string).collect(),
         finished: counts.finished,
         unplaceable: is_unplaceable,
+        scaling: service.spec.scale.is_some().then(|| Box::new(convert_scaling(&service.scaling))),
         awaits_dependency,
         image_update: describe_image_update(state, service).map(Box::new),
         next_run: find_next_run(service).map_or(0, |time| time.0),
@@ -281,6 +284,17 @@ pub fn convert_service(state: &State, service: &model::Service) -> v1::Service {
             .map(|execution| convert_execution(state, service, execution))
             .collect(),
     }
+}
+
+fn convert_scaling(history: &model::ScalingHistory) -> v1::Scaling {
+    let changes = history.changes.iter().map(|change| v1::ScalingChange {
+        at: change.at.0,
+        from: change.from,
+        to: change.to,
+        reason: change.reason.to_string(),
+    });
+    let obstacle = history.obstacle.map(|obstacle| obstacle.to_string()).unwrap_or_default();
+    v1::Scaling { changes: changes.collect(), obstacle }
 }
 
 fn describe_image_update(state: &State, service: &model::Service) -> Option<v1::ImageUpdate> {
@@ -344,7 +358,8 @@ fn find_unmet_dependency(state: &State, service: &model::Service) -> Option<Stri
     let mut tasks = state.tasks_of(service.id);
     let is_current = |version| service.has_equivalent_templates(version, service.template_version);
     let has_started = tasks.any(|task| task.node.is_some() && is_current(task.template_version));
-    if has_started || service.removing { None } else { dependency::find_unmet(state, service) }
+    let needs_no_start = has_started || service.removing || service.spec.is_asleep();
+    if needs_no_start { None } else { dependency::find_unmet(state, service) }
 }
 
 fn convert_rollout(state: &State, service: &model::Service, rollout: &model::Rollout) -> v1::Rollout {

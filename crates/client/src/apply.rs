@@ -227,7 +227,7 @@ impl Client {
         let settings = if needed == Level::FIFTH {
             "volume plugins, backups and schedules"
         } else {
-            "canaries, priorities, affinities, files of projects, image updates, suspended schedules and options of snapshots"
+            "autoscaling, canaries, priorities, affinities, files of projects, image updates, suspended schedules and options of snapshots"
         };
         Err(Error::failed(format!(
             "{settings} need feature level {needed}, and the cluster has level {level}: upgrade every controller first"
@@ -243,6 +243,7 @@ fn find_service_level(spec: &ServiceSpec) -> Option<Level> {
         return Some(Level::SIXTH);
     }
     match &spec.schedule {
+        _ if spec.scale.is_some() => Some(Level::SIXTH),
         _ if spec.image_policy.is_some() => Some(Level::SIXTH),
         _ if spec.canary.is_some() => Some(Level::SIXTH),
         Some(schedule) if schedule.suspended => Some(Level::SIXTH),

@@ -473,6 +473,17 @@ pub enum Command {
         /// Reason, for users.
         message: Arc<str>,
     },
+    /// Proposed by the leader: the number of tasks that the load of a service needs. The command is ignored if the service has
+    /// another version now. (Since feature level 6.)
+    ScaleByLoad {
+        service: ServiceId,
+        version: u64,
+        replicas: u32,
+        /// Reason, for users.
+        reason: Arc<str>,
+    },
+    /// Proposed by the leader: why the number of tasks does not follow the load. (Since feature level 6.)
+    ExplainScaling { service: ServiceId, obstacle: Option<crate::model::ScalingObstacle> },
     /// Proposed by orchestrators: the execution of a job that is due, together with its tasks. The command is ignored if
     /// this time is handled already, or another execution runs. (Since feature level 5.)
     StartExecution {
@@ -536,6 +547,10 @@ impl Command {
             }
             Command::RemoveService { service, volumes } => services::remove(service, *volumes),
             Command::ScaleServices { replicas } => services::scale(replicas),
+            Command::ScaleByLoad { service, version, replicas, reason } => {
+                services::scaling::scale(*service, *version, *replicas, reason)
+            }
+            Command::ExplainScaling { service, obstacle } => services::scaling::explain(*service, *obstacle),
             Command::RestartService { service } => services::restart(service),
             Command::UndoRollout { service, to } => services::undo(service, *to),
             Command::PromoteRollout { service } => services::canaries::promote(service),

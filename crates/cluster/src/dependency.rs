@@ -74,9 +74,10 @@ fn find_unmet_condition(state: &State, service: &Service, dependency: Dependency
     }
 }
 
-/// Returns whether the service is declared with no tasks.
+/// Returns whether the service is declared with no tasks. One that sleeps is worth waiting for, because its dependents wake it.
 fn is_scaled_to_zero(service: &Service) -> bool {
     matches!(service.spec.mode, Mode::Replicated { replicas: 0 } | Mode::ReplicatedJob { completions: 0, .. })
+        && !service.spec.is_asleep()
 }
 
 fn has_started(service: &Service, tasks: &[&Arc<Task>]) -> bool {

@@ -102,6 +102,11 @@ pub enum Event {
     /// dependency.
     UnplacedExplained { id: ServiceId, template_version: u64, reason: Option<Arc<str>>, is_wait: bool },
 
+    /// The cluster has changed the number of a service's tasks because of its load.
+    ServiceScaled { id: ServiceId, replicas: u32, reason: Arc<str> },
+    /// The reason why this number does not follow the load has changed.
+    ScalingExplained { id: ServiceId, obstacle: Option<crate::model::ScalingObstacle> },
+
     /// A check for new images, or an update by the cluster, was recorded.
     ImageHistoryChanged { id: ServiceId, history: Arc<crate::model::ImageHistory> },
     /// An admin has chosen which labels make services follow new images.
@@ -279,6 +284,9 @@ impl Event {
             | Event::RolloutChanged { .. }
             | Event::ExecutionRecorded { .. }
             | Event::UnplacedExplained { .. } => &Services,
+            Event::ServiceScaled { .. } | Event::ScalingExplained { .. } => {
+                &crate::state::services::scaling::Scaling
+            }
             Event::ImageHistoryChanged { .. } | Event::ImageLabelsSet { .. } => {
                 &crate::state::services::image_updates::ImageUpdates
             }

@@ -25,6 +25,7 @@
 //! * [`access`]: decides what a user may do; [`audit`]: describes it for the audit log
 //! * [`backup`]: decisions about snapshots and backups of volumes
 //! * [`image_updates`]: decides when services get new images; [`versions`]: ranges of versions in tags
+//! * [`scaling`]: decides how many tasks the load of a service needs
 //! * [`csi`]: decisions about the volumes of CSI drivers
 //! * [`routing`]: the routes that services declare, and the certificates that they need
 //! * [`sources`]: decisions about the Git repositories that stacks follow
@@ -56,6 +57,7 @@ pub mod orchestrator;
 pub mod planted_bugs;
 pub mod preview;
 pub mod routing;
+pub mod scaling;
 pub mod scheduler;
 pub mod sources;
 pub mod state;

@@ -39,6 +39,7 @@ mod proxy;
 mod published_port;
 mod registry;
 mod rollout;
+mod scaling;
 mod schedule;
 mod service;
 mod shared_namespaces;
@@ -118,6 +119,7 @@ pub use registry::{
     DOCKER_HUB, Registry, RegistryLogin, explicit_registry, image_registry, qualify_image_name,
 };
 pub use rollout::{FailureAction, Order, Rollout, RolloutState, UpdateConfig};
+pub use scaling::{ScalePolicy, ScalingChange, ScalingHistory, ScalingObstacle};
 pub use schedule::{Execution, ExecutionState, KEPT_EXECUTIONS, Overlap, Schedule};
 pub use service::{
     EndpointMode, Mode, RUN_STACK, Run, Service, ServiceName, ServiceSpec, TemplateVersion, is_declared,

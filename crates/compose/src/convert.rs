@@ -112,6 +112,7 @@ fn convert_service(project: &compose::Project, service: &compose::Service) -> Re
     }
     Ok(cluster::ServiceSpec {
         mode,
+        scale: deploy.scale.map(Box::new),
         labels,
         template: cluster::TaskTemplate {
             container,

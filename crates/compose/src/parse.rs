@@ -29,6 +29,7 @@ mod ofelia;
 mod ports;
 mod profiles;
 mod scalars;
+mod scale;
 mod schedule;
 mod service;
 mod stored_files;

@@ -22,12 +22,14 @@ impl Switch {
     pub(crate) fn change_spec(self, service: &Service) -> Option<ServiceSpec> {
         let mut spec = service.spec.clone().filter(|_| !service.removing && service.stack != RUN_STACK)?;
         let former = spec.labels.remove(STOPPED_LABEL);
+        // A request must not wake a service that was asleep when its stack was stopped.
+        let is_scaling = spec.scale.is_some_and(|policy| !policy.suspended);
         let mark = match (self, &mut spec.schedule, &mut spec.mode) {
             (Switch::Stop, Some(schedule), _) if !schedule.suspended => {
                 schedule.suspended = true;
                 Some(SCHEDULE.to_owned())
             }
-            (Switch::Stop, None, Some(Mode::Replicated(mode))) if mode.replicas > 0 => {
+            (Switch::Stop, None, Some(Mode::Replicated(mode))) if mode.replicas > 0 || is_scaling => {
                 Some(std::mem::take(&mut mode.replicas).to_string())
             }
             (Switch::Start, Some(schedule), _) if schedule.suspended && former.is_some() => {
@@ -40,6 +42,7 @@ impl Switch {
             }
             _ => return None,
         };
+        spec.scale.iter_mut().for_each(|policy| policy.suspended = self == Switch::Stop);
         spec.labels.extend(mark.map(|mark| (STOPPED_LABEL.to_owned(), mark)));
         Some(spec)
     }

@@ -74,10 +74,12 @@ impl Control {
             Request::SetTable(mut table) => {
                 let current = proxy.routes.read().clone();
                 let handshakes = std::mem::take(&mut table.handshakes);
+                let sleepers = std::mem::take(&mut table.sleepers);
                 let (mut routes, mut problems) =
                     Routes::compile(table, &current, &mut proxy.pools.lock(), &mut proxy.ledger.lock());
                 routes.handshakes =
                     Handshakes::compile(handshakes, &current.handshakes, &proxy.certificates, &mut problems);
+                proxy.pools.lock().set_sleepers(&sleepers);
                 *proxy.routes.write() = Arc::new(routes);
                 drop(current);
                 proxy.ledger.lock().drop_unused_names();
@@ -110,6 +112,7 @@ impl Control {
     }
 
     fn read_counters(&self) -> Counters {
+        let demand = self.proxy.pools.lock().read_demand();
         let count = |entrance| {
             (
                 entrance,
@@ -125,6 +128,7 @@ impl Control {
             connections: [Entrance::Http, Entrance::Https].map(count).into(),
             reloads: self.reloads,
             reloaded: self.reloaded,
+            demand: Some(demand),
             routes: self.proxy.ledger.lock().read(),
             canaries,
         }

@@ -52,6 +52,8 @@ pub(crate) struct Record {
     pub(crate) response_bytes: u64,
     /// Limits for which the request counts.
     pub(crate) in_flight: Vec<InFlight>,
+    /// Keeps the services that the request has used from falling asleep.
+    pub(crate) open_requests: Vec<crate::upstream::OpenRequest>,
 }
 
 impl Record {
@@ -88,6 +90,7 @@ impl Record {
             upload: None,
             response_bytes: 0,
             in_flight: Vec::new(),
+            open_requests: Vec::new(),
         }
     }
 

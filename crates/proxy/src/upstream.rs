@@ -2,12 +2,14 @@
 
 mod canary;
 mod connect;
+mod demand;
 mod http1;
 mod http2;
 mod pool;
 mod sockets;
 mod stream;
 
+pub(crate) use demand::OpenRequest;
 pub(crate) use http1::Http1Body;
 pub(crate) use pool::{Pool, Pools, Server};
 
@@ -76,13 +78,15 @@ async fn try_tasks(
     let thread = record.client().place.worker.index;
     let (mut failures, mut may_reuse, mut waiting_since) = (0, true, None);
     let mut refusal = None;
+    let mut place = None;
+    record.open_requests.extend(delivery.pool.demand.begin());
     loop {
         let canary = sample.as_mut().and_then(|sample| sample.find_canary(&mut failures));
         let Some(server) = canary.or_else(|| delivery.pool.choose(delivery.preferred, failures)) else {
+            let waited = waiting_since.get_or_insert_with(Instant::now).elapsed();
+            let is_waking = delivery.pool.demand.wait_for_wake(&mut place, failures == 0, waited)?;
             // During an update, the next task is worth waiting for.
-            if !delivery.pool.is_changing()
-                || waiting_since.get_or_insert_with(Instant::now).elapsed() > MAX_WAIT
-            {
+            if !is_waking && (!delivery.pool.is_changing() || waited > MAX_WAIT) {
                 return Err(refusal.unwrap_or_else(|| {
                     Refusal::new(StatusCode::SERVICE_UNAVAILABLE, "no task is healthy; see: wharf get tasks")
                 }));

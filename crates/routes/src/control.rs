@@ -17,6 +17,8 @@ pub const LOG_FILES: [&str; 2] = ["access.log", "access.log.1"];
 /// Name of the socket beside these files at which the agent takes connections for the console. Unlike a port, no other program
 /// can take it over while the agent restarts.
 pub const CONSOLE_SOCKET: &str = "console.sock";
+/// Name of the socket beside these files to which a proxy sends a datagram when a request waits for a sleeping service.
+pub const WAKE_SOCKET: &str = "wake.sock";
 /// Size at which a proxy begins a new file.
 pub const MAX_LOG_BYTES: u64 = 16 << 20;
 /// Beginning of the field that a line has if the proxy has refused a request or could not pass it on.
@@ -141,6 +143,8 @@ pub struct Counters {
     pub reloads: u64,
     /// Time of the last one, in seconds since 1970.
     pub reloaded: u64,
+    /// Requests that were meant for tasks, by the id of their service; `None` from an older proxy.
+    pub demand: Option<BTreeMap<u64, Demand>>,
     /// Requests by their routes.
     pub routes: Vec<RouteCounters>,
     /// Answers of the services that have canaries.
@@ -188,6 +192,15 @@ impl Answers {
         self.errors = self.errors.saturating_add(other.errors);
         self.slower.iter_mut().zip(other.slower).for_each(|(sum, count)| *sum = sum.saturating_add(count));
     }
+}
+
+/// Requests for one service. They count when they begin, so that an overloaded service does not seem to get fewer.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Demand {
+    /// Number of requests that have begun.
+    pub requests: u64,
+    /// Number of those that have not ended.
+    pub open: u64,
 }
 
 /// Requests of a route. For those without a route, the names are empty.

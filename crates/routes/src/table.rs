@@ -26,6 +26,9 @@ pub struct Table {
     pub routes: Vec<Route>,
     /// Way to the tasks of each service that a pool names, by the service's id.
     pub services: BTreeMap<u64, Reach>,
+    /// Ids of the services that stop while they are idle. Their requests wake them, and wait.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub sleepers: Vec<u64>,
     /// Settings for the handshakes of TLS.
     #[serde(skip_serializing_if = "Handshakes::is_empty")]
     pub handshakes: Handshakes,

@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 use wharf_cluster::keywords::Keyword;
 use wharf_cluster::model::{
     Affinity, Canary, Dependency, ImagePolicy, MAX_AFFINITIES, MAX_PRIORITY, Mode, Placement, Platform,
-    Preference, Reservation, Resources, RestartPolicy, Schedule, ServiceName, ServiceSpec, TaskTemplate,
-    UpdateConfig,
+    Preference, Reservation, Resources, RestartPolicy, ScalePolicy, Schedule, ServiceName, ServiceSpec,
+    TaskTemplate, UpdateConfig,
 };
 use wharf_cluster::timetable::{ScheduleError, Timetable};
 
@@ -60,6 +60,7 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
         let spec = ServiceSpec {
             mode,
             canary: message.canary.map(Canary::try_from).transpose()?,
+            scale: message.scale.map(|policy| Box::new(policy.into())),
             schedule: message.schedule.map(|schedule| convert_job_schedule(schedule, mode)).transpose()?,
             labels: message.labels,
             template,
@@ -79,6 +80,11 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
         if let Some(canary) = &spec.canary {
             canary.check(&spec).map_err(|reason| Invalid::new("canary", reason.0))?;
         }
+        spec.check_scale().map_err(|reason| Invalid::new("scale", reason.0))?;
+        let is_too_large = spec.scale.as_ref().is_some_and(|policy| policy.max > limits::MAX_REPLICAS);
+        if is_too_large {
+            return Err(Invalid::new("scale.max", format!("at most {} are allowed", limits::MAX_REPLICAS)));
+        }
         Ok(spec)
     }
 }
@@ -96,6 +102,20 @@ impl TryFrom<v1::Canary> for Canary {
 impl From<Canary> for v1::Canary {
     fn from(Canary { share, blue_green, duration, min_requests, auto_promote }: Canary) -> Self {
         v1::Canary { share, blue_green, duration, min_requests, auto_promote }
+    }
+}
+
+impl From<v1::ScalePolicy> for ScalePolicy {
+    fn from(message: v1::ScalePolicy) -> Self {
+        let v1::ScalePolicy { min, max, nano_cpus, memory, milli_requests, cooldown, suspended } = message;
+        ScalePolicy { min, max, nano_cpus, memory, milli_requests, cooldown, suspended }
+    }
+}
+
+impl From<&ScalePolicy> for v1::ScalePolicy {
+    fn from(policy: &ScalePolicy) -> Self {
+        let ScalePolicy { min, max, nano_cpus, memory, milli_requests, cooldown, suspended } = *policy;
+        v1::ScalePolicy { min, max, nano_cpus, memory, milli_requests, cooldown, suspended }
     }
 }
 
@@ -208,6 +228,7 @@ impl From<&ServiceSpec> for v1::ServiceSpec {
         };
         v1::ServiceSpec {
             mode: Some(mode),
+            scale: service.scale.as_deref().map(Into::into),
             declared_by: service.declared_by.clone(),
             image_policy: service.image_policy.as_deref().map(Into::into),
             labels: service.labels.clone(),

@@ -252,6 +252,7 @@ impl World {
             // Simulated agents have no files or images.
             Message::File(_)
             | Message::Registries(_)
+            | Message::LoadQuery(_)
             | Message::ProxyNews(_)
             | Message::FloatingAddress(_) => Ok(()),
             // They open no streams, and keep the heartbeat settings of `Welcome`, which `Pace` would change.

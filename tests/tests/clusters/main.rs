@@ -71,6 +71,7 @@ mod routes;
 mod running_tasks;
 mod runtimes;
 mod s3_backups;
+mod scaling;
 mod scheduled_jobs;
 mod shared_resources;
 mod short_image_names;

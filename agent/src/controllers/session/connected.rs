@@ -45,6 +45,8 @@ struct ConnectedSession<'a> {
     to_controller: mpsc::Sender<AgentMessage>,
     /// Set once this session has named the node's part in the floating address.
     has_floating_part: bool,
+    /// Services whose load the leader wants to know.
+    load_query: watch::Sender<wharf_proto::v1::LoadQuery>,
 }
 
 impl Session {
@@ -89,6 +91,13 @@ impl Session {
             None => watch::channel(None).1,
         };
         let checks = end_unauthorized_commands(&self.worker, client.clone());
+        let (load_query, load_queries) = watch::channel(wharf_proto::v1::LoadQuery::default());
+        let loads = super::load::report_load(
+            &self.worker,
+            self.proxy.as_deref(),
+            load_queries,
+            to_controller.clone(),
+        );
         let connected = ConnectedSession {
             session: self,
             client,
@@ -99,10 +108,12 @@ impl Session {
             proxy_status,
             to_controller: exchange.to_controller.clone(),
             has_floating_part: false,
+            load_query,
         };
         tokio::select! {
             ended = connected.run(exchange) => ended,
             never = checks => match never {},
+            never = Box::pin(loads) => match never {},
         }
     }
 }
@@ -266,6 +277,7 @@ impl ConnectedSession<'_> {
             Some(Message::TasksReleased(released)) => {
                 worker.mark_released(released.tasks.iter().filter_map(|id| id.parse().ok()));
             }
+            Some(Message::LoadQuery(query)) => drop(self.load_query.send_replace(query)),
             Some(Message::ProxyNews(news)) => {
                 if let Some(proxy) = &self.session.proxy {
                     proxy.apply_news(news).await;

@@ -76,6 +76,7 @@ impl Sessions {
             () = self.write(key, &session, &outgoing) => Ok(()),
         };
         self.close_session(key);
+        self.loads.remove_report(key);
         result
     }
 
@@ -97,6 +98,9 @@ impl Sessions {
             }
             match message {
                 Message::RecentUsage(usage) => self.reported.set_usage(key.node, usage),
+                Message::LoadReport(report) => {
+                    self.loads.set_report(&self.core.published.state(), key, report)
+                }
                 Message::StoredNames(names) => self.reported.set_names(key.node, names),
                 _ => {
                     self.with_dispatcher(|dispatcher, _, now| dispatcher.handle_message(key, message, now))?;
@@ -127,6 +131,7 @@ impl Sessions {
 
     /// Sends the session's messages until the agent has disconnected.
     async fn write(&self, key: SessionKey, session: &SessionSignals, outgoing: &Outgoing) {
+        let mut load_query = self.loads.watch_query();
         loop {
             let messages = self.with_dispatcher(|dispatcher, state, _| dispatcher.take_messages(key, state));
             let has_nothing_to_send = messages.is_empty();
@@ -139,6 +144,12 @@ impl Sessions {
             if has_nothing_to_send {
                 tokio::select! {
                     () = session.messages_due.notified() => {}
+                    Ok(()) = load_query.changed() => {
+                        let message = Some(OutgoingMessage::LoadQuery(load_query.borrow_and_update().clone()));
+                        if outgoing.send(Ok(ControllerMessage { message })).await.is_err() {
+                            return;
+                        }
+                    }
                     () = outgoing.closed() => return,
                 }
             }

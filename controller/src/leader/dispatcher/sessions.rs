@@ -30,6 +30,8 @@ pub struct Sessions {
     pub(super) streams: Streams,
     /// Measurements that the agents have sent.
     pub reported: Reported,
+    /// Loads of the services that scale by themselves.
+    pub(crate) loads: crate::scaling::ReportedLoads,
     /// Notified when there are commands to propose.
     pub(super) commands_due: Notify,
     /// Notified when reports were applied, so that there may be room for more.
@@ -76,6 +78,7 @@ impl Sessions {
             signals: Mutex::default(),
             streams: Streams::default(),
             reported: Reported::default(),
+            loads: crate::scaling::ReportedLoads::default(),
             commands_due: Notify::new(),
             reports_applied: Notify::new(),
         })

@@ -139,6 +139,8 @@ fn measure_declared(state: &State, service: &Service) -> Usage {
 
 fn measure_spec(state: &State, name: &ServiceName, spec: &ServiceSpec) -> Usage {
     let tasks = match spec.mode {
+        // A request must always be able to wake a service.
+        _ if spec.is_asleep() => 1,
         // A job with a schedule starts all its tasks at once.
         Mode::ReplicatedJob { completions, concurrent } if concurrent > 0 && spec.schedule.is_none() => {
             completions.min(concurrent).into()

@@ -155,6 +155,7 @@ impl ServiceSpec {
             rollback,
             canary,
             endpoint_mode: _,
+            scale,
             local_traffic,
             run,
             depends_on,
@@ -174,6 +175,9 @@ impl ServiceSpec {
             return Level::SIXTH;
         }
         if image_policy.is_some() {
+            return Level::SIXTH;
+        }
+        if scale.is_some() {
             return Level::SIXTH;
         }
         if schedule.is_some() || declared_by.is_some() {

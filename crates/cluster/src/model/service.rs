@@ -76,6 +76,9 @@ pub struct ServiceSpec {
     pub canary: Option<Canary>,
     /// Addresses under which other services reach this one: a virtual IP, or the addresses of its tasks.
     pub endpoint_mode: EndpointMode,
+    /// Set if the cluster chooses the number in `mode` by the load. (Since feature level 6.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub scale: Option<Box<super::ScalePolicy>>,
     /// True if a connection to a port that is published on every node goes to a task on the node that
     /// accepted the connection, if that node has a task of the service.
     #[serde(skip_serializing_if = "is_default")]
@@ -225,6 +228,9 @@ pub struct Service {
     /// Results of the checks for new images. (Since feature level 6.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub image_history: Arc<ImageHistory>,
+    /// Changes of the number of tasks by the load. (Since feature level 6.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub scaling: Arc<super::ScalingHistory>,
     /// Latest executions of a job with a schedule, oldest first. (Since feature level 5.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub executions: Vec<Execution>,

@@ -47,6 +47,12 @@ pub(super) fn write_notes(
     if has_placements {
         notes.extend(explain_directories(before, after, service));
     }
+    let is_newly_scaled =
+        before.service(service.id).is_none_or(|known| known.spec.scale != service.spec.scale);
+    let can_multiply = service.spec.active_scale().is_some_and(|policy| policy.max > 1);
+    if is_newly_scaled && can_multiply && service.writes_data(service.template_version) {
+        notes.push("it writes data, and its load starts further tasks and stops any of them: for a database, set max to 1".to_owned());
+    }
     if has_placements && matches!(service.spec.mode, Mode::Replicated { .. }) {
         notes.extend(explain_shared_nodes(after, service));
     }

@@ -102,11 +102,12 @@ const ORDERED: [&str; 2] = ["command", "entrypoint"];
 /// Parts of the spec that the general conversion skips, as JSON pointers. [`collect_settings`] formats most of them
 /// itself. It shows neither the number of restarts nor `docker_settings`, which is serialized as `posted` and only contains
 /// what a client of Docker's API wrote.
-const CUSTOM_FORMATS: [&str; 14] = [
+const CUSTOM_FORMATS: &[&str] = &[
     "/update/chose_default_monitor",
     "/rollback/chose_default_monitor",
     "/mode",
     "/posted",
+    "/scale",
     "/depends_on",
     "/template/restarted",
     "/template/placement/constraints",
@@ -162,6 +163,12 @@ pub(super) fn collect_settings(stack: &str, spec: &ServiceSpec) -> Settings {
         if config.chose_default_monitor {
             let monitor = format_duration(config.monitor);
             text(&format!("deploy.{name}.monitor"), format!("{monitor} (also between batches)"));
+        }
+    }
+    if let Some(policy) = &spec.scale {
+        let suspended = policy.suspended.then(|| ("suspended", "true".to_owned()));
+        for (key, value) in policy.list_settings().into_iter().chain(suspended) {
+            text(&format!("deploy.x-wharf-scale.{key}"), value);
         }
     }
     match spec.mode {

@@ -81,6 +81,7 @@ impl Routing {
             Reach::Network(network.vni)
         };
         self.table.services.insert(service.id.0, reach);
+        self.table.sleepers.extend(service.spec.can_sleep().then_some(service.id.0));
         Ok(service.id.0)
     }
 }

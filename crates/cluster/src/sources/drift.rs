@@ -39,6 +39,9 @@ pub(super) fn list_changed_settings(service: &Service, applied: &ServiceSpec) ->
     if service.rollout.as_ref().is_some_and(Rollout::is_automatic_rollback) {
         current.template.clone_from(&applied.template);
     }
+    if current.active_scale().is_some() && applied.scale.is_some() {
+        current.mode = applied.mode;
+    }
     if service.image_history.installed.is_some() {
         current.template.container.image.clone_from(&applied.template.container.image);
     }

@@ -9,6 +9,7 @@ pub(crate) mod events;
 pub(crate) mod executions;
 pub(crate) mod image_updates;
 pub(crate) mod runs;
+pub(crate) mod scaling;
 pub(crate) mod single_services;
 pub(crate) mod stacks;
 
@@ -142,8 +143,10 @@ pub(crate) fn scale(replicas: &[(ServiceName, u32)]) -> Handler<'_> {
             };
             let suspended = mode == Mode::GlobalJob && *number == 0;
             let schedule = service.spec.schedule.clone().map(|schedule| Schedule { suspended, ..schedule });
-            if mode != service.spec.mode || schedule != service.spec.schedule {
-                let spec = Arc::new(ServiceSpec { mode, schedule, ..(*service.spec).clone() });
+            let mut spec = ServiceSpec { mode, schedule, ..(*service.spec).clone() };
+            scaling::accept_number(name, &mut spec)?;
+            if spec != *service.spec {
+                let spec = Arc::new(spec);
                 stacks.push(name.stack.clone());
                 events.push(Event::ServiceUpdated {
                     id: service.id,

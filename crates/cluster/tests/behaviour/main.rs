@@ -57,6 +57,7 @@ mod route_settings;
 mod route_sources;
 mod routes;
 mod runs;
+mod scaling;
 mod scheduled_jobs;
 mod services;
 mod single_attempts;

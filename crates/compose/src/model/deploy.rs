@@ -15,6 +15,8 @@ pub struct Deploy {
     pub mode: DeployMode,
     /// Number of tasks. It is always set in replicated modes, and never in global modes.
     pub replicas: Option<u32>,
+    /// Limits and targets by which the cluster changes this number (`x-wharf-scale`).
+    pub scale: Option<wharf_cluster::model::ScalePolicy>,
     /// Labels of the service. Labels of containers are in [`Service::container`](super::Service::container).
     pub labels: BTreeMap<String, String>,
     /// Limits and reservations of each task.
@@ -42,6 +44,7 @@ impl Default for Deploy {
         Self {
             mode: DeployMode::Replicated,
             replicas: Some(1),
+            scale: None,
             labels: BTreeMap::new(),
             resources: Resources::default(),
             devices: Vec::new(),

@@ -10,6 +10,7 @@ use super::canary::parse_canary;
 use super::devices;
 use super::field::{Field, Object};
 use super::neighbours;
+use super::scale;
 use super::schedule;
 use crate::model::{Deploy, DeployMode, DeviceRequest, RestartPolicy, UpdateConfig};
 use crate::report::Report;
@@ -51,6 +52,8 @@ pub(super) fn parse_deploy(service: &Object<'_>, report: &mut Report) -> Deploy 
     let deploy = Deploy {
         mode,
         replicas,
+        scale: get_field("x-wharf-scale")
+            .and_then(|field| scale::parse_scale(&field, mode, &resources, report)),
         labels,
         resources,
         devices,

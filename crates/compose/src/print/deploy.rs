@@ -26,6 +26,7 @@ impl Print for Deploy {
         Mapping::default()
             .with_text("mode", mode.map(|(keyword, _)| keyword))
             .with("replicas", &self.replicas)
+            .with("x-wharf-scale", &self.scale)
             .with_set("labels", &self.labels)
             .with_section("resources", &resources)
             .with_section("placement", &placement)
@@ -36,6 +37,14 @@ impl Print for Deploy {
             .with_set_text("endpoint_mode", &self.endpoint_mode)
             .with("x-wharf-schedule", &self.schedule)
             .into()
+    }
+}
+
+impl Print for wharf_cluster::model::ScalePolicy {
+    fn print(&self) -> Value {
+        let limits = Mapping::default().with("min", &self.min).with("max", &self.max);
+        let others = self.list_settings().into_iter().filter(|(key, _)| !matches!(*key, "min" | "max"));
+        others.fold(limits, |mapping, (key, value)| mapping.with(key, &value)).into()
     }
 }
 

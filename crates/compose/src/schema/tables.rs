@@ -472,6 +472,7 @@ static DEPLOY: Shape = Shape {
         key("rollback_config", Object(&UPDATE_CONFIG), Deep),
         key("update_config", Object(&UPDATE_CONFIG), Deep),
         key("x-wharf-canary", Object(&CANARY), Deep),
+        key("x-wharf-scale", Object(&SCALE), Deep),
         key("x-wharf-schedule", Object(&SCHEDULE), Deep),
     ],
     unsupported: &[],
@@ -485,6 +486,18 @@ static IMAGE_POLICY: Shape = Shape {
         key("report_only", Value, Replace),
         key("time_zone", Value, Replace),
         key("window", Value, Replace),
+    ],
+    unsupported: &[],
+};
+
+static SCALE: Shape = Shape {
+    keys: &[
+        key("cooldown", Value, Replace),
+        key("cpus", Value, Replace),
+        key("max", Value, Replace),
+        key("memory", Value, Replace),
+        key("min", Value, Replace),
+        key("requests", Value, Replace),
     ],
     unsupported: &[],
 };

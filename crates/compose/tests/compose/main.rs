@@ -17,4 +17,5 @@ mod ofelia;
 mod properties;
 mod real_files;
 mod references;
+mod scale;
 mod schedules;

@@ -36,6 +36,16 @@ const MEANINGS: &[(&str, &str)] = &[
         "x-wharf-strategy",
         "`spread` selects the node with the fewest tasks, `binpack` the fullest one with room.",
     ),
+    ("x-wharf-scale", "Makes the number of tasks follow the load."),
+    (
+        "x-wharf-scale.cooldown",
+        "Time for which the load must be lower before tasks are removed. The default is `5m`.",
+    ),
+    ("x-wharf-scale.cpus", "Target for one task, as `0.5`, or as `70%` of its reservation or limit."),
+    ("x-wharf-scale.max", "Largest number of tasks."),
+    ("x-wharf-scale.memory", "Target for one task, as `200m`, or as `70%` of its reservation or limit."),
+    ("x-wharf-scale.min", "Smallest number of tasks. The default is 1. With 0, an idle service sleeps."),
+    ("x-wharf-scale.requests", "Target for one task, in requests per second of the service's routes."),
     ("x-wharf-update", "Makes the service follow new images. A text is short for `follow`."),
     (
         "x-wharf-update.follow",

@@ -175,6 +175,7 @@ fn render_settings(service: &Service, routes: &[Route]) -> Markup {
         ("Image", container.image.clone()),
         ("Image updates", service.image_update.as_deref().map(describe_image_update).unwrap_or_default()),
         ("Mode", service.mode.clone()),
+        ("Scaling", wharf_proto::display::describe_scaling(service)),
         (
             "Schedule",
             service

@@ -90,6 +90,7 @@ impl Server {
 /// Tasks between which requests are distributed.
 #[derive(Default)]
 pub(crate) struct Pool {
+    pub(super) demand: super::demand::Demand,
     servers: RwLock<Vec<Arc<Server>>>,
     /// They are not among `servers`.
     pub(super) canaries: RwLock<Vec<Canaries>>,
@@ -228,6 +229,26 @@ impl Pools {
 
     pub(crate) fn read_canaries(&self) -> Vec<CanaryCounters> {
         self.ledgers.read()
+    }
+
+    /// Marks the pools of the services that stop while they are idle.
+    pub(crate) fn set_sleepers(&self, sleepers: &[u64]) {
+        for (key, pool) in self.pools.iter().filter_map(|(key, pool)| Some((key, pool.upgrade()?))) {
+            pool.demand.set_can_sleep(key.services.iter().any(|id| sleepers.contains(id)));
+        }
+    }
+
+    /// Returns the requests of each service that has had any.
+    pub(crate) fn read_demand(&self) -> std::collections::BTreeMap<u64, control::Demand> {
+        let mut sums = std::collections::BTreeMap::<u64, control::Demand>::new();
+        for (key, pool) in self.pools.iter().filter_map(|(key, pool)| Some((key, pool.upgrade()?))) {
+            let part = pool.demand.read(key.services.len());
+            for id in key.services.iter().filter(|_| part.requests > 0) {
+                let sum = sums.entry(*id).or_default();
+                (sum.requests, sum.open) = (sum.requests + part.requests, sum.open + part.open);
+            }
+        }
+        sums
     }
 
     /// Returns the sockets of tasks that have left their pools, but still have requests.

@@ -204,6 +204,11 @@ async fn describe_service(
         "Running",
         &format!("{} of {} ({} up to date)", service.running, service.desired, service.up_to_date),
     );
+    add_line(&mut text, "Scaling", &wharf_proto::display::describe_scaling(service));
+    for change in service.scaling.iter().flat_map(|scaling| &scaling.changes) {
+        let line = format!("{} at {}: {}", change.to, format_timestamp(change.at), change.reason);
+        add_line(&mut text, "  Scaled", &format!("{} to {line}", change.from));
+    }
     add_line(&mut text, "Version", &service.template.to_string());
     add_line(&mut text, "Updated", &format_timestamp(service.updated));
     if let Some(rollout) = &service.rollout {

@@ -222,7 +222,10 @@ impl DispatcherState {
             }
             Message::ProxyStatus(status) => self.handle_proxy_status(session.node, status),
             // No decision of the dispatcher depends on measurements, or on the images of a node.
-            Message::RecentUsage(_) | Message::StoredNames(_) | Message::OfferedImages(_) => {}
+            Message::LoadReport(_)
+            | Message::RecentUsage(_)
+            | Message::StoredNames(_)
+            | Message::OfferedImages(_) => {}
             Message::Hello(_) => {
                 return Err(SessionRefusal::Invalid(
                     "hello: is only valid as the first message of a session".to_owned(),

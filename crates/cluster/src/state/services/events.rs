@@ -250,6 +250,7 @@ fn new_service(id: ServiceId, name: ServiceName, spec: &Arc<ServiceSpec>, now: T
         updated: now,
         executions: Vec::new(),
         image_history: Arc::default(),
+        scaling: Arc::default(),
         handled_until: if spec.schedule.is_some() { now } else { Timestamp::default() },
     }
 }
@@ -297,6 +298,7 @@ fn update_service(
     service.version += 1;
     service.updated = now;
     change_schedule(service, spec, now);
+    super::scaling::note_change(service, spec);
     super::image_updates::note_change(service, spec, rollout);
     let author = find_template_author(service, spec, template_version, rollout);
     service.spec = spec.clone();

@@ -34,6 +34,11 @@ pub(crate) fn apply<'a>(name: &'a ServiceName, spec: &'a ServiceSpec, expected_v
         projects::check_files(state, &name.stack, &spec.template.container)?;
         let mut spec = spec.clone();
         spec.template.container.files.iter_mut().try_for_each(|file| set_file_version(state, file))?;
+        match known.map(|service| &*service.spec) {
+            // The version shows that the client has read the present number, and wants another one.
+            Some(current) if current.mode != spec.mode => services::scaling::accept_number(name, &mut spec)?,
+            current => crate::scaling::keep_number(current, &mut spec),
+        }
         ports::assign_numbers(state, [(name.clone(), &mut spec.template.container)].into_iter())?;
         let id = known.map_or(ServiceId(state.next_id), |service| service.id);
         let wanted = [(name, &spec.template.container)];

@@ -47,6 +47,7 @@ pub(crate) fn apply(spec: &StackSpec, expected_version: Option<u64>) -> Handler<
             )));
         }
         let mut spec = files::set_file_versions(state, spec)?;
+        crate::scaling::keep_scaled_numbers(state, &mut spec);
         let full_name = |short: &str| ServiceName::new(&spec.name, short);
         // Choose published ports where the user did not. The created services store them as part of their spec.
         ports::assign_numbers(

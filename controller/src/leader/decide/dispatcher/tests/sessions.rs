@@ -21,6 +21,7 @@ fn list_kinds(messages: &[Message]) -> Vec<&'static str> {
         Message::NetworkNews(_) => "networks",
         Message::TasksReleased(_) => "released",
         Message::Registries(_) => "registries",
+        Message::LoadQuery(_) => "load query",
         Message::ProxyNews(_) => "proxy",
         Message::FloatingAddress(_) => "floating address",
     };

@@ -1,0 +1,145 @@
+//! Loop of the leader that makes the number of tasks follow the load. `wharf_cluster::scaling` decides.
+
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
+
+use crate::{
+    core::Core,
+    leader::{decide::dispatcher::SessionKey, dispatcher::Sessions},
+    propose::WriteError,
+};
+use wharf_cluster::{
+    ids::{NodeId, ServiceId, TaskId},
+    model::NodeState,
+    routing::Routing,
+    scaling::{Loads, Scaler, TaskLoad, Traffic, list_scaled_services},
+    state::State,
+};
+use wharf_proto::v1::{LoadQuery, LoadReport};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Time for which a report with entries counts. An empty one counts as long as its session, so an idle node costs nothing.
+const REPORT_LIFETIME: Duration = Duration::from_secs(10);
+/// Largest number of tasks, and of services, in a report.
+const MAX_ENTRIES: usize = 10_000;
+
+/// What the leader asks the agents about loads during one term, and their answers.
+#[derive(Default)]
+pub(crate) struct ReportedLoads {
+    query: watch::Sender<LoadQuery>,
+    reports: Mutex<BTreeMap<NodeId, NodeReport>>,
+    /// Notified when a request waits for a sleeping service.
+    wake_due: Notify,
+}
+
+struct NodeReport {
+    session: SessionKey,
+    received: Instant,
+    report: LoadReport,
+}
+
+impl ReportedLoads {
+    /// Returns the query for a new session. It is marked as changed unless it is empty.
+    pub(crate) fn watch_query(&self) -> watch::Receiver<LoadQuery> {
+        let mut query = self.query.subscribe();
+        if *query.borrow() != LoadQuery::default() {
+            query.mark_changed();
+        }
+        query
+    }
+
+    /// Replaces the report of a node.
+    pub(crate) fn set_report(&self, state: &State, session: SessionKey, mut report: LoadReport) {
+        report.tasks.truncate(MAX_ENTRIES);
+        report.services.truncate(MAX_ENTRIES);
+        let mut services =
+            report.services.iter().filter_map(|traffic| state.service(ServiceId(traffic.service)));
+        let is_wake_due = services.any(|service| service.spec.is_asleep());
+        self.reports.lock().insert(session.node, NodeReport { session, received: Instant::now(), report });
+        if is_wake_due {
+            self.wake_due.notify_one();
+        }
+    }
+
+    /// Forgets the report of a session that has ended.
+    pub(crate) fn remove_report(&self, session: SessionKey) {
+        let mut reports = self.reports.lock();
+        if reports.get(&session.node).is_some_and(|known| known.session == session) {
+            reports.remove(&session.node);
+        }
+    }
+
+    /// Adds up the reports that are not too old.
+    fn collect(&self, state: &State, routing: &Routing, query: &LoadQuery) -> Loads {
+        let routed = query.counted.iter().filter(|id| routing.table.services.contains_key(*id));
+        let mut loads = Loads::default();
+        loads.traffic.extend(routed.map(|id| (ServiceId(*id), Traffic::default())));
+        let mut reports = self.reports.lock();
+        reports.retain(|_, known| {
+            known.received.elapsed() < REPORT_LIFETIME
+                || known.report.tasks.is_empty() && known.report.services.is_empty()
+        });
+        for (node, NodeReport { report, .. }) in &*reports {
+            // A node speaks only for its own tasks.
+            let is_own = |id: u64| state.task(TaskId(id)).is_some_and(|task| task.node == Some(*node));
+            for load in report.tasks.iter().filter(|load| is_own(load.task)) {
+                loads
+                    .tasks
+                    .insert(TaskId(load.task), TaskLoad { nano_cpus: load.nano_cpus, memory: load.memory });
+            }
+            for part in &report.services {
+                if let Some(sum) = loads.traffic.get_mut(&ServiceId(part.service)) {
+                    sum.milli_requests = sum.milli_requests.saturating_add(part.milli_requests);
+                    sum.open = sum.open.saturating_add(part.open);
+                }
+            }
+        }
+        loads.has_all_traffic = loads.traffic.is_empty()
+            || state.nodes().all(|node| {
+                reports.get(&node.id).is_some_and(|known| known.report.counts_requests)
+                    || node.status.state == NodeState::Down
+                    || routing.list_ports(state, node).is_empty()
+            });
+        loads
+    }
+}
+
+fn create_query(state: &State) -> LoadQuery {
+    let mut query = LoadQuery::default();
+    for (service, policy) in list_scaled_services(state) {
+        query.measured.extend(policy.measures_tasks().then_some(service.id.0));
+        query.counted.extend((policy.milli_requests > 0 || policy.min == 0).then_some(service.id.0));
+    }
+    query
+}
+
+/// Runs while this controller leads.
+pub(crate) async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), WriteError> {
+    let (mut scaler, reported) = (Scaler::default(), &sessions.loads);
+    loop {
+        let state = core.published.state();
+        let query = create_query(&state);
+        reported.query.send_if_modified(|last| std::mem::replace(last, query.clone()) != query);
+        let loads = if query == LoadQuery::default() {
+            Loads::default()
+        } else {
+            let routing = sessions.with_dispatcher(|dispatcher, state, _| dispatcher.find_routing(state));
+            reported.collect(&state, &routing, &query)
+        };
+        let commands = scaler.decide(&state, &loads, core.proposer.now());
+        drop(state);
+        if commands.is_empty() {
+            // A timeout is as good as a notification.
+            let _ = tokio::time::timeout(INTERVAL, reported.wake_due.notified()).await;
+        } else {
+            // The next round follows at once, because a service that has woken may depend on one that sleeps.
+            core.proposer.propose_all(commands).await?;
+        }
+    }
+}

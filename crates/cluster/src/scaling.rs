@@ -1,0 +1,200 @@
+//! Decides how many tasks a service with `deploy.x-wharf-scale` gets. The leader collects the loads and proposes the commands
+//! (`controller/src/scaling.rs`).
+//!
+//! Tasks are added at once, and removed only down to the highest need of the cooldown. They are added above 110 % of the target and
+//! removed below 100 %, so a load that jitters changes nothing.
+//!
+//! * `need`: the tasks that the present load needs
+//! * `kept_numbers`: keeps `apply` from resetting the number
+
+mod kept_numbers;
+mod need;
+
+pub(crate) use kept_numbers::keep_number;
+pub use kept_numbers::keep_scaled_numbers;
+
+use crate::{
+    access::check_quotas,
+    command::Command,
+    ids::{ServiceId, TaskId, Timestamp},
+    model::{Mode, ScalePolicy, ScalingObstacle, Service, ServiceSpec},
+    state::{State, apply, derive_events},
+};
+use need::find_need;
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+    time::Duration,
+};
+use wharf_units::format_duration;
+
+/// Milliseconds for which an obstacle must exist, or be gone, before that is recorded.
+const OBSTACLE_DELAY: u64 = 10_000;
+
+/// Latest measurements of all nodes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Loads {
+    /// Use of the tasks that are measured.
+    pub tasks: BTreeMap<TaskId, TaskLoad>,
+    /// Requests of each scaled service that a route leads to, also if it has none.
+    pub traffic: BTreeMap<ServiceId, Traffic>,
+    /// True if `traffic` has the requests of all proxies.
+    pub has_all_traffic: bool,
+}
+
+/// Resources that a task uses.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TaskLoad {
+    /// Billionths of a CPU.
+    pub nano_cpus: u64,
+    /// Bytes.
+    pub memory: u64,
+}
+
+/// Requests of a service.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Traffic {
+    /// Thousandths of a request per second.
+    pub milli_requests: u64,
+    /// Number of requests that wait for a task, or have not ended.
+    pub open: u64,
+}
+
+/// Scaler of one leader. A new one knows no earlier load, so it removes no task for a whole cooldown.
+#[derive(Clone, Debug, Default)]
+pub struct Scaler {
+    services: BTreeMap<ServiceId, Observation>,
+}
+
+/// What a scaler has seen of one service.
+#[derive(Clone, Debug, Default)]
+struct Observation {
+    /// Number of tasks after the last decision. Any other number was chosen by somebody else.
+    replicas: u32,
+    /// Needs of the cooldown that no later one has reached, each with its time and reason. The first is the highest.
+    peaks: VecDeque<(Timestamp, u32, String)>,
+    /// Present obstacle, and the time since which it is the same.
+    obstacle: (Option<ScalingObstacle>, Timestamp),
+}
+
+impl Scaler {
+    /// Returns the commands that make all services follow their loads. They must be applied before the next call.
+    pub fn decide(&mut self, state: &State, loads: &Loads, now: Timestamp) -> Vec<Command> {
+        let (mut known, mut commands) = (std::mem::take(&mut self.services), Vec::new());
+        // Services can share a quota, so each decision sees those before it.
+        let mut after = state.clone();
+        for (service, policy) in list_scaled_services(state) {
+            let mut observation = known.remove(&service.id).unwrap_or_default();
+            let (change, obstacle) = observation.decide(&after, service, policy, loads, now);
+            if let Some((replicas, reason)) = change {
+                let (version, reason) = (service.version, reason.into());
+                let command = Command::ScaleByLoad { service: service.id, version, replicas, reason };
+                for event in derive_events(&after, &command).unwrap_or_default() {
+                    apply(&mut after, &event);
+                }
+                commands.push(command);
+            }
+            if observation.obstacle.0 != obstacle || observation.obstacle.1 == Timestamp::default() {
+                observation.obstacle = (obstacle, now);
+            }
+            if service.scaling.obstacle != obstacle
+                && now.millis_since(observation.obstacle.1) >= OBSTACLE_DELAY
+            {
+                commands.push(Command::ExplainScaling { service: service.id, obstacle });
+            }
+            self.services.insert(service.id, observation);
+        }
+        commands
+    }
+}
+
+impl Observation {
+    /// Returns the next number of tasks with its reason, if it differs, and what keeps it from following the load.
+    fn decide(
+        &mut self,
+        state: &State,
+        service: &Service,
+        policy: &ScalePolicy,
+        loads: &Loads,
+        now: Timestamp,
+    ) -> (Option<(u32, String)>, Option<ScalingObstacle>) {
+        let replicas = count_replicas(&service.spec);
+        let need = find_need(state, service, policy, loads, now);
+        // New tasks could be of the failed version, and removed ones the last good ones.
+        let is_paused = service.is_paused() && replicas > 0;
+        if self.replicas != replicas {
+            self.peaks.clear();
+        }
+        // A rollback can restore settings with which the service must not sleep.
+        let is_unsettled = is_updating(service) || service.spec.check_scale().is_err();
+        if self.replicas != replicas || need.doubt.is_some() || is_unsettled {
+            self.add_peak(now, replicas, "");
+        }
+        let wanted = if is_paused { replicas } else { policy.limit(need.tasks) };
+        let allowed = if wanted > replicas { limit_to_quotas(state, service, wanted) } else { wanted };
+        self.add_peak(now, allowed, &need.reason);
+        self.peaks.retain(|(at, ..)| now.millis_since(*at) <= policy.cooldown);
+        let change = match self.peaks.front() {
+            _ if allowed > replicas => Some((allowed, need.reason)),
+            Some((_, peak, reason)) if *peak < replicas => {
+                let cooldown = format_duration(Duration::from_millis(policy.cooldown));
+                let reason = match peak {
+                    0 => format!("it was idle for {cooldown}"),
+                    _ => format!("{reason}; it was not higher for {cooldown}"),
+                };
+                Some((policy.limit(*peak), reason))
+            }
+            _ => None,
+        };
+        self.replicas = change.as_ref().map_or(replicas, |(next, _)| *next);
+        let obstacle = if is_paused {
+            Some(ScalingObstacle::PausedUpdate)
+        } else if allowed < wanted {
+            Some(ScalingObstacle::Quota)
+        } else if need.tasks > policy.max {
+            Some(ScalingObstacle::Maximum)
+        } else {
+            need.doubt.filter(|_| replicas > 0)
+        };
+        (change, obstacle)
+    }
+
+    fn add_peak(&mut self, now: Timestamp, tasks: u32, reason: &str) {
+        self.peaks.retain(|(_, earlier, _)| *earlier > tasks);
+        self.peaks.push_back((now, tasks, reason.to_owned()));
+    }
+}
+
+/// Returns the highest number of tasks up to `wanted` that the quotas allow, and at least the present one.
+fn limit_to_quotas(state: &State, service: &Service, wanted: u32) -> u32 {
+    let is_allowed = |replicas: u32| {
+        check_quotas(state, &Command::ScaleServices { replicas: vec![(service.name.clone(), replicas)] })
+            .is_ok()
+    };
+    // A quota counts a sleeping service with one task, so it can always wake.
+    let (mut allowed, mut highest) = (count_replicas(&service.spec).max(1), wanted);
+    // A service that stays at its quota needs only this check.
+    if allowed < highest && !is_allowed(allowed + 1) {
+        return allowed;
+    }
+    while allowed < highest {
+        let middle = allowed + (highest - allowed).div_ceil(2);
+        (allowed, highest) = if is_allowed(middle) { (middle, highest) } else { (allowed, middle - 1) };
+    }
+    allowed
+}
+
+/// Returns the services whose number of tasks follows their load, with their settings.
+pub fn list_scaled_services(state: &State) -> impl Iterator<Item = (&Arc<Service>, &ScalePolicy)> {
+    let services = state.services().filter(|service| !service.removing);
+    services.filter_map(|service| Some((service, service.spec.active_scale()?)))
+}
+
+fn is_updating(service: &Service) -> bool {
+    service.rollout.as_ref().is_some_and(|rollout| rollout.state.is_active())
+}
+
+/// Returns the number of tasks of a replicated service, and 0 for other modes.
+pub(crate) fn count_replicas(spec: &ServiceSpec) -> u32 {
+    if let Mode::Replicated { replicas } = spec.mode { replicas } else { 0 }
+}

@@ -1,0 +1,142 @@
+//! Calculates how many tasks the present load of a service needs.
+//!
+//! The calculation divides the load of the whole service by the target for one task. Unlike an average, this sum does not depend on
+//! the number of tasks, so tasks that are still starting cause no further ones.
+
+use super::{Loads, TaskLoad, count_replicas, is_updating};
+use crate::{
+    ids::Timestamp,
+    model::{Mode, ScalePolicy, ScalingObstacle, Service, TaskState},
+    state::State,
+};
+use wharf_units::{format_bytes, format_cpus};
+
+/// Share in percent by which the load may exceed the target before a task is added.
+const TOLERANCE: u128 = 10;
+/// Milliseconds for which a new task counts with at most the target. Many programs are busy with their own start.
+const WARM_UP: u64 = 10_000;
+
+/// Function that writes an amount with its unit.
+type Format = fn(u64) -> String;
+
+/// Tasks that a service needs at one moment.
+pub(super) struct Need {
+    /// Number of tasks, without regard to the limits.
+    pub(super) tasks: u32,
+    /// Explanation of the number, for users.
+    pub(super) reason: String,
+    /// Reason why the real need may be higher.
+    pub(super) doubt: Option<ScalingObstacle>,
+}
+
+/// Returns what a service needs. It is more than the service has only if the load exceeds the tolerance.
+pub(super) fn find_need(
+    state: &State,
+    service: &Service,
+    policy: &ScalePolicy,
+    loads: &Loads,
+    now: Timestamp,
+) -> Need {
+    let replicas = count_replicas(&service.spec);
+    let (used, has_all_tasks) = sum_tasks(state, service, policy, loads, now);
+    let route = loads.traffic.get(&service.id);
+    let traffic = route.copied().unwrap_or_default();
+    let targets: [(u64, u64, Format); 3] = [
+        (used.nano_cpus, policy.nano_cpus, describe_cpus),
+        (used.memory, policy.memory, describe_memory),
+        (traffic.milli_requests, policy.milli_requests, describe_requests),
+    ];
+    let by_targets =
+        targets.into_iter().filter(|(_, target, _)| *target > 0).map(|(load, target, format)| {
+            let reason =
+                format!("the load is {}, and the target for a task is {}", format(load), format(target));
+            (count_tasks(load, target, replicas), reason)
+        });
+    let (mut tasks, mut reason) = by_targets.max_by_key(|(tasks, _)| *tasks).unwrap_or_default();
+    let has_dependents = state.dependents_of(&service.name).next().is_some();
+    let lacks_route = route.is_none() && (policy.milli_requests > 0 || policy.min == 0 && !has_dependents);
+    if policy.min == 0 && tasks <= 1 {
+        let cause = if traffic.milli_requests > 0 || traffic.open > 0 {
+            Some("it has a request".to_owned())
+        } else {
+            find_running_dependent(state, service).map(|other| format!("{} depends on it", other.name))
+        };
+        tasks = u32::from(cause.is_some());
+        // The figures explain best why several tasks become one.
+        if let Some(cause) = cause.filter(|_| replicas == 0 || reason.is_empty()) {
+            reason = cause;
+        }
+    }
+    let counts_requests = route.is_some() && (policy.milli_requests > 0 || policy.min == 0);
+    let doubt = if lacks_route {
+        Some(ScalingObstacle::NoRoute)
+    } else if counts_requests && !loads.has_all_traffic {
+        Some(ScalingObstacle::UncountedRequests)
+    } else {
+        (policy.measures_tasks() && !has_all_tasks).then_some(ScalingObstacle::UnmeasuredTasks)
+    };
+    Need { tasks, reason, doubt }
+}
+
+/// Returns the number of tasks that keeps each within the target. `replicas` stays if it is nearly enough.
+fn count_tasks(load: u64, target: u64, replicas: u32) -> u32 {
+    let tasks = u32::try_from(load.div_ceil(target)).unwrap_or(u32::MAX);
+    let is_tolerated =
+        u128::from(load) * 100 <= u128::from(target) * u128::from(replicas) * (100 + TOLERANCE);
+    if is_tolerated { tasks.min(replicas) } else { tasks }
+}
+
+fn describe_cpus(nano_cpus: u64) -> String {
+    format!("{} CPUs", format_cpus(round(nano_cpus, 1_000_000)))
+}
+
+fn describe_memory(bytes: u64) -> String {
+    format!("{} of memory", format_bytes(bytes))
+}
+
+fn describe_requests(milli_requests: u64) -> String {
+    format!("{} requests per second", round(milli_requests, 1) as f64 / 1000.0)
+}
+
+/// Rounds a number to a multiple of `unit`, and to three digits.
+fn round(number: u64, unit: u64) -> u64 {
+    let step = unit.max(10_u64.pow(number.checked_ilog10().unwrap_or(0).saturating_sub(2)));
+    number.saturating_add(step / 2) / step * step
+}
+
+/// Returns what the running tasks use together, and whether this is the whole load.
+fn sum_tasks(
+    state: &State,
+    service: &Service,
+    policy: &ScalePolicy,
+    loads: &Loads,
+    now: Timestamp,
+) -> (TaskLoad, bool) {
+    let (mut sum, mut is_complete, mut has_task) = (TaskLoad::default(), true, false);
+    let tasks = state.tasks_of(service.id);
+    for task in tasks.filter(|task| task.is_wanted() && task.status.state == TaskState::Running) {
+        has_task = true;
+        let Some(mut load) = loads.tasks.get(&task.id).copied() else {
+            is_complete = false;
+            continue;
+        };
+        if task.status.running.is_some_and(|since| now.millis_since(since) < WARM_UP) {
+            load.nano_cpus = load.nano_cpus.min(policy.nano_cpus);
+            load.memory = load.memory.min(policy.memory);
+        }
+        sum.nano_cpus = sum.nano_cpus.saturating_add(load.nano_cpus);
+        sum.memory = sum.memory.saturating_add(load.memory);
+    }
+    // Tasks that fail use nothing, whatever the load is.
+    (sum, is_complete && (has_task || service.spec.is_asleep()))
+}
+
+/// Returns a service that depends on this one, and runs or is about to.
+fn find_running_dependent<'a>(state: &'a State, service: &'a Service) -> Option<&'a Service> {
+    let is_running = |other: &Service| match other.spec.mode {
+        // A rollout waits for the dependencies, also if it has no task to replace.
+        Mode::Replicated { replicas } => replicas > 0 || is_updating(other),
+        _ => state.tasks_of(other.id).any(|task| task.is_wanted()),
+    };
+    state.dependents_of(&service.name).map(|other| &**other).find(|other| is_running(other))
+}

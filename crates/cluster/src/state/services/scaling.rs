@@ -1,0 +1,117 @@
+//! Commands and events of services whose number of tasks follows their load. [`crate::scaling`] makes the decisions.
+
+use crate::{
+    event::Event,
+    ids::ServiceId,
+    level::Level,
+    model::{Mode, ScalingChange, ScalingObstacle, Service, ServiceName, ServiceSpec},
+    orchestrator::ReconcileQueue,
+    scaling::count_replicas,
+    state::{
+        Rejection, State,
+        domain::{Domain, change},
+        handler::{Handler, Rules},
+        history::Content,
+    },
+};
+use std::sync::Arc;
+
+/// Number of changes that a service remembers.
+const KEPT_CHANGES: usize = 10;
+
+/// Changes the number of tasks, unless the service has changed since the decision. The version of the stack stays, because a plan
+/// that was made with the old number is still right.
+pub(crate) fn scale(id: ServiceId, version: u64, replicas: u32, reason: &Arc<str>) -> Handler<'_> {
+    Rules::for_controllers(Level::SIXTH).with_events(move |state| {
+        let is_possible = state.service(id).is_some_and(|service| {
+            service.version == version
+                && !service.removing
+                && service.spec.active_scale().is_some_and(|policy| policy.limit(replicas) == replicas)
+                && count_replicas(&service.spec) != replicas
+        });
+        Vec::from_iter(is_possible.then(|| Event::ServiceScaled { id, replicas, reason: reason.clone() }))
+    })
+}
+
+pub(crate) fn explain(id: ServiceId, obstacle: Option<ScalingObstacle>) -> Handler<'static> {
+    Rules::for_controllers(Level::SIXTH).with_events(move |state| {
+        let is_new = state.service(id).is_some_and(|service| {
+            service.spec.active_scale().is_some() && service.scaling.obstacle != obstacle
+        });
+        Vec::from_iter(is_new.then_some(Event::ScalingExplained { id, obstacle }))
+    })
+}
+
+/// Checks the number that a user has chosen for a scaled service. 0 stops the service and its scaling, and any other number
+/// continues both.
+pub(super) fn accept_number(name: &ServiceName, spec: &mut ServiceSpec) -> Result<(), Rejection> {
+    let replicas = count_replicas(spec);
+    let Some(policy) = spec.scale.as_deref_mut() else { return Ok(()) };
+    if replicas > 0 && policy.limit(replicas) != replicas {
+        return Err(Rejection::Precondition(format!(
+            "service {name} scales by itself between {} and {} tasks: choose a number in this range, 0 to stop it, or change \
+             deploy.x-wharf-scale",
+            policy.min, policy.max
+        )));
+    }
+    policy.suspended = replicas == 0;
+    Ok(())
+}
+
+/// Forgets what no longer applies when a service gets the spec `next`.
+pub(super) fn note_change(service: &mut Service, next: &ServiceSpec) {
+    if service.spec.scale != next.scale {
+        let history = Arc::make_mut(&mut service.scaling);
+        history.obstacle = None;
+        history.changes.retain(|_| next.scale.is_some());
+    }
+}
+
+/// Events about scaling.
+pub(crate) struct Scaling;
+
+impl Domain for Scaling {
+    fn apply(&self, state: &mut State, event: &Event) {
+        let at = state.now;
+        match event {
+            Event::ServiceScaled { id, replicas, reason } => change(&mut state.services, id, |service| {
+                let from = count_replicas(&service.spec);
+                Arc::make_mut(&mut service.spec).mode = Mode::Replicated { replicas: *replicas };
+                service.version += 1;
+                let changes = &mut Arc::make_mut(&mut service.scaling).changes;
+                changes.push(ScalingChange { at, from, to: *replicas, reason: reason.clone() });
+                changes.drain(..changes.len().saturating_sub(KEPT_CHANGES));
+            }),
+            Event::ScalingExplained { id, obstacle } => change(&mut state.services, id, |service| {
+                Arc::make_mut(&mut service.scaling).obstacle = *obstacle;
+            }),
+            _ => {}
+        }
+    }
+
+    fn describe(&self, state: &State, event: &Event) -> Option<Content> {
+        match event {
+            Event::ServiceScaled { id, replicas, reason } => {
+                let service = state.service(*id)?;
+                let message = format!("{} to {replicas}: {reason}", count_replicas(&service.spec));
+                Some(Content::new("service", &service.name, "scaled", &message))
+            }
+            Event::ScalingExplained { id, obstacle: Some(obstacle) } => {
+                Some(Content::new("service", &state.service(*id)?.name, "not scaled", &obstacle.to_string()))
+            }
+            _ => None,
+        }
+    }
+
+    fn is_repeatable(&self, _: &State, event: &Event) -> bool {
+        matches!(event, Event::ScalingExplained { .. })
+    }
+
+    fn wake(&self, queue: &mut ReconcileQueue, state: &State, event: &Event) {
+        if let Event::ServiceScaled { id, .. } = event {
+            queue.services.insert(*id);
+            queue.needs_scheduling = true;
+            queue.add_dependents(state, *id);
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! Parses `deploy.x-wharf-scale`: how the number of tasks follows the load.
+
+use wharf_cluster::model::{Reservation, Resources, ScalePolicy};
+
+use super::field::Field;
+use crate::model::DeployMode;
+use crate::report::Report;
+
+/// Largest target for the requests per second of a task, and largest percentage.
+const MAX_REQUESTS: f64 = 1e9;
+const MAX_PERCENT: f64 = 1e4;
+
+/// Parses the section. Percentages refer to the service's `resources`.
+pub(super) fn parse_scale(
+    field: &Field<'_>,
+    mode: DeployMode,
+    resources: &Resources,
+    report: &mut Report,
+) -> Option<ScalePolicy> {
+    let section = field.parse_object(report)?;
+    if mode != DeployMode::Replicated {
+        return field.reject(report, "is only possible in the mode replicated");
+    }
+    let mut policy = ScalePolicy::default();
+    if let Some(min) = section.field("min") {
+        policy.min = min.parse_count(report)?;
+    }
+    match section.field("max") {
+        Some(max) => policy.max = max.parse_count(report)?,
+        None if policy.min == 0 => {}
+        None => return field.reject(report, "the key max is missing"),
+    }
+    let find_base = |amount: fn(Reservation) -> u64| {
+        [resources.reservations, resources.limits].into_iter().map(amount).find(|base| *base > 0)
+    };
+    if let Some(cpus) = section.field("cpus") {
+        let base = find_base(|amounts| amounts.nano_cpus);
+        policy.nano_cpus = parse_target(&cpus, base, |field, report| field.parse_cpus(report), report)?;
+    }
+    if let Some(memory) = section.field("memory") {
+        let base = find_base(|amounts| amounts.memory);
+        policy.memory = parse_target(&memory, base, |field, report| field.parse_bytes(report), report)?;
+    }
+    if let Some(requests) = section.field("requests") {
+        let text = requests.parse_text(report)?;
+        let Some(number) = text.parse::<f64>().ok().filter(|number| (0.001..=MAX_REQUESTS).contains(number))
+        else {
+            return requests
+                .reject(report, format_args!("expected requests per second such as 50, found {text:?}"));
+        };
+        policy.milli_requests = (number * 1000.0).round() as u64;
+    }
+    if let Some(cooldown) = section.field("cooldown") {
+        policy.cooldown = u64::try_from(cooldown.parse_duration(report)?.as_millis()).unwrap_or(u64::MAX);
+    }
+    match policy.check() {
+        Ok(()) => Some(policy),
+        Err(error) => field.reject(report, error),
+    }
+}
+
+/// Parses an amount, or a percentage of `base`.
+fn parse_target(
+    field: &Field<'_>,
+    base: Option<u64>,
+    parse_amount: fn(&Field<'_>, &mut Report) -> Option<u64>,
+    report: &mut Report,
+) -> Option<u64> {
+    let target = match (field.raw_text().and_then(|text| text.strip_suffix('%')), base) {
+        (None, _) => parse_amount(field, report)?,
+        (Some(_), None) => {
+            let hint = "set one in deploy.resources, or write an amount";
+            return field.reject_with_hint(report, "a percentage needs a reservation or a limit", hint);
+        }
+        (Some(text), Some(base)) => match text.trim().parse::<f64>() {
+            Ok(percent) if (0.0..=MAX_PERCENT).contains(&percent) => {
+                (base as f64 * percent / 100.0).round() as u64
+            }
+            _ => {
+                return field
+                    .reject(report, format_args!("expected a percentage such as 70%, found \"{text}%\""));
+            }
+        },
+    };
+    if target == 0 { field.reject(report, "must be more than 0") } else { Some(target) }
+}

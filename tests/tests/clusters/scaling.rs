@@ -1,0 +1,186 @@
+//! The number of tasks follows the load, down to none, and no request fails.
+
+#![allow(clippy::unwrap_used, reason = "this is a test; clippy only sees that of test functions")]
+
+use crate::routes::start_cluster;
+use std::{
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    thread::{scope, sleep},
+    time::{Duration, Instant},
+};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+    time::timeout,
+};
+use wharf_tests::{Cluster, Host, import_busybox, wait_until};
+
+const WEB: &str = "site/web";
+/// Pause of a client between two requests.
+const PAUSE: Duration = Duration::from_millis(250);
+
+fn create_stack(image: &str) -> String {
+    format!(
+        "name: site
+services:
+  web:
+    image: {image}
+    command: [sh, -c, 'mkdir -p /tmp/www; echo hello > /tmp/www/index.html; exec httpd -f -p 8080 -h /tmp/www']
+    init: true
+    labels:
+      traefik.http.routers.web.rule: Host(`web.test`)
+      traefik.http.routers.web.entrypoints: web
+      traefik.http.services.web.loadbalancer.server.port: '8080'
+    deploy:
+      x-wharf-scale: {{min: 0, max: 3, requests: 5, cooldown: 3s}}
+"
+    )
+}
+
+/// Sends a request. Returns its duration, or what has come instead of the page.
+fn request(client: &Host, node: &str) -> Result<Duration, String> {
+    let address = format!("{node}:80");
+    let exchange = async move {
+        let (started, mut answer) = (Instant::now(), String::new());
+        let mut stream = TcpStream::connect(address).await?;
+        stream.write_all(b"GET / HTTP/1.1\r\nHost: web.test\r\nConnection: close\r\n\r\n").await?;
+        stream.read_to_string(&mut answer).await?;
+        std::io::Result::Ok((started.elapsed(), answer))
+    };
+    match client.spawn(async move { timeout(Duration::from_secs(90), exchange).await }).join().unwrap() {
+        Ok(Ok((duration, answer))) if answer.starts_with("HTTP/1.1 200") && answer.contains("hello") => {
+            Ok(duration)
+        }
+        other => Err(format!("{other:?}")),
+    }
+}
+
+/// Stops clients when it is dropped, so also if the test fails.
+struct StopOnDrop<'a>(&'a AtomicBool);
+
+impl Drop for StopOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Relaxed);
+    }
+}
+
+/// Runs `steps` while some further clients send 4 requests per second each, to both nodes in turn.
+fn run_with_clients(cluster: &Cluster, clients: usize, steps: impl FnOnce()) {
+    let (host, stop) = (cluster.client_host(), AtomicBool::new(false));
+    let nodes = [0, 1].map(|agent| cluster.agent_host(agent).address.as_str());
+    let send_requests = || {
+        let mut failures = Vec::new();
+        for node in nodes.iter().cycle().take_while(|_| !stop.load(Relaxed)) {
+            failures.extend(request(host, node).err());
+            sleep(PAUSE);
+        }
+        failures
+    };
+    let failures = scope(|scope| {
+        let threads = Vec::from_iter((0..clients).map(|_| scope.spawn(send_requests)));
+        let guard = StopOnDrop(&stop);
+        steps();
+        drop(guard);
+        Vec::from_iter(threads.into_iter().flat_map(|thread| thread.join().unwrap()))
+    });
+    assert!(failures.is_empty(), "{failures:?}\n{}", cluster.run_ok(&["proxy", "logs", "--problems"]));
+}
+
+fn wait_for_number(cluster: &Cluster, service: &str, number: u32) {
+    wait_until(
+        &format!("{service} wants {number} tasks"),
+        120,
+        || cluster.service(service),
+        |view| view.desired == number,
+    );
+}
+
+#[test]
+fn no_request_fails_while_a_service_scales_up_down_to_zero_and_back() {
+    let mut cluster = start_cluster(2, Vec::new());
+    let image = import_busybox(&cluster, "busybox:1");
+    cluster.apply(&create_stack(&image));
+    for agent in [0, 1] {
+        cluster.wait_for_route(agent, "http://web.test/", &[]);
+    }
+    run_with_clients(&cluster, 1, || {
+        // The report of a node has the requests of the last 4 seconds.
+        sleep(Duration::from_secs(4));
+        let started = Instant::now();
+        run_with_clients(&cluster, 9, || {
+            wait_for_number(&cluster, WEB, 3);
+            let decided = started.elapsed();
+            cluster.wait_for_running(WEB, 3, 120);
+            println!(
+                "tenfold load: 3 tasks are wanted after {decided:.1?}, and run after {:.1?}",
+                started.elapsed()
+            );
+            let tasks = || Vec::from_iter(cluster.running_tasks(WEB).into_iter().map(|task| task.id));
+            let before = tasks();
+            let output = cluster.apply(&create_stack(&image));
+            assert_eq!(tasks(), before, "{output}");
+        });
+        cluster.wait_for_running(WEB, 1, 120);
+    });
+
+    // The first request comes while the last task stops, the next ones when it is gone, and the last one under a new leader.
+    for round in 0..4 {
+        wait_for_number(&cluster, WEB, 0);
+        if round > 0 {
+            cluster.wait_for_running(WEB, 0, 120);
+        }
+        if round == 1 {
+            assert!(cluster.run_line("get services").contains("asleep"));
+            let status = String::from_utf8(cluster.run(&["status"]).stdout).unwrap();
+            assert!(!status.is_empty() && !status.contains(WEB), "{status}");
+            let description = cluster.run_line("describe site/web");
+            for expected in [
+                "and the target for a task is 5 requests per second",
+                "it was idle for 3s",
+                "it has a request",
+            ] {
+                assert!(description.contains(expected), "{description}");
+            }
+        }
+        if round == 3 {
+            cluster.kill_controller(0);
+            cluster.start_controller(0);
+        }
+        let waited = request(cluster.client_host(), &cluster.agent_host(round % 2).address).unwrap();
+        println!("first request after sleep {round}: {waited:.0?}");
+    }
+    cluster.expect_refusal("scale site/web=4", "scales by itself between 0 and 3 tasks");
+}
+
+#[test]
+fn processor_time_and_memory_add_tasks() {
+    let cluster = start_cluster(1, Vec::new());
+    let image = import_busybox(&cluster, "busybox:1");
+    cluster.apply(&format!(
+        "name: work
+services:
+  busy:
+    image: {image}
+    command: [sh, -c, 'while :; do :; done']
+    init: true
+    deploy: {{resources: {{limits: {{cpus: 0.05}}}}, x-wharf-scale: {{max: 2, cpus: 20%}}}}
+  large:
+    image: {image}
+    command: [sleep, '1000']
+    init: true
+    deploy: {{x-wharf-scale: {{max: 2, memory: 4k}}}}
+  idle:
+    image: {image}
+    command: [sleep, '1000']
+    init: true
+    deploy: {{replicas: 2, x-wharf-scale: {{max: 2, cpus: 0.5, cooldown: 3s}}}}
+"
+    ));
+    for (service, number, reason) in
+        [("work/busy", 2, "0.01 CPUs"), ("work/large", 2, "of memory"), ("work/idle", 1, "not higher")]
+    {
+        wait_for_number(&cluster, service, number);
+        let description = cluster.run_ok(&["describe", service]);
+        assert!(description.contains(reason), "{description}");
+    }
+}
