@@ -9,6 +9,7 @@ mod command;
 #[cfg(test)]
 mod help_snapshot;
 mod image;
+mod job;
 mod machine;
 #[cfg(test)]
 mod manual;
@@ -40,6 +41,7 @@ pub use image::{
     BuildImage, ImageCommand, ImageUpdates, Import, InspectImage, ListImages, Load, NodeSelection, PullImage,
     PushImage, RegistryArgs, Save,
 };
+pub use job::JobCommand;
 pub use machine::{AddMachines, Doctor, JoinCommand, MachineCommand, RemoveMachine, Upgrade};
 pub use network::{CreateNetwork, NetworkCommand};
 pub use notify::{AddTarget, NotifyCommand, Severity, SilencedProblems};

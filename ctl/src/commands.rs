@@ -108,6 +108,7 @@ async fn execute<'a>(
         Command::Down(args) => stacks::down::remove_stacks(open_client, args, wait_timeout).await,
         Command::Download(args) => stacks::download::download(open_client()?, &args).await,
         Command::Rollout(command) => services::rollout::run(open_client()?, command, wait_timeout).await,
+        Command::Job(command) => services::job::run(open_client()?, command, given_timeout).await,
         Command::Source(command) => source::run(open_client()?, command, wait_timeout).await,
         Command::Exec(args) => tasks::exec::exec(open_client()?, args).await,
         Command::Run(args) => tasks::run::run(open_client()?, *args).await,

@@ -48,11 +48,11 @@ pub fn strip_digest(image: &str) -> &str {
 }
 
 /// Formats the numbers of running and desired tasks, or returns `done` if all tasks have completed. Between its runs, a job
-/// with a schedule is `idle`.
+/// with a schedule or with parameters is `idle`.
 pub fn format_running(service: &Service) -> String {
     let Service { running, desired, finished, .. } = service;
     match finished {
-        _ if service.schedule().is_some() && *desired == 0 => "idle".to_owned(),
+        _ if service.has_runs() && *desired == 0 => "idle".to_owned(),
         _ if *desired == 0 && can_sleep(service) => "asleep".to_owned(),
         0 => format!("{running}/{desired}"),
         _ if *running == 0 && finished >= desired => "done".to_owned(),
@@ -77,6 +77,19 @@ pub fn describe_scaling(service: &Service) -> String {
         "" => settings,
         obstacle => format!("{settings}; {obstacle}"),
     }
+}
+
+/// Formats thousandths of a device as a percentage.
+pub fn format_share(thousandths: u64) -> String {
+    match thousandths % 10 {
+        0 => format!("{} %", thousandths / 10),
+        rest => format!("{}.{rest} %", thousandths / 10),
+    }
+}
+
+/// Formats the values of a run of a job with parameters: `FILE=a.mp4 SIZE=80`.
+pub fn format_values(run: &crate::v1::JobRun) -> String {
+    Vec::from_iter(run.values.iter().map(|(name, value)| format!("{name}={value}"))).join(" ")
 }
 
 /// Formats a published port: `127.0.0.1:8080->80/udp`. `host_ip` is empty for all addresses.

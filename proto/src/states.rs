@@ -82,6 +82,18 @@ impl v1::Service {
         version == self.template || template(version).is_some_and(|old| Some(old) == template(self.template))
     }
 
+    /// Returns the names of the parameters, if the service is a job that has some.
+    #[must_use]
+    pub fn parameters(&self) -> &[String] {
+        self.spec.as_ref().map(|spec| spec.parameters.as_slice()).unwrap_or_default()
+    }
+
+    /// Returns whether the service is a job with a schedule or with parameters.
+    #[must_use]
+    pub fn has_runs(&self) -> bool {
+        self.schedule().is_some() || !self.parameters().is_empty()
+    }
+
     /// Returns the schedule, if the service is a job that has one.
     #[must_use]
     pub fn schedule(&self) -> Option<&v1::Schedule> {

@@ -124,7 +124,7 @@ fn create_response(call: &Call, state: &State, reply: Reply) -> Result<CreateCon
     let service = match reply {
         Reply::Service(id) => state.service(id),
         // The client has used the request id for another command before. This is the reply to that command.
-        Reply::Done | Reply::Version(_) | Reply::Node(_) | Reply::Controller(_) => None,
+        Reply::Done | Reply::Version(_) | Reply::Node(_) | Reply::Controller(_) | Reply::Run(_) => None,
     };
     let service = service.ok_or_else(|| Status::not_found("the container was removed meanwhile"))?;
     let task = state.tasks_of(service.id).next();

@@ -196,7 +196,7 @@ fn count_wanted_tasks(state: &State, name: &ServiceName) -> u32 {
 
 /// Returns the number of tasks that should run at the same time, if the mode defines one.
 fn count_desired_tasks(spec: &StackSpec, name: &ServiceName) -> Option<u32> {
-    match spec.services.get(&*name.service).filter(|service| service.schedule.is_none())?.mode {
+    match spec.services.get(&*name.service).filter(|service| !service.has_runs())?.mode {
         Mode::Replicated { replicas } => Some(replicas),
         Mode::ReplicatedJob { completions, concurrent } => Some(completions.min(concurrent)),
         Mode::Global | Mode::GlobalJob => None,

@@ -46,7 +46,7 @@ pub(super) async fn apply(call: &Call, request: ApplyServiceRequest) -> Result<A
     let state = call.published.state();
     let service = match committed.reply {
         Reply::Service(id) => state.service(id),
-        Reply::Done | Reply::Version(_) | Reply::Node(_) | Reply::Controller(_) => None,
+        Reply::Done | Reply::Version(_) | Reply::Node(_) | Reply::Controller(_) | Reply::Run(_) => None,
     };
     let service = service.ok_or_else(|| Status::not_found("the service was removed meanwhile"))?;
     Ok(ApplyServiceResponse { service: Some(convert_written_service(&state, call.rights(), service)?) })

@@ -27,11 +27,12 @@ pub(super) fn conflict(message: String) -> Status {
 }
 
 fn create_response(index: u64, reply: Reply) -> WriteResponse {
-    let version = match reply {
-        Reply::Version(version) => version,
-        Reply::Done | Reply::Node(_) | Reply::Controller(_) | Reply::Service(_) => 0,
-    };
-    WriteResponse { index, version, ..WriteResponse::default() }
+    let response = WriteResponse { index, ..WriteResponse::default() };
+    match reply {
+        Reply::Version(version) => WriteResponse { version, ..response },
+        Reply::Run(run) => WriteResponse { run, ..response },
+        Reply::Done | Reply::Node(_) | Reply::Controller(_) | Reply::Service(_) => response,
+    }
 }
 
 /// Result of looking up a request's object by name. A retry may not find the object, because the first attempt has

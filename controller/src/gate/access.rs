@@ -27,9 +27,10 @@ pub enum Callers {
 }
 
 /// Methods of the leader whose handlers decide by the stack that a request concerns.
-const STACK_METHODS: [&str; 25] = [
+const STACK_METHODS: &[&str] = &[
     "ApplyService",
     "ApplyStack",
+    "CancelRuns",
     "ConnectTask",
     "CreateContainer",
     "CreateNetwork",
@@ -51,6 +52,7 @@ const STACK_METHODS: [&str; 25] = [
     "RestartTasks",
     "RunVolumeJob",
     "ScaleServices",
+    "StartRun",
     "StoreFile",
     "UndoRollout",
     "UseVolume",

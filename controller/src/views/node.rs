@@ -44,6 +44,7 @@ pub(crate) fn convert_node(state: &State, node: &model::Node) -> v1::Node {
         joined: node.joined.0,
         tasks: u32::try_from(load.tasks.len()).unwrap_or(u32::MAX),
         reserved: Some(load.reserved.into()),
+        reserved_devices: load.device_use().map(|(name, used)| (name.clone(), *used)).collect(),
         directories: state
             .directories_on(node.id)
             .map(|directory| v1::SlotDirectory {

@@ -19,7 +19,7 @@ use wharf_cluster::{
     feasibility::{Candidate, check_placement_rules, find_eligible_slots},
     ids::{ServiceId, TaskId, Timestamp},
     image_updates::{Assessment, assess, find_policy},
-    model::{self, Mode, NodeState, RestartCondition, Slot, TaskState},
+    model::{self, MASK, Mode, NodeState, RestartCondition, Slot, TaskState},
     orchestrator::find_unreplaced_tasks,
     scheduler::explain_no_eligible_node,
     state::State,
@@ -123,6 +123,7 @@ fn select_service(
 }
 
 fn redact_service(service: &mut v1::Service, shows_hashes: bool) {
+    service.runs.iter_mut().flat_map(|run| run.values.values_mut()).for_each(|value| MASK.clone_into(value));
     let mut current = None;
     if let Some(spec) = &mut service.spec {
         spec.posted = redact_written_settings(&spec.posted);
@@ -165,15 +166,15 @@ pub(crate) fn count_tasks(state: &State, service: &model::Service) -> TaskCounts
         let node = task.node.and_then(|node| state.node(node));
         matches!(task.slot, Slot::Node(_)) && node.is_none_or(|node| node.status.state == NodeState::Down)
     };
-    // Of a job with a schedule, only the execution that has not ended counts.
-    let has_schedule = service.spec.schedule.is_some();
-    let first_task = service.running_execution().and_then(|execution| execution.first_task);
-    let is_counted = |task: &model::Task| !has_schedule || first_task.is_some_and(|first| task.id >= first);
+    // Of a job with a schedule or with parameters, only the executions that have not ended count.
+    let has_runs = service.spec.has_runs();
+    let runs =
+        Vec::from_iter(service.executions.iter().filter(|run| !run.has_ended() && run.first_task.is_some()));
+    let is_counted = |task: &model::Task| !has_runs || runs.iter().any(|run| run.has_begun_for(task));
     let counted_tasks = || state.tasks_of(service.id).filter(|task| is_counted(task));
     for task in counted_tasks() {
         let state = task.status.visible_state();
-        if state == TaskState::Complete
-            && (has_schedule || current.is_equivalent_version(task.template_version))
+        if state == TaskState::Complete && (has_runs || current.is_equivalent_version(task.template_version))
         {
             completed.insert(task.slot);
         }
@@ -194,7 +195,7 @@ pub(crate) fn count_tasks(state: &State, service: &model::Service) -> TaskCounts
     }
     counts.desired = match service.spec.mode {
         _ if service.removing => 0,
-        _ if has_schedule => count(counted_tasks().map(|task| task.slot).collect::<BTreeSet<_>>().len()),
+        _ if has_runs => count(counted_tasks().map(|task| task.slot).collect::<BTreeSet<_>>().len()),
         Mode::Replicated { replicas } => replicas,
         Mode::ReplicatedJob { completions, .. } => completions,
         Mode::Global => {
@@ -278,11 +279,7 @@ pub fn convert_service(state: &State, service: &model::Service) -> v1::Service {
         awaits_dependency,
         image_update: describe_image_update(state, service).map(Box::new),
         next_run: find_next_run(service).map_or(0, |time| time.0),
-        runs: service
-            .executions
-            .iter()
-            .map(|execution| convert_execution(state, service, execution))
-            .collect(),
+        runs: convert_executions(state, service),
     }
 }
 
@@ -318,21 +315,41 @@ fn find_next_run(service: &model::Service) -> Option<Timestamp> {
     Timetable::parse(service.spec.active_schedule()?).ok()?.find_next(service.handled_until)
 }
 
-fn convert_execution(state: &State, service: &model::Service, execution: &model::Execution) -> v1::JobRun {
-    let tasks = state.tasks_of(service.id).map(|task| task.id);
-    let last_task = tasks
-        .filter(|task| service.find_execution(*task).is_some_and(|own| own.number == execution.number))
-        .max();
-    v1::JobRun {
-        number: execution.number,
-        due: execution.due.map_or(0, |time| time.0),
-        started: execution.started.0,
-        since: execution.since.0,
-        state: execution.state.to_string(),
-        message: execution.message.to_string(),
-        last_task: Some(last_task.map(|task| task.to_string()).unwrap_or_default()),
-        task: execution.first_task.map(|task| task.to_string()).unwrap_or_default(),
+fn convert_executions(state: &State, service: &model::Service) -> Vec<v1::JobRun> {
+    if service.executions.is_empty() {
+        return Vec::new();
     }
+    let mut last_tasks: BTreeMap<u64, &model::Task> = BTreeMap::new();
+    for task in state.tasks_of(service.id).map(|task| &**task) {
+        let Some(execution) = service.find_execution(task) else { continue };
+        let last = last_tasks.entry(execution.number).or_insert(task);
+        if last.id < task.id {
+            *last = task;
+        }
+    }
+    let convert = |execution: &model::Execution| {
+        let last_task = last_tasks.get(&execution.number).copied();
+        let lost_node = last_task
+            .filter(|task| !execution.has_ended() && task.is_recoverable())
+            .and_then(|task| task.node);
+        v1::JobRun {
+            number: execution.number,
+            due: execution.due.map_or(0, |time| time.0),
+            started: execution.started.0,
+            since: execution.since.0,
+            state: execution.state.to_string(),
+            message: match lost_node {
+                Some(node) => {
+                    format!("node {} is down, and the program may still run there", state.node_name(node))
+                }
+                None => execution.message.to_string(),
+            },
+            last_task: Some(last_task.map(|task| task.id.to_string()).unwrap_or_default()),
+            task: execution.first_task.map(|task| task.to_string()).unwrap_or_default(),
+            values: (*execution.values).clone(),
+        }
+    };
+    service.executions.iter().map(convert).collect()
 }
 
 /// Returns whether a node meets the placement rules of a service, or may join later because there is none yet.

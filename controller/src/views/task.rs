@@ -179,6 +179,12 @@ pub fn convert_task(state: &State, task: &model::Task) -> v1::Task {
         pid: status.pid,
         hold_until: task.hold_until.map(|at| at.0),
         devices: task.allocation.iter().flat_map(|allocation| allocation.devices.iter().cloned()).collect(),
+        device_shares: task
+            .allocation
+            .iter()
+            .flat_map(|allocation| &allocation.shares)
+            .map(|(name, share)| (name.clone(), u32::from(*share)))
+            .collect(),
         restarts: task.restarts,
         ..summarize_task(state, task)
     }

@@ -242,10 +242,13 @@ fn find_service_level(spec: &ServiceSpec) -> Option<Level> {
     if placement.is_some_and(|placement| placement.priority != 0 || !placement.affinities.is_empty()) {
         return Some(Level::SIXTH);
     }
+    let devices = container.and_then(|container| container.devices.as_ref());
+    let has_shares = devices.is_some_and(|devices| devices.requests.iter().any(|request| request.share > 0));
     match &spec.schedule {
         _ if spec.scale.is_some() => Some(Level::SIXTH),
         _ if spec.image_policy.is_some() => Some(Level::SIXTH),
         _ if spec.canary.is_some() => Some(Level::SIXTH),
+        _ if !spec.parameters.is_empty() || has_shares => Some(Level::SIXTH),
         Some(schedule) if schedule.suspended => Some(Level::SIXTH),
         Some(_) => Some(Level::FIFTH),
         None => container?.csi_driver.is_some().then_some(Level::FIFTH),

@@ -266,7 +266,7 @@ impl Follower<'_> {
         for service in self.services.values() {
             let tasks = by_service.remove(service.name.as_str()).unwrap_or_default();
             let service = self.without_old_rollout(service);
-            let mut status = if service.schedule().is_some() && !service.removing {
+            let mut status = if service.has_runs() && !service.removing {
                 scheduled_job_status(&service, self.before.runs.get(&service.name).copied().unwrap_or(0))
             } else {
                 service_status(&service, &tasks, |task| self.before.ended.contains(&task.id))

@@ -30,13 +30,17 @@ use crate::{
         handler::Handler,
         networks::{self, connections},
         nodes, proxy, registries,
-        services::{self, containers, executions, runs, single_services, stacks},
+        services::{self, containers, executions, run_queue, runs, single_services, stacks},
         tasks::{self, task_moves},
         volumes::{self, backups, csi, volume_data, volume_holds, volume_moves},
     },
 };
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::Ipv4Addr,
+    sync::Arc,
+};
 
 /// Change that the state machine accepts or rejects. A command that is marked with a feature level is only
 /// proposed in clusters that have this level (see [`crate::level`]).
@@ -491,6 +495,12 @@ pub enum Command {
         /// Time of the schedule.
         due: Timestamp,
     },
+    /// Adds an execution to the queue of a job with parameters. (Since feature level 6.)
+    QueueRun { service: ServiceName, values: crate::model::Values },
+    /// Ends executions of a job with parameters. (Since feature level 6.)
+    CancelRuns { service: ServiceName, numbers: BTreeSet<u64> },
+    /// Proposed by orchestrators: starts the waiting executions for which a job has free slots. (Since feature level 6.)
+    StartWaitingRuns { service: ServiceId },
     /// Proposed by orchestrators: an execution that is due, but does not start. (Since feature level 5.)
     SkipExecution {
         service: ServiceId,
@@ -561,6 +571,9 @@ impl Command {
                 services::set_rollout(*service, *to, *next, message)
             }
             Command::StartExecution { service, due } => executions::start_due(*service, *due),
+            Command::QueueRun { service, values } => run_queue::queue(service, values),
+            Command::CancelRuns { service, numbers } => run_queue::cancel(service, numbers),
+            Command::StartWaitingRuns { service } => run_queue::start_waiting(*service),
             Command::SkipExecution { service, due, message } => executions::skip(*service, *due, message),
             Command::EndExecution { service, number, state: result, message } => {
                 executions::end(*service, *number, *result, message)

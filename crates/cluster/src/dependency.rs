@@ -37,7 +37,7 @@ pub fn is_completion_awaited(state: &State, service: &Service) -> bool {
 /// optional dependency blocks nothing once `service` has failed permanently or its update is paused.
 fn find_unmet_condition(state: &State, service: &Service, dependency: Dependency) -> Option<String> {
     // The next execution of such a job may be months away.
-    if service.spec.schedule.is_some() {
+    if service.spec.has_runs() {
         return None;
     }
     let current = CurrentTasks::new(state, service);

@@ -6,7 +6,8 @@ use crate::{
     ids::ServiceId,
     model::{
         Allocation, Availability, Comparison, Constraint, DeviceRequest, NetworkMode, Node, NodeProperty,
-        NodeState, PortMode, PortRange, Protocol, Reservation, Service, Slot, TaskTemplate, choose_devices,
+        NodeState, PortMode, PortRange, Protocol, Reservation, Service, Slot, TaskTemplate, WHOLE_DEVICE,
+        choose_devices,
     },
     state::{Locations, NodeLoad, State},
 };
@@ -192,8 +193,14 @@ pub fn compute_allocation(
     if max_tasks > 0 && load.count_tasks(candidate.service) >= max_tasks {
         return Err(Reason::MaxReplicas);
     }
-    let devices = assign_devices(template, user_devices, node, load)?;
-    let allocation = Allocation { namespace_owners, devices };
+    let mut allocation = Allocation { namespace_owners, ..Allocation::default() };
+    for (position, share) in assign_devices(template, user_devices, node, load)? {
+        let name = &node.description.devices[position].name;
+        allocation.devices.push(name.clone());
+        if share < WHOLE_DEVICE {
+            allocation.shares.insert(name.clone(), share);
+        }
+    }
     Ok((allocation != Allocation::default()).then(|| Arc::new(allocation)))
 }
 
@@ -204,10 +211,11 @@ fn assign_devices(
     user_requests: Vec<&DeviceRequest>,
     node: &Node,
     load: &NodeLoad,
-) -> Result<Vec<String>, Reason> {
+) -> Result<Vec<(usize, u16)>, Reason> {
     let requests: Vec<&DeviceRequest> = template.container.devices.requests.iter().collect();
+    let devices = &node.description.devices;
     let choose = |requests: &[&DeviceRequest]| {
-        choose_devices(requests, &node.description.devices, |name| load.count_device_users(name))
+        choose_devices(requests, devices, |position| load.find_free_part(&devices[position]))
             .map_err(|reason| Reason::Devices(reason.0))
     };
     if !user_requests.is_empty() {
@@ -294,7 +302,8 @@ pub fn get_property<'a>(property: &NodeProperty, node: &'a Node) -> Cow<'a, str>
     })
 }
 
-fn is_met(constraint: &Constraint, node: &Node) -> bool {
+/// Returns whether a node meets a constraint.
+pub(crate) fn is_met(constraint: &Constraint, node: &Node) -> bool {
     let value = get_property(&constraint.key, node);
     // Both Docker's and the kernel's names of architectures are accepted.
     let is_equal = if constraint.key == NodeProperty::Architecture {

@@ -97,6 +97,7 @@ keywords!(
     ExecutionState, None,
     ExecutionState::Running => "running", ExecutionState::Complete => "complete", ExecutionState::Failed => "failed",
     ExecutionState::Replaced => "replaced", ExecutionState::Skipped => "skipped",
+    ExecutionState::Waiting => "waiting", ExecutionState::Cancelled => "cancelled",
 );
 keywords!(
     DeploymentState, None,

@@ -32,6 +32,7 @@ mod log_driver;
 mod network;
 mod node;
 mod notify;
+mod parameters;
 mod placement;
 mod project;
 mod provider;
@@ -77,7 +78,7 @@ pub use csi::{
 };
 pub use delegate::Delegate;
 pub use dependency::{Condition, Dependency};
-pub use device::{DeviceRequest, NodeDevice, choose_devices};
+pub use device::{DeviceRequest, NodeDevice, WHOLE_DEVICE, choose_devices};
 pub use directory::{DirectoryEvidence, DirectoryKey, SlotDirectory};
 pub use encrypted_values::{
     ENVIRONMENT_TARGET, decode_marked_values, encode_marked_values, format_mark, insert_marked_values,
@@ -104,6 +105,7 @@ pub use notify::{
     MAX_WAITING_MESSAGES, Message, MessageKind, NotifyChange, ReportedProblem, Silence, Target, TargetSpec,
     TargetUpdate,
 };
+pub use parameters::{KEPT_PARAMETER_RUNS, MAX_WAITING_RUNS, Values, check_parameter_name, check_values};
 pub use placement::{
     Comparison, Constraint, MAX_PRIORITY, NodeProperty, PRIORITY_LABEL, Placement, Preference, Strategy,
     parse_priority,

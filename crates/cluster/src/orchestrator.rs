@@ -8,6 +8,7 @@
 //! * `replicated`, `global`, `job`, `run`: one module for each kind of service; a run is a standalone container or a task
 //!   of `wharf run`
 //! * `scheduled_job`: starts and skips the executions of jobs with a schedule; `execution`: follows their tasks to the end
+//! * `queued_job`: starts the executions of jobs with parameters, in their order
 //! * `restart`: replaces tasks that ended or cannot stay on their node; `backoff`: delays of restarts after failures
 //! * `rollout`: moves tasks to a new template; `canary`: runs only its first tasks, until it is promoted
 //! * `handover`: lets tasks continue on a drained node until their successors run
@@ -28,6 +29,7 @@ mod handover;
 mod job;
 mod lost_tasks;
 mod node_trouble;
+mod queued_job;
 mod reaper;
 mod reconcile_queue;
 mod reconciliation;
@@ -127,6 +129,7 @@ fn reconcile_service(context: &Context<'_>, changes: &mut ReconciliationBuilder)
     }
     match context.service.spec.mode {
         _ if context.service.spec.schedule.is_some() => scheduled_job::reconcile(context, changes),
+        _ if !context.service.spec.parameters.is_empty() => queued_job::reconcile(context, changes),
         Mode::Replicated { replicas } => replicated::reconcile(context, replicas, changes),
         Mode::Global => global::reconcile(context, changes),
         Mode::ReplicatedJob { completions, concurrent } => {

@@ -7,6 +7,7 @@
 //! * `order`: chooses the order of the groups
 //! * `group`: places the tasks of one group; `node_queue`: its suitable nodes, the best first; `rank`: compares nodes
 //! * `room`: displaces tasks with a lower priority; `claims`: keeps the room that this makes; `neighbours`: affinities
+//! * `fragmentation`: rates what a placement makes useless of a node's devices
 //! * `cluster_view`: the nodes with their loads, including the tasks placed so far
 //! * `container`: chooses the node of a new single container (`wharf run` or `docker run`)
 //! * `explain`: reasons for users
@@ -15,6 +16,7 @@ mod claims;
 mod cluster_view;
 mod container;
 mod explain;
+mod fragmentation;
 mod group;
 mod neighbours;
 mod node_queue;

@@ -9,7 +9,7 @@
 //! * `sources`: the domain of Git repositories that stacks follow
 //! * `recovery`: repairs states; `first_snapshot`: the snapshot format of the first feature level
 //! * `history`: events as text for users; `requests`: stored responses to clients' requests
-//! * `load`: resources that a node's tasks use
+//! * `load`: resources that a node's tasks use; `device_needs`: what the tasks with devices need
 //! * `locations`: nodes of volumes and networks; `node_subnets`: addresses that nodes have in networks
 //! * `namespaces`: tasks that share namespaces; `slot_claims`: tasks of a slot that must not run at the same time
 //! * `affinities`: services that are near or far from others; `priorities`: tasks that may displace others
@@ -25,6 +25,7 @@ pub(crate) mod cluster;
 pub(crate) mod console_sessions;
 mod csi;
 mod dependencies;
+mod device_needs;
 pub(crate) mod directories;
 pub(crate) mod domain;
 pub(crate) mod files;
@@ -58,6 +59,7 @@ pub(crate) mod volumes;
 pub use audit::MAX_AUDIT_BYTES;
 pub use certificates::KnownIdentity;
 pub use csi::CsiUsers;
+pub(crate) use device_needs::DeviceNeed;
 pub use domain::apply;
 pub use handler::{Absence, Rejection, derive_events};
 pub use history::Record;
@@ -144,6 +146,8 @@ pub struct State {
     /// more memory than the task.
     slots: OrdSet<(ServiceId, Slot, TaskId)>,
     loads: OrdMap<NodeId, NodeLoad>,
+    /// Numbers of the tasks in `loads` that use devices, by what they need.
+    device_needs: OrdMap<DeviceNeed, u64>,
     /// Pairs of a volume and a node that reported data of it.
     volume_holders: OrdSet<(Arc<str>, NodeId)>,
     /// Directories in `directories`, by their node.

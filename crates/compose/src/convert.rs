@@ -143,6 +143,7 @@ fn convert_service(project: &compose::Project, service: &compose::Service) -> Re
         docker_settings: String::new(),
         schedule: deploy.schedule.clone(),
         declared_by: None,
+        parameters: deploy.parameters.iter().cloned().collect(),
         author: None,
     })
 }

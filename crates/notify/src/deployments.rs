@@ -154,7 +154,7 @@ fn find_outcome(state: &State, service: &Service, reported: Timestamp, now: Time
         let fail = |text: &str| Outcome::Failed(format!("{text}: {}", rollout.message));
         return Some(match rollout.state {
             // A job with a schedule uses its new template when it is due.
-            _ if service.spec.schedule.is_some() => Outcome::Done("was updated"),
+            _ if service.spec.has_runs() => Outcome::Done("was updated"),
             RolloutState::Updating | RolloutState::RollingBack => Outcome::InProgress,
             RolloutState::Completed => Outcome::Done("was updated"),
             RolloutState::RolledBack if rollout.is_automatic_rollback() => {

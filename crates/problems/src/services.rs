@@ -167,7 +167,11 @@ fn find_failed_run(job: &Service) -> Option<Problem> {
     let run = results.next().filter(|run| run.state() == Some(ExecutionState::Failed))?;
     let log =
         Some(run.find_task_with_log()).filter(|task| !task.is_empty()).map(|task| offer_log(task, &job.name));
-    let remedies = log.into_iter().chain([offer_restart("Run it again:", job)]).collect();
+    let next_step = match job.parameters() {
+        [] => offer_restart("Run it again:", job),
+        _ => advise("For the values of the run:", format!("wharf describe job {}", job.name)),
+    };
+    let remedies = log.into_iter().chain([next_step]).collect();
     let title = format!("The last run of {} has failed", job.name);
     let problem = create_problem(Kind::JobFailed, &job.name, CRITICAL, title, &run.message, remedies);
     Some(Problem { since: run.since, ..problem })
@@ -217,7 +221,7 @@ fn find_interruption(service: &Service, tasks: &[Task]) -> Option<Problem> {
 }
 
 fn find_failures(service: &Service, tasks: &[Task], now: u64) -> Option<Problem> {
-    let has_given_up = !service.given_up.is_empty() && service.schedule().is_none();
+    let has_given_up = !service.given_up.is_empty() && !service.has_runs();
     if !has_given_up && !has_failing_task(tasks, now) {
         return None;
     }

@@ -118,6 +118,9 @@ Examples:
   wharf rollout undo shop/web --to 3"
     )]
     Rollout(RolloutCommand),
+    /// Start and cancel runs of jobs with parameters
+    #[command(subcommand, after_help = super::job::EXAMPLES)]
+    Job(super::JobCommand),
     /// Let stacks follow Git repositories
     #[command(subcommand, after_help = super::source::EXAMPLES)]
     Source(super::SourceCommand),

@@ -1,5 +1,6 @@
 //! Commands that change a single service.
 
+pub(super) mod job;
 pub(super) mod restart;
 pub(super) mod rollout;
 pub(super) mod scale;

@@ -7,7 +7,7 @@ use super::{
 use jiff::{Timestamp, tz::TimeZone};
 use std::time::Duration;
 use wharf_cluster::{model::ExecutionState, timetable::find_time_zone};
-use wharf_proto::display::format_running;
+use wharf_proto::display::{format_running, format_values};
 use wharf_proto::v1::{JobRun, Service};
 
 /// Format of a time with its seconds.
@@ -25,30 +25,44 @@ pub fn job_table(jobs: &[Service]) -> Table {
 
 fn job_row(job: &Service) -> Vec<String> {
     let name = job.name.clone();
-    let Some(schedule) = job.schedule() else {
+    if !job.has_runs() {
         let result = if job.given_up.is_empty() { format_running(job) } else { "failed".to_owned() };
         return vec![name, String::new(), String::new(), String::new(), result, job.waiting.clone()];
-    };
+    }
+    let is_waiting = |run: &&JobRun| run.state() == Some(ExecutionState::Waiting);
     // A run that has not ended says more than the later ones that were skipped because of it.
-    let last = job.runs.iter().find(|run| is_running(run)).or(job.runs.last());
+    let last = job.runs.iter().find(|run| is_running(run)).or(job.runs.iter().rfind(|run| !is_waiting(run)));
     let next = match job.next_run {
+        _ if job.schedule().is_none() => format!("{} waiting", job.runs.iter().filter(is_waiting).count()),
         0 => "suspended".to_owned(),
         next => format_time(job, next, SHORT_TIME),
     };
     let [time, state, message] = last.map_or_else(Default::default, |run| {
         [format_time(job, run.started, SHORT_TIME), run.state.clone(), explain_state(job, run)]
     });
-    vec![name, schedule.cron.clone(), next, time, state, message]
+    vec![
+        name,
+        job.schedule().map_or_else(|| "on request".to_owned(), |schedule| schedule.cron.clone()),
+        next,
+        time,
+        state,
+        message,
+    ]
 }
 
 /// Returns the table of a job's latest runs.
 pub fn run_table(job: &Service) -> Table {
+    let has_parameters = !job.parameters().is_empty();
     let row = |run: &JobRun| {
         let has_duration = !is_running(run) && !run.task.is_empty();
         let duration = Duration::from_secs(run.since.saturating_sub(run.started).div_ceil(1000));
         vec![
             run.number.to_string(),
-            if run.due == 0 { "by a user".to_owned() } else { format_time(job, run.due, FULL_TIME) },
+            match run.due {
+                _ if has_parameters => format_values(run),
+                0 => "by a user".to_owned(),
+                due => format_time(job, due, FULL_TIME),
+            },
             run.state.clone(),
             if has_duration { humantime::format_duration(duration).to_string() } else { String::new() },
             match run.find_task_with_log() {
@@ -60,7 +74,7 @@ pub fn run_table(job: &Service) -> Table {
         ]
     };
     build_table(
-        vec!["RUN", "DUE", "RESULT", "DURATION", "TASK", "MESSAGE"],
+        vec!["RUN", if has_parameters { "VALUES" } else { "DUE" }, "RESULT", "DURATION", "TASK", "MESSAGE"],
         job.runs.iter().map(row).collect(),
     )
 }
@@ -72,9 +86,10 @@ pub fn describe_schedule(job: &Service) -> String {
     format!("{} ({zone}); {}", schedule.cron, describe_next_run(job))
 }
 
-/// Describes when a job with a schedule runs next.
+/// Describes when a job with a schedule or with parameters runs next.
 pub fn describe_next_run(job: &Service) -> String {
     match job.next_run {
+        _ if !job.parameters().is_empty() => format!("to run it: wharf job start {}", job.name),
         0 => format!("suspended; to resume it: wharf scale {}=1", job.name),
         next => format!("next run at {}", format_time(job, next, FULL_TIME)),
     }

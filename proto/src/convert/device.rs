@@ -2,7 +2,7 @@
 
 use super::Invalid;
 use crate::{limits, v1};
-use wharf_cluster::model::{DeviceRequest, NodeDevice};
+use wharf_cluster::model::{DeviceRequest, NodeDevice, WHOLE_DEVICE};
 
 /// Longest full name of a device in bytes: vendor (253), class (63) and name (63) as in the CDI specification,
 /// with two separators.
@@ -24,26 +24,35 @@ fn check_device_name(field: &str, name: &str) -> Result<(), Invalid> {
 
 pub(super) fn convert_device_request(message: v1::DeviceRequest) -> Result<DeviceRequest, Invalid> {
     const FIELD: &str = "devices";
+    let share = match u16::try_from(message.share) {
+        Ok(0) => WHOLE_DEVICE,
+        Ok(share @ 1..=WHOLE_DEVICE) => share,
+        _ => return Err(Invalid::new(FIELD, "requests a share of more than a whole device")),
+    };
     if !message.name.is_empty() {
         check_device_name(FIELD, &message.name)?;
-        return Ok(DeviceRequest::Named(message.name));
+        // A request for a share tells a name from a kind by this character.
+        limits::reject_if(
+            share < WHOLE_DEVICE && !message.name.contains('='),
+            FIELD,
+            "needs a full name for a share: use vendor.com/class=name",
+        )?;
+        return Ok(DeviceRequest::Named(message.name).with_share(share));
     }
     check_device_name(FIELD, &message.kind)?;
     if message.count == Some(0) {
         return Err(Invalid::new(FIELD, format!("requests 0 devices {}", message.kind)));
     }
-    Ok(DeviceRequest::Any { kind: message.kind, count: message.count })
+    Ok(DeviceRequest::Any { kind: message.kind, count: message.count }.with_share(share))
 }
 
 impl From<&DeviceRequest> for v1::DeviceRequest {
     fn from(request: &DeviceRequest) -> Self {
-        match request {
-            DeviceRequest::Any { kind, count } => {
-                v1::DeviceRequest { kind: kind.clone(), count: *count, name: String::new() }
-            }
-            DeviceRequest::Named(name) => {
-                v1::DeviceRequest { name: name.clone(), ..v1::DeviceRequest::default() }
-            }
+        let (devices, share) = (request.devices().to_owned(), u32::from(request.share() % WHOLE_DEVICE));
+        if request.is_named() {
+            v1::DeviceRequest { name: devices, share, ..v1::DeviceRequest::default() }
+        } else {
+            v1::DeviceRequest { kind: devices, count: request.count(), name: String::new(), share }
         }
     }
 }

@@ -6,7 +6,7 @@ use crate::{
     limits::{self, reject_if},
     v1,
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use wharf_cluster::keywords::Keyword;
 use wharf_cluster::model::{
     Affinity, Canary, Dependency, ImagePolicy, MAX_AFFINITIES, MAX_PRIORITY, Mode, Placement, Platform,
@@ -61,6 +61,7 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
             mode,
             canary: message.canary.map(Canary::try_from).transpose()?,
             scale: message.scale.map(|policy| Box::new(policy.into())),
+            parameters: convert_parameters(message.parameters, mode, message.schedule.is_some())?,
             schedule: message.schedule.map(|schedule| convert_job_schedule(schedule, mode)).transpose()?,
             labels: message.labels,
             template,
@@ -117,6 +118,25 @@ impl From<&ScalePolicy> for v1::ScalePolicy {
         let ScalePolicy { min, max, nano_cpus, memory, milli_requests, cooldown, suspended } = *policy;
         v1::ScalePolicy { min, max, nano_cpus, memory, milli_requests, cooldown, suspended }
     }
+}
+
+fn convert_parameters(
+    names: Vec<String>,
+    mode: Mode,
+    has_schedule: bool,
+) -> Result<BTreeSet<String>, Invalid> {
+    const FIELD: &str = "parameters";
+    let is_possible = matches!(mode, Mode::ReplicatedJob { .. }) && !has_schedule;
+    reject_if(
+        !names.is_empty() && !is_possible,
+        FIELD,
+        "are only possible for replicated jobs without a schedule",
+    )?;
+    limits::check_count(FIELD, names.len())?;
+    for name in &names {
+        wharf_cluster::model::check_parameter_name(name).map_err(|reason| Invalid::new(FIELD, reason.0))?;
+    }
+    Ok(names.into_iter().collect())
 }
 
 fn convert_job_schedule(message: v1::Schedule, mode: Mode) -> Result<Schedule, Invalid> {
@@ -230,6 +250,7 @@ impl From<&ServiceSpec> for v1::ServiceSpec {
             mode: Some(mode),
             scale: service.scale.as_deref().map(Into::into),
             declared_by: service.declared_by.clone(),
+            parameters: service.parameters.iter().cloned().collect(),
             image_policy: service.image_policy.as_deref().map(Into::into),
             labels: service.labels.clone(),
             template: Some((&service.template).into()),

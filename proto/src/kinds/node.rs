@@ -2,7 +2,7 @@
 
 use super::{Described, Description, Row, Value, cells::format_labels};
 use crate::{
-    display::{format_bytes, format_cpus, format_resources, node_state},
+    display::{format_bytes, format_cpus, format_resources, format_share, node_state},
     v1::{Kind, Node},
 };
 use std::borrow::Cow;
@@ -62,6 +62,11 @@ impl Described for Node {
             .with("Agent", machine.version)
             .with("Capacity", format_resources(machine.nano_cpus, machine.memory))
             .with("Reserved", format_resources(reserved.nano_cpus, reserved.memory));
+        for device in &machine.devices {
+            let reserved = self.reserved_devices.get(&device.name).copied().unwrap_or(0);
+            let reserved = format_share(reserved / u64::from(device.tasks.max(1)));
+            lines = lines.with("Device", format!("{}, {reserved} reserved", device.name));
+        }
         for (key, value) in &self.labels {
             lines = lines.with("Label", format!("{key}={value}"));
         }

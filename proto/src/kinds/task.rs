@@ -2,7 +2,7 @@
 
 use super::{Described, Description, Row, Value};
 use crate::{
-    display::{format_port, listed_task_state, task_state},
+    display::{format_port, format_share, listed_task_state, task_state},
     v1::{Kind, PublishedPort, Task},
 };
 use std::borrow::Cow;
@@ -63,6 +63,11 @@ impl Described for Task {
             .with("Restarts", self.restarts)
             .with("Exit code", self.exit_code.map(|code| format!("{code}{signal}{oom}")).unwrap_or_default())
             .with("Process", format_pid(self));
+        for device in &self.devices {
+            let share =
+                self.device_shares.get(device).map(|share| format!("{} of ", format_share((*share).into())));
+            lines = lines.with("Device", format!("{}{device}", share.unwrap_or_default()));
+        }
         for found in &self.addresses {
             lines = lines.with("Address", format!("{} in {}", found.address, found.network));
         }

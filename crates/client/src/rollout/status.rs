@@ -76,9 +76,10 @@ pub fn service_status(service: &Service, tasks: &[&Task], is_old: impl Fn(&Task)
 }
 
 /// Returns the status of a job with a schedule. Commands wait only for a run that a user has started after the run with the
-/// number `last_run`.
+/// number `last_run`. They wait for no run of a job with parameters, because others start those at any time.
 pub fn scheduled_job_status(job: &Service, last_run: u64) -> ServiceStatus {
-    let Some(run) = job.runs.iter().find(|run| run.due == 0 && run.number > last_run) else {
+    let run = job.runs.iter().find(|run| run.due == 0 && run.number > last_run);
+    let Some(run) = run.filter(|_| job.parameters().is_empty()) else {
         return ServiceStatus::Done;
     };
     match run.state() {

@@ -141,8 +141,8 @@ fn measure_spec(state: &State, name: &ServiceName, spec: &ServiceSpec) -> Usage 
     let tasks = match spec.mode {
         // A request must always be able to wake a service.
         _ if spec.is_asleep() => 1,
-        // A job with a schedule starts all its tasks at once.
-        Mode::ReplicatedJob { completions, concurrent } if concurrent > 0 && spec.schedule.is_none() => {
+        // A job with a schedule or with parameters can use all its slots at once.
+        Mode::ReplicatedJob { completions, concurrent } if concurrent > 0 && !spec.has_runs() => {
             completions.min(concurrent).into()
         }
         Mode::Replicated { replicas: count } | Mode::ReplicatedJob { completions: count, .. } => count.into(),

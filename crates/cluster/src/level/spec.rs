@@ -162,6 +162,7 @@ impl ServiceSpec {
             docker_settings,
             schedule,
             declared_by,
+            parameters,
             image_policy,
             author,
         } = self;
@@ -177,7 +178,7 @@ impl ServiceSpec {
         if image_policy.is_some() {
             return Level::SIXTH;
         }
-        if scale.is_some() {
+        if scale.is_some() || !parameters.is_empty() {
             return Level::SIXTH;
         }
         if schedule.is_some() || declared_by.is_some() {
@@ -255,6 +256,13 @@ impl ContainerSpec {
             initial_files: _,
         } = self;
         if self.uses_project_files() || files.iter().any(crate::model::FileUse::is_environment) {
+            return Level::SIXTH;
+        }
+        if devices
+            .requests
+            .iter()
+            .any(|request| matches!(request, crate::model::DeviceRequest::Shared { .. }))
+        {
             return Level::SIXTH;
         }
         if exec_in.is_some() || csi_driver.is_some() || socket_account.is_some() || *joins_ingress {

@@ -1,6 +1,6 @@
 //! Devices and shared namespaces that a task gets on its node.
 
-use super::is_default;
+use super::{WHOLE_DEVICE, is_default};
 use crate::ids::TaskId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -16,4 +16,14 @@ pub struct Allocation {
     /// Devices of the node that this task may use, by full name.
     #[serde(skip_serializing_if = "is_default")]
     pub devices: Vec<String>,
+    /// Thousandths of those of `devices` of which the task has only a part. (Since feature level 6.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub shares: BTreeMap<String, u16>,
+}
+
+impl Allocation {
+    /// Returns the names of the devices, each with the thousandths that the task has of it.
+    pub fn device_shares(&self) -> impl Iterator<Item = (&String, u16)> {
+        self.devices.iter().map(|name| (name, self.shares.get(name).copied().unwrap_or(WHOLE_DEVICE)))
+    }
 }

@@ -5,6 +5,9 @@ use super::is_default;
 use crate::error::Obstacle;
 use serde::{Deserialize, Serialize};
 
+/// A whole device, in the unit of shares: thousandths.
+pub const WHOLE_DEVICE: u16 = 1000;
+
 /// Device that a node offers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeDevice {
@@ -13,7 +16,7 @@ pub struct NodeDevice {
     /// Other full names of the same device.
     #[serde(default, skip_serializing_if = "is_default")]
     pub aliases: Vec<String>,
-    /// Number of tasks that may use the device at the same time.
+    /// Number of tasks that may use the whole device at the same time.
     #[serde(default = "one", skip_serializing_if = "is_one")]
     pub tasks: u32,
 }
@@ -35,6 +38,12 @@ impl NodeDevice {
         full_kind == kind || full_kind.rsplit('/').next() == Some(kind)
     }
 
+    /// Returns the thousandths that are left if tasks have reserved `used` of them.
+    #[must_use]
+    pub fn find_free_part(&self, used: u64) -> u64 {
+        (u64::from(self.tasks) * u64::from(WHOLE_DEVICE)).saturating_sub(used)
+    }
+
     /// Returns whether `name` is one of the full names of the device.
     #[must_use]
     pub fn is_called(&self, name: &str) -> bool {
@@ -43,7 +52,7 @@ impl NodeDevice {
 }
 
 /// Request of a task for devices of its node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum DeviceRequest {
     /// Any free devices of a kind.
     Any {
@@ -54,52 +63,110 @@ pub enum DeviceRequest {
     },
     /// Device with this full name.
     Named(String),
+    /// Parts of devices, whose rest other tasks may use. (Since feature level 6.)
+    Shared {
+        /// Kind, or the full name of one device.
+        devices: String,
+        /// Number of devices; `None` requests a part of each one on the node.
+        count: Option<u32>,
+        /// Thousandths of each device, from 1 to 999.
+        share: u16,
+    },
 }
 
-/// Chooses devices for a task, and returns their names. `count_users` returns how many tasks use a device already.
+impl DeviceRequest {
+    /// Returns the request for `share` thousandths of the same devices.
+    #[must_use]
+    pub fn with_share(self, share: u16) -> Self {
+        if share >= WHOLE_DEVICE {
+            return self;
+        }
+        DeviceRequest::Shared { devices: self.devices().to_owned(), count: self.count(), share }
+    }
+
+    /// Returns the kind or the full name.
+    #[must_use]
+    pub fn devices(&self) -> &str {
+        let (DeviceRequest::Any { kind: devices, .. }
+        | DeviceRequest::Named(devices)
+        | DeviceRequest::Shared { devices, .. }) = self;
+        devices
+    }
+
+    /// Returns the number of devices; `None` means all.
+    #[must_use]
+    pub fn count(&self) -> Option<u32> {
+        match self {
+            DeviceRequest::Any { count, .. } | DeviceRequest::Shared { count, .. } => *count,
+            DeviceRequest::Named(_) => Some(1),
+        }
+    }
+
+    /// Returns the thousandths of each device.
+    #[must_use]
+    pub fn share(&self) -> u16 {
+        if let DeviceRequest::Shared { share, .. } = self { *share } else { WHOLE_DEVICE }
+    }
+
+    /// Returns whether the request names one device instead of a kind.
+    #[must_use]
+    pub fn is_named(&self) -> bool {
+        match self {
+            DeviceRequest::Any { .. } => false,
+            DeviceRequest::Named(_) => true,
+            DeviceRequest::Shared { devices, .. } => devices.contains('='),
+        }
+    }
+
+    /// Returns whether a device has the requested kind or name.
+    #[must_use]
+    pub fn accepts(&self, device: &NodeDevice) -> bool {
+        if self.is_named() { device.is_called(self.devices()) } else { device.is_a(self.devices()) }
+    }
+}
+
+/// Chooses devices for a task. Returns their positions in `devices`, each with the thousandths that the task gets.
+/// `find_free_part` returns the thousandths that are left of the device at a position.
 ///
 /// # Errors
 /// Returns what is missing on the node.
 pub fn choose_devices(
     requests: &[&DeviceRequest],
     devices: &[NodeDevice],
-    count_users: impl Fn(&str) -> u32,
-) -> Result<Vec<String>, Obstacle> {
-    let mut chosen: Vec<&NodeDevice> = Vec::new();
-    let is_free = |device: &NodeDevice| count_users(&device.name) < device.tasks;
+    find_free_part: impl Fn(usize) -> u64,
+) -> Result<Vec<(usize, u16)>, Obstacle> {
+    let mut chosen: Vec<(usize, u16)> = Vec::new();
+    // Requests for one device, and then those for one vendor, come first, because other devices cannot satisfy them.
+    let mut requests = requests.to_vec();
+    requests.sort_by_key(
+        |request| if request.is_named() { 0 } else { 2 - u8::from(request.devices().contains('/')) },
+    );
     for request in requests {
-        let DeviceRequest::Named(name) = request else { continue };
-        let Some(device) = devices.iter().find(|device| device.is_called(name)) else {
-            return Err(Obstacle(format!("no device {name}")));
-        };
-        if !is_free(device) {
-            return Err(Obstacle(format!("device {name} is taken")));
+        let (name, share) = (request.devices(), request.share());
+        let mut matching: Vec<usize> =
+            (0..devices.len()).filter(|position| request.accepts(&devices[*position])).collect();
+        let Some(&first) = matching.first() else { return Err(Obstacle(format!("no device {name}"))) };
+        let has_room = |position: usize| find_free_part(position) >= u64::from(share);
+        if request.is_named() {
+            if !has_room(first) {
+                return Err(Obstacle(format!("device {name} is taken")));
+            }
+            match chosen.iter_mut().find(|(position, _)| *position == first) {
+                Some((_, known)) => *known = share.max(*known),
+                None => chosen.push((first, share)),
+            }
+            continue;
         }
-        if !chosen.iter().any(|other| other.name == device.name) {
-            chosen.push(device);
+        let wanted = request.count().map_or(matching.len(), |count| count as usize);
+        matching.retain(|position| has_room(*position) && chosen.iter().all(|(other, _)| other != position));
+        if matching.len() < wanted {
+            return Err(Obstacle(format!("not enough free devices {name}")));
         }
+        if share < WHOLE_DEVICE {
+            // The fullest devices come first, so that whole ones stay free.
+            matching.sort_by_cached_key(|position| find_free_part(*position));
+        }
+        chosen.extend(matching.into_iter().take(wanted).map(|position| (position, share)));
     }
-    // Requests for one vendor's devices come first, because other devices cannot satisfy them.
-    let (one_vendor, any_vendor): (Vec<_>, Vec<_>) = requests
-        .iter()
-        .filter_map(|request| match request {
-            DeviceRequest::Any { kind, count } => Some((kind, *count)),
-            DeviceRequest::Named(_) => None,
-        })
-        .partition(|(kind, _)| kind.contains('/'));
-    for (kind, count) in one_vendor.into_iter().chain(any_vendor) {
-        let matching: Vec<&NodeDevice> = devices.iter().filter(|device| device.is_a(kind)).collect();
-        if matching.is_empty() {
-            return Err(Obstacle(format!("no device {kind}")));
-        }
-        let is_available =
-            |device: &&&NodeDevice| is_free(device) && !chosen.iter().any(|other| other.name == device.name);
-        let free: Vec<&NodeDevice> = matching.iter().filter(is_available).copied().collect();
-        let wanted = count.map_or(matching.len(), |count| count as usize);
-        if free.len() < wanted {
-            return Err(Obstacle(format!("not enough free devices {kind}")));
-        }
-        chosen.extend(free.into_iter().take(wanted));
-    }
-    Ok(chosen.into_iter().map(|device| device.name.clone()).collect())
+    Ok(chosen)
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 /// instead of starting it with the marks.
 pub const ENVIRONMENT_TARGET: &str = "environment";
 
-const MARK_START: &str = "<encrypted:";
+pub(super) const MARK_START: &str = "<encrypted:";
 
 impl FileUse {
     /// Returns whether this secret has values for the environment. It is not mounted then.

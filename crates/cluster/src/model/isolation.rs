@@ -93,7 +93,7 @@ pub struct Devices {
     pub nodes: Vec<DeviceNode>,
     /// Rules for the devices cgroup: `c 189:* rmw`.
     pub rules: Vec<String>,
-    /// Requests for exclusive devices. (Since feature level 4.)
+    /// Requests for devices, or for shares of them. (Since feature level 4.)
     #[serde(skip_serializing_if = "is_default")]
     pub requests: Vec<DeviceRequest>,
 }

@@ -62,7 +62,7 @@ pub struct Preference {
 }
 
 /// Condition that a node must meet, for example `node.labels.disk==ssd`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Constraint {
     /// Property of a node.
     pub key: NodeProperty,
@@ -92,7 +92,7 @@ pub enum NodeProperty {
 }
 
 /// Comparison operator of a constraint.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Comparison {
     /// `==`
     Equal,

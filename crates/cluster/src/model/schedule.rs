@@ -1,6 +1,6 @@
 //! Schedules of jobs, and the executions that they cause. Users know an execution as a run of the job.
 
-use super::is_default;
+use super::{Slot, Task, Values, is_default};
 use crate::ids::{TaskId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -37,14 +37,14 @@ pub enum Overlap {
     Replace,
 }
 
-/// Execution of a job with a schedule.
+/// Execution of a job with a schedule or with parameters.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Execution {
     /// Number within the job, from 1.
     pub number: u64,
     /// Time of the schedule; `None` if a user has started the execution.
     pub due: Option<Timestamp>,
-    /// Time of the start, or of the decision to skip the execution.
+    /// Time of the start. Without one, time of the request or of the decision to skip the execution.
     pub started: Timestamp,
     /// Time of the last change of `state`.
     pub since: Timestamp,
@@ -52,11 +52,33 @@ pub struct Execution {
     pub state: ExecutionState,
     /// Reason for the state, for users.
     pub message: Arc<str>,
-    /// First task; `None` if there is none. All later tasks of the job belong to this execution, until the next one starts.
+    /// First task; `None` if there is none. All later tasks of the job or of `slot` belong to this execution, until the
+    /// next one starts there.
     pub first_task: Option<TaskId>,
+    /// The only slot of an execution with parameters, from its start. (Since feature level 6.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub slot: Option<u32>,
+    /// Values of the job's parameters. (Since feature level 6.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub values: Arc<Values>,
 }
 
-/// State of an execution. Only `Running` is followed by another one.
+impl Execution {
+    /// Returns whether the execution neither waits nor runs.
+    #[must_use]
+    pub fn has_ended(&self) -> bool {
+        !matches!(self.state, ExecutionState::Waiting | ExecutionState::Running)
+    }
+
+    /// Returns whether a task of the job belongs to this execution or to a later one in its place.
+    #[must_use]
+    pub fn has_begun_for(&self, task: &Task) -> bool {
+        self.first_task.is_some_and(|first| first <= task.id)
+            && self.slot.is_none_or(|slot| task.slot == Slot::Replica(slot))
+    }
+}
+
+/// State of an execution. Only `Waiting` and `Running` are followed by another one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ExecutionState {
     /// Tasks run, or are to run.
@@ -69,4 +91,8 @@ pub enum ExecutionState {
     Replaced,
     /// The execution was due, but has not started.
     Skipped,
+    /// The job has its largest number of running executions, or earlier ones wait. (Since feature level 6.)
+    Waiting,
+    /// A user has ended the execution. (Since feature level 6.)
+    Cancelled,
 }

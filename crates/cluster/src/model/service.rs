@@ -8,16 +8,22 @@ use super::{
     is_default,
     rollout::{Order, Rollout, RolloutState, UpdateConfig},
     schedule::{Execution, ExecutionState, Schedule},
+    task::Task,
     template::TaskTemplate,
 };
 use crate::{
     error::InvalidValue,
-    ids::{ServiceId, TaskId, Timestamp},
+    ids::{ServiceId, Timestamp},
     planted_bugs::{self, Bug},
 };
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, fmt, str::FromStr, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    str::FromStr,
+    sync::Arc,
+};
 
 /// Full name of a service, `stack/service`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -100,6 +106,10 @@ pub struct ServiceSpec {
     /// Service of the same stack whose labels declare this job. The job is removed with it. (Since feature level 5.)
     #[serde(skip_serializing_if = "is_default")]
     pub declared_by: Option<String>,
+    /// Environment variables that a user sets for each run of a job. Such a job runs only on request, with one slot for each
+    /// run. (Since feature level 6.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub parameters: BTreeSet<String>,
     /// Set if the service follows new images. (Since feature level 6.)
     #[serde(skip_serializing_if = "is_default")]
     pub image_policy: Option<Box<ImagePolicy>>,
@@ -109,6 +119,12 @@ pub struct ServiceSpec {
 }
 
 impl ServiceSpec {
+    /// Returns whether this is a job that runs by a schedule or on request, instead of when it is created or changed.
+    #[must_use]
+    pub fn has_runs(&self) -> bool {
+        self.schedule.is_some() || !self.parameters.is_empty()
+    }
+
     /// Returns the schedule, unless the job is suspended or has no replicas.
     #[must_use]
     pub fn active_schedule(&self) -> Option<&Schedule> {
@@ -231,7 +247,7 @@ pub struct Service {
     /// Changes of the number of tasks by the load. (Since feature level 6.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub scaling: Arc<super::ScalingHistory>,
-    /// Latest executions of a job with a schedule, oldest first. (Since feature level 5.)
+    /// Latest executions of a job with a schedule or with parameters, oldest first. (Since feature level 5.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub executions: Vec<Execution>,
     /// Time up to which the schedule is handled. An execution that was due by then does not start any more, so none starts
@@ -241,7 +257,7 @@ pub struct Service {
 }
 
 impl Service {
-    /// Returns the execution that has not ended. There is at most one.
+    /// Returns the execution of a job with a schedule that has not ended. There is at most one.
     #[must_use]
     pub fn running_execution(&self) -> Option<&Execution> {
         self.executions.iter().find(|execution| execution.state == ExecutionState::Running)
@@ -249,8 +265,8 @@ impl Service {
 
     /// Returns the execution to which a task belongs, if that is still kept.
     #[must_use]
-    pub fn find_execution(&self, task: TaskId) -> Option<&Execution> {
-        self.executions.iter().rfind(|execution| execution.first_task.is_some_and(|first| first <= task))
+    pub fn find_execution(&self, task: &Task) -> Option<&Execution> {
+        self.executions.iter().rfind(|execution| execution.has_begun_for(task))
     }
 
     /// Returns whether this is a job that the labels of `other` declare.

@@ -1,4 +1,4 @@
-//! Follows the tasks of a scheduled job's running execution, and finds its result. A program that may have started is only
+//! Follows the tasks of a job's running execution, and finds its result. A program that may have started is only
 //! started again if the restart policy says so, whatever happens to its node.
 
 use super::{
@@ -30,9 +30,15 @@ pub(super) fn reconcile(
     execution: &Execution,
     changes: &mut ReconciliationBuilder,
 ) -> Progress {
+    let slots: Vec<SlotTasks<'_>> = match execution.slot.map(Slot::Replica) {
+        Some(slot) => {
+            vec![SlotTasks { slot, tasks: context.state.slot_tasks(context.service.id, slot).collect() }]
+        }
+        None => context.slots().collect(),
+    };
     let mut progress = None;
-    for mut slot in context.slots() {
-        slot.tasks.retain(|task| execution.first_task.is_some_and(|first| task.id >= first));
+    for mut slot in slots {
+        slot.tasks.retain(|task| execution.has_begun_for(task));
         if !slot.tasks.is_empty() {
             progress = progress.max(Some(reconcile_slot(context, &slot, changes)));
         }

@@ -214,7 +214,7 @@ pub(super) fn finish_rollout(context: &Context<'_>, changes: &mut Reconciliation
         RolloutState::RollingBack => RolloutState::RolledBack,
         _ => return,
     };
-    let message = if context.service.spec.schedule.is_some() {
+    let message = if context.service.spec.has_runs() {
         "the next run uses this version"
     } else if has_only_new_rules(context.service) {
         "only placement rules changed, so completed tasks do not run again"

@@ -34,7 +34,7 @@ pub(super) fn delete_ended_tasks(context: &Context<'_>, changes: &mut Reconcilia
 fn select_tasks_of_executions(service: &Service, ended: &[&Arc<Task>]) -> Vec<TaskId> {
     let mut attempts: BTreeMap<u64, [TaskId; 2]> = BTreeMap::new();
     for task in ended {
-        if let Some(execution) = service.find_execution(task.id) {
+        if let Some(execution) = service.find_execution(task) {
             attempts.entry(execution.number).or_insert([task.id; 2])[1] = task.id;
         }
     }

@@ -13,7 +13,7 @@ use crate::{
 pub fn find_unreplaced_tasks(state: &State, service: &Service) -> Vec<TaskId> {
     // A run (`wharf run`, `docker run`) has a single task, which never gets a successor. Failures of a job with a
     // schedule are the results of its executions.
-    if service.removing || service.is_run() || service.spec.schedule.is_some() {
+    if service.removing || service.is_run() || service.spec.has_runs() {
         return Vec::new();
     }
     // The context requires limits, but the functions used here ignore them.

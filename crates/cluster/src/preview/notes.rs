@@ -20,6 +20,9 @@ pub(super) fn write_notes(
     service: &Service,
     has_placements: bool,
 ) -> Vec<String> {
+    if !service.spec.parameters.is_empty() {
+        return vec![format!("it does not run now, but on request: wharf job start {}", service.name)];
+    }
     if service.spec.schedule.is_some() {
         let note = match service.spec.active_schedule() {
             Some(_) => "it does not run now, but at the times of its schedule",

@@ -26,7 +26,7 @@ pub(super) enum Setting {
 
 /// Prefixes of paths in the serialized spec, with their names in Compose. The first match counts. Some fields are
 /// serialized under another name, such as `kernel_settings` as `bounds`.
-const NAMES: [(&str, &str); 27] = [
+const NAMES: &[(&str, &str)] = &[
     ("template.container.joins_ingress", "in the network ingress for its routes"),
     ("template.container.socket_account", "account for Docker's socket"),
     ("template.container.isolation.", ""),
@@ -51,6 +51,7 @@ const NAMES: [(&str, &str); 27] = [
     ("rollback.max_failure_ppm", "deploy.rollback_config.max_failure_ratio"),
     ("rollback.", "deploy.rollback_config."),
     ("canary.", "deploy.x-wharf-canary."),
+    ("parameters", "deploy.x-wharf-parameters"),
     ("labels.", "deploy.labels."),
     ("image_policy.", "x-wharf-update."),
     ("schedule.", "deploy.x-wharf-schedule."),

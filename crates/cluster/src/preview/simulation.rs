@@ -73,9 +73,11 @@ pub(super) fn run_until_stable(copy: &mut State, services: SimulatedServices<'_>
     let limits = Limits { max_moves: usize::MAX, max_creations: usize::MAX, ..Limits::default() };
     for _ in 0..MAX_ROUNDS * services.awaited.len().clamp(1, MAX_COUNTED_SERVICES) {
         let mut changes = reconcile(copy, &Scope::Services(reconciled.clone()), now, &limits);
-        // Executions by a schedule are no effect of the change.
-        changes.commands.retain(|command| !matches!(command, Command::StartExecution { .. }));
-        let has_schedule = |id| copy.service(id).is_some_and(|service| service.spec.schedule.is_some());
+        // Executions by a schedule or from a queue are no effect of the change.
+        changes.commands.retain(|command| {
+            !matches!(command, Command::StartExecution { .. } | Command::StartWaitingRuns { .. })
+        });
+        let has_schedule = |id| copy.service(id).is_some_and(|service| service.spec.has_runs());
         changes.later_reconciliations.retain(|(id, _)| !has_schedule(*id));
         let next_time = changes.later_reconciliations.iter().map(|(_, at)| *at).filter(|at| *at > now).min();
         let mut is_idle = changes.commands.is_empty();

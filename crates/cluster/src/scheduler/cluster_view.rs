@@ -1,14 +1,14 @@
 //! Nodes and their loads while the scheduler places tasks. A load is borrowed from the state, and copied when a task is
 //! added to the node.
 
-use super::claims::Claims;
+use super::{claims::Claims, fragmentation::Demand};
 use crate::{
     feasibility::{Candidate, Reason, check_feasibility, compute_allocation},
     ids::{NodeId, ServiceId, TaskId},
     model::{Node, Reservation, Task, TaskTemplate},
     state::{Locations, NodeLoad, State},
 };
-use std::borrow::Cow;
+use std::{borrow::Cow, sync::Arc};
 
 /// Nodes with their loads, by id.
 #[derive(Clone)]
@@ -20,6 +20,7 @@ pub(super) struct ClusterView<'a> {
     applied_locations: Locations<'a>,
     /// Room that tasks without a node will get.
     pub(super) claims: Claims,
+    demand: Arc<Demand>,
 }
 
 /// Node with its load.
@@ -80,6 +81,7 @@ impl<'a> ClusterView<'a> {
             entries: entries.collect(),
             applied_locations: locations.clone(),
             locations,
+            demand: Arc::new(Demand::new(state)),
             claims: Claims::default(),
         }
     }
@@ -114,6 +116,11 @@ impl<'a> ClusterView<'a> {
     pub(super) fn check(&self, position: usize, candidate: Candidate<'_>) -> Result<(), Reason> {
         let entry = &self.entries[position];
         check_feasibility(candidate, entry.node, &entry.load, &self.locations)
+    }
+
+    /// Rates how well a task fits the free devices of the node at `position`. Lower numbers are better.
+    pub(super) fn rate_device_fit(&self, position: usize, candidate: Candidate<'_>) -> [u64; 2] {
+        self.demand.rate_node(&self.entries[position], candidate.template)
     }
 
     /// Returns whether tasks of other services use the namespaces of this service's tasks.
@@ -232,8 +239,11 @@ impl<'a> ClusterView<'a> {
         let entry = &mut self.entries[position];
         let mut after = entry.load.clone().into_owned();
         after.remove_task(previous.id, previous.service, template);
+        let allocation = compute_allocation(candidate, entry.node, &after, &self.locations).ok().flatten();
         after.add_task(task, candidate.service, candidate.template);
+        after.assign_devices(task, allocation.as_ref());
         let load = entry.load.to_mut();
+        load.reserve_devices_of(&after);
         load.reserved.nano_cpus = load.reserved.nano_cpus.max(after.reserved.nano_cpus);
         load.reserved.memory = load.reserved.memory.max(after.reserved.memory);
         for port in after.ports {

@@ -81,8 +81,15 @@ impl<'a> NodeQueue<'a> {
     fn rank(&self, view: &ClusterView<'_>, position: usize) -> Rank {
         let entry = &view.entries()[position];
         let strategy = self.task.template.placement.strategy;
-        let mut rank =
-            rank(strategy, self.task.service, entry, position, self.avoided.contains(&entry.node.id));
+        let device_fit = view.rate_device_fit(position, self.task);
+        let mut rank = rank(
+            strategy,
+            self.task.service,
+            entry,
+            position,
+            self.avoided.contains(&entry.node.id),
+            device_fit,
+        );
         // Affinities count less than repeated failures on the node, and more than everything else.
         rank[0] = (rank[0] << 32) | self.neighbours.count_missed(&entry.load);
         rank

@@ -115,7 +115,7 @@ fn plan_failure(
 
 fn judge_service(state: &State, service: &Service, since: Timestamp, now: Timestamp) -> Status {
     let spec = &service.spec;
-    if spec.schedule.is_some() {
+    if spec.has_runs() {
         return Status::Works;
     }
     let rollout = service.rollout.as_ref().filter(|rollout| rollout.started >= since);

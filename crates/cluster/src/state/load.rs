@@ -3,7 +3,7 @@
 
 use crate::{
     ids::{ServiceId, TaskId},
-    model::{Allocation, PortMode, Protocol, PublishedPort, Reservation, TaskTemplate},
+    model::{Allocation, NodeDevice, PortMode, Protocol, PublishedPort, Reservation, TaskTemplate},
 };
 use imbl::{OrdMap, OrdSet};
 use std::sync::Arc;
@@ -25,6 +25,8 @@ pub struct NodeLoad {
     stopping: OrdSet<TaskId>,
     /// Live tasks with reserved devices.
     device_allocations: OrdMap<TaskId, Arc<Allocation>>,
+    /// Thousandths of each device that live tasks have reserved. Unused devices are missing.
+    device_use: OrdMap<String, u64>,
 }
 
 /// Number of live tasks of a service on a node, and how many of them are stopping.
@@ -102,16 +104,42 @@ impl NodeLoad {
 
     /// Reserves the devices of a task until the task is removed.
     pub fn assign_devices(&mut self, task: TaskId, allocation: Option<&Arc<Allocation>>) {
-        if let Some(allocation) = allocation.filter(|allocation| !allocation.devices.is_empty()) {
-            self.device_allocations.insert(task, allocation.clone());
+        let Some(allocation) = allocation.filter(|allocation| !allocation.devices.is_empty()) else { return };
+        self.release_devices(task);
+        self.device_allocations.insert(task, allocation.clone());
+        for (name, share) in allocation.device_shares() {
+            *self.device_use.entry(name.clone()).or_default() += u64::from(share);
         }
     }
 
-    /// Returns the number of live tasks that use a device.
+    fn release_devices(&mut self, task: TaskId) {
+        let Some(allocation) = self.device_allocations.remove(&task) else { return };
+        for (name, share) in allocation.device_shares() {
+            let Some(used) = self.device_use.get_mut(name) else { continue };
+            *used = used.saturating_sub(u64::from(share));
+            if *used == 0 {
+                self.device_use.remove(name);
+            }
+        }
+    }
+
+    /// Returns the thousandths of each device that live tasks have reserved. Unused devices are missing.
+    pub fn device_use(&self) -> impl Iterator<Item = (&String, &u64)> {
+        self.device_use.iter()
+    }
+
+    /// Returns the thousandths of a device that no live task has reserved.
     #[must_use]
-    pub fn count_device_users(&self, device: &str) -> u32 {
-        let devices = self.device_allocations.values().flat_map(|allocation| &allocation.devices);
-        devices.map(|name| u32::from(name == device)).sum()
+    pub fn find_free_part(&self, device: &NodeDevice) -> u64 {
+        device.find_free_part(self.device_use.get(&device.name).copied().unwrap_or(0))
+    }
+
+    /// Reserves at least as much of each device as `other` does.
+    pub fn reserve_devices_of(&mut self, other: &NodeLoad) {
+        for (name, other_use) in other.device_use() {
+            let used = self.device_use.entry(name.clone()).or_default();
+            *used = (*used).max(*other_use);
+        }
     }
 
     /// Updates the counts after a task has left networks or joined others.
@@ -172,7 +200,7 @@ impl NodeLoad {
             self.set_ports(task, &[]);
         }
         template.container.network_names().for_each(|network| self.leave(network));
-        self.device_allocations.remove(&task);
+        self.release_devices(task);
         let stopping = self.stopping.remove(&task).is_some();
         let Some(count) = self.services.get_mut(&service) else { return };
         count.live -= 1;

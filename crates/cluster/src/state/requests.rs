@@ -36,6 +36,8 @@ pub enum Reply {
     /// Id of the service that was created or changed alone, or of a new standalone container. (Since feature
     /// level 4.)
     Service(ServiceId),
+    /// Number of the new execution of a job with parameters. (Since feature level 6.)
+    Run(u64),
 }
 
 impl Reply {
@@ -60,6 +62,9 @@ impl Reply {
         }
         for event in events {
             match event {
+                Event::ExecutionRecorded { execution, .. } if matches!(command, Command::QueueRun { .. }) => {
+                    return Reply::Run(execution.number);
+                }
                 Event::NodeRegistered { node } => return Reply::Node(node.id),
                 Event::ControllerRecorded { controller } => return Reply::Controller(controller.id),
                 Event::ServiceCreated { id, spec, .. } if spec.template.container.is_standalone() => {

@@ -8,6 +8,7 @@ pub(crate) mod containers;
 pub(crate) mod events;
 pub(crate) mod executions;
 pub(crate) mod image_updates;
+pub(crate) mod run_queue;
 pub(crate) mod runs;
 pub(crate) mod scaling;
 pub(crate) mod single_services;
@@ -74,9 +75,18 @@ pub(super) fn replace_spec(service: &Service, mut wanted: ServiceSpec) -> Result
         return Ok(None);
     }
     wanted.author = author;
-    // A service can become a job by getting a schedule, which stops its tasks.
+    // Executions with parameters must not be dropped silently, nor be taken for those of a schedule.
+    if wanted.parameters.is_empty() != service.spec.parameters.is_empty()
+        && service.executions.iter().any(|execution| !execution.has_ended())
+    {
+        return Err(Rejection::Precondition(format!(
+            "job {0} cannot get or lose x-wharf-parameters until its runs have ended; to list them: wharf describe job {0}",
+            service.name
+        )));
+    }
+    // A service can become a job by getting a schedule or parameters, which stops its tasks.
     if wanted.mode.is_global() != service.spec.mode.is_global()
-        || wanted.mode.is_job() != service.spec.mode.is_job() && wanted.schedule.is_none()
+        || wanted.mode.is_job() != service.spec.mode.is_job() && !wanted.has_runs()
     {
         return Err(Rejection::Precondition(format!(
             "service {} cannot change its mode: remove it first (wharf rm service {})",
@@ -181,6 +191,11 @@ pub(crate) fn restart(name: &ServiceName) -> Handler<'_> {
         check_not_a_run(service)?;
         if service.spec.schedule.is_some() {
             return executions::start_now(state, service);
+        }
+        if !service.spec.parameters.is_empty() {
+            return Err(Rejection::Precondition(format!(
+                "job {name} has parameters; to run it: wharf job start {name} NAME=VALUE"
+            )));
         }
         let mut events = update_stack_versions(state, [name.stack.clone()]);
         events.push(derive_restart(service, &service.spec));

@@ -11,9 +11,8 @@ impl State {
     /// Returns whether the program of a task must start at most once. Runs and jobs with a schedule have their own rules.
     #[must_use]
     pub fn is_single_attempt(&self, task: &Task) -> bool {
-        let has_own_rules = self
-            .service(task.service)
-            .is_none_or(|service| service.is_run() || service.spec.schedule.is_some());
+        let has_own_rules =
+            self.service(task.service).is_none_or(|service| service.is_run() || service.spec.has_runs());
         // Below this level, the state does not tell which tasks have certainly not started.
         self.level() >= Level::SIXTH && !has_own_rules && self.has_no_restarts(task)
     }

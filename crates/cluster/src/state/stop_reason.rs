@@ -51,7 +51,7 @@ impl State {
         if has_sixth_level && has_trouble && task.status.state < TaskState::Ready {
             return StopReason::NodeTroubled;
         }
-        if has_sixth_level && service.spec.schedule.is_some() {
+        if has_sixth_level && service.spec.has_runs() {
             return StopReason::RunEnded;
         }
         // Only tasks that need no successor are removed together with their slot.

@@ -348,6 +348,7 @@ pub(super) fn restore(state: &mut State, task: Arc<Task>) {
         && !task.is_final()
         && let Some(template) = state.template_of(&task).cloned()
     {
+        state.add_device_needs(&template);
         let load: &mut NodeLoad = state.loads.entry(node).or_default();
         load.add_task(task.id, task.service, &template);
         load.assign_devices(task.id, task.allocation.as_ref());

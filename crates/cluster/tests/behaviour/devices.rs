@@ -136,8 +136,12 @@ fn free_devices_are_chosen() {
     ];
     for (requests, taken, expected) in cases {
         let requests: Vec<&DeviceRequest> = requests.iter().collect();
-        let chosen = choose_devices(&requests, &devices, |name| u32::from(name == taken));
-        let result = chosen.map_or_else(|reason| reason.0, |names| names.join(" "));
+        let used = |device: &NodeDevice| if device.name == taken { 1000 } else { 0 };
+        let chosen = choose_devices(&requests, &devices, |at| devices[at].find_free_part(used(&devices[at])));
+        let result = match chosen {
+            Ok(chosen) => Vec::from_iter(chosen.iter().map(|(at, _)| devices[*at].name.as_str())).join(" "),
+            Err(reason) => reason.0,
+        };
         assert_eq!(result, expected, "{requests:?}");
     }
 }

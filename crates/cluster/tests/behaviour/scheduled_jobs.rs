@@ -202,7 +202,7 @@ fn each_listed_run_keeps_its_first_and_its_last_attempt() {
     let (service, tasks) = (world.service(JOB), world.tasks(JOB));
     assert_eq!(service.executions.len(), 10);
     for run in service.executions.iter().filter(|run| run.state == Failed) {
-        let own = tasks.iter().filter(|task| service.find_execution(task.id) == Some(run));
+        let own = tasks.iter().filter(|task| service.find_execution(task) == Some(run));
         let own = Vec::from_iter(own.map(|task| task.id));
         assert!(own.len() >= 2 && own.contains(&run.first_task.unwrap()), "run {}: {own:?}", run.number);
     }

@@ -23,10 +23,12 @@ pub(super) fn convert_device_requests(
             (false, true) => format!("{kind}={id}"),
             (false, false) => format!("{DEFAULT_GPU_KIND}={id}"),
         };
+        let share = request.share.unwrap_or(cluster::WHOLE_DEVICE);
         if request.ids.is_empty() {
-            requests.push(cluster::DeviceRequest::Any { kind, count: request.count });
+            requests.push(cluster::DeviceRequest::Any { kind, count: request.count }.with_share(share));
         } else {
-            requests.extend(request.ids.iter().map(full_name).map(cluster::DeviceRequest::Named));
+            let named = request.ids.iter().map(full_name).map(cluster::DeviceRequest::Named);
+            requests.extend(named.map(|request| request.with_share(share)));
         }
     }
     Ok(requests)
@@ -80,7 +82,13 @@ mod tests {
         let request = |driver: &str, capabilities: &str, count, ids: &str| {
             let words = |text: &str| text.split_whitespace().map(str::to_owned).collect();
             let driver = (!driver.is_empty()).then(|| driver.to_owned());
-            compose::DeviceRequest { driver, count, ids: words(ids), capabilities: words(capabilities) }
+            compose::DeviceRequest {
+                driver,
+                count,
+                ids: words(ids),
+                capabilities: words(capabilities),
+                share: None,
+            }
         };
         for ((driver, capabilities, count, ids), expected) in cases {
             assert_eq!(

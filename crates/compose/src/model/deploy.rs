@@ -21,7 +21,7 @@ pub struct Deploy {
     pub labels: BTreeMap<String, String>,
     /// Limits and reservations of each task.
     pub resources: Resources,
-    /// Devices for exclusive use (`resources.reservations.devices`), including those of `gpus`.
+    /// Reserved devices (`resources.reservations.devices`), including those of `gpus`.
     pub devices: Vec<DeviceRequest>,
     /// Rules for choosing nodes, without [`Service::platform`](super::Service::platform).
     pub placement: Placement,
@@ -37,6 +37,8 @@ pub struct Deploy {
     pub endpoint_mode: EndpointMode,
     /// Times at which a job runs (`x-wharf-schedule`, or the labels of swarm-cronjob).
     pub schedule: Option<Schedule>,
+    /// Environment variables that a user sets for each run of a job (`x-wharf-parameters`).
+    pub parameters: Vec<String>,
 }
 
 impl Default for Deploy {
@@ -55,6 +57,7 @@ impl Default for Deploy {
             canary: None,
             endpoint_mode: EndpointMode::Vip,
             schedule: None,
+            parameters: Vec::new(),
         }
     }
 }
@@ -100,6 +103,8 @@ pub struct DeviceRequest {
     pub ids: Vec<String>,
     /// Required capabilities of each device, such as `gpu`.
     pub capabilities: Vec<String>,
+    /// Thousandths of each device (`x-wharf-share`). If absent, the task gets whole devices.
+    pub share: Option<u16>,
 }
 
 /// Rules for replacing a task that has ended.

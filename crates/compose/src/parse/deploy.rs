@@ -39,7 +39,12 @@ pub(super) fn parse_deploy(service: &Object<'_>, report: &mut Report) -> Deploy 
         .unwrap_or_default();
     let mut labels = get_field("labels").map(|field| field.parse_pairs(report)).unwrap_or_default();
     let job = section.as_ref().and_then(|section| schedule::parse_schedule(section, &mut labels, report));
+    let parameters = get_field("x-wharf-parameters")
+        .map(|field| parse_parameters(&field, mode, job.is_some(), report))
+        .unwrap_or_default();
+    let has_runs = job.is_some() || !parameters.is_empty();
     let mode = match job {
+        None if has_runs => DeployMode::ReplicatedJob,
         None => mode,
         Some(_) if mode.is_global() => DeployMode::GlobalJob,
         Some(_) => DeployMode::ReplicatedJob,
@@ -67,7 +72,7 @@ pub(super) fn parse_deploy(service: &Object<'_>, report: &mut Report) -> Deploy 
                 .unwrap_or_default()
         },
         restart_policy: parse_restart_policy(service, get_field("restart_policy"), mode, report)
-            .or(job.is_some().then_some(single_attempt)),
+            .or(has_runs.then_some(single_attempt)),
         update_config: get_field("update_config")
             .and_then(|field| parse_update_config(&field, ConfigKind::Update, report)),
         rollback_config: get_field("rollback_config")
@@ -77,6 +82,7 @@ pub(super) fn parse_deploy(service: &Object<'_>, report: &mut Report) -> Deploy 
             .and_then(|field| field.parse_choice(report, EndpointMode::KEYWORDS))
             .unwrap_or_default(),
         schedule: job.map(|job| job.schedule),
+        parameters,
     };
     if is_job(mode) {
         for key in ["update_config", "rollback_config"] {
@@ -86,6 +92,44 @@ pub(super) fn parse_deploy(service: &Object<'_>, report: &mut Report) -> Deploy 
         }
     }
     deploy
+}
+
+/// Parses the names of a job's parameters.
+fn parse_parameters(
+    field: &Field<'_>,
+    mode: DeployMode,
+    has_schedule: bool,
+    report: &mut Report,
+) -> Vec<String> {
+    if mode.is_global() {
+        field.error_hint(
+            report,
+            "is not possible for a global service",
+            "each run has one task: remove mode",
+        );
+    } else if has_schedule {
+        field.error_hint(
+            report,
+            "cannot be combined with a schedule",
+            "declare a second job for the schedule",
+        );
+    }
+    if field.is_map() || field.is_list() && field.is_empty_value() {
+        field.error_hint(
+            report,
+            "needs a list of names, such as [FILE, QUALITY]",
+            "default values belong in environment",
+        );
+        return Vec::new();
+    }
+    let names = field.parse_items(report).into_iter().filter_map(|item| {
+        let name = item.parse_text(report)?;
+        match wharf_cluster::model::check_parameter_name(&name) {
+            Ok(()) => Some(name),
+            Err(reason) => item.reject(report, reason),
+        }
+    });
+    names.collect()
 }
 
 fn is_job(mode: DeployMode) -> bool {

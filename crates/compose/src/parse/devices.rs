@@ -3,6 +3,7 @@
 use super::field::{Field, Object};
 use crate::model::DeviceRequest;
 use crate::report::Report;
+use wharf_cluster::model::WHOLE_DEVICE;
 
 /// Capability of every device in `gpus`.
 const GPU_CAPABILITY: &str = "gpu";
@@ -37,6 +38,7 @@ pub(super) fn parse_device_requests(
                 count: None,
                 ids: vec![name.to_owned()],
                 capabilities: Vec::new(),
+                share: None,
             });
         }
     }
@@ -63,9 +65,19 @@ fn parse_device_request(field: &Field<'_>, report: &mut Report) -> Option<Device
         count: count.and_then(|field| field.parse_count(report)),
         ids: texts("device_ids", report),
         capabilities: texts("capabilities", report),
+        share: object.field("x-wharf-share").and_then(|field| parse_share(&field, report)),
     };
     if let Some(count) = object.field("count").filter(|_| !request.ids.is_empty()) {
         return count.reject_with_hint(report, "cannot be combined with device_ids", "remove one of them");
     }
     Some(request)
+}
+
+/// Parses a share, and returns its thousandths. It is rounded to the nearest one, so that three times 0.3333 fits.
+fn parse_share(field: &Field<'_>, report: &mut Report) -> Option<u16> {
+    let thousandths = (field.parse_ratio(report)? * f64::from(WHOLE_DEVICE)).round() as u16;
+    if thousandths == 0 {
+        return field.reject_with_hint(report, "is less than 0.001", "for a quarter of a device, write 0.25");
+    }
+    Some(thousandths)
 }

@@ -35,6 +35,7 @@ impl Print for Deploy {
             .with("rollback_config", &self.rollback_config)
             .with("x-wharf-canary", &self.canary)
             .with_set_text("endpoint_mode", &self.endpoint_mode)
+            .with_set("x-wharf-parameters", &self.parameters)
             .with("x-wharf-schedule", &self.schedule)
             .into()
     }
@@ -67,8 +68,11 @@ fn print_amounts(amounts: Reservation) -> Mapping {
 
 impl Print for DeviceRequest {
     fn print(&self) -> Value {
-        let request =
-            Mapping::default().with("capabilities", &self.capabilities).with("driver", &self.driver);
+        let share = self.share.map(|share| f64::from(share) / f64::from(wharf_cluster::model::WHOLE_DEVICE));
+        let request = Mapping::default()
+            .with("capabilities", &self.capabilities)
+            .with("driver", &self.driver)
+            .with("x-wharf-share", &share);
         Value::Map(match self.count {
             Some(count) => request.with("count", &count),
             None if self.ids.is_empty() => request.with("count", "all"),

@@ -472,6 +472,7 @@ static DEPLOY: Shape = Shape {
         key("rollback_config", Object(&UPDATE_CONFIG), Deep),
         key("update_config", Object(&UPDATE_CONFIG), Deep),
         key("x-wharf-canary", Object(&CANARY), Deep),
+        key("x-wharf-parameters", Value, Unique),
         key("x-wharf-scale", Object(&SCALE), Deep),
         key("x-wharf-schedule", Object(&SCHEDULE), Deep),
     ],
@@ -561,6 +562,7 @@ static DEVICE_REQUEST: Shape = Shape {
         key("count", Value, Replace),
         key("device_ids", Value, Append),
         key("driver", Value, Replace),
+        key("x-wharf-share", Value, Replace),
     ],
     unsupported: &[ignored("options", "device drivers get no options")],
 };

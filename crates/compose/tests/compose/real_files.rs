@@ -319,8 +319,13 @@ fn devices_can_be_requested_in_three_ways() {
     let requests = |service: &str| project.services[service].deploy.devices.clone();
     let gpu = vec!["gpu".to_owned()];
     assert_eq!(requests("all"), [DeviceRequest { capabilities: gpu.clone(), ..DeviceRequest::default() }]);
-    let one =
-        DeviceRequest { driver: Some("nvidia".into()), count: Some(1), ids: Vec::new(), capabilities: gpu };
+    let one = DeviceRequest {
+        driver: Some("nvidia".into()),
+        count: Some(1),
+        ids: Vec::new(),
+        capabilities: gpu,
+        share: None,
+    };
     assert_eq!(requests("one"), [one]);
     let ids = vec!["vendor.com/class=one".to_owned()];
     assert_eq!(

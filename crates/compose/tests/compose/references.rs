@@ -71,6 +71,11 @@ const MEANINGS: &[(&str, &str)] = &[
     ("x-wharf-csi.role", "Part of the driver that this service runs."),
     ("x-wharf-id", "The CSI driver's id of an existing volume, which Wharf neither creates nor deletes."),
     ("x-wharf-snapshot-opts", "The CSI driver's parameters for snapshots."),
+    (
+        "x-wharf-share",
+        "Part of each device that the task reserves, such as `0.25`. Other tasks use the rest.",
+    ),
+    ("x-wharf-parameters", "Makes the service a job that runs on request, with values for these variables."),
     ("x-wharf-schedule", "Makes the service a job that runs at fixed times. A text is short for `cron`."),
     ("x-wharf-schedule.cron", "Times of the runs, as `30 2 * * *`, `@daily` or `@every 10m`."),
     ("x-wharf-schedule.overlap", "What a run does if the previous one has not ended. The default is `skip`."),

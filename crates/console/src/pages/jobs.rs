@@ -3,9 +3,12 @@
 use maud::{Markup, html};
 use wharf_cluster::{
     access::{Action, Rights},
-    model::{ExecutionState, RUN_STACK},
+    model::{ExecutionState, KEPT_EXECUTIONS, RUN_STACK},
 };
-use wharf_proto::v1::{JobRun, Kind, Schedule, Service, Volume};
+use wharf_proto::{
+    display::format_values,
+    v1::{JobRun, Kind, Schedule, Service, Volume},
+};
 
 use super::{View, volume};
 use crate::{
@@ -47,22 +50,22 @@ pub(super) async fn load(visitor: &Visitor, filter: &str) -> Result<View> {
         command: "wharf get jobs",
     };
     let jobs = table.render_matching(filter, &jobs, |job| {
-        let last = match (job.runs.last(), job.schedule()) {
+        let last = match (job.runs.last(), job.has_runs()) {
             (Some(run), _) => html! { (render_result(run)) " " (render_age(run.since)) @if !run.message.is_empty() { small { (run.message) } } },
-            (None, Some(_)) => html! { span .muted { "none yet" } },
-            (None, None) => {
+            (None, true) => html! { span .muted { "none yet" } },
+            (None, false) => {
                 let (tone, state) = judge_service(job, &problems);
                 render_state(tone, state)
             }
         };
         let earlier = html! {
             span .runs {
-                @for run in job.runs.iter().take(job.runs.len().saturating_sub(1)) {
+                @for run in job.runs.iter().rev().skip(1).take(KEPT_EXECUTIONS - 1).rev() {
                     span class={ "state " (judge_run(run).class()) } role="img" aria-label=(run.state) title={ "Run " (run.number) ": " (run.state) } {}
                 }
             }
         };
-        let run = html! { @if rights.allows(Action::Restart, &job.stack) { (buttons::render_run(&job.name)) } };
+        let run = html! { @if rights.allows(Action::Restart, &job.stack) && job.parameters().is_empty() { (buttons::render_run(&job.name)) } };
         (job.id.clone(), cells![link_service(&job.name), last, earlier, html! { (render_next_run(job)) @if job.next_run > 0 { small { (render_time(job.next_run, "full")) } } }, render_schedule(job.schedule()), run])
     });
     let content = html! {
@@ -123,6 +126,7 @@ fn judge_run(run: &JobRun) -> Tone {
         Some(ExecutionState::Complete) => Tone::Good,
         Some(ExecutionState::Failed) => Tone::Bad,
         Some(ExecutionState::Running) => Tone::Busy,
+        Some(ExecutionState::Waiting | ExecutionState::Cancelled) => Tone::Quiet,
         Some(ExecutionState::Replaced | ExecutionState::Skipped) | None => Tone::Warning,
     }
 }
@@ -131,7 +135,7 @@ fn render_result(run: &JobRun) -> Markup {
     render_state(judge_run(run), &run.state)
 }
 
-/// Renders the last runs of a job with a schedule, the newest first.
+/// Renders the last runs of a job with a schedule or with parameters, the newest first.
 pub(super) fn render_runs(job: &Service) -> Markup {
     let table = Table {
         name: "runs",
@@ -140,7 +144,7 @@ pub(super) fn render_runs(job: &Service) -> Markup {
         command: "wharf describe job NAME",
     };
     table.render(&Vec::from_iter(job.runs.iter().rev()), |run| {
-        let has_ended = !matches!(run.state(), Some(ExecutionState::Running | ExecutionState::Skipped));
+        let has_ended = !matches!(run.state(), Some(ExecutionState::Running | ExecutionState::Skipped | ExecutionState::Waiting));
         let took = match run.since.saturating_sub(run.started) / 1000 {
             _ if !has_ended => String::new(),
             seconds @ 0..120 => format!("{seconds} s"),
@@ -151,7 +155,7 @@ pub(super) fn render_runs(job: &Service) -> Markup {
             render_time(run.started, "full"),
             html! { (render_result(run)) @if !run.message.is_empty() { small { (run.message) } } },
             took,
-            if run.due == 0 { "a user" } else { "its schedule" },
+            html! { (if run.due == 0 { "a user" } else { "its schedule" }) @if !run.values.is_empty() { small { (format_values(run)) } } },
             html! { @if !task.is_empty() { a href=(link("logs", "of", task)) aria-label={ "Logs of run " (run.number) } { "Logs" } } },
         ];
         (run.number.to_string(), cells)

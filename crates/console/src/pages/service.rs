@@ -66,7 +66,7 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
         }
         (render_problems(&problems, rights))
         (render_rollout(&service))
-        @if service.schedule().is_some() { section #runs { h2 { "Runs" } (jobs::render_runs(&service)) } }
+        @if service.has_runs() { section #runs { h2 { "Runs" } (jobs::render_runs(&service)) } }
         section #tasks {
             h2 { "Tasks" }
             (render_tasks(&current, rights))
@@ -84,7 +84,7 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
 fn render_actions(service: &Service, rights: &Rights) -> Markup {
     let allows = |action| service.stack != RUN_STACK && rights.allows(action, &service.stack);
     html! {
-        @if allows(Action::Restart) {
+        @if allows(Action::Restart) && service.parameters().is_empty() {
             @if service.is_job() { (buttons::render_run(&service.name)) } @else { (buttons::render_restart(&service.name)) }
         }
         @if let Some(Mode::Replicated(mode)) = service.spec.as_ref().and_then(|spec| spec.mode).filter(|_| allows(Action::Scale)) {

@@ -271,7 +271,7 @@ fn set_devices(container: &mut v1::ContainerSpec, resources: &[GenericResource])
             (None, Some(discrete)) => v1::DeviceRequest {
                 kind: find_device_kind(&discrete.kind)?,
                 count: Some(u32::try_from(discrete.value).unwrap_or(0)),
-                name: String::new(),
+                ..v1::DeviceRequest::default()
             },
             (None, None) => continue,
         };

@@ -156,8 +156,11 @@ fn convert_resources(resources: &v1::Resources, container: &v1::ContainerSpec) -
 }
 
 /// Converts a request for devices: for one with a name such as `nvidia.com/gpu=0`, or for a number of devices of a kind.
-/// Docker has no request for all devices of a kind.
+/// Docker has no request for all devices of a kind, or for a share.
 pub(super) fn convert_device_request(request: &v1::DeviceRequest) -> Option<GenericResource> {
+    if request.share > 0 {
+        return None;
+    }
     if let Some((kind, value)) = request.name.split_once('=') {
         let named = NamedResource { kind: kind.to_owned(), value: value.to_owned() };
         return Some(GenericResource { named_resource_spec: Some(named), ..GenericResource::default() });

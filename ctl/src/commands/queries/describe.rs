@@ -197,6 +197,7 @@ async fn describe_service(
     }
     add_line(&mut text, "Mode", &service.mode);
     add_line(&mut text, "Schedule", &describe_schedule(service));
+    add_line(&mut text, "Parameters", &service.parameters().join(", "));
     add_line(&mut text, "Image", &service_image(service));
     service.image_update.iter().for_each(|update| add_image_update(&mut text, update));
     add_line(

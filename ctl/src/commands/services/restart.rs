@@ -26,7 +26,7 @@ use wharf_proto::v1::{
 pub(crate) async fn restart(client: &Client, args: Restart, wait_timeout: Duration) -> Result<()> {
     let (mut single_tasks, mut services) = (Vec::new(), Vec::new());
     // The restart of a stack must not start its nightly jobs.
-    let is_restarted = |service: &Service| service.schedule().is_none();
+    let is_restarted = |service: &Service| !service.has_runs();
     for named in names::resolve_services_and_tasks(client, &args.targets, is_restarted).await? {
         match named {
             ResolvedName::Service(name) => services.push(name),

@@ -240,6 +240,14 @@ impl ControlApi for FakeControl {
         self.0.write("promote", &request.into_inner().request_id).await
     }
 
+    async fn start_run(&self, request: Request<v1::StartRunRequest>) -> Reply<WriteResponse> {
+        self.0.write("start run", &request.into_inner().request_id).await
+    }
+
+    async fn cancel_runs(&self, request: Request<v1::CancelRunsRequest>) -> Reply<WriteResponse> {
+        self.0.write("cancel runs", &request.into_inner().request_id).await
+    }
+
     async fn undo_rollout(&self, request: Request<UndoRolloutRequest>) -> Reply<WriteResponse> {
         self.0.write("undo", &request.into_inner().request_id).await
     }

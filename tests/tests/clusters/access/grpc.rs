@@ -265,6 +265,8 @@ impl Objects {
                 encode!(SourceRequest { request_id: id, name: "shop" })
             }
             "RestartService" => encode!(RestartServiceRequest { request_id: id, service: "shop/idle" }),
+            "StartRun" => encode!(StartRunRequest { request_id: id, service: "shop/idle" }),
+            "CancelRuns" => encode!(CancelRunsRequest { request_id: id, service: "shop/idle" }),
             "RestartTasks" => {
                 encode!(RestartTasksRequest { request_id: id, tasks: ["shop/spare.1".to_owned()] })
             }

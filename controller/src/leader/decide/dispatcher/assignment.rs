@@ -150,8 +150,12 @@ impl Assignment {
         }
         let node = state.node(self.node).map(|node| &**node);
         let context = TaskContext { task: Some(id), ..TaskContext::new(service, task.slot, node) };
-        let container =
+        let mut container =
             expand::expand_container(apply_connections(state, task, &template.container), &context);
+        // The values of a job's parameters come after the expansion, so that they stay text.
+        if let Some(run) = service.find_execution(task).filter(|run| !run.values.is_empty()) {
+            container.to_mut().environment.extend((*run.values).clone());
+        }
         // The agent mounts volumes that have options or a plugin. Others are plain directories, which at most have a limit.
         let volumes = container.volume_names().filter_map(|name| {
             let volume = state

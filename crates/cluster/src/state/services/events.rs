@@ -6,8 +6,8 @@ use crate::{
     ids::{ServiceId, Timestamp},
     level::Level,
     model::{
-        Author, Execution, ExecutionState, KEPT_EXECUTIONS, Rollout, RolloutState, Service, ServiceName,
-        ServiceSpec, Stack, TemplateVersion, VolumeSpec,
+        Author, Execution, ExecutionState, KEPT_EXECUTIONS, KEPT_PARAMETER_RUNS, Rollout, RolloutState,
+        Service, ServiceName, ServiceSpec, Stack, TemplateVersion, VolumeSpec,
     },
     orchestrator::ReconcileQueue,
     state::{
@@ -118,7 +118,7 @@ impl Domain for Services {
             Event::ServiceCreated { name, .. } => Content::new("service", name, "created", ""),
             Event::ServiceUpdated { id, rollout, spec, .. } => match rollout {
                 // No task of such a job is replaced.
-                _ if spec.schedule.is_some() => Content::new("service", service(*id), "updated", ""),
+                _ if spec.has_runs() => Content::new("service", service(*id), "updated", ""),
                 Some(NewRollout::Update) => {
                     Content::new("service", service(*id), "updated", "its tasks are being replaced")
                 }
@@ -256,6 +256,9 @@ fn new_service(id: ServiceId, name: ServiceName, spec: &Arc<ServiceSpec>, now: T
 }
 
 fn record_execution(service: &mut Service, execution: &Execution) {
+    if !service.spec.parameters.is_empty() {
+        return record_queued_execution(&mut service.executions, execution);
+    }
     service.handled_until = service.handled_until.max(execution.due.unwrap_or_default());
     let executions = &mut service.executions;
     if let Some(known) = executions.iter_mut().find(|known| known.number == execution.number) {
@@ -269,14 +272,31 @@ fn record_execution(service: &mut Service, execution: &Execution) {
     executions.drain(..executions.len().saturating_sub(KEPT_EXECUTIONS));
 }
 
+/// Records an execution of a job with parameters, and forgets the one that has ended first if there are too many.
+fn record_queued_execution(executions: &mut Vec<Execution>, execution: &Execution) {
+    match executions.binary_search_by_key(&execution.number, |known| known.number) {
+        Ok(position) => executions[position].clone_from(execution),
+        Err(position) => executions.insert(position, execution.clone()),
+    }
+    if executions.iter().filter(|known| known.has_ended()).count() > KEPT_PARAMETER_RUNS {
+        // The last one stays, because the next number follows from it.
+        let ended = (0..executions.len() - 1).filter(|position| executions[*position].has_ended());
+        if let Some(oldest) = ended.min_by_key(|position| executions[*position].since) {
+            executions.remove(oldest);
+        }
+    }
+}
+
 /// Prepares a service for the schedule of a new spec. New times count from now on, so that those of the past are not taken
 /// for missed ones.
 fn change_schedule(service: &mut Service, spec: &ServiceSpec, now: Timestamp) {
     let get_times = |spec: &ServiceSpec| {
         spec.active_schedule().map(|schedule| (schedule.cron.clone(), schedule.time_zone.clone()))
     };
-    if spec.schedule.is_none() {
+    if !spec.has_runs() || spec.parameters.is_empty() != service.spec.parameters.is_empty() {
         service.executions.clear();
+    }
+    if spec.schedule.is_none() {
         service.handled_until = Timestamp::default();
     } else if get_times(spec) != get_times(&service.spec) {
         service.handled_until = now;

@@ -51,8 +51,9 @@ pub(crate) fn skip(id: ServiceId, due: Timestamp, message: &Arc<str>) -> Handler
 
 pub(crate) fn end(id: ServiceId, number: u64, result: ExecutionState, message: &Arc<str>) -> Handler<'_> {
     Rules::for_controllers(Level::FIFTH).with_events(move |state| {
-        let running = state.service(id).and_then(|service| service.running_execution());
-        let Some(running) = running.filter(|running| running.number == number) else { return Vec::new() };
+        let mut runs = state.service(id).into_iter().flat_map(|service| &service.executions);
+        let running = runs.find(|run| run.number == number && run.state == ExecutionState::Running);
+        let Some(running) = running else { return Vec::new() };
         let execution =
             Execution { state: result, since: state.now(), message: message.clone(), ..running.clone() };
         vec![Event::ExecutionRecorded { id, execution }]
@@ -94,7 +95,7 @@ fn list_slots(state: &State, service: &Service) -> Vec<Slot> {
     find_eligible_slots(state, service).collect()
 }
 
-fn new_execution(state: &State, service: &Service, due: Option<Timestamp>) -> Execution {
+pub(super) fn new_execution(state: &State, service: &Service, due: Option<Timestamp>) -> Execution {
     Execution {
         number: service.executions.last().map_or(1, |last| last.number + 1),
         due,
@@ -103,5 +104,7 @@ fn new_execution(state: &State, service: &Service, due: Option<Timestamp>) -> Ex
         state: ExecutionState::Running,
         message: "".into(),
         first_task: None,
+        slot: None,
+        values: Arc::default(),
     }
 }

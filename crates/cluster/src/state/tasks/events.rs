@@ -252,6 +252,10 @@ fn create_task(
     hold_until: Option<Timestamp>,
 ) {
     advance_next_id(state, id.0);
+    // The previous task in the slot of a job with parameters belongs to another run.
+    let begins_run = state
+        .service(service)
+        .is_some_and(|job| job.executions.iter().any(|run| run.slot.is_some() && run.first_task == Some(id)));
     let status = TaskStatus { state: TaskState::New, since: state.now, ..TaskStatus::default() };
     let task = Task {
         id,
@@ -268,7 +272,7 @@ fn create_task(
         claimed_node: None,
         allocation: None,
         stopping: Timestamp::default(),
-        restarts: count_restarts(state, service, slot, template_version),
+        restarts: if begins_run { 0 } else { count_restarts(state, service, slot, template_version) },
         fixed_addresses: OrdMap::new(),
         stop_reason: None,
         moving: None,
@@ -404,6 +408,7 @@ fn remove_unplaced(unplaced: &mut OrdMap<(ServiceId, u64), OrdSet<TaskId>>, task
 /// Adds a placed task to its node's load.
 fn add_to_load(state: &mut State, id: TaskId) {
     let Some((task, node, template)) = find_placed_task(state, id) else { return };
+    state.add_device_needs(&template);
     let load = state.loads.entry(node).or_default();
     load.add_task(id, task.service, &template);
     load.assign_devices(id, task.allocation.as_ref());
@@ -417,13 +422,17 @@ fn add_to_load(state: &mut State, id: TaskId) {
 fn remove_from_load(state: &mut State, id: TaskId) {
     let Some((task, node, template)) = find_placed_task(state, id) else { return };
     let Some(load) = state.loads.get_mut(&node) else { return };
+    let was_live = load.tasks.contains(&id);
     // `load.remove_task` subtracts the networks of the template. The task may have joined or left networks since it started.
-    if !task.connections.is_empty() && load.tasks.contains(&id) {
+    if !task.connections.is_empty() && was_live {
         load.change_networks(task.network_names(&template.container), template.container.network_names());
     }
     load.remove_task(id, task.service, &template);
     if load.tasks.is_empty() {
         state.loads.remove(&node);
+    }
+    if was_live {
+        state.remove_device_needs(&template);
     }
 }
 

@@ -198,14 +198,17 @@ fn check_allocations(state: &State) {
         for owner in allocation.namespace_owners.values().filter_map(|owner| state.task(*owner)) {
             assert_eq!(owner.node, Some(node), "{task:?} shares namespaces with {owner:?}");
         }
-        for device in &allocation.devices {
-            *users.entry((node, device)).or_default() += 1;
+        for (device, share) in allocation.device_shares() {
+            *users.entry((node, device)).or_default() += u32::from(share);
         }
     }
     for ((node, name), count) in users {
         let node = state.node(node);
         let device = node.and_then(|node| node.description.devices.iter().find(|device| device.name == name));
-        assert!(device.is_none_or(|device| count <= device.tasks), "{count} tasks use {name}");
+        assert!(
+            device.is_none_or(|device| count <= 1000 * device.tasks),
+            "tasks use {count} thousandths of {name}"
+        );
     }
 }
 

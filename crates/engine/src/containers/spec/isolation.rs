@@ -171,5 +171,5 @@ fn convert_device_request(request: &DeviceRequest) -> Result<Vec<v1::DeviceReque
     }
     // A negative number means all devices.
     let count = u32::try_from(request.count).ok();
-    Ok(vec![v1::DeviceRequest { kind: kind.to_owned(), count, name: String::new() }])
+    Ok(vec![v1::DeviceRequest { kind: kind.to_owned(), count, ..v1::DeviceRequest::default() }])
 }

@@ -40,14 +40,16 @@ impl Display {
 
     /// Updates the status of a service.
     fn show(&mut self, service: &Service, status: &ServiceStatus) {
-        let is_idle_job = service.schedule().is_some() && !matches!(status, ServiceStatus::Pending(_));
+        let is_idle_job = service.has_runs() && !matches!(status, ServiceStatus::Pending(_));
         // A service that is being removed wants no tasks, so there is no progress to show.
         let has_progress = !service.removing && !is_idle_job;
         let note = match status {
-            ServiceStatus::Done if is_idle_job => match service.runs.last() {
-                Some(run) => format!("run {} {}; {}", run.number, run.state, describe_next_run(service)),
-                None => describe_next_run(service),
-            },
+            ServiceStatus::Done if is_idle_job => {
+                match service.runs.last().filter(|_| service.parameters().is_empty()) {
+                    Some(run) => format!("run {} {}; {}", run.number, run.state, describe_next_run(service)),
+                    None => describe_next_run(service),
+                }
+            }
             ServiceStatus::Done
                 if service.rollout.as_ref().is_some_and(|rollout| rollout.awaits_promotion) =>
             {

@@ -1,0 +1,38 @@
+//! Jobs with parameters: follows the executions that run, and starts waiting ones when there are free slots.
+
+use super::{
+    context::Context,
+    execution::{self, Progress},
+    job,
+    reconciliation::ReconciliationBuilder,
+};
+use crate::{
+    command::Command,
+    model::{DesiredState, ExecutionState},
+};
+
+/// Reconciles a job with parameters. Changes of its template apply to executions that start later.
+pub(super) fn reconcile(context: &Context<'_>, changes: &mut ReconciliationBuilder) {
+    let job = context.service;
+    job::finish_rollout(context, changes);
+    let running = Vec::from_iter(job.executions.iter().filter(|run| run.state == ExecutionState::Running));
+    for run in &running {
+        let (state, message) = match execution::reconcile(context, run, changes) {
+            Progress::Complete => (ExecutionState::Complete, String::new()),
+            Progress::Failed(reason) => (ExecutionState::Failed, reason),
+            // The program may still run on a lost node, so it keeps its slot.
+            Progress::Active | Progress::Lost(_) => continue,
+        };
+        let (service, number) = (job.id, run.number);
+        changes.change_execution(Command::EndExecution { service, number, state, message: message.into() });
+    }
+    for task in context.state.tasks_of(job.id).filter(|task| !task.is_final()) {
+        if !running.iter().any(|run| run.has_begun_for(task)) {
+            changes.set_desired(task, DesiredState::Shutdown);
+        }
+    }
+    // The end of an execution or of its task causes another reconciliation.
+    if !context.state.list_startable_runs(job).is_empty() {
+        changes.change_execution(Command::StartWaitingRuns { service: job.id });
+    }
+}

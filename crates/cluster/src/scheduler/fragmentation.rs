@@ -1,0 +1,164 @@
+//! Rates how much of a node's devices a placement makes useless for other tasks (fragmentation).
+//!
+//! A free part of a device is useless for a task if it is too small, or if its node lacks the CPUs or the memory. The
+//! tasks that run or wait in the cluster stand for those that will come. The best node for a task is the one where
+//! they lose least. This extends "fragmentation gradient descent" (Weng et al., USENIX ATC 2023) by memory, and by the
+//! number of tasks for which the CPUs and the memory suffice.
+
+use super::cluster_view::NodeEntry;
+use crate::{
+    feasibility::is_met,
+    model::{Constraint, DeviceRequest, Reservation, TaskTemplate, choose_devices},
+    state::{DeviceNeed, State},
+};
+use std::{cmp::Reverse, collections::BTreeMap};
+
+/// Number of the most frequent needs that count. It limits the time for each node.
+const MAX_NEEDS: usize = 64;
+/// Difference of two losses below which they may count as equal: a hundredth of a device in each of the two measures.
+const LOSS_STEP: u64 = 20;
+
+/// Most frequent needs of the tasks with devices.
+#[derive(Default)]
+pub(super) struct Demand {
+    classes: Vec<Class>,
+    /// Sum of the tasks of all needs.
+    tasks: u64,
+}
+
+/// Needs that accept the same devices of the same nodes.
+struct Class {
+    constraints: Vec<Constraint>,
+    /// Request of any of the needs.
+    request: DeviceRequest,
+    needs: Vec<Need>,
+}
+
+/// Amounts that some tasks need.
+struct Need {
+    tasks: u64,
+    /// Number of devices; `None` means all.
+    count: Option<u32>,
+    /// Thousandths of each device.
+    share: u64,
+    reservation: Reservation,
+}
+
+/// Devices, CPUs and memory that are left on a node.
+struct Room {
+    /// Thousandths of each device.
+    parts: Vec<u64>,
+    resources: Reservation,
+}
+
+impl Demand {
+    /// Collects the needs of the tasks that have a node, or wait for one.
+    pub(super) fn new(state: &State) -> Self {
+        let mut waiting: Vec<(DeviceNeed, u64)> = Vec::new();
+        for (service, version) in state.unplaced_groups() {
+            let template = state.service(service).and_then(|service| service.templates.get(&version));
+            for need in template.into_iter().flat_map(|template| DeviceNeed::list(&template.spec)) {
+                waiting.push((need, state.unplaced_tasks_of(service, version).count() as u64));
+            }
+        }
+        let mut counts: BTreeMap<&DeviceNeed, u64> = state.device_needs().collect();
+        for (need, tasks) in &waiting {
+            *counts.entry(need).or_default() += tasks;
+        }
+        let mut counts = Vec::from_iter(counts);
+        counts.sort_by_key(|(_, tasks)| Reverse(*tasks));
+        let mut demand = Demand::default();
+        for (need, tasks) in counts.into_iter().take(MAX_NEEDS) {
+            demand.add_need(need, tasks);
+        }
+        demand
+    }
+
+    fn add_need(&mut self, need: &DeviceNeed, tasks: u64) {
+        let DeviceNeed { constraints, request, nano_cpus, memory } = need;
+        let reservation = Reservation { nano_cpus: *nano_cpus, memory: *memory };
+        let need = Need { tasks, count: request.count(), share: request.share().into(), reservation };
+        let is_same =
+            |class: &Class| class.constraints == *constraints && class.request.devices() == request.devices();
+        match self.classes.iter().position(is_same) {
+            Some(position) => self.classes[position].needs.push(need),
+            None => {
+                let (constraints, request) = (constraints.clone(), request.clone());
+                self.classes.push(Class { constraints, request, needs: vec![need] });
+            }
+        }
+        self.tasks += tasks;
+    }
+
+    /// Rates a node that can run a task of `template`. Lower numbers are better, and the first one counts most: what
+    /// the expected tasks lose. The second one lets a task with devices prefer the node that has least of them left.
+    pub(super) fn rate_node(&self, entry: &NodeEntry<'_>, template: &TaskTemplate) -> [u64; 2] {
+        let (node, machine) = (entry.node, &entry.node.description);
+        let requests = &template.container.devices.requests;
+        let takes_nothing = requests.is_empty() && template.resources.reservations == Reservation::default();
+        if self.tasks == 0 || machine.devices.is_empty() || takes_nothing {
+            return [0, 0];
+        }
+        let capacity = Reservation { nano_cpus: machine.nano_cpus, memory: machine.memory };
+        let before = Room {
+            parts: machine.devices.iter().map(|device| entry.load.find_free_part(device)).collect(),
+            resources: subtract(capacity, entry.reserved()),
+        };
+        let mut after = Room {
+            parts: before.parts.clone(),
+            resources: subtract(before.resources, template.resources.reservations),
+        };
+        let chosen =
+            choose_devices(&Vec::from_iter(requests), &machine.devices, |device| before.parts[device]);
+        for (device, share) in chosen.unwrap_or_default() {
+            after.parts[device] = after.parts[device].saturating_sub(share.into());
+        }
+        let list_accepted = |request: &DeviceRequest| {
+            Vec::from_iter(
+                (0..machine.devices.len()).filter(|device| request.accepts(&machine.devices[*device])),
+            )
+        };
+        let mut loss: u64 = 0;
+        for class in &self.classes {
+            if !class.constraints.iter().all(|constraint| is_met(constraint, node)) {
+                continue;
+            }
+            let accepted = list_accepted(&class.request);
+            for need in &class.needs {
+                let lost =
+                    need.measure_use(&before, &accepted).saturating_sub(need.measure_use(&after, &accepted));
+                loss = loss.saturating_add(lost.saturating_mul(need.tasks));
+            }
+        }
+        let left = requests.iter().flat_map(list_accepted).map(|device| after.parts[device]);
+        [(loss / self.tasks + LOSS_STEP / 2) / LOSS_STEP, left.fold(0, u64::saturating_add)]
+    }
+}
+
+impl Need {
+    /// Returns how useful the `accepted` devices of a node are for tasks with this need, in thousandths of a device. It is
+    /// the sum of two measures: the free parts that the next such task could choose from, and how much of them the node's CPUs
+    /// and memory would let such tasks take.
+    fn measure_use(&self, room: &Room, accepted: &[usize]) -> u64 {
+        let (left, wanted) = (room.resources, self.reservation);
+        if left.nano_cpus < wanted.nano_cpus || left.memory < wanted.memory {
+            return 0;
+        }
+        let parts = accepted.iter().map(|device| room.parts[*device]).filter(|part| *part >= self.share);
+        let (devices, free) = parts.fold((0_u64, 0_u64), |(devices, sum), part| (devices + 1, sum + part));
+        let count = self.count.map_or(accepted.len() as u64, u64::from);
+        if devices < count {
+            return 0;
+        }
+        let limit = |left: u64, wanted: u64| left.saturating_mul(count * self.share).checked_div(wanted);
+        let limits = [limit(left.nano_cpus, wanted.nano_cpus), limit(left.memory, wanted.memory)];
+        free + limits.into_iter().flatten().fold(free, u64::min)
+    }
+}
+
+fn subtract(from: Reservation, less: Reservation) -> Reservation {
+    Reservation {
+        nano_cpus: from.nano_cpus.saturating_sub(less.nano_cpus),
+        memory: from.memory.saturating_sub(less.memory),
+    }
+}
