@@ -8,8 +8,8 @@ import threading
 
 import psycopg2
 
-# A lost database is noticed after two to three seconds.
-DATABASE = "host=db user=shop dbname=postgres connect_timeout=2 tcp_user_timeout=3000"
+# A lost database is noticed after five to six seconds.
+DATABASE = "host=db user=shop dbname=postgres connect_timeout=6 tcp_user_timeout=6000"
 idle_connections = queue.LifoQueue()
 
 

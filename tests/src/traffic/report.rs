@@ -7,9 +7,9 @@ use std::{
     io::Write as _,
 };
 
-/// Longest time in milliseconds for an error that the client gets at once. A client that waits for a connection, or for a
-/// response that never comes, waits for longer.
-const AT_ONCE: u64 = 1_900;
+/// Longest time in milliseconds for an error that the client gets at once. A packet that meets a change of the rules is repeated
+/// after a second, and a busy machine adds two more. An application that gets no answer waits for at least five seconds.
+const AT_ONCE: u64 = 4_500;
 
 /// Period in which requests may fail, and why.
 #[derive(Clone, Debug)]
@@ -134,13 +134,13 @@ mod tests {
         for other in [
             request(Kind::Page, 1, 15_000, 10),
             request(Kind::Order, 2, 15_000, 10),
-            request(Kind::Order, 1, 15_000, 3_000),
+            request(Kind::Order, 1, 15_000, 5_000),
             request(Kind::Order, 1, 9_000, 500),
             request(Kind::Order, 1, 20_001, 10),
         ] {
             assert!(!outage.explains(&other), "{other:?}");
         }
-        assert!(Outage { fails_at_once: false, ..outage }.explains(&request(Kind::Order, 1, 15_000, 3_000)));
+        assert!(Outage { fails_at_once: false, ..outage }.explains(&request(Kind::Order, 1, 15_000, 5_000)));
     }
 
     #[test]
