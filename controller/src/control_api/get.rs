@@ -30,7 +30,7 @@ pub(super) async fn read(core: &Core, mut request: GetRequest, reader: Reader) -
         scope.use_stored_names(&state, &mut request);
     }
     let selection = Selection::from_request(core, request, reader)?;
-    let found = selection.find_objects(core, &state);
+    let found = selection.find_first_objects(core, &state);
     selection.check_names(&state, &found)?;
     Ok(Response::new(GetResponse { objects: found.into_values().collect(), index }))
 }

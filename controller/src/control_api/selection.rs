@@ -7,6 +7,7 @@ use tonic::Status;
 use super::{node_api::NodeScope, refuse};
 use crate::{
     core::Core,
+    leader::offload,
     replica::Change,
     views::{Affected, Filter, Found, KindView, find_view},
 };
@@ -91,6 +92,12 @@ impl Selection {
     /// Fails if an agent has sent the request whose node was removed from the cluster.
     pub(super) fn check_caller(&self, state: &State) -> Result<(), Status> {
         self.scope.map_or(Ok(()), |scope| scope.check_node(state))
+    }
+
+    /// Like [`Selection::find_objects`]. A long list does not delay the other work of this thread.
+    pub(super) fn find_first_objects(&self, core: &Core, state: &State) -> Found {
+        let find = || self.find_objects(core, state);
+        if self.filter.names.is_empty() { offload::run_in_place(state, find) } else { find() }
     }
 
     /// Returns the selected objects.

@@ -20,15 +20,20 @@ use super::{
 use crate::{
     core::Core,
     gate::Actor,
+    leader::offload,
     replica::Changes,
     views::{Affected, SortKey},
 };
+use wharf_cluster::state::State;
 use wharf_proto::v1::{GetRequest, Kind, Object, WatchResponse, watch_response};
 
 /// Capacity of the queue of changes to the client. While it is full, the watcher waits and merges changes.
 const QUEUE_CAPACITY: usize = 64;
 /// Shortest interval between two updates. Changes within it are merged.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(20);
+/// The interval is at least this many times as long as it took to find the last update, so that a watch of a large cluster
+/// does not take a whole processor.
+const PAUSE_FACTOR: u32 = 3;
 
 pub(super) async fn watch(
     core: &Arc<Core>,
@@ -53,7 +58,7 @@ pub(super) async fn follow(
     let selection = Selection::from_request(core, request, reader)?;
     let changes = core.published.subscribe();
     let view = if stale { core.published.view() } else { core.read_latest().await? };
-    let found = selection.find_objects(core, &view.state);
+    let found = selection.find_first_objects(core, &view.state);
     selection.check_names(&view.state, &found)?;
     let (client, stream) = mpsc::channel(QUEUE_CAPACITY);
     let first = found.values().cloned().collect();
@@ -106,7 +111,7 @@ impl Watcher {
         }
         let mut raft_status = self.core.raft.status();
         let includes_controllers = self.selection.filter.kind == Kind::Controller;
-        let mut last_update = Instant::now();
+        let mut next_update = Instant::now() + UPDATE_INTERVAL;
         loop {
             let mut affected = Affected::default();
             tokio::select! {
@@ -121,23 +126,38 @@ impl Watcher {
             if affected == Affected::default() {
                 continue;
             }
-            tokio::time::sleep_until(last_update + UPDATE_INTERVAL).await;
+            tokio::time::sleep_until(next_update).await;
             while let Some(change) = changes.try_next() {
                 self.selection.add_affected(&change, &self.core.published.state(), &mut affected);
             }
             // The update that follows already contains the current status.
             raft_status.mark_unchanged();
-            if self.send_differences(affected).await.is_err() {
-                return Ok(());
-            }
-            last_update = Instant::now();
+            let Ok(earliest) = self.send_differences(affected).await else { return Ok(()) };
+            next_update = earliest;
         }
     }
 
-    /// Sends the differences from the objects that were sent before.
-    async fn send_differences(&mut self, affected: Affected) -> Result<(), ClientDisconnected> {
+    /// Sends the differences from the objects that were sent before. Returns the earliest time of the next update.
+    async fn send_differences(&mut self, affected: Affected) -> Result<Instant, ClientDisconnected> {
         let view = self.core.published.view();
-        let state = &view.state;
+        let started = Instant::now();
+        // A service counts its tasks.
+        let differences = match affected.everything || self.selection.filter.kind == Kind::Service {
+            true => offload::run_in_place(&view.state, || self.find_differences(&view.state, affected)),
+            false => self.find_differences(&view.state, affected),
+        };
+        let pause = UPDATE_INTERVAL.max(started.elapsed() * PAUSE_FACTOR);
+        for (change, object) in differences {
+            self.send(change, Some(object), view.index).await?;
+        }
+        Ok(Instant::now() + pause)
+    }
+
+    fn find_differences(
+        &mut self,
+        state: &State,
+        affected: Affected,
+    ) -> Vec<(watch_response::Change, Object)> {
         let mut differences = Vec::new();
         // Removals are sent first, because a new object may have the name of a removed one.
         if affected.everything {
@@ -169,10 +189,7 @@ impl Watcher {
             }
             differences.extend(changed);
         }
-        for (change, object) in differences {
-            self.send(change, Some(object), view.index).await?;
-        }
-        Ok(())
+        differences
     }
 
     async fn send(

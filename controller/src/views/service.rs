@@ -163,8 +163,9 @@ pub(crate) fn count_tasks(state: &State, service: &model::Service) -> TaskCounts
     let current = CurrentTasks::new(state, service);
     // A global service keeps its tasks on lost nodes, but nobody knows whether they run.
     let is_on_lost_node = |task: &model::Task| {
-        let node = task.node.and_then(|node| state.node(node));
-        matches!(task.slot, Slot::Node(_)) && node.is_none_or(|node| node.status.state == NodeState::Down)
+        let find_node = || task.node.and_then(|node| state.node(node));
+        matches!(task.slot, Slot::Node(_))
+            && find_node().is_none_or(|node| node.status.state == NodeState::Down)
     };
     // Of a job with a schedule or with parameters, only the executions that have not ended count.
     let has_runs = service.spec.has_runs();
