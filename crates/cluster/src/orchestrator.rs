@@ -59,8 +59,8 @@ use reconciliation::ReconciliationBuilder;
 pub struct Limits {
     /// Largest number of ended tasks of a slot that are kept for users.
     pub max_ended_tasks: usize,
-    /// Largest number of tasks that one call of [`reconcile`] moves away from nodes that are down or drained.
-    /// The next calls move the rest.
+    /// Largest number of tasks that one call of [`reconcile`] moves away from nodes that are down or drained,
+    /// for every 25,000 tasks of the cluster. The next calls move the rest.
     pub max_moves: usize,
     /// Time until the next call after `max_moves` was reached, in milliseconds.
     pub move_interval: u64,

@@ -14,6 +14,9 @@ use crate::{
 };
 use std::sync::Arc;
 
+/// Number of tasks in a cluster for each of which [`Limits::max_moves`] applies once.
+const TASKS_PER_LIMIT: usize = 25_000;
+
 /// Service to reconcile, with the state, the time and the limits.
 pub(super) struct Context<'a> {
     pub(super) state: &'a State,
@@ -192,6 +195,8 @@ impl<'a> Context<'a> {
                     && previous.node.is_some_and(is_unavailable)
             })
         });
-        self.limits.max_moves.saturating_sub(moved.count())
+        // Each call examines all services with tasks on these nodes, so a large cluster must not need more calls.
+        let factor = self.state.task_count().div_ceil(TASKS_PER_LIMIT).max(1);
+        self.limits.max_moves.saturating_mul(factor).saturating_sub(moved.count())
     }
 }
