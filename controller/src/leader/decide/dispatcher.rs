@@ -18,6 +18,7 @@
 //! * `messages`: opens sessions, and handles the agents' messages; `duplicate_agents`: refuses a second agent of a node
 //! * `session`: collects what an agent has to be sent; `assignment`, `network_updates` and `registries`: build the
 //!   parts
+//! * `network_changes`: what all nodes of a network have to be sent
 //! * `reports`: task reports until they are committed
 //! * `proxies`: routes and certificates for the proxies of nodes
 //! * `floating_address`: the nodes that may have this address
@@ -48,6 +49,7 @@ mod kept_addresses;
 mod late_nodes;
 mod mass_loss;
 mod messages;
+mod network_changes;
 mod network_updates;
 mod networks;
 mod node_tasks;
@@ -80,7 +82,7 @@ use duplicate_agents::DuplicateAgents;
 use failure_detector::FailureDetector;
 use floating_address::{FloatingParts, assign_parts};
 use network_updates::NetworkSource;
-use networks::NetworkIndex;
+use networks::{NetworkIndex, NetworkItem};
 use node_tasks::NodeTasks;
 use node_updates::NodeUpdates;
 use proxies::ProxyData;
@@ -154,6 +156,8 @@ pub struct DispatcherState {
     last_session: u64,
     node_tasks: NodeTasks,
     networks: NetworkIndex,
+    /// Changes for all nodes of a network, by its VNI, that are not in their outboxes yet.
+    undistributed_changes: BTreeMap<u32, BTreeSet<NetworkItem>>,
     /// Time until which nodes that are down are expected back (see `expected_nodes.rs`).
     expected_until: Duration,
     /// Tasks that have to stop once no node sends them new connections.
@@ -216,6 +220,7 @@ impl DispatcherState {
             node_tasks: NodeTasks::from_state(state),
             draining: DrainingTasks::from_state(state, &networks),
             networks,
+            undistributed_changes: BTreeMap::new(),
             expected_until: Duration::ZERO,
             proxies: ProxyData::default(),
             floating_parts: assign_parts(state),
@@ -282,24 +287,60 @@ impl DispatcherState {
     /// Returns the messages to send in a session now, in this order. Returns none for a session that has ended.
     #[must_use]
     pub fn take_messages(&mut self, session: SessionKey, state: &State) -> Vec<Message> {
+        self.distribute_network_changes();
+        let messages = self.take_from_session(session, state, Session::take_messages);
+        // Many changes of networks need several messages.
+        match self.find_outbox(session).map(|outbox| outbox.changed_networks.is_empty()) {
+            Some(true) => _ = self.nodes_with_messages.remove(&session.node),
+            Some(false) => _ = self.nodes_with_messages.insert(session.node),
+            None => {}
+        }
+        messages
+    }
+
+    /// Returns the first part of [`DispatcherState::take_messages`]: the welcome and the acknowledgements. They cost little,
+    /// and the agent ends its session if they are late.
+    #[must_use]
+    pub fn take_answers(&mut self, session: SessionKey, state: &State) -> Vec<Message> {
+        self.take_from_session(session, state, Session::take_answers)
+    }
+
+    /// Returns whether a session may have messages to send.
+    #[must_use]
+    pub fn has_messages(&self, session: SessionKey) -> bool {
+        self.find_outbox(session).is_some_and(|outbox| *outbox != Outbox::default())
+    }
+
+    fn find_outbox(&self, session: SessionKey) -> Option<&Outbox> {
+        Some(&self.sessions.get(&session.node).filter(|current| current.key == session)?.outbox)
+    }
+
+    fn take_from_session(
+        &mut self,
+        session: SessionKey,
+        state: &State,
+        take: fn(&mut Session, &SessionContext<'_>) -> Vec<Message>,
+    ) -> Vec<Message> {
         let (heartbeat, node_timeout) = (self.heartbeat_interval(), self.node_timeout());
         let Some(current) = self.sessions.get_mut(&session.node).filter(|current| current.key == session)
         else {
             return Vec::new();
         };
-        self.nodes_with_messages.remove(&session.node);
         self.proxies.refresh(state);
-        current.take_messages(&SessionContext {
-            proxies: &self.proxies,
-            floating_part: self.floating_parts.get(&session.node),
-            term: self.term,
-            heartbeat,
-            node_timeout,
-            controllers: &self.controllers,
-            node_tasks: &self.node_tasks,
-            networks: NetworkSource { state, networks: &self.networks, draining: &self.draining },
-            state,
-        })
+        take(
+            current,
+            &SessionContext {
+                proxies: &self.proxies,
+                floating_part: self.floating_parts.get(&session.node),
+                term: self.term,
+                heartbeat,
+                node_timeout,
+                controllers: &self.controllers,
+                node_tasks: &self.node_tasks,
+                networks: NetworkSource { state, networks: &self.networks, draining: &self.draining },
+                state,
+            },
+        )
     }
 
     /// Returns the commands to propose now. There is no further proposal of a kind until the previous one was applied.
@@ -318,7 +359,8 @@ impl DispatcherState {
                 // Removes the fields that the cluster's feature level does not support.
                 report.lower_to(state.level());
             }
-            // Messages without reports need no proposal, only an acknowledgement.
+            reports::remove_known(state, &mut reports);
+            // Messages without new reports need no proposal, only an acknowledgement.
             if reports.is_empty() {
                 self.mark_applied(ProposalKind::Reports);
                 continue;
@@ -365,6 +407,7 @@ impl DispatcherState {
 
     /// Returns the effects of all calls since this was called last.
     pub fn take_effects(&mut self) -> Effects {
+        self.distribute_network_changes();
         let nodes = std::mem::take(&mut self.nodes_with_messages);
         Effects {
             ready_sessions: nodes.iter().filter_map(|node| Some(self.sessions.get(node)?.key)).collect(),

@@ -3,7 +3,7 @@
 
 use std::{pin::pin, time::Duration};
 
-use tokio::sync::mpsc;
+use tokio::sync::{SemaphorePermit, mpsc};
 use tonic::{Status, Streaming};
 
 use super::{
@@ -27,6 +27,8 @@ pub(super) type Outgoing = mpsc::Sender<Result<ControllerMessage, Status>>;
 const ALIVE_INTERVAL: Duration = Duration::from_millis(200);
 /// Interval between attempts to open a session while it is unclear whether another agent of the same node responds.
 const OPEN_RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// Largest number of messages that `DispatcherState::take_answers` returns.
+const MAX_ANSWERS: usize = 4;
 
 impl Sessions {
     /// Serves a session until the agent or this controller ends it.
@@ -73,7 +75,7 @@ impl Sessions {
                 EndReason::TimedOut => Err(Status::unavailable("no heartbeat arrived in time: start a new session")),
             },
             read = self.read(key, inbound) => read.or_else(|refusal| convert_refusal(&refusal)),
-            () = self.write(key, &session, &outgoing) => Ok(()),
+            _ = self.write(key, &session, &outgoing) => Ok(()),
         };
         self.close_session(key);
         self.loads.remove_report(key);
@@ -130,30 +132,67 @@ impl Sessions {
     }
 
     /// Sends the session's messages until the agent has disconnected.
-    async fn write(&self, key: SessionKey, session: &SessionSignals, outgoing: &Outgoing) {
+    async fn write(&self, key: SessionKey, session: &SessionSignals, outgoing: &Outgoing) -> Option<()> {
         let mut load_query = self.loads.watch_query();
         loop {
-            let messages = self.with_dispatcher(|dispatcher, state, _| dispatcher.take_messages(key, state));
-            let has_nothing_to_send = messages.is_empty();
-            for message in messages {
-                let Some(message) = self.decrypt(message) else { continue };
-                if outgoing.send(Ok(ControllerMessage { message: Some(message) })).await.is_err() {
-                    return;
-                }
+            if self.send_answers(key, outgoing).await? {
+                let turn = self.wait_for_turn(key, session, outgoing).await?;
+                let messages =
+                    self.with_dispatcher(|dispatcher, state, _| dispatcher.take_messages(key, state));
+                // An agent that reads slowly must not keep the turn.
+                drop(turn);
+                self.send(messages, outgoing).await?;
             }
-            if has_nothing_to_send {
-                tokio::select! {
-                    () = session.messages_due.notified() => {}
-                    Ok(()) = load_query.changed() => {
-                        let message = Some(OutgoingMessage::LoadQuery(load_query.borrow_and_update().clone()));
-                        if outgoing.send(Ok(ControllerMessage { message })).await.is_err() {
-                            return;
-                        }
-                    }
-                    () = outgoing.closed() => return,
+            tokio::select! {
+                () = session.messages_due.notified() => {}
+                Ok(()) = load_query.changed() => {
+                    let query = load_query.borrow_and_update().clone();
+                    self.send(vec![OutgoingMessage::LoadQuery(query)], outgoing).await?;
                 }
+                () = outgoing.closed() => return None,
             }
         }
+    }
+
+    /// Sends the messages that need no turn. Returns whether there are others, or `None` if the agent has disconnected.
+    async fn send_answers(&self, key: SessionKey, outgoing: &Outgoing) -> Option<bool> {
+        let (answers, has_others) = self.with_dispatcher(|dispatcher, state, _| {
+            (dispatcher.take_answers(key, state), dispatcher.has_messages(key))
+        });
+        self.send(answers, outgoing).await.map(|()| has_others)
+    }
+
+    /// Waits until the session may build its messages, and answers the agent meanwhile. One change can concern thousands of
+    /// sessions. If all of them were ready to run, Raft's messages would wait for longer than an election takes.
+    async fn wait_for_turn(
+        &self,
+        key: SessionKey,
+        session: &SessionSignals,
+        outgoing: &Outgoing,
+    ) -> Option<SemaphorePermit<'_>> {
+        let mut next_turn = pin!(self.turns.acquire());
+        let turn = loop {
+            tokio::select! {
+                biased;
+                turn = &mut next_turn => break turn.ok()?,
+                // The turn may come at any time, so sending must not wait for the agent.
+                () = session.messages_due.notified() => {
+                    if outgoing.capacity() >= MAX_ANSWERS {
+                        self.send_answers(key, outgoing).await?;
+                    }
+                }
+            }
+        };
+        tokio::task::yield_now().await;
+        Some(turn)
+    }
+
+    async fn send(&self, messages: Vec<OutgoingMessage>, outgoing: &Outgoing) -> Option<()> {
+        for message in messages {
+            let Some(message) = self.decrypt(message) else { continue };
+            outgoing.send(Ok(ControllerMessage { message: Some(message) })).await.ok()?;
+        }
+        Some(())
     }
 }
 

@@ -7,16 +7,22 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use tokio::{sync::Notify, time::Instant};
+use tokio::{
+    sync::{Notify, Semaphore},
+    time::Instant,
+};
 use tokio_util::sync::CancellationToken;
 
 use super::{
     super::decide::dispatcher::{DispatcherState, EndReason, SessionKey},
     agent_streams::Streams,
 };
-use crate::{core::Core, history::Reported};
+use crate::{core::Core, history::Reported, leader::offload};
 use wharf_cluster::{ids::NodeId, state::State};
 use wharf_identity::{TcpMonitor, TcpState};
+
+/// Number of sessions that may build their messages between two rounds of the runtime.
+const TURNS: usize = 8;
 
 /// Agents' sessions during one term of this controller as leader.
 pub struct Sessions {
@@ -36,6 +42,8 @@ pub struct Sessions {
     pub(super) commands_due: Notify,
     /// Notified when reports were applied, so that there may be room for more.
     pub(super) reports_applied: Notify,
+    /// Turns of the sessions to build their messages.
+    pub(super) turns: Semaphore,
 }
 
 /// Signals to the tasks that serve a session.
@@ -68,8 +76,10 @@ impl Sessions {
     /// Creates the sessions of a term, without any session yet. `last_session` is the number of the latest earlier
     /// session.
     pub(super) fn new(core: Arc<Core>, term: u64, last_session: u64) -> Arc<Self> {
-        let dispatcher =
-            DispatcherState::new(term, last_session, core.timings, &core.published.state(), Duration::ZERO);
+        let state = core.published.state();
+        let dispatcher = offload::run_in_place(&state, || {
+            DispatcherState::new(term, last_session, core.timings, &state, Duration::ZERO)
+        });
         Arc::new(Sessions {
             core,
             term,
@@ -81,6 +91,7 @@ impl Sessions {
             loads: crate::scaling::ReportedLoads::default(),
             commands_due: Notify::new(),
             reports_applied: Notify::new(),
+            turns: Semaphore::new(TURNS),
         })
     }
 

@@ -204,6 +204,18 @@ pub(crate) fn report(reports: &[TaskReport]) -> Handler<'_> {
     })
 }
 
+impl State {
+    /// Returns whether a report only repeats the status of its task.
+    #[must_use]
+    pub fn has_report(&self, report: &TaskReport) -> bool {
+        self.task(report.task).is_some_and(|task| {
+            task.node == Some(report.node)
+                && task.status.state == report.state
+                && !has_news(self, task, report)
+        })
+    }
+}
+
 /// Returns whether a report that repeats the state of `task` contains other changes: the progress of preparing, the
 /// reason for waiting, or a running task's pause, addresses or message. Below feature level 3, such reports are
 /// ignored, and below feature level 4 new reasons for waiting are.

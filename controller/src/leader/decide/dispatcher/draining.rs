@@ -1,9 +1,15 @@
 //! Connection draining: a task that has to stop keeps running until all nodes have confirmed that they send it no new
 //! connections, so that no connection is lost. (Draining a node is something else: it moves the node's tasks away.)
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
-use super::networks::{NetworkIndex, is_draining};
+use super::{
+    network_changes::Audience,
+    networks::{NetworkIndex, is_draining},
+};
 use wharf_cluster::{
     ids::{NodeId, TaskId},
     model::NodeState,
@@ -14,6 +20,8 @@ use wharf_cluster::{
 #[derive(Debug, Default)]
 pub(super) struct DrainingTasks {
     tasks: BTreeMap<TaskId, DrainingTask>,
+    /// Senders of the task that was added last. During an update, the next ones have the same.
+    last_senders: Option<(Vec<Audience>, Arc<[NodeId]>)>,
 }
 
 /// Task that waits.
@@ -21,15 +29,26 @@ pub(super) struct DrainingTasks {
 struct DrainingTask {
     /// Node on which the task runs.
     node: NodeId,
-    /// Nodes that have not yet confirmed that they send the task no new connections.
-    senders: BTreeSet<NodeId>,
+    /// Nodes that may send to the task, sorted.
+    senders: Arc<[NodeId]>,
+    /// True for each of them that has confirmed that it sends no new connections.
+    has_confirmed: Vec<bool>,
+    /// Number of the others.
+    missing: usize,
+}
+
+impl DrainingTask {
+    /// Returns the position of a sender that has not confirmed yet.
+    fn find_missing(&self, node: NodeId) -> Option<usize> {
+        self.senders.binary_search(&node).ok().filter(|position| !self.has_confirmed[*position])
+    }
 }
 
 impl DrainingTasks {
     /// Returns an empty collection, as a constant.
     #[cfg(test)]
     pub(super) const fn none() -> Self {
-        DrainingTasks { tasks: BTreeMap::new() }
+        DrainingTasks { tasks: BTreeMap::new(), last_senders: None }
     }
 
     /// Finds the tasks that an earlier leader has stopped. Its confirmations are unknown, so all nodes have to confirm
@@ -48,12 +67,22 @@ impl DrainingTasks {
     /// Adds a task that has to stop. It waits for all nodes that may send to it, also for those without a session: they
     /// keep forwarding connections.
     pub(super) fn add(&mut self, state: &State, networks: &NetworkIndex, task: TaskId, node: NodeId) {
-        let is_up = |id: &NodeId| state.node(*id).is_some_and(|node| node.status.state != NodeState::Down);
-        let senders = state.task(task).map(|task| networks.senders_to(task)).unwrap_or_default();
-        let senders: BTreeSet<NodeId> = senders.into_iter().filter(is_up).collect();
-        if !senders.is_empty() {
-            self.tasks.insert(task, DrainingTask { node, senders });
+        let audiences = state.task(task).map(|task| networks.audiences_of(task)).unwrap_or_default();
+        let senders = match self.last_senders.take() {
+            Some((last, senders)) if last == audiences => senders,
+            _ => list_senders(state, networks, &audiences),
+        };
+        self.last_senders = Some((audiences, senders.clone()));
+        let missing = senders.len();
+        if missing > 0 {
+            self.tasks
+                .insert(task, DrainingTask { node, senders, has_confirmed: vec![false; missing], missing });
         }
+    }
+
+    /// Has the senders of the next task listed anew, because nodes have changed.
+    pub(super) fn forget_senders(&mut self) {
+        self.last_senders = None;
     }
 
     /// Returns whether a task has to keep running until it is released.
@@ -63,7 +92,10 @@ impl DrainingTasks {
 
     /// Returns the tasks that wait for a node.
     pub(super) fn waiting_for(&self, node: NodeId) -> impl Iterator<Item = TaskId> {
-        self.tasks.iter().filter(move |(_, waiting)| waiting.senders.contains(&node)).map(|(task, _)| *task)
+        self.tasks
+            .iter()
+            .filter(move |(_, waiting)| waiting.find_missing(node).is_some())
+            .map(|(task, _)| *task)
     }
 
     /// Records that `node` sends no new connections to `tasks`. Returns those that wait for no other node, with the
@@ -72,8 +104,10 @@ impl DrainingTasks {
         let mut released = Vec::new();
         for task in tasks {
             let Some(waiting) = self.tasks.get_mut(task) else { continue };
-            waiting.senders.remove(&node);
-            if waiting.senders.is_empty() {
+            let Some(position) = waiting.find_missing(node) else { continue };
+            waiting.has_confirmed[position] = true;
+            waiting.missing -= 1;
+            if waiting.missing == 0 {
                 released.push((*task, waiting.node));
                 self.tasks.remove(task);
             }
@@ -92,4 +126,19 @@ impl DrainingTasks {
     pub(super) fn remove(&mut self, task: TaskId) {
         self.tasks.remove(&task);
     }
+}
+
+/// Returns the nodes of these audiences that are not down, sorted.
+fn list_senders(state: &State, networks: &NetworkIndex, audiences: &[Audience]) -> Arc<[NodeId]> {
+    let mut senders: BTreeSet<NodeId> = BTreeSet::new();
+    for audience in audiences {
+        match audience {
+            Audience::Node(node) => _ = senders.insert(*node),
+            Audience::Network(vni) => {
+                senders.extend(networks.members(*vni).into_iter().flat_map(|members| &members.nodes))
+            }
+        }
+    }
+    let is_up = |id: &NodeId| state.node(*id).is_some_and(|node| node.status.state != NodeState::Down);
+    senders.into_iter().filter(is_up).collect()
 }

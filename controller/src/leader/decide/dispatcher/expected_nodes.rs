@@ -22,12 +22,13 @@ impl DispatcherState {
     /// Called when the agent of `returning` has opened a session. If this node was lost, it is expected back, and so are
     /// the nodes that were lost with it.
     pub(super) fn expect_lost_nodes(&mut self, state: &State, returning: &Node, now: Duration) {
-        let was_lost_with = |node: &Node| match returning.status.state {
-            NodeState::Ready => false,
-            NodeState::Down => were_lost_together(returning.status.since, node.status.since),
+        let lost_at = match returning.status.state {
+            NodeState::Down => Some(returning.status.since),
             // An earlier leader may have seen the node return. Then the state does not tell when it was lost.
-            NodeState::Unknown => !returning.awaits_first_session(),
+            NodeState::Unknown if !returning.awaits_first_session() => None,
+            NodeState::Ready | NodeState::Unknown => return,
         };
+        let was_lost_with = |node: &Node| lost_at.is_none_or(|at| were_lost_together(at, node.status.since));
         let lost = state.nodes().filter(|node| node.status.state == NodeState::Down && was_lost_with(node));
         let mut expected: BTreeSet<NodeId> = lost.map(|node| node.id).collect();
         if !expected.is_empty() {

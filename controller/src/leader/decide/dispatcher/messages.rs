@@ -153,7 +153,7 @@ impl DispatcherState {
         self.end_session(node, EndReason::Replaced);
         self.last_session += 1;
         let key = SessionKey { node, number: self.last_session };
-        self.sessions.insert(node, Session::new(key, self.term, hello.process));
+        self.sessions.insert(node, Session::new(key, self.term, hello.process, hello.takes_peer_changes));
         self.nodes_with_messages.insert(node);
         self.expect_lost_nodes(state, known, now);
         self.node_updates.set_description(node, description);

@@ -11,12 +11,12 @@ use super::{
 use wharf_cluster::{
     ids::{NodeId, ServiceId, TaskId},
     local_name::{find_naming_stack, local_name},
-    model::{self, EndpointMode, INGRESS_NETWORK, Network, NetworkDriver, PortMode},
+    model::{self, EndpointMode, INGRESS_NETWORK, Network, NetworkDriver, PortMode, Subnet},
     state::State,
 };
 use wharf_proto::v1::{
-    IngressPort, NetworkNews, NetworkPeer, NetworkSpec, NodeNetwork, Port, RelayPartners, ServiceEndpoint,
-    ServiceNetwork, TaskEndpoint,
+    IngressPort, NetworkNews, NetworkPeer, NetworkSpec, NodeNetwork, PeerChanges, Port, RelayPartners,
+    ServiceEndpoint, ServiceNetwork, TaskEndpoint,
 };
 
 /// Network updates sent in one session.
@@ -25,8 +25,10 @@ pub(super) struct NetworkUpdates {
     node: NodeId,
     /// Number of the last update.
     sequence: u64,
-    /// VNIs (numeric identifiers) of the networks that the agent knows.
-    known_networks: BTreeSet<u32>,
+    /// False for older agents, which get the whole network when one of its nodes changes.
+    takes_peer_changes: bool,
+    /// Networks that the agent knows, by their VNIs (numeric identifiers). The value is true for an encrypted one.
+    known_networks: BTreeMap<u32, bool>,
     /// Tasks that wait until the agent has applied the update with this sequence number.
     unconfirmed: VecDeque<(u64, Vec<TaskId>)>,
 }
@@ -40,10 +42,32 @@ pub(super) struct NetworkSource<'a> {
     pub(super) draining: &'a DrainingTasks,
 }
 
+impl<'a> NetworkSource<'a> {
+    fn find_network(self, vni: u32) -> Option<&'a Network> {
+        let network = self.state.network(&self.networks.members(vni)?.name)?;
+        (network.vni == vni).then_some(&**network)
+    }
+
+    /// Returns whether the traffic between a network's nodes is encrypted. It is if the network requires it, or if one of
+    /// the nodes has an agent without root. Plain packets reach such a node through a user-space program, and the kernel
+    /// may give that program packets without valid checksums.
+    fn is_encrypted(self, network: &Network) -> bool {
+        let has_rootless_node =
+            || self.networks.peers.rootless.iter().any(|node| network.nodes.contains_key(node));
+        network.spec.encrypted || (network.spec.driver == NetworkDriver::Overlay && has_rootless_node())
+    }
+}
+
 impl NetworkUpdates {
     /// Creates the updates of a session in which nothing was sent yet.
-    pub(super) fn new(node: NodeId) -> Self {
-        NetworkUpdates { node, sequence: 0, known_networks: BTreeSet::new(), unconfirmed: VecDeque::new() }
+    pub(super) fn new(node: NodeId, takes_peer_changes: bool) -> Self {
+        NetworkUpdates {
+            node,
+            sequence: 0,
+            takes_peer_changes,
+            known_networks: BTreeMap::new(),
+            unconfirmed: VecDeque::new(),
+        }
     }
 
     /// Returns an update with everything that concerns the node.
@@ -98,14 +122,21 @@ impl NetworkUpdates {
     }
 
     /// Builds an update from items. Networks come first, because they determine which services and tasks are relevant.
-    fn build_update(&mut self, source: NetworkSource<'_>, items: BTreeSet<NetworkItem>) -> NetworkNews {
+    fn build_update(&mut self, source: NetworkSource<'_>, mut items: BTreeSet<NetworkItem>) -> NetworkNews {
+        while let Some(NetworkItem::Contents(vni)) = items.first().copied() {
+            items.pop_first();
+            items.extend(source.networks.items_in(vni));
+        }
         self.sequence += 1;
-        let mut update = NetworkNews { sequence: self.sequence, ..NetworkNews::default() };
+        let peer_changes = self.take_peer_changes(source, &mut items);
+        let mut update = NetworkNews { sequence: self.sequence, peer_changes, ..NetworkNews::default() };
         for item in items {
             match item {
+                // They were handled above.
+                NetworkItem::Contents(_) | NetworkItem::Peer(..) => {}
                 NetworkItem::Network(vni) => match self.build_network(source, vni) {
                     Some(network) => {
-                        self.known_networks.insert(vni);
+                        self.known_networks.insert(vni, network.encrypted);
                         update.networks.push(network);
                     }
                     None => {
@@ -133,25 +164,70 @@ impl NetworkUpdates {
         update
     }
 
-    /// Returns a network as the node sees it, or `None` if the node is not in it any more.
-    fn build_network(&self, source: NetworkSource<'_>, vni: u32) -> Option<NodeNetwork> {
-        let members = source.networks.members(vni)?;
-        let name = &members.name;
-        let network = source.state.network(name).filter(|network| network.vni == vni)?;
-        let own_subnet = network.nodes.get(&self.node)?;
-        let encrypted = is_encrypted(source.state, network);
-        let is_ingress = **name == *INGRESS_NETWORK;
+    /// Returns the changes of the peers among `items`. Where these are not enough, it adds their network to `items`.
+    fn take_peer_changes(
+        &self,
+        source: NetworkSource<'_>,
+        items: &mut BTreeSet<NetworkItem>,
+    ) -> Vec<PeerChanges> {
+        let mut by_network: BTreeMap<u32, Vec<NodeId>> = BTreeMap::new();
+        for item in &*items {
+            if let NetworkItem::Peer(vni, node) = item {
+                by_network.entry(*vni).or_default().push(*node);
+            }
+        }
+        by_network.retain(|vni, _| !items.contains(&NetworkItem::Network(*vni)));
+        let mut all = Vec::new();
+        for (vni, nodes) in by_network {
+            match self.build_peer_changes(source, vni, &nodes) {
+                Some(changes) => all.push(changes),
+                None => _ = items.insert(NetworkItem::Network(vni)),
+            }
+        }
+        all
+    }
+
+    /// Returns the current state of some peers, or `None` if the agent needs the whole network.
+    fn build_peer_changes(
+        &self,
+        source: NetworkSource<'_>,
+        vni: u32,
+        nodes: &[NodeId],
+    ) -> Option<PeerChanges> {
+        let network =
+            source.find_network(vni).filter(|network| network.spec.driver == NetworkDriver::Overlay)?;
+        // The ways to all peers depend on this node, and their keys on the encryption.
+        let is_enough = self.takes_peer_changes
+            && !nodes.contains(&self.node)
+            && self.known_networks.get(&vni) == Some(&source.is_encrypted(network));
+        if !is_enough {
+            return None;
+        }
+        let members = nodes.iter().filter_map(|node| network.nodes.get_key_value(node));
+        let gone = nodes.iter().filter(|node| !network.nodes.contains_key(*node));
+        Some(PeerChanges {
+            vni,
+            peers: self.build_peers(source, network, members)?,
+            gone_nodes: gone.map(ToString::to_string).collect(),
+        })
+    }
+
+    /// Describes other nodes of a network, which are given with their subnets.
+    fn build_peers<'a>(
+        &self,
+        source: NetworkSource<'_>,
+        network: &Network,
+        nodes: impl Iterator<Item = (&'a NodeId, &'a Subnet)>,
+    ) -> Option<Vec<NetworkPeer>> {
+        let (own, members) = (source.state.node(self.node)?, source.networks.members(network.vni)?);
+        let (encrypted, is_ingress) = (source.is_encrypted(network), *network.name == *INGRESS_NETWORK);
         let mut routed_addresses: BTreeMap<NodeId, Vec<String>> = BTreeMap::new();
-        for (node, address) in
-            members.routed_addresses.values().copied().chain(source.networks.kept_addresses.in_network(vni))
-        {
+        let kept_addresses = source.networks.kept_addresses.in_network(network.vni);
+        for (node, address) in members.routed_addresses.values().copied().chain(kept_addresses) {
             routed_addresses.entry(node).or_default().push(address.to_string());
         }
-        let peers = network.nodes.iter().filter(|(node, _)| **node != self.node);
-        let peers = peers.filter(|_| network.spec.driver == NetworkDriver::Overlay);
-        let peers = peers.filter_map(|(id, subnet)| {
+        let peers = nodes.filter(|(id, _)| **id != self.node).filter_map(|(id, subnet)| {
             let peer = source.state.node(*id)?;
-            let way = source.networks.peers.relays.choose_way(source.state.node(self.node)?, peer);
             Some(NetworkPeer {
                 subnet: subnet.to_string(),
                 // Only the packet filter rules for published ports need these.
@@ -161,19 +237,30 @@ impl NetworkUpdates {
                 },
                 // Addresses of the peer's containers outside `subnet`, to which this node needs routes.
                 fixed_addresses: routed_addresses.get(id).cloned().unwrap_or_default(),
-                ..describe_peer(peer, way, encrypted)
+                ..describe_peer(peer, source.networks.peers.relays.choose_way(own, peer), encrypted)
             })
         });
+        Some(peers.collect())
+    }
+
+    /// Returns a network as the node sees it, or `None` if the node is not in it any more.
+    fn build_network(&self, source: NetworkSource<'_>, vni: u32) -> Option<NodeNetwork> {
+        let network = source.find_network(vni)?;
+        let own_subnet = network.nodes.get(&self.node)?;
+        let peers = match network.spec.driver {
+            NetworkDriver::Overlay => self.build_peers(source, network, network.nodes.iter())?,
+            NetworkDriver::Bridge | NetworkDriver::Cni => Vec::new(),
+        };
         Some(NodeNetwork {
             vni,
-            name: name.to_string(),
+            name: network.name.to_string(),
             driver: NetworkSpec::from(&network.spec).driver,
             subnet: network.subnet.to_string(),
             own: own_subnet.to_string(),
             internal: network.spec.internal,
             ipv6: network.spec.ipv6,
-            encrypted,
-            peers: peers.collect(),
+            encrypted: source.is_encrypted(network),
+            peers,
             mtu: network.spec.mtu.map_or(0, u32::from),
             conf_list: network.conf_list().unwrap_or_default().to_owned(),
         })
@@ -190,7 +277,7 @@ impl NetworkUpdates {
             !service.removing || is_resolvable(state, service) && has_wanted_tasks()
         })?;
         let container = &service.spec.template.container;
-        let networks = source.networks.networks_of(id).filter(|vni| self.known_networks.contains(vni));
+        let networks = source.networks.networks_of(id).filter(|vni| self.known_networks.contains_key(vni));
         let networks = networks.filter_map(|vni| {
             let network = state.network(&source.networks.members(vni)?.name)?;
             let address = network
@@ -233,20 +320,11 @@ impl NetworkUpdates {
         let endpoint = source.networks.endpoint(id)?;
         let mut message = endpoint.message.clone();
         let is_reachable = |vni: &u32| {
-            self.known_networks.contains(vni)
+            self.known_networks.contains_key(vni)
                 && (endpoint.node == self.node || !source.networks.is_bridge(*vni))
         };
         message.addresses.retain(|vni, _| is_reachable(vni));
         message.aliases.retain(|alias| is_reachable(&alias.vni));
         (!message.addresses.is_empty()).then_some((message, endpoint.is_starting))
     }
-}
-
-/// Returns whether the traffic between a network's nodes is encrypted. It is if the network requires it, or if one of
-/// the nodes has an agent without root. Plain packets reach such a node through a user-space program, and the kernel
-/// may give that program packets without valid checksums.
-fn is_encrypted(state: &State, network: &Network) -> bool {
-    let is_rootless = |node: &NodeId| state.node(*node).is_some_and(|node| node.description.is_rootless());
-    network.spec.encrypted
-        || (network.spec.driver == NetworkDriver::Overlay && network.nodes.keys().any(is_rootless))
 }

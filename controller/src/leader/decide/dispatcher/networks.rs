@@ -8,7 +8,7 @@ use std::{
     sync::Arc,
 };
 
-use super::{DispatcherState, kept_addresses::KeptAddresses, peers::PeerIndex};
+use super::{DispatcherState, kept_addresses::KeptAddresses, network_changes::Audience, peers::PeerIndex};
 use wharf_cluster::{
     event::Event,
     expand::{TaskContext, expand},
@@ -26,8 +26,11 @@ const SHORT_ID_LENGTH: usize = 12;
 /// Item of the networks that nodes are informed about, in the order in which they are informed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum NetworkItem {
-    /// Network with this VNI, its numeric identifier.
+    /// Network with this VNI, its numeric identifier, and all services and tasks in it.
+    Contents(u32),
     Network(u32),
+    /// Another node in a network.
+    Peer(u32, NodeId),
     Service(ServiceId),
     Task(TaskId),
     /// The node's relays, or the nodes whose relay it is.
@@ -59,7 +62,7 @@ pub(super) struct NetworkMembers {
     pub(super) name: Arc<str>,
     /// Tasks in the network can be reached from their own node only.
     is_bridge: bool,
-    nodes: BTreeSet<NodeId>,
+    pub(super) nodes: BTreeSet<NodeId>,
     services: BTreeSet<ServiceId>,
     /// Addresses of standalone containers (those of `docker run`) outside the subnet of their node, each with this node. The
     /// other nodes need a route to each of them.
@@ -139,36 +142,39 @@ impl NetworkIndex {
     pub(super) fn items_of(&self, node: NodeId) -> BTreeSet<NetworkItem> {
         let networks = self.by_vni.iter().filter(|(_, members)| members.nodes.contains(&node));
         let partners = self.peers.relays.list_partners(node).next().map(|_| NetworkItem::RelayPartners);
-        networks.flat_map(|(vni, members)| self.items_in(*vni, members)).chain(partners).collect()
+        networks.map(|(vni, _)| NetworkItem::Contents(*vni)).chain(partners).collect()
     }
 
-    fn items_in<'a>(
-        &'a self,
-        vni: u32,
-        members: &'a NetworkMembers,
-    ) -> impl Iterator<Item = NetworkItem> + 'a {
+    /// Returns a network, and the services and tasks in it.
+    pub(super) fn items_in(&self, vni: u32) -> impl Iterator<Item = NetworkItem> {
+        let services = self.by_vni.get(&vni).into_iter().flat_map(|members| &members.services);
         let tasks = self.tasks.range((vni, TaskId(0))..=(vni, TaskId(u64::MAX)));
         std::iter::once(NetworkItem::Network(vni))
-            .chain(members.services.iter().map(|service| NetworkItem::Service(*service)))
+            .chain(services.map(|service| NetworkItem::Service(*service)))
             .chain(tasks.map(|(_, task)| NetworkItem::Task(*task)))
     }
 
-    /// Returns the nodes that may send to a task with these addresses.
-    pub(super) fn senders_to(&self, task: &Task) -> BTreeSet<NodeId> {
-        let networks = task.status.addresses.iter().filter_map(|(vni, _)| self.by_vni.get(vni));
-        let senders = networks.flat_map(|members| {
-            members.nodes.iter().filter(|node| !members.is_bridge || task.node == Some(**node))
-        });
-        senders.copied().collect()
+    /// Returns the networks from which a task gets connections.
+    pub(super) fn audiences_of(&self, task: &Task) -> Vec<Audience> {
+        task.status.addresses.iter().filter_map(|(vni, _)| self.find_audience(*vni, task.node)).collect()
     }
 
-    /// Updates the index after an event, and calls `notify` for each node and item that it concerns. Returns a task
+    /// Returns the nodes that reach the tasks of `node` in a network.
+    fn find_audience(&self, vni: u32, node: Option<NodeId>) -> Option<Audience> {
+        let members = self.by_vni.get(&vni)?;
+        match members.is_bridge {
+            true => node.filter(|node| members.nodes.contains(node)).map(Audience::Node),
+            false => Some(Audience::Network(vni)),
+        }
+    }
+
+    /// Updates the index after an event, and calls `notify` for each item that it concerns. Returns a task
     /// that was reachable and has to stop now, with its node.
     fn apply_event(
         &mut self,
         state: &State,
         event: &Event,
-        notify: &mut impl FnMut(NodeId, NetworkItem),
+        notify: &mut impl FnMut(Audience, NetworkItem),
     ) -> Option<(TaskId, NodeId)> {
         match event {
             Event::ServiceUpdated { id, .. }
@@ -215,8 +221,7 @@ impl NetworkIndex {
             Event::TaskConnected { id, network, .. } | Event::TaskDisconnected { id, network } => {
                 // Its service may be in this network only because of this task.
                 let (service, vni) = (state.task(*id)?.service, *self.vnis.get(network)?);
-                let members = self.by_vni.get(&vni)?;
-                members.nodes.iter().for_each(|node| notify(*node, NetworkItem::Service(service)));
+                notify(Audience::Network(vni), NetworkItem::Service(service));
                 self.update_routed_address(state, vni, service, notify);
                 return self.update_task(state, *id, notify);
             }
@@ -248,41 +253,43 @@ impl NetworkIndex {
         &mut self,
         state: &State,
         event: &Event,
-        notify: &mut impl FnMut(NodeId, NetworkItem),
+        notify: &mut impl FnMut(Audience, NetworkItem),
     ) -> Option<()> {
         match event {
             Event::NetworkRecorded { name, vni, spec, .. } => {
                 let is_bridge = spec.driver == NetworkDriver::Bridge;
                 self.vnis.insert(name.clone(), *vni);
-                let members = self.by_vni.entry(*vni).or_insert_with(|| NetworkMembers {
+                self.by_vni.entry(*vni).or_insert_with(|| NetworkMembers {
                     name: name.clone(),
                     is_bridge,
                     ..NetworkMembers::default()
                 });
-                members.nodes.iter().for_each(|node| notify(*node, NetworkItem::Network(*vni)));
+                notify(Audience::Network(*vni), NetworkItem::Network(*vni));
             }
             Event::NodeSubnetAssigned { name, node, .. } => {
                 let vni = *self.vnis.get(name)?;
                 let members = self.by_vni.get_mut(&vni)?;
                 members.nodes.insert(*node);
-                let members = self.by_vni.get(&vni)?;
-                self.items_in(vni, members).for_each(|item| notify(*node, item));
+                notify(Audience::Node(*node), NetworkItem::Contents(vni));
                 // In a bridge network, nodes do not need to know each other.
-                let others = members.nodes.iter().filter(|_| !members.is_bridge);
-                others.for_each(|other| notify(*other, NetworkItem::Network(vni)));
+                if !members.is_bridge {
+                    notify(Audience::Network(vni), NetworkItem::Peer(vni, *node));
+                }
             }
             // The node has been removed from the cluster, so only the others are notified.
             Event::NodeSubnetReleased { name, node } => {
                 let vni = *self.vnis.get(name)?;
                 let members = self.by_vni.get_mut(&vni)?;
                 members.nodes.remove(node);
-                members.nodes.iter().for_each(|other| notify(*other, NetworkItem::Network(vni)));
+                if !members.is_bridge {
+                    notify(Audience::Network(vni), NetworkItem::Peer(vni, *node));
+                }
             }
             Event::NetworkJoined { name, service, .. } => {
                 let vni = *self.vnis.get(name)?;
                 let members = self.by_vni.get_mut(&vni)?;
                 members.services.insert(*service);
-                members.nodes.iter().for_each(|node| notify(*node, NetworkItem::Service(*service)));
+                notify(Audience::Network(vni), NetworkItem::Service(*service));
                 self.services.entry(*service).or_default().insert(vni);
                 self.update_routed_address(state, vni, *service, notify);
             }
@@ -290,7 +297,7 @@ impl NetworkIndex {
                 let vni = *self.vnis.get(name)?;
                 let members = self.by_vni.get_mut(&vni)?;
                 members.services.remove(service);
-                members.nodes.iter().for_each(|node| notify(*node, NetworkItem::Service(*service)));
+                notify(Audience::Network(vni), NetworkItem::Service(*service));
                 if let Some(vnis) = self.services.get_mut(service) {
                     vnis.remove(&vni);
                     if vnis.is_empty() {
@@ -302,7 +309,10 @@ impl NetworkIndex {
             Event::NetworkRemoved { name } => {
                 let vni = self.vnis.remove(name)?;
                 let members = self.by_vni.remove(&vni)?;
-                members.nodes.iter().for_each(|node| notify(*node, NetworkItem::Network(vni)));
+                members
+                    .nodes
+                    .iter()
+                    .for_each(|node| notify(Audience::Node(*node), NetworkItem::Network(vni)));
             }
             _ => return None,
         }
@@ -310,14 +320,16 @@ impl NetworkIndex {
     }
 
     /// Notifies the nodes that have tunnels to a node, if they depend on what has changed.
-    fn update_peer(&mut self, state: &State, node: NodeId, notify: &mut impl FnMut(NodeId, NetworkItem)) {
+    fn update_peer(&mut self, state: &State, node: NodeId, notify: &mut impl FnMut(Audience, NetworkItem)) {
         let changes = self.peers.update(state, node);
-        for (vni, members) in
-            self.by_vni.iter().filter(|(_, members)| !members.nodes.is_disjoint(&changes.changed))
-        {
-            members.nodes.iter().for_each(|other| notify(*other, NetworkItem::Network(*vni)));
+        for peer in changes.changed {
+            let networks =
+                self.by_vni.iter().filter(|(_, members)| !members.is_bridge && members.nodes.contains(&peer));
+            networks.for_each(|(vni, _)| notify(Audience::Network(*vni), NetworkItem::Peer(*vni, peer)));
         }
-        changes.with_new_partners.into_iter().for_each(|other| notify(other, NetworkItem::RelayPartners));
+        for other in changes.with_new_partners {
+            notify(Audience::Node(other), NetworkItem::RelayPartners);
+        }
     }
 
     /// Updates the index entries of the tasks that were canaries so far. Tasks that have to stop wait for their own event,
@@ -336,7 +348,12 @@ impl NetworkIndex {
     }
 
     /// Updates the index entries of all tasks on a node.
-    fn update_tasks_on(&mut self, state: &State, node: NodeId, notify: &mut impl FnMut(NodeId, NetworkItem)) {
+    fn update_tasks_on(
+        &mut self,
+        state: &State,
+        node: NodeId,
+        notify: &mut impl FnMut(Audience, NetworkItem),
+    ) {
         if !self.by_vni.is_empty() {
             for task in state.find_load(node).into_iter().flat_map(|load| &load.tasks) {
                 self.update_task(state, *task, notify);
@@ -350,7 +367,7 @@ impl NetworkIndex {
         state: &State,
         vni: u32,
         service: ServiceId,
-        notify: &mut impl FnMut(NodeId, NetworkItem),
+        notify: &mut impl FnMut(Audience, NetworkItem),
     ) {
         let Some(members) = self.by_vni.get_mut(&vni).filter(|members| !members.is_bridge) else { return };
         let now =
@@ -360,7 +377,9 @@ impl NetworkIndex {
             None => members.routed_addresses.remove(&service),
         };
         if before != now {
-            members.nodes.iter().for_each(|node| notify(*node, NetworkItem::Network(vni)));
+            for (node, _) in before.into_iter().chain(now) {
+                notify(Audience::Network(vni), NetworkItem::Peer(vni, node));
+            }
         }
     }
 
@@ -370,7 +389,7 @@ impl NetworkIndex {
         &mut self,
         state: &State,
         task: TaskId,
-        notify: &mut impl FnMut(NodeId, NetworkItem),
+        notify: &mut impl FnMut(Audience, NetworkItem),
     ) {
         let Some(task) = state.task(task) else { return };
         let Some(template) = state.template_of(task).filter(|template| template.container.is_standalone())
@@ -390,9 +409,8 @@ impl NetworkIndex {
     }
 
     /// Notifies all nodes in the networks of a service.
-    fn notify_service(&self, id: ServiceId, notify: &mut impl FnMut(NodeId, NetworkItem)) {
-        let networks = self.networks_of(id).filter_map(|vni| self.by_vni.get(&vni));
-        networks.flat_map(|members| &members.nodes).for_each(|node| notify(*node, NetworkItem::Service(id)));
+    fn notify_service(&self, id: ServiceId, notify: &mut impl FnMut(Audience, NetworkItem)) {
+        self.networks_of(id).for_each(|vni| notify(Audience::Network(vni), NetworkItem::Service(id)));
     }
 
     /// Notifies nodes of the ports that a standalone container publishes on every node. It publishes them only while it
@@ -401,7 +419,7 @@ impl NetworkIndex {
         &self,
         state: &State,
         task: TaskId,
-        notify: &mut impl FnMut(NodeId, NetworkItem),
+        notify: &mut impl FnMut(Audience, NetworkItem),
     ) {
         let service = state.task(task).and_then(|task| state.service(task.service));
         let Some(service) = service.filter(|service| service.is_standalone()) else { return };
@@ -420,14 +438,13 @@ impl NetworkIndex {
         &mut self,
         state: &State,
         id: TaskId,
-        notify: &mut impl FnMut(NodeId, NetworkItem),
+        notify: &mut impl FnMut(Audience, NetworkItem),
     ) -> Option<(TaskId, NodeId)> {
         if self.by_vni.is_empty() && self.endpoints.is_empty() {
             return None;
         }
         for vni in self.kept_addresses.update(state, id) {
-            let nodes = self.by_vni.get(&vni).into_iter().flat_map(|members| &members.nodes);
-            nodes.for_each(|node| notify(*node, NetworkItem::Network(vni)));
+            notify(Audience::Network(vni), NetworkItem::Network(vni));
         }
         let now = find_endpoint(state, id, &self.expected_nodes);
         let before = self.endpoints.remove(&id);
@@ -445,9 +462,8 @@ impl NetworkIndex {
             vnis.insert(*vni);
         }
         let task_node = before.as_ref().or(now.as_ref()).map(|endpoint| endpoint.node);
-        for members in vnis.iter().filter_map(|vni| self.by_vni.get(vni)) {
-            let nodes = members.nodes.iter().filter(|node| !members.is_bridge || task_node == Some(**node));
-            nodes.for_each(|node| notify(*node, NetworkItem::Task(id)));
+        for audience in vnis.iter().filter_map(|vni| self.find_audience(*vni, task_node)) {
+            notify(audience, NetworkItem::Task(id));
         }
         let must_stop = now.is_none() && state.task(id).is_some_and(|task| is_draining(state, task));
         self.endpoints.extend(now.map(|now| (id, now)));
@@ -548,20 +564,6 @@ pub(super) fn is_draining(state: &State, task: &Task) -> bool {
 }
 
 impl DispatcherState {
-    /// Changes the index, marks what the notified nodes have to be sent, and returns the result.
-    fn change_networks<T>(
-        &mut self,
-        change: impl FnOnce(&mut NetworkIndex, &mut dyn FnMut(NodeId, NetworkItem)) -> T,
-    ) -> T {
-        let DispatcherState { networks, sessions, nodes_with_messages, .. } = self;
-        change(networks, &mut |node, item| {
-            if let Some(session) = sessions.get_mut(&node) {
-                session.outbox.changed_networks.insert(item);
-                nodes_with_messages.insert(node);
-            }
-        })
-    }
-
     /// Sets the nodes that are down, but expected back, and notifies the nodes that may reach their tasks.
     pub(super) fn set_expected_nodes(&mut self, state: &State, nodes: BTreeSet<NodeId>) {
         self.change_networks(|networks, mut notify| {
@@ -576,6 +578,14 @@ impl DispatcherState {
 
     /// Notifies the nodes whose networks an event concerns.
     pub(super) fn observe_networks(&mut self, state: &State, event: &Event) {
+        match event {
+            // Afterwards, the nodes of the network are unknown.
+            Event::NetworkRemoved { .. } => self.distribute_network_changes(),
+            Event::NodeSubnetAssigned { .. } | Event::NodeStateChanged { .. } | Event::NodeRemoved { .. } => {
+                self.draining.forget_senders();
+            }
+            _ => {}
+        }
         let task_to_stop =
             self.change_networks(|networks, mut notify| networks.apply_event(state, event, &mut notify));
         if let Some((task, node)) = task_to_stop {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use wharf_cluster::{
     ids::NodeId,
-    model::{Node, NodeDescription},
+    model::Node,
     state::State,
     ways::{Relays, SITE_LABEL, Way, may_need_relay},
 };
@@ -16,14 +16,19 @@ pub(super) struct PeerIndex {
     facts: BTreeMap<NodeId, PeerFacts>,
     /// Nodes because of which relays may be needed. Without any, no change of a node needs a look at the others.
     separated: BTreeSet<NodeId>,
+    /// Nodes whose agents run without root.
+    pub(super) rootless: BTreeSet<NodeId>,
     pub(super) relays: Relays,
 }
 
 /// Facts about a node on which the messages to other nodes may depend.
 #[derive(Debug, PartialEq, Eq)]
 struct PeerFacts {
-    /// Its description without the nodes that it does not reach. One fault changes these on many nodes.
-    description: NodeDescription,
+    address: String,
+    addresses: Vec<String>,
+    translated_address: String,
+    wireguard_key: String,
+    is_rootless: bool,
     site: Option<String>,
 }
 
@@ -37,8 +42,13 @@ pub(super) struct PeerChanges {
 
 impl PeerFacts {
     fn of(node: &Node) -> Self {
+        let machine = &node.description;
         PeerFacts {
-            description: NodeDescription { unreached_nodes: Vec::new(), ..(*node.description).clone() },
+            address: machine.address.clone(),
+            addresses: machine.addresses.clone(),
+            translated_address: machine.translated_address.clone(),
+            wireguard_key: machine.wireguard_key.clone(),
+            is_rootless: machine.is_rootless(),
             site: node.labels.get(SITE_LABEL).cloned(),
         }
     }
@@ -49,6 +59,11 @@ impl PeerIndex {
         PeerIndex {
             facts: state.nodes().map(|node| (node.id, PeerFacts::of(node))).collect(),
             separated: state.nodes().filter(|node| may_need_relay(node)).map(|node| node.id).collect(),
+            rootless: state
+                .nodes()
+                .filter(|node| node.description.is_rootless())
+                .map(|node| node.id)
+                .collect(),
             relays: Relays::choose(state),
         }
     }
@@ -59,6 +74,8 @@ impl PeerIndex {
         let before = self.facts.remove(&id);
         self.facts.extend(node.map(|node| (id, PeerFacts::of(node))));
         let has_changed = before.as_ref() != self.facts.get(&id);
+        self.rootless.remove(&id);
+        self.rootless.extend(node.filter(|node| node.description.is_rootless()).map(|node| node.id));
         self.separated.remove(&id);
         self.separated.extend(node.filter(|node| may_need_relay(node)).map(|node| node.id));
         let relays = if self.separated.is_empty() { Relays::default() } else { Relays::choose(state) };

@@ -1,10 +1,10 @@
 //! Task reports of agents, proposed in batches: while one batch is being committed, the next one fills. Reports are
 //! acknowledged only when they are committed.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use super::SessionKey;
-use wharf_cluster::command::TaskReport;
+use wharf_cluster::{command::TaskReport, state::State};
 
 /// Approximate largest size of a proposal, in bytes.
 const MAX_BATCH_BYTES: usize = 1 << 20;
@@ -76,4 +76,16 @@ impl ReportQueue {
     pub(super) fn finish_batch(&mut self) -> Vec<(SessionKey, u64)> {
         self.proposed_messages.take().unwrap_or_default()
     }
+}
+
+/// Removes the reports that would change nothing. Each agent sends all of its reports again to a new leader, which would
+/// otherwise write an entry for every task of the cluster. `state` must include all earlier batches.
+pub(super) fn remove_known(state: &State, reports: &mut Vec<TaskReport>) {
+    let mut changed = BTreeSet::new();
+    reports.retain(|report| {
+        // A report can take back an earlier one of this batch.
+        let is_needed = changed.contains(&report.task) || !state.has_report(report);
+        changed.extend(is_needed.then_some(report.task));
+        is_needed
+    });
 }

@@ -78,9 +78,10 @@ impl ReturningNodes {
         let has_reported = was_unknown || state.find_load(node.id).is_none();
         let returning =
             ReturningNode { reconnected_at: now, lost_at: node.status.since, was_unknown, has_reported };
-        let must_wait = !has_reported || self.waits_for_others(state, &[(node.id, returning)]);
         // A new node was never lost, so it becomes ready at once.
-        if node.awaits_first_session() || !must_wait {
+        if node.awaits_first_session()
+            || has_reported && !self.waits_for_others(state, &[(node.id, returning)])
+        {
             return false;
         }
         if self.nodes.is_empty() {

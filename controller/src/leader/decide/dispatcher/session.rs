@@ -1,11 +1,11 @@
 //! Session of one agent, with the messages that wait until they can be sent.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, mem::take, time::Duration};
 
 use super::{
     assignment::Assignment,
+    network_changes::NetworkChanges,
     network_updates::{NetworkSource, NetworkUpdates},
-    networks::NetworkItem,
     node_tasks::NodeTasks,
     proxies::{ProxyData, SentToProxy},
     registries::SentSettings,
@@ -35,7 +35,7 @@ pub struct SessionKey {
 
 /// Messages that wait to be sent to an agent. Most of them are built only when they are sent: until then, a flag marks
 /// each kind that is due. So changes are merged, and an agent that reads slowly costs no memory.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq)]
 pub(super) struct Outbox {
     pub(super) welcome: bool,
     pub(super) heartbeat_settings: bool,
@@ -57,7 +57,7 @@ pub(super) struct Outbox {
     /// True if everything about the node's networks has to be sent, instead of `changed_networks` only.
     pub(super) all_networks: bool,
     /// Changed items of the node's networks.
-    pub(super) changed_networks: BTreeSet<NetworkItem>,
+    pub(super) changed_networks: NetworkChanges,
     /// Tasks that have to stop, and to which no node sends new connections any more.
     pub(super) released_tasks: BTreeSet<TaskId>,
     /// Streams that the agent has to open.
@@ -108,7 +108,7 @@ pub(super) struct Session {
 }
 
 impl Session {
-    pub(super) fn new(key: SessionKey, term: u64, process: String) -> Self {
+    pub(super) fn new(key: SessionKey, term: u64, process: String, takes_peer_changes: bool) -> Self {
         let outbox = Outbox {
             welcome: true,
             controller_addresses: true,
@@ -122,23 +122,38 @@ impl Session {
             heartbeat_interval: Duration::ZERO,
             process,
             last_message: Duration::ZERO,
-            network_updates: NetworkUpdates::new(key.node),
+            network_updates: NetworkUpdates::new(key.node, takes_peer_changes),
             assignment: Assignment::new(key.node, term, key.number),
             registries: SentSettings::default(),
             proxy: SentToProxy::default(),
         }
     }
 
+    /// Returns only the small messages for which the agent waits with a timeout, and removes them from the outbox.
+    pub(super) fn take_answers(&mut self, context: &SessionContext<'_>) -> Vec<Message> {
+        let mut rest = take(&mut self.outbox);
+        self.outbox = Outbox {
+            welcome: take(&mut rest.welcome),
+            heartbeat_settings: take(&mut rest.heartbeat_settings),
+            acknowledged_reports: take(&mut rest.acknowledged_reports),
+            acknowledges_heartbeat: take(&mut rest.acknowledges_heartbeat),
+            ..Outbox::default()
+        };
+        let messages = self.take_messages(context);
+        self.outbox = rest;
+        messages
+    }
+
     /// Returns the messages to send now, and removes them from the outbox.
     pub(super) fn take_messages(&mut self, context: &SessionContext<'_>) -> Vec<Message> {
-        let mut outbox = std::mem::take(&mut self.outbox);
+        let mut outbox = take(&mut self.outbox);
         if context.state.node(self.key.node).is_some_and(|node| node.volumes.awaits_report) {
             // After a restore from a backup, the volumes on the node have to be known first. Tasks whose volumes have
             // moved since the backup are reassigned before the node gets its assignment. The full assignment stays in
             // the outbox until then, and will include the other changes.
-            self.outbox.full_assignment = std::mem::take(&mut outbox.full_assignment);
+            self.outbox.full_assignment = take(&mut outbox.full_assignment);
             outbox.changed_tasks.clear();
-            outbox.changed_networks.clear();
+            outbox.changed_networks = NetworkChanges::default();
             outbox.all_networks = false;
         }
         let mut messages = Vec::new();
@@ -175,7 +190,12 @@ impl Session {
         if context.state.level() >= Level::THIRD {
             let update = match outbox.full_assignment || outbox.all_networks {
                 true => Some(self.network_updates.build_full(context.networks)),
-                false => self.network_updates.build_difference(context.networks, outbox.changed_networks),
+                false => {
+                    // New tasks must find the names of all that have started before them.
+                    let changed = outbox.changed_networks.take_next(!outbox.changed_tasks.is_empty());
+                    self.outbox.changed_networks = take(&mut outbox.changed_networks);
+                    self.network_updates.build_difference(context.networks, changed)
+                }
             };
             messages.extend(update.map(Message::NetworkNews));
         }

@@ -365,3 +365,68 @@ fn a_task_that_joins_a_network_is_announced_after_its_agent_reports_the_address(
     assert_eq!(networks(difference.unwrap()), ["shop_back"]);
     assert_ne!(other_task, task);
 }
+
+#[test]
+fn a_changed_node_is_sent_as_a_difference_unless_its_peers_need_more() {
+    let (mut cluster, nodes) = start_cluster(4);
+    cluster
+        .open_session_with(nodes[0], Hello { takes_peer_changes: true, ..cluster.hello(nodes[0], "") })
+        .unwrap();
+    nodes[..3].iter().for_each(|node| _ = cluster.place(*node));
+    // Returns the numbers of peers in whole networks, of changed peers, and of those that are gone.
+    let count_peers = |cluster: &mut TestCluster| {
+        let messages = cluster.take_messages(nodes[0]);
+        let update = find_network_update(&messages).cloned().unwrap_or_default();
+        let changes = update.peer_changes.first().cloned().unwrap_or_default();
+        (
+            update.networks.first().map(|network| network.peers.len()),
+            changes.peers.len(),
+            changes.gone_nodes.len(),
+        )
+    };
+    assert_eq!(count_peers(&mut cluster), (Some(2), 0, 0));
+    cluster.place(nodes[3]);
+    assert_eq!(count_peers(&mut cluster), (None, 1, 0));
+    let describe = |cluster: &mut TestCluster, node, change: fn(&mut v1::NodeDescription)| {
+        let mut description = cluster.describe(node);
+        change(&mut description);
+        cluster.send(node, agent_message::Message::Description(description));
+        cluster.apply_proposals();
+        count_peers(cluster)
+    };
+    assert_eq!(describe(&mut cluster, nodes[1], |own| own.trouble = "a full disk".to_owned()), (None, 0, 0));
+    assert_eq!(describe(&mut cluster, nodes[1], |own| own.address = "10.0.0.1".to_owned()), (None, 1, 0));
+    assert_eq!(describe(&mut cluster, nodes[0], |own| own.address = "10.0.0.2".to_owned()), (Some(3), 0, 0));
+    // A rootless node has the network encrypted, so all keys are needed.
+    let make_rootless =
+        |own: &mut v1::NodeDescription| own.labels = [("rootless".into(), "true".into())].into();
+    assert_eq!(describe(&mut cluster, nodes[2], make_rootless), (Some(3), 0, 0));
+    cluster.remove_node(nodes[3]);
+    assert_eq!(count_peers(&mut cluster), (None, 0, 1));
+    cluster.remove_node(nodes[2]);
+    assert_eq!(count_peers(&mut cluster), (Some(1), 0, 0));
+}
+
+#[test]
+fn many_changes_are_sent_in_parts_but_all_before_a_new_task() {
+    let (mut cluster, nodes) = start_cluster(3);
+    nodes.iter().for_each(|node| _ = cluster.place(*node));
+    let task = start_task(&mut cluster, nodes[0]);
+    nodes.iter().for_each(|node| drop(cluster.take_messages(*node)));
+    let vni = cluster.state.network("shop_back").unwrap().vni;
+    cluster.dispatcher.change_networks(|_, notify| {
+        (1..=1200).for_each(|number| {
+            notify(network_changes::Audience::Network(vni), NetworkItem::Task(TaskId(task.0 + 100 + number)))
+        });
+    });
+    let count_tasks = |cluster: &mut TestCluster, node| {
+        find_network_update(&cluster.take_messages(node)).map_or(0, |update| update.gone_tasks.len())
+    };
+    for expected in [500, 500, 200] {
+        assert!(cluster.dispatcher.take_effects().ready_sessions.contains(&cluster.key(nodes[1])));
+        assert_eq!(count_tasks(&mut cluster, nodes[1]), expected);
+    }
+    assert!(!cluster.dispatcher.has_messages(cluster.key(nodes[1])));
+    cluster.place(nodes[2]);
+    assert_eq!(count_tasks(&mut cluster, nodes[2]), 1200);
+}

@@ -197,3 +197,28 @@ fn a_changed_description_is_recorded() {
     cluster.apply_proposals();
     assert_eq!(cluster.state.node(nodes[0]).unwrap().description.memory, 5);
 }
+
+#[test]
+fn a_new_leader_answers_before_the_assignment_and_proposes_no_known_reports() {
+    let (mut cluster, nodes) = TestCluster::new(1);
+    cluster.execute(Command::RaiseLevel { to: wharf_cluster::level::Level::NEWEST });
+    let task = cluster.place(nodes[0]);
+    cluster.report(nodes[0], 1, task, "running");
+    cluster.apply_proposals();
+    cluster.replace_leader(2);
+    let key = cluster.open_session(nodes[0]).unwrap();
+    cluster.apply_proposals();
+    cluster.report(nodes[0], 1, task, "running");
+    assert_eq!(cluster.dispatcher.take_proposals(&cluster.state, cluster.now), []);
+    let answers = cluster.dispatcher.take_answers(key, &cluster.state);
+    assert!(matches!(answers[..], [Message::Welcome(_), Message::ReportsTaken(_)]), "{answers:?}");
+    assert!(cluster.dispatcher.has_messages(key));
+    assert!(cluster.take_messages(nodes[0]).iter().any(|message| matches!(message, Message::Full(_))));
+    assert!(!cluster.dispatcher.has_messages(key));
+
+    // The second report equals the state, but takes the first one back.
+    cluster.send_report(nodes[0], 2, v1::TaskReport { paused: true, ..create_report(task, "running") });
+    cluster.report(nodes[0], 3, task, "running");
+    cluster.apply_proposals();
+    assert!(!cluster.state.task(task).unwrap().status.paused);
+}
