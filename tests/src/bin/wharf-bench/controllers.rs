@@ -61,7 +61,7 @@ impl Controllers {
     }
 
     /// Returns the token with which a program of this role joins the cluster.
-    async fn token(&self, role: &str) -> anyhow::Result<String> {
+    pub async fn token(&self, role: &str) -> anyhow::Result<String> {
         let request = ShowTokenRequest { role: role.to_owned() };
         Ok(self.client(0).await?.show_token(request).await?.into_inner().token)
     }
@@ -83,6 +83,23 @@ impl Controllers {
             connections.push(Connection::Wharf(self.client(index).await?));
         }
         Ok(connections)
+    }
+
+    /// Returns `host:port` of every controller.
+    pub fn addresses(&self) -> &[String] {
+        &self.addresses
+    }
+
+    /// Returns the directory with the controllers' data, and with the admin's context in `admin.json`.
+    pub fn directory(&self) -> &Path {
+        self.directory.path()
+    }
+
+    /// Returns the last lines that each running controller has logged.
+    pub fn read_log_ends(&self) -> String {
+        let read_end =
+            |log: String| Vec::from_iter(log.lines().skip(log.lines().count().saturating_sub(20))).join("\n");
+        Vec::from_iter(self.members.iter().flatten().map(Process::output).map(read_end)).join("\n\n")
     }
 
     /// Returns the ids of the running processes.
@@ -140,17 +157,20 @@ impl Controllers {
 
     /// Lists the controllers as the first running one sees them.
     async fn list(&self) -> anyhow::Result<Vec<v1::Controller>> {
-        let mut running = (0..self.members.len()).filter(|index| self.members[*index].is_some());
-        let mut client = self.client(running.next().context("no controller runs")?).await?;
-        let request = GetRequest { kind: Kind::Controller.into(), ..GetRequest::default() };
-        let objects = client.get(request).await?.into_inner().objects;
-        Ok(objects
-            .into_iter()
-            .filter_map(|object| match object.object {
-                Some(Object::Controller(controller)) => Some(controller),
-                _ => None,
-            })
-            .collect())
+        let controllers = self.get(Kind::Controller).await?.into_iter().filter_map(|object| match object {
+            Object::Controller(controller) => Some(controller),
+            _ => None,
+        });
+        Ok(controllers.collect())
+    }
+
+    /// Reads all objects of a kind from the first running controller.
+    pub async fn get(&self, kind: Kind) -> anyhow::Result<Vec<Object>> {
+        let running = self.members.iter().position(Option::is_some).context("no controller runs")?;
+        let mut client = self.client(running).await?.max_decoding_message_size(usize::MAX);
+        let objects =
+            client.get(GetRequest { kind: kind.into(), ..GetRequest::default() }).await?.into_inner().objects;
+        Ok(objects.into_iter().filter_map(|object| object.object).collect())
     }
 
     /// Kills a controller with SIGKILL.
@@ -160,9 +180,11 @@ impl Controllers {
         }
     }
 
-    /// Starts a killed controller again.
-    pub fn restart(&mut self, index: usize) {
-        self.members[index] = Some(start_process(self.directory.path(), &self.addresses, index, None));
+    /// Starts the killed controllers again.
+    pub fn restart_killed(&mut self) {
+        for (index, member) in self.members.iter_mut().enumerate() {
+            member.get_or_insert_with(|| start_process(self.directory.path(), &self.addresses, index, None));
+        }
     }
 }
 

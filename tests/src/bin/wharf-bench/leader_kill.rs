@@ -64,7 +64,7 @@ pub async fn measure(args: &LeaderKillArgs, dir: &Path, report: &mut Report) -> 
         let gap = longest_gap(&acknowledged.lock().expect("no thread panics while it holds the lock"));
         println!("round {round}: no write was acknowledged for {:.3} s", gap.as_secs_f64());
         gaps.push(gap);
-        cluster.restart(leader);
+        cluster.restart_killed();
         cluster.wait_until_healthy().await?;
     }
     writers.abort_all();

@@ -3,6 +3,7 @@
 //!
 //! `cargo run --release -p wharf-tests --bin wharf-bench -- writes --json writes.json`.
 
+mod cluster;
 mod clusters;
 mod connection;
 mod console;
@@ -71,6 +72,9 @@ enum Benchmark {
     /// Linearizable reads per second, compared with etcd 3.5. Wharf reads one node by name (Get), etcd one
     /// key (Range); otherwise like `writes`
     Reads(rates::RateArgs),
+    /// Three controllers with 5,000 nodes and a million tasks: the start, the idle leader, reads, a killed leader, lost nodes,
+    /// and a service with a network. The nodes have the agent's session, but start no containers
+    Cluster(cluster::ClusterArgs),
     /// Time until a change reaches each of 1,000 watchers on three controllers
     Watch(watch::WatchArgs),
     /// Longest time without acknowledged writes when the leader is killed with SIGKILL
@@ -114,6 +118,7 @@ fn main() -> anyhow::Result<()> {
         Benchmark::Console => console::measure(&mut report),
         Benchmark::Writes(args) => runtime()?.block_on(rates::writes(&args, &dir, &mut report))?,
         Benchmark::Reads(args) => runtime()?.block_on(rates::reads(&args, &dir, &mut report))?,
+        Benchmark::Cluster(args) => runtime()?.block_on(cluster::measure(&args, &dir, &mut report))?,
         Benchmark::Watch(args) => runtime()?.block_on(watch::measure(&args, &dir, &mut report))?,
         Benchmark::LeaderKill(args) => runtime()?.block_on(leader_kill::measure(&args, &dir, &mut report))?,
         Benchmark::NodeLost(args) => node_lost::measure(&args, &mut report),
