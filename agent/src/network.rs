@@ -14,6 +14,7 @@ pub mod forward;
 mod loopback;
 pub mod moving;
 mod mtu;
+mod netfilter;
 mod netlink;
 mod netns;
 mod network_config;
@@ -22,6 +23,8 @@ pub mod ports;
 pub mod router;
 mod rules;
 mod sysctl;
+#[cfg(test)]
+pub(crate) mod test_updates;
 pub mod view;
 pub mod wireguard;
 

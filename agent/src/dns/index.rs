@@ -1,16 +1,16 @@
-//! Lookup tables for the DNS names of services and tasks. They are computed once per update from the controllers, and
+//! Lookup tables for the DNS names of services and tasks. They follow the updates from the controllers, and
 //! [`answer`](super::answer::answer) searches them for each query.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use wharf_cluster::ids::ServiceId;
+use wharf_cluster::ids::{ServiceId, TaskId};
 use wharf_cluster::local_name::local_name;
 use wharf_cluster::model::Protocol;
 
 use crate::network::address::{dual_stack_addresses, ipv4_of};
-use crate::network::view::{self, ClusterView, DnsData};
+use crate::network::view::{self, ClusterView, DnsData, ViewChange};
 
 /// Names of all networks.
 #[derive(Debug, Default)]
@@ -22,32 +22,32 @@ pub struct NameIndex {
 }
 
 /// Names of one network, in lower case.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq)]
 struct Zone {
     /// Full name of the network, such as `shop_back`.
     network: String,
+    members: HashMap<ServiceId, NamedService>,
     /// Services by name, alias, `NAME.STACK` and `STACK_NAME`. Several stacks may have services of the same name.
-    services: HashMap<String, Vec<Arc<NamedService>>>,
-    /// Tasks by host name and alias. Each task is stored as its service and its index in the list of the service's
-    /// tasks.
-    hosts: HashMap<String, Vec<(Arc<NamedService>, usize)>>,
-    /// Host or service names by address.
-    names_by_address: HashMap<IpAddr, String>,
+    services: HashMap<String, Vec<ServiceId>>,
+    /// Tasks by host name and alias.
+    hosts: HashMap<String, BTreeSet<(ServiceId, TaskId)>>,
+    /// Host names by address and task, and names of services by their address alone.
+    names_by_address: BTreeMap<(IpAddr, Option<TaskId>), String>,
 }
 
 /// Service in one network, with the data that its names resolve to.
-#[derive(Debug)]
+#[derive(Debug, PartialEq)]
 struct NamedService {
     stack: String,
     /// Virtual IPs of the service; empty if its name resolves to the addresses of its tasks.
     addresses: Vec<IpAddr>,
     /// Published port, protocol and container port.
     ports: Vec<(u16, Protocol, u16)>,
-    tasks: Vec<NamedTask>,
+    tasks: BTreeMap<TaskId, NamedTask>,
 }
 
 /// Task that can be reached.
-#[derive(Debug)]
+#[derive(Debug, PartialEq)]
 struct NamedTask {
     /// Unset until the task has passed its health check. The names of its service do not resolve to it before.
     is_ready: bool,
@@ -56,14 +56,8 @@ struct NamedTask {
     /// Number of the task in its service, from 1; 0 for tasks of global services.
     slot: u32,
     addresses: Vec<IpAddr>,
-}
-
-/// Task of a service, as the controllers describe it.
-#[derive(Clone, Copy)]
-struct Endpoint<'a> {
-    task: &'a view::TaskEndpoint,
-    /// See [`NamedTask::is_ready`].
-    is_ready: bool,
+    /// Its host name and its aliases.
+    hosts: Vec<String>,
 }
 
 /// Container that sends a query.
@@ -90,22 +84,41 @@ pub struct NameTarget<'a> {
 impl NameIndex {
     /// Computes the lookup tables for this data.
     pub fn new(data: Arc<DnsData>) -> Self {
-        let view = &data.view;
-        let mut endpoints: HashMap<ServiceId, Vec<Endpoint<'_>>> = HashMap::new();
-        let ready = view.tasks.values().map(|task| Endpoint { task, is_ready: true });
-        let starting = view.starting_tasks.values().map(|task| Endpoint { task, is_ready: false });
-        for endpoint in ready.chain(starting) {
-            endpoints.entry(endpoint.task.service).or_default().push(endpoint);
-        }
-        let mut zones: HashMap<u32, Zone> = HashMap::new();
+        let (view, mut index) = (&data.view.clone(), NameIndex { data, zones: HashMap::new() });
         for (id, service) in &view.services {
-            let endpoints = endpoints.get(id).map(Vec::as_slice).unwrap_or_default();
             for (vni, service_network) in &service.networks {
-                let zone = zones.entry(*vni).or_insert_with(|| Zone::named(find_network_name(view, *vni)));
-                zone.add_service(view, *vni, service, service_network, endpoints);
+                let zone =
+                    index.zones.entry(*vni).or_insert_with(|| Zone::named(find_network_name(view, *vni)));
+                zone.add_service(view, *vni, *id, service, service_network);
             }
         }
-        NameIndex { data, zones }
+        view.tasks.keys().chain(view.starting_tasks.keys()).for_each(|id| index.add_task(view, *id));
+        index
+    }
+
+    /// Follows a change of the data. If only tasks have changed, the entries of all others stay.
+    pub fn update(&mut self, data: Arc<DnsData>) {
+        let change = ViewChange::between(&self.data.view, &data.view);
+        let Some(change) = change.filter(|change| change.services.is_empty()) else {
+            *self = NameIndex::new(data);
+            return;
+        };
+        for id in change.list_tasks() {
+            if let Some((old, _)) = find_task(&self.data.view, id) {
+                self.zones.values_mut().for_each(|zone| zone.remove_task(old.service, id));
+            }
+            self.add_task(&data.view, id);
+        }
+        self.data = data;
+    }
+
+    fn add_task(&mut self, view: &ClusterView, id: TaskId) {
+        let Some((task, is_ready)) = find_task(view, id) else { return };
+        for vni in task.addresses.keys() {
+            if let Some(zone) = self.zones.get_mut(vni) {
+                zone.add_task(view, *vni, id, task, is_ready);
+            }
+        }
     }
 
     /// Finds the services or tasks for a name in lower case. Searches the container's networks in the order of their
@@ -131,7 +144,10 @@ impl NameIndex {
     /// Returns the name of the service or task with this address in one of the networks, if there is one.
     pub fn find_name(&self, networks: &BTreeSet<u32>, address: IpAddr) -> Option<&str> {
         let zones = networks.iter().filter_map(|vni| self.zones.get(vni));
-        zones.filter_map(|zone| zone.names_by_address.get(&address)).map(String::as_str).next()
+        let mut names = zones.filter_map(|zone| {
+            zone.names_by_address.range((address, None)..=(address, Some(TaskId(u64::MAX)))).next_back()
+        });
+        names.next().map(|(_, name)| name.as_str())
     }
 
     /// Returns whether an address belongs to any network of the cluster on this node.
@@ -143,6 +159,12 @@ impl NameIndex {
         let Some(address) = address else { return false };
         self.data.view.networks.values().any(|network| network.subnet.contains(address))
     }
+}
+
+/// Returns a task, and whether it has passed its health check.
+fn find_task(view: &ClusterView, id: TaskId) -> Option<(&view::TaskEndpoint, bool)> {
+    let ready = view.tasks.get(&id).map(|task| (task, true));
+    ready.or_else(|| view.starting_tasks.get(&id).map(|task| (task, false)))
 }
 
 /// Returns the name of a network without the node on which a user has created it.
@@ -157,52 +179,74 @@ impl Zone {
         Zone { network: network.to_lowercase(), ..Zone::default() }
     }
 
-    /// Adds the names of a service in the network `vni`. `service_network` contains its virtual IP and aliases there,
-    /// and `endpoints` are its tasks.
+    /// Adds the names of a service in the network `vni`. `service_network` contains its virtual IP and aliases there.
     fn add_service(
         &mut self,
         view: &ClusterView,
         vni: u32,
+        id: ServiceId,
         service: &view::Service,
         service_network: &view::ServiceNetwork,
-        endpoints: &[Endpoint<'_>],
     ) {
         let (name, stack) = (service.name.to_lowercase(), local_name(&service.stack).to_lowercase());
-        let mut tasks = Vec::with_capacity(endpoints.len());
-        let mut hosts = Vec::with_capacity(endpoints.len());
-        for Endpoint { task: endpoint, is_ready } in endpoints {
-            let addresses: Vec<IpAddr> = view.task_addresses(endpoint, vni).collect();
-            if addresses.is_empty() {
-                continue;
-            }
-            let host = endpoint.hostname.to_lowercase();
-            // Tasks of global services have slot 0, so that only their host name identifies them.
-            let task_name =
-                if endpoint.slot > 0 { format!("{name}.{}", endpoint.slot) } else { host.clone() };
-            let aliases = endpoint.aliases.iter().filter(|(network, _)| *network == vni);
-            hosts.extend(aliases.map(|(_, alias)| (alias.to_lowercase(), tasks.len())));
-            self.names_by_address.extend(addresses.iter().map(|address| (*address, host.clone())));
-            tasks.push(NamedTask { is_ready: *is_ready, name: task_name, slot: endpoint.slot, addresses });
-            hosts.push((host, tasks.len() - 1));
-        }
         let ipv6 = view.networks.get(&vni).is_some_and(|network| network.ipv6);
         // Services with the endpoint mode `dnsrr`, and all services in CNI networks, have no virtual IPs.
         let addresses: Vec<IpAddr> = match service.dnsrr || view.cni_networks.contains_key(&vni) {
             true => Vec::new(),
             false => dual_stack_addresses(service_network.address, ipv6).collect(),
         };
-        self.names_by_address.extend(addresses.iter().map(|address| (*address, name.clone())));
+        self.names_by_address.extend(addresses.iter().map(|address| ((*address, None), name.clone())));
         let ports = service.ports.iter().map(|((published, protocol), port)| (*published, *protocol, *port));
-        let entry =
-            Arc::new(NamedService { stack: service.stack.clone(), addresses, ports: ports.collect(), tasks });
-        for (host, task_index) in hosts {
-            self.hosts.entry(host).or_default().push((entry.clone(), task_index));
-        }
+        let (ports, tasks) = (ports.collect(), BTreeMap::new());
+        self.members.insert(id, NamedService { stack: service.stack.clone(), addresses, ports, tasks });
         let mut names: BTreeSet<String> =
             service_network.aliases.iter().map(|alias| alias.to_lowercase()).collect();
         names.extend([format!("{name}.{stack}"), format!("{stack}_{name}"), name]);
         for name in names {
-            self.services.entry(name).or_default().push(entry.clone());
+            self.services.entry(name).or_default().push(id);
+        }
+    }
+
+    /// Adds the names of a task in the network `vni`, if its service is in that network.
+    fn add_task(
+        &mut self,
+        view: &ClusterView,
+        vni: u32,
+        id: TaskId,
+        task: &view::TaskEndpoint,
+        is_ready: bool,
+    ) {
+        let (Some(member), Some(service)) =
+            (self.members.get_mut(&task.service), view.services.get(&task.service))
+        else {
+            return;
+        };
+        let (host, slot) = (task.hostname.to_lowercase(), task.slot);
+        // Tasks of global services have slot 0, so that only their host name identifies them.
+        let name = if slot > 0 { format!("{}.{slot}", service.name.to_lowercase()) } else { host.clone() };
+        let addresses: Vec<IpAddr> = view.task_addresses(task, vni).collect();
+        self.names_by_address.extend(addresses.iter().map(|address| ((*address, Some(id)), host.clone())));
+        let aliases = task.aliases.iter().filter(|(network, _)| *network == vni);
+        let hosts: Vec<String> = aliases.map(|(_, alias)| alias.to_lowercase()).chain([host]).collect();
+        for host in &hosts {
+            self.hosts.entry(host.clone()).or_default().insert((task.service, id));
+        }
+        member.tasks.insert(id, NamedTask { is_ready, name, slot, addresses, hosts });
+    }
+
+    fn remove_task(&mut self, service: ServiceId, id: TaskId) {
+        let Some(task) = self.members.get_mut(&service).and_then(|member| member.tasks.remove(&id)) else {
+            return;
+        };
+        for address in task.addresses {
+            self.names_by_address.remove(&(address, Some(id)));
+        }
+        for host in task.hosts {
+            let Some(tasks) = self.hosts.get_mut(&host) else { continue };
+            tasks.remove(&(service, id));
+            if tasks.is_empty() {
+                self.hosts.remove(&host);
+            }
         }
     }
 
@@ -212,21 +256,20 @@ impl Zone {
     fn find(&self, name: &str, stack: Option<&str>) -> Option<Vec<NameTarget<'_>>> {
         let is_in_stack = |service: &NamedService| stack.is_none_or(|stack| service.stack == stack);
         let services = |name: &str| {
-            let matching = self.services.get(name)?.iter().filter(|service| is_in_stack(service));
+            let matching = self.services.get(name)?.iter().filter_map(|id| self.members.get(id));
+            let matching = matching.filter(|service| is_in_stack(service));
             Some(matching.collect::<Vec<_>>()).filter(|services| !services.is_empty())
         };
         if let Some(services) = services(name) {
-            return Some(services.into_iter().flat_map(|service| service.targets()).collect());
+            return Some(services.into_iter().flat_map(NamedService::targets).collect());
         }
         if let Some(services) = name.strip_prefix("tasks.").and_then(services) {
-            return Some(services.into_iter().flat_map(|service| service.tasks()).collect());
+            return Some(services.into_iter().flat_map(NamedService::tasks).collect());
         }
-        let hosts = self.hosts.get(name).into_iter().flatten().filter(|(service, _)| is_in_stack(service));
-        let targets = hosts.map(|(service, task_index)| NameTarget {
-            addresses: &service.tasks[*task_index].addresses,
-            name: None,
-            is_ready: service.tasks[*task_index].is_ready,
-            service,
+        let targets = self.hosts.get(name).into_iter().flatten().filter_map(|(service, task)| {
+            let service = self.members.get(service).filter(|service| is_in_stack(service))?;
+            let task = service.tasks.get(task)?;
+            Some(NameTarget { addresses: &task.addresses, name: None, is_ready: task.is_ready, service })
         });
         let targets: Vec<NameTarget<'_>> = targets.collect();
         if !targets.is_empty() {
@@ -259,7 +302,7 @@ impl NamedService {
     }
 
     fn tasks(&self) -> impl Iterator<Item = NameTarget<'_>> {
-        self.tasks.iter().filter(|task| task.is_ready).map(|task| NameTarget {
+        self.tasks.values().filter(|task| task.is_ready).map(|task| NameTarget {
             addresses: &task.addresses,
             name: Some(&task.name),
             is_ready: true,
@@ -268,7 +311,7 @@ impl NamedService {
     }
 
     fn tasks_in_slot(&self, slot: u32) -> impl Iterator<Item = NameTarget<'_>> {
-        let tasks = self.tasks.iter().filter(move |task| task.slot == slot);
+        let tasks = self.tasks.values().filter(move |task| task.slot == slot);
         tasks.map(|task| NameTarget {
             addresses: &task.addresses,
             name: None,
@@ -292,5 +335,22 @@ impl NameTarget<'_> {
     /// Returns the container ports that are published.
     pub fn published_ports(&self) -> BTreeSet<u16> {
         self.service.ports.iter().map(|(_, _, port)| *port).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::network::test_updates::RandomUpdates;
+
+    #[test]
+    fn updated_tables_are_like_new_ones() {
+        let (mut updates, mut data, mut index) =
+            (RandomUpdates::new(2), DnsData::default(), NameIndex::default());
+        for step in 0..500 {
+            data.view.apply_update(updates.create_update());
+            index.update(Arc::new(data.clone()));
+            assert_eq!(index.zones, NameIndex::new(Arc::new(data.clone())).zones, "step {step}");
+        }
     }
 }

@@ -2,7 +2,6 @@
 //! process starts a server of its own version, which takes over the sockets of the previous one, so that no query is
 //! lost.
 
-use std::borrow::Cow;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::net::SocketAddr;
@@ -23,8 +22,8 @@ use super::DnsServer;
 use super::serve::ERROR_DELAY;
 use super::sockets::ServerSockets;
 use crate::host::subprocess::{drop_privileges, open_null, report_ready_keeping_stderr};
-use crate::network::dns_supervisor::Request;
-use crate::network::view::{ClusterView, DnsData};
+use crate::network::dns_supervisor::{DnsUpdate, Request};
+use crate::network::view::DnsData;
 
 /// User and group id that no account has: systemd leaves this range unassigned.
 const UNUSED_ID: u32 = 1_900_000_053;
@@ -162,23 +161,8 @@ impl DnsProcess {
         let mut line = String::new();
         BufReader::new(&mut stream).read_line(&mut line).await?;
         match serde_json::from_str(&line)? {
-            Request::Update {
-                view,
-                client_networks,
-                client_stacks,
-                client_links,
-                client_name_servers,
-                client_search_domains,
-            } => {
-                let clients = DnsData {
-                    view: ClusterView::default(),
-                    client_networks: client_networks.into_owned(),
-                    client_stacks: client_stacks.into_owned(),
-                    client_links: client_links.into_owned(),
-                    client_name_servers: client_name_servers.into_owned(),
-                    client_search_domains: client_search_domains.into_owned(),
-                };
-                self.update(view.map(Cow::into_owned), clients).await?;
+            Request::Update(update) => {
+                self.update(*update).await?;
                 stream.write_all(b"true\n").await
             }
             Request::HandOver => {
@@ -195,12 +179,11 @@ impl DnsProcess {
         }
     }
 
-    /// Answers queries from new data: a view, and `clients`, whose own view is ignored. Without a new view, the
-    /// previous one stays valid. The first update starts the server loops.
-    async fn update(&self, view: Option<ClusterView>, clients: DnsData) -> io::Result<()> {
+    /// Answers queries from new data. The first update starts the server loops.
+    async fn update(&self, update: DnsUpdate<'_>) -> io::Result<()> {
         let mut handover = self.handover.lock().await;
-        let view = view.unwrap_or_else(|| self.data.borrow().view.clone());
-        self.data.send_replace(Arc::new(DnsData { view, ..clients }));
+        let data = update.apply_to(&self.data.borrow());
+        self.data.send_replace(Arc::new(data));
         if handover.dns_server.is_none() {
             let sockets = vec![self.sockets.try_clone()?];
             let server = DnsServer::start_on_sockets(sockets, self.data.subscribe(), self.upstream.clone());

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use hickory_resolver::proto::op::{Query, ResponseCode};
 use hickory_resolver::proto::rr::rdata::CNAME;
 use hickory_resolver::proto::rr::{Name, RData, Record};
-use parking_lot::RwLock;
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::sync::watch;
 
 use super::answer::answer;
@@ -31,7 +31,7 @@ pub struct Responder {
     node_addresses: Vec<IpAddr>,
     data: watch::Receiver<Arc<DnsData>>,
     /// Lookup tables, which may be older than `data` until the next query.
-    index: RwLock<Arc<NameIndex>>,
+    index: RwLock<NameIndex>,
     forwarder: Forwarder,
     /// Limits the forwarded queries to [`MAX_FORWARDED`].
     limiter: Arc<Limiter>,
@@ -51,7 +51,7 @@ pub enum Reply {
 impl Responder {
     /// Creates a responder that uses the latest data, and the name servers that are listed in the file `upstream`.
     pub fn new(node_addresses: Vec<IpAddr>, data: watch::Receiver<Arc<DnsData>>, upstream: PathBuf) -> Self {
-        let index = RwLock::new(Arc::new(NameIndex::new(data.borrow().clone())));
+        let index = RwLock::new(NameIndex::new(data.borrow().clone()));
         let forwarder = Forwarder::new(upstream, node_addresses.clone());
         let limiter = Limiter::new(MAX_FORWARDED.0, MAX_FORWARDED.1);
         Responder { node_addresses, data, index, forwarder, limiter }
@@ -61,7 +61,8 @@ impl Responder {
     pub fn handle_message(&self, bytes: &[u8], client: IpAddr, transport: Transport) -> Reply {
         match message::parse(bytes) {
             ParsedMessage::Query(query) => {
-                match answer(&self.current_index(), &self.node_addresses, client, &query.query) {
+                let found = answer(&self.current_index(), &self.node_addresses, client, &query.query);
+                match found {
                     Some(answer) => Reply::Send(query.encode_response(shuffle_records(answer), transport)),
                     None => Reply::Forward(query),
                 }
@@ -138,19 +139,18 @@ impl Responder {
         Some(found)
     }
 
-    /// Returns the lookup tables for the latest data. They are computed for the first query after an update, so that
-    /// updates without queries in between cost nothing.
-    fn current_index(&self) -> Arc<NameIndex> {
-        let index = self.index.read().clone();
+    /// Returns the lookup tables for the latest data. They are updated for the first query after a change, so that changes
+    /// without queries in between cost nothing.
+    fn current_index(&self) -> RwLockReadGuard<'_, NameIndex> {
+        let index = self.index.read();
         if Arc::ptr_eq(&index.data, &self.data.borrow()) {
             return index;
         }
+        drop(index);
         let mut index = self.index.write();
         let data = self.data.borrow().clone();
-        if !Arc::ptr_eq(&index.data, &data) {
-            *index = Arc::new(NameIndex::new(data));
-        }
-        index.clone()
+        index.update(data);
+        RwLockWriteGuard::downgrade(index)
     }
 }
 

@@ -28,7 +28,7 @@ fn network(name: &str, subnet: &str) -> NodeNetwork {
         ipv6: false,
         encrypted: false,
         mtu: None,
-        peers: BTreeMap::new(),
+        peers: imbl::OrdMap::new(),
         spans_sites: false,
     }
 }
@@ -109,7 +109,7 @@ fn dns_data(clients: &[(IpAddr, &[u32])]) -> DnsData {
         services: (1..).map(ServiceId).zip(services).collect(),
         tasks: (1..).map(TaskId).zip(tasks).collect(),
         // These tasks have not passed their health check yet.
-        starting_tasks: [
+        starting_tasks: vec![
             (TaskId(20), task(2, 4, "web-4", &[(BACK, Ipv4Addr::new(10, 64, 3, 3))])),
             (TaskId(21), task(3, 1, "redis", &[(BACK, Ipv4Addr::new(10, 64, 3, 4))])),
         ]

@@ -1,9 +1,5 @@
 //! Gives canaries their share of the connections to virtual IPs and published ports. This module does no I/O.
 
-use std::net::IpAddr;
-
-use wharf_cluster::ids::ServiceId;
-
 use super::paths::PathFault;
 use super::view::{ClusterView, TaskEndpoint};
 
@@ -13,36 +9,20 @@ const MIN_TURNS: usize = 100;
 impl ClusterView {
     /// Returns the canaries that get requests from this node.
     pub(crate) fn canaries(&self) -> impl Iterator<Item = &TaskEndpoint> {
-        self.starting_tasks.values().filter(|task| task.canary.is_some()).filter(|task| {
-            let mut networks = task.addresses.keys().filter_map(|vni| self.networks.get(vni));
-            !networks.any(|network| self.find_path_fault(network, task.node) == Some(PathFault::Broken))
-        })
+        self.starting_tasks.values().filter(|task| self.is_usable_canary(task))
     }
 
-    /// Returns the order in which a service's tasks get connections in a network. `targets` are its ordinary tasks with their
-    /// addresses of one family. They are repeated if the service has canaries.
-    pub(super) fn mix_canaries<'a>(
-        &'a self,
-        service: ServiceId,
-        vni: u32,
-        targets: Vec<(&'a TaskEndpoint, IpAddr)>,
-    ) -> Vec<(&'a TaskEndpoint, IpAddr)> {
-        let family = targets.first().map(|(_, address)| address.is_ipv6());
-        let canaries: Vec<(&TaskEndpoint, IpAddr)> = self
-            .canaries()
-            .filter(|task| task.service == service)
-            .flat_map(|task| self.task_addresses(task, vni).map(move |address| (task, address)))
-            .filter(|(_, address)| Some(address.is_ipv6()) == family)
-            .collect();
-        match canaries.iter().filter_map(|(task, _)| task.canary).map(|share| share.percent).min() {
-            Some(percent) => mix(&targets, &canaries, percent as usize),
-            None => targets,
-        }
+    /// Returns whether one of the starting tasks is a canary that no broken path cuts off.
+    pub(super) fn is_usable_canary(&self, task: &TaskEndpoint) -> bool {
+        let mut networks = task.addresses.keys().filter_map(|vni| self.networks.get(vni));
+        task.canary.is_some()
+            && !networks.any(|network| self.find_path_fault(network, task.node) == Some(PathFault::Broken))
     }
 }
 
-/// Returns a round in which `canaries` have at most `percent` of the turns, counted from its start up to any turn.
-fn mix<T: Copy>(ordinary: &[T], canaries: &[T], percent: usize) -> Vec<T> {
+/// Returns a round in which `canaries` have at most `percent` of the turns, counted from its start up to any turn. The
+/// ordinary tasks are repeated for that. Neither list may be empty.
+pub(super) fn mix_canaries<T: Copy>(ordinary: &[T], canaries: &[T], percent: usize) -> Vec<T> {
     let (mut round, mut canary_turns) = (Vec::new(), 0);
     for target in ordinary.iter().cycle().take(MIN_TURNS.next_multiple_of(ordinary.len())) {
         round.push(*target);
@@ -56,12 +36,12 @@ fn mix<T: Copy>(ordinary: &[T], canaries: &[T], percent: usize) -> Vec<T> {
 
 #[cfg(test)]
 mod tests {
-    use super::mix;
+    use super::mix_canaries;
 
     #[test]
     fn canaries_get_almost_their_share_and_never_more() {
         for (ordinary, percent) in [(1, 1), (1, 50), (3, 10), (7, 33), (250, 10)] {
-            let round = mix(&vec![false; ordinary], &[true, true], percent);
+            let round = mix_canaries(&vec![false; ordinary], &[true, true], percent);
             let count = |turns: &[bool]| turns.iter().filter(|is_canary| **is_canary).count();
             assert!((1..=round.len()).all(|turns| count(&round[..turns]) * 100 <= percent * turns));
             assert!((count(&round) + 1) * 100 > percent * round.len(), "{ordinary} tasks, {percent}%");

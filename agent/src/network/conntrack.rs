@@ -10,30 +10,57 @@
 //!
 //! TCP clients notice that their server no longer answers, and connect again. But the entry of an attempt that a lost task never answered
 //! stays for two minutes, and leads the next connection from the same port to that task, too. So these entries are also outdated.
+//!
+//! The kernel has no index for such entries, and needs milliseconds even to search an empty table. So a node searches only
+//! for tasks to which it has led connections. The numbers of attributes are from `linux/netfilter/nfnetlink_conntrack.h`.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::net::IpAddr;
-use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use nix::errno::Errno;
 use nix::ifaddrs::getifaddrs;
 use parking_lot::Mutex;
-use tokio::process::Command;
+use rtnetlink::packet_core::{NLM_F_ACK, NLM_F_DUMP};
+use wharf_cluster::model::Protocol;
 
+use super::netfilter::{Message, Socket, encode_bytes, encode_nested, encode_number, find_attribute};
 use super::rules::UdpTargets;
 
-/// Options of `conntrack` that select UDP entries, and those that select TCP connections that got no answer.
-const UDP: &[&str] = &["-p", "udp"];
-const UNANSWERED_TCP: &[&str] = &["-p", "tcp", "--state", "SYN_SENT"];
+/// Commands.
+const GET: i32 = 1;
+const DELETE: i32 = 2;
+/// Attributes of an entry. The first two describe the client's packets and the replies.
+const ORIGINAL: u16 = 1;
+const REPLY: u16 = 2;
+const STATUS: u16 = 3;
+const ID: u16 = 12;
+const ZONE: u16 = 18;
+const STATUS_MASK: u16 = 26;
+/// Attributes of the packets of one direction, and those in them.
+const ADDRESSES: u16 = 1;
+const TRANSPORT: u16 = 2;
+const SOURCE_IPV4: u16 = 1;
+const DESTINATION_IPV4: u16 = 2;
+const SOURCE_IPV6: u16 = 3;
+const DESTINATION_IPV6: u16 = 4;
+const PROTOCOL: u16 = 1;
+const DESTINATION_PORT: u16 = 3;
+/// Bit of the status that is set after the first reply.
+const SEEN_REPLY: u32 = 2;
+
+/// Addresses of stopped tasks, with the protocols for which they may have entries.
+pub(super) type StoppedTasks = BTreeSet<(Protocol, IpAddr)>;
 
 /// Deletes outdated entries.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct ConntrackCleaner {
     /// Changes since the last run.
     pending: Mutex<Changes>,
-    /// Lock that is held while the kernel's table is read, which takes long if the table is large. Callers that arrive
-    /// meanwhile share the next run.
-    run_lock: tokio::sync::Mutex<()>,
+    /// Locked while the kernel's table is read, which takes long if the table is large. Callers that arrive meanwhile share
+    /// the next run.
+    socket: Mutex<Socket>,
     /// Set once a failure was logged.
     failure_logged: AtomicBool,
 }
@@ -43,90 +70,104 @@ pub(super) struct ConntrackCleaner {
 struct Changes {
     /// Published ports that have other targets than before.
     targets: UdpTargets,
-    /// Addresses of stopped tasks.
-    stopped: BTreeSet<IpAddr>,
+    stopped: StoppedTasks,
 }
 
 /// Properties by which entries are deleted.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy)]
 struct Entry {
+    protocol: Protocol,
     /// Address that the client sends to.
     destination: IpAddr,
     /// Port that the client sends to.
     port: u16,
     /// Address that the replies come from: that of the target.
     target: IpAddr,
+    is_answered: bool,
 }
 
 impl ConntrackCleaner {
-    /// Deletes the entries of stopped tasks that had these addresses, and those of published ports that do not lead to the
-    /// port's current `targets`. Only the first failure is logged.
-    pub(super) async fn delete_outdated_entries(&self, targets: UdpTargets, stopped: Vec<IpAddr>) {
-        {
-            let mut pending = self.pending.lock();
-            pending.targets.extend(targets);
-            pending.stopped.extend(stopped);
-        }
-        let _run_lock = self.run_lock.lock().await;
+    pub(super) fn open() -> io::Result<Self> {
+        let socket = Mutex::new(Socket::open()?);
+        Ok(ConntrackCleaner { pending: Mutex::default(), socket, failure_logged: AtomicBool::new(false) })
+    }
+
+    /// Makes the next run delete the entries of stopped tasks, and those of published ports that do not lead to the port's
+    /// current `targets`.
+    pub(super) fn add_changes(&self, targets: UdpTargets, stopped: StoppedTasks) {
+        let mut pending = self.pending.lock();
+        pending.targets.extend(targets);
+        pending.stopped.extend(stopped);
+    }
+
+    /// Deletes the outdated entries. Blocks the thread. Only the first failure is logged.
+    pub(super) fn delete_outdated_entries(&self) {
+        let mut socket = self.socket.lock();
         let changes = std::mem::take(&mut *self.pending.lock());
         if changes.targets.is_empty() && changes.stopped.is_empty() {
             return;
         }
-        if let Err(error) = delete_entries(&changes).await
+        if let Err(error) = delete_entries(&mut socket, &changes)
             && !self.failure_logged.swap(true, Ordering::Relaxed)
         {
             tracing::warn!(
                 %error,
-                "cannot run conntrack, so UDP packets may go to stopped tasks; install the package conntrack (conntrack-tools)"
+                "cannot delete tracked connections, so UDP packets may go to stopped tasks; load the kernel module \
+                 nf_conntrack_netlink"
             );
         }
     }
 }
 
-async fn delete_entries(changes: &Changes) -> std::io::Result<()> {
-    let node_addresses = list_node_addresses()?;
-    for family in ["ipv4", "ipv6"] {
-        let has_stopped = changes.stopped.iter().any(|address| address.is_ipv6() == (family == "ipv6"));
-        if has_stopped || !changes.targets.is_empty() {
-            delete_selected(family, UDP, |entry| changes.is_outdated(entry, &node_addresses)).await?;
+/// Reads the table once, and deletes the outdated entries.
+fn delete_entries(socket: &mut Socket, changes: &Changes) -> nix::Result<()> {
+    let node_addresses = if changes.targets.is_empty() { BTreeSet::new() } else { list_node_addresses()? };
+    let is_only_tcp =
+        changes.targets.is_empty() && changes.stopped.iter().all(|(protocol, _)| *protocol == Protocol::Tcp);
+    // Kernels before 5.15 ignore this filter.
+    let unanswered = [encode_number(STATUS, 0), encode_number(STATUS_MASK, SEEN_REPLY)];
+    let filter: &[Vec<u8>] = if is_only_tcp { &unanswered } else { &[] };
+    let all_families = libc::AF_UNSPEC as u8;
+    let request = Message::new(libc::NFNL_SUBSYS_CTNETLINK, GET, all_families, filter).with_flags(NLM_F_DUMP);
+    let mut deletions = Vec::new();
+    socket.exchange(&[request], |family, attributes| {
+        if parse_entry(attributes).is_some_and(|entry| changes.is_outdated(&entry, &node_addresses)) {
+            deletions.extend(create_deletion(family, attributes));
         }
-        if has_stopped {
-            delete_selected(family, UNANSWERED_TCP, |entry| changes.stopped.contains(&entry.target)).await?;
+    })?;
+    for deletion in deletions {
+        match socket.exchange(&[deletion], |_, _| {}) {
+            // The entry may have expired meanwhile.
+            Ok(()) | Err(Errno::ENOENT) => {}
+            Err(error) => return Err(error),
         }
     }
     Ok(())
 }
 
-/// Reads the table once, and deletes the outdated entries among those that `selection` selects.
-async fn delete_selected(
-    family: &str,
-    selection: &[&str],
-    is_outdated: impl Fn(&Entry) -> bool,
-) -> std::io::Result<()> {
-    // Without IPv6, this command fails for that address family, which then has no entries.
-    let listed =
-        new_conntrack_command(&["-L", "-f", family]).args(selection).stdout(Stdio::piped()).output().await?;
-    let outdated: BTreeSet<Entry> =
-        String::from_utf8_lossy(&listed.stdout).lines().filter_map(parse_entry).filter(is_outdated).collect();
-    for Entry { destination, port, target } in outdated {
-        let (destination, port, target) = (destination.to_string(), port.to_string(), target.to_string());
-        let entry = ["--orig-dst", &destination, "--orig-port-dst", &port, "--reply-src", &target];
-        // This fails if the entries have expired meanwhile.
-        new_conntrack_command(&["-D", "-f", family]).args(selection).args(entry).status().await?;
-    }
-    Ok(())
+/// Returns the request that deletes exactly this entry. Without its addresses, the kernel would delete all entries. The id
+/// spares a later entry with the same addresses.
+fn create_deletion(family: u8, entry: &[u8]) -> Option<Message> {
+    let original = encode_nested(ORIGINAL, &[find_attribute(entry, &[ORIGINAL])?.to_vec()]);
+    let copy =
+        |kind| find_attribute(entry, &[kind]).map(|value| encode_bytes(kind, value)).unwrap_or_default();
+    let attributes = [original, copy(ID), copy(ZONE)];
+    Some(Message::new(libc::NFNL_SUBSYS_CTNETLINK, DELETE, family, &attributes).with_flags(NLM_F_ACK))
 }
 
 impl Changes {
     fn is_outdated(&self, entry: &Entry, node_addresses: &BTreeSet<IpAddr>) -> bool {
+        let is_stopped = self.stopped.contains(&(entry.protocol, entry.target));
         let targets = self.targets.get(&entry.port).filter(|_| node_addresses.contains(&entry.destination));
-        self.stopped.contains(&entry.target)
-            || targets.is_some_and(|targets| !targets.contains(&entry.target))
+        match entry.protocol {
+            Protocol::Tcp => is_stopped && !entry.is_answered,
+            Protocol::Udp => is_stopped || targets.is_some_and(|targets| !targets.contains(&entry.target)),
+        }
     }
 }
 
 /// Returns the addresses at which the node publishes ports.
-fn list_node_addresses() -> std::io::Result<BTreeSet<IpAddr>> {
+fn list_node_addresses() -> nix::Result<BTreeSet<IpAddr>> {
     let addresses = getifaddrs()?.filter_map(|interface| {
         let address = interface.address?;
         let ipv4 = address.as_sockaddr_in().map(|address| IpAddr::V4(address.ip()));
@@ -135,61 +176,97 @@ fn list_node_addresses() -> std::io::Result<BTreeSet<IpAddr>> {
     Ok(addresses.collect())
 }
 
-fn new_conntrack_command(args: &[&str]) -> Command {
-    let mut command = Command::new("conntrack");
-    command.args(args).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-    command
+/// Reads the attributes of an entry. Returns `None` for other protocols than TCP and UDP.
+fn parse_entry(entry: &[u8]) -> Option<Entry> {
+    let find_address = |direction, ipv4, ipv6| {
+        let ipv4 = find_array::<4>(entry, &[direction, ADDRESSES, ipv4]).map(IpAddr::from);
+        ipv4.or_else(|| find_array::<16>(entry, &[direction, ADDRESSES, ipv6]).map(IpAddr::from))
+    };
+    let [protocol] = find_array::<1>(entry, &[ORIGINAL, TRANSPORT, PROTOCOL])?;
+    Some(Entry {
+        protocol: match i32::from(protocol) {
+            libc::IPPROTO_TCP => Protocol::Tcp,
+            libc::IPPROTO_UDP => Protocol::Udp,
+            _ => return None,
+        },
+        destination: find_address(ORIGINAL, DESTINATION_IPV4, DESTINATION_IPV6)?,
+        port: u16::from_be_bytes(find_array(entry, &[ORIGINAL, TRANSPORT, DESTINATION_PORT])?),
+        target: find_address(REPLY, SOURCE_IPV4, SOURCE_IPV6)?,
+        is_answered: u32::from_be_bytes(find_array(entry, &[STATUS])?) & SEEN_REPLY != 0,
+    })
 }
 
-/// Parses one line of a listing. It describes the client's packets first, and then the replies. Returns `None` for lines
-/// without these fields.
-fn parse_entry(line: &str) -> Option<Entry> {
-    let find = |name: &str, number: usize| {
-        line.split_whitespace().filter_map(|field| field.strip_prefix(name)).nth(number)
-    };
-    Some(Entry {
-        destination: find("dst=", 0)?.parse().ok()?,
-        port: find("dport=", 0)?.parse().ok()?,
-        target: find("src=", 1)?.parse().ok()?,
-    })
+fn find_array<const N: usize>(entry: &[u8], path: &[u16]) -> Option<[u8; N]> {
+    find_attribute(entry, path)?.try_into().ok()
 }
 
 #[cfg(test)]
 mod tests {
+    use std::process::Command;
+
+    use nix::sched::{CloneFlags, unshare};
+    use wharf_runtime::namespace_thread::run_on_new_thread;
+
     use super::*;
 
-    fn address(text: &str) -> IpAddr {
-        text.parse().unwrap()
+    fn run(line: &str) -> String {
+        let output = Command::new("sh").args(["-ec", line]).output().unwrap();
+        assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
     #[test]
-    fn only_entries_that_lead_to_wrong_targets_are_outdated() {
-        let parse = |destination: &str, port: u16, target: &str| {
-            let line = format!(
-                "udp      17 27 src=10.0.0.1 dst={destination} sport=4000 dport={port} [UNREPLIED] src={target} \
-                 dst=10.0.0.1 sport=53 dport=4000 mark=0 use=1"
-            );
-            parse_entry(&line).unwrap()
-        };
-        let changes = Changes {
-            targets: [(514, [address("10.64.1.2")].into())].into(),
-            stopped: [address("fd00::2")].into(),
-        };
-        let node_addresses = [address("10.0.0.9")].into();
+    fn only_entries_that_lead_to_wrong_targets_are_deleted() {
+        // Protocol and options, destination and its port, target, and the round in which the entry is deleted.
         let table = [
+            ("tcp --state SYN_SENT", "10.64.0.5", 80, "10.64.1.9", Some(1)),
+            ("tcp --state SYN_SENT --orig-zone 5", "10.64.0.5", 80, "10.64.1.9", Some(1)),
+            ("tcp --state ESTABLISHED -u SEEN_REPLY", "10.64.0.5", 80, "10.64.1.9", None),
+            ("tcp --state SYN_SENT", "10.0.0.9", 514, "10.64.1.7", None),
             // The port has led to the node itself, or to an earlier task.
-            ("10.0.0.9", 514, "10.0.0.9", true),
-            ("10.0.0.9", 514, "10.64.1.7", true),
-            ("10.0.0.9", 514, "10.64.1.2", false),
+            ("udp", "10.0.0.9", 514, "10.0.0.9", Some(2)),
+            ("udp -u SEEN_REPLY --zone 6", "10.0.0.9", 514, "10.64.1.7", Some(2)),
+            ("udp", "10.0.0.9", 514, "10.64.1.2", None),
             // Another port, and the same port of another machine.
-            ("10.0.0.9", 53, "10.0.0.9", false),
-            ("10.0.0.8", 514, "10.0.0.8", false),
-            ("fd00::9", 53, "fd00::2", true),
+            ("udp", "10.0.0.9", 53, "10.0.0.9", None),
+            ("udp", "10.0.0.8", 514, "10.0.0.8", None),
+            ("udp -u SEEN_REPLY", "fd00::9", 53, "fd00::2", Some(2)),
+            ("udp", "fd00::9", 53, "fd00::3", None),
         ];
-        for (destination, port, target, expected) in table {
-            let entry = parse(destination, port, target);
-            assert_eq!(changes.is_outdated(&entry, &node_addresses), expected, "{entry:?}");
-        }
-        assert!(parse_entry("conntrack v1.4.7 (conntrack-tools): 2 flow entries have been shown.").is_none());
+        let address = |text: &str| text.parse::<IpAddr>().unwrap();
+        let check = || {
+            unshare(CloneFlags::CLONE_NEWNET)?;
+            run("ip address add 10.0.0.9/32 dev lo");
+            for (number, (options, destination, port, target, _)) in (1000..).zip(table) {
+                let client = if target.contains(':') { "fd00::1" } else { "10.0.0.1" };
+                run(&format!(
+                    "conntrack -I -p {options} -s {client} -d {destination} --sport {number} --dport {port} -r {target} \
+                     -q {client} --reply-port-src {port} --reply-port-dst {number} -t 600"
+                ));
+            }
+            let cleaner = ConntrackCleaner::open()?;
+            let rounds = [
+                (UdpTargets::new(), (Protocol::Tcp, address("10.64.1.9"))),
+                (
+                    [(514, imbl::OrdSet::unit(address("10.64.1.2")))].into(),
+                    (Protocol::Udp, address("fd00::2")),
+                ),
+            ];
+            for (round, (targets, stopped)) in (1..).zip(rounds) {
+                cleaner.add_changes(targets, [stopped].into());
+                cleaner.delete_outdated_entries();
+                let left = run("conntrack -L -f ipv4; conntrack -L -f ipv6");
+                for (number, entry) in (1000..).zip(table) {
+                    let is_kept = entry.4.is_none_or(|deletion| deletion > round);
+                    assert_eq!(
+                        left.contains(&format!("sport={number} ")),
+                        is_kept,
+                        "round {round}: {entry:?}"
+                    );
+                }
+            }
+            Ok(())
+        };
+        run_on_new_thread(check).unwrap();
     }
 }

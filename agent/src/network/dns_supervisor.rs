@@ -2,11 +2,10 @@
 //! restarts it if it exits.
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::fs;
 use std::io::{self, Write};
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
@@ -20,7 +19,7 @@ use tokio::process::Child;
 use tokio::sync::{Mutex, watch};
 use tracing::level_filters::LevelFilter;
 
-use super::view::{ClusterView, DnsData};
+use super::view::{ClusterView, DnsData, ViewChange};
 use crate::error::format_error;
 use crate::host::subprocess::{send_request, start};
 
@@ -33,24 +32,34 @@ const SOCKET: &str = "socket";
 /// `Stop`, so their form must not change. `Update` only comes from the agent that started this process, which has the
 /// same version.
 #[derive(Debug, Serialize, Deserialize)]
-#[expect(clippy::large_enum_variant, reason = "only one request exists at a time")]
 pub(crate) enum Request<'a> {
-    /// Answer queries from this data, whose parts are the fields of [`DnsData`]. If `view` is missing, the previous one
-    /// stays valid. The response is `true`.
-    Update {
-        view: Option<Cow<'a, ClusterView>>,
-        client_networks: Cow<'a, BTreeMap<IpAddr, BTreeSet<u32>>>,
-        client_stacks: Cow<'a, BTreeMap<IpAddr, String>>,
-        client_links: Cow<'a, BTreeMap<IpAddr, BTreeMap<String, String>>>,
-        client_name_servers: Cow<'a, BTreeMap<IpAddr, Vec<IpAddr>>>,
-        client_search_domains: Cow<'a, BTreeMap<IpAddr, Vec<String>>>,
-    },
+    /// Answer queries from new data. The response is `true`.
+    Update(Box<DnsUpdate<'a>>),
     /// Send the sockets, and exit when the next byte arrives. If the connection closes before that, the successor has
     /// failed and this process continues.
     HandOver,
     /// Exit. Sent as `End`.
     #[serde(rename = "End")]
     Stop,
+}
+
+/// New data for the server. What is missing stays as it is.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct DnsUpdate<'a> {
+    view: Option<Cow<'a, ClusterView>>,
+    change: Option<ViewChange>,
+    /// Everything but the view.
+    clients: Option<Cow<'a, DnsData>>,
+}
+
+impl DnsUpdate<'_> {
+    /// Returns the data that results from the previous one.
+    pub(crate) fn apply_to(self, previous: &DnsData) -> DnsData {
+        let mut data = self.clients.map_or_else(|| previous.clone(), Cow::into_owned);
+        data.view = self.view.map_or_else(|| previous.view.clone(), Cow::into_owned);
+        self.change.unwrap_or_default().apply_to(&mut data.view);
+        data
+    }
 }
 
 /// Options for the DNS server process.
@@ -109,7 +118,7 @@ impl Supervisor {
         let is_updated = match previous {
             Some(previous) => {
                 let socket = self.options.directory.join(SOCKET);
-                send_data(&socket, &current, previous.view != current.view).await.is_ok()
+                send_data(&socket, &current, Some(&*previous)).await.is_ok()
             }
             None => false,
         };
@@ -133,9 +142,8 @@ impl Supervisor {
         let socket = directory.join(pid.to_string());
         // The task ends with the process.
         drop(tokio::spawn(supervise(Arc::downgrade(self), child)));
-        // A new process has no view yet, so the data includes it. With its first data, the process starts to answer queries
-        // and tells all previous processes to exit.
-        send_data(&socket, data, true).await.with_context(failed)?;
+        // With its first data, the process starts to answer queries and tells all previous processes to exit.
+        send_data(&socket, data, None).await.with_context(failed)?;
         fs::rename(&socket, directory.join(SOCKET)).with_context(failed)?;
         // Delete the sockets that other processes left because their agent stopped while it started them. These processes
         // were told to exit too.
@@ -186,17 +194,12 @@ fn supervise(supervisor: Weak<Supervisor>, mut child: Child) -> BoxFuture<'stati
     })
 }
 
-/// Sends data to a process. Without `includes_view`, the view of the cluster's networks, services and tasks is left out, and
-/// the process keeps the one it has.
-async fn send_data(socket: &Path, data: &DnsData, includes_view: bool) -> io::Result<()> {
-    let request = Request::Update {
-        view: includes_view.then_some(Cow::Borrowed(&data.view)),
-        client_networks: Cow::Borrowed(&data.client_networks),
-        client_stacks: Cow::Borrowed(&data.client_stacks),
-        client_links: Cow::Borrowed(&data.client_links),
-        client_name_servers: Cow::Borrowed(&data.client_name_servers),
-        client_search_domains: Cow::Borrowed(&data.client_search_domains),
-    };
+/// Sends data to a process, as far as it differs from the data that the process has.
+async fn send_data(socket: &Path, data: &DnsData, known: Option<&DnsData>) -> io::Result<()> {
+    let change = known.and_then(|known| ViewChange::between(&known.view, &data.view));
+    let view = change.is_none().then_some(Cow::Borrowed(&data.view));
+    let clients = known.is_none_or(|known| !known.has_same_clients(data)).then_some(Cow::Borrowed(data));
+    let request = Request::Update(Box::new(DnsUpdate { view, change, clients }));
     send_request::<bool>(socket, &request).await.map(drop)
 }
 

@@ -1,97 +1,217 @@
-//! Applies the packet filter rules that the module [`rules`](super::rules) computes to the kernel, through `nft`.
+//! Applies the packet filter rules that the module [`rules`](super::rules) computes to the kernel. Changes go through
+//! netlink. `nft` writes the whole table at the start, and whenever it is not as it should be.
 
+mod comparison;
 mod listing;
+mod nftables;
+#[cfg(test)]
+mod tests;
 
+use std::collections::BTreeSet;
+use std::fs::File;
 use std::io;
+use std::net::IpAddr;
 use std::process::{Output, Stdio};
+use std::sync::Arc;
 
+use nix::sched::{CloneFlags, setns};
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 use tokio::sync::Mutex;
+use wharf_cluster::model::Protocol;
 
 use super::NetworkError;
-use super::rules::{BridgeConfig, GUARD_CHAIN, Rules, UdpTargets, delete_table_command};
+use super::conntrack::StoppedTasks;
+use super::rules::{BridgeConfig, Change, GUARD_CHAIN, Inputs, Key, Rules, UdpTargets, delete_table_command};
+use super::view::TaskEndpoint;
 pub(super) use listing::Listing;
+pub(super) use nftables::Nftables;
 
 /// The agent's table, and the rules that it contains.
 #[derive(Debug)]
 pub(super) struct PacketFilter {
     bridge: BridgeConfig,
-    applied: Mutex<AppliedRules>,
+    nftables: Arc<Nftables>,
+    table: Mutex<Table>,
     guard_chain: Listing,
+    /// Addresses of tasks that may have connections of which the table has no record.
+    unrecorded: parking_lot::Mutex<BTreeSet<IpAddr>>,
+    /// Number of the kernel's transactions before the last comparison.
+    compared_at: parking_lot::Mutex<Option<u32>>,
 }
 
-#[derive(Debug, Default)]
-struct AppliedRules {
-    /// Version of the router's state that the rules were computed from.
-    version: u64,
+#[derive(Debug)]
+struct Table {
     rules: Rules,
+    /// Set if the kernel may have other rules, so that the whole table has to be written.
+    is_outdated: bool,
+    /// Published UDP ports whose change of targets no caller has been told yet.
+    changed_targets: UdpTargets,
 }
 
 impl PacketFilter {
     /// Creates the table, replacing an existing one.
-    pub(super) async fn open(bridge: BridgeConfig, version: u64, rules: Rules) -> Result<Self, NetworkError> {
-        run_nft(&rules.render(&bridge)).await?;
-        let guard_chain = Listing::new(format!("list chain inet {} {GUARD_CHAIN}\n", bridge.name));
-        Ok(PacketFilter { bridge, applied: Mutex::new(AppliedRules { version, rules }), guard_chain })
+    pub(super) async fn open(
+        bridge: BridgeConfig,
+        nftables: Arc<Nftables>,
+        inputs: Inputs,
+    ) -> Result<Self, NetworkError> {
+        let guard_chain =
+            Listing::new(format!("list chain inet {} {GUARD_CHAIN}\n", bridge.name), nftables.clone());
+        let table =
+            Table { rules: Rules::new(inputs), is_outdated: true, changed_targets: UdpTargets::new() };
+        let filter = PacketFilter {
+            bridge,
+            nftables,
+            table: Mutex::new(table),
+            guard_chain,
+            unrecorded: parking_lot::Mutex::default(),
+            compared_at: parking_lot::Mutex::default(),
+        };
+        filter.write_table(&mut *filter.table.lock().await).await?;
+        Ok(filter)
     }
 
-    /// Applies the current rules. `current` returns the rules with their version; `version` is the oldest version that
-    /// the caller accepts. If several callers wait for each other, one run of `nft` serves all of them. Returns the
-    /// published UDP ports that now have other targets.
+    /// Applies the rules for the inputs that `current` returns. Returns the published UDP ports that now have other targets.
     pub(super) async fn apply(
         &self,
-        version: u64,
-        current: impl FnOnce() -> (u64, Rules) + Send,
+        current: impl FnOnce() -> Inputs + Send,
     ) -> Result<UdpTargets, NetworkError> {
-        let mut applied = self.applied.lock().await;
-        if applied.version >= version {
-            return Ok(UdpTargets::new());
-        }
-        let (version, rules) = current();
-        let changes = applied.rules.changes_to(&rules, &self.bridge.name);
-        if !changes.is_empty()
-            && let Err(error) = run_nft(&changes).await
+        let mut table = self.table.lock().await;
+        let previous = table.rules.inputs().clone();
+        let update = table.rules.update(current());
+        table.changed_targets.extend(update.udp_targets);
+        if !table.is_outdated
+            && let Err(error) = self.nftables.commit(&update.changes)
         {
             tracing::warn!(%error, "cannot update the packet filter's table: creating it again");
-            run_nft(&rules.render(&self.bridge)).await?;
+            table.is_outdated = true;
         }
-        let changed_targets = applied.rules.changed_udp_targets(&rules);
-        *applied = AppliedRules { version, rules };
-        Ok(changed_targets)
+        if table.is_outdated {
+            self.mark_tasks_unrecorded(&previous);
+            self.write_table(&mut table).await?;
+            table.mark_all_targets_changed();
+        }
+        Ok(std::mem::take(&mut table.changed_targets))
     }
 
-    /// Creates the table again if another program has deleted or flushed it. Returns the published UDP ports whose packets
-    /// had no target meanwhile.
-    pub(super) async fn restore_table(&self) -> Result<UdpTargets, NetworkError> {
-        let applied = self.applied.lock().await;
-        let name = &self.bridge.name;
-        let guard_chain = self.guard_chain.read().await;
+    async fn write_table(&self, table: &mut Table) -> Result<(), NetworkError> {
+        self.mark_tasks_unrecorded(table.rules.inputs());
+        run_nft(&table.rules.render(&self.bridge)).await?;
+        table.is_outdated = false;
+        Ok(())
+    }
+
+    /// Notes that a new table has no record of the connections to the present tasks.
+    fn mark_tasks_unrecorded(&self, inputs: &Inputs) {
+        let tasks = inputs.view.tasks.values().chain(inputs.view.starting_tasks.values());
+        self.mark_unrecorded(tasks.flat_map(TaskEndpoint::list_addresses));
+    }
+
+    /// Notes that these addresses may have connections although the table has no record of them. It records only those to
+    /// other nodes.
+    pub(super) fn mark_unrecorded(&self, addresses: impl Iterator<Item = IpAddr>) {
+        self.unrecorded.lock().extend(addresses);
+    }
+
+    /// Deletes the records of the connections to stopped tasks. Returns the tasks that may have had any.
+    pub(super) fn take_reached_tasks(&self, stopped: &BTreeSet<IpAddr>) -> StoppedTasks {
+        let (mut reached, mut deletions) = (StoppedTasks::new(), Vec::new());
+        for address in stopped {
+            let is_unrecorded = self.unrecorded.lock().remove(address);
+            for protocol in [Protocol::Tcp, Protocol::Udp] {
+                let key = Key::of_reached_task(*address, protocol);
+                let is_recorded = self.nftables.has_element(&key);
+                if is_unrecorded || is_recorded != Ok(false) {
+                    reached.insert((protocol, *address));
+                }
+                deletions.extend((is_recorded == Ok(true)).then_some(Change::DeleteElement(key)));
+            }
+        }
+        // A record that stays only causes one needless search.
+        let _ = self.nftables.commit(&deletions);
+        reached
+    }
+
+    /// Makes the next [`PacketFilter::apply`] write the whole table if another program has deleted or flushed it.
+    pub(super) async fn check_guard_chain(&self) {
+        let mut table = self.table.lock().await;
         // The guard chain always has rules that end with `accept`, so without them the table was flushed. (The line with
         // its policy ends with a semicolon.)
-        if !guard_chain.is_ok_and(|rules| rules.contains("accept\n")) {
+        if !self.guard_chain.read().await.is_ok_and(|rules| rules.contains("accept\n")) {
+            let name = &self.bridge.name;
             tracing::warn!(
                 table = name,
                 "another program has flushed the packet filter: creating the table again"
             );
-            run_nft(&applied.rules.render(&self.bridge)).await?;
-            return Ok(Rules::default().changed_udp_targets(&applied.rules));
+            table.is_outdated = true;
         }
-        Ok(UdpTargets::new())
+    }
+
+    /// Compares the whole table with what it should be, unless nothing has changed since the last time. Writes it again if
+    /// it differs.
+    pub(super) async fn repair_table(&self) -> Result<(), NetworkError> {
+        let count = self.nftables.count_transactions().map(|transactions| transactions.all);
+        if count.is_some() && *self.compared_at.lock() == count {
+            return Ok(());
+        }
+        let differences = self.find_differences().await?;
+        if let Some(first) = differences.first() {
+            tracing::warn!(
+                first,
+                count = differences.len(),
+                "the packet filter's table is wrong: creating it again"
+            );
+            let mut table = self.table.lock().await;
+            (table.rules, table.is_outdated) = (Rules::new(table.rules.inputs().clone()), true);
+            table.mark_all_targets_changed();
+            self.write_table(&mut table).await?;
+        }
+        *self.compared_at.lock() = count;
+        Ok(())
+    }
+
+    /// Computes all rules again, and compares them with the result of the single changes, here and in the kernel.
+    async fn find_differences(&self) -> Result<Vec<String>, NetworkError> {
+        let list = format!("list table inet {}\n", self.bridge.name);
+        let table = self.table.lock().await;
+        if !table.rules.is_equivalent_to(&Rules::new(table.rules.inputs().clone())) {
+            return Ok(vec!["the agent has missed a change".to_owned()]);
+        }
+        let (script, actual) = (table.rules.render(&self.bridge), run_nft(&list).await?);
+        drop(table);
+        comparison::list_differences(&script, &list, &actual).await
     }
 
     /// Deletes the table.
     pub(super) async fn delete_table(&self) -> Result<(), NetworkError> {
-        let _applied = self.applied.lock().await;
+        let _table = self.table.lock().await;
         run_nft(&delete_table_command(&self.bridge.name)).await.map(drop)
+    }
+}
+
+impl Table {
+    /// Notes that UDP packets may have had no target, or a wrong one.
+    fn mark_all_targets_changed(&mut self) {
+        self.changed_targets.extend(self.rules.udp_targets().clone());
     }
 }
 
 /// Runs an `nft` script in one transaction and returns its output.
 pub(super) async fn run_nft(script: &str) -> Result<String, NetworkError> {
-    let output = run_with_input(Command::new("nft").args(["-f", "-"]), script).await.map_err(|error| {
-        NetworkError::Other(format!("nft: cannot run it; install the package nftables: {error}"))
-    })?;
+    run_nft_in(None, script).await
+}
+
+/// Like [`run_nft`], in another network namespace if one is given.
+pub(super) async fn run_nft_in(namespace: Option<&File>, script: &str) -> Result<String, NetworkError> {
+    let failed =
+        |error| NetworkError::Other(format!("nft: cannot run it; install the package nftables: {error}"));
+    let mut nft = Command::new("nft");
+    if let Some(namespace) = namespace.map(File::try_clone).transpose().map_err(failed)? {
+        // SAFETY: runs between fork and exec, and makes one system call.
+        unsafe { nft.pre_exec(move || Ok(setns(&namespace, CloneFlags::CLONE_NEWNET)?)) };
+    }
+    let output = run_with_input(nft.args(["-f", "-"]), script).await.map_err(failed)?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }

@@ -6,13 +6,14 @@
 //! that an administrator wrote, the agent logs which commands to run.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
 use parking_lot::Mutex;
 use tokio::process::Command;
 
 use super::NetworkError;
-use super::filter::{Listing, run_nft, run_with_input};
+use super::filter::{Listing, Nftables, run_nft, run_with_input};
 use super::rules::VXLAN_PORT;
 use super::wireguard::WIREGUARD_PORT;
 use crate::error::format_error;
@@ -73,8 +74,8 @@ struct ForeignFilters {
 
 impl Firewalls {
     /// Creates the manager for the node whose bridge has this name.
-    pub(super) fn new(bridge: &str) -> Self {
-        let chains = Listing::new("list chains\n".to_owned());
+    pub(super) fn new(bridge: &str, nftables: Arc<Nftables>) -> Self {
+        let chains = Listing::new("list chains\n".to_owned(), nftables);
         Firewalls { chain: format!("WHARF-{bridge}"), chains, logged: Mutex::default() }
     }
 

@@ -12,7 +12,8 @@ use wharf_cluster::ids::NodeId;
 use wharf_cluster::model::{INGRESS_NETWORK, Subnet};
 use wharf_cluster::ways::Way;
 
-use super::view::{ClusterView, NodeNetwork, PeerNode};
+use super::paths::PathFault;
+use super::view::{ClusterView, NodeNetwork, PeerNode, ViewChange};
 use super::wireguard;
 
 /// Bits of a packet mark that identify the node that accepted a connection. Other programs may use the remaining bits.
@@ -79,19 +80,10 @@ pub(super) type NetworkConfigs = BTreeMap<u32, NetworkConfig>;
 /// wherever possible, so that it needn't change when a service with IPv6 is created.
 pub(super) fn choose_networks(view: &ClusterView, has_ipv6: bool) -> NetworkConfigs {
     let configure = |(vni, network): (&u32, &NodeNetwork)| {
-        // Packets between nodes use IPv4 only, so nodes with an IPv6 address cannot be reached.
-        let peers = network.peers.iter().filter(|(_, peer)| matches!(peer.address, IpAddr::V4(_)));
-        // The configuration contains only what the routes to a peer depend on, so that they stay when anything else
-        // changes.
-        let peers = peers.filter_map(|(id, peer)| {
-            let address = match network.encrypts(peer) {
-                false => peer.address,
-                true => peer.keys.map(|_| wireguard::derive_tunnel_address(*id).into())?,
-            };
-            let (fixed_addresses, route_mtu) =
-                (peer.fixed_addresses.clone(), view.find_path_mtu(network, *id));
-            Some((*id, PeerNode { fixed_addresses, route_mtu, ..PeerNode::new(address, peer.subnet) }))
-        });
+        let peers = network
+            .peers
+            .iter()
+            .filter_map(|(id, peer)| Some((*id, choose_route(view, network, *id, peer)?)));
         let config = NetworkConfig {
             subnet: network.subnet,
             node_subnet: network.node_subnet,
@@ -104,6 +96,59 @@ pub(super) fn choose_networks(view: &ClusterView, has_ipv6: bool) -> NetworkConf
         (*vni, config)
     };
     view.networks.iter().map(configure).collect()
+}
+
+/// Parts of the desired and of the observed configuration, outside of which both are equal.
+#[derive(Debug)]
+pub(super) struct ChangedRoutes {
+    pub(super) desired: NetworkConfigs,
+    pub(super) observed: NetworkConfigs,
+}
+
+/// Returns the routes to the nodes in which two views differ. `observed` is the configuration for `old`. Returns `None` if the
+/// change may concern more than the plain routes to these nodes.
+pub(super) fn find_changed_routes(
+    old: &ClusterView,
+    new: &ClusterView,
+    observed: &NetworkConfigs,
+) -> Option<ChangedRoutes> {
+    let change = ViewChange::between(old, new)?;
+    let [old_mtus, new_mtus] =
+        [old, new].map(|view| view.path_faults.iter().filter(|(_, fault)| **fault != PathFault::Broken));
+    let has_ipv6_task = change.tasks.iter().any(|(_, task)| task.as_ref().is_some_and(|task| task.ipv6));
+    if !old_mtus.eq(new_mtus) || has_ipv6_task && !old.has_ipv6() {
+        return None;
+    }
+    let mut routes = ChangedRoutes { desired: NetworkConfigs::new(), observed: NetworkConfigs::new() };
+    for ((vni, node), peer) in &change.peers {
+        let (network, config) = (old.networks.get(vni)?, observed.get(vni)?);
+        // WireGuard gets all its peers at once, and a fixed address may move to a node that has not changed.
+        let mut versions = network.peers.get(node).into_iter().chain(peer);
+        if versions.any(|peer| network.encrypts(peer) || !peer.fixed_addresses.is_empty()) {
+            return None;
+        }
+        let desired = peer.as_ref().and_then(|peer| choose_route(new, new.networks.get(vni)?, *node, peer));
+        for (part, route) in
+            [(&mut routes.desired, desired), (&mut routes.observed, config.peers.get(node).cloned())]
+        {
+            let part = part.entry(*vni).or_insert_with(|| config.select_tunnel(config.encrypted));
+            part.peers.extend(route.map(|route| (*node, route)));
+        }
+    }
+    Some(routes)
+}
+
+/// Returns what the routes to a peer depend on, and nothing else, so that they stay when anything else changes. Returns
+/// `None` if the peer cannot be reached.
+fn choose_route(view: &ClusterView, network: &NodeNetwork, id: NodeId, peer: &PeerNode) -> Option<PeerNode> {
+    let address = match network.encrypts(peer) {
+        // Packets between nodes use IPv4 only.
+        _ if peer.address.is_ipv6() => return None,
+        false => peer.address,
+        true => peer.keys.map(|_| wireguard::derive_tunnel_address(id).into())?,
+    };
+    let (fixed_addresses, route_mtu) = (peer.fixed_addresses.clone(), view.find_path_mtu(network, id));
+    Some(PeerNode { fixed_addresses, route_mtu, ..PeerNode::new(address, peer.subnet) })
 }
 
 /// Returns the peers of the WireGuard device, or `None` if the node needs no such device.
@@ -238,6 +283,7 @@ fn find_same_route<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::network::test_updates::RandomUpdates;
     use proptest::prelude::*;
 
     fn peer(id: u64) -> (NodeId, PeerNode) {
@@ -324,6 +370,21 @@ mod tests {
             prop_assert_eq!(apply_steps(observed, &steps), desired.clone());
             prop_assert!(list_steps(&desired, &desired).is_empty());
         }
+    }
+
+    #[test]
+    fn the_routes_of_the_changed_nodes_give_the_same_steps_as_all_routes() {
+        let (mut updates, mut view, mut steps) = (RandomUpdates::new(5), ClusterView::default(), 0);
+        for _ in 0..500 {
+            let (old, observed) = (view.clone(), choose_networks(&view, true));
+            view.apply_update(updates.create_update());
+            if let Some(routes) = find_changed_routes(&old, &view, &observed) {
+                let expected = list_steps(&choose_networks(&view, true), &observed);
+                assert_eq!(list_steps(&routes.desired, &routes.observed), expected);
+                steps += expected.len();
+            }
+        }
+        assert!(steps > 0);
     }
 
     #[test]

@@ -3,16 +3,16 @@
 
 pub(super) mod ping;
 
-use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 
+use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
-use wharf_cluster::ids::NodeId;
+use wharf_cluster::ids::{NodeId, ServiceId, TaskId};
 
 use super::mtu::calculate_network_mtu;
 use super::rules::VXLAN_PORT;
-use super::view::{ClusterView, TaskEndpoint};
+use super::view::{ClusterView, TaskEndpoint, list_changes};
 use super::wireguard::WIREGUARD_PORT;
 
 /// Largest number of working paths whose check begins in one round. So a node's cost does not grow with the cluster.
@@ -74,25 +74,63 @@ pub(super) fn list_targets(view: &ClusterView, link_mtu: u32) -> BTreeMap<Path, 
     targets
 }
 
-/// Returns the view in which tasks behind a broken path count as not healthy yet, so that they get no new connections. A service
-/// with no other tasks keeps them: a firewall may drop only the packets of the check.
-pub(super) fn avoid_broken_paths(view: &ClusterView) -> Cow<'_, ClusterView> {
-    if !view.path_faults.values().any(|fault| *fault == PathFault::Broken) {
-        return Cow::Borrowed(view);
+/// Follows which tasks are behind broken paths. The path to a lost node stays broken for long, so a change of one task must
+/// not examine all others meanwhile.
+#[derive(Debug, Default)]
+pub(super) struct Detours {
+    /// Nodes that a network does not reach, each after its VNI.
+    broken: BTreeSet<(u32, NodeId)>,
+    /// Tasks that the following fields describe.
+    tasks: OrdMap<TaskId, TaskEndpoint>,
+    cut_off: BTreeSet<TaskId>,
+    /// The other tasks, each after its service.
+    reached: BTreeSet<(ServiceId, TaskId)>,
+}
+
+impl Detours {
+    /// Returns the view in which tasks behind a broken path count as not healthy yet, so that they get no new connections. A
+    /// service with no other tasks keeps them: a firewall may drop only the packets of the check.
+    pub(super) fn avoid_broken_paths(&mut self, view: &ClusterView) -> ClusterView {
+        let mut broken = BTreeSet::new();
+        for (vni, network) in &view.networks {
+            let is_broken = |node: &NodeId| view.find_path_fault(network, *node) == Some(PathFault::Broken);
+            broken.extend(
+                view.path_faults.keys().map(|path| path.node).filter(is_broken).map(|node| (*vni, node)),
+            );
+        }
+        if broken != self.broken {
+            *self = Detours { broken, ..Detours::default() };
+        }
+        let mut usable = view.clone();
+        if self.broken.is_empty() {
+            return usable;
+        }
+        self.follow_tasks(&view.tasks);
+        for (id, task) in self.cut_off.iter().filter_map(|id| view.tasks.get_key_value(id)) {
+            let mut others = self.reached.range((task.service, TaskId(0))..=(task.service, TaskId(u64::MAX)));
+            if others.next().is_some() {
+                usable.tasks.remove(id);
+                usable.starting_tasks.insert(*id, task.clone());
+            }
+        }
+        usable
     }
-    let is_cut_off = |task: &TaskEndpoint| {
-        let mut networks = task.addresses.keys().filter_map(|vni| view.networks.get(vni));
-        networks.any(|network| view.find_path_fault(network, task.node) == Some(PathFault::Broken))
-    };
-    let served: BTreeSet<_> =
-        view.tasks.values().filter(|task| !is_cut_off(task)).map(|task| task.service).collect();
-    let mut view = view.clone();
-    let (avoided, kept): (BTreeMap<_, _>, _) = std::mem::take(&mut view.tasks)
-        .into_iter()
-        .partition(|(_, task)| is_cut_off(task) && served.contains(&task.service));
-    view.tasks = kept;
-    view.starting_tasks.extend(avoided);
-    Cow::Owned(view)
+
+    fn follow_tasks(&mut self, tasks: &OrdMap<TaskId, TaskEndpoint>) {
+        let known = std::mem::replace(&mut self.tasks, tasks.clone());
+        for (id, task) in list_changes(&known, tasks) {
+            if let Some(old) = known.get(&id) {
+                self.cut_off.remove(&id);
+                self.reached.remove(&(old.service, id));
+            }
+            let Some(task) = task else { continue };
+            if task.addresses.keys().any(|vni| self.broken.contains(&(*vni, task.node))) {
+                self.cut_off.insert(id);
+            } else {
+                self.reached.insert((task.service, id));
+            }
+        }
+    }
 }
 
 /// Decides which paths are checked next.
@@ -155,6 +193,27 @@ impl Schedule {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::network::test_updates::RandomUpdates;
+
+    #[test]
+    fn the_avoided_tasks_do_not_depend_on_earlier_views() {
+        let (mut updates, mut view, mut detours) =
+            (RandomUpdates::new(3), ClusterView::default(), Detours::default());
+        view.path_faults =
+            [2, 3].map(|node| (Path { node: NodeId(node), encrypted: false }, PathFault::Broken)).into();
+        let mut avoided = 0;
+        for step in 0..500 {
+            view.apply_update(updates.create_update());
+            let usable = detours.avoid_broken_paths(&view);
+            assert_eq!(usable, Detours::default().avoid_broken_paths(&view), "step {step}");
+            let list_services = |view: &ClusterView| -> BTreeSet<ServiceId> {
+                view.tasks.values().map(|task| task.service).collect()
+            };
+            assert_eq!(list_services(&usable), list_services(&view), "no service loses all tasks");
+            avoided += view.tasks.len() - usable.tasks.len();
+        }
+        assert!(avoided > 0);
+    }
 
     #[test]
     fn every_path_gets_its_turn_at_a_fixed_cost() {

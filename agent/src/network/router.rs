@@ -11,6 +11,7 @@ mod script;
 mod state;
 mod taken_ports;
 mod underlay;
+mod view_file;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -31,9 +32,9 @@ use wharf_proto::v1::NetworkNews;
 use super::address::{Subnet, subnet_candidates};
 use super::attachment::AttachmentStore;
 use super::cni::{CniOptions, CniRunner};
-use super::conntrack::ConntrackCleaner;
+use super::conntrack::{ConntrackCleaner, StoppedTasks};
 use super::dns_supervisor::{self, Supervisor};
-use super::filter::PacketFilter;
+use super::filter::{Nftables, PacketFilter};
 use super::firewalls::Firewalls;
 use super::mtu::DEFAULT_MTU;
 use super::netlink::Netlink;
@@ -49,6 +50,7 @@ use crate::error::format_error;
 pub use script::create_network_script;
 use state::State;
 use underlay::Underlay;
+use view_file::ViewFile;
 
 /// Options of a [`Router`].
 #[derive(Debug, Clone, Default)]
@@ -110,6 +112,8 @@ pub struct Router {
     released: Notify,
     /// Networks of the cluster as they are configured in the kernel.
     configured_networks: tokio::sync::Mutex<NetworkConfigs>,
+    /// View that `configured_networks` matches; `None` after a failure. It changes only while these are locked.
+    configured_view: Mutex<Option<ClusterView>>,
     /// Data that names are resolved from.
     dns_data: watch::Sender<Arc<DnsData>>,
     /// DNS server, once it is started.
@@ -117,7 +121,7 @@ pub struct Router {
     program: Option<PathBuf>,
     run_dir: PathBuf,
     /// File with the latest update from the controllers, for the next agent process.
-    view_file: PathBuf,
+    view_file: Mutex<ViewFile>,
     /// Socket that reserves the bridge for this process.
     _reservation: UnixDatagram,
 }
@@ -152,17 +156,20 @@ impl Router {
         enable_forwarding(&name)?;
         let bridge =
             BridgeConfig { group: link_group(&name), name, subnet, guarded_ports: options.guarded_ports };
-        let view_file = options.run_dir.join("networks.json");
+        let view_file = ViewFile::new(&options.run_dir);
         let cni_connections = attached
             .iter()
             .flat_map(|(task, attached)| attached.cni_addresses.keys().map(|vni| (*task, *vni)));
         let cni = CniRunner::new(options.cni, cni_connections);
         let taken_ports =
             options.taken_ports_file.as_deref().map(taken_ports::load_taken_ports).unwrap_or_default();
-        let view = ClusterView { taken_ports: taken_ports.clone(), ..reconcile::load_view(&view_file) };
-        let state = State::new(subnet, attached, view, options.is_rootless);
+        let view = ClusterView { taken_ports: taken_ports.clone(), ..view_file.load() };
+        let mut state = State::new(subnet, attached, view, options.is_rootless);
         let mtu = find_underlay_mtu(&netlink, options.mtu, options.node_address).await?;
-        let (version, rules) = state.rules(&bridge, options.node);
+        let failed = || NetworkError::io("open a netlink socket for", &options.run_dir);
+        let nftables = Arc::new(Nftables::open(&bridge.name).map_err(failed())?);
+        let conntrack = Arc::new(ConntrackCleaner::open().map_err(failed())?);
+        let inputs = state.collect_inputs(options.node);
         let keys = options.run_dir.join("wireguard");
         let encryption = options.node_address.and(options.node).map(|node| {
             Encryption::new(EncryptionOptions {
@@ -178,14 +185,14 @@ impl Router {
             wireguard::stop(&netlink, &keys).await?;
         }
         let router = Router {
-            packet_filter: PacketFilter::open(bridge.clone(), version, rules).await?,
+            packet_filter: PacketFilter::open(bridge.clone(), nftables.clone(), inputs).await?,
             dns_data: watch::Sender::new(Arc::new(state.dns_data())),
             dns_server: OnceLock::new(),
             program: options.program,
             run_dir: options.run_dir,
-            firewalls: Firewalls::new(&bridge.name),
+            firewalls: Firewalls::new(&bridge.name, nftables),
             cni,
-            conntrack: Arc::default(),
+            conntrack,
             bridge,
             bridge_index,
             node: options.node,
@@ -199,9 +206,10 @@ impl Router {
             namespaces,
             attachment_store,
             configured_networks: tokio::sync::Mutex::default(),
+            configured_view: Mutex::default(),
             state: Mutex::new(state),
             released: Notify::new(),
-            view_file,
+            view_file: Mutex::new(view_file),
             _reservation: reservation,
         };
         router.restore_networks().await?;
@@ -285,8 +293,7 @@ impl Router {
     /// Restores the packet filter's table if other programs changed it, and applies rules that could not be applied before.
     /// Does the same for the rules in the packet filters of other programs.
     async fn restore_filters(&self) -> Result<(), NetworkError> {
-        let changed_targets = self.packet_filter.restore_table().await?;
-        self.delete_outdated_connections(changed_targets, Vec::new()).await;
+        self.packet_filter.check_guard_chain().await;
         self.apply_firewall_rules().await?;
         self.update_firewalls().await
     }
@@ -316,34 +323,38 @@ impl Router {
 
     /// Applies the current state to the packet filter.
     async fn apply_firewall_rules(&self) -> Result<(), NetworkError> {
-        let version = self.state.lock().version();
-        let rules = || self.state.lock().rules(&self.bridge, self.node);
-        let changed_targets = self.packet_filter.apply(version, rules).await?;
-        self.delete_outdated_connections(changed_targets, Vec::new()).await;
+        let changed_targets =
+            self.packet_filter.apply(|| self.state.lock().collect_inputs(self.node)).await?;
+        self.delete_outdated_connections(changed_targets, StoppedTasks::new()).await;
         Ok(())
     }
 
-    /// Makes UDP clients reach the current targets of published ports, and no tasks that had the `stopped` addresses. Waits
-    /// for that, because such a task is stopped as soon as all nodes have confirmed that they do not use it any more.
-    async fn delete_outdated_connections(&self, changed_targets: UdpTargets, stopped: Vec<IpAddr>) {
+    /// Makes UDP clients reach the current targets of published ports, and no `stopped` tasks. Waits for that, because such a
+    /// task is stopped as soon as all nodes have confirmed that they do not use it any more.
+    async fn delete_outdated_connections(&self, changed_targets: UdpTargets, stopped: StoppedTasks) {
         if !changed_targets.is_empty() || !stopped.is_empty() {
             let conntrack = self.conntrack.clone();
-            let deletion = async move { conntrack.delete_outdated_entries(changed_targets, stopped).await };
+            conntrack.add_changes(changed_targets, stopped);
+            let deletion = tokio::task::spawn_blocking(move || conntrack.delete_outdated_entries());
             // Reading a large table takes long, so the rest may happen in the background.
-            let _ = timeout(CONNTRACK_TIMEOUT, tokio::spawn(deletion)).await;
+            let _ = timeout(CONNTRACK_TIMEOUT, deletion).await;
         }
     }
 
     /// Sends the current state to the DNS server. Once this returns, no answer is based on an earlier state.
     async fn publish_dns_data(&self) {
-        let dns_data = self.state.lock().dns_data();
-        self.dns_data.send_if_modified(|current| {
-            let is_changed = **current != dns_data;
-            if is_changed {
-                *current = Arc::new(dns_data);
-            }
-            is_changed
-        });
+        {
+            // The state stays locked, so that no caller replaces newer data by its older one.
+            let mut state = self.state.lock();
+            let dns_data = state.dns_data();
+            self.dns_data.send_if_modified(|current| {
+                let is_changed = **current != dns_data;
+                if is_changed {
+                    *current = Arc::new(dns_data);
+                }
+                is_changed
+            });
+        }
         self.update_dns_server().await;
     }
 
@@ -413,7 +424,7 @@ impl Network for Router {
     }
 
     fn attachments(&self) -> BTreeMap<TaskId, Attachment> {
-        self.state.lock().attached().clone()
+        self.state.lock().attached().iter().map(|(task, attached)| (*task, attached.clone())).collect()
     }
 
     fn gateway(&self) -> Ipv4Addr {

@@ -2,9 +2,12 @@
 //! the agent configures the kernel and the DNS server accordingly. The view is also stored for the next agent process.
 //! This module does no I/O.
 
+mod change;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
+use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use wharf_cluster::ids::{NodeId, ServiceId, TaskId};
 use wharf_cluster::keywords::Keyword;
@@ -18,8 +21,11 @@ use super::address::dual_stack_addresses;
 use super::paths::{Path, PathFault};
 use super::ports::NodePort;
 use super::wireguard::{self, Keys};
+pub(crate) use change::ViewChange;
+use change::apply_changes;
+pub(super) use change::list_changes;
 
-/// Networks of this node, the services in them, and their reachable tasks.
+/// Networks of this node, the services in them, and their reachable tasks. Copies share the large maps.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterView {
     /// Networks that this node has a subnet of, by VNI (VXLAN network identifier).
@@ -28,12 +34,12 @@ pub struct ClusterView {
     #[serde(default, rename = "plugged")]
     pub cni_networks: BTreeMap<u32, CniNetwork>,
     /// Services in these networks.
-    pub services: BTreeMap<ServiceId, Service>,
+    pub services: OrdMap<ServiceId, Service>,
     /// Running and healthy tasks of these services, on all nodes.
-    pub tasks: BTreeMap<TaskId, TaskEndpoint>,
+    pub tasks: OrdMap<TaskId, TaskEndpoint>,
     /// Tasks that have not passed their health check yet, and canaries. Only their own names resolve to them.
     #[serde(default)]
-    pub starting_tasks: BTreeMap<TaskId, TaskEndpoint>,
+    pub starting_tasks: OrdMap<TaskId, TaskEndpoint>,
     /// Ports of these services that this node does not publish, because its programs keep them. The agent sets this itself.
     #[serde(default)]
     pub taken_ports: BTreeSet<NodePort>,
@@ -67,7 +73,7 @@ pub struct NodeNetwork {
     #[serde(default)]
     pub mtu: Option<u32>,
     /// Other nodes that are in the network.
-    pub peers: BTreeMap<NodeId, PeerNode>,
+    pub peers: OrdMap<NodeId, PeerNode>,
     /// Set if some of them are in another site.
     #[serde(default)]
     pub spans_sites: bool,
@@ -82,10 +88,11 @@ impl NodeNetwork {
     fn change_peers(&mut self, changes: &v1::PeerChanges) {
         // A peer that has lost its address is left out, as in the description of a whole network.
         for node in changes.gone_nodes.iter().chain(changes.peers.iter().map(|peer| &peer.node)) {
-            node.parse().ok().and_then(|node| self.peers.remove(&node));
+            node.parse::<NodeId>().ok().and_then(|node| self.peers.remove(&node));
         }
         self.peers.extend(changes.peers.iter().filter_map(read_peer));
-        self.spans_sites = self.peers.values().any(|peer| peer.way != Way::Plain);
+        self.spans_sites = changes.peers.iter().any(|peer| read_way(peer) != Way::Plain)
+            || self.spans_sites && self.peers.values().any(|peer| peer.way != Way::Plain);
     }
 }
 
@@ -206,6 +213,13 @@ pub struct TaskEndpoint {
     pub canary: Option<CanaryShare>,
 }
 
+impl TaskEndpoint {
+    /// Returns the addresses that the task may have, in all networks.
+    pub(super) fn list_addresses(&self) -> impl Iterator<Item = IpAddr> {
+        self.addresses.values().flat_map(|address| dual_stack_addresses(*address, self.ipv6))
+    }
+}
+
 impl ClusterView {
     /// Applies an update from the controllers. A full update replaces everything. Any other update changes only the
     /// entries that it contains. Entries that cannot be parsed are left out.
@@ -222,9 +236,9 @@ impl ClusterView {
             self.cni_networks.remove(&vni);
         }
         for id in update.gone_services {
-            id.parse().ok().and_then(|id| self.services.remove(&id));
+            id.parse::<ServiceId>().ok().and_then(|id| self.services.remove(&id));
         }
-        for id in update.gone_tasks.iter().filter_map(|id| id.parse().ok()) {
+        for id in update.gone_tasks.iter().filter_map(|id| id.parse::<TaskId>().ok()) {
             self.tasks.remove(&id);
             self.starting_tasks.remove(&id);
         }
@@ -233,7 +247,7 @@ impl ClusterView {
             let stored = if network.driver == "cni" {
                 read_cni_network(network).map(|(vni, network)| drop(self.cni_networks.insert(vni, network)))
             } else {
-                read_network(network).map(|(vni, network)| drop(self.networks.insert(vni, network)))
+                read_network(network).map(|(vni, network)| self.insert_network(vni, network))
             };
             if stored.is_none() {
                 tracing::warn!(
@@ -278,6 +292,16 @@ impl ClusterView {
             group.insert(id, task);
             other.remove(&id);
         }
+    }
+
+    /// Stores a network. Its unchanged peers stay shared with the copies of the view.
+    fn insert_network(&mut self, vni: u32, mut network: NodeNetwork) {
+        if let Some(NodeNetwork { mut peers, .. }) = self.networks.remove(&vni) {
+            let changes = list_changes(&peers, &network.peers);
+            apply_changes(&mut peers, changes);
+            network.peers = peers;
+        }
+        self.networks.insert(vni, network);
     }
 
     /// Returns the VNI and the network with this name, if the node has a subnet of it.
@@ -347,17 +371,6 @@ impl ClusterView {
             .into_iter()
             .flat_map(move |address| dual_stack_addresses(address, ipv6))
     }
-
-    /// Returns the reachable tasks of a service in a network, in the order of their ids. Each task is returned once for
-    /// each of its addresses there.
-    pub fn service_tasks(
-        &self,
-        service: ServiceId,
-        vni: u32,
-    ) -> impl Iterator<Item = (&TaskEndpoint, IpAddr)> {
-        let tasks = self.tasks.values().filter(move |task| task.service == service);
-        tasks.flat_map(move |task| self.task_addresses(task, vni).map(move |address| (task, address)))
-    }
 }
 
 /// Serialization of a map whose keys are not strings, as a list of pairs.
@@ -384,9 +397,10 @@ mod pairs {
 
 /// Data that the DNS server answers from: the cluster's services and tasks, and this node's containers, which may
 /// query them.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DnsData {
-    /// Networks, services and tasks of the cluster.
+    /// Networks, services and tasks of the cluster. The server gets their changes separately.
+    #[serde(skip)]
     pub view: ClusterView,
     /// VNIs of the networks of this node's containers, by each address of a container. If several of these networks
     /// contain a queried name, the first one determines the addresses. A container without networks resolves external
@@ -403,6 +417,25 @@ pub struct DnsData {
     /// Domains from the `dns_search` key of a container, by the same addresses. External names without a dot are searched
     /// there.
     pub client_search_domains: BTreeMap<IpAddr, Vec<String>>,
+}
+
+impl DnsData {
+    /// Returns whether both are equal except for their views.
+    pub(super) fn has_same_clients(&self, other: &DnsData) -> bool {
+        let DnsData {
+            view: _,
+            client_networks,
+            client_stacks,
+            client_links,
+            client_name_servers,
+            client_search_domains,
+        } = other;
+        self.client_networks == *client_networks
+            && self.client_stacks == *client_stacks
+            && self.client_links == *client_links
+            && self.client_name_servers == *client_name_servers
+            && self.client_search_domains == *client_search_domains
+    }
 }
 
 fn with_flag(
@@ -527,7 +560,7 @@ mod tests {
         let tasks = vec![task("7", "10.64.1.2"), task("8", "10.64.1.3"), task("9", "nowhere")];
         view.apply_update(v1::NetworkNews { full: true, tasks, ..Default::default() });
         let addresses = |view: &ClusterView| -> Vec<String> {
-            view.service_tasks(ServiceId(5), 300).map(|(_, address)| address.to_string()).collect()
+            view.tasks.values().map(|task| task.addresses[&300].to_string()).collect()
         };
         assert_eq!(addresses(&view), ["10.64.1.2", "10.64.1.3"]);
         view.apply_update(v1::NetworkNews { gone_tasks: vec!["7".to_owned()], ..Default::default() });

@@ -1,5 +1,6 @@
 //! Tests networks between two nodes and a client with real traffic. Each of them has a network namespace of its own.
 
+mod changes;
 mod encrypted;
 mod ipv6;
 mod moving;

@@ -9,12 +9,11 @@ use std::process::Output;
 
 use async_trait::async_trait;
 use futures::{StreamExt, stream};
-use nix::sched::{CloneFlags, setns};
 use tokio::process::Command;
 use wharf_cluster::ids::TaskId;
 
 use super::Router;
-use crate::network::filter::run_with_input;
+use crate::network::filter::{run_nft_in, run_with_input};
 use crate::network::moving::{MovingNetwork, ServiceConnection};
 use crate::network::netlink::Netlink;
 use crate::network::{Attachment, NetworkError, netns};
@@ -132,14 +131,7 @@ pub(super) async fn set_blocked(namespace: &Path, is_blocked: bool) -> Result<()
         Ok(())
     })?;
     let file = File::open(namespace).map_err(NetworkError::io("open", namespace))?;
-    let mut nft = Command::new("nft");
-    // SAFETY: runs between fork and exec, and makes one system call.
-    unsafe { nft.args(["-f", "-"]).pre_exec(move || Ok(setns(&file, CloneFlags::CLONE_NEWNET)?)) };
-    match run_with_input(&mut nft, &format!("{UNBLOCK}{rules}")).await {
-        Ok(output) if output.status.success() => Ok(()),
-        Ok(output) => Err(NetworkError::Other(format!("nft: {}", read_first_error(&output)))),
-        Err(error) => Err(NetworkError::Other(format!("nft: cannot run it: {error}"))),
-    }
+    run_nft_in(Some(&file), &format!("{UNBLOCK}{rules}")).await.map(drop)
 }
 
 /// Returns the open connections from these addresses whose destination is translated.

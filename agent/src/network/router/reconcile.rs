@@ -1,12 +1,9 @@
 //! Applies updates from the controllers to the kernel, and repairs what other programs changed.
 
 use std::collections::BTreeSet;
-use std::fs;
-use std::path::Path;
 use std::time::Duration;
 
 use tokio::time::sleep;
-use wharf_files::{Durability, write_atomically};
 use wharf_proto::v1::NetworkNews;
 
 use super::{Router, Underlay};
@@ -15,21 +12,17 @@ use crate::network::mtu::calculate_network_mtu;
 use crate::network::netlink::{Vxlan, VxlanTransport};
 use crate::network::network_config::{
     NetworkConfig, NetworkConfigs, ORIGIN_MASK, Step, calculate_origin_mark, choose_networks,
-    find_nodes_without_keys, list_steps, list_wireguard_peers,
+    find_changed_routes, find_nodes_without_keys, list_steps, list_wireguard_peers,
 };
 use crate::network::rules::{UdpTargets, VXLAN_PORT};
 use crate::network::sysctl::{enable_ipv6, enable_ipv6_forwarding, set_sysctl, supports_ipv6};
-use crate::network::view::{ClusterView, PeerNode};
+use crate::network::view::{ClusterView, PeerNode, TaskEndpoint};
 use crate::network::{Attachment, NetworkError};
 
 /// Interval between checks of the kernel's configuration.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-
-/// Loads the latest update that a previous agent process stored since the machine was started.
-pub(super) fn load_view(file: &Path) -> ClusterView {
-    // Without a readable file, the node has no networks until the controllers describe them again.
-    fs::read(file).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
-}
+/// Interval between comparisons of the packet filter's whole table with what it should be.
+const COMPARISON_INTERVAL: Duration = Duration::from_secs(600);
 
 impl Router {
     /// Applies an update from the controllers. If this function succeeds, the kernel's configuration matches the
@@ -39,16 +32,19 @@ impl Router {
     /// If the kernel refuses an operation. The rest of the update is applied nevertheless, and
     /// [`Router::run_maintenance`] tries again soon.
     pub(super) async fn apply_network_update(&self, update: NetworkNews) -> Result<(), NetworkError> {
-        let unreachable = self.state.lock().apply_update(update);
+        let former = self.state.lock().apply_update(update);
+        let local = former.tasks.iter().filter(|task| self.node.is_none_or(|node| node == task.node));
+        self.packet_filter.mark_unrecorded(local.flat_map(TaskEndpoint::list_addresses));
         self.publish_taken_ports();
         let applied = self.apply_view().await;
-        self.delete_outdated_connections(UdpTargets::new(), unreachable).await;
+        let stopped = self.packet_filter.take_reached_tasks(&former.unreachable);
+        self.delete_outdated_connections(UdpTargets::new(), stopped).await;
         applied
     }
 
     /// Makes the kernel, the DNS server and the file for the next agent match the view.
     pub(super) async fn apply_view(&self) -> Result<(), NetworkError> {
-        let reconciled = self.reconcile_networks().await;
+        let reconciled = self.follow_view().await;
         let filtered = self.apply_firewall_rules().await;
         self.publish_dns_data().await;
         reconciled.and(filtered).and(self.save_view())
@@ -57,7 +53,21 @@ impl Router {
     /// Repairs the networks and retries failed operations periodically. Never returns.
     pub async fn run_maintenance(&self) {
         // Plugins may take long, so they run independently of everything else.
-        tokio::join!(self.maintain_networks(), self.maintain_ports(), self.maintain_plugins());
+        tokio::join!(
+            self.maintain_networks(),
+            self.maintain_ports(),
+            self.maintain_plugins(),
+            self.maintain_table()
+        );
+    }
+
+    async fn maintain_table(&self) {
+        loop {
+            sleep(COMPARISON_INTERVAL).await;
+            if let Err(error) = self.packet_filter.repair_table().await {
+                tracing::warn!(%error, "cannot check the packet filter's table");
+            }
+        }
     }
 
     async fn maintain_plugins(&self) {
@@ -105,10 +115,10 @@ impl Router {
     }
 
     pub(super) fn save_view(&self) -> Result<(), NetworkError> {
-        let failed = |error| NetworkError::io("write", &self.view_file)(error);
-        let bytes = serde_json::to_vec(self.state.lock().view()).map_err(|error| failed(error.into()))?;
-        // The file is in the run directory, which does not survive a restart of the machine, so it needs no fsync.
-        write_atomically(&self.view_file, &bytes, 0o600, Durability::None).map_err(failed)
+        // The file is locked first, so that no caller replaces a newer view by its older one.
+        let mut file = self.view_file.lock();
+        let view = self.state.lock().view().clone();
+        file.save(view)
     }
 
     /// Takes over the networks of a previous agent process. Devices are kept; the routes to their peers are added
@@ -174,7 +184,36 @@ impl Router {
     /// Changes the kernel's configuration to match the controllers' latest update.
     async fn reconcile_networks(&self) -> Result<(), NetworkError> {
         let mut current = self.configured_networks.lock().await;
-        let desired = choose_networks(self.state.lock().view(), supports_ipv6());
+        *self.configured_view.lock() = None;
+        let view = self.state.lock().view().clone();
+        self.configure_networks(&mut current, &view).await?;
+        *self.configured_view.lock() = Some(view);
+        Ok(())
+    }
+
+    /// Like [`Router::reconcile_networks`], but examines only the nodes that have changed, if that suffices.
+    async fn follow_view(&self) -> Result<(), NetworkError> {
+        let mut current = self.configured_networks.lock().await;
+        let previous = self.configured_view.lock().take();
+        let view = self.state.lock().view().clone();
+        let routes = previous.and_then(|previous| find_changed_routes(&previous, &view, &current));
+        match routes {
+            Some(routes) => {
+                self.run_steps(list_steps(&routes.desired, &routes.observed), &routes.desired, &mut current)
+                    .await?;
+            }
+            None => self.configure_networks(&mut current, &view).await?,
+        }
+        *self.configured_view.lock() = Some(view);
+        Ok(())
+    }
+
+    async fn configure_networks(
+        &self,
+        current: &mut NetworkConfigs,
+        view: &ClusterView,
+    ) -> Result<(), NetworkError> {
+        let desired = choose_networks(view, supports_ipv6());
         let mut failure = self.configure_ipv6().await.err();
         match self.configure_encryption().await {
             Ok(false) => {}
@@ -190,11 +229,23 @@ impl Router {
             }
             Err(error) => failure = Some(error),
         }
-        for step in list_steps(&desired, &current) {
+        self.run_steps(list_steps(&desired, current), &desired, current).await?;
+        failure.map_or(Ok(()), Err)
+    }
+
+    /// Runs all steps, also after a failed one, and records them in `current`.
+    async fn run_steps(
+        &self,
+        steps: Vec<Step>,
+        desired: &NetworkConfigs,
+        current: &mut NetworkConfigs,
+    ) -> Result<(), NetworkError> {
+        let mut failure = None;
+        for step in steps {
             // The route of an address that moves is replaced. Without one, its packets would be rejected for a moment.
-            let result = if step.is_replaced_in(&desired) { Ok(()) } else { self.run_step(&step).await };
+            let result = if step.is_replaced_in(desired) { Ok(()) } else { self.run_step(&step).await };
             match result {
-                Ok(()) => record_step(&mut current, &desired, step),
+                Ok(()) => record_step(current, desired, step),
                 Err(error) => {
                     // A partly configured device is not recorded, so nothing would remove it later.
                     let cleaned = match &step {

@@ -7,7 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use wharf_cluster::ids::TaskId;
 
-use super::reconcile::load_view;
+use super::view_file::ViewFile;
 use super::{LINK_PREFIX, RouterOptions, choose_subnet, find_underlay_mtu, link_group};
 use crate::host::local_address::find_address;
 use crate::network::address::{Cidr, DOCKER_DNS_ADDRESS, both_addresses, dual_stack_addresses, ipv6_of};
@@ -21,7 +21,8 @@ use crate::network::netns::is_network_namespace;
 use crate::network::network_config::{
     NetworkConfig, NetworkConfigs, ORIGIN_MASK, Step, calculate_origin_mark, choose_networks, list_steps,
 };
-use crate::network::rules::{BridgeConfig, Rules, VXLAN_PORT};
+use crate::network::paths::Detours;
+use crate::network::rules::{BridgeConfig, Inputs, Rules, VXLAN_PORT};
 use crate::network::sysctl::supports_ipv6;
 use crate::network::view::{ClusterView, PeerNode};
 use crate::network::wireguard::WIREGUARD_DEVICE;
@@ -36,7 +37,7 @@ pub async fn create_network_script(options: RouterOptions) -> Result<String, Net
     let mut attached = AttachmentStore::new(&options.run_dir.join("network")).load()?;
     attached.retain(|_, attached| is_network_namespace(&attached.netns));
     let (subnet, _) = choose_subnet(&netlink, &options.name, options.subnet, &attached).await?;
-    let view = load_view(&options.run_dir.join("networks.json"));
+    let view = ViewFile::new(&options.run_dir).load();
     let mut containers = BTreeMap::new();
     for (task, attached) in attached {
         let mac_address = netlink.read_container_mac_address(&attached.netns).await?;
@@ -58,12 +59,15 @@ pub async fn create_network_script(options: RouterOptions) -> Result<String, Net
         guarded_ports: options.guarded_ports,
     };
     let script = Script {
-        rules: Rules::compute(
-            &bridge,
-            containers.values().map(|container| &container.attached),
-            &view,
-            options.node,
-        ),
+        rules: Rules::new(Inputs {
+            node: options.node,
+            subnet,
+            view: Detours::default().avoid_broken_paths(&view),
+            attached: containers
+                .iter()
+                .map(|(task, container)| (*task, container.attached.clone()))
+                .collect(),
+        }),
         networks: choose_networks(&view, supports_ipv6()),
         ipv6: view.has_ipv6(),
         underlay_mtu: find_underlay_mtu(&netlink, options.mtu, node_address).await?,

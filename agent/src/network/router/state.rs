@@ -5,22 +5,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
+use imbl::OrdMap;
 use wharf_cluster::ids::{NodeId, TaskId};
 use wharf_cluster::model::{INGRESS_NETWORK, Subnet};
 use wharf_proto::v1::NetworkNews;
 
-use crate::network::address::{AddressPool, dual_stack_addresses};
-use crate::network::paths::{Path, PathFault, avoid_broken_paths};
+use crate::network::address::AddressPool;
+use crate::network::paths::{Detours, Path, PathFault};
 use crate::network::ports::{NodePort, PortAllocator, SocketBinder, list_listening_ports};
-use crate::network::rules::{BridgeConfig, Rules, list_ingress_ports};
-use crate::network::view::{ClusterView, DnsData, TaskEndpoint};
+use crate::network::rules::{Inputs, list_ingress_ports};
+use crate::network::view::{ClusterView, DnsData, TaskEndpoint, list_changes};
 use crate::network::{AttachOptions, Attachment, NetworkError, RequestedNetwork};
 
 /// State of a node's networks.
 pub(super) struct State {
-    /// Number of changes that may affect the packet filter.
-    version: u64,
-    attached: BTreeMap<TaskId, Attachment>,
+    attached: OrdMap<TaskId, Attachment>,
     /// Attachments that are being created or removed, or whose removal has failed. They are not in `attached`, but their
     /// addresses and ports stay allocated until [`State::release`].
     incomplete: BTreeMap<TaskId, Attachment>,
@@ -35,6 +34,15 @@ pub(super) struct State {
     view: ClusterView,
     /// Tasks of this node that have ended, although the controllers still report them as reachable. They may start again.
     withdrawn: BTreeMap<TaskId, TaskEndpoint>,
+    detours: Detours,
+}
+
+/// Former descriptions of the tasks that an update has changed or removed.
+#[derive(Default)]
+pub(super) struct FormerTasks {
+    pub(super) tasks: Vec<TaskEndpoint>,
+    /// Their addresses that are no longer reachable.
+    pub(super) unreachable: BTreeSet<IpAddr>,
 }
 
 /// Change of a container's networks.
@@ -64,8 +72,7 @@ impl State {
         let node_pool =
             AddressPool::new(node_subnet, addresses.filter(|address| node_subnet.contains(*address)));
         let mut state = State {
-            version: 0,
-            attached,
+            attached: attached.into(),
             incomplete: BTreeMap::new(),
             node_pool,
             network_pools: BTreeMap::new(),
@@ -73,17 +80,14 @@ impl State {
             is_rootless,
             view,
             withdrawn: BTreeMap::new(),
+            detours: Detours::default(),
         };
         state.update_pools();
         state.set_ingress_ports(&published);
         state
     }
 
-    pub(super) fn version(&self) -> u64 {
-        self.version
-    }
-
-    pub(super) fn attached(&self) -> &BTreeMap<TaskId, Attachment> {
+    pub(super) fn attached(&self) -> &OrdMap<TaskId, Attachment> {
         &self.attached
     }
 
@@ -91,15 +95,16 @@ impl State {
         &self.view
     }
 
-    /// Returns the version of the state, and the packet filter rules for it.
-    pub(super) fn rules(&self, bridge: &BridgeConfig, node: Option<NodeId>) -> (u64, Rules) {
-        (self.version, Rules::compute(bridge, self.attached.values(), &self.view, node))
+    /// Returns what the rules of the packet filter are computed from.
+    pub(super) fn collect_inputs(&mut self, node: Option<NodeId>) -> Inputs {
+        let view = self.detours.avoid_broken_paths(&self.view);
+        Inputs { node, subnet: self.node_pool.subnet(), view, attached: self.attached.clone() }
     }
 
     /// Returns the data that names are resolved from.
-    pub(super) fn dns_data(&self) -> DnsData {
+    pub(super) fn dns_data(&mut self) -> DnsData {
         let mut dns_data =
-            DnsData { view: avoid_broken_paths(&self.view).into_owned(), ..DnsData::default() };
+            DnsData { view: self.detours.avoid_broken_paths(&self.view), ..DnsData::default() };
         let ingress = self.view.find_network(INGRESS_NETWORK).map(|(vni, _)| vni);
         for (task, attached) in &self.attached {
             // Earlier versions stored no stack. The stack of such a task is known only while the task is reachable.
@@ -131,20 +136,19 @@ impl State {
         dns_data
     }
 
-    /// Applies an update from the controllers. Returns the addresses of tasks that are no longer reachable.
-    pub(super) fn apply_update(&mut self, update: NetworkNews) -> Vec<IpAddr> {
-        let reachable = |view: &ClusterView| -> BTreeSet<IpAddr> {
-            let tasks = view.tasks.values();
-            let addresses =
-                tasks.flat_map(|task| task.addresses.values().map(|address| (*address, task.ipv6)));
-            addresses.flat_map(|(address, ipv6)| dual_stack_addresses(address, ipv6)).collect()
-        };
+    /// Applies an update from the controllers.
+    pub(super) fn apply_update(&mut self, update: NetworkNews) -> FormerTasks {
         // Packets may still be on their way to tasks that this node has withdrawn.
-        let withdrawn = std::mem::take(&mut self.withdrawn);
-        self.view.tasks.extend(withdrawn.clone());
-        let before = reachable(&self.view);
-        self.view.tasks.retain(|task, _| !withdrawn.contains_key(task));
-        self.withdrawn = withdrawn;
+        let (mut healthy, starting) = (self.view.tasks.clone(), self.view.starting_tasks.clone());
+        for (id, task) in &self.withdrawn {
+            healthy.insert(*id, task.clone());
+            self.view.tasks.remove(id);
+        }
+        let has_networks = update.full
+            || !update.networks.is_empty()
+            || !update.gone_networks.is_empty()
+            || !update.peer_changes.is_empty();
+        let has_services = update.full || !update.services.is_empty() || !update.gone_services.is_empty();
         if update.full {
             self.withdrawn.clear();
         }
@@ -154,16 +158,31 @@ impl State {
         // A task that was moved is reachable on its new node.
         let tasks = &self.view.tasks;
         self.withdrawn.retain(|task, ended| tasks.get(task).is_none_or(|now| now.node == ended.node));
-        self.update_pools();
-        self.set_ingress_ports(&list_ingress_ports(&self.view));
-        before.difference(&reachable(&self.view)).copied().collect()
+        if has_networks {
+            self.update_pools();
+        }
+        if has_services {
+            self.set_ingress_ports(&list_ingress_ports(&self.view));
+        }
+        let (mut former, mut reachable) = (FormerTasks::default(), BTreeSet::new());
+        for (before, after, is_healthy) in
+            [(&healthy, &self.view.tasks, true), (&starting, &self.view.starting_tasks, false)]
+        {
+            for (id, task) in list_changes(before, after) {
+                former.tasks.extend(before.get(&id).cloned());
+                let task = task.filter(|task| is_healthy || task.canary.is_some());
+                reachable.extend(task.iter().flat_map(TaskEndpoint::list_addresses));
+            }
+        }
+        let addresses = former.tasks.iter().flat_map(TaskEndpoint::list_addresses);
+        former.unreachable = addresses.filter(|address| !reachable.contains(address)).collect();
+        former
     }
 
     /// Stores the faults of the paths to other nodes. Returns whether they have changed.
     pub(super) fn set_path_faults(&mut self, faults: BTreeMap<Path, PathFault>) -> bool {
         let has_changed = self.view.path_faults != faults;
         self.view.path_faults = faults;
-        self.version += u64::from(has_changed);
         has_changed
     }
 
@@ -180,7 +199,6 @@ impl State {
             });
             pool.set_lent(network.peers.values().flat_map(|peer| &peer.fixed_addresses).copied());
         }
-        self.version += 1;
     }
 
     fn set_ingress_ports(&mut self, published: &BTreeSet<NodePort>) {
@@ -192,9 +210,7 @@ impl State {
     pub(super) fn check_ports(&mut self) -> bool {
         self.ports.retry_ingress_ports(self.prepare_listing());
         let previous = std::mem::replace(&mut self.view.taken_ports, self.ports.list_taken_ports());
-        let has_changed = previous != self.view.taken_ports;
-        self.version += u64::from(has_changed);
-        has_changed
+        previous != self.view.taken_ports
     }
 
     /// Returns a function that lists the ports at which programs of the machine listen.
@@ -430,10 +446,8 @@ impl State {
         }
     }
 
-    /// Stores the attachment of a task. The version only changes if the packet filter may depend on the attachment: if the
-    /// task publishes ports, or can already be reached by other nodes.
+    /// Stores the attachment of a task.
     pub(super) fn insert(&mut self, task: TaskId, attached: Attachment) {
-        self.version += u64::from(!attached.ports.is_empty() || self.view.tasks.contains_key(&task));
         self.incomplete.remove(&task);
         self.attached.insert(task, attached);
     }
@@ -444,7 +458,6 @@ impl State {
         let Some(endpoint) = self.withdrawn.remove(&task) else { return false };
         let addresses = attached.addresses.clone();
         self.view.tasks.entry(task).or_insert(TaskEndpoint { addresses, ..endpoint });
-        self.version += 1;
         true
     }
 
@@ -457,7 +470,10 @@ impl State {
             let is_elsewhere =
                 self.view.tasks.get(&task).zip(node).is_some_and(|(known, node)| known.node != node);
             let endpoint = if is_elsewhere { None } else { self.view.tasks.remove(&task) };
-            self.version += u64::from(!attached.ports.is_empty() || endpoint.is_some());
+            let starting = self.view.starting_tasks.get_mut(&task);
+            if let Some(starting) = starting.filter(|known| node.is_none_or(|node| known.node == node)) {
+                starting.canary = None;
+            }
             self.withdrawn.extend(endpoint.map(|endpoint| (task, endpoint)));
             self.incomplete.insert(task, attached);
         }
@@ -505,12 +521,11 @@ mod tests {
             ..v1::TaskEndpoint::default()
         };
         state.apply_update(NetworkNews { tasks: vec![endpoint], ..NetworkNews::default() });
-        let is_reachable = |state: &State| state.dns_data().view.tasks.contains_key(&TaskId(7));
+        let is_reachable = |state: &State| state.view().tasks.contains_key(&TaskId(7));
         assert!(is_reachable(&state));
 
-        let version = state.version();
         state.begin_removal(TaskId(7), None);
-        assert!(!is_reachable(&state) && state.version() > version);
+        assert!(!is_reachable(&state));
         state.release(TaskId(7));
         // Another task gets another address meanwhile.
         assert_ne!(attach(&mut state, 8), address);

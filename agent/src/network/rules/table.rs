@@ -1,7 +1,7 @@
 //! Fixed part of the agent's nftables table. Its chains refer to maps and sets whose elements change while the agent
 //! runs.
 
-use super::{BridgeConfig, GUARD_CHAIN, HAIRPIN_MARK, VXLAN_PORT};
+use super::{BridgeConfig, GUARD_CHAIN, HAIRPIN_MARK, REACHED_SET, TARGETS_MAP, VXLAN_PORT};
 use crate::network::address::{DOCKER_DNS_ADDRESS, IPV6_NETWORK, ipv6_of};
 use crate::network::network_config::ORIGIN_MASK;
 use crate::network::wireguard::{NODE_NETWORK, WIREGUARD_DEVICE, WIREGUARD_PORT};
@@ -21,13 +21,15 @@ use crate::network::wireguard::{NODE_NETWORK, WIREGUARD_DEVICE, WIREGUARD_PORT};
 /// * `internal_subnets`: subnets whose containers cannot connect to the outside
 /// * `hairpin_clients`: pairs of another node's address and the subnet of its containers
 /// * `services`, `ingress`: chain that selects a task, by virtual IP or by port that every node publishes
+/// * `targets`: addresses of the tasks that these chains select (see [`targets`](super::targets))
+/// * `reached`: tasks on other nodes to which connections were led, with their protocol. The kernel adds them
 /// * `origin_marks`, `origin_zones`: packet mark and conntrack zone of another node, by its hardware address in the
 ///   ingress network. Replies to connections that the other node accepted get its mark, which routes them back to it
 /// * `published`, `published6`, `published_on`: address and port of the container for each port that is published on
 ///   this node only; `published_on` is for ports on a single address of the node
 /// * `idle_ports`: TCP ports that every node publishes for services without tasks
 /// * `udp_addresses`: address from which a container of this node answers UDP packets, by its address in the ingress
-///   network (see [`UdpAddresses`](super::udp::UdpAddresses))
+///   network (see [`udp`](super::udp))
 /// * `node_addresses`: the node's own address in each network, by the network's subnet
 pub(super) fn render_table(bridge: &BridgeConfig) -> String {
     let BridgeConfig { name, subnet, group, guarded_ports } = bridge;
@@ -61,6 +63,10 @@ table inet {name} {{
   map services6 {{ type ipv6_addr : verdict; }}
   map ingress6 {{ type inet_proto . inet_service : verdict; }}
   map published6 {{ type inet_proto . inet_service : ipv6_addr . inet_service; }}
+  map {TARGETS_MAP} {{ typeof numgen inc mod 1 : ip daddr; }}
+  map {TARGETS_MAP}6 {{ typeof numgen inc mod 1 : ip6 daddr; }}
+  set {REACHED_SET} {{ type ipv4_addr . inet_proto; flags dynamic; }}
+  set {REACHED_SET}6 {{ type ipv6_addr . inet_proto; flags dynamic; }}
   set idle_ports {{ type inet_service; }}
   map udp_addresses {{ type ipv4_addr : ipv4_addr; }}
   map udp_addresses6 {{ type ipv6_addr : ipv6_addr; }}
@@ -200,6 +206,7 @@ table inet {name} {{
   chain postrouting {{
     type nat hook postrouting priority srcnat; policy accept;
     oifgroup {group} goto to_container
+    oifgroup {tunnels} ct status dnat meta l4proto {{ tcp, udp }} jump record_target
     oifgroup {tunnels} ip saddr 127.0.0.0/8 masquerade
     # A node drops packets that arrive with its own address as their source. So a client on the task's own node, such as
     # another container there, appears with the address of this node.
@@ -208,6 +215,11 @@ table inet {name} {{
     oifgroup {tunnels} accept
     ip saddr @container_subnets ip daddr != @container_subnets masquerade
     ip6 saddr {IPV6_NETWORK} ip6 daddr != {IPV6_NETWORK} masquerade
+  }}
+  # When a task stops, only the nodes that have this record search their tracked connections for it.
+  chain record_target {{
+    add @{REACHED_SET} {{ ip daddr . meta l4proto }}
+    add @{REACHED_SET}6 {{ ip6 daddr . meta l4proto }}
   }}
   chain to_container {{
     meta l4proto udp goto udp_to_container

@@ -3,6 +3,7 @@
 //!
 //! `cargo run --release -p wharf-tests --bin wharf-bench -- writes --json writes.json`.
 
+mod agents;
 mod cluster;
 mod clusters;
 mod connection;
@@ -59,6 +60,9 @@ enum Benchmark {
     /// Start and remove 50 replicas on one node, with the memory usage of controllers, agent and shims, then
     /// start 500 replicas and measure 100 idle ones
     Node,
+    /// Time until a global service with a published port runs on many real agents, and the CPU time and processes that
+    /// the restart of one task costs the other nodes
+    Agents(agents::AgentsArgs),
     /// CPU time that a scrape of the metrics costs an agent with 100 containers, and its controller
     Scrape,
     /// CPU time and disk space that the history of measurements costs an agent with 100 containers
@@ -113,6 +117,7 @@ fn main() -> anyhow::Result<()> {
     let mut report = Report::start();
     match benchmark {
         Benchmark::Node => node::measure(&mut report),
+        Benchmark::Agents(args) => agents::measure(&args, &mut report)?,
         Benchmark::Scrape => scrape::measure(&mut report),
         Benchmark::History => history::measure(&mut report),
         Benchmark::Console => console::measure(&mut report),

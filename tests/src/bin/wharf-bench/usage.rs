@@ -17,19 +17,39 @@ pub fn own_cpu_time() -> Duration {
 
 /// Returns the CPU time of a process and all its descendants, including those that have ended.
 pub fn tree_cpu_time(pid: u32) -> Duration {
-    let names = fs::read_dir("/proc").into_iter().flatten().flatten().map(|entry| entry.file_name());
-    let pids = names.filter_map(|name| name.to_str()?.parse::<u32>().ok());
-    let all: Vec<Stat> = pids.filter_map(Stat::read).collect();
-    let mut process_tree = vec![pid];
-    let mut next = 0;
-    while let Some(parent) = process_tree.get(next).copied() {
-        process_tree.extend(all.iter().filter(|process| process.parent == parent).map(|process| process.pid));
-        next += 1;
+    TreeUsage::read(&[pid]).cpu_time
+}
+
+/// Usage of some processes and their descendants.
+pub struct TreeUsage {
+    /// CPU time of all of them, including descendants that have ended.
+    pub cpu_time: Duration,
+    /// For each of the first processes, the page faults of its ended children. Every child has some.
+    pub child_faults: Vec<u64>,
+}
+
+impl TreeUsage {
+    /// Reads the usage of these processes.
+    pub fn read(roots: &[u32]) -> Self {
+        let names = fs::read_dir("/proc").into_iter().flatten().flatten().map(|entry| entry.file_name());
+        let pids = names.filter_map(|name| name.to_str()?.parse::<u32>().ok());
+        let all: Vec<Stat> = pids.filter_map(Stat::read).collect();
+        let mut process_tree = roots.to_vec();
+        let mut next = 0;
+        while let Some(parent) = process_tree.get(next).copied() {
+            process_tree
+                .extend(all.iter().filter(|process| process.parent == parent).map(|process| process.pid));
+            next += 1;
+        }
+        let members = all.iter().filter(|process| process_tree.contains(&process.pid));
+        TreeUsage {
+            cpu_time: members.map(|process| ticks(process.own + process.children)).sum(),
+            child_faults: roots
+                .iter()
+                .map(|pid| Stat::read(*pid).map_or(0, |root| root.child_faults))
+                .collect(),
+        }
     }
-    all.iter()
-        .filter(|process| process_tree.contains(&process.pid))
-        .map(|process| ticks(process.own + process.children))
-        .sum()
 }
 
 fn process_cpu_time(pid: u32) -> Option<Duration> {
@@ -44,6 +64,8 @@ struct Stat {
     own: u64,
     /// Time of children that have ended, in ticks.
     children: u64,
+    /// Minor page faults of these children.
+    child_faults: u64,
 }
 
 impl Stat {
@@ -51,14 +73,20 @@ impl Stat {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
         // The name in parentheses can contain any character.
         let (_, rest) = stat.rsplit_once(')')?;
-        // Fields are counted from 0 after the name: 1 is the parent, 11 and 12 are the own times, 13 and 14 those of
-        // children.
+        // Fields are counted from 0 after the name: 1 is the parent, 8 the faults of children, 11 and 12 are the own
+        // times, 13 and 14 those of children.
         let fields: Vec<&str> = rest.split_whitespace().collect();
         // User and system time are adjacent fields.
         let time = |index: usize| -> Option<u64> {
             Some(fields.get(index)?.parse::<u64>().ok()? + fields.get(index + 1)?.parse::<u64>().ok()?)
         };
-        Some(Stat { pid, parent: fields.get(1)?.parse().ok()?, own: time(11)?, children: time(13)? })
+        Some(Stat {
+            pid,
+            parent: fields.get(1)?.parse().ok()?,
+            own: time(11)?,
+            children: time(13)?,
+            child_faults: fields.get(8)?.parse().ok()?,
+        })
     }
 }
 

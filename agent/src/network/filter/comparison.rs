@@ -1,0 +1,49 @@
+//! Compares the agent's table with the one that `nft` makes of the whole script.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+
+use nix::sched::{CloneFlags, unshare};
+use wharf_runtime::namespace_thread::run_on_new_thread;
+
+use super::run_nft_in;
+use crate::network::NetworkError;
+use crate::network::rules::REACHED_SET;
+
+/// Runs `script` in an empty network namespace, and returns the entries in which the output of the command `list` there
+/// differs from `actual`. So `nft` prints both sides, in whatever form its version has.
+pub(super) async fn list_differences(
+    script: &str,
+    list: &str,
+    actual: &str,
+) -> Result<Vec<String>, NetworkError> {
+    let namespace = run_on_new_thread(|| {
+        unshare(CloneFlags::CLONE_NEWNET)?;
+        File::open("/proc/thread-self/ns/net")
+    });
+    let namespace = namespace
+        .map_err(|error| NetworkError::Other(format!("cannot create a network namespace: {error}")))?;
+    run_nft_in(Some(&namespace), script).await?;
+    let (expected, actual) = (list_entries(&run_nft_in(Some(&namespace), list).await?), list_entries(actual));
+    let missing = expected.difference(&actual).map(|entry| format!("missing in {entry}"));
+    Ok(missing.chain(actual.difference(&expected).map(|entry| format!("unexpected in {entry}"))).collect())
+}
+
+/// Returns the rules and elements of a listing, each after its chain or set. Only the order of rules matters.
+fn list_entries(listing: &str) -> BTreeSet<String> {
+    let (mut entries, mut owner, mut position) = (BTreeSet::new(), "", 0);
+    for line in listing.lines().map(str::trim).filter(|line| !matches!(*line, "" | "}")) {
+        if let Some(header) = line.strip_suffix(" {") {
+            (owner, position) = (header, 0);
+            entries.insert(format!("the table: {header}"));
+        } else if owner.starts_with("chain ") {
+            position += 1;
+            entries.insert(format!("{owner}, line {position}: {line}"));
+        } else if owner.trim_end_matches('6').strip_prefix("set ") != Some(REACHED_SET) {
+            let elements =
+                line.trim_start_matches("elements = {").trim_end_matches('}').split(',').map(str::trim);
+            entries.extend(elements.filter(|text| !text.is_empty()).map(|text| format!("{owner}: {text}")));
+        }
+    }
+    entries
+}

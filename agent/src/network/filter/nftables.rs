@@ -1,0 +1,284 @@
+//! Changes the agent's table through netlink. The messages are those that `nft` sends for the same elements and rules.
+//! The numbers of attributes are from `linux/netfilter/nf_tables.h`.
+
+use std::io;
+use std::net::IpAddr;
+
+use nix::errno::Errno;
+use parking_lot::Mutex;
+use rtnetlink::packet_core::{NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_EXCL};
+use wharf_cluster::model::Protocol;
+
+use crate::network::address::Cidr;
+use crate::network::netfilter::{
+    Message, Socket, encode_bytes, encode_nested, encode_number, encode_text, find_attribute,
+};
+use crate::network::rules::{Chain, Change, Entrance, Field, Key, Selection, Value};
+
+/// Attribute with the name of the table, in all messages.
+const TABLE: u16 = 1;
+const CHAIN_NAME: u16 = 3;
+const RULE_CHAIN: u16 = 2;
+const RULE_EXPRESSIONS: u16 = 4;
+const ELEMENTS_SET: u16 = 2;
+const ELEMENTS_LIST: u16 = 3;
+/// Entry of any list.
+const LIST_ENTRY: u16 = 1;
+const ELEMENT_KEY: u16 = 1;
+const ELEMENT_DATA: u16 = 2;
+const ELEMENT_FLAGS: u16 = 3;
+const ELEMENT_KEY_END: u16 = 10;
+const DATA_VALUE: u16 = 1;
+const DATA_VERDICT: u16 = 2;
+const VERDICT_CODE: u16 = 1;
+const VERDICT_CHAIN: u16 = 2;
+const EXPRESSION_NAME: u16 = 1;
+const EXPRESSION_DATA: u16 = 2;
+const GENERATION_ID: u16 = 1;
+/// Registers in which expressions pass values on.
+const VERDICT_REGISTER: u32 = 0;
+const MAIN_REGISTER: u32 = 1;
+const PORT_REGISTER: u32 = 2;
+/// `NF_NAT_RANGE_PROTO_SPECIFIED`: the translation sets the port.
+const TRANSLATES_PORT: u32 = 2;
+
+/// Connection to the packet filter. It stays open, because closing it waits for the kernel's clean-up after transactions.
+#[derive(Debug)]
+pub(in crate::network) struct Nftables {
+    table: String,
+    /// The socket, and the number of transactions that it has committed.
+    socket: Mutex<(Socket, u32)>,
+}
+
+impl Nftables {
+    pub(in crate::network) fn open(table: &str) -> io::Result<Self> {
+        Ok(Nftables { table: table.to_owned(), socket: Mutex::new((Socket::open()?, 0)) })
+    }
+
+    /// Applies all changes, or none of them.
+    pub(super) fn commit(&self, changes: &[Change]) -> nix::Result<()> {
+        let mut messages: Vec<Message> =
+            changes.iter().flat_map(|change| self.encode_change(change)).collect();
+        let Some(last) = messages.last_mut() else { return Ok(()) };
+        // The kernel reports errors in any case.
+        last.flags |= NLM_F_ACK;
+        let resource = libc::NFNL_SUBSYS_NFTABLES as u16;
+        messages.insert(0, Message { resource, ..Message::new(0, libc::NFNL_MSG_BATCH_BEGIN, 0, &[]) });
+        messages.push(Message { resource, ..Message::new(0, libc::NFNL_MSG_BATCH_END, 0, &[]) });
+        let (socket, commits) = &mut *self.socket.lock();
+        socket.exchange(&messages, |_, _| {})?;
+        *commits = commits.wrapping_add(1);
+        Ok(())
+    }
+
+    pub(super) fn has_element(&self, key: &Key) -> nix::Result<bool> {
+        let request = self.encode_element(libc::NFT_MSG_GETSETELEM, key, &Value::Member);
+        match self.socket.lock().0.exchange(&[request], |_, _| {}) {
+            Err(Errno::ENOENT) => Ok(false),
+            result => result.map(|()| true),
+        }
+    }
+
+    /// Returns the numbers of transactions in all tables of the network namespace, or `None` if the kernel does not tell.
+    pub(super) fn count_transactions(&self) -> Option<Transactions> {
+        let request = Message::new(libc::NFNL_SUBSYS_NFTABLES, libc::NFT_MSG_GETGEN, 0, &[]);
+        let (socket, commits) = &mut *self.socket.lock();
+        let mut generation: Option<[u8; 4]> = None;
+        let receive = |_, attributes: &[u8]| {
+            generation = find_attribute(attributes, &[GENERATION_ID]).and_then(|bytes| bytes.try_into().ok());
+        };
+        socket.exchange(&[request], receive).ok()?;
+        let all = u32::from_be_bytes(generation?);
+        Some(Transactions { all, of_others: all.wrapping_sub(*commits) })
+    }
+
+    fn encode_change(&self, change: &Change) -> Vec<Message> {
+        // With `EXCL`, the kernel refuses what exists already. The table is then not as the agent believes.
+        let create = NLM_F_CREATE | NLM_F_EXCL;
+        let name_chain = |command, attribute, chain: &Chain| {
+            self.create_message(command, &[encode_text(attribute, &chain.to_string())])
+        };
+        let flush = |chain: &Chain| name_chain(libc::NFT_MSG_DELRULE, RULE_CHAIN, chain);
+        match change {
+            Change::DeleteElement(key) => {
+                vec![self.encode_element(libc::NFT_MSG_DELSETELEM, key, &Value::Member)]
+            }
+            Change::AddElement(key, value) => {
+                vec![self.encode_element(libc::NFT_MSG_NEWSETELEM, key, value).with_flags(create)]
+            }
+            Change::AddChain(chain) => {
+                vec![name_chain(libc::NFT_MSG_NEWCHAIN, CHAIN_NAME, chain).with_flags(create)]
+            }
+            Change::DeleteChain(chain) => {
+                vec![flush(chain), name_chain(libc::NFT_MSG_DELCHAIN, CHAIN_NAME, chain)]
+            }
+            Change::SetRules(chain, selection) => {
+                let drop = vec![encode_immediate(VERDICT_REGISTER, encode_verdict(libc::NF_DROP, None))];
+                let rules =
+                    selection.map(|selection| encode_selection(chain, selection)).into_iter().chain([drop]);
+                let rules = rules.map(|rule| {
+                    let attributes =
+                        [encode_text(RULE_CHAIN, &chain.to_string()), encode_nested(RULE_EXPRESSIONS, &rule)];
+                    self.create_message(libc::NFT_MSG_NEWRULE, &attributes)
+                        .with_flags(NLM_F_CREATE | NLM_F_APPEND)
+                });
+                std::iter::once(flush(chain)).chain(rules).collect()
+            }
+        }
+    }
+
+    fn create_message(&self, command: i32, attributes: &[Vec<u8>]) -> Message {
+        let attributes = [encode_text(TABLE, &self.table), attributes.concat()];
+        Message::new(libc::NFNL_SUBSYS_NFTABLES, command, libc::NFPROTO_INET as u8, &attributes)
+    }
+
+    fn encode_element(&self, command: i32, key: &Key, value: &Value) -> Message {
+        let encode_value =
+            |attribute, bytes: &[u8]| encode_nested(attribute, &[encode_bytes(DATA_VALUE, bytes)]);
+        let (first, last) = (encode_fields(&key.fields, End::First), encode_fields(&key.fields, End::Last));
+        let mut element = vec![encode_value(ELEMENT_KEY, &first)];
+        match value {
+            Value::Member | Value::Absent => {}
+            Value::Data(fields) => {
+                element.push(encode_value(ELEMENT_DATA, &encode_fields(fields, End::First)))
+            }
+            Value::Goto(chain) => {
+                element.push(encode_nested(ELEMENT_DATA, &[encode_verdict(libc::NFT_GOTO, Some(chain))]));
+            }
+        }
+        // An interval of single values is two elements, of which the second is the first value after it. An interval of
+        // several fields is one element with a second key.
+        let mut end = None;
+        if let [Field::Range(_)] = key.fields[..] {
+            let flags = encode_number(ELEMENT_FLAGS, libc::NFT_SET_ELEM_INTERVAL_END as u32);
+            end = increment(last).map(|after| vec![flags, encode_value(ELEMENT_KEY, &after)]);
+        } else if key.fields.iter().any(|field| matches!(field, Field::Range(_))) {
+            element.push(encode_value(ELEMENT_KEY_END, &last));
+        }
+        let list: Vec<_> =
+            [element].into_iter().chain(end).map(|entry| encode_nested(LIST_ENTRY, &entry)).collect();
+        let set = encode_text(ELEMENTS_SET, &key.format_set_name());
+        self.create_message(command, &[set, encode_nested(ELEMENTS_LIST, &list)])
+    }
+}
+
+/// Counters of transactions. Only their changes have a meaning.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Transactions {
+    pub(super) all: u32,
+    /// Those that did not use this connection.
+    pub(super) of_others: u32,
+}
+
+/// End of a range.
+#[derive(Clone, Copy)]
+enum End {
+    First,
+    Last,
+}
+
+/// Returns a key or a value as the kernel stores it. If there are several fields, each fills whole registers of four bytes.
+fn encode_fields(fields: &[Field], end: End) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    for field in fields {
+        match (*field, end) {
+            (Field::Address(address), _) | (Field::Range(Cidr { address, .. }), End::First) => {
+                bytes.extend(encode_address(address, 0));
+            }
+            (Field::Range(range), End::Last) => {
+                let host_bits = Cidr::host(range.address).prefix_length - range.prefix_length;
+                bytes.extend(encode_address(range.address, (1 << host_bits) - 1));
+            }
+            (Field::Protocol(protocol), _) => bytes.push(encode_protocol(protocol)),
+            (Field::Port(port), _) => bytes.extend(port.to_be_bytes()),
+            (Field::MacAddress(address), _) => bytes.extend(address),
+            (Field::Number(number), _) => bytes.extend(number.to_ne_bytes()),
+            (Field::Zone(zone), _) => bytes.extend(zone.to_ne_bytes()),
+        }
+        if fields.len() > 1 {
+            bytes.resize(bytes.len().next_multiple_of(4), 0);
+        }
+    }
+    bytes
+}
+
+/// Returns the bytes of an address in which further `bits` are set.
+fn encode_address(address: IpAddr, bits: u128) -> Vec<u8> {
+    match address {
+        IpAddr::V4(address) => (address.to_bits() | bits as u32).to_be_bytes().into(),
+        IpAddr::V6(address) => (address.to_bits() | bits).to_be_bytes().into(),
+    }
+}
+
+/// Returns the address after this one, if there is one.
+fn increment(mut address: Vec<u8>) -> Option<Vec<u8>> {
+    let position = address.iter().rposition(|byte| *byte < u8::MAX)?;
+    address[position] += 1;
+    address[position + 1..].fill(0);
+    Some(address)
+}
+
+fn encode_protocol(protocol: Protocol) -> u8 {
+    match protocol {
+        Protocol::Tcp => libc::IPPROTO_TCP as u8,
+        Protocol::Udp => libc::IPPROTO_UDP as u8,
+    }
+}
+
+fn encode_verdict(code: i32, chain: Option<&Chain>) -> Vec<u8> {
+    let chain = chain.map(|chain| encode_text(VERDICT_CHAIN, &chain.to_string()));
+    encode_nested(
+        DATA_VERDICT,
+        &[encode_number(VERDICT_CODE, code.cast_unsigned()), chain.unwrap_or_default()],
+    )
+}
+
+fn encode_expression(name: &str, attributes: &[Vec<u8>]) -> Vec<u8> {
+    encode_nested(
+        LIST_ENTRY,
+        &[encode_text(EXPRESSION_NAME, name), encode_nested(EXPRESSION_DATA, attributes)],
+    )
+}
+
+/// Encodes numbers as the attributes 1, 2 and so on.
+fn encode_numbers(numbers: &[u32]) -> Vec<u8> {
+    (1..).zip(numbers).flat_map(|(attribute, number)| encode_number(attribute, *number)).collect()
+}
+
+/// Returns the expression that loads a constant into a register.
+fn encode_immediate(register: u32, data: Vec<u8>) -> Vec<u8> {
+    const DATA: u16 = 2;
+    encode_expression("immediate", &[encode_numbers(&[register]), encode_nested(DATA, &[data])])
+}
+
+/// Returns the expressions of the rule that selects a target.
+fn encode_selection(chain: &Chain, Selection { first, count }: Selection) -> Vec<Vec<u8>> {
+    const COMPARED_DATA: u16 = 3;
+    const LOOKUP_MAP: u16 = 1;
+    const LOOKUP_KEY_REGISTER: u16 = 2;
+    const LOOKUP_VALUE_REGISTER: u16 = 3;
+    const NAT_PORT_REGISTER: u16 = 5;
+    const NAT_FLAGS: u16 = 7;
+    let counter = encode_numbers(&[MAIN_REGISTER, count, libc::NFT_NG_INCREMENTAL as u32, first]);
+    let lookup = [
+        encode_text(LOOKUP_MAP, &chain.format_map_name()),
+        encode_number(LOOKUP_KEY_REGISTER, MAIN_REGISTER),
+        encode_number(LOOKUP_VALUE_REGISTER, MAIN_REGISTER),
+    ];
+    let (counter, lookup) = (encode_expression("numgen", &[counter]), encode_expression("lookup", &lookup));
+    let family = if chain.ipv6 { libc::NFPROTO_IPV6 } else { libc::NFPROTO_IPV4 };
+    let translation = encode_numbers(&[libc::NFT_NAT_DNAT as u32, family as u32, MAIN_REGISTER]);
+    let Entrance::Port(protocol, port) = chain.entrance else {
+        return vec![counter, lookup, encode_expression("nat", &[translation])];
+    };
+    let protocol = encode_nested(COMPARED_DATA, &[encode_bytes(DATA_VALUE, &[encode_protocol(protocol)])]);
+    let port_register = encode_number(NAT_PORT_REGISTER, PORT_REGISTER);
+    vec![
+        encode_expression("meta", &[encode_numbers(&[MAIN_REGISTER, libc::NFT_META_L4PROTO as u32])]),
+        encode_expression("cmp", &[encode_numbers(&[MAIN_REGISTER, libc::NFT_CMP_EQ as u32]), protocol]),
+        counter,
+        lookup,
+        encode_immediate(PORT_REGISTER, encode_bytes(DATA_VALUE, &port.to_be_bytes())),
+        encode_expression("nat", &[translation, port_register, encode_number(NAT_FLAGS, TRANSLATES_PORT)]),
+    ]
+}

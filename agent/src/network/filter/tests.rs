@@ -1,0 +1,90 @@
+//! Tests with the real kernel, in a network namespace of their own.
+
+use nix::sched::unshare;
+use wharf_cluster::ids::{NodeId, TaskId};
+use wharf_runtime::namespace_thread::run_on_new_thread;
+
+use super::*;
+use crate::network::attachment::{Attachment, PublishedPort};
+use crate::network::test_updates::{RandomUpdates, VNIS};
+use crate::network::view::ClusterView;
+
+pub(super) fn run_in_own_network(test: impl Future<Output = ()> + Send) {
+    run_on_new_thread(|| {
+        unshare(CloneFlags::CLONE_NEWNET)?;
+        tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(test);
+        Ok(())
+    })
+    .unwrap();
+}
+
+async fn open_filter() -> (PacketFilter, Inputs) {
+    let subnet = "10.201.0.0/20".parse().unwrap();
+    let bridge = BridgeConfig { name: "wharf0".to_owned(), subnet, group: 8, guarded_ports: vec![7400] };
+    let inputs =
+        Inputs { node: Some(NodeId(1)), subnet, view: ClusterView::default(), attached: imbl::OrdMap::new() };
+    let nftables = Arc::new(Nftables::open(&bridge.name).unwrap());
+    (PacketFilter::open(bridge, nftables, inputs.clone()).await.unwrap(), inputs)
+}
+
+/// Gives a random task of the view a container on this node, or removes one.
+fn change_container(inputs: &mut Inputs, random: &mut fastrand::Rng) {
+    let id = TaskId(random.u64(1..60));
+    let task = inputs.view.tasks.get(&id).filter(|_| !inputs.attached.contains_key(&id));
+    let Some(task) = task else { return drop(inputs.attached.remove(&id)) };
+    let mut attached = Attachment::new("/n".into(), [10, 201, 0, random.u8(2..99)].into());
+    attached.addresses = task.addresses.clone();
+    attached.ipv6.extend(random.bool().then_some(VNIS[0]));
+    let (host_ip, protocol) = (
+        random.bool().then_some([192, 168, 7, 1].into()),
+        if random.bool() { Protocol::Tcp } else { Protocol::Udp },
+    );
+    attached.ports.push(PublishedPort { host_ip, protocol, published: random.u16(9000..9004), target: 80 });
+    inputs.attached.insert(id, attached);
+}
+
+#[test]
+fn single_changes_give_the_same_rules_as_the_whole_script() {
+    run_in_own_network(async {
+        let (filter, mut inputs) = open_filter().await;
+        let count_runs = || filter.nftables.count_transactions().unwrap().of_others;
+        let runs = count_runs();
+        for seed in 0..4 {
+            let (mut updates, mut random) = (RandomUpdates::new(seed), fastrand::Rng::with_seed(seed));
+            for step in 1..=200 {
+                inputs.view.apply_update(updates.create_update());
+                change_container(&mut inputs, &mut random);
+                filter.apply(|| inputs.clone()).await.unwrap();
+                assert_eq!(count_runs(), runs, "seed {seed}, step {step}: the kernel has refused a change");
+                if step % 25 == 0 {
+                    assert_eq!(filter.find_differences().await.unwrap(), [""; 0], "seed {seed}, step {step}");
+                }
+            }
+        }
+    });
+}
+
+#[test]
+fn changes_of_other_programs_are_found_and_repaired() {
+    run_in_own_network(async {
+        let (filter, mut inputs) = open_filter().await;
+        let mut updates = RandomUpdates::new(7);
+        while inputs.view.tasks.len() < 20 || inputs.view.networks.len() < VNIS.len() {
+            inputs.view.apply_update(updates.create_update());
+        }
+        filter.apply(|| inputs.clone()).await.unwrap();
+        for damage in
+            ["flush set inet wharf0 peers", "flush chain inet wharf0 forward", "add chain inet wharf0 x"]
+        {
+            run_nft(&format!("{damage}\n")).await.unwrap();
+            assert_ne!(filter.find_differences().await.unwrap(), [""; 0], "{damage}");
+            filter.repair_table().await.unwrap();
+            assert_eq!(filter.find_differences().await.unwrap(), [""; 0], "{damage}");
+        }
+        // The kernel refuses to delete these elements again, so the change writes the whole table.
+        run_nft("flush set inet wharf0 peers\n").await.unwrap();
+        inputs.view = ClusterView::default();
+        filter.apply(|| inputs.clone()).await.unwrap();
+        assert_eq!(filter.find_differences().await.unwrap(), [""; 0]);
+    });
+}

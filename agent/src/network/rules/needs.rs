@@ -1,0 +1,296 @@
+//! Decides what each network, node, service, task and container needs in the table. No need depends on other tasks or
+//! nodes, so a change of one of them is planned without looking at the rest.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use imbl::OrdMap;
+use wharf_cluster::ids::{NodeId, ServiceId, TaskId};
+use wharf_cluster::model::{INGRESS_NETWORK, Protocol, Subnet};
+use wharf_cluster::ways::Way;
+
+use super::entries::{Chain, Entrance, Field, Key, Value};
+use super::udp::find_answering_address;
+use crate::network::address::{Cidr, both_addresses, dual_stack_addresses};
+use crate::network::attachment::Attachment;
+use crate::network::netlink::derive_mac_address;
+use crate::network::network_config::{ORIGIN_MASK, calculate_origin_mark};
+use crate::network::view::{
+    ClusterView, NodeNetwork, PeerNode, Service, TaskEndpoint, ViewChange, list_changes,
+};
+
+/// Everything that the rules are computed from. Copies are cheap.
+#[derive(Debug, Clone)]
+pub(in crate::network) struct Inputs {
+    pub(in crate::network) node: Option<NodeId>,
+    /// Subnet for containers that are in no network of the cluster.
+    pub(in crate::network) subnet: Subnet,
+    /// The view, without the tasks that broken paths cut off.
+    pub(in crate::network) view: ClusterView,
+    pub(in crate::network) attached: OrdMap<TaskId, Attachment>,
+}
+
+/// Object that has needs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Owner {
+    /// The subnet of the node, and all networks without their other nodes.
+    Networks,
+    /// Another node in the network with this VNI.
+    Peer(u32, NodeId),
+    Service(ServiceId),
+    /// A task on any node, and its container if that is on this one.
+    Task(TaskId),
+}
+
+/// Part of the table. It exists while any owner needs it.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Need {
+    Element(Key, Value),
+    /// Address that a chain selects.
+    Target(Chain, IpAddr),
+    /// Canary that a chain selects while it has other targets, after the percentage that all its canaries get together.
+    Canary(Chain, u32, IpAddr),
+    /// Address that gets UDP packets to a published port.
+    UdpTarget(u16, IpAddr),
+}
+
+impl Inputs {
+    pub(super) fn list_owners(&self) -> BTreeSet<Owner> {
+        let mut owners = BTreeSet::from([Owner::Networks]);
+        for (vni, network) in &self.view.networks {
+            owners.extend(network.peers.keys().map(|node| Owner::Peer(*vni, *node)));
+        }
+        owners.extend(self.view.services.keys().copied().map(Owner::Service));
+        let tasks = self.view.tasks.keys().chain(self.view.starting_tasks.keys()).chain(self.attached.keys());
+        owners.extend(tasks.copied().map(Owner::Task));
+        owners
+    }
+
+    /// Returns the owners whose needs may be different in `next`.
+    pub(super) fn list_changed_owners(&self, next: &Inputs) -> BTreeSet<Owner> {
+        let Some(change) = ViewChange::between(&self.view, &next.view) else {
+            return &self.list_owners() | &next.list_owners();
+        };
+        let mut owners: BTreeSet<Owner> = change.list_tasks().into_iter().map(Owner::Task).collect();
+        owners.extend(list_changes(&self.attached, &next.attached).iter().map(|(id, _)| Owner::Task(*id)));
+        owners.extend(change.peers.iter().map(|((vni, node), _)| Owner::Peer(*vni, *node)));
+        let services: BTreeSet<ServiceId> = change.services.iter().map(|(id, _)| *id).collect();
+        if !services.is_empty() {
+            let tasks = next.view.tasks.iter().chain(&next.view.starting_tasks);
+            let tasks = tasks.filter(|(_, task)| services.contains(&task.service));
+            owners.extend(tasks.map(|(id, _)| Owner::Task(*id)));
+        }
+        if !change.peers.is_empty() || self.view.path_faults != next.view.path_faults {
+            let canaries = next.view.starting_tasks.iter().filter(|(_, task)| task.canary.is_some());
+            owners.extend(canaries.map(|(id, _)| Owner::Task(*id)));
+        }
+        owners.extend(services.into_iter().map(Owner::Service));
+        owners
+    }
+
+    /// Returns the needs of an owner; none if it does not exist.
+    pub(super) fn list_needs(&self, owner: Owner) -> Vec<Need> {
+        let (view, mut needs) = (&self.view, Needs { inputs: self, list: Vec::new() });
+        match owner {
+            Owner::Networks => needs.add_networks(),
+            Owner::Peer(vni, node) => {
+                if let Some(network) = view.networks.get(&vni)
+                    && let Some(peer) = network.peers.get(&node)
+                {
+                    needs.add_peer(network, peer);
+                }
+            }
+            Owner::Service(id) => {
+                view.services.get(&id).into_iter().for_each(|service| needs.add_service(service))
+            }
+            Owner::Task(id) => {
+                let attached = self.attached.get(&id);
+                attached.into_iter().for_each(|attached| needs.add_published_ports(attached));
+                let canary = view.starting_tasks.get(&id).filter(|task| view.is_usable_canary(task));
+                if let Some(task) = view.tasks.get(&id).or(canary)
+                    && let Some(service) = view.services.get(&task.service)
+                {
+                    needs.add_virtual_ips(service, task);
+                    needs.add_ingress_ports(service, task, attached);
+                }
+            }
+        }
+        needs.list
+    }
+
+    /// Returns the ports of a service that this node publishes: the published port, its protocol, and that of the container.
+    fn list_ports(&self, service: &Service) -> Vec<(u16, Protocol, u16)> {
+        let ports =
+            service.ports.iter().map(|((published, protocol), target)| (*published, *protocol, *target));
+        ports
+            .filter(|(published, protocol, _)| !self.view.taken_ports.contains(&(*protocol, *published)))
+            .collect()
+    }
+}
+
+/// Needs of one owner.
+struct Needs<'a> {
+    inputs: &'a Inputs,
+    list: Vec<Need>,
+}
+
+impl Needs<'_> {
+    fn add_element(&mut self, set: &'static str, ipv6: bool, key: &[Field], value: Value) {
+        self.list.push(Need::Element(Key::new(set, ipv6, key), value));
+    }
+
+    /// Makes the element `key` of a map lead to a chain, and the chain to a task. A canary alone needs no chain.
+    fn add_target(
+        &mut self,
+        map: &'static str,
+        key: &[Field],
+        chain: Chain,
+        task: &TaskEndpoint,
+        target: IpAddr,
+    ) {
+        if let Some(share) = task.canary {
+            // It gets its share also on nodes that prefer their own tasks.
+            let chains = [false, true].map(|is_local| Chain { is_local, ..chain });
+            self.list.extend(chains.map(|chain| Need::Canary(chain, share.percent, target)));
+        } else {
+            self.add_element(map, chain.ipv6, key, Value::Goto(chain));
+            self.list.push(Need::Target(chain, target));
+        }
+    }
+
+    fn add_networks(&mut self) {
+        let Inputs { subnet, view, .. } = self.inputs;
+        for subnet in view.networks.values().map(|network| network.subnet).chain([*subnet]) {
+            let range = Cidr::of_subnet(subnet, subnet.network_address().into());
+            self.add_element("container_subnets", false, &[Field::Range(range)], Value::Member);
+        }
+        // Containers that are in no network of the cluster reach each other, and have no IPv6 addresses.
+        let range = Field::Range(Cidr::of_subnet(*subnet, subnet.network_address().into()));
+        self.add_element("connected_subnets", false, &[range, range], Value::Member);
+        for network in view.networks.values() {
+            for own in dual_stack_addresses(network.node_subnet.network_address(), network.ipv6) {
+                let (ipv6, range) = (own.is_ipv6(), Field::Range(Cidr::of_subnet(network.subnet, own)));
+                // Containers do not reach each other through the ingress network, which only carries connections to
+                // published ports.
+                if network.name != INGRESS_NETWORK {
+                    self.add_element("connected_subnets", ipv6, &[range, range], Value::Member);
+                    self.add_element(
+                        "node_addresses",
+                        ipv6,
+                        &[range],
+                        Value::Data(vec![Field::Address(own)]),
+                    );
+                }
+                if network.internal {
+                    self.add_element("internal_subnets", ipv6, &[range], Value::Member);
+                }
+            }
+        }
+    }
+
+    fn add_peer(&mut self, network: &NodeNetwork, peer: &PeerNode) {
+        // Packets between nodes use IPv4 only. Anybody could send plain ones with the address of another site.
+        if peer.address.is_ipv4() && peer.way == Way::Plain {
+            self.add_element("peers", false, &[Field::Address(peer.address)], Value::Member);
+        }
+        if network.name != INGRESS_NETWORK {
+            return;
+        }
+        for address in peer.addresses.iter().chain([&peer.address]) {
+            // Tasks that were moved to the node are outside of its subnet.
+            let moved = peer.fixed_addresses.iter().filter(|task| !peer.subnet.contains(**task));
+            let moved = moved
+                .flat_map(|task| both_addresses(*task))
+                .filter(|task| task.is_ipv6() == address.is_ipv6());
+            for tasks in moved.map(Cidr::host).chain([Cidr::of_subnet(peer.subnet, *address)]) {
+                let key = [Field::Address(*address), Field::Range(tasks)];
+                self.add_element("hairpin_clients", address.is_ipv6(), &key, Value::Member);
+            }
+        }
+        // The node may accept connections to published ports, and forward them to tasks of this one. Its mark makes the
+        // answers return through it.
+        let key = [Field::MacAddress(derive_mac_address(peer.subnet.network_address()))];
+        let mark = calculate_origin_mark(network.subnet, peer.subnet);
+        let zone = (mark >> ORIGIN_MASK.trailing_zeros()) as u16;
+        self.add_element("origin_marks", false, &key, Value::Data(vec![Field::Number(mark)]));
+        self.add_element("origin_zones", false, &key, Value::Data(vec![Field::Zone(zone)]));
+    }
+
+    /// Lists the TCP ports of a service as idle. Each of its tasks overrides that.
+    fn add_service(&mut self, service: &Service) {
+        if self.inputs.view.find_network(INGRESS_NETWORK).is_some() {
+            for (published, protocol, _) in self.inputs.list_ports(service) {
+                if protocol == Protocol::Tcp {
+                    self.add_element("idle_ports", false, &[Field::Port(published)], Value::Member);
+                }
+            }
+        }
+    }
+
+    /// Makes the virtual IPs of a service lead to one of its tasks.
+    fn add_virtual_ips(&mut self, service: &Service, task: &TaskEndpoint) {
+        let view = &self.inputs.view;
+        let networks =
+            service.networks.iter().filter(|(vni, _)| !service.dnsrr && view.networks.contains_key(vni));
+        for (vni, member) in networks {
+            for (virtual_ip, target) in both_addresses(member.address).zip(view.task_addresses(task, *vni)) {
+                let (entrance, ipv6) = (Entrance::VirtualIp(*vni), target.is_ipv6());
+                let chain = Chain { service: task.service, entrance, ipv6, is_local: false };
+                self.add_target("services", &[Field::Address(virtual_ip)], chain, task, target);
+            }
+        }
+    }
+
+    /// Makes the ports that every node publishes for a service lead to one of its tasks.
+    fn add_ingress_ports(&mut self, service: &Service, task: &TaskEndpoint, attached: Option<&Attachment>) {
+        let inputs = self.inputs;
+        let Some((vni, _)) = inputs.view.find_network(INGRESS_NETWORK) else { return };
+        // A service with `local` prefers tasks on the node that accepted the connection, which is this one.
+        let is_local = service.local && Some(task.node) == inputs.node;
+        for address in inputs.view.task_addresses(task, vni) {
+            let ipv6 = address.is_ipv6();
+            let answering = attached.and_then(|attached| find_answering_address(attached, vni, address));
+            // Tasks of this node also answer the packets that other nodes accept at a port that is taken here.
+            if let Some(answering) = answering
+                && service.ports.keys().any(|(_, protocol)| *protocol == Protocol::Udp)
+            {
+                let value = Value::Data(vec![Field::Address(answering)]);
+                self.add_element("udp_addresses", ipv6, &[Field::Address(address)], value);
+            }
+            for (published, protocol, port) in inputs.list_ports(service) {
+                let chain =
+                    Chain { service: task.service, entrance: Entrance::Port(protocol, port), ipv6, is_local };
+                let key = [Field::Protocol(protocol), Field::Port(published)];
+                let target = answering.filter(|_| protocol == Protocol::Udp).unwrap_or(address);
+                self.add_target("ingress", &key, chain, task, target);
+                if protocol == Protocol::Udp {
+                    self.list.extend([address, target].map(|target| Need::UdpTarget(published, target)));
+                } else if task.canary.is_none() {
+                    self.add_element("idle_ports", false, &[Field::Port(published)], Value::Absent);
+                }
+            }
+        }
+    }
+
+    /// Adds the ports that a container publishes on this node only.
+    fn add_published_ports(&mut self, attached: &Attachment) {
+        let addresses = [Some(IpAddr::from(attached.address)), attached.ipv6_address().map(IpAddr::from)];
+        for port in &attached.ports {
+            let (protocol, published) = (Field::Protocol(port.protocol), Field::Port(port.published));
+            for address in addresses.into_iter().flatten() {
+                if port.protocol == Protocol::Udp {
+                    self.list.push(Need::UdpTarget(port.published, address));
+                }
+                let target = Value::Data(vec![Field::Address(address), Field::Port(port.target)]);
+                match port.host_ip {
+                    None => self.add_element("published", address.is_ipv6(), &[protocol, published], target),
+                    Some(host_ip) if address.is_ipv4() => {
+                        let key = [Field::Address(host_ip.into()), protocol, published];
+                        self.add_element("published_on", false, &key, target);
+                    }
+                    Some(_) => {}
+                }
+            }
+        }
+    }
+}

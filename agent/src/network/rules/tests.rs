@@ -1,0 +1,148 @@
+//! Tests of the planned changes. `filter/tests.rs` checks what the kernel makes of them.
+
+use wharf_cluster::ids::{NodeId, TaskId};
+use wharf_cluster::model::INGRESS_NETWORK;
+use wharf_proto::v1::{self, NetworkNews};
+
+use super::*;
+use crate::network::attachment::{Attachment, PublishedPort};
+
+/// Returns the rules of node 1 for a service without tasks. Its published port prefers local tasks.
+fn create_rules() -> Rules {
+    let network = |vni, name: &str, prefix: &str| v1::NodeNetwork {
+        vni,
+        name: name.to_owned(),
+        subnet: format!("{prefix}.0.0/16"),
+        own: format!("{prefix}.9.0/24"),
+        ..Default::default()
+    };
+    let web = v1::ServiceEndpoint {
+        id: "5".to_owned(),
+        networks: vec![v1::ServiceNetwork {
+            vni: 4096,
+            address: "10.64.0.5".to_owned(),
+            aliases: Vec::new(),
+        }],
+        ports: vec![v1::IngressPort { published: 80, target: 8080, protocol: "tcp".to_owned() }],
+        local: true,
+        ..Default::default()
+    };
+    let networks = vec![network(4096, "shop_default", "10.64"), network(4097, INGRESS_NETWORK, "10.65")];
+    let mut view = ClusterView::default();
+    view.apply_update(NetworkNews { full: true, networks, services: vec![web], ..Default::default() });
+    let subnet = "10.201.0.0/20".parse().unwrap();
+    Rules::new(Inputs { node: Some(NodeId(1)), subnet, view, attached: imbl::OrdMap::new() })
+}
+
+fn create_task(id: u16, node: u64) -> v1::TaskEndpoint {
+    let [high, low] = id.to_be_bytes();
+    v1::TaskEndpoint {
+        id: TaskId(id.into()).to_string(),
+        service: "5".to_owned(),
+        node: NodeId(node).to_string(),
+        addresses: [(4096, format!("10.64.{high}.{low}")), (4097, format!("10.65.{high}.{low}"))].into(),
+        ..Default::default()
+    }
+}
+
+/// Adds and removes tasks, and describes the changes.
+fn change_tasks(rules: &mut Rules, tasks: Vec<v1::TaskEndpoint>, gone: &[u64]) -> Vec<String> {
+    let mut inputs = rules.inputs().clone();
+    let gone_tasks = gone.iter().map(|id| TaskId(*id).to_string()).collect();
+    inputs.view.apply_update(NetworkNews { tasks, gone_tasks, ..Default::default() });
+    rules.update(inputs).changes.iter().map(describe_change).collect()
+}
+
+fn describe_change(change: &Change) -> String {
+    match change {
+        Change::DeleteElement(key) => format!("- {} {}", key.set, format_element(key, &Value::Member)),
+        Change::AddElement(key, value) => format!("+ {} {}", key.set, format_element(key, value)),
+        Change::AddChain(chain) => format!("+ {chain}"),
+        Change::DeleteChain(chain) => format!("- {chain}"),
+        Change::SetRules(chain, selection) => format!("{chain}: {} targets", selection.unwrap().count),
+    }
+}
+
+#[test]
+fn a_published_port_prefers_local_tasks_and_is_idle_without_any() {
+    let mut rules = create_rules();
+    let first = [
+        "- idle_ports 80",
+        "+ service-4096-5",
+        "service-4096-5: 1 targets",
+        "+ port-5-tcp-8080",
+        "port-5-tcp-8080: 1 targets",
+        "+ ingress tcp . 80 : goto port-5-tcp-8080",
+        "+ services 10.64.0.5 : goto service-4096-5",
+        "+ targets 0 : 10.64.0.20",
+        "+ targets 65536 : 10.65.0.20",
+    ];
+    assert_eq!(change_tasks(&mut rules, vec![create_task(20, 2)], &[]), first);
+    assert_eq!(change_tasks(&mut rules, vec![create_task(20, 2)], &[]), [""; 0]);
+    // Connections to the virtual IP are still distributed to all tasks.
+    let local = [
+        "- ingress tcp . 80",
+        "service-4096-5: 2 targets",
+        "+ port-5-tcp-8080-local",
+        "port-5-tcp-8080-local: 1 targets",
+        "+ ingress tcp . 80 : goto port-5-tcp-8080-local",
+        "+ targets 1 : 10.64.0.21",
+        "+ targets 131072 : 10.65.0.21",
+    ];
+    assert_eq!(change_tasks(&mut rules, vec![create_task(21, 1)], &[]), local);
+    let ended = change_tasks(&mut rules, Vec::new(), &[21]);
+    assert!(ended.contains(&"+ ingress tcp . 80 : goto port-5-tcp-8080".to_owned()), "{ended:?}");
+    assert!(change_tasks(&mut rules, Vec::new(), &[20]).contains(&"+ idle_ports 80".to_owned()));
+    assert!(rules.is_equivalent_to(&create_rules()) && rules.blocks.is_empty());
+}
+
+#[test]
+fn the_change_of_one_task_does_not_grow_with_the_service() {
+    let mut rules = create_rules();
+    change_tasks(&mut rules, (100..3100).map(|id| create_task(id, 2)).collect(), &[]);
+    let before = rules.inputs().clone();
+    let replaced =
+        ["- targets 7", "- targets 65543", "+ targets 7 : 10.64.0.20", "+ targets 65543 : 10.65.0.20"];
+    assert_eq!(change_tasks(&mut rules, vec![create_task(20, 2)], &[107]), replaced);
+    assert_eq!(
+        before.list_changed_owners(rules.inputs()),
+        [20, 107].map(|id| Owner::Task(TaskId(id))).into()
+    );
+    // In each of the two chains, the last target takes the free position.
+    assert_eq!(change_tasks(&mut rules, Vec::new(), &[200]).len(), 8);
+}
+
+#[test]
+fn a_canary_gets_its_share_until_it_is_gone() {
+    let mut rules = create_rules();
+    change_tasks(&mut rules, vec![create_task(20, 2)], &[]);
+    let canary =
+        v1::TaskEndpoint { canary: Some(v1::CanaryShare { update: 1, percent: 20 }), ..create_task(21, 2) };
+    let mut inputs = rules.inputs().clone();
+    inputs.view.apply_update(NetworkNews { starting_tasks: vec![canary], ..Default::default() });
+    let changes: Vec<String> = rules.update(inputs).changes.iter().map(describe_change).collect();
+    for (chain, address) in [("service-4096-5", "10.64.0.21"), ("port-5-tcp-8080", "10.65.0.21")] {
+        assert!(changes.contains(&format!("{chain}: 125 targets")), "{changes:?}");
+        assert_eq!(changes.iter().filter(|change| change.ends_with(address)).count(), 25);
+    }
+    assert!(change_tasks(&mut rules, Vec::new(), &[21]).contains(&"service-4096-5: 1 targets".to_owned()));
+}
+
+#[test]
+fn containers_without_published_ports_need_no_rules() {
+    let mut rules = create_rules();
+    let mut attach = |attached: &Attachment| {
+        let mut inputs = rules.inputs().clone();
+        inputs.attached.insert(TaskId(1), attached.clone());
+        rules.update(inputs).changes.iter().map(describe_change).collect::<Vec<_>>()
+    };
+    let mut attached = Attachment::new("/n".into(), "10.201.0.2".parse().unwrap());
+    assert_eq!(attach(&attached), [""; 0]);
+    attached.ports.push(PublishedPort {
+        host_ip: None,
+        protocol: Protocol::Udp,
+        published: 53,
+        target: 5353,
+    });
+    assert_eq!(attach(&attached), ["+ published udp . 53 : 10.201.0.2 . 5353"]);
+}
