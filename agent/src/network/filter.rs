@@ -22,7 +22,9 @@ use wharf_cluster::model::Protocol;
 
 use super::NetworkError;
 use super::conntrack::StoppedTasks;
-use super::rules::{BridgeConfig, Change, GUARD_CHAIN, Inputs, Key, Rules, UdpTargets, delete_table_command};
+use super::rules::{
+    BridgeConfig, ByteOrder, Change, GUARD_CHAIN, Inputs, Key, Rules, UdpTargets, delete_table_command,
+};
 use super::view::TaskEndpoint;
 pub(super) use listing::Listing;
 pub(super) use nftables::Nftables;
@@ -43,6 +45,7 @@ pub(super) struct PacketFilter {
 #[derive(Debug)]
 struct Table {
     rules: Rules,
+    byte_order: ByteOrder,
     /// Set if the kernel may have other rules, so that the whole table has to be written.
     is_outdated: bool,
     /// Published UDP ports whose change of targets no caller has been told yet.
@@ -58,8 +61,12 @@ impl PacketFilter {
     ) -> Result<Self, NetworkError> {
         let guard_chain =
             Listing::new(format!("list chain inet {} {GUARD_CHAIN}\n", bridge.name), nftables.clone());
-        let table =
-            Table { rules: Rules::new(inputs), is_outdated: true, changed_targets: UdpTargets::new() };
+        let table = Table {
+            rules: Rules::new(inputs),
+            byte_order: ByteOrder::Correct,
+            is_outdated: true,
+            changed_targets: UdpTargets::new(),
+        };
         let filter = PacketFilter {
             bridge,
             nftables,
@@ -97,7 +104,11 @@ impl PacketFilter {
 
     async fn write_table(&self, table: &mut Table) -> Result<(), NetworkError> {
         self.mark_tasks_unrecorded(table.rules.inputs());
-        run_nft(&table.rules.render(&self.bridge)).await?;
+        let (probe, key) = ByteOrder::create_probe(&self.bridge.name);
+        run_nft(&probe).await?;
+        let is_swapped = self.nftables.has_element(&key) == Ok(false);
+        table.byte_order = if is_swapped { ByteOrder::Swapped } else { ByteOrder::Correct };
+        run_nft(&table.rules.render(&self.bridge, table.byte_order)).await?;
         table.is_outdated = false;
         Ok(())
     }
@@ -178,7 +189,7 @@ impl PacketFilter {
         if !table.rules.is_equivalent_to(&Rules::new(table.rules.inputs().clone())) {
             return Ok(vec!["the agent has missed a change".to_owned()]);
         }
-        let (script, actual) = (table.rules.render(&self.bridge), run_nft(&list).await?);
+        let (script, actual) = (table.rules.render(&self.bridge, table.byte_order), run_nft(&list).await?);
         drop(table);
         comparison::list_differences(&script, &list, &actual).await
     }

@@ -78,6 +78,24 @@ pub(super) struct Rules {
     udp_targets: UdpTargets,
 }
 
+/// Order in which `nft` writes the bytes of the keys of targets. Old versions, such as 0.9.8, swap them, so that the kernel
+/// would find no target. They get swapped numbers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ByteOrder {
+    Correct,
+    Swapped,
+}
+
+impl ByteOrder {
+    /// Returns the `nft` command that adds a test element to the table, and the key that it has if the order is correct.
+    pub(super) fn create_probe(table: &str) -> (String, Key) {
+        let command = format!(
+            "table inet {table} {{ set probe {{ typeof numgen inc mod 1; elements = {{ 1 }}; }}; }}\n"
+        );
+        (command, Key::new("probe", false, &[Field::Number(1)]))
+    }
+}
+
 /// Difference between two versions of the rules.
 #[derive(Debug, Default)]
 pub(super) struct Update {
@@ -251,7 +269,7 @@ impl Rules {
     }
 
     /// Returns the `nft` commands that replace the table, whatever it contains.
-    pub(super) fn render(&self, bridge: &BridgeConfig) -> String {
+    pub(super) fn render(&self, bridge: &BridgeConfig, order: ByteOrder) -> String {
         let (table, mut script) = (&bridge.name, render_table(bridge));
         for (chain, targets) in &self.chains {
             script += &format!("add chain inet {table} {chain}\n");
@@ -267,7 +285,10 @@ impl Rules {
             _ => None,
         });
         let mut sets: BTreeMap<String, Vec<String>> = BTreeMap::new();
-        for (key, value) in elements.chain(self.chains.values().flat_map(Targets::list_elements)) {
+        for (mut key, value) in elements.chain(self.chains.values().flat_map(Targets::list_elements)) {
+            if let ([Field::Number(number)], ByteOrder::Swapped) = (&mut key.fields[..], order) {
+                *number = number.swap_bytes();
+            }
             sets.entry(key.format_set_name()).or_default().push(format_element(&key, &value));
         }
         for (set, elements) in sets {

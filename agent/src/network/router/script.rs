@@ -22,7 +22,7 @@ use crate::network::network_config::{
     NetworkConfig, NetworkConfigs, ORIGIN_MASK, Step, calculate_origin_mark, choose_networks, list_steps,
 };
 use crate::network::paths::Detours;
-use crate::network::rules::{BridgeConfig, Inputs, Rules, VXLAN_PORT};
+use crate::network::rules::{BridgeConfig, ByteOrder, Inputs, Rules, VXLAN_PORT};
 use crate::network::sysctl::supports_ipv6;
 use crate::network::view::{ClusterView, PeerNode};
 use crate::network::wireguard::WIREGUARD_DEVICE;
@@ -147,7 +147,11 @@ impl Script {
         for (task, container) in &self.containers {
             self.write_container(output, *task, container)?;
         }
-        writeln!(output, "\n# The packet filter.\nnft -f - <<'END'\n{}END", self.rules.render(&self.bridge))
+        writeln!(
+            output,
+            "\n# The packet filter.\nnft -f - <<'END'\n{}END",
+            self.rules.render(&self.bridge, ByteOrder::Correct)
+        )
     }
 
     /// Writes the commands that configure a network, without the routes to its peers.

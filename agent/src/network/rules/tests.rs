@@ -129,6 +129,20 @@ fn a_canary_gets_its_share_until_it_is_gone() {
 }
 
 #[test]
+fn old_versions_of_nft_get_swapped_keys() {
+    let mut rules = create_rules();
+    change_tasks(&mut rules, vec![create_task(20, 2)], &[]);
+    let bridge = BridgeConfig {
+        name: "t".to_owned(),
+        subnet: rules.inputs.subnet,
+        group: 8,
+        guarded_ports: Vec::new(),
+    };
+    let swapped = rules.render(&bridge, ByteOrder::Correct).replace("65536 : 10.65.0.20", "256 : 10.65.0.20");
+    assert!(swapped.contains("256 : ") && rules.render(&bridge, ByteOrder::Swapped) == swapped);
+}
+
+#[test]
 fn containers_without_published_ports_need_no_rules() {
     let mut rules = create_rules();
     let mut attach = |attached: &Attachment| {
