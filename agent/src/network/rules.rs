@@ -90,7 +90,8 @@ impl ByteOrder {
     /// Returns the `nft` command that adds a test element to the table, and the key that it has if the order is correct.
     pub(super) fn create_probe(table: &str) -> (String, Key) {
         let command = format!(
-            "table inet {table} {{ set probe {{ typeof numgen inc mod 1; elements = {{ 1 }}; }}; }}\n"
+            "table inet {table} {{ map probe {{ typeof numgen inc mod 1 : ip daddr; }}; }}\n\
+             add element inet {table} probe {{ 1 : 0.0.0.0 }}\n"
         );
         (command, Key::new("probe", false, &[Field::Number(1)]))
     }
