@@ -43,6 +43,7 @@ mod history;
 mod image_updates;
 mod images;
 mod interactive;
+mod job_parameters;
 mod large_clusters;
 mod linearizability;
 mod logins;

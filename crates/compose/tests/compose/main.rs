@@ -7,6 +7,7 @@ mod canary;
 mod common;
 mod container_settings;
 mod csi;
+mod device_shares;
 mod encrypted_files;
 mod fixtures;
 mod image_policy;

@@ -83,3 +83,23 @@ fn errors_name_the_key_and_the_cause() {
         assert!(error.contains(expected), "{error}");
     }
 }
+
+#[test]
+fn parameters_make_a_job_that_runs_on_request() {
+    let (job, warnings) = load("{replicas: 3, x-wharf-parameters: [FILE, SIZE]}").unwrap();
+    assert_eq!((job.parameters.join(" "), job.replicas, &*warnings), ("FILE SIZE".to_owned(), Some(3), ""));
+    assert_eq!(
+        (job.mode, job.restart_policy.unwrap().condition),
+        (DeployMode::ReplicatedJob, RestartCondition::None)
+    );
+    for (deploy, reason) in [
+        ("{x-wharf-parameters: [A=1]}", "is not the name of a parameter"),
+        ("{x-wharf-parameters: {A: 1}}", "needs a list of names"),
+        ("{x-wharf-parameters: []}", "needs a list of names"),
+        ("{x-wharf-parameters: [A], mode: global}", "not possible for a global service"),
+        ("{x-wharf-parameters: [A], x-wharf-schedule: '@daily'}", "cannot be combined with a schedule"),
+    ] {
+        let error = load(deploy).unwrap_err();
+        assert!(error.contains(reason), "{deploy}: {error}");
+    }
+}

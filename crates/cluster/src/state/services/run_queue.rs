@@ -4,7 +4,7 @@
 use super::{executions::new_execution, find_service};
 use crate::{
     access::{Action, User},
-    command::{Command, NewTask},
+    command::NewTask,
     event::Event,
     ids::ServiceId,
     level::Level,
@@ -14,7 +14,7 @@ use crate::{
     },
     state::{
         Rejection, State,
-        handler::{Handler, Rules, redact_text},
+        handler::{Handler, Rules},
         tasks,
     },
 };
@@ -27,12 +27,7 @@ pub(crate) fn queue<'a>(name: &'a ServiceName, values: &'a Values) -> Handler<'a
         AuditEntry::for_service(state, "job.start", name)
             .with_names("sets", values.keys().map(String::as_str))
     };
-    let redact = |command: &mut Command| {
-        if let Command::QueueRun { values, .. } = command {
-            values.values_mut().for_each(redact_text);
-        }
-    };
-    Rules::for_users(Level::SIXTH, check, audit).with_secrets(redact).with_effects(move |state| {
+    Rules::for_users(Level::SIXTH, check, audit).with_effects(move |state| {
         let job = find_job(state, name)?;
         if let Some(mismatch) = explain_mismatch(job, values) {
             return Err(Rejection::Invalid(mismatch));
