@@ -236,7 +236,7 @@ impl Domain for Tasks {
             Event::TaskPending { id } => queue.add_service_of(state, *id),
             // These events can change where tasks may be placed.
             Event::TaskDisconnected { .. } | Event::TaskMoving { moving: None, .. } => {
-                queue.needs_scheduling = true
+                queue.needs_scheduling = true;
             }
             _ => {}
         }
