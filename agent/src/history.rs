@@ -111,8 +111,15 @@ impl History {
         news
     }
 
+    /// Reads the containers, and keeps their memory for the next message to the leader.
+    async fn take_reading(&self) -> Reading {
+        let reading = Reading::take(&self.worker).await;
+        self.recent.lock().largest_tasks = reading.find_largest_tasks();
+        reading
+    }
+
     async fn store_samples(self: Arc<Self>) {
-        let first = Reading { is_first: true, ..Reading::take(&self.worker).await };
+        let first = Reading { is_first: true, ..self.take_reading().await };
         *self.minute.lock().await = Some(CurrentMinute::new(first));
         let archive = self.archive.clone();
         let names = spawn_blocking(move || {
@@ -139,7 +146,7 @@ impl History {
     async fn store_sample(&self) -> std::io::Result<()> {
         let mut minute = self.minute.lock().await;
         let Some(current) = minute.as_mut() else { return Ok(()) };
-        current.add_reading(Reading::take(&self.worker).await);
+        current.add_reading(self.take_reading().await);
         let mut sample = current.take_sample();
         sample.series.extend(self.recent.lock().take_unsampled());
         self.measured_names.lock().iter_mut().for_each(|names| names.add(&sample));
@@ -201,7 +208,7 @@ impl History {
         let mut minute = self.minute.lock().await;
         let minute = minute.as_mut().filter(|minute| minute.sample.start < until)?;
         if minute.latest.clock.elapsed() >= READING_LIFETIME {
-            minute.add_reading(Reading::take(&self.worker).await);
+            minute.add_reading(self.take_reading().await);
         }
         let mut sample = minute.sample.clone();
         sample.series.extend(self.recent.lock().list_unsampled());

@@ -9,6 +9,7 @@
 //! * `interact`, `logs`, `node_images`: streams between a client and agents; `task_start` waits for tasks that are
 //!   about to start, and `agent_errors` has the errors
 //! * `nodes`: changes of nodes; `node_down`: nodes that are lost
+//! * `balance`: rebalancing, and what the loss of nodes would do
 //! * `members`: controllers; `tokens`: join tokens; `backup`: backup and restore
 //! * `access`: accounts, groups, permits and quotas; `call`: checks the commands of a client; `visibility`: what it may read;
 //!   `run_owner`: the stack of its containers
@@ -18,6 +19,7 @@
 mod access;
 pub(crate) mod agent_errors;
 mod backup;
+mod balance;
 mod call;
 mod containers;
 mod drain_plan;
@@ -136,6 +138,10 @@ implement_calls! {
         log_out(LogOutRequest) -> WriteResponse = registries::log_out;
         set_image_updates(SetImageUpdatesRequest) -> v1::ImageUpdateSettings = image_settings::set;
         set_availability(SetAvailabilityRequest) -> WriteResponse = nodes::set_availability;
+        plan_node_loss(PlanNodeLossRequest) -> v1::NodeLossPlan = balance::plan_loss;
+        plan_rebalance(PlanRebalanceRequest) -> v1::RebalancePlan = balance::plan;
+        rebalance(RebalanceRequest) -> v1::RebalanceResponse = balance::continue_plan;
+        set_balance(SetBalanceRequest) -> v1::BalanceSettings = balance::set;
         set_node_labels(SetNodeLabelsRequest) -> WriteResponse = nodes::set_node_labels;
         remove_node(RemoveNodeRequest) -> WriteResponse = nodes::remove_node;
         replace_node(ReplaceNodeRequest) -> WriteResponse = nodes::replace_node;

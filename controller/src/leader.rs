@@ -8,6 +8,7 @@
 //! * `backups`: starts the backups of volumes that are due; [`crate::csi`] has the loop for CSI volumes, and `crate::proxy`
 //!   those for routes
 //! * `canaries`: collects the figures of canaries, and promotes or rejects them
+//! * `rebalance`: moves tasks to better nodes
 //! * `members`: changes the Raft group when controllers are added or removed
 //! * `reachability`: gives leadership to a controller that more agents reach
 //! * `vault`: gives all controllers the key that encrypts secrets
@@ -21,6 +22,7 @@ mod members;
 pub(crate) mod offload;
 mod orchestrate;
 mod reachability;
+mod rebalance;
 mod schedule;
 mod vault;
 
@@ -64,6 +66,7 @@ pub(crate) async fn run(core: Arc<Core>, stop: CancellationToken) {
         loops.spawn(crate::proxy::keep_certificates(core.clone(), sessions.clone()));
         loops.spawn(reachability::run(core.clone(), sessions.clone()));
         loops.spawn(crate::scaling::run(core.clone(), sessions.clone()));
+        loops.spawn(rebalance::run(core.clone(), sessions.clone()));
         loops.spawn(schedule::run(core.clone()));
         loops.spawn(crate::forges::statuses::run(core.clone()));
         loops.spawn(crate::sources::run(core.clone()));

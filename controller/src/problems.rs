@@ -2,10 +2,12 @@
 //!
 //! * `queue`: the parts of the cluster that have to be examined, because of events or because their time has come
 //! * `examiner`: examines these parts; `services`, `routes`: collect the facts about them
+//! * `node_loss`: simulates the loss of each node
 //! * `rounds`: the leader's loop; `api`: serves the list on every controller
 
 mod api;
 mod examiner;
+mod node_loss;
 mod queue;
 mod rounds;
 mod routes;

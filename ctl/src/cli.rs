@@ -4,6 +4,7 @@ mod access;
 mod audit;
 mod auth;
 mod backup;
+mod balance;
 mod cluster;
 mod command;
 #[cfg(test)]
@@ -35,6 +36,7 @@ pub use auth::{
     RuleCommand,
 };
 pub use backup::{Backup, InspectFormat, Restore};
+pub use balance::{Rebalance, Switch};
 pub use cluster::{ContextCommand, ControllerCommand, NodeCommand, TokenCommand, TokenRole};
 pub use command::Command;
 pub use image::{

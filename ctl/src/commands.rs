@@ -93,6 +93,9 @@ async fn execute<'a>(
 ) -> Result<()> {
     match command {
         Command::Apply(args) => stacks::apply::apply(open_client, args, wait_timeout).await,
+        Command::Plan(args) if !args.without_node.is_empty() => {
+            cluster::node_loss::plan(open_client()?, &args.without_node, args.output).await
+        }
         Command::Plan(args) => stacks::plan::plan(open_client, &args).await,
         // With a subcommand, `wharf config` manages stored configs. Without a subcommand, it prints a Compose file.
         Command::Config(Config { stored: Some(command), .. }) => {
@@ -119,6 +122,7 @@ async fn execute<'a>(
         Command::Inspect(args) => queries::inspect::inspect(open_client()?, &args).await,
         Command::Restart(args) => services::restart::restart(open_client()?, args, wait_timeout).await,
         Command::Move(args) => tasks::moves::move_task(open_client()?, args, wait_timeout).await,
+        Command::Rebalance(args) => cluster::rebalance::rebalance(open_client()?, args, wait_timeout).await,
         Command::Commit(args) => tasks::commit::commit(open_client()?, *args).await,
         Command::Export(args) => tasks::export::export(open_client()?, args).await,
         Command::Import(args) => image::run(open_client, ImageCommand::Import(args)).await,

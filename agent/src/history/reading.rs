@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use wharf_cluster::ids::TaskId;
+use wharf_cluster::{ids::TaskId, rebalance::MAX_MEASURED_TASKS};
 use wharf_proto::v1::{InterfaceUsage, Kind, NodeUsage, Usage};
 
 use super::sample::{Sample, Subject, Totals, Value, list_series};
@@ -118,6 +118,15 @@ impl Reading {
             tasks.insert(task.id, reading);
         }
         Reading { at, clock, is_first: false, node: Resources::from_machine(&usage), tasks }
+    }
+
+    /// Returns the ids of the tasks that use the most memory, with these bytes.
+    pub(super) fn find_largest_tasks(&self) -> BTreeMap<u64, u64> {
+        let running =
+            self.tasks.iter().filter_map(|(id, task)| Some((id.0, task.resources.as_ref()?.memory)));
+        let mut tasks: Vec<(u64, u64)> = running.collect();
+        tasks.sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
+        tasks.into_iter().take(MAX_MEASURED_TASKS).collect()
     }
 
     /// Returns what has happened from this reading to a later one.

@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use wharf_proto::history::MAX_RECENT_ROUTES;
-use wharf_proto::v1::{DiskSpace, Kind, NodeUsage, NodeUse, RecentRoute, RecentUsage, RouteRequests};
+use wharf_proto::v1::{
+    DiskSpace, Kind, NodeUsage, NodeUse, RecentMemory, RecentRoute, RecentUsage, RouteRequests,
+};
 use wharf_routes::control::Counters;
 
 use super::reading::Resources;
@@ -34,6 +36,8 @@ pub(super) struct RecentMeter {
     requests: BTreeMap<RouteName, VecDeque<(Instant, u64, u64)>>,
     /// Requests that are in no sample yet.
     unsampled: BTreeMap<RouteName, Totals>,
+    /// Memory of the tasks that had the most at the last reading of the containers.
+    pub(super) largest_tasks: BTreeMap<u64, u64>,
 }
 
 impl RecentMeter {
@@ -49,7 +53,16 @@ impl RecentMeter {
             // All requests of a proxy that starts later are new.
             None => _ = self.counters.get_or_insert_default(),
         }
-        RecentUsage { node: Some(self.measure_machine(now, machine)), routes: self.count_requests(now) }
+        let memory = machine.memory.as_ref().map(|memory| RecentMemory {
+            size: memory.total,
+            used: memory.total.saturating_sub(memory.available),
+            tasks: self.largest_tasks.clone(),
+        });
+        RecentUsage {
+            node: Some(self.measure_machine(now, machine)),
+            memory,
+            routes: self.count_requests(now),
+        }
     }
 
     fn measure_machine(&mut self, now: Instant, machine: &NodeUsage) -> NodeUse {

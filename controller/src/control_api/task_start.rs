@@ -65,6 +65,7 @@ mod tests {
                 allocation: None,
                 stopping: Timestamp(0),
                 restarts: 0,
+                rebalances: false,
                 fixed_addresses: Default::default(),
                 stop_reason: None,
                 moving: None,

@@ -8,7 +8,11 @@ use std::{
 
 use parking_lot::Mutex;
 
-use wharf_cluster::{ids::NodeId, state::State};
+use wharf_cluster::{
+    ids::{NodeId, TaskId},
+    rebalance::{MAX_MEASURED_TASKS, NodeMemory},
+    state::State,
+};
 use wharf_proto::{
     history::{MAX_RECENT_ROUTES, MAX_STORED_NAMES, hash_name},
     v1::{NodeUse, RecentRoute, RecentUsage, RouteRequests, StoredNames},
@@ -43,6 +47,8 @@ struct Measurements {
     sums: Recent,
     /// Time of each node's report, and its part of the sums.
     parts: BTreeMap<NodeId, (Instant, Vec<RecentRoute>)>,
+    /// Older agents do not report this.
+    memory: BTreeMap<NodeId, NodeMemory>,
 }
 
 impl Measurements {
@@ -65,6 +71,7 @@ impl Measurements {
 
     fn remove(&mut self, node: NodeId) {
         self.sums.nodes.remove(&node);
+        self.memory.remove(&node);
         if let Some((_, routes)) = self.parts.remove(&node) {
             self.change_sums(&routes, u64::wrapping_sub);
         }
@@ -89,6 +96,20 @@ impl Reported {
         measurements.change_sums(&routes, u64::wrapping_add);
         measurements.sums.nodes.insert(node, Arc::new(machine));
         measurements.parts.insert(node, (Instant::now(), routes));
+        if let Some(memory) = usage.memory.filter(|memory| memory.size > 0) {
+            let tasks =
+                memory.tasks.into_iter().take(MAX_MEASURED_TASKS).map(|(id, bytes)| (TaskId(id), bytes));
+            measurements
+                .memory
+                .insert(node, NodeMemory { size: memory.size, used: memory.used, tasks: tasks.collect() });
+        }
+    }
+
+    /// Returns the memory of the nodes that have reported it recently.
+    pub(crate) fn read_memory(&self) -> BTreeMap<NodeId, NodeMemory> {
+        let mut measurements = self.usage.lock();
+        measurements.expire(Instant::now());
+        measurements.memory.clone()
     }
 
     /// Returns the measurements of the last minutes.
@@ -132,7 +153,7 @@ mod tests {
         let report = |node, requests| {
             let requests = Some(RouteRequests { requests, ..RouteRequests::default() });
             let route = RecentRoute { stack: "shop".to_owned(), name: "web".to_owned(), requests };
-            reported.set_usage(NodeId(node), RecentUsage { node: None, routes: vec![route] });
+            reported.set_usage(NodeId(node), RecentUsage { routes: vec![route], ..RecentUsage::default() });
             reported.read_recent().routes.into_values().map(|sums| sums.requests).collect::<Vec<_>>()
         };
         assert_eq!([report(1, 5), report(2, 7), report(1, 1)], [[5], [12], [8]]);

@@ -48,6 +48,8 @@ pub(super) struct Facts {
 pub(super) struct Measurements {
     pub(super) recent: Recent,
     pub(super) proxy_failures: Vec<(NodeId, String)>,
+    /// Results of the simulated loss of each node.
+    pub(super) loss_risks: Vec<Problem>,
 }
 
 /// Result of the examination of a part.
@@ -187,7 +189,7 @@ impl Examiner {
         let of_routes = recent.routes.iter().filter_map(|((stack, name), requests)| {
             self.routes.examine_requests(state, &format!("{stack}/{name}"), requests)
         });
-        of_disks.chain(of_proxies).chain(of_routes).collect()
+        of_disks.chain(of_proxies).chain(of_routes).chain(measurements.loss_risks.iter().cloned()).collect()
     }
 }
 

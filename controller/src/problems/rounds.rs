@@ -2,11 +2,15 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::{
+    task::JoinSet,
+    time::{Instant, sleep, sleep_until},
+};
 
 use super::{
     PublishedProblems,
     examiner::{Examiner, Facts, Measurements},
+    node_loss::{self, LossRisks},
 };
 use crate::{
     core::Core,
@@ -43,6 +47,9 @@ pub(crate) async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), 
     let (mut changes, term) = (core.published.subscribe(), Term(&core.problems));
     let (started, mut examiner) = (Instant::now(), Examiner::default());
     let mut next_measurement = started;
+    // The set ends its task together with this loop.
+    let (risks, mut simulations) = (LossRisks::default(), JoinSet::new());
+    simulations.spawn(node_loss::watch(core.clone(), risks.clone()));
     loop {
         let (round, readers) = (Instant::now(), std::mem::take(&mut *core.problems.readers.lock()));
         while let Some(change) = changes.try_next() {
@@ -56,7 +63,7 @@ pub(crate) async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), 
         }
         let facts = Facts {
             controllers: convert_controllers(&core, &state),
-            measurements: is_measurement_due.then(|| read_measurements(&sessions)),
+            measurements: is_measurement_due.then(|| read_measurements(&sessions, &risks)),
             has_connections: started.elapsed() >= CONNECT_TIME,
             has_measurements: started.elapsed() >= MEASUREMENT_TIME,
             now: core.proposer.now(),
@@ -109,7 +116,8 @@ async fn wait_for_round(
     }
 }
 
-fn read_measurements(sessions: &Sessions) -> Measurements {
+fn read_measurements(sessions: &Sessions, risks: &LossRisks) -> Measurements {
     let proxy_failures = sessions.with_dispatcher(|dispatcher, _, _| dispatcher.list_proxy_failures());
-    Measurements { recent: sessions.reported.read_recent(), proxy_failures }
+    let loss_risks = risks.lock().values().cloned().collect();
+    Measurements { recent: sessions.reported.read_recent(), proxy_failures, loss_risks }
 }

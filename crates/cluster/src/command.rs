@@ -287,6 +287,10 @@ pub enum Command {
     },
     /// Stops a task, and places its successor on another node. (Since feature level 5.)
     RestartTaskOn { task: TaskId, node: NodeId },
+    /// Creates the successor of a running task on a better node. (Since feature level 6.)
+    RebalanceTask { step: crate::model::RebalanceMove },
+    /// Sets what the cluster does by itself about the load of its nodes. (Since feature level 6.)
+    SetBalance { settings: crate::model::BalanceSettings },
     /// Stops the tasks that use volumes, and lets none start until the volumes are released. (Since feature level 5.)
     HoldVolumes {
         names: Vec<String>,
@@ -598,6 +602,8 @@ impl Command {
             Command::MoveTask { task, to } => task_moves::start(*task, *to),
             Command::EndTaskMove { task, number, complete } => task_moves::finish(*task, *number, *complete),
             Command::RestartTaskOn { task, node } => task_moves::restart_on(*task, *node),
+            Command::RebalanceTask { step } => crate::state::balance::start_move(*step),
+            Command::SetBalance { settings } => crate::state::balance::set(*settings),
             Command::ReportTasks { reports } => tasks::report(reports),
             Command::CreateTasks { tasks } => tasks::create(tasks),
             Command::PlaceTasks { placements } => tasks::place(placements),

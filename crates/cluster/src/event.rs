@@ -112,6 +112,11 @@ pub enum Event {
     /// An admin has chosen which labels make services follow new images.
     ImageLabelsSet { labels: Option<Arc<crate::model::ImageLabels>> },
 
+    /// A new task is the successor in a move of a rebalancing.
+    TaskRebalancing { id: TaskId, step: crate::model::RebalanceMove },
+    /// An admin has chosen what the cluster does by itself about the load of its nodes.
+    BalanceSet { settings: crate::model::BalanceSettings },
+
     /// A browser has logged in to the console, or a link for that was created.
     ConsoleSessionOpened { session: Arc<crate::model::ConsoleSession> },
     /// Such a login or link has ended.
@@ -290,6 +295,7 @@ impl Event {
             Event::ImageHistoryChanged { .. } | Event::ImageLabelsSet { .. } => {
                 &crate::state::services::image_updates::ImageUpdates
             }
+            Event::TaskRebalancing { .. } | Event::BalanceSet { .. } => &crate::state::balance::Balance,
             Event::ConsoleSessionOpened { .. } | Event::ConsoleSessionEnded { .. } => {
                 &crate::state::console_sessions::ConsoleSessions
             }

@@ -1,5 +1,6 @@
 //! Keywords that stand for the values of enums in messages, in Compose files and in output.
 
+use crate::model::RebalanceGoal;
 use crate::model::{
     AccessKind, AccessRole, AccountKind, AuditResult, Availability, CgroupMode, CgroupNamespace, Condition,
     ContainerHealth, ContainerPhase, ContainerRestart, CopyMode, CsiRole, CsiScope, CsiSharing, DesiredState,
@@ -53,6 +54,10 @@ keywords!(
     AuditResult::NotFound => "not-found", AuditResult::Conflict => "conflict", AuditResult::Failed => "failed",
 );
 keywords!(Distance, None, Distance::Near => "near", Distance::Far => "far");
+keywords!(
+    RebalanceGoal, None,
+    RebalanceGoal::Memory => "memory", RebalanceGoal::Spread => "spread", RebalanceGoal::Load => "load",
+);
 keywords!(
     HolderRole, None,
     HolderRole::Controller => "controller", HolderRole::Agent => "agent", HolderRole::Registry => "registry",

@@ -21,6 +21,7 @@
 //! * [`orchestrator`]: creates, stops and deletes tasks (replicas, global services, jobs, restarts, rollouts,
 //!   reaping)
 //! * [`canary`]: decides whether an update continues after its first tasks
+//! * [`rebalance`]: moves running tasks so that the nodes have an even load
 //! * [`timetable`]: calculates when jobs with a schedule are due
 //! * [`access`]: decides what a user may do; [`audit`]: describes it for the audit log
 //! * [`backup`]: decisions about snapshots and backups of volumes
@@ -56,6 +57,7 @@ pub mod model;
 pub mod orchestrator;
 pub mod planted_bugs;
 pub mod preview;
+pub mod rebalance;
 pub mod routing;
 pub mod scaling;
 pub mod scheduler;

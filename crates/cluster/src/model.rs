@@ -12,6 +12,7 @@ mod affinity;
 mod allocation;
 mod audit;
 mod backup;
+mod balance;
 mod canary;
 mod certificate;
 mod console_session;
@@ -64,6 +65,7 @@ pub use audit::{AuditEntry, AuditRecord, AuditResult, AuditServer};
 pub use backup::{
     BackupHistory, BackupPolicy, BackupResult, CopyMode, REPOSITORY_SECRETS, RETENTION_RULES, RepositoryCheck,
 };
+pub use balance::{BalanceSettings, RebalanceGoal, RebalanceMove};
 pub use canary::{Canary, CanaryVerdict};
 pub use certificate::{CertificateHolder, HolderRole, NewAuthority, Rotation};
 pub use console_session::ConsoleSession;

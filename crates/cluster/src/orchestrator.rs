@@ -12,6 +12,7 @@
 //! * `restart`: replaces tasks that ended or cannot stay on their node; `backoff`: delays of restarts after failures
 //! * `rollout`: moves tasks to a new template; `canary`: runs only its first tasks, until it is promoted
 //! * `handover`: lets tasks continue on a drained node until their successors run
+//! * `rebalanced`: completes the moves of a rebalancing
 //! * `lost_tasks`: tasks on nodes that are down and may return; `node_trouble`: tasks on nodes with a full disk, for
 //!   example
 //! * `stop_order`: stops tasks before those that they depend on
@@ -31,6 +32,7 @@ mod lost_tasks;
 mod node_trouble;
 mod queued_job;
 mod reaper;
+mod rebalanced;
 mod reconcile_queue;
 mod reconciliation;
 mod replicated;

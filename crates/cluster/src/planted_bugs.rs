@@ -38,6 +38,8 @@ pub enum Bug {
     StoppedWithoutReplacement,
     /// The next batch of an update does not wait for the monitoring time that a user has chosen.
     MonitorIgnored,
+    /// Rebalancing moves tasks between nodes whose numbers of tasks differ by one.
+    RebalancingNeverRests,
     /// Undoing an update that was rolled back automatically starts the failed version again.
     FailedVersionRestored,
     /// Tasks may run on nodes without the data of their bind mounts.
@@ -76,6 +78,7 @@ impl Bug {
         Bug::WritersOverlap,
         Bug::StoppedWithoutReplacement,
         Bug::MonitorIgnored,
+        Bug::RebalancingNeverRests,
         Bug::FailedVersionRestored,
         Bug::DirectoriesIgnored,
         Bug::LostRunRepeated,

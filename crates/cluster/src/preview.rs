@@ -6,6 +6,7 @@ mod displaced;
 mod drain;
 mod drain_plan;
 mod listing;
+mod node_loss;
 mod notes;
 mod settings;
 mod simulation;
@@ -15,6 +16,7 @@ pub use displaced::{DisplacedTask, list_displaced};
 pub use drain::{DrainImpact, preview_drain};
 pub use drain_plan::{DrainPlan, DrainedTask, Fate, PlannedMove, plan_drain};
 pub use listing::list_settings;
+pub use node_loss::{LostTask, NodeLoss, plan_node_loss};
 
 use crate::{
     command::Command,

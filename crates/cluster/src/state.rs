@@ -6,6 +6,7 @@
 //! `volumes`, `directories`, `networks`, `registries`, `access`, `audit`, `certificates` and `proxy`.
 //!
 //! * `notify`: the domain of targets of messages, and of silences
+//! * `balance`: the domain of rebalancing
 //! * `sources`: the domain of Git repositories that stacks follow
 //! * `recovery`: repairs states; `first_snapshot`: the snapshot format of the first feature level
 //! * `history`: events as text for users; `requests`: stored responses to clients' requests
@@ -20,6 +21,7 @@
 pub(crate) mod access;
 mod affinities;
 pub(crate) mod audit;
+pub(crate) mod balance;
 pub(crate) mod certificates;
 pub(crate) mod cluster;
 pub(crate) mod console_sessions;

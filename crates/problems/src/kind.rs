@@ -42,6 +42,7 @@ define_kinds! {
     NodesUnreached: "nodes-unreached", Node;
     DiskFilling: "disk-filling", Node;
     ProxyFailing: "proxy-failing", Node;
+    NodeNeeded: "node-needed", Node;
     SourceFailing: "source-failing", Source;
     CommitFailed: "commit-failed", Source;
     CommitDelayed: "commit-delayed", Source;
@@ -103,6 +104,8 @@ impl Kind {
             Kind::ControllerUnreachable | Kind::NodesUnreached | Kind::ProxyFailing | Kind::CommitDelayed => {
                 10_000
             }
+            // An update needs more room for a while.
+            Kind::NodeNeeded => 10_000,
             // The errors of the moment in which a node is lost count for 15 seconds.
             Kind::RouteErrors => 25_000,
             Kind::BackupOverdue | Kind::SourceFailing | Kind::TargetFailing => 30_000,
@@ -114,7 +117,7 @@ impl Kind {
 
     /// Returns whether the problem follows from measurements, which a new leader does not have yet.
     pub(crate) fn is_measured(self) -> bool {
-        matches!(self, Kind::DiskFilling | Kind::RouteErrors)
+        matches!(self, Kind::DiskFilling | Kind::RouteErrors | Kind::NodeNeeded)
     }
 }
 

@@ -26,8 +26,8 @@ pub use delivery::{find_image_problem, find_source_problems, find_target_problem
 pub use kind::{Kind, Subject, find_subject};
 pub use ledger::{Ledger, ProblemList, list_at_once};
 pub use machines::{
-    Disk, describe_lost_leader, describe_proxy_failure, find_controller_problems, find_disk_problem,
-    find_node_problem,
+    Disk, describe_loss_risk, describe_lost_leader, describe_proxy_failure, find_controller_problems,
+    find_disk_problem, find_node_problem,
 };
 pub use problem::{CRITICAL, WARNING, Work, may_read, select_problems, split_consequences};
 pub use routes::{find_route_errors, find_route_problem};

@@ -131,6 +131,18 @@ pub fn describe_proxy_failure(node: &str, reason: &str) -> Problem {
     }
 }
 
+/// Returns the problem of a node with this number of tasks that no other node could run. Every user sees it, so it names no service.
+#[must_use]
+pub fn describe_loss_risk(node: &str, tasks: usize) -> Problem {
+    let title = format!("The cluster would not survive the loss of {node}");
+    let reason = format!("{tasks} of its tasks would find no other place.");
+    let remedies = vec![advise("See which, and why:", format!("wharf plan --without-node {node}"))];
+    Problem {
+        node: node.to_owned(),
+        ..create_problem(Kind::NodeNeeded, node, WARNING, title, &reason, remedies)
+    }
+}
+
 /// File system of a node, in bytes.
 #[derive(Clone, Copy, Debug)]
 pub struct Disk<'a> {

@@ -65,6 +65,13 @@ pub enum NodeCommand {
         #[arg(short, long)]
         yes: bool,
     },
+    /// Set whether it is a problem that the cluster would not survive the loss of a node
+    ///
+    /// While this is on, wharf status lists each node with tasks that would find no other place.
+    CheckLoss {
+        /// New setting; without one, the present one is shown
+        switch: Option<super::Switch>,
+    },
     /// Set or remove labels of a node
     Label {
         /// Name or ID of the node

@@ -28,7 +28,8 @@ Examples:
     #[command(after_help = "\
 Examples:
   wharf plan -f stack.yaml
-  wharf plan -f stack.yaml -o json")]
+  wharf plan -f stack.yaml -o json
+  wharf plan --without-node a1      What would happen if a1 were lost")]
     Plan(Plan),
     /// Validate and print a Compose file, or manage configs
     ///
@@ -237,6 +238,17 @@ Examples:
   wharf move shop/cache.1 --to a2
   wharf move shop/web.3 --to a2 --restart     Stop the task, and start it on a2")]
     Move(Move),
+    /// Move the fewest tasks that even out the load of the nodes
+    ///
+    /// Relieves nodes that are short of memory, spreads the tasks of each service, and evens out the numbers of tasks.
+    /// Shows a plan with the gain, asks for confirmation, and replaces the tasks as the update_config of their service
+    /// says. Tasks with data on their node stay.
+    #[command(after_help = "\
+Examples:
+  wharf rebalance
+  wharf rebalance shop/web --live     Move the tasks of one service with their memory
+  wharf rebalance --auto on           Let the cluster do it, slowly")]
+    Rebalance(super::Rebalance),
     /// Create an image from a running task and push it
     ///
     /// The image adds one layer to the task's image, with the changes that wharf diff lists. Volumes and other mounts are

@@ -57,6 +57,9 @@ pub enum ResolveImage {
 pub struct Plan {
     #[command(flatten)]
     pub files: ComposeFileArgs,
+    /// Instead, show where the tasks of this node would go if it were lost; can be repeated
+    #[arg(long, value_name = "NODE", conflicts_with_all = ["compose_files", "project_name", "env_files", "profiles"])]
+    pub without_node: Vec<String>,
     /// When to resolve image tags to digests
     #[arg(long, env = "WHARF_RESOLVE_IMAGE", default_value = "always", value_name = "WHEN")]
     pub resolve_image: ResolveImage,

@@ -55,6 +55,10 @@ pub struct Task {
     /// same template and ended by itself. (Since feature level 4.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub restarts: u32,
+    /// True if a rebalancing has created the task on a better node. The previous task of the slot continues until this one
+    /// can take over. (Since feature level 6.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub rebalances: bool,
     /// Fixed addresses in the networks that the task joined while it ran, by full name. (Since feature level 4.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub fixed_addresses: OrdMap<Arc<str>, Ipv4Addr>,
@@ -113,6 +117,8 @@ pub enum StopReason {
     Surplus,
     /// The task was to replace a lost one, whose node has returned. (Since feature level 6.)
     Withdrawn,
+    /// A rebalancing has started its successor on a better node. (Since feature level 6.)
+    Rebalanced,
     /// The node could not prepare the task, because of a full disk, for example. (Since feature level 6.)
     NodeTroubled,
     /// The run of a job with a schedule no longer needs the task. (Since feature level 6.)

@@ -122,6 +122,9 @@ pub(super) fn stop_replaced_tasks(
     slot: &SlotTasks<'_>,
     changes: &mut ReconciliationBuilder,
 ) {
+    if super::rebalanced::continue_move(context, slot, changes) {
+        return;
+    }
     // A task that leaves a drained node later is not surplus: its successor does not run yet.
     let wanted = slot.wanted().filter(|task| !handover::awaits_successor(context, task));
     let (current, old): (Vec<_>, Vec<_>) = wanted.partition(|task| context.current.contains(task));
@@ -153,7 +156,7 @@ pub(super) fn stop_replaced_tasks(
 
 /// Returns whether `old` may stop for `new`. No running task stops for a new task that has no node or cannot
 /// be prepared. If the new task needs the resources of the old one, the scheduler stops the old one.
-fn can_take_over(context: &Context<'_>, new: &Task, old: &Task) -> bool {
+pub(super) fn can_take_over(context: &Context<'_>, new: &Task, old: &Task) -> bool {
     // Deliberate bug, which only tests activate.
     if planted_bugs::is_active(Bug::StoppedWithoutReplacement) {
         return true;

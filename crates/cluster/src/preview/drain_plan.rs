@@ -95,7 +95,7 @@ pub fn plan_drain(state: &State, node: NodeId, moves_volumes: bool) -> Result<Dr
 }
 
 /// Returns what has become of a task in `after`.
-fn find_fate(after: &State, task: &Task) -> Fate {
+pub(super) fn find_fate(after: &State, task: &Task) -> Fate {
     let is_elsewhere = |other: &Task| {
         let has_completed = other.id > task.id && other.status.state == TaskState::Complete;
         (other.is_wanted() || has_completed) && other.node.is_some() && other.node != task.node

@@ -61,6 +61,10 @@ impl State {
         if self.has_ended_namespaces(task) {
             return StopReason::NamespacesLost;
         }
+        let is_successor = |other: &Task| other.rebalances && other.id > task.id && other.is_wanted();
+        if self.slot_tasks(task.service, task.slot).any(|other| is_successor(other)) {
+            return StopReason::Rebalanced;
+        }
         let mut others = self.slot_tasks(task.service, task.slot).filter(|other| other.id != task.id);
         if others.any(|other| other.is_wanted()) { StopReason::Surplus } else { StopReason::Restarted }
     }
@@ -158,6 +162,7 @@ impl State {
             StopReason::Displaced(by) => {
                 format!("displaced by {}, which has a higher priority", self.name_displacer(by))
             }
+            StopReason::Rebalanced => format!("a rebalancing has moved it away from node {}", node()),
             StopReason::Surplus => "another task has its slot".to_owned(),
             StopReason::Withdrawn => "the lost node has returned, and the previous task continues".to_owned(),
             StopReason::NodeTroubled => format!("node {} could not start tasks", node()),

@@ -37,7 +37,7 @@ pub(crate) async fn run(client: &Client, command: NodeCommand, wait_timeout: Dur
         NodeCommand::Activate { node } => {
             set_availability(client, &node, "active").await?;
             print_line(&format!(
-                "{node} is active: it gets new tasks; to spread running tasks again: wharf restart SERVICE"
+                "{node} is active: it gets new tasks; to spread running tasks again: wharf rebalance"
             ))
         }
         NodeCommand::Drain { node, detach, live, volumes, dry_run } => {
@@ -65,6 +65,7 @@ pub(crate) async fn run(client: &Client, command: NodeCommand, wait_timeout: Dur
             .await?;
             declare_down(client, nodes).await
         }
+        NodeCommand::CheckLoss { switch } => super::node_loss::set_check(client, switch).await,
         NodeCommand::Label { node, labels } => set_labels(client, &node, &labels).await,
         NodeCommand::Replace { node, new_node, volumes, yes } => {
             confirm(&format!("Remove node {node}, and rename {new_node} to {node}?"), yes).await?;

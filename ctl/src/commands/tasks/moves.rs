@@ -97,7 +97,7 @@ async fn can_restart(client: &Client, task: &Task, to: &str) -> Result<bool> {
 }
 
 /// Requests a move and shows its progress. The inner error is the reason why the task was not moved.
-async fn request_move(
+pub(in crate::commands) async fn request_move(
     client: &Client,
     task: &Task,
     to: &str,

@@ -326,6 +326,22 @@ impl ControlApi for FakeControl {
         Err(Status::unimplemented("controllers of feature level 5 do not have this call"))
     }
 
+    async fn plan_node_loss(&self, _: Request<v1::PlanNodeLossRequest>) -> Reply<v1::NodeLossPlan> {
+        Err(Status::unimplemented("controllers of feature level 5 do not have this call"))
+    }
+
+    async fn plan_rebalance(&self, _: Request<v1::PlanRebalanceRequest>) -> Reply<v1::RebalancePlan> {
+        Err(Status::unimplemented("controllers of feature level 5 do not have this call"))
+    }
+
+    async fn rebalance(&self, _: Request<v1::RebalanceRequest>) -> Reply<v1::RebalanceResponse> {
+        Err(Status::unimplemented("controllers of feature level 5 do not have this call"))
+    }
+
+    async fn set_balance(&self, _: Request<v1::SetBalanceRequest>) -> Reply<v1::BalanceSettings> {
+        Err(Status::unimplemented("controllers of feature level 5 do not have this call"))
+    }
+
     async fn set_availability(&self, request: Request<SetAvailabilityRequest>) -> Reply<WriteResponse> {
         self.0.write("availability", &request.into_inner().request_id).await
     }

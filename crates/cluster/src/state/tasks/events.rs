@@ -273,6 +273,7 @@ fn create_task(
         allocation: None,
         stopping: Timestamp::default(),
         restarts: if begins_run { 0 } else { count_restarts(state, service, slot, template_version) },
+        rebalances: false,
         fixed_addresses: OrdMap::new(),
         stop_reason: None,
         moving: None,

@@ -1,0 +1,71 @@
+//! Finds the nodes whose loss the cluster would not survive, if an admin has asked for that. Each node needs a simulation, so this
+//! runs beside the rounds and takes its time.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use parking_lot::Mutex;
+use tokio::time::sleep;
+
+use crate::{core::Core, leader::offload::run_decision};
+use wharf_cluster::{
+    ids::NodeId,
+    model::{Mode, NodeState},
+    preview::{Fate, plan_node_loss},
+    state::State,
+};
+use wharf_problems::describe_loss_risk;
+use wharf_proto::v1::Problem;
+
+/// Time between two passes over all nodes.
+const INTERVAL: Duration = Duration::from_secs(3);
+/// The pause after a simulation is this many times as long as the simulation.
+const PAUSE_FACTOR: u32 = 9;
+
+/// Latest results for the nodes that have the problem.
+pub(super) type LossRisks = Arc<Mutex<BTreeMap<NodeId, Problem>>>;
+
+/// Keeps `risks` up to date. Never ends.
+pub(super) async fn watch(core: Arc<Core>, risks: LossRisks) {
+    let mut examined_index = None;
+    loop {
+        sleep(INTERVAL).await;
+        let view = core.published.view();
+        if examined_index.replace(view.index) == Some(view.index) {
+            continue;
+        }
+        let mut nodes = BTreeSet::new();
+        if view.state.balance_settings().checks_node_loss {
+            nodes.extend(view.state.nodes().map(|node| node.id));
+        }
+        drop(view);
+        risks.lock().retain(|node, _| nodes.contains(node));
+        for node in nodes {
+            let (started, state) = (Instant::now(), core.published.state());
+            let copy = state.clone();
+            let problem = run_decision(&state, move || examine(&copy, node)).await.flatten();
+            drop(state);
+            match problem {
+                Some(problem) => drop(risks.lock().insert(node, problem)),
+                None => drop(risks.lock().remove(&node)),
+            }
+            sleep(started.elapsed() * PAUSE_FACTOR).await;
+        }
+    }
+}
+
+fn examine(state: &State, id: NodeId) -> Option<Problem> {
+    let is_checked = state.balance_settings().checks_node_loss;
+    let node = state.node(id).filter(|node| is_checked && node.status.state == NodeState::Ready)?;
+    let loss = plan_node_loss(state, &BTreeSet::from([id])).ok()?;
+    let stranded = loss.tasks.iter().filter(|lost| matches!(lost.fate, Fate::Stranded(_)));
+    let services = stranded.filter_map(|lost| state.service(state.task(lost.task)?.service));
+    // Jobs and runs come and go, and would make the problem do so.
+    let tasks =
+        services.filter(|service| matches!(service.spec.mode, Mode::Replicated { .. }) && !service.is_run());
+    let count = tasks.count();
+    (count > 0).then(|| describe_loss_risk(&node.name, count))
+}

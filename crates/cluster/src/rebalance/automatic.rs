@@ -1,0 +1,118 @@
+//! Moves that the leader makes by itself: one at a time, between nodes that have been stable.
+
+use super::{NodeMemory, planner::Planner, progress::is_moving};
+use crate::{
+    command::Command,
+    ids::{NodeId, Timestamp},
+    model::{StopReason, Task, TaskState},
+    state::State,
+};
+use std::collections::BTreeMap;
+
+/// The time between two decisions is the stable time divided by this number, within these limits in milliseconds.
+const DECISIONS_PER_STABLE_TIME: u64 = 10;
+const MIN_INTERVAL: u64 = 500;
+const MAX_INTERVAL: u64 = 60_000;
+/// Number of these intervals for which a node has to be short of memory.
+const SHORTAGE_INTERVALS: u64 = 2;
+/// Time for which a node gets no tasks after it was short of memory. They may only have been small because they were new.
+const SHORTAGE_MEMORY: u64 = 60 * 60_000;
+/// Time for which a node gets no task of a service after one has failed there within [`EARLY_FAILURE`] of its start.
+const FAILURE_MEMORY: u64 = 24 * 60 * 60_000;
+const EARLY_FAILURE: u64 = 60_000;
+
+/// What one leader has seen of the nodes. The next leader waits for the whole stable time again.
+#[derive(Debug, Default)]
+pub struct Rebalancer {
+    /// Nodes that accept tasks.
+    nodes: BTreeMap<NodeId, Observation>,
+    next_decision: Timestamp,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Observation {
+    stable_since: Timestamp,
+    /// Beginning of the current shortage of memory, but not before the last move.
+    short_since: Option<Timestamp>,
+    last_shortage: Option<Timestamp>,
+}
+
+impl Rebalancer {
+    /// Returns whether [`Rebalancer::decide`] is to be called now.
+    pub fn is_due(&mut self, state: &State, now: Timestamp) -> bool {
+        if state.balance_settings().stable_time.is_none() {
+            // Nobody watches the nodes meanwhile.
+            *self = Rebalancer::default();
+            return false;
+        }
+        self.next_decision <= now
+    }
+
+    /// Returns the next move. `memory` has the nodes that have reported theirs.
+    pub fn decide(
+        &mut self,
+        state: &State,
+        memory: &BTreeMap<NodeId, NodeMemory>,
+        now: Timestamp,
+    ) -> Option<Command> {
+        let stable_time = state.balance_settings().stable_time?;
+        let interval = (stable_time / DECISIONS_PER_STABLE_TIME).clamp(MIN_INTERVAL, MAX_INTERVAL);
+        self.next_decision = now.plus(interval);
+        self.observe(state, memory, now);
+        // The measurements need a while to show the effect of a move.
+        let is_fresh =
+            |task: &Task| task.status.running.is_some_and(|running| now.millis_since(running) < interval);
+        if state.tasks().any(|task| task.rebalances && (is_fresh(task) || is_moving(state, task, now))) {
+            self.nodes.values_mut().for_each(|seen| seen.short_since = None);
+            return None;
+        }
+        let mut planner = Planner::new(state, memory, 1);
+        let has_lasted = |since: Timestamp, time: u64| now.millis_since(since) >= time;
+        let find_stable =
+            |node: &NodeId| self.nodes.get(node).filter(|seen| has_lasted(seen.stable_since, stable_time));
+        planner.sources.retain(|node| find_stable(node).is_some());
+        planner.targets.retain(|node| {
+            find_stable(node)
+                .is_some_and(|seen| seen.last_shortage.is_none_or(|time| has_lasted(time, SHORTAGE_MEMORY)))
+        });
+        planner.short.retain(|node| {
+            let since = find_stable(node).and_then(|seen| seen.short_since);
+            since.is_some_and(|since| has_lasted(since, SHORTAGE_INTERVALS * interval))
+        });
+        for (id, movable) in &mut planner.services {
+            movable.is_spread &= !movable.is_interrupted();
+            for task in state.tasks_of(*id) {
+                // A service that is being scaled or restarted may soon be even without help.
+                movable.is_spread &= task.rebalances || has_lasted(task.created, stable_time);
+                if has_failed_early(task) && !has_lasted(task.status.since, FAILURE_MEMORY) {
+                    movable.avoided.extend(task.node);
+                }
+            }
+        }
+        planner.plan();
+        planner.moves.pop().map(|(step, _)| Command::RebalanceTask { step })
+    }
+
+    fn observe(&mut self, state: &State, memory: &BTreeMap<NodeId, NodeMemory>, now: Timestamp) {
+        let earlier = std::mem::take(&mut self.nodes);
+        for node in state.nodes().filter(|node| node.is_schedulable()) {
+            let new = Observation { stable_since: now, short_since: None, last_shortage: None };
+            let mut seen = earlier.get(&node.id).copied().unwrap_or(new);
+            // The node may have been away between two decisions.
+            seen.stable_since = seen.stable_since.max(node.status.since);
+            let is_short = memory.get(&node.id).is_some_and(NodeMemory::is_short);
+            seen.short_since = is_short.then(|| seen.short_since.unwrap_or(now));
+            seen.last_shortage = is_short.then_some(now).or(seen.last_shortage);
+            self.nodes.insert(node.id, seen);
+        }
+    }
+}
+
+/// Returns whether the end of a task suggests that its service does not work on its node.
+fn has_failed_early(task: &Task) -> bool {
+    let status = &task.status;
+    let has_failed = matches!(status.state, TaskState::Failed | TaskState::Rejected) && !status.node_trouble;
+    let was_given_up = task.rebalances && task.stop_reason == Some(StopReason::Surplus);
+    (has_failed && !task.lost || was_given_up)
+        && status.running.is_none_or(|running| status.since.millis_since(running) < EARLY_FAILURE)
+}

@@ -1,0 +1,58 @@
+//! Memory that nodes really use, whatever their tasks reserve.
+
+use crate::ids::TaskId;
+use std::collections::BTreeMap;
+
+/// Number of tasks whose memory a node reports.
+pub const MAX_MEASURED_TASKS: usize = 16;
+
+/// A node is short of memory above this share, in percent.
+const SHORT_PERCENT: u64 = 90;
+/// Tasks leave such a node until it is down to this share.
+const RELIEVED_PERCENT: u64 = 85;
+/// No move fills a node beyond this share. The distance to the others keeps tasks from moving back and forth.
+const FULL_PERCENT: u64 = 80;
+
+/// Memory of a machine, in bytes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct NodeMemory {
+    /// All memory.
+    pub size: u64,
+    /// Memory of all programs, without caches.
+    pub used: u64,
+    /// The tasks that use the most.
+    pub tasks: BTreeMap<TaskId, u64>,
+}
+
+impl NodeMemory {
+    /// Returns whether the node needs help.
+    #[must_use]
+    pub fn is_short(&self) -> bool {
+        self.used > self.share(SHORT_PERCENT)
+    }
+
+    /// Returns the bytes that have to leave a node that is short of memory.
+    pub(super) fn excess(&self) -> u64 {
+        self.used.saturating_sub(self.share(RELIEVED_PERCENT))
+    }
+
+    pub(super) fn has_room(&self, bytes: u64) -> bool {
+        self.used.saturating_add(bytes) <= self.share(FULL_PERCENT)
+    }
+
+    /// Returns whether it is worth a restart to free these bytes.
+    pub(super) fn is_noticeable(&self, bytes: u64) -> bool {
+        bytes >= self.share(1).max(1)
+    }
+
+    /// Returns the most that a task can use according to the report; `None` if it has not been measured yet.
+    pub(super) fn estimate(&self, task: TaskId) -> Option<u64> {
+        let smallest =
+            || self.tasks.values().copied().min().filter(|_| self.tasks.len() >= MAX_MEASURED_TASKS);
+        self.tasks.get(&task).copied().or_else(smallest)
+    }
+
+    fn share(&self, percent: u64) -> u64 {
+        self.size.saturating_mul(percent) / 100
+    }
+}

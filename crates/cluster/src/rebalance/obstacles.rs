@@ -1,0 +1,108 @@
+//! Decides which tasks a rebalancing may move. The planner and the state machine use the same checks.
+
+use crate::{
+    error::Obstacle,
+    feasibility::{Candidate, compute_allocation},
+    model::{
+        Allocation, Devices, Mode, Mount, MountKind, NetworkMode, PortMode, RebalanceMove, Reservation,
+        RestartCondition, Service, Task, TaskState,
+    },
+    state::{Locations, State},
+};
+use std::sync::Arc;
+
+const LOCAL_DATA: &str = "it has data on its node";
+
+/// Move that is possible now.
+pub(crate) struct CheckedMove<'a> {
+    pub(crate) service: &'a Service,
+    /// The successor.
+    pub(crate) candidate: Candidate<'a>,
+    pub(crate) allocation: Option<Arc<Allocation>>,
+}
+
+/// Checks a move, apart from the pace that the update settings allow.
+pub(crate) fn check_move<'a>(
+    locations: &Locations<'a>,
+    step: RebalanceMove,
+) -> Result<CheckedMove<'a>, Obstacle> {
+    let state = locations.state;
+    let changed = || Obstacle("it has changed since the plan".to_owned());
+    let task = state.task(step.task).ok_or_else(changed)?;
+    let service = state.service(task.service).ok_or_else(changed)?;
+    let has_rival = state
+        .slot_tasks(task.service, task.slot)
+        .any(|other| other.id > step.newest || other.id != task.id && other.is_wanted());
+    if has_rival || !task.is_wanted() || task.status.state != TaskState::Running || task.node == Some(step.to)
+    {
+        return Err(changed());
+    }
+    if let Some(reason) =
+        find_service_obstacle(locations, service).or_else(|| find_task_obstacle(state, task))
+    {
+        return Err(Obstacle(reason.to_owned()));
+    }
+    let node = state.node(step.to).ok_or_else(|| Obstacle("the new node has left".to_owned()))?;
+    let candidate = Candidate { template: &service.spec.template, service: service.id, slot: task.slot };
+    let allocation = compute_allocation(candidate, node, &state.load(node.id), locations)
+        .map_err(|reason| Obstacle(format!("it cannot run on {}: {reason}", node.name)))?;
+    Ok(CheckedMove { service, candidate, allocation })
+}
+
+/// Returns whether other nodes could run a service's tasks at all, without a different result.
+pub(super) fn is_replicated(service: &Service) -> bool {
+    matches!(service.spec.mode, Mode::Replicated { .. }) && !service.is_run() && !service.removing
+}
+
+/// Returns why no task of a service may move.
+pub(super) fn find_service_obstacle(locations: &Locations<'_>, service: &Service) -> Option<&'static str> {
+    let (state, template) = (locations.state, &service.spec.template);
+    let container = &template.container;
+    let is_anonymous = |mount: &Mount| matches!(mount.kind, MountKind::Volume { name: None, .. });
+    let has_data = container.mounts.iter().any(is_anonymous)
+        || container.data_directories().next().is_some()
+        || state.has_directories(&service.name);
+    let has_node_address = container.network_mode == NetworkMode::Host
+        || container.ports.iter().any(|port| port.mode == PortMode::Host);
+    let is_updating =
+        service.is_paused() || service.rollout.as_ref().is_some_and(|rollout| rollout.state.is_active());
+    let shares_namespaces =
+        !container.shared_namespaces.is_empty() || locations.has_namespace_users(service.id);
+    let obstacles = [
+        (!is_replicated(service), "it is no replicated service"),
+        (has_data, LOCAL_DATA),
+        (template.restart.condition == RestartCondition::None, "its restart policy allows no second start"),
+        (container.devices != Devices::default(), "it uses devices of its node"),
+        (container.csi_driver.is_some(), "it is a CSI driver"),
+        (has_node_address, "its clients use the address of its node"),
+        (shares_namespaces, "it shares namespaces with another service"),
+        (state.has_affinities(service), "an affinity decides its nodes"),
+        (is_updating, "its update has not ended"),
+        (is_outranked(state, service), "a more important task waits for room"),
+    ];
+    obstacles.into_iter().find(|(applies, _)| *applies).map(|(_, reason)| reason)
+}
+
+/// Returns whether a moved task could take the room that other tasks have been displaced from.
+fn is_outranked(state: &State, service: &Service) -> bool {
+    let mut waiting = state.unplaced_groups().filter_map(|(id, _)| state.service(id));
+    service.spec.template.resources.reservations != Reservation::default()
+        && waiting.any(|other| other.priority() > service.priority())
+}
+
+/// Returns why a running task may not move, although others of its service may.
+pub(super) fn find_task_obstacle(state: &State, task: &Task) -> Option<&'static str> {
+    let is_everywhere =
+        |name: &str| state.volume(name).is_some_and(|volume| volume.is_shared() && volume.csi.is_none());
+    let is_current = state.service(task.service).is_some_and(|service| {
+        service.has_equivalent_templates(task.template_version, service.template_version)
+    });
+    let obstacles = [
+        (!state.volumes_of(task).iter().all(|name| is_everywhere(name)), LOCAL_DATA),
+        (!is_current, "it has an older version"),
+        (task.status.paused, "it is paused"),
+        (task.moving.is_some(), "it is being moved"),
+        (!task.connections.is_empty(), "it has joined or left networks since its start"),
+    ];
+    obstacles.into_iter().find(|(applies, _)| *applies).map(|(_, reason)| reason)
+}

@@ -1,0 +1,152 @@
+//! Plan of a rebalancing that a user has asked for: the moves, their gain, and why tasks stay.
+
+use super::{
+    NodeMemory,
+    planner::{Movable, Planner, count_load},
+};
+use crate::{
+    ids::{NodeId, ServiceId},
+    model::{RebalanceMove, Service},
+    state::State,
+};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Largest number of moves in one plan.
+pub const MAX_MOVES: usize = 1_000;
+/// Largest number of services of which a plan says why they stay.
+const MAX_EXPLAINED_SERVICES: usize = 50;
+
+/// Tasks that a user wants to rebalance.
+#[derive(Clone, Debug, Default)]
+pub struct Selection {
+    /// Services; `None` means all.
+    pub services: Option<BTreeSet<ServiceId>>,
+    /// True if the tasks are to move with their memory.
+    pub is_live: bool,
+}
+
+/// Moves, and their effect.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct RebalancePlan {
+    /// Moves in their order, each with the old node.
+    pub moves: Vec<(RebalanceMove, NodeId)>,
+    /// Services whose tasks move.
+    pub services: Vec<ServiceGain>,
+    /// Nodes that lose or get tasks, or are short of memory.
+    pub nodes: Vec<NodeGain>,
+    /// Services that are spread unevenly or run on a node that is short of memory, and why their tasks stay.
+    pub staying: Vec<(ServiceId, &'static str)>,
+    /// True if the plan has [`MAX_MOVES`], so that another one may find more.
+    pub is_incomplete: bool,
+}
+
+/// Effect on a service. Each pair has the value before and after the moves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ServiceGain {
+    /// Service.
+    pub service: ServiceId,
+    /// Number of nodes with its tasks.
+    pub nodes: [usize; 2],
+    /// Largest number of its tasks on one node.
+    pub most_tasks: [usize; 2],
+    /// True if it has no running task during its move.
+    pub is_interrupted: bool,
+}
+
+/// Effect on a node. Each pair has the value before and after the moves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NodeGain {
+    /// Node.
+    pub node: NodeId,
+    /// Number of tasks.
+    pub tasks: [usize; 2],
+    /// Used share of its memory in percent; `None` without measurements.
+    pub memory: Option<[u64; 2]>,
+    /// True if it is still short of memory afterwards.
+    pub stays_short: bool,
+}
+
+/// Plans a rebalancing. `memory` has the nodes that have reported theirs.
+#[must_use]
+pub fn plan_rebalance(
+    state: &State,
+    memory: &BTreeMap<NodeId, NodeMemory>,
+    selection: &Selection,
+) -> RebalancePlan {
+    let mut planner = Planner::new(state, memory, MAX_MOVES);
+    let is_selected =
+        |id: &ServiceId| selection.services.as_ref().is_none_or(|services| services.contains(id));
+    planner.obstacles.retain(|id, _| is_selected(id));
+    planner.services.retain(|id, _| is_selected(id));
+    if selection.is_live {
+        planner.services.retain(|id, movable| {
+            let obstacle = find_live_obstacle(&movable.service);
+            planner.obstacles.extend(obstacle.map(|reason| (*id, reason)));
+            obstacle.is_none()
+        });
+    }
+    planner.plan();
+    let moved = planner.moves.iter().filter_map(|(step, _)| state.task(step.task));
+    let moved: BTreeSet<ServiceId> = moved.map(|task| task.service).collect();
+    let services = moved.into_iter().map(|service| {
+        let counts = [state, &planner.state].map(|state| count_tasks(state, service));
+        ServiceGain {
+            service,
+            nodes: counts.each_ref().map(BTreeMap::len),
+            most_tasks: counts.each_ref().map(|counts| counts.values().copied().max().unwrap_or(0)),
+            is_interrupted: !selection.is_live
+                && planner.services.get(&service).is_some_and(Movable::is_interrupted),
+        }
+    });
+    RebalancePlan {
+        services: services.collect(),
+        nodes: describe_nodes(state, memory, &planner),
+        staying: explain_staying(&planner),
+        is_incomplete: planner.is_full(),
+        moves: planner.moves,
+    }
+}
+
+fn find_live_obstacle(service: &Service) -> Option<&'static str> {
+    let container = &service.spec.template.container;
+    let has_data = container.writes_data() || container.volume_names().next().is_some();
+    container.find_checkpoint_obstacle().or(has_data.then_some("its mounts cannot move with its memory"))
+}
+
+fn count_tasks(state: &State, service: ServiceId) -> BTreeMap<NodeId, usize> {
+    let mut counts = BTreeMap::new();
+    for node in state.tasks_of(service).filter(|task| task.is_wanted()).filter_map(|task| task.node) {
+        *counts.entry(node).or_default() += 1;
+    }
+    counts
+}
+
+fn describe_nodes(before: &State, memory: &BTreeMap<NodeId, NodeMemory>, planner: &Planner) -> Vec<NodeGain> {
+    let mut nodes = planner.short.clone();
+    nodes.extend(planner.moves.iter().flat_map(|(step, from)| [*from, step.to]));
+    let to_percent = |memory: &NodeMemory| memory.used.saturating_mul(100) / memory.size.max(1);
+    let describe = |node: NodeId| NodeGain {
+        node,
+        tasks: [before, &planner.state].map(|state| count_load(state, node)),
+        memory: memory.get(&node).zip(planner.memory.get(&node)).map(|(old, new)| [old, new].map(to_percent)),
+        stays_short: planner.memory.get(&node).is_some_and(NodeMemory::is_short),
+    };
+    nodes.into_iter().map(describe).collect()
+}
+
+fn explain_staying(planner: &Planner) -> Vec<(ServiceId, &'static str)> {
+    let is_of_interest = |service: ServiceId| {
+        let counts = count_tasks(&planner.state, service);
+        let most = counts.values().copied().max().unwrap_or(0);
+        counts.keys().any(|node| planner.memory.get(node).is_some_and(NodeMemory::is_short))
+            || most > 1
+                && planner.targets.iter().any(|node| counts.get(node).copied().unwrap_or(0) + 1 < most)
+    };
+    let others =
+        planner.services.iter().filter(|(id, _)| !planner.is_full() && !planner.obstacles.contains_key(id));
+    let others = others.map(|(id, movable)| {
+        (*id, if movable.is_spread { "no better node can take its tasks" } else { "its strategy is binpack" })
+    });
+    let all = planner.obstacles.iter().map(|(id, reason)| (*id, *reason)).chain(others);
+    all.filter(|(id, _)| is_of_interest(*id)).take(MAX_EXPLAINED_SERVICES).collect()
+}

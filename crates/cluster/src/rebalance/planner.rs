@@ -1,0 +1,384 @@
+//! Chooses moves on a copy of the state. Memory comes first, then the spread of each service, then the number of tasks on each node.
+//! The last two are the order of the scheduler. Each move improves one of them and harms no more important one, so the search ends,
+//! and no later plan undoes a move.
+
+use super::{
+    NodeMemory,
+    obstacles::{find_service_obstacle, find_task_obstacle, is_replicated},
+};
+use crate::{
+    event::Event,
+    feasibility::{Candidate, check_feasibility, get_property},
+    ids::{NodeId, ServiceId, TaskId},
+    model::{Node, RebalanceGoal, RebalanceMove, Reservation, Service, Strategy, TaskState},
+    planted_bugs::{self, Bug},
+    state::{Locations, NodeLoad, State, apply},
+};
+use std::{
+    cmp::{Ordering, Reverse},
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+/// Nodes count as even if their numbers of tasks differ by at most this fraction.
+const LOAD_TOLERANCE: usize = 10;
+/// Largest number of old and of new nodes whose pairs are compared. Each stands for all nodes with the same values of the
+/// service's placement preferences.
+const MAX_COMPARED: usize = 256;
+
+/// Service whose tasks may move.
+pub(super) struct Movable {
+    pub(super) service: Arc<Service>,
+    /// Number of its tasks on each node that has some.
+    counts: BTreeMap<NodeId, usize>,
+    /// Those that may move.
+    tasks: BTreeMap<NodeId, Vec<TaskId>>,
+    /// Bytes that its largest task uses.
+    memory: u64,
+    /// Nodes that get none of its tasks.
+    pub(super) avoided: BTreeSet<NodeId>,
+    /// False if only a shortage of memory moves its tasks.
+    pub(super) is_spread: bool,
+}
+
+impl Movable {
+    /// Returns whether the service has no running task during a move.
+    pub(super) fn is_interrupted(&self) -> bool {
+        let version = self.service.template_version;
+        self.counts.values().sum::<usize>() == 1 && !self.service.starts_successor_first(version, version)
+    }
+}
+
+/// Moves that a pass over all services looks for. Tasks first go from nodes above the mean to nodes below it, because other moves
+/// can be undone by later ones.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Pass {
+    Spread,
+    /// Both nodes are at least one task away from the mean.
+    Extremes,
+    /// The mean lies between the two nodes.
+    AcrossMean,
+    AnyLoad,
+}
+
+/// Node as one service sees it.
+struct Standing {
+    node: NodeId,
+    /// For each placement preference and then for the node itself: the number of the service's tasks in the node's group, and the
+    /// first node of this group.
+    groups: Vec<(usize, NodeId)>,
+    /// Tasks of all services.
+    load: usize,
+}
+
+impl Standing {
+    /// Returns the order of the nodes for a new task, the best first.
+    fn rank(&self) -> (Vec<usize>, usize, NodeId) {
+        (self.groups.iter().map(|(tasks, _)| *tasks).collect(), self.load, self.node)
+    }
+
+    /// Returns `Less` if the service is spread more evenly after a move from this node to `to`.
+    fn compare_spread(&self, to: &Standing) -> Ordering {
+        let different = self.groups.iter().zip(&to.groups).filter(|(old, new)| old.1 != new.1);
+        different
+            .map(|(old, new)| (new.0 + 1).cmp(&old.0))
+            .find(|order| order.is_ne())
+            .unwrap_or(Ordering::Equal)
+    }
+}
+
+/// Search for moves. Callers may narrow the public fields before they call [`Planner::plan`].
+pub(super) struct Planner {
+    /// State after the moves so far.
+    pub(super) state: State,
+    pub(super) memory: BTreeMap<NodeId, NodeMemory>,
+    pub(super) services: BTreeMap<ServiceId, Movable>,
+    /// Other replicated services, and services of which some tasks stay, with the reason.
+    pub(super) obstacles: BTreeMap<ServiceId, &'static str>,
+    /// Nodes that tasks may leave.
+    pub(super) sources: BTreeSet<NodeId>,
+    /// Nodes that may get tasks.
+    pub(super) targets: BTreeSet<NodeId>,
+    /// Nodes that are short of memory.
+    pub(super) short: BTreeSet<NodeId>,
+    /// Moves so far, each with the old node.
+    pub(super) moves: Vec<(RebalanceMove, NodeId)>,
+    max_moves: usize,
+}
+
+impl Planner {
+    pub(super) fn new(state: &State, memory: &BTreeMap<NodeId, NodeMemory>, max_moves: usize) -> Self {
+        let (locations, mut services, mut obstacles) =
+            (Locations::new(state), BTreeMap::new(), BTreeMap::new());
+        for service in state.services().filter(|service| is_replicated(service)) {
+            let mut obstacle =
+                find_service_obstacle(&locations, service).or_else(|| find_unrest(state, service));
+            if obstacle.is_none() {
+                let (movable, reason) = collect_tasks(state, service, memory);
+                services.insert(service.id, movable);
+                obstacle = reason;
+            }
+            obstacles.extend(obstacle.map(|reason| (service.id, reason)));
+        }
+        let sources: BTreeSet<NodeId> =
+            state.nodes().filter(|node| node.is_schedulable()).map(|node| node.id).collect();
+        let is_short = |node: &NodeId| memory.get(node).is_some_and(NodeMemory::is_short);
+        let (short, targets): (BTreeSet<NodeId>, BTreeSet<NodeId>) =
+            sources.iter().copied().partition(is_short);
+        let (state, memory) = (state.clone(), memory.clone());
+        Planner { state, memory, services, obstacles, sources, targets, short, moves: Vec::new(), max_moves }
+    }
+
+    /// Adds moves until none is an improvement, or there are enough.
+    pub(super) fn plan(&mut self) {
+        for node in self.short.clone() {
+            while !self.is_full()
+                && let Some((service, task, to)) = self.find_relief(node)
+            {
+                self.add_move(service, task, (node, to), RebalanceGoal::Memory);
+            }
+        }
+        let mut order: Vec<ServiceId> =
+            self.services.iter().filter(|(_, movable)| movable.is_spread).map(|(id, _)| *id).collect();
+        order.sort_by_cached_key(|id| self.services.get(id).is_some_and(Movable::is_interrupted));
+        // A move can free the room that one of an earlier pass lacked.
+        let passes = [Pass::Spread, Pass::Extremes, Pass::AcrossMean, Pass::AnyLoad];
+        while passes.into_iter().any(|pass| self.run_pass(&order, pass)) {}
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.moves.len() >= self.max_moves
+    }
+
+    /// Returns whether the pass has moved a task.
+    fn run_pass(&mut self, services: &[ServiceId], pass: Pass) -> bool {
+        let goal = if pass == Pass::Spread { RebalanceGoal::Spread } else { RebalanceGoal::Load };
+        let lowest_load =
+            self.targets.iter().map(|node| count_load(&self.state, *node)).min().unwrap_or(usize::MAX);
+        let mut has_moved = false;
+        for service in services {
+            while !self.is_full()
+                && let Some((task, from, to)) = self.find_move(*service, pass, lowest_load)
+            {
+                self.add_move(*service, task, (from, to), goal);
+                has_moved = true;
+            }
+        }
+        has_moved
+    }
+
+    /// Returns a task that leaves a node that is short of memory: the smallest one that is enough, or else the largest.
+    fn find_relief(&self, node: NodeId) -> Option<(ServiceId, TaskId, NodeId)> {
+        let memory = self.memory.get(&node).filter(|memory| memory.excess() > 0)?;
+        let mut tasks: Vec<(TaskId, u64)> =
+            memory.tasks.iter().map(|(task, bytes)| (*task, *bytes)).collect();
+        tasks.retain(|(_, bytes)| memory.is_noticeable(*bytes));
+        tasks.sort_by_key(|(_, bytes)| (*bytes < memory.excess(), bytes.abs_diff(memory.excess())));
+        tasks.into_iter().find_map(|(task, bytes)| {
+            let movable = self.services.get(&self.state.task(task)?.service)?;
+            movable.tasks.get(&node).filter(|tasks| tasks.contains(&task))?;
+            let locations = Locations::new(&self.state);
+            // A node without measurements may be short of memory too.
+            let targets = self.rank_nodes(movable).into_iter().filter(|to| {
+                self.memory.contains_key(&to.node)
+                    && self.can_take(&locations, movable, (task, bytes), to.node)
+            });
+            Some((movable.service.id, task, targets.min_by_key(Standing::rank)?.node))
+        })
+    }
+
+    /// Returns the best move of a service in a pass: the task, its node and its new node.
+    fn find_move(
+        &self,
+        service: ServiceId,
+        pass: Pass,
+        lowest_load: usize,
+    ) -> Option<(TaskId, NodeId, NodeId)> {
+        let movable = self.services.get(&service)?;
+        let has_preferences = !movable.service.spec.template.placement.preferences.is_empty();
+        // Most services need no look at every node.
+        let may_gain = match pass {
+            Pass::Spread => has_preferences || movable.counts.values().any(|tasks| *tasks > 1),
+            _ => movable.tasks.keys().any(|node| is_uneven(count_load(&self.state, *node), lowest_load)),
+        };
+        let any_task = *movable.tasks.values().flatten().next().filter(|_| may_gain)?;
+        let (locations, nodes) = (Locations::new(&self.state), self.rank_nodes(movable));
+        let is_source =
+            |from: &&Standing| self.sources.contains(&from.node) && movable.tasks.contains_key(&from.node);
+        let mut sources: Vec<&Standing> = nodes.iter().filter(is_source).collect();
+        let mut targets: Vec<&Standing> = nodes
+            .iter()
+            .filter(|to| self.can_take(&locations, movable, (any_task, movable.memory), to.node))
+            .collect();
+        let loads: BTreeMap<NodeId, usize> =
+            sources.iter().chain(&targets).map(|node| (node.node, node.load)).collect();
+        let (total, count) = (loads.values().sum::<usize>(), loads.len().max(1));
+        let (below, above) = (total / count, total.div_ceil(count));
+        let is_gain = |from: &Standing, to: &Standing| {
+            let is_wanted = match pass {
+                Pass::Spread => return from.compare_spread(to).is_lt(),
+                Pass::Extremes => from.load > above && to.load < below,
+                Pass::AcrossMean => from.load > below && to.load < above,
+                Pass::AnyLoad => true,
+            };
+            is_wanted && is_uneven(from.load, to.load) && from.compare_spread(to).is_le()
+        };
+        sources.sort_by_cached_key(|from| Reverse(from.rank()));
+        targets.sort_by_cached_key(|to| to.rank());
+        let targets = keep_first_of_groups(targets);
+        let (from, to) = keep_first_of_groups(sources).into_iter().find_map(|from| {
+            let to = targets.iter().find(|to| from.node != to.node && is_gain(from, to))?;
+            Some((from.node, to.node))
+        })?;
+        // The last one may have come with this plan. Another node for it is no further move.
+        Some((*movable.tasks.get(&from)?.last()?, from, to))
+    }
+
+    /// Returns all nodes as a service sees them.
+    fn rank_nodes(&self, movable: &Movable) -> Vec<Standing> {
+        let nodes: Vec<&Arc<Node>> = self.state.nodes().collect();
+        let count = |node: NodeId| movable.counts.get(&node).copied().unwrap_or(0);
+        let create =
+            |node: NodeId| Standing { node, groups: Vec::new(), load: count_load(&self.state, node) };
+        let mut standings: Vec<Standing> = nodes.iter().map(|node| create(node.id)).collect();
+        for preference in &movable.service.spec.template.placement.preferences {
+            // Each preference divides the groups of the one before.
+            let keys: Vec<_> = (nodes.iter().zip(&standings))
+                .map(|(node, standing)| {
+                    (standing.groups.last().map(|group| group.1), get_property(&preference.spread, node))
+                })
+                .collect();
+            let mut groups = BTreeMap::new();
+            for (key, node) in keys.iter().zip(&nodes) {
+                groups.entry(key).or_insert((0, node.id)).0 += count(node.id);
+            }
+            for (key, standing) in keys.iter().zip(&mut standings) {
+                standing.groups.extend(groups.get(key).copied());
+            }
+        }
+        standings.iter_mut().for_each(|standing| standing.groups.push((count(standing.node), standing.node)));
+        standings
+    }
+
+    /// Returns whether a node can get a task that uses these bytes.
+    fn can_take(
+        &self,
+        locations: &Locations<'_>,
+        movable: &Movable,
+        (task, bytes): (TaskId, u64),
+        to: NodeId,
+    ) -> bool {
+        let Some((task, node)) = self.state.task(task).zip(self.state.node(to)) else { return false };
+        let template = &movable.service.spec.template;
+        // The scheduler keeps processors and memory free for the tasks that need a node's devices.
+        let strands_devices =
+            !node.description.devices.is_empty() && template.resources.reservations != Reservation::default();
+        let candidate = Candidate { template, service: task.service, slot: task.slot };
+        self.targets.contains(&to)
+            && !movable.avoided.contains(&to)
+            && !strands_devices
+            && self.memory.get(&to).is_none_or(|memory| memory.has_room(bytes))
+            && check_feasibility(candidate, node, &self.state.load(to), locations).is_ok()
+    }
+
+    fn add_move(
+        &mut self,
+        service: ServiceId,
+        task: TaskId,
+        (from, to): (NodeId, NodeId),
+        goal: RebalanceGoal,
+    ) {
+        let Some((movable, found)) = self.services.get_mut(&service).zip(self.state.task(task)) else {
+            return;
+        };
+        let slot = found.slot;
+        let newest = self.state.slot_tasks(service, slot).last().map_or(task, |newest| newest.id);
+        let candidate = Candidate { template: &movable.service.spec.template, service, slot };
+        let mut events = Locations::new(&self.state).add_placement(candidate, to);
+        events.push(Event::TaskMoved { id: task, node: to });
+        events.iter().for_each(|event| apply(&mut self.state, event));
+
+        movable.counts.entry(from).and_modify(|count| *count -= 1);
+        movable.counts.retain(|_, count| *count > 0);
+        *movable.counts.entry(to).or_default() += 1;
+        movable.tasks.entry(from).or_default().retain(|other| *other != task);
+        movable.tasks.retain(|_, tasks| !tasks.is_empty());
+        movable.tasks.entry(to).or_default().push(task);
+
+        let measured = self.memory.get_mut(&from).and_then(|memory| {
+            let bytes = memory.tasks.remove(&task)?;
+            memory.used = memory.used.saturating_sub(bytes);
+            Some(bytes)
+        });
+        if let Some(memory) = self.memory.get_mut(&to) {
+            let bytes = measured.unwrap_or(movable.memory);
+            memory.used = memory.used.saturating_add(bytes);
+            memory.tasks.insert(task, bytes);
+        }
+
+        let earlier =
+            self.moves.iter().position(|(step, _)| step.task == task).map(|at| self.moves.remove(at));
+        let (goal, from) = earlier.map_or((goal, from), |(step, origin)| (step.goal, origin));
+        if from != to {
+            self.moves.push((RebalanceMove { task, newest, to, goal }, from));
+        }
+    }
+}
+
+/// Returns the number of a node's tasks that are to stay.
+pub(super) fn count_load(state: &State, node: NodeId) -> usize {
+    state.find_load(node).map_or(0, NodeLoad::count_all_wanted_tasks)
+}
+
+fn is_uneven(high: usize, low: usize) -> bool {
+    // Tests activate this bug to prove that the simulation detects it.
+    let tolerated = if planted_bugs::is_active(Bug::RebalancingNeverRests) { 0 } else { 1 };
+    high.saturating_sub(low) > (high / LOAD_TOLERANCE).max(tolerated)
+}
+
+/// Keeps the first node of those that have the same values of all preferences. No other one is better.
+fn keep_first_of_groups(mut nodes: Vec<&Standing>) -> Vec<&Standing> {
+    let mut seen = BTreeSet::new();
+    nodes.retain(|node| seen.insert(node.groups.iter().rev().nth(1).map(|group| group.1)));
+    nodes.truncate(MAX_COMPARED);
+    nodes
+}
+
+/// Returns a reason if the nodes of a service's tasks are about to change anyway.
+fn find_unrest(state: &State, service: &Service) -> Option<&'static str> {
+    let mut placed = state.tasks_of(service.id).filter(|task| task.is_wanted() && task.node.is_some());
+    let mut previous_slot = None;
+    let is_restless = placed.any(|task| {
+        task.status.state != TaskState::Running || previous_slot.replace(task.slot) == Some(task.slot)
+    });
+    is_restless.then_some("some of its tasks are starting")
+}
+
+/// Returns the tasks of a service, and the reason if some have to stay.
+fn collect_tasks(
+    state: &State,
+    service: &Arc<Service>,
+    memory: &BTreeMap<NodeId, NodeMemory>,
+) -> (Movable, Option<&'static str>) {
+    let template = &service.spec.template;
+    let mut movable = Movable {
+        service: service.clone(),
+        counts: BTreeMap::new(),
+        tasks: BTreeMap::new(),
+        memory: 0,
+        avoided: BTreeSet::new(),
+        is_spread: template.placement.strategy == Strategy::Spread,
+    };
+    let mut obstacle = None;
+    for task in state.tasks_of(service.id).filter(|task| task.is_wanted()) {
+        let Some(node) = task.node else { continue };
+        *movable.counts.entry(node).or_default() += 1;
+        let bytes = memory.get(&node).and_then(|memory| memory.estimate(task.id));
+        movable.memory = movable.memory.max(bytes.unwrap_or(template.resources.reservations.memory));
+        match find_task_obstacle(state, task) {
+            Some(reason) => obstacle = Some(reason),
+            None => movable.tasks.entry(node).or_default().push(task.id),
+        }
+    }
+    (movable, obstacle)
+}

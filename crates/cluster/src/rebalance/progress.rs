@@ -1,0 +1,119 @@
+//! Follows the moves of a plan. Their progress is in the tasks alone, so any leader can answer.
+
+use super::check_move;
+use crate::{
+    ids::{ServiceId, Timestamp},
+    model::{FailureAction, NodeState, RebalanceMove, Service, Task, TaskState},
+    state::{Locations, State},
+};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Progress of one move.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum MoveProgress {
+    /// It may start now.
+    Due,
+    /// It waits for other moves.
+    Waiting,
+    /// The successor exists, and has not taken over for long enough yet.
+    Moving,
+    /// The successor has taken over.
+    Done,
+    /// The successor has ended too early, for this reason.
+    Failed(String),
+    /// It does not start, for this reason.
+    Skipped(String),
+}
+
+/// Returns the progress of each move of a plan.
+#[must_use]
+pub fn follow_moves(state: &State, moves: &[RebalanceMove], now: Timestamp) -> Vec<MoveProgress> {
+    let started: Vec<_> = moves.iter().map(|step| follow_successor(state, *step, now)).collect();
+    let has_failed = |(_, progress): &&(ServiceId, MoveProgress)| matches!(progress, MoveProgress::Failed(_));
+    let failed: BTreeSet<ServiceId> =
+        started.iter().flatten().filter(has_failed).map(|(id, _)| *id).collect();
+    let (locations, mut turns) = (Locations::new(state), BTreeMap::<ServiceId, usize>::new());
+    // A move may need the room that an earlier one frees.
+    let mut follows_unfinished = false;
+    let mut all = Vec::with_capacity(moves.len());
+    for (step, started) in moves.iter().zip(started) {
+        let progress =
+            match started.map(|(_, progress)| progress).ok_or_else(|| check_move(&locations, *step)) {
+                Ok(progress) => progress,
+                Err(Err(_)) if follows_unfinished => MoveProgress::Waiting,
+                Err(Err(obstacle)) => MoveProgress::Skipped(obstacle.0),
+                Err(Ok(checked)) => {
+                    let service = checked.service;
+                    let free =
+                        turns.entry(service.id).or_insert_with(|| count_free_turns(state, service, now));
+                    let goes_on = service.active_update_config().failure_action == FailureAction::Continue;
+                    if failed.contains(&service.id) && !goes_on {
+                        MoveProgress::Skipped("another move of its service has failed".to_owned())
+                    } else if *free == 0 {
+                        MoveProgress::Waiting
+                    } else {
+                        *free -= 1;
+                        MoveProgress::Due
+                    }
+                }
+            };
+        follows_unfinished |=
+            matches!(progress, MoveProgress::Due | MoveProgress::Waiting | MoveProgress::Moving);
+        all.push(progress);
+    }
+    all
+}
+
+/// Returns the service and the progress of a move that has started.
+fn follow_successor(state: &State, step: RebalanceMove, now: Timestamp) -> Option<(ServiceId, MoveProgress)> {
+    let task = state.task(step.task).or_else(|| state.task(step.newest))?;
+    let service = state.service(task.service)?;
+    let mut later = state.slot_tasks(task.service, task.slot).filter(|other| other.id > step.newest);
+    let successor = later.next().filter(|next| next.rebalances && next.node == Some(step.to))?;
+    let monitor = service.active_update_config().monitor;
+    let has_crashed =
+        matches!(successor.status.state, TaskState::Complete | TaskState::Failed | TaskState::Rejected);
+    let has_worked = successor
+        .status
+        .running
+        .is_some_and(|running| !has_crashed || successor.status.since.millis_since(running) > monitor);
+    let progress = if is_moving(state, successor, now) {
+        MoveProgress::Moving
+    } else if has_worked {
+        MoveProgress::Done
+    } else {
+        let reason = state.explain_end(successor, &successor.status.message);
+        let detail = if reason.is_empty() { reason } else { format!(": {reason}") };
+        MoveProgress::Failed(format!("the new task does not run{detail}"))
+    };
+    Some((service.id, progress))
+}
+
+/// Returns whether a task is the successor in a move that has not ended: it has not run for the time between two batches of an
+/// update, or the previous task still runs.
+pub(super) fn is_moving(state: &State, task: &Task, now: Timestamp) -> bool {
+    if !task.rebalances || !task.is_wanted() {
+        return false;
+    }
+    let batch_time =
+        state.service(task.service).map_or(0, |service| service.active_update_config().batch_time());
+    let is_live = |other: &Task| {
+        let node = other.node.and_then(|node| state.node(node));
+        !other.is_final() && node.is_some_and(|node| node.status.state != NodeState::Down)
+    };
+    task.status.running.is_none_or(|running| now.max(state.now()) < running.plus(batch_time))
+        || state.slot_tasks(task.service, task.slot).any(|other| other.id < task.id && is_live(other))
+}
+
+/// Returns how many more tasks of a service may move now. Slots without a running task count like moves, so that a rebalancing
+/// does not take the last tasks of a service in trouble.
+pub(crate) fn count_free_turns(state: &State, service: &Service, now: Timestamp) -> usize {
+    let parallelism = match service.active_update_config().parallelism {
+        0 => return usize::MAX,
+        slots => slots as usize,
+    };
+    let is_starting =
+        |task: &Task| task.is_wanted() && task.node.is_some() && task.status.state < TaskState::Running;
+    let busy = state.tasks_of(service.id).filter(|task| is_starting(task) || is_moving(state, task, now));
+    parallelism.saturating_sub(busy.count())
+}

@@ -1,0 +1,67 @@
+//! `wharf plan --without-node` and `wharf node check-loss`: what happens if a node is lost.
+
+use super::rebalance::{count_tasks, set_balance};
+use crate::{
+    cli::{Format, Switch},
+    client::{Client, explain_unknown_call},
+    failure::Result,
+    output::{Table, print_line, print_value, sanitize},
+};
+use wharf_proto::v1::{NodeLossPlan, PlanNodeLossRequest};
+
+/// Prints where the tasks of `nodes` would go.
+///
+/// # Errors
+/// If the cluster rejects the request.
+pub(crate) async fn plan(client: &Client, nodes: &[String], format: Format) -> Result<()> {
+    let explain = |status| explain_unknown_call(status, "cannot plan the loss of a node");
+    let request = &PlanNodeLossRequest { nodes: nodes.to_vec() };
+    let plan = client
+        .call(|mut api| async move { api.plan_node_loss(request.clone()).await.map_err(explain) })
+        .await?;
+    match format {
+        Format::Table | Format::Wide => print_line(&describe_plan(&plan, &nodes.join(" and "))),
+        Format::Json | Format::Yaml => print_value(&plan, format),
+        Format::Name => {
+            plan.tasks.iter().filter(|task| task.stranded).try_for_each(|task| print_line(&task.name))
+        }
+    }
+}
+
+fn describe_plan(plan: &NodeLossPlan, nodes: &str) -> String {
+    if plan.tasks.is_empty() {
+        return format!("without {nodes}, no task would move");
+    }
+    let mut table = Table::new(&["TASK", "NODE", "NEW NODE", "REASON"]);
+    for task in &plan.tasks {
+        let new_node = match &*task.new_node {
+            "" if task.stranded => "no place",
+            "" => "not needed",
+            node => node,
+        };
+        table.add_row(vec![
+            task.name.clone(),
+            task.node.clone(),
+            new_node.to_owned(),
+            sanitize(&task.reason),
+        ]);
+    }
+    let moved = count_tasks(plan.tasks.iter().filter(|task| !task.new_node.is_empty()).count());
+    let result = match plan.tasks.iter().filter(|task| task.stranded).count() {
+        0 => "and none would be left without a place".to_owned(),
+        stranded => format!("and {stranded} would find no place"),
+    };
+    format!("{}\n\nwithout {nodes}, {moved} would move, {result}", table.render().trim_end())
+}
+
+/// Sets whether the loss of each node is checked, and prints that.
+///
+/// # Errors
+/// If the cluster rejects the request.
+pub(super) async fn set_check(client: &Client, switch: Option<Switch>) -> Result<()> {
+    let settings = set_balance(client, None, switch.map(|switch| switch == Switch::On)).await?;
+    print_line(match settings.checks_node_loss {
+        true => "the check is on: wharf status lists each node whose tasks would find no other place",
+        false => "the check is off",
+    })
+}

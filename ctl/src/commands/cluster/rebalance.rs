@@ -1,0 +1,208 @@
+//! `wharf rebalance`: shows the moves that even out the load of the nodes, and makes them.
+
+use crate::{
+    cli::{Format, Rebalance, Switch},
+    client::{Client, explain_unknown_call, request_id},
+    commands::{confirm, tasks::moves::request_move},
+    failure::{Failure, Result},
+    names::{self, ResolvedName},
+    output::{Table, print_line, print_value, sanitize},
+};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+use tonic::Status;
+use wharf_cluster::{keywords::Keyword, model::RebalanceGoal};
+use wharf_proto::v1::{
+    BalanceSettings, PlanRebalanceRequest, RebalanceMove, RebalancePlan, RebalanceRequest, RebalancedNode,
+    RebalancedService, SetBalanceRequest, Task, rebalance_progress::Stage,
+};
+
+const DEFAULT_STABLE_TIME: Duration = Duration::from_secs(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
+
+/// Runs the command.
+///
+/// # Errors
+/// If the cluster rejects a request, or a planned task has not moved.
+pub(crate) async fn rebalance(client: &Client, args: Rebalance, wait_timeout: Duration) -> Result<()> {
+    if let Some(switch) = args.auto {
+        return set_automatic(client, switch, args.stable_for).await;
+    }
+    let request = &PlanRebalanceRequest { names: resolve_names(client, &args.names).await?, live: args.live };
+    let plan = client
+        .call(|mut api| async move { api.plan_rebalance(request.clone()).await.map_err(explain) })
+        .await?;
+    match args.output {
+        Format::Table | Format::Wide => print_line(&describe_plan(&plan))?,
+        Format::Json | Format::Yaml => print_value(&plan, args.output)?,
+        Format::Name => plan.moves.iter().try_for_each(|step| print_line(&step.name))?,
+    }
+    if args.dry_run || plan.moves.is_empty() {
+        return Ok(());
+    }
+    let tasks = count_tasks(plan.moves.len());
+    confirm(&format!("Move {tasks}?"), args.yes).await?;
+    let (moved, advice) = match args.live {
+        true => {
+            (move_with_memory(client, &plan.moves).await?, "to replace the others instead: wharf rebalance")
+        }
+        false => (
+            replace(client, &plan.moves, wait_timeout).await?,
+            "to see where the others run: wharf get tasks",
+        ),
+    };
+    if moved < plan.moves.len() {
+        return Err(Failure::failed(format!("moved {moved} of {tasks}; {advice}")));
+    }
+    print_line(&format!("moved {tasks}"))
+}
+
+fn explain(status: Status) -> Status {
+    explain_unknown_call(status, "cannot rebalance yet")
+}
+
+pub(super) fn count_tasks(count: usize) -> String {
+    if count == 1 { "1 task".to_owned() } else { format!("{count} tasks") }
+}
+
+async fn resolve_names(client: &Client, given: &[String]) -> Result<Vec<String>> {
+    if given.is_empty() {
+        return Ok(Vec::new());
+    }
+    let convert = |named| match named {
+        ResolvedName::Stack(name) | ResolvedName::Service(name) => Ok(name),
+        ResolvedName::Task(name) => {
+            Err(Failure::usage(format!("{name} is a task; to move it: wharf move {name} --to NODE")))
+        }
+    };
+    names::resolve(client, given).await?.into_iter().map(convert).collect()
+}
+
+/// Has the leader start each move when its turn has come, and prints the results. Returns the number of moved tasks.
+async fn replace(client: &Client, moves: &[RebalanceMove], wait_timeout: Duration) -> Result<usize> {
+    let (mut stages, mut last_change) = (vec![Stage::Waiting; moves.len()], Instant::now());
+    loop {
+        let request = RebalanceRequest { request_id: request_id(), moves: moves.to_vec() };
+        let response =
+            client.write(request, |mut api, request| async move { api.rebalance(request).await }).await?;
+        for ((step, known), progress) in moves.iter().zip(&mut stages).zip(&response.moves) {
+            let stage = progress.stage();
+            if std::mem::replace(known, stage) == stage {
+                continue;
+            }
+            last_change = Instant::now();
+            let (RebalanceMove { name, to, .. }, reason) = (step, sanitize(&progress.reason));
+            match stage {
+                Stage::Waiting | Stage::Moving => {}
+                Stage::Done => print_line(&format!("task {name} is now on {to}"))?,
+                Stage::Failed => eprintln!("the move of {name} to {to} has failed: {reason}"),
+                Stage::Skipped => eprintln!("task {name} stays: {reason}"),
+            }
+        }
+        if !stages.iter().any(|stage| matches!(stage, Stage::Waiting | Stage::Moving)) {
+            return Ok(stages.iter().filter(|stage| **stage == Stage::Done).count());
+        }
+        if last_change.elapsed() > wait_timeout {
+            return Err(Failure::failed(format!(
+                "no move has ended for {}; those that have begun go on, and no other one starts; to see them: wharf get tasks",
+                humantime::format_duration(wait_timeout)
+            )));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Moves one task after the other, and prints the results. Returns the number of moved tasks.
+async fn move_with_memory(client: &Client, moves: &[RebalanceMove]) -> Result<usize> {
+    let mut moved = 0;
+    for step in moves {
+        let task = Task { id: step.task_id.clone(), name: step.name.clone(), ..Task::default() };
+        match request_move(client, &task, &step.to, false).await? {
+            Ok(()) => {
+                moved += 1;
+                print_line(&format!("task {} is now on {}", step.name, step.to))?;
+            }
+            Err(refusal) => eprintln!("{}", sanitize(refusal.message())),
+        }
+    }
+    Ok(moved)
+}
+
+fn describe_plan(plan: &RebalancePlan) -> String {
+    let mut parts = Vec::new();
+    if plan.moves.is_empty() {
+        parts.push("no move would improve the balance".to_owned());
+    } else {
+        let mut moves = Table::new(&["TASK", "FROM", "TO", "REASON"]);
+        for step in &plan.moves {
+            let reason = RebalanceGoal::from_keyword(&step.goal).map_or(&*step.goal, |goal| goal.explain());
+            moves.add_row(vec![step.name.clone(), step.from.clone(), step.to.clone(), reason.to_owned()]);
+        }
+        let mut services = Table::new(&["SERVICE", "NODES", "MOST ON ONE"]);
+        plan.services.iter().for_each(|service| services.add_row(describe_service(service)));
+        let mut nodes = Table::new(&["NODE", "TASKS", "MEMORY"]);
+        plan.nodes.iter().for_each(|node| nodes.add_row(describe_node(node)));
+        parts.extend([moves, services, nodes].map(|table| table.render().trim_end().to_owned()));
+    }
+    let interrupted = plan.services.iter().filter(|service| service.interrupted);
+    let mut notes: Vec<String> =
+        interrupted.map(|service| format!("{} is down while its only task moves", service.name)).collect();
+    notes.extend(
+        plan.staying.iter().map(|(service, reason)| format!("{service} stays: {}", sanitize(reason))),
+    );
+    let short = plan.nodes.iter().filter(|node| node.stays_short);
+    notes.extend(short.map(|node| format!("node {} stays short of memory", node.name)));
+    notes.extend(plan.incomplete.then(|| "the plan is full; another one may find more moves".to_owned()));
+    parts.extend((!notes.is_empty()).then(|| notes.join("\n")));
+    parts.join("\n\n")
+}
+
+fn describe_change(before: u64, after: u64, unit: &str) -> String {
+    if before == after { format!("{before}{unit}") } else { format!("{before}{unit} -> {after}{unit}") }
+}
+
+fn describe_service(service: &RebalancedService) -> Vec<String> {
+    vec![
+        service.name.clone(),
+        describe_change(service.nodes_before, service.nodes_after, ""),
+        describe_change(service.most_tasks_before, service.most_tasks_after, ""),
+    ]
+}
+
+fn describe_node(node: &RebalancedNode) -> Vec<String> {
+    let memory = node.memory_percent_before.zip(node.memory_percent_after);
+    vec![
+        node.name.clone(),
+        describe_change(node.tasks_before, node.tasks_after, ""),
+        memory.map_or_else(|| "-".to_owned(), |(before, after)| describe_change(before, after, "%")),
+    ]
+}
+
+async fn set_automatic(client: &Client, switch: Option<Switch>, stable_time: Option<Duration>) -> Result<()> {
+    if stable_time.is_some() && switch != Some(Switch::On) {
+        return Err(Failure::usage("--stable-for needs --auto on"));
+    }
+    // The leader checks the limits. 0 would mean off.
+    let millis =
+        u64::try_from(stable_time.unwrap_or(DEFAULT_STABLE_TIME).as_millis()).unwrap_or(u64::MAX).max(1);
+    let stable_millis = switch.map(|switch| if switch == Switch::On { millis } else { 0 });
+    print_line(&match set_balance(client, stable_millis, None).await?.stable_millis {
+        0 => "automatic rebalancing is off".to_owned(),
+        millis => format!(
+            "automatic rebalancing is on, between nodes that have been stable for {}",
+            humantime::format_duration(Duration::from_millis(millis))
+        ),
+    })
+}
+
+/// Changes the given settings, and returns all.
+pub(super) async fn set_balance(
+    client: &Client,
+    stable_millis: Option<u64>,
+    checks_node_loss: Option<bool>,
+) -> Result<BalanceSettings> {
+    let request = SetBalanceRequest { request_id: request_id(), stable_millis, checks_node_loss };
+    client
+        .write(request, |mut api, request| async move { api.set_balance(request).await.map_err(explain) })
+        .await
+}
