@@ -8,7 +8,11 @@ use wharf_tests::sim::{
     checks::Check,
     options::Options,
     run::{choose_options, run_seed_with_options},
-    scenario::{run_deposed_leader_scenario, sources::run_source_scenario},
+    scenario::{
+        automation::{Automation, run_automation_scenario},
+        run_deposed_leader_scenario,
+        sources::run_source_scenario,
+    },
     trace::TraceMode,
 };
 
@@ -38,6 +42,7 @@ fn suitable_checks(bug: Bug) -> &'static [Check] {
         Bug::WritersOverlap => &[Check::TwoWriters],
         Bug::StoppedWithoutReplacement => &[Check::StoppedWithoutReplacement],
         Bug::MonitorIgnored => &[Check::BatchTooEarly],
+        Bug::RebalancingNeverRests => &[Check::NoRest],
         Bug::FailedVersionRestored => &[Check::FailedVersionRestored],
         Bug::DirectoriesIgnored => &[Check::EmptyDirectory],
         Bug::LostRunRepeated => &[Check::RunRepeated],
@@ -116,8 +121,8 @@ macro_rules! test_bugs {
 
         #[test]
         fn every_bug_has_a_test() {
-            // The last two have separate tests.
-            let mut tested = vec![$(Bug::$bug,)* Bug::RemovedUnconfirmed, Bug::DeploymentRepeated];
+            // The last three have separate tests.
+            let mut tested = vec![$(Bug::$bug,)* Bug::RemovedUnconfirmed, Bug::DeploymentRepeated, Bug::RebalancingNeverRests];
             tested.sort();
             assert_eq!(tested, Bug::ALL);
         }
@@ -168,4 +173,15 @@ fn a_commit_that_is_applied_twice_is_found() {
     activate(None);
     let check = found.expect("a seed triggers the bug").check;
     assert!(suitable_checks(Bug::DeploymentRepeated).contains(&check), "{check}");
+}
+
+#[test]
+fn tasks_that_move_back_and_forth_are_found() {
+    activate(Some(Bug::RebalancingNeverRests));
+    let automation = Automation { rebalances: true, ..Automation::default() };
+    let mut checks =
+        (1..20).filter_map(|seed| run_automation_scenario(seed, automation).err()).map(|found| found.check);
+    let is_found = checks.any(|check| suitable_checks(Bug::RebalancingNeverRests).contains(&check));
+    activate(None);
+    assert!(is_found);
 }

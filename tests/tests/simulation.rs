@@ -5,7 +5,11 @@
 use std::num::NonZero;
 use wharf_tests::sim::{
     run::{run_seed, run_seed_with_trace},
-    scenario::{distance::DistantCluster, sources::run_source_scenario},
+    scenario::{
+        automation::{Automation, run_automation_scenario},
+        distance::DistantCluster,
+        sources::run_source_scenario,
+    },
     stats::Stats,
     time::MILLI,
     trace::TraceMode,
@@ -62,6 +66,28 @@ fn faults_repeat_no_deployment_of_a_source_and_lose_none() {
         "{deployed} commits deployed, {rolled_back} rolled back, {takeovers} taken over by another leader"
     );
     assert!(deployed > 0 && rolled_back > 0 && takeovers > 0);
+}
+
+#[test]
+fn scaling_rebalancing_and_displacing_come_to_rest() {
+    let (first, none) = (read_number("WHARF_SIM_FIRST").unwrap_or(1), Automation::default());
+    let (mut scalings, mut moves, mut reliefs, mut displacements) = (0, 0, 0, 0);
+    for seed in first..first + read_number("WHARF_SIM_SEEDS").unwrap_or(0).max(6) {
+        let automation = match seed % 6 {
+            1 => Automation { scales: true, ..none },
+            3 => Automation { rebalances: true, ..none },
+            5 => Automation { displaces: true, ..none },
+            _ => Automation::ALL,
+        };
+        let changes = run_automation_scenario(seed, automation)
+            .unwrap_or_else(|violation| panic!("seed {seed}, {automation:?}: {violation:?}"));
+        scalings += changes.scalings;
+        moves += changes.moves;
+        reliefs += changes.reliefs;
+        displacements += changes.displacements;
+    }
+    println!("{scalings} scalings, {moves} moves ({reliefs} for memory), {displacements} displaced tasks");
+    assert!(scalings > 0 && moves > 0 && displacements > 0);
 }
 
 #[test]

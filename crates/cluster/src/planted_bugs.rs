@@ -60,7 +60,7 @@ pub enum Bug {
 
 impl Bug {
     /// All bugs.
-    pub const ALL: [Bug; 25] = [
+    pub const ALL: [Bug; 26] = [
         Bug::SentBeforeDurable,
         Bug::VoteForgotten,
         Bug::RequestsForgotten,

@@ -92,6 +92,10 @@ pub enum Check {
     DeploymentRepeated,
     /// A commit of a source has no result, has failed although it works, or is not what its stack has.
     DeploymentLost,
+    /// A rebalancing moved a task to a place that is no better, or stopped it before its successor could take over.
+    MovedInVain,
+    /// Scaling, rebalancing or displacing go on although nothing changes any more.
+    NoRest,
     /// A replica lost entries that it had acknowledged.
     LogLost,
     /// A replica stopped because of an error.
@@ -131,6 +135,8 @@ impl fmt::Display for Check {
             Check::FailedVersionRestored => "a version that had failed was restored",
             Check::DeploymentRepeated => "a commit was applied twice",
             Check::DeploymentLost => "the deployment of a commit was lost",
+            Check::MovedInVain => "a task was moved in vain",
+            Check::NoRest => "the cluster did not come to rest",
             Check::LogLost => "a replica lost its log",
             Check::ReplicaStopped => "a replica stopped by itself",
             Check::Panic => "a panic",

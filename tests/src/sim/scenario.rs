@@ -100,6 +100,7 @@ pub fn run_deposed_leader_scenario() -> Option<Violation> {
     world.violation
 }
 
+pub mod automation;
 pub mod distance;
 #[cfg(test)]
 mod lost_nodes;

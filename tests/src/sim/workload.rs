@@ -37,7 +37,7 @@ pub enum Operation {
 /// Names of the stacks.
 const STACKS: [&str; 2] = ["blog", "shop"];
 /// Name of the volume on a shared file system in each stack.
-const SHARED_VOLUME: &str = "share";
+pub(super) const SHARED_VOLUME: &str = "share";
 /// End of the name of the volume that clients move in each stack. Only the service `api` uses it.
 const MOVED_VOLUME: &str = "_moved";
 /// Number of random pairs of a task and a node among which a client looks for a possible move.
@@ -66,7 +66,7 @@ fn choose_mounts(rng: &mut Rng, stack: &str) -> Vec<Mount> {
 }
 
 /// Returns the volumes that a stack declares.
-fn declare_volumes(stack: &str) -> BTreeMap<String, VolumeSpec> {
+pub(super) fn declare_volumes(stack: &str) -> BTreeMap<String, VolumeSpec> {
     let options = [("type", "nfs"), ("device", ":/exports"), ("o", "addr=10.0.0.1")];
     let options = options.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
     let shared = VolumeSpec { options, ..VolumeSpec::default() };

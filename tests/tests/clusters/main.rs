@@ -63,6 +63,7 @@ mod project_files;
 mod published_compose_files;
 mod published_dockerfiles;
 mod real_servers;
+mod rebalance;
 mod registries;
 mod restic_confinement;
 mod rootless;

@@ -236,8 +236,11 @@ fn each_kind_of_problem_is_listed_and_reported_and_ends() {
     let project = "com.docker.compose.project=blog";
     cluster.docker().run_ok(&["run", "-d", "--name", "blog-web-1", "--label", project, &image, "false"]);
     break_machines(&mut cluster, &observer);
+    cluster.run_line("node check-loss on");
     observer.expect(&cluster, STACK_PROBLEMS);
     check_other_readers(&cluster, &observer);
+    observer.expect(&cluster, &["node-needed:a3"]);
+    cluster.run_line("node check-loss off");
 
     // Problems end with their stacks, and the others with their causes.
     for name in SOURCES {

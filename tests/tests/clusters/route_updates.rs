@@ -15,7 +15,7 @@ use std::{
 };
 use wharf_tests::{Cluster, find_route_tool, program_directory, wait_until};
 
-fn apply_version(cluster: &Cluster, image: &str, version: u32, replicas: u32, order: &str) {
+pub(crate) fn apply_version(cluster: &Cluster, image: &str, version: u32, replicas: u32, order: &str) {
     let (app, libraries) =
         (concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clusters/routes/app.py"), find_route_tool("app"));
     cluster.apply(&format!(
@@ -36,7 +36,7 @@ services:
 }
 
 /// Runs `change` while clients send requests of all kinds. Returns the number of tasks that have answered.
-fn run_under_load(cluster: &mut Cluster, change: impl FnOnce(&mut Cluster)) -> u64 {
+pub(crate) fn run_under_load(cluster: &mut Cluster, change: impl FnOnce(&mut Cluster)) -> u64 {
     for (agent, url) in [(0, "https://app.test/"), (1, "https://app.test/")] {
         let authority = wait_until(
             "the cluster has an authority",

@@ -35,6 +35,8 @@ pub(super) struct Movable {
     tasks: BTreeMap<NodeId, Vec<TaskId>>,
     /// Bytes that its largest task uses.
     memory: u64,
+    /// True once the plan has moved one of them.
+    has_moves: bool,
     /// Nodes that get none of its tasks.
     pub(super) avoided: BTreeSet<NodeId>,
     /// False if only a shortage of memory moves its tasks.
@@ -54,6 +56,9 @@ impl Movable {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Pass {
     Spread,
+    /// Moves of the plan get another new node, or another old one. That adds no move.
+    OtherTarget,
+    OtherSource,
     /// Both nodes are at least one task away from the mean.
     Extremes,
     /// The mean lies between the two nodes.
@@ -142,7 +147,14 @@ impl Planner {
             self.services.iter().filter(|(_, movable)| movable.is_spread).map(|(id, _)| *id).collect();
         order.sort_by_cached_key(|id| self.services.get(id).is_some_and(Movable::is_interrupted));
         // A move can free the room that one of an earlier pass lacked.
-        let passes = [Pass::Spread, Pass::Extremes, Pass::AcrossMean, Pass::AnyLoad];
+        let passes = [
+            Pass::Spread,
+            Pass::OtherTarget,
+            Pass::OtherSource,
+            Pass::Extremes,
+            Pass::AcrossMean,
+            Pass::AnyLoad,
+        ];
         while passes.into_iter().any(|pass| self.run_pass(&order, pass)) {}
     }
 
@@ -160,11 +172,26 @@ impl Planner {
             while !self.is_full()
                 && let Some((task, from, to)) = self.find_move(*service, pass, lowest_load)
             {
-                self.add_move(*service, task, (from, to), goal);
+                // A task that was to leave the new node stays there, and this one takes its place.
+                let replaced = self.list_moves(*service).find(|(_, origin)| *origin == to).copied();
+                match replaced {
+                    Some((step, _)) => {
+                        self.add_move(*service, step.task, (step.to, to), goal);
+                        if from != step.to {
+                            self.add_move(*service, task, (from, step.to), step.goal);
+                        }
+                    }
+                    None => self.add_move(*service, task, (from, to), goal),
+                }
                 has_moved = true;
             }
         }
         has_moved
+    }
+
+    fn list_moves(&self, service: ServiceId) -> impl Iterator<Item = &(RebalanceMove, NodeId)> {
+        let is_own = move |task: TaskId| self.state.task(task).is_some_and(|task| task.service == service);
+        self.moves.iter().filter(move |(step, _)| is_own(step.task))
     }
 
     /// Returns a task that leaves a node that is short of memory: the smallest one that is enough, or else the largest.
@@ -199,6 +226,7 @@ impl Planner {
         // Most services need no look at every node.
         let may_gain = match pass {
             Pass::Spread => has_preferences || movable.counts.values().any(|tasks| *tasks > 1),
+            Pass::OtherTarget | Pass::OtherSource => movable.has_moves,
             _ => movable.tasks.keys().any(|node| is_uneven(count_load(&self.state, *node), lowest_load)),
         };
         let any_task = *movable.tasks.values().flatten().next().filter(|_| may_gain)?;
@@ -210,6 +238,12 @@ impl Planner {
             .iter()
             .filter(|to| self.can_take(&locations, movable, (any_task, movable.memory), to.node))
             .collect();
+        if matches!(pass, Pass::OtherTarget | Pass::OtherSource) {
+            let (new, old): (BTreeSet<NodeId>, BTreeSet<NodeId>) =
+                self.list_moves(service).map(|(step, origin)| (step.to, *origin)).unzip();
+            sources.retain(|from| pass == Pass::OtherSource || new.contains(&from.node));
+            targets.retain(|to| pass == Pass::OtherTarget || old.contains(&to.node));
+        }
         let loads: BTreeMap<NodeId, usize> =
             sources.iter().chain(&targets).map(|node| (node.node, node.load)).collect();
         let (total, count) = (loads.values().sum::<usize>(), loads.len().max(1));
@@ -219,7 +253,7 @@ impl Planner {
                 Pass::Spread => return from.compare_spread(to).is_lt(),
                 Pass::Extremes => from.load > above && to.load < below,
                 Pass::AcrossMean => from.load > below && to.load < above,
-                Pass::AnyLoad => true,
+                Pass::OtherTarget | Pass::OtherSource | Pass::AnyLoad => true,
             };
             is_wanted && is_uneven(from.load, to.load) && from.compare_spread(to).is_le()
         };
@@ -298,6 +332,7 @@ impl Planner {
         events.push(Event::TaskMoved { id: task, node: to });
         events.iter().for_each(|event| apply(&mut self.state, event));
 
+        movable.has_moves = true;
         movable.counts.entry(from).and_modify(|count| *count -= 1);
         movable.counts.retain(|_, count| *count > 0);
         *movable.counts.entry(to).or_default() += 1;
@@ -366,6 +401,7 @@ fn collect_tasks(
         counts: BTreeMap::new(),
         tasks: BTreeMap::new(),
         memory: 0,
+        has_moves: false,
         avoided: BTreeSet::new(),
         is_spread: template.placement.strategy == Strategy::Spread,
     };

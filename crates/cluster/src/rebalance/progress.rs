@@ -33,33 +33,37 @@ pub fn follow_moves(state: &State, moves: &[RebalanceMove], now: Timestamp) -> V
     let failed: BTreeSet<ServiceId> =
         started.iter().flatten().filter(has_failed).map(|(id, _)| *id).collect();
     let (locations, mut turns) = (Locations::new(state), BTreeMap::<ServiceId, usize>::new());
-    // A move may need the room that an earlier one frees.
-    let mut follows_unfinished = false;
-    let mut all = Vec::with_capacity(moves.len());
+    let (mut all, mut blocked) = (Vec::with_capacity(moves.len()), Vec::new());
     for (step, started) in moves.iter().zip(started) {
-        let progress =
-            match started.map(|(_, progress)| progress).ok_or_else(|| check_move(&locations, *step)) {
-                Ok(progress) => progress,
-                Err(Err(_)) if follows_unfinished => MoveProgress::Waiting,
-                Err(Err(obstacle)) => MoveProgress::Skipped(obstacle.0),
-                Err(Ok(checked)) => {
-                    let service = checked.service;
-                    let free =
-                        turns.entry(service.id).or_insert_with(|| count_free_turns(state, service, now));
-                    let goes_on = service.active_update_config().failure_action == FailureAction::Continue;
-                    if failed.contains(&service.id) && !goes_on {
-                        MoveProgress::Skipped("another move of its service has failed".to_owned())
-                    } else if *free == 0 {
-                        MoveProgress::Waiting
-                    } else {
-                        *free -= 1;
-                        MoveProgress::Due
-                    }
-                }
-            };
-        follows_unfinished |=
-            matches!(progress, MoveProgress::Due | MoveProgress::Waiting | MoveProgress::Moving);
-        all.push(progress);
+        if let Some((_, progress)) = started {
+            all.push(progress);
+            continue;
+        }
+        let service = match check_move(&locations, *step) {
+            Ok(checked) => checked.service,
+            Err(obstacle) => {
+                blocked.push(all.len());
+                all.push(MoveProgress::Skipped(obstacle.0));
+                continue;
+            }
+        };
+        let free = turns.entry(service.id).or_insert_with(|| count_free_turns(state, service, now));
+        let goes_on = service.active_update_config().failure_action == FailureAction::Continue;
+        all.push(if failed.contains(&service.id) && !goes_on {
+            MoveProgress::Skipped("another move of its service has failed".to_owned())
+        } else if *free == 0 {
+            MoveProgress::Waiting
+        } else {
+            *free -= 1;
+            MoveProgress::Due
+        });
+    }
+    // A move may need the room that another one frees.
+    if all
+        .iter()
+        .any(|found| matches!(found, MoveProgress::Due | MoveProgress::Waiting | MoveProgress::Moving))
+    {
+        blocked.into_iter().for_each(|index| all[index] = MoveProgress::Waiting);
     }
     all
 }

@@ -46,6 +46,7 @@ mod preview;
 mod priorities;
 mod projects;
 mod random;
+mod rebalance;
 mod recovery;
 mod redaction;
 mod registries;
