@@ -3,9 +3,10 @@
 use crate::{
     error::Obstacle,
     feasibility::{Candidate, compute_allocation},
+    ids::NodeId,
     model::{
-        Allocation, Devices, Mode, Mount, MountKind, NetworkMode, PortMode, RebalanceMove, Reservation,
-        RestartCondition, Service, Task, TaskState,
+        Allocation, Devices, Mode, Mount, MountKind, NetworkMode, PortMode, RebalanceMove, RestartCondition,
+        Service, Task, TaskState,
     },
     state::{Locations, State},
 };
@@ -43,13 +44,16 @@ pub(crate) fn check_move<'a>(
         return Err(Obstacle(reason.to_owned()));
     }
     let node = state.node(step.to).ok_or_else(|| Obstacle("the new node has left".to_owned()))?;
+    if list_claimed_nodes(state).any(|claimed| claimed == node.id) {
+        return Err(Obstacle(format!("a more important task waits for room on {}", node.name)));
+    }
     let candidate = Candidate { template: &service.spec.template, service: service.id, slot: task.slot };
     let allocation = compute_allocation(candidate, node, &state.load(node.id), locations)
         .map_err(|reason| Obstacle(format!("it cannot run on {}: {reason}", node.name)))?;
     Ok(CheckedMove { service, candidate, allocation })
 }
 
-/// Returns whether other nodes could run a service's tasks at all, without a different result.
+/// Returns whether a service keeps a number of tasks running on any nodes.
 pub(super) fn is_replicated(service: &Service) -> bool {
     matches!(service.spec.mode, Mode::Replicated { .. }) && !service.is_run() && !service.removing
 }
@@ -78,16 +82,13 @@ pub(super) fn find_service_obstacle(locations: &Locations<'_>, service: &Service
         (shares_namespaces, "it shares namespaces with another service"),
         (state.has_affinities(service), "an affinity decides its nodes"),
         (is_updating, "its update has not ended"),
-        (is_outranked(state, service), "a more important task waits for room"),
     ];
     obstacles.into_iter().find(|(applies, _)| *applies).map(|(_, reason)| reason)
 }
 
-/// Returns whether a moved task could take the room that other tasks have been displaced from.
-fn is_outranked(state: &State, service: &Service) -> bool {
-    let mut waiting = state.unplaced_groups().filter_map(|(id, _)| state.service(id));
-    service.spec.template.resources.reservations != Reservation::default()
-        && waiting.any(|other| other.priority() > service.priority())
+/// Returns the nodes on which tasks were displaced for others that have yet to take their room.
+pub(super) fn list_claimed_nodes(state: &State) -> impl Iterator<Item = NodeId> {
+    state.unplaced_tasks().take_while(|_| state.has_priorities()).filter_map(|task| task.claimed_node)
 }
 
 /// Returns why a running task may not move, although others of its service may.

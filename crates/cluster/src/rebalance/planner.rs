@@ -4,7 +4,7 @@
 
 use super::{
     NodeMemory,
-    obstacles::{find_service_obstacle, find_task_obstacle, is_replicated},
+    obstacles::{find_service_obstacle, find_task_obstacle, is_replicated, list_claimed_nodes},
 };
 use crate::{
     event::Event,
@@ -128,8 +128,9 @@ impl Planner {
         let sources: BTreeSet<NodeId> =
             state.nodes().filter(|node| node.is_schedulable()).map(|node| node.id).collect();
         let is_short = |node: &NodeId| memory.get(node).is_some_and(NodeMemory::is_short);
-        let (short, targets): (BTreeSet<NodeId>, BTreeSet<NodeId>) =
+        let (short, mut targets): (BTreeSet<NodeId>, BTreeSet<NodeId>) =
             sources.iter().copied().partition(is_short);
+        list_claimed_nodes(state).for_each(|node| _ = targets.remove(&node));
         let (state, memory) = (state.clone(), memory.clone());
         Planner { state, memory, services, obstacles, sources, targets, short, moves: Vec::new(), max_moves }
     }
@@ -305,14 +306,15 @@ impl Planner {
         let Some((task, node)) = self.state.task(task).zip(self.state.node(to)) else { return false };
         let template = &movable.service.spec.template;
         // The scheduler keeps processors and memory free for the tasks that need a node's devices.
-        let strands_devices =
-            !node.description.devices.is_empty() && template.resources.reservations != Reservation::default();
+        let load = self.state.load(to);
+        let strands_devices = template.resources.reservations != Reservation::default()
+            && node.description.devices.iter().any(|device| load.find_free_part(device) > 0);
         let candidate = Candidate { template, service: task.service, slot: task.slot };
         self.targets.contains(&to)
             && !movable.avoided.contains(&to)
             && !strands_devices
             && self.memory.get(&to).is_none_or(|memory| memory.has_room(bytes))
-            && check_feasibility(candidate, node, &self.state.load(to), locations).is_ok()
+            && check_feasibility(candidate, node, &load, locations).is_ok()
     }
 
     fn add_move(

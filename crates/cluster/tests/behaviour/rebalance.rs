@@ -197,6 +197,38 @@ fn tasks_that_are_bound_to_their_node_stay_and_the_plan_says_why() {
 }
 
 #[test]
+fn reservations_stay_away_from_free_devices() {
+    for (reserved, moves) in [(0, 1), (100, 0)] {
+        let spec =
+            modify(replicated("web:1", 2), |spec| spec.template.resources.reservations.memory = reserved);
+        let mut world = start(1, 1, vec![("web", spec)]);
+        // This one has a device.
+        world.add_node(4_000_000_000, 1_000);
+        assert_eq!(list_moves(&world).len(), moves);
+    }
+}
+
+#[test]
+fn no_move_takes_the_room_that_was_freed_for_an_important_task() {
+    let mut world = start(2, 1, vec![("web", replicated("web:1", 2))]);
+    let reserve = |priority| {
+        modify(replicated("web:1", 1), |spec| {
+            (spec.template.resources.reservations.memory, spec.template.placement.priority) = (600, priority);
+            spec.template.placement.constraints.extend("node.hostname==node-2".parse());
+        })
+    };
+    let step = list_moves(&world)[0];
+    world.apply("batch", vec![("filler", reserve(0))]).unwrap();
+    world.run_until_idle();
+    world.agents.get_mut(&step.to).unwrap().ignores_stop = true;
+    world.apply("bank", vec![("urgent", reserve(10))]).unwrap();
+    world.run_for(1_000);
+    assert_eq!(list_moves(&world), []);
+    let refusal = world.request(Command::RebalanceTask { step }).unwrap_err().to_string();
+    assert!(refusal.contains("a more important task waits"), "{refusal}");
+}
+
+#[test]
 fn a_task_continues_if_its_successor_fails_hangs_or_loses_its_node() {
     type Fault = fn(&mut World, NodeId);
     let faults: [Fault; 3] = [
