@@ -5,6 +5,11 @@ use clap::{Args, ValueEnum};
 use std::time::Duration;
 
 #[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  wharf rebalance
+  wharf rebalance shop/web --live     Move the tasks of one service with their memory
+  wharf rebalance --auto on           Let the cluster do it, slowly")]
 pub struct Rebalance {
     /// Stacks or services whose tasks may move [default: all]
     #[arg(value_name = "STACK|SERVICE")]

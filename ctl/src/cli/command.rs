@@ -243,11 +243,6 @@ Examples:
     /// Relieves nodes that are short of memory, spreads the tasks of each service, and evens out the numbers of tasks.
     /// Shows a plan with the gain, asks for confirmation, and replaces the tasks as the update_config of their service
     /// says. Tasks with data on their node stay.
-    #[command(after_help = "\
-Examples:
-  wharf rebalance
-  wharf rebalance shop/web --live     Move the tasks of one service with their memory
-  wharf rebalance --auto on           Let the cluster do it, slowly")]
     Rebalance(super::Rebalance),
     /// Create an image from a running task and push it
     ///
