@@ -3,6 +3,7 @@
 
 use std::{
     collections::{BTreeSet, VecDeque},
+    mem::take,
     sync::Arc,
 };
 
@@ -27,25 +28,28 @@ pub(super) enum Audience {
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct NetworkChanges {
     own: BTreeSet<NetworkItem>,
-    /// Changes for all nodes of a network, the oldest first.
-    shared: VecDeque<Arc<[NetworkItem]>>,
+    /// Changes for all nodes of a network, except those of tasks. A task must not arrive before the node on which it runs.
+    shared: Vec<Arc<[NetworkItem]>>,
+    /// Changes of tasks for all nodes of a network, the oldest first.
+    shared_tasks: VecDeque<Arc<[NetworkItem]>>,
 }
 
 impl NetworkChanges {
     pub(super) fn is_empty(&self) -> bool {
-        self.own.is_empty() && self.shared.is_empty()
+        self.own.is_empty() && self.shared.is_empty() && self.shared_tasks.is_empty()
     }
 
     /// Takes the items of the next message. These are all of them if `needs_all` is true, or if the node itself is concerned.
     pub(super) fn take_next(&mut self, needs_all: bool) -> BTreeSet<NetworkItem> {
         let limit = if needs_all || !self.own.is_empty() { usize::MAX } else { TASKS_PER_MESSAGE };
-        let (mut items, mut tasks) = (Vec::from_iter(std::mem::take(&mut self.own)), 0);
-        while tasks < limit
-            && let Some(part) = self.shared.pop_front()
+        let mut items = Vec::new();
+        while items.len() < limit
+            && let Some(part) = self.shared_tasks.pop_front()
         {
-            tasks += part.iter().filter(|item| matches!(item, NetworkItem::Task(_))).count();
             items.extend_from_slice(&part);
         }
+        take(&mut self.shared).iter().for_each(|part| items.extend_from_slice(part));
+        items.extend(take(&mut self.own));
         items.into_iter().collect()
     }
 }
@@ -71,11 +75,15 @@ impl DispatcherState {
     /// Passes the changes for whole networks to the sessions of their nodes.
     pub(super) fn distribute_network_changes(&mut self) {
         while let Some((vni, items)) = self.undistributed_changes.pop_first() {
-            let items = Vec::from_iter(items);
-            let parts: Vec<Arc<[NetworkItem]>> = items.chunks(TASKS_PER_MESSAGE).map(Arc::from).collect();
+            let (tasks, others): (Vec<_>, Vec<_>) =
+                items.into_iter().partition(|item| matches!(item, NetworkItem::Task(_)));
+            let others: Option<Arc<[NetworkItem]>> = (!others.is_empty()).then(|| others.into());
+            let parts: Vec<Arc<[NetworkItem]>> = tasks.chunks(TASKS_PER_MESSAGE).map(Arc::from).collect();
             for node in self.networks.members(vni).into_iter().flat_map(|members| &members.nodes) {
                 if let Some(session) = self.sessions.get_mut(node) {
-                    session.outbox.changed_networks.shared.extend(parts.iter().cloned());
+                    let changes = &mut session.outbox.changed_networks;
+                    changes.shared.extend(others.clone());
+                    changes.shared_tasks.extend(parts.iter().cloned());
                     self.nodes_with_messages.insert(*node);
                 }
             }

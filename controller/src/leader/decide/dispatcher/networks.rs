@@ -338,7 +338,7 @@ impl NetworkIndex {
         &mut self,
         state: &State,
         service: ServiceId,
-        notify: &mut impl FnMut(NodeId, NetworkItem),
+        notify: &mut impl FnMut(Audience, NetworkItem),
     ) {
         for task in state.tasks_of(service).filter(|task| task.is_wanted()) {
             if self.endpoints.get(&task.id).is_some_and(|endpoint| endpoint.is_starting) {

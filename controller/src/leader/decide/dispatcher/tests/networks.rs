@@ -427,6 +427,13 @@ fn many_changes_are_sent_in_parts_but_all_before_a_new_task() {
         assert_eq!(count_tasks(&mut cluster, nodes[1]), expected);
     }
     assert!(!cluster.dispatcher.has_messages(cluster.key(nodes[1])));
+    // A later change of a node overtakes them, because some of them may run there.
+    let description = v1::NodeDescription { address: "10.0.0.1".to_owned(), ..cluster.describe(nodes[1]) };
+    cluster.send(nodes[1], agent_message::Message::Description(description));
+    cluster.apply_proposals();
+    let messages = cluster.take_messages(nodes[0]);
+    let update = find_network_update(&messages).unwrap();
+    assert_eq!((update.networks.len(), update.gone_tasks.len()), (1, 500));
     cluster.place(nodes[2]);
     assert_eq!(count_tasks(&mut cluster, nodes[2]), 1200);
 }
