@@ -4,6 +4,7 @@
 mod details;
 mod error;
 mod garbage_collection;
+mod neighbours;
 mod progress;
 mod remote;
 mod serve;
@@ -31,6 +32,7 @@ use wharf_image::{
 
 use crate::error::is_full_disk_error;
 pub(crate) use garbage_collection::collect_garbage;
+pub use neighbours::NodeNeighbours;
 pub use progress::PullProgress;
 pub(crate) use serve::serve;
 
@@ -135,6 +137,16 @@ pub trait ImageSource: Send + Sync + 'static {
         progress: &Arc<PullProgress>,
     ) -> Result<Arc<ImageRecord>, ImageError>;
 
+    /// Lets other nodes get an image, even if it was not pulled for the cluster. Returns its current record.
+    async fn offer(&self, image: Arc<ImageRecord>) -> Arc<ImageRecord> {
+        image
+    }
+
+    /// Returns this node's part in spreading images, if it has one.
+    fn neighbours(&self) -> Option<&Arc<NodeNeighbours>> {
+        None
+    }
+
     /// Asks the registry for the digest of an image name.
     async fn resolve(&self, name: &str) -> Result<Digest, ImageError>;
 
@@ -178,12 +190,18 @@ pub trait ImageSource: Send + Sync + 'static {
 pub struct NodeImages {
     images: Images,
     platform: Platform,
+    neighbours: Option<Arc<NodeNeighbours>>,
 }
 
 impl NodeImages {
     /// Creates an image source that selects images for the platform of this machine.
     pub fn new(images: Images) -> Self {
-        NodeImages { images, platform: Platform::host() }
+        NodeImages { images, platform: Platform::host(), neighbours: None }
+    }
+
+    /// Also gets images from other nodes.
+    pub(crate) fn with_neighbours(self, neighbours: Arc<NodeNeighbours>) -> Self {
+        NodeImages { neighbours: Some(neighbours), ..self }
     }
 }
 
@@ -206,9 +224,21 @@ impl ImageSource for NodeImages {
             model::PullPolicy::Always => PullPolicy::Always,
             model::PullPolicy::Never => PullPolicy::Never,
         };
-        let options = PullOptions { policy, progress: Some(progress.clone()), ..PullOptions::default() };
+        let neighbours = self.neighbours.as_ref().map(|neighbours| neighbours.begin_pull(name, &image));
+        let options = PullOptions { policy, progress: Some(progress.clone()), neighbours, credentials: None };
         let pulled = self.images.pull(&image, &self.platform, &options).await;
         pulled.map_err(|cause| ImageError::Pull { name: image.familiar(), cause })
+    }
+
+    async fn offer(&self, image: Arc<ImageRecord>) -> Arc<ImageRecord> {
+        self.images.offer(image.clone()).await.unwrap_or_else(|error| {
+            tracing::warn!(image = image.name.familiar(), %error, "cannot offer an image to other nodes");
+            image
+        })
+    }
+
+    fn neighbours(&self) -> Option<&Arc<NodeNeighbours>> {
+        self.neighbours.as_ref()
     }
 
     async fn resolve(&self, name: &str) -> Result<Digest, ImageError> {

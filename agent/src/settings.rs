@@ -51,6 +51,8 @@ pub struct Settings {
     pub snapshotter: Snapshotter,
     /// Number of image layers that are downloaded at the same time.
     pub image_downloads: usize,
+    /// TCP port at which other nodes get images from this one; 0 for none.
+    pub image_port: u16,
     /// Disk usage at which the deletion of unused images starts and stops; if absent, unused images are kept.
     pub image_gc: Option<DiskThresholds>,
     /// Subnet of the node's bridge; a free one is chosen if absent.

@@ -42,6 +42,7 @@ pub mod leader;
 pub mod leadership;
 mod login;
 mod metrics;
+mod neighbour_api;
 mod notify;
 mod outgoing;
 mod peer_search;

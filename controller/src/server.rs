@@ -20,6 +20,7 @@ use crate::{
     identity_api::IdentityService,
     keys::api::CertificateService,
     metrics::{self, Collector, MetricsService},
+    neighbour_api::NeighbourService,
     registry_api::RegistryService,
     transport::RaftService,
 };
@@ -29,7 +30,8 @@ use wharf_identity::{
 use wharf_proto::v1::{
     agent_api_server::AgentApiServer, certificate_api_server::CertificateApiServer,
     console_api_server::ConsoleApiServer, engine_api_server::EngineApiServer,
-    metrics_api_server::MetricsApiServer, registry_api_server::RegistryApiServer,
+    metrics_api_server::MetricsApiServer, neighbour_api_server::NeighbourApiServer,
+    registry_api_server::RegistryApiServer,
 };
 
 /// Serves until the controller stops and all connections are closed. `docker` are the listeners of the Docker
@@ -59,6 +61,7 @@ pub(crate) async fn serve(
         .add_service(crate::proxy::ProxyService::server(core.clone()))
         .add_service(crate::problems::ProblemService::server(core.clone()))
         .add_service(AgentApiServer::new(AgentService { core: core.clone() }))
+        .add_service(NeighbourApiServer::new(NeighbourService { core: core.clone() }))
         .add_service(NodeService::server(core.clone()))
         .add_service(crate::notify::NotifyService::server(core.clone()))
         .add_service(RaftService::server(core.clone()))

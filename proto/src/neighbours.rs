@@ -26,28 +26,3 @@ fn encode_claim(reader: &str, blob: &ImageBlob) -> Vec<u8> {
     let parts = [reader, blob.image.as_str(), blob.target.as_str(), blob.digest.as_str()];
     parts.map(|part| format!("{}:{part}", part.len())).concat().into_bytes()
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_ticket_is_for_one_reader_and_one_blob_at_one_node() {
-        let blob = |image: &str, target: &str, digest: &str| ImageBlob {
-            image: image.to_owned(),
-            target: target.to_owned(),
-            digest: digest.to_owned(),
-        };
-        let own = blob("app", "t", "d");
-        let ticket = sign_ticket(b"key", "1", &own);
-        assert!(is_valid_ticket(b"key", "1", &own, &ticket));
-        assert!(!is_valid_ticket(b"key", "2", &own, &ticket));
-        assert!(!is_valid_ticket(b"other", "1", &own, &ticket));
-        assert!(!is_valid_ticket(b"key", "1", &own, b""));
-        for other in
-            [blob("db", "t", "d"), blob("app", "u", "d"), blob("app", "t", "e"), blob("ap", "pt", "d")]
-        {
-            assert!(!is_valid_ticket(b"key", "1", &other, &ticket));
-        }
-    }
-}

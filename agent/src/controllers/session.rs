@@ -173,8 +173,8 @@ impl Session {
             Err(error) => return (None, error.into()),
         };
         self.worker.secrets().project_files().set_controller(connected.channel.clone());
-        let client = exchange::create_client(connected.channel);
-        let end = match self.run_session(client, was_connected).await {
+        let client = exchange::create_client(connected.channel.clone());
+        let end = match self.run_session(client, connected.channel, was_connected).await {
             Ok(never) => match never {},
             Err(end) => end,
         };

@@ -166,6 +166,18 @@ impl Streams {
                 // This fails if the leader no longer waits.
                 let _ = sender.send(stream_data(Data::Bytes(lines.unwrap_or_default().into()))).await;
             }
+            Some(What::Blob(request)) => {
+                let Some(neighbours) = self.worker.images().neighbours() else {
+                    return send_error("this node passes no images on".to_owned(), sender, stream).await;
+                };
+                let result = tokio::select! {
+                    result = neighbours.send_to_leader(&request, &sender) => result,
+                    () = wait_until_closed(&mut stream) => return,
+                };
+                if let Err(error) = result {
+                    return send_error(format_error(&error), sender, stream).await;
+                }
+            }
             Some(What::VolumeOut(request)) => {
                 let result = tokio::select! {
                     result = self.worker.send_volume(request, &sender) => result,

@@ -110,7 +110,7 @@ async fn pull(
     loop {
         match tokio::time::timeout(PROGRESS_INTERVAL, &mut pulled).await {
             Ok(image) => {
-                let image = image?;
+                let image = images.offer(image?).await;
                 let name = image.name.clone();
                 let stored = images.list_images().await?.into_iter().find(|stored| stored.image.name == name);
                 return Ok(match stored {

@@ -165,7 +165,12 @@ impl<'a> UserImages<'a> {
         options: TransferOptions,
     ) -> ImageResult<ImageDetails> {
         let TransferOptions { credentials, progress } = options;
-        let options = PullOptions { policy: PullPolicy::Always, credentials, progress: Some(progress) };
+        let options = PullOptions {
+            policy: PullPolicy::Always,
+            credentials,
+            progress: Some(progress),
+            neighbours: None,
+        };
         let previous_id = self.find(&name.to_string()).await.ok().map(|previous| previous.id);
         match &self.shared {
             None => self.pull_to_node(name, platform, &options).await?,

@@ -131,6 +131,10 @@ pub struct Cli {
     #[arg(long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..=64))]
     image_downloads: u16,
 
+    /// TCP port at which other nodes get the images of their tasks from this one; 0 opens none
+    #[arg(long, value_name = "PORT", default_value_t = 7483)]
+    image_port: u16,
+
     /// Disk usage, in percent, above which unused images are deleted; 100 disables deletion
     #[arg(long, value_name = "PERCENT", default_value_t = 85, value_parser = clap::value_parser!(u8).range(1..=100))]
     image_gc_high: u8,
@@ -330,6 +334,7 @@ impl Cli {
             registry_cas: self.registry_ca.clone(),
             snapshotter: self.snapshotter,
             image_downloads: usize::from(self.image_downloads),
+            image_port: self.image_port,
             image_gc: (self.image_gc_high < 100)
                 .then_some(DiskThresholds { high: self.image_gc_high, low: image_gc_low }),
             bridge_subnet: self.bridge_subnet,

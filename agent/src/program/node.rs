@@ -23,7 +23,7 @@ use crate::build::NodeContainers;
 use crate::engine;
 use crate::host::directories;
 use crate::host::users::{UsernsRemap, allow_traversal};
-use crate::images::{NodeImages, collect_garbage};
+use crate::images::{NodeImages, NodeNeighbours, collect_garbage};
 use crate::network::cni::CniOptions;
 use crate::network::router::{Router, RouterOptions};
 use crate::network::{Network, NetworkError};
@@ -123,7 +123,7 @@ impl Node {
         credentials: &CredentialsCell,
         address: Option<IpAddr>,
     ) -> Result<Self> {
-        let renewals = credentials.subscribe();
+        let (cell, renewals) = (credentials.clone(), credentials.subscribe());
         let credentials = &credentials.get();
         let images = open_images(settings, &local.data_dir, credentials).await?;
         tokio::spawn(update_client_certificate(images.registry().clone(), renewals));
@@ -160,6 +160,9 @@ impl Node {
             plugin_dirs: settings.plugin_dirs.clone(),
         };
         let builder = start_builder(local, images.clone(), network.clone(), node_config.clone()).await?;
+        // Other nodes do not reach a port in the namespaces of a rootless agent.
+        let image_port = if namespaces.is_some() { 0 } else { settings.image_port };
+        let neighbours = NodeNeighbours::start(images.clone(), cell, image_port)?;
         let secrets_dir = directories::secrets(&local.run_dir);
         let secrets = Arc::new(Secrets::open_in_memory(&secrets_dir)?);
         let components = Components {
@@ -169,7 +172,7 @@ impl Node {
                 settings.registries.clone(),
                 &secrets_dir,
             ),
-            images: Arc::new(NodeImages::new(images)),
+            images: Arc::new(NodeImages::new(images).with_neighbours(neighbours)),
             network,
             secrets,
             reports: Arc::new(Reports::new(local.store.statuses()?)),

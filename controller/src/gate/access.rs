@@ -94,8 +94,8 @@ pub fn find_access_rule(path: &str) -> AccessRule {
             AccessRule { callers: Callers::Admins, handler: Handler::ThisController }
         }
         ("wharf.v1.NotifyApi", _) => AccessRule { callers: Callers::Users, handler: Handler::Leader },
-        // Sessions are not forwarded: the service redirects an agent to the leader.
-        ("wharf.v1.AgentApi", _) => {
+        // Sessions are not forwarded: the service redirects an agent to the leader. Its other calls use the same connection.
+        ("wharf.v1.AgentApi" | "wharf.v1.NeighbourApi", _) => {
             AccessRule { callers: Callers::Certificates(&[Role::Agent]), handler: Handler::ThisController }
         }
         // The service limits the calls to the node of the caller.

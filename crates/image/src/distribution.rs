@@ -2,6 +2,7 @@
 
 pub mod docker_config;
 pub(crate) mod missing_blobs;
+pub mod neighbours;
 pub mod progress;
 pub mod pull;
 pub mod push;

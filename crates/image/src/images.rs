@@ -6,6 +6,7 @@ use std::sync::Arc;
 use thiserror::Error;
 use tokio::sync::Semaphore;
 
+use crate::distribution::neighbours::SharingPulls;
 use crate::distribution::pull::ActivePulls;
 use crate::filesystem::remove::TempDirectory;
 use crate::formats::digest::Digest;
@@ -141,6 +142,7 @@ pub(crate) struct Inner {
     pub layer_locks: KeyedLocks<Digest>,
     pub layer_sizes: LayerSizes,
     pub active_pulls: ActivePulls,
+    pub sharing_pulls: SharingPulls,
     /// Blobs and layers that running operations use, and that garbage collection must keep.
     pub pins: PinCounts,
 }
@@ -178,6 +180,7 @@ impl Images {
                 layer_locks: KeyedLocks::default(),
                 layer_sizes: LayerSizes::default(),
                 active_pulls: ActivePulls::default(),
+                sharing_pulls: SharingPulls::default(),
                 pins: PinCounts::default(),
             }),
         })

@@ -27,6 +27,7 @@ pub mod rootfs;
 pub mod storage;
 
 pub use bundle::BundleError;
+pub use distribution::neighbours::{BlobChunks, MAX_CHUNK_SIZE, Neighbour, NeighbourRequest, Neighbours};
 pub use distribution::progress::{LayerPhase, Progress, ProgressEvent};
 pub use distribution::pull::{PullError, PullOptions, PullPolicy};
 pub use distribution::push::{PushError, PushOptions};

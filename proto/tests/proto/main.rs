@@ -10,6 +10,7 @@ mod detach_keys;
 mod display;
 mod interact;
 mod level1;
+mod neighbours;
 mod registry;
 mod snapshot;
 mod stored_levels;

@@ -43,6 +43,13 @@ impl Cluster {
         fs::read_to_string(self.log_path("registry")).expect("the registry logs")
     }
 
+    /// Returns how often the registry was asked to send the blob with this digest.
+    #[must_use]
+    pub fn count_blob_downloads(&self, digest: &str) -> usize {
+        let path = format!("/blobs/{digest}");
+        self.registry_log().lines().filter(|line| line.contains("method=GET") && line.contains(&path)).count()
+    }
+
     /// Returns `host:port` of the registry.
     #[must_use]
     pub fn registry_address(&self) -> String {

@@ -146,10 +146,10 @@ fn a_node_downloads_an_image_once_for_all_its_tasks() {
         *downloads.entry((client, blob.expect("blobs have digests"))).or_default() += 1;
     }
     assert!(downloads.values().all(|times| *times == 1), "{downloads:?}");
-    // Both nodes have downloaded the layer.
+    // One of the nodes may have got the layer from the other.
     let inspected = cluster.run_ok(&["image", "inspect", &image, "-o", "json"]);
     let inspected: serde_json::Value = serde_json::from_str(&inspected).expect("the output is valid JSON");
     let layer =
         inspected["layers"][0]["digest"].as_str().expect("the image has a layer").replace("sha256:", "");
-    assert_eq!(downloads.keys().filter(|(_, blob)| **blob == layer).count(), 2, "{downloads:?}");
+    assert!(downloads.keys().any(|(_, blob)| **blob == layer), "{downloads:?}");
 }

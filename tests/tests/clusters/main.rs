@@ -40,6 +40,7 @@ mod forges;
 mod full_disk;
 mod heartbeats;
 mod history;
+mod image_neighbours;
 mod image_updates;
 mod images;
 mod interactive;

@@ -5,6 +5,7 @@ use std::convert::Infallible;
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use futures::future::OptionFuture;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tonic::transport::Channel;
@@ -55,6 +56,7 @@ impl Session {
     pub(super) async fn run_session(
         &self,
         mut client: AgentApiClient<Channel>,
+        channel: Channel,
         was_connected: &mut bool,
     ) -> Result<Infallible, SessionError> {
         let generation = self.worker.generation();
@@ -96,7 +98,11 @@ impl Session {
             &self.worker,
             self.proxy.as_deref(),
             load_queries,
-            to_controller.clone(),
+            exchange.to_controller.clone(),
+        );
+        let neighbours = self.worker.images().neighbours();
+        let offers = OptionFuture::from(
+            neighbours.map(|neighbours| neighbours.follow_session(channel, exchange.to_controller.clone())),
         );
         let connected = ConnectedSession {
             session: self,
@@ -114,6 +120,7 @@ impl Session {
             ended = connected.run(exchange) => ended,
             never = checks => match never {},
             never = Box::pin(loads) => match never {},
+            Some(never) = offers => match never {},
         }
     }
 }

@@ -212,7 +212,11 @@ impl Runner {
         let mut next_report = pin!(tokio::time::sleep(PROGRESS_INTERVAL));
         loop {
             tokio::select! {
-                image = &mut pull => return Some(image),
+                image = &mut pull => return Some(match image {
+                    // The image of a container of Docker's API may belong to a user of this machine.
+                    Ok(image) if !spec.is_standalone() => Ok(images.offer(image).await),
+                    other => other,
+                }),
                 () = &mut stopping => return None,
                 () = &mut next_report => {
                     self.report_progress(&progress);

@@ -337,6 +337,7 @@ impl ImageSource for FakeImages {
             created: None,
             stored_at: 0,
             config: self.config.lock().clone(),
+            is_offered: false,
         }))
     }
 

@@ -103,6 +103,7 @@ impl Sessions {
                 Message::LoadReport(report) => {
                     self.loads.set_report(&self.core.published.state(), key, report)
                 }
+                Message::OfferedImages(offer) => self.images.spread.lock().set_offer(key, &offer),
                 Message::StoredNames(names) => self.reported.set_names(key.node, names),
                 _ => {
                     self.with_dispatcher(|dispatcher, _, now| dispatcher.handle_message(key, message, now))?;

@@ -17,7 +17,7 @@ use super::{
     super::decide::dispatcher::{DispatcherState, EndReason, SessionKey},
     agent_streams::Streams,
 };
-use crate::{core::Core, history::Reported, leader::offload};
+use crate::{core::Core, history::Reported, leader::offload, neighbour_api::NodeImages};
 use wharf_cluster::{ids::NodeId, state::State};
 use wharf_identity::{TcpMonitor, TcpState};
 
@@ -38,6 +38,8 @@ pub struct Sessions {
     pub reported: Reported,
     /// Loads of the services that scale by themselves.
     pub(crate) loads: crate::scaling::ReportedLoads,
+    /// Images that the nodes have, or are getting.
+    pub(crate) images: NodeImages,
     /// Notified when there are commands to propose.
     pub(super) commands_due: Notify,
     /// Notified when reports were applied, so that there may be room for more.
@@ -89,6 +91,7 @@ impl Sessions {
             streams: Streams::default(),
             reported: Reported::default(),
             loads: crate::scaling::ReportedLoads::default(),
+            images: NodeImages::default(),
             commands_due: Notify::new(),
             reports_applied: Notify::new(),
             turns: Semaphore::new(TURNS),
@@ -183,6 +186,7 @@ impl Sessions {
     pub(super) fn close_session(&self, key: SessionKey) {
         self.with_dispatcher(|dispatcher, _, _| dispatcher.close_session(key));
         self.signals.lock().remove(&key);
+        self.images.spread.lock().remove_offer(key);
     }
 
     /// Ends every session. Returns the number of the latest one.

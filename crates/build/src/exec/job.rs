@@ -122,7 +122,7 @@ impl BuildState {
         let options = PullOptions {
             policy: if self.spec.pull { PullPolicy::Always } else { PullPolicy::IfMissing },
             credentials: self.spec.credentials.get(image_name.registry()).cloned(),
-            progress: None,
+            ..PullOptions::default()
         };
         let image_name = self.choose_stored_name(image_name, platform, &options).await?;
         let image = images.pull(&image_name, platform, &options).await?;

@@ -123,7 +123,7 @@ const SAFE_LOG_OPTIONS: [&str; 10] = [
     "env-regex",
 ];
 /// Default ports of Wharf's own programs and tunnels. A container that publishes one would get their traffic.
-const OWN_PORTS: [u16; 6] = [2376, 5000, 7400, 7480, 7481, 7482];
+const OWN_PORTS: [u16; 7] = [2376, 5000, 7400, 7480, 7481, 7482, 7483];
 
 /// Setting or object that needs a permit, written as `privileged` or `bind:/srv/data`.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,13 +1,17 @@
 //! Pulls an image: resolves its name, selects the platform, downloads missing content, and unpacks it layer by layer.
 
 mod active;
+mod documents;
 mod download;
 mod layers;
 
 use std::sync::Arc;
 
+use futures::FutureExt;
+use parking_lot::Mutex;
 use thiserror::Error;
 
+use crate::distribution::neighbours::{Neighbours, SharingPull};
 use crate::distribution::progress::{Listeners, Progress, ProgressEvent};
 use crate::formats::config::{ConfigError, ConfigFile};
 use crate::formats::digest::{Digest, Mismatch};
@@ -23,6 +27,7 @@ use crate::storage::snapshot::SnapshotError;
 use crate::storage::store::{ImageRecord, StoreError};
 
 pub(crate) use active::ActivePulls;
+use download::LayerSharing;
 
 /// When to ask the registry for an image that exists locally.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
@@ -45,6 +50,8 @@ pub struct PullOptions {
     pub credentials: Option<Credentials>,
     /// Receiver of progress events.
     pub progress: Option<Arc<dyn Progress>>,
+    /// Other machines, which are asked for layers before the registry. They can get the pulled image in turn.
+    pub neighbours: Option<Arc<dyn Neighbours>>,
 }
 
 /// Errors while pulling an image.
@@ -157,6 +164,11 @@ struct Pull {
     platform: Platform,
     credentials: Option<Credentials>,
     listeners: Listeners,
+    sharing: Option<Arc<SharingPull>>,
+    /// Digest that the name refers to, once it is known.
+    target: Mutex<Option<Digest>>,
+    /// Set once the registry has turned out to be unreachable. Everything has to come from neighbours then.
+    registry_error: Option<RegistryError>,
 }
 
 impl Pull {
@@ -167,6 +179,7 @@ impl Pull {
         let _permit = images.inner.pull_permits.acquire().await.map_err(|_| PullError::Stopped)?;
         let mut sources = images.registry().list_sources(&self.name).into_iter().peekable();
         let credentials = self.credentials.take();
+        let mut is_refused = false;
         while let Some(source) = sources.next() {
             let is_mirror = source.registry() != self.name.registry();
             // The caller's credentials are only for the registry itself, not for its mirrors.
@@ -179,6 +192,10 @@ impl Pull {
                 Err(PullError::Registry(error)) if sources.peek().is_some() => {
                     let mirror = self.source.registry();
                     tracing::info!(mirror, image = self.name.familiar(), %error, "mirror failed, trying the next source");
+                    is_refused |= matches!(error, RegistryError::Unauthorized { .. });
+                }
+                Err(PullError::Registry(error @ RegistryError::Unreachable { .. })) if !is_refused => {
+                    return self.pull_without_registry(error, check_tag).boxed().await;
                 }
                 outcome => return outcome,
             }
@@ -187,10 +204,25 @@ impl Pull {
         Err(PullError::Stopped)
     }
 
+    /// Pulls from neighbours alone. Fails with `error` if they do not have the image.
+    async fn pull_without_registry(mut self, error: RegistryError, check_tag: bool) -> PullResult {
+        let Some(sharing) = self.sharing.clone() else { return Err(error.into()) };
+        let mut target = *self.target.lock();
+        // Only the registry knows what a tag refers to now.
+        if target.is_none() && !check_tag {
+            target = sharing.neighbours.find_pinned_digest().await;
+        }
+        let Some(target) = target else { return Err(error.into()) };
+        tracing::info!(image = self.name.familiar(), %error, "trying to get the whole image from neighbours");
+        self.source = self.name.with_digest(target);
+        self.registry_error = Some(error);
+        self.pull_from_source(false).await
+    }
+
     /// Pulls from `self.source`: finds the manifest for the platform, then downloads what is missing.
     async fn pull_from_source(&self, check_tag: bool) -> PullResult {
         let mut name = self.source.clone();
-        if let Some(digest) = self.name.digest() {
+        if let Some(digest) = self.source.digest() {
             if let Some(image) = self.store_existing(digest, digest).await? {
                 return Ok(image);
             }
@@ -206,11 +238,12 @@ impl Pull {
                 name = name.with_digest(digest);
             }
         }
-        let top = self.images.registry().fetch_manifest(&name, self.credentials.as_ref()).await?;
+        let top = self.fetch_manifest(&name, None).await?;
         let mut pinned = self.inner().pins.new_guard();
         pinned.add([top.descriptor.digest]);
         self.store_manifest(&top).await?;
         let target = top.descriptor.digest;
+        *self.target.lock() = Some(target);
         let mut search = ImageSearch::new(&self.platform);
         let mut fetched = top;
         // An index has an entry for each platform. The best entry can be another index.
@@ -230,7 +263,7 @@ impl Pull {
                 return Ok(image);
             }
             let entry_name = self.source.with_digest(entry.digest);
-            fetched = self.images.registry().fetch_manifest(&entry_name, self.credentials.as_ref()).await?;
+            fetched = self.fetch_manifest(&entry_name, Some(target)).await?;
             pinned.add([fetched.descriptor.digest]);
             self.store_manifest(&fetched).await?;
         };
@@ -250,7 +283,7 @@ impl Pull {
         mut pinned: PinGuard,
     ) -> PullResult {
         pinned.add(manifest.layers.iter().map(|l| l.digest).chain([manifest.config.digest]));
-        let config = self.fetch_config(&manifest).await?;
+        let config = self.fetch_config(target, descriptor.digest, &manifest).await?;
         let chain_ids = config.chain_ids();
         pinned.add(chain_ids.iter().copied());
         let pinned = Arc::new(pinned);
@@ -259,11 +292,19 @@ impl Pull {
             layers: manifest.layers.len(),
             bytes: manifest.layers.iter().map(|l| l.size).sum(),
         });
-        self.fetch_layers(&manifest.layers, &config.rootfs.diff_ids, &chain_ids, &pinned).await?;
+        let sharing = self.sharing.clone().map(|pull| LayerSharing {
+            pull,
+            target,
+            manifest: descriptor.digest,
+            registry_error: self.registry_error.clone(),
+        });
+        self.fetch_layers(sharing.as_ref(), &manifest.layers, &config.rootfs.diff_ids, &chain_ids, &pinned)
+            .await?;
         let record = ImageRecord {
             target,
             platform: config.platform().unwrap_or_else(|| self.platform.clone()),
             unpacked: self.inner().snapshots.is_some(),
+            is_offered: self.sharing.is_some(),
             ..ImageRecord::new(self.name.clone(), descriptor, manifest, config)
         };
         // The pins protect the content from garbage collection until the record does.
@@ -273,24 +314,27 @@ impl Pull {
             Ok(stored?)
         });
         let stored = stored.await?;
+        if let Some(sharing) = &self.sharing {
+            sharing.neighbours.report_image(&stored);
+        }
         self.images.sync_in_background();
         Ok(stored)
     }
 
     /// Returns the image configuration, after checking it against the manifest and the platform.
-    async fn fetch_config(&self, manifest: &Manifest) -> Result<ConfigFile, PullError> {
+    async fn fetch_config(
+        &self,
+        target: Digest,
+        manifest_digest: Digest,
+        manifest: &Manifest,
+    ) -> Result<ConfigFile, PullError> {
         let digest = manifest.config.digest;
         let stored =
             self.run_blocking(move |inner| Ok(inner.content.read(&digest, MAX_DOCUMENT_SIZE).ok())).await?;
         let bytes = match stored {
             Some(bytes) => bytes.into(),
             None => {
-                let credentials = self.credentials.as_ref();
-                let bytes = self
-                    .images
-                    .registry()
-                    .fetch_small_blob(&self.source, &manifest.config, credentials)
-                    .await?;
+                let bytes = self.download_config(target, manifest_digest, &manifest.config).await?;
                 let content = bytes.clone();
                 self.run_blocking(move |inner| Ok(inner.content.insert_as(&digest, &content)?)).await?;
                 bytes

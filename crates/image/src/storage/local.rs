@@ -194,7 +194,7 @@ impl Inner {
             .any(|other| other.config_digest == image.config_digest && other.name != image.name);
         if !has_other_name {
             let name = build_placeholder_name(image.manifest.digest);
-            self.records.insert(ImageRecord { name, ..image.clone() })?;
+            self.records.insert(ImageRecord { name, is_offered: false, ..image.clone() })?;
         }
         Ok(())
     }

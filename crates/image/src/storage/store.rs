@@ -11,6 +11,7 @@ use parking_lot::RwLock;
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, UTIME_NOW, utimensat};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
+use tokio::sync::watch;
 use wharf_files::{Durability, if_exists, sync_parent, write_atomically};
 
 use crate::filesystem::fs_error::{Context, FsError};
@@ -45,6 +46,9 @@ pub struct ImageRecord {
     pub stored_at: u64,
     /// Settings for running the image.
     pub config: ImageConfig,
+    /// Set if neighbours may get the image. Images of this machine's own users are not offered.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_offered: bool,
 }
 
 impl ImageRecord {
@@ -67,12 +71,13 @@ impl ImageRecord {
             created: config.created,
             stored_at: unix_time(),
             config: config.config,
+            is_offered: false,
         }
     }
 
     /// Returns the record of the same image under another name, stored now.
     pub(crate) fn with_name(&self, name: ImageName) -> Self {
-        ImageRecord { name, stored_at: unix_time(), ..self.clone() }
+        ImageRecord { name, stored_at: unix_time(), is_offered: false, ..self.clone() }
     }
 
     /// Returns the compressed size of all layers, in bytes.
@@ -105,6 +110,7 @@ pub enum StoreError {
 pub struct ImageStore {
     directory: PathBuf,
     records: RwLock<BTreeMap<ImageName, Arc<ImageRecord>>>,
+    changes: watch::Sender<()>,
 }
 
 impl ImageStore {
@@ -131,7 +137,11 @@ impl ImageStore {
                 }
             }
         }
-        Ok(ImageStore { directory: directory.to_owned(), records: RwLock::new(records) })
+        Ok(ImageStore {
+            directory: directory.to_owned(),
+            records: RwLock::new(records),
+            changes: watch::Sender::new(()),
+        })
     }
 
     /// Returns the record with exactly this name.
@@ -159,14 +169,37 @@ impl ImageStore {
 
     /// Stores a record and replaces an existing record with the same name.
     pub fn insert(&self, record: ImageRecord) -> Result<Arc<ImageRecord>, StoreError> {
+        self.write(&mut self.records.write(), record)
+    }
+
+    /// Marks an image as offered, unless its name refers to another one by now. Returns the image's current record.
+    pub(crate) fn mark_offered(&self, image: Arc<ImageRecord>) -> Result<Arc<ImageRecord>, StoreError> {
+        let mut records = self.records.write();
+        match records.get(&image.name).filter(|current| current.manifest == image.manifest).cloned() {
+            Some(current) if current.is_offered => Ok(current),
+            Some(current) => self.write(&mut records, ImageRecord { is_offered: true, ..(*current).clone() }),
+            None => Ok(image),
+        }
+    }
+
+    /// Returns a receiver that is notified whenever a record is stored or removed.
+    pub(crate) fn subscribe(&self) -> watch::Receiver<()> {
+        self.changes.subscribe()
+    }
+
+    fn write(
+        &self,
+        records: &mut BTreeMap<ImageName, Arc<ImageRecord>>,
+        record: ImageRecord,
+    ) -> Result<Arc<ImageRecord>, StoreError> {
         let json = serde_json::to_vec(&record)
             .map_err(|e| StoreError::Encode { name: record.name.to_string(), cause: e.to_string() })?;
-        let mut records = self.records.write();
         let path = self.record_path(&record.name);
         // The file is not synced to disk. If the record is lost in a power failure, the image is pulled again.
         write_atomically(&path, &json, 0o600, Durability::None).context("write", &path)?;
         let record = Arc::new(record);
         records.insert(record.name.clone(), record.clone());
+        self.changes.send_replace(());
         Ok(record)
     }
 
@@ -194,6 +227,7 @@ impl ImageStore {
         });
         if is_unreferenced {
             records.remove(&record.name);
+            self.changes.send_replace(());
             let path = self.record_path(&record.name);
             // Not synced to disk: if the record returns after a power failure, the unused image can be removed again.
             if_exists(fs::remove_file(&path)).context("remove", &path)?;
@@ -207,6 +241,7 @@ impl ImageStore {
         if records.remove(name).is_none() {
             return Ok(false);
         }
+        self.changes.send_replace(());
         let path = self.record_path(name);
         if_exists(fs::remove_file(&path)).context("remove", &path)?;
         // Otherwise the name could return after a power failure.

@@ -13,6 +13,7 @@ mod hostile_layers;
 mod import_push;
 mod layers;
 mod local;
+mod neighbours;
 mod proxies;
 mod prune;
 mod pull;

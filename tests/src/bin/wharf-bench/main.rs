@@ -28,6 +28,7 @@ mod registry_client;
 mod report;
 mod run;
 mod scrape;
+mod spread;
 mod task_move;
 mod usage;
 mod volume_move;
@@ -92,6 +93,8 @@ enum Benchmark {
     /// Time to pull and unpack an image of 300 MB in 8 layers, compared with a separate dockerd and the same
     /// local registry
     Pull(pull::PullArgs),
+    /// Downloads from the registry, and time until all tasks run, when 50 real agents start a new image together
+    Spread(spread::SpreadArgs),
     /// Time of `wharf run --rm IMAGE true` with the image on the node, with three controllers and one agent,
     /// compared with `docker run --rm` of a separate dockerd
     Run(run::RunArgs),
@@ -129,6 +132,7 @@ fn main() -> anyhow::Result<()> {
         Benchmark::NodeLost(args) => node_lost::measure(&args, &mut report),
         Benchmark::Move(args) => volume_move::measure(&args, &mut report),
         Benchmark::Pull(args) => runtime()?.block_on(pull::measure(&args, &dir, &mut report))?,
+        Benchmark::Spread(args) => spread::measure(&args, &mut report)?,
         Benchmark::Run(args) => run::measure(&args, &dir, &mut report)?,
         Benchmark::Docker(args) => docker_socket::measure(&args, &dir, &mut report)?,
         Benchmark::Network(args) => network::measure(&args, &dir, &mut report)?,

@@ -66,6 +66,12 @@ impl Images {
             platform: platform.clone(),
             credentials: options.credentials.clone(),
             listeners: listeners.clone(),
+            sharing: options
+                .neighbours
+                .clone()
+                .map(|neighbours| self.inner.sharing_pulls.add(name.clone(), neighbours)),
+            target: Mutex::new(name.digest().copied()),
+            registry_error: None,
         };
         // With other policies, no usable local image exists at this point, so its tag need not be checked.
         let check_tag = options.policy == PullPolicy::Always;

@@ -1,13 +1,19 @@
 //! Downloads the blob of one layer, unless it exists or another pull is downloading it.
 
+use std::io;
+use std::sync::Arc;
+
+use futures::StreamExt;
 use tokio::sync::oneshot;
 
+use crate::distribution::neighbours::{BlobChunks, NeighbourRequest, SharingPull};
 use crate::distribution::progress::{LayerPhase, Listeners};
 use crate::distribution::pull::{PullError, PullResult};
+use crate::formats::digest::Digest;
 use crate::formats::manifest::Descriptor;
 use crate::formats::reference::ImageName;
 use crate::images::{Images, Inner};
-use crate::registry::{Credentials, FetchError};
+use crate::registry::{Credentials, FetchError, RegistryError};
 use crate::storage::content::{ContentError, GrowingBlob, Ingest};
 
 /// Download of one layer's blob.
@@ -18,6 +24,18 @@ pub(super) struct Download {
     pub layer: Descriptor,
     pub credentials: Option<Credentials>,
     pub listeners: Listeners,
+    pub sharing: Option<LayerSharing>,
+}
+
+/// What the layers of an image need in order to come from neighbours, and to be passed on.
+#[derive(Clone)]
+pub(super) struct LayerSharing {
+    pub pull: Arc<SharingPull>,
+    /// Digest that the image's name refers to.
+    pub target: Digest,
+    pub manifest: Digest,
+    /// Set if the registry is not to be asked again.
+    pub registry_error: Option<RegistryError>,
 }
 
 impl Download {
@@ -34,21 +52,113 @@ impl Download {
             return Ok(());
         }
         let _permit = inner.download_permits.acquire().await.map_err(|_| PullError::Stopped)?;
-        let ingest = inner.content.ingest(digest, size).await;
-        let resumed = ingest.received();
-        self.listeners.layer(digest, LayerPhase::Downloading, resumed, size);
+        // Neighbours learn of the download only now. So nobody waits for one that is itself waiting for a permit.
+        let ingest = self.start_ingest().await;
+        self.listeners.layer(digest, LayerPhase::Downloading, ingest.received(), size);
         let _ = started.send(ingest.reader());
+        let Some(sharing) = &self.sharing else { return self.fetch_from_registry(ingest).await };
+        if let Some(ingest) = self.fetch_from_neighbours(sharing, ingest).await? {
+            if let Some(error) = &sharing.registry_error {
+                ingest.stop().await;
+                return Err(error.clone().into());
+            }
+            self.fetch_from_registry(ingest).await?;
+        }
+        sharing.pull.neighbours.report_layer(&digest);
+        Ok(())
+    }
+
+    async fn start_ingest(&self) -> Ingest {
+        let ingest = self.images.inner.content.ingest(self.layer.digest, self.layer.size).await;
+        if let (Some(sharing), Some(reader)) = (&self.sharing, ingest.reader()) {
+            sharing.pull.add_layer(sharing.target, self.layer.digest, reader);
+        }
+        ingest
+    }
+
+    /// Tries one neighbour after the other, each where the previous one has stopped. Returns the unfinished blob if none is left.
+    async fn fetch_from_neighbours(
+        &self,
+        sharing: &LayerSharing,
+        mut ingest: Ingest,
+    ) -> PullResult<Option<Ingest>> {
+        let layer = self.layer.digest;
+        let mut request = NeighbourRequest {
+            target: sharing.target,
+            manifest: sharing.manifest,
+            digest: layer,
+            offset: 0,
+            is_layer: true,
+            lacks_registry: sharing.registry_error.is_some(),
+            failed: Vec::new(),
+        };
+        loop {
+            request.offset = ingest.received();
+            let Some((neighbour, chunks)) = sharing.pull.neighbours.open(&request).await else {
+                return Ok(Some(ingest));
+            };
+            let interruption = self.receive(chunks, &mut ingest).await;
+            let error = match interruption.map_err(|cause| self.convert_error(cause))? {
+                Some(error) => error.to_string(),
+                None => match ingest.commit().await {
+                    Ok(()) => {
+                        tracing::info!(node = neighbour.name, relayed = neighbour.is_relayed, %layer, "got a layer from a neighbour");
+                        return Ok(None);
+                    }
+                    Err(ContentError::DigestMismatch(mismatch)) => {
+                        ingest = self.start_ingest().await;
+                        if request.offset > 0 && ingest.received() == 0 {
+                            // The wrong bytes may be those of an earlier source.
+                            continue;
+                        }
+                        mismatch.to_string()
+                    }
+                    Err(cause) => return Err(self.convert_error(cause)),
+                },
+            };
+            tracing::warn!(node = neighbour.name, %layer, error, "a neighbour has not delivered a layer");
+            request.failed.push(neighbour);
+        }
+    }
+
+    /// Writes what a neighbour sends. Returns the reason if the blob is still incomplete.
+    async fn receive(
+        &self,
+        mut chunks: BlobChunks,
+        ingest: &mut Ingest,
+    ) -> Result<Option<io::Error>, ContentError> {
+        let Descriptor { digest, size, .. } = self.layer;
+        while ingest.received() < size {
+            match chunks.next().await {
+                Some(Ok(chunk)) if ingest.received() + chunk.len() as u64 <= size => {
+                    ingest.write(chunk).await?
+                }
+                Some(Ok(_)) => return Ok(Some(io::Error::other("it has sent too much"))),
+                Some(Err(error)) => return Ok(Some(error)),
+                None => return Ok(Some(io::Error::other("it has ended the transfer"))),
+            }
+            self.listeners.layer(digest, LayerPhase::Downloading, ingest.received(), size);
+        }
+        Ok(None)
+    }
+
+    async fn fetch_from_registry(&self, ingest: Ingest) -> PullResult<()> {
+        let resumed = ingest.received();
         match self.fetch(ingest).await {
-            // The partial download of a previous process was not completely synced to disk. The reader that the caller
-            // got fails too, and the caller unpacks the layer again when the download is complete.
+            // A neighbour has sent wrong bytes, or the partial download of a previous process was not completely synced to disk.
+            // The reader that the caller got fails too, and the caller unpacks the layer again when the download is complete.
             Err(PullError::Layer { cause, .. })
                 if resumed > 0 && matches!(*cause, ContentError::DigestMismatch(_)) =>
             {
-                tracing::info!(layer = %digest, "the partial download is corrupt; restarting the download");
-                self.fetch(inner.content.ingest(digest, size).await).await
+                tracing::info!(layer = %self.layer.digest, "the partial download is corrupt; restarting the download");
+                self.fetch(self.start_ingest().await).await
             }
             outcome => outcome,
         }
+    }
+
+    fn convert_error(&self, cause: ContentError) -> PullError {
+        PullError::Layer { layer: self.layer.digest, cause: Box::new(cause) }
     }
 
     /// Returns whether the blob exists. Removes a file of a different size, which must be corrupt.
@@ -72,7 +182,7 @@ impl Download {
             registry.download_blob(&self.name, &self.layer, credentials, ingest, on_progress).await;
         downloaded.map_err(|e| match e {
             FetchError::Registry(e) => PullError::Registry(e),
-            FetchError::Content(cause) => PullError::Layer { layer: digest, cause: Box::new(cause) },
+            FetchError::Content(cause) => self.convert_error(cause),
         })
     }
 }

@@ -12,7 +12,7 @@ use tokio::sync::{OwnedMutexGuard, OwnedSemaphorePermit, oneshot, watch};
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use crate::distribution::progress::{LayerPhase, Listeners};
-use crate::distribution::pull::download::Download;
+use crate::distribution::pull::download::{Download, LayerSharing};
 use crate::distribution::pull::{Pull, PullError, PullResult};
 use crate::formats::digest::Digest;
 use crate::formats::manifest::Descriptor;
@@ -36,6 +36,7 @@ impl Pull {
     /// Downloads and unpacks all layers. The three lists have one item for each layer, lowest first.
     pub(super) async fn fetch_layers(
         &self,
+        sharing: Option<&LayerSharing>,
         layers: &[Descriptor],
         diff_ids: &[Digest],
         chain_ids: &[Digest],
@@ -58,7 +59,7 @@ impl Pull {
                 threads: threads.clone(),
             };
             let is_unpacked = self.images.has_layer(&chain_ids[i]);
-            fetches.push(self.fetch_layer(job, stage, is_unpacked));
+            fetches.push(self.fetch_layer(job, sharing, stage, is_unpacked));
         }
         let outcome = try_join_all(fetches).await;
         // Wait for running threads, so that a failed pull has removed all its files on return.
@@ -72,6 +73,7 @@ impl Pull {
     async fn fetch_layer(
         &self,
         job: UnpackJob,
+        sharing: Option<&LayerSharing>,
         stage: watch::Sender<LayerStage>,
         is_unpacked: bool,
     ) -> PullResult<()> {
@@ -85,6 +87,7 @@ impl Pull {
                 layer: job.layer.clone(),
                 credentials: self.credentials.clone(),
                 listeners: self.listeners.clone(),
+                sharing: sharing.cloned(),
             };
             // Receives a reader of the running download, or `None` if the blob exists already.
             let (start_sender, started) = oneshot::channel();

@@ -5,6 +5,7 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
@@ -217,6 +218,7 @@ impl Ingest {
 
 /// Reader of a blob that is still being written. The end of the data is reported as an error if the blob is not
 /// committed.
+#[derive(Clone)]
 pub(crate) struct GrowingBlob {
     progress: Arc<SharedProgress>,
     file: Arc<File>,
@@ -226,6 +228,21 @@ pub(crate) struct GrowingBlob {
 }
 
 impl GrowingBlob {
+    /// Returns a reader of the data since the last restart that begins at `offset`.
+    pub(crate) fn open_at(self, offset: u64) -> Self {
+        let restarts = self.progress.state.lock().restarts;
+        GrowingBlob { offset, restarts, ..self }
+    }
+
+    /// Waits until a read would not block, but not longer than `timeout`. Returns whether that is the case.
+    pub(crate) fn wait_for_news(&self, timeout: Duration) -> bool {
+        let is_waiting = |state: &mut WriterProgress| {
+            state.restarts == self.restarts && state.written <= self.offset && state.committed.is_none()
+        };
+        let mut state = self.progress.state.lock();
+        !self.progress.changed.wait_while_for(&mut state, is_waiting, timeout).timed_out()
+    }
+
     /// Waits until the writer has finished. Returns whether the blob was committed.
     pub(crate) fn wait_for_commit(&self) -> bool {
         let mut state = self.progress.state.lock();

@@ -43,6 +43,8 @@ pub(crate) struct State {
     pub stall_upload: Mutex<Option<usize>>,
     /// Manifests can only be deleted by digest, as in docker-registry 2.8.
     pub keeps_tags: AtomicBool,
+    /// If set, every request gets the status 503.
+    pub is_down: AtomicBool,
     requests: Mutex<Vec<String>>,
     /// Queries of the requested URLs.
     pub queries: Mutex<Vec<String>>,
@@ -107,6 +109,9 @@ fn error(status: StatusCode, code: &str) -> Response {
 impl State {
     async fn answer(&self, address: SocketAddr, request: Request) -> Response {
         let (method, path) = (request.method().clone(), request.uri().path().to_owned());
+        if self.is_down.load(Ordering::Relaxed) {
+            return error(StatusCode::SERVICE_UNAVAILABLE, "UNAVAILABLE");
+        }
         if path == "/token" && method == Method::POST {
             let form = to_bytes(request.into_body(), 1 << 16).await.unwrap();
             return self.exchange_identity_token(std::str::from_utf8(&form).unwrap());

@@ -1,0 +1,101 @@
+//! Decides when a node gives up a neighbour, or all of them. Pure.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+/// Time for which a node is not tried again after its port has not answered.
+const SILENT_PORT_MEMORY: Duration = Duration::from_secs(600);
+/// Number of silent ports from which a firewall is assumed to be in the way to all nodes.
+const MAX_SILENT_PORTS: usize = 2;
+
+/// Lowest speed of a transfer. Only the time in which the node waits for the neighbour counts, not that of its own disk.
+#[derive(Debug)]
+pub(super) struct Pace {
+    /// The neighbour has to send this number of bytes within `window`, again and again.
+    minimum: usize,
+    window: Duration,
+    received: usize,
+    waited: Duration,
+}
+
+impl Pace {
+    /// Returns the pace for a neighbour that has the whole blob, or that is still getting it.
+    pub(super) fn new(is_complete: bool, lacks_registry: bool) -> Self {
+        let (minimum, seconds) = match (lacks_registry, is_complete) {
+            // A slow neighbour is better than none.
+            (true, _) => (64_000, 60),
+            (false, true) => (1_000_000, 10),
+            // Longer than its source gets, so that the node next to the trouble reacts first.
+            (false, false) => (1_000_000, 40),
+        };
+        Pace { minimum, window: Duration::from_secs(seconds), received: 0, waited: Duration::ZERO }
+    }
+
+    /// Returns how much longer the node waits for the missing bytes.
+    pub(super) fn get_remaining_time(&self) -> Duration {
+        self.window.saturating_sub(self.waited)
+    }
+
+    /// Counts bytes, and the time until they came. Returns whether the neighbour is fast enough.
+    pub(super) fn count(&mut self, bytes: usize, waited: Duration) -> bool {
+        (self.received, self.waited) = (self.received + bytes, self.waited + waited);
+        if self.received >= self.minimum {
+            (self.received, self.waited) = (0, Duration::ZERO);
+        }
+        self.waited < self.window
+    }
+}
+
+/// Nodes whose port has not answered since the last connection to any node. Each attempt would delay a pull.
+#[derive(Debug, Default)]
+pub(super) struct SilentPorts(BTreeMap<String, Instant>);
+
+impl SilentPorts {
+    pub(super) fn add(&mut self, node: String, now: Instant) {
+        self.0.insert(node, now);
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.0.clear();
+    }
+
+    /// Returns the nodes to avoid, or `None` for all.
+    pub(super) fn list(&mut self, now: Instant) -> Option<Vec<String>> {
+        self.0.retain(|_, since| now < *since + SILENT_PORT_MEMORY);
+        (self.0.len() < MAX_SILENT_PORTS).then(|| self.0.keys().cloned().collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the second in which a neighbour with this speed is given up, if that happens within ten minutes.
+    fn find_end(mut pace: Pace, bytes_per_second: usize) -> Option<u32> {
+        (1..600).find(|_| !pace.count(bytes_per_second, Duration::from_secs(1)))
+    }
+
+    #[test]
+    fn slow_neighbours_are_given_up() {
+        assert_eq!(find_end(Pace::new(true, false), 100_000), None);
+        assert_eq!(find_end(Pace::new(true, false), 90_000), Some(10));
+        assert_eq!(find_end(Pace::new(false, false), 25_000), None);
+        assert_eq!(find_end(Pace::new(false, false), 0), Some(40));
+        assert_eq!(find_end(Pace::new(true, true), 2000), None);
+        assert_eq!(find_end(Pace::new(true, true), 1), Some(60));
+        let mut pace = Pace::new(true, false);
+        assert!(pace.count(100_000_000, Duration::from_secs(1)));
+        assert_eq!(find_end(pace, 1), Some(10), "a fast start buys no time");
+    }
+
+    #[test]
+    fn two_silent_ports_end_all_attempts_for_ten_minutes() {
+        let (mut ports, now) = (SilentPorts::default(), Instant::now());
+        ports.add("a".to_owned(), now);
+        ports.add("a".to_owned(), now);
+        assert_eq!(ports.list(now), Some(vec!["a".to_owned()]));
+        ports.add("b".to_owned(), now);
+        assert_eq!(ports.list(now + Duration::from_secs(599)), None);
+        assert_eq!(ports.list(now + Duration::from_secs(600)), Some(Vec::new()));
+    }
+}

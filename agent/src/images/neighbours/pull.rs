@@ -1,0 +1,206 @@
+//! Asks the leader from where the blobs of one pull are to come.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+use tokio_stream::wrappers::UnboundedReceiverStream;
+use tonic::transport::Channel;
+use tonic::{Code, Status, Streaming};
+use wharf_image::{BlobChunks, Digest, ImageName, ImageRecord, Neighbour, NeighbourRequest, Neighbours};
+use wharf_proto::v1::neighbour_api_client::NeighbourApiClient;
+use wharf_proto::v1::pull_news::News;
+use wharf_proto::v1::{
+    BlobRequest, FindNeighbour, FindPinnedDigestRequest, FoundNeighbour, ImageBlob, PullNews,
+};
+
+use super::patience::Pace;
+use super::{NodeNeighbours, build_key, transfer};
+
+/// Number of neighbours that are tried for one blob: directly, and again through the leader.
+const MAX_ATTEMPTS: usize = 4;
+/// Longest time for an answer of the leader, including an election.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// Neighbours of one pull.
+pub(super) struct PullNeighbours {
+    node: Arc<NodeNeighbours>,
+    /// Name as it is written in the task, which the leader compares.
+    text: String,
+    name: ImageName,
+    /// Both directions of the call to the leader. It starts with the first question, so a pull without downloads needs none.
+    news: Mutex<Option<mpsc::UnboundedSender<PullNews>>>,
+    answers: tokio::sync::Mutex<Option<Streaming<FoundNeighbour>>>,
+    /// Set if the leader has refused or has not answered, so that further layers do not wait for it.
+    has_given_up: AtomicBool,
+}
+
+impl PullNeighbours {
+    pub(super) fn new(node: Arc<NodeNeighbours>, text: String, name: ImageName) -> Self {
+        PullNeighbours {
+            node,
+            text,
+            name,
+            news: Mutex::default(),
+            answers: tokio::sync::Mutex::default(),
+            has_given_up: AtomicBool::new(false),
+        }
+    }
+
+    async fn find_and_open(&self, request: &NeighbourRequest) -> Option<(Neighbour, BlobChunks)> {
+        if !request.lacks_registry && self.has_given_up.load(Ordering::Relaxed) {
+            return None;
+        }
+        let question = self.build_question(request)?;
+        let Ok(Some((found, leader))) = timeout(LEADER_TIMEOUT, self.ask_until_answered(&question)).await
+        else {
+            self.has_given_up.store(true, Ordering::Relaxed);
+            return None;
+        };
+        let FoundNeighbour { node: id, name, address, ticket, is_complete } = found;
+        if id.is_empty() {
+            return None;
+        }
+        let pace = Pace::new(is_complete, request.lacks_registry);
+        let blob = BlobRequest { blob: question.blob, offset: request.offset, ticket };
+        let is_relayed = address.is_empty();
+        let chunks = if is_relayed {
+            transfer::read_through_leader(leader, id.clone(), blob, pace)
+        } else {
+            transfer::read_directly(self.node.clone(), id.clone(), address, blob, pace)
+        };
+        Some((Neighbour { id, name, is_relayed }, chunks))
+    }
+
+    /// Returns `None` if all attempts are used up.
+    fn build_question(&self, request: &NeighbourRequest) -> Option<FindNeighbour> {
+        let list_failed = |is_relayed: bool| -> Vec<String> {
+            let failed = request.failed.iter().filter(|neighbour| neighbour.is_relayed == is_relayed);
+            failed.map(|neighbour| neighbour.id.clone()).collect()
+        };
+        let (mut failed, failed_relayed) = (list_failed(false), list_failed(true));
+        if failed_relayed.len() >= MAX_ATTEMPTS {
+            return None;
+        }
+        let silent = self.node.silent_ports.lock().list(Instant::now());
+        // An isolated node still asks, because others may be able to get the layer from it.
+        let is_isolated = silent.is_none() || failed.len() >= MAX_ATTEMPTS;
+        failed.extend(silent.unwrap_or_default());
+        let blob = ImageBlob {
+            image: self.text.clone(),
+            target: request.target.to_string(),
+            digest: request.digest.to_string(),
+        };
+        Some(FindNeighbour {
+            blob: Some(blob),
+            key: build_key(&self.name, &request.target, &request.manifest),
+            is_layer: request.is_layer,
+            lacks_registry: request.lacks_registry,
+            is_isolated,
+            failed,
+            failed_relayed,
+        })
+    }
+
+    /// Asks the current leader, and the next one if it is lost. Returns the answer and the connection on which it came.
+    async fn ask_until_answered(&self, question: &FindNeighbour) -> Option<(FoundNeighbour, Channel)> {
+        let mut answers = self.answers.lock().await;
+        let mut leader = self.node.leader.subscribe();
+        loop {
+            let channel = NodeNeighbours::wait_for_leader(&mut leader).await?;
+            // The call is put back only after its answer, so that no later question gets this answer.
+            let answered = tokio::select! {
+                answered = self.ask(channel.clone(), answers.take(), question.clone()) => answered,
+                _ = leader.changed() => continue,
+            };
+            match answered {
+                Ok((found, call)) => {
+                    *answers = Some(call);
+                    return Some((found, channel));
+                }
+                // The image is not that of a task of the cluster, or the leader is too old.
+                Err(status)
+                    if matches!(
+                        status.code(),
+                        Code::PermissionDenied | Code::InvalidArgument | Code::Unimplemented
+                    ) =>
+                {
+                    tracing::debug!(
+                        image = self.text,
+                        reason = status.message(),
+                        "the leader names no neighbours"
+                    );
+                    return None;
+                }
+                Err(_) => sleep(RETRY_DELAY).await,
+            }
+        }
+    }
+
+    async fn ask(
+        &self,
+        leader: Channel,
+        call: Option<Streaming<FoundNeighbour>>,
+        question: FindNeighbour,
+    ) -> Result<(FoundNeighbour, Streaming<FoundNeighbour>), Status> {
+        let mut call = if let Some(call) = call {
+            self.send(News::Find(question));
+            call
+        } else {
+            let (sender, queue) = mpsc::unbounded_channel();
+            *self.news.lock() = Some(sender);
+            self.send(News::Find(question));
+            let mut client = NeighbourApiClient::new(leader);
+            client.follow_pull(UnboundedReceiverStream::new(queue)).await?.into_inner()
+        };
+        let found =
+            call.message().await?.ok_or_else(|| Status::unavailable("the leader has ended the call"))?;
+        Ok((found, call))
+    }
+
+    fn send(&self, news: News) {
+        if let Some(sender) = &*self.news.lock() {
+            // If the call has ended, the next question notices that.
+            let _ = sender.send(PullNews { news: Some(news) });
+        }
+    }
+
+    async fn ask_for_digest(&self) -> Option<Digest> {
+        let leader = NodeNeighbours::wait_for_leader(&mut self.node.leader.subscribe()).await?;
+        let mut client = NeighbourApiClient::new(leader);
+        let call = client.find_pinned_digest(FindPinnedDigestRequest { image: self.text.clone() });
+        // Without an answer, the pull fails with the error of the registry.
+        let response = timeout(LEADER_TIMEOUT, call).await.ok()?.ok()?;
+        response.into_inner().digest.parse().ok()
+    }
+}
+
+impl Neighbours for PullNeighbours {
+    fn find_pinned_digest(&self) -> BoxFuture<'_, Option<Digest>> {
+        self.ask_for_digest().boxed()
+    }
+
+    fn open<'a>(&'a self, request: &'a NeighbourRequest) -> BoxFuture<'a, Option<(Neighbour, BlobChunks)>> {
+        self.find_and_open(request).boxed()
+    }
+
+    fn report_layer(&self, digest: &Digest) {
+        self.send(News::StoredLayer(digest.to_string()));
+    }
+
+    fn report_image(&self, image: &ImageRecord) {
+        // The new offer travels in the session, and may arrive after the end of the call.
+        self.send(News::StoredImage(build_key(&image.name, &image.target, &image.manifest.digest)));
+        *self.news.lock() = None;
+        if let Some(mut call) = self.answers.try_lock().ok().and_then(|mut answers| answers.take()) {
+            // Dropping the call would cancel it, possibly before the leader has read the message.
+            tokio::spawn(async move { timeout(LEADER_TIMEOUT, call.message()).await.is_ok() });
+        }
+    }
+}

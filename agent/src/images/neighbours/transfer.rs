@@ -1,0 +1,108 @@
+//! Reads a blob from another node, directly or through the leader.
+
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures::{SinkExt, StreamExt, TryStreamExt, stream};
+use prost::Message;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_util::codec::{Framed, LengthDelimitedCodec};
+use tonic::Status;
+use tonic::codegen::Bytes;
+use tonic::transport::Channel;
+use wharf_identity::secure_node_connection;
+use wharf_image::{BlobChunks, MAX_CHUNK_SIZE};
+use wharf_proto::v1::neighbour_api_client::NeighbourApiClient;
+use wharf_proto::v1::{BlobRequest, RelayBlobRequest};
+
+use super::NodeNeighbours;
+use super::patience::Pace;
+
+/// Longest time for a TCP connection. It is enough for one lost packet, and each pull behind a firewall may have to wait for it.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
+/// Longest time without any message. A node that waits for its own source says so every second.
+const MAX_SILENCE: Duration = Duration::from_secs(10);
+
+/// Splits a connection between nodes into messages.
+pub(super) fn split_into_frames<T: AsyncRead + AsyncWrite>(connection: T) -> Framed<T, LengthDelimitedCodec> {
+    LengthDelimitedCodec::builder().max_frame_length(MAX_CHUNK_SIZE).new_framed(connection)
+}
+
+/// Reads from the port of the node with this id.
+pub(super) fn read_directly(
+    own: Arc<NodeNeighbours>,
+    node: String,
+    address: String,
+    request: BlobRequest,
+    pace: Pace,
+) -> BlobChunks {
+    let open = async move {
+        let Ok(tcp) = timeout(CONNECT_TIMEOUT, TcpStream::connect(address.as_str())).await else {
+            own.silent_ports.lock().add(node, Instant::now());
+            return Err(io::Error::other(format!(
+                "{address} does not answer: open this TCP port between the nodes"
+            )));
+        };
+        let tcp = tcp.map_err(|error| io::Error::other(format!("cannot connect to {address}: {error}")))?;
+        own.silent_ports.lock().clear();
+        let mut frames = split_into_frames(secure_node_connection(tcp, node, own.credentials.clone()).await?);
+        frames.send(Bytes::from(request.encode_to_vec())).await?;
+        let chunks: BlobChunks = frames.map_ok(Bytes::from).boxed();
+        Ok(chunks)
+    };
+    require_pace(stream::once(open).try_flatten().boxed(), pace, MAX_SILENCE)
+}
+
+/// Has the leader read from the node with this id.
+pub(super) fn read_through_leader(
+    leader: Channel,
+    node: String,
+    request: BlobRequest,
+    pace: Pace,
+) -> BlobChunks {
+    let open = async move {
+        let mut client = NeighbourApiClient::new(leader);
+        let response = client.relay_blob(RelayBlobRequest { node, request: Some(request) }).await?;
+        Ok::<_, Status>(response.into_inner().map_ok(|chunk| chunk.data))
+    };
+    let chunks =
+        stream::once(open).try_flatten().map_err(|status| io::Error::other(status.message().to_owned()));
+    // The leader is silent while other transfers have their turn.
+    require_pace(chunks.boxed(), pace, Duration::MAX)
+}
+
+/// Lets a stream fail when it is too slow.
+fn require_pace(chunks: BlobChunks, pace: Pace, max_silence: Duration) -> BlobChunks {
+    let next = move |(mut chunks, mut pace): (BlobChunks, Pace)| async move {
+        let start = Instant::now();
+        match timeout(pace.get_remaining_time().min(max_silence), chunks.next()).await {
+            Ok(None) => Ok(None),
+            Ok(Some(Err(error))) => Err(error),
+            Ok(Some(Ok(chunk))) if pace.count(chunk.len(), start.elapsed()) => {
+                Ok(Some((chunk, (chunks, pace))))
+            }
+            Ok(Some(Ok(_))) | Err(_) => Err(io::Error::other("it is too slow")),
+        }
+    };
+    stream::try_unfold((chunks, pace), next).boxed()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_silent_neighbour_is_given_up() {
+        let first = stream::iter([Ok(Bytes::from_static(b"first"))]);
+        let mut chunks = require_pace(
+            first.chain(stream::pending()).boxed(),
+            Pace::new(true, false),
+            Duration::from_millis(10),
+        );
+        assert_eq!(chunks.next().await.unwrap().unwrap(), "first");
+        assert_eq!(chunks.next().await.unwrap().unwrap_err().to_string(), "it is too slow");
+    }
+}

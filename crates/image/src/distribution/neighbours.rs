@@ -1,0 +1,181 @@
+//! Images that machines get from each other. The caller finds the neighbours and carries the bytes. This crate trusts none of
+//! them, and decides what this machine passes on.
+
+use std::collections::HashMap;
+use std::fs::File;
+use std::io::{self, Read, Seek, SeekFrom};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use crate::formats::digest::Digest;
+use crate::formats::reference::ImageName;
+use crate::images::{Images, ImagesError};
+use crate::storage::content::GrowingBlob;
+use crate::storage::store::ImageRecord;
+
+/// Largest number of bytes in one item of [`Images::read_offered`].
+pub const MAX_CHUNK_SIZE: usize = 128 * 1024;
+/// Time after which [`Images::read_offered`] shows that it is still waiting.
+const WAITING_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Bytes of a blob. An empty item means that the sender is waiting for more.
+pub type BlobChunks = BoxStream<'static, io::Result<Bytes>>;
+
+/// Finds the neighbours for one pull.
+pub trait Neighbours: Send + Sync {
+    /// Returns what the image's tag is known to refer to. Called only if the registry does not answer.
+    fn find_pinned_digest(&self) -> BoxFuture<'_, Option<Digest>>;
+
+    /// Returns the next neighbour to try, with the bytes that it sends. The stream must fail if it is too slow, and the result
+    /// must be `None` after some failures.
+    fn open<'a>(&'a self, request: &'a NeighbourRequest) -> BoxFuture<'a, Option<(Neighbour, BlobChunks)>>;
+
+    /// Learns that a layer for which [`Neighbours::open`] was called is complete.
+    fn report_layer(&self, digest: &Digest);
+
+    /// Learns that the image is complete.
+    fn report_image(&self, image: &ImageRecord);
+}
+
+/// Machine from which a blob comes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Neighbour {
+    /// Id.
+    pub id: String,
+    /// Name for logs.
+    pub name: String,
+    /// True if the bytes pass a third machine.
+    pub is_relayed: bool,
+}
+
+/// Blob that a pull needs.
+#[derive(Debug, Clone)]
+pub struct NeighbourRequest {
+    /// Digest that the image's name refers to.
+    pub target: Digest,
+    /// Manifest that names the blob, or the blob itself if it is a manifest or an index.
+    pub manifest: Digest,
+    /// Digest of the blob.
+    pub digest: Digest,
+    /// Number of bytes that this machine has already.
+    pub offset: u64,
+    /// True for a layer, which this machine passes on while it arrives.
+    pub is_layer: bool,
+    /// True if the registry has not answered, so that only neighbours are left.
+    pub lacks_registry: bool,
+    /// Neighbours that have not delivered the blob.
+    pub failed: Vec<Neighbour>,
+}
+
+/// Pull whose layers are passed on until this value is dropped.
+pub(crate) struct SharingPull {
+    pub neighbours: Arc<dyn Neighbours>,
+    name: ImageName,
+    /// Latest downloads, by the image's target and their own digest.
+    layers: Mutex<HashMap<(Digest, Digest), GrowingBlob>>,
+}
+
+impl SharingPull {
+    pub(crate) fn add_layer(&self, target: Digest, digest: Digest, download: GrowingBlob) {
+        self.layers.lock().insert((target, digest), download);
+    }
+}
+
+/// Running pulls that pass their layers on.
+#[derive(Default)]
+pub(crate) struct SharingPulls(Mutex<Vec<Weak<SharingPull>>>);
+
+impl SharingPulls {
+    pub(crate) fn add(&self, name: ImageName, neighbours: Arc<dyn Neighbours>) -> Arc<SharingPull> {
+        let pull = Arc::new(SharingPull { neighbours, name, layers: Mutex::default() });
+        let mut pulls = self.0.lock();
+        pulls.retain(|other| other.strong_count() > 0);
+        pulls.push(Arc::downgrade(&pull));
+        pull
+    }
+
+    fn find_layer(&self, name: &ImageName, target: Digest, digest: Digest) -> Option<GrowingBlob> {
+        let pulls: Vec<Arc<SharingPull>> = self.0.lock().iter().rev().filter_map(Weak::upgrade).collect();
+        let mut related = pulls.iter().filter(|pull| pull.name.is_same_repository(name));
+        related.find_map(|pull| pull.layers.lock().get(&(target, digest)).cloned())
+    }
+}
+
+/// Blob that is being passed on. It stays readable if garbage collection deletes its file.
+enum OfferedBlob {
+    Stored(File),
+    Growing(GrowingBlob),
+}
+
+impl OfferedBlob {
+    /// Returns the next bytes, or `None` at the end. Blocks.
+    fn read_chunk(&mut self) -> io::Result<Option<Bytes>> {
+        if matches!(self, OfferedBlob::Growing(download) if !download.wait_for_news(WAITING_INTERVAL)) {
+            return Ok(Some(Bytes::new()));
+        }
+        let mut chunk = vec![0; MAX_CHUNK_SIZE];
+        let length = match self {
+            OfferedBlob::Stored(file) => file.read(&mut chunk)?,
+            OfferedBlob::Growing(download) => download.read(&mut chunk)?,
+        };
+        chunk.truncate(length);
+        Ok((length > 0).then(|| chunk.into()))
+    }
+}
+
+impl Images {
+    /// Lets neighbours have an image from now on. Returns its current record.
+    pub async fn offer(&self, image: Arc<ImageRecord>) -> Result<Arc<ImageRecord>, ImagesError> {
+        if image.is_offered {
+            return Ok(image);
+        }
+        self.run_blocking(move |inner| Ok(inner.records.mark_offered(image)?)).await
+    }
+
+    /// Returns a receiver that is notified whenever an image is stored or removed.
+    pub fn watch_records(&self) -> watch::Receiver<()> {
+        self.inner.records.subscribe()
+    }
+
+    /// Reads a blob for a neighbour, from `offset` on. It must belong to an offered image, or to a pull with [`Neighbours`], that
+    /// has the repository of `name` and the digest `target`. So the digest of an image or a blob alone opens nothing.
+    pub fn read_offered(
+        &self,
+        name: &ImageName,
+        target: Digest,
+        digest: Digest,
+        offset: u64,
+    ) -> Option<BlobChunks> {
+        // A pull stores its record before it ends, so this order misses nothing.
+        let download = self.inner.sharing_pulls.find_layer(name, target, digest);
+        let has_blob = |image: &ImageRecord| {
+            image.is_offered
+                && image.target == target
+                && image.name.is_same_repository(name)
+                && image.blobs().any(|blob| blob == digest)
+        };
+        if download.is_none() && self.inner.records.find_by_digest(&target, has_blob).is_none() {
+            return None;
+        }
+        let blob = match self.inner.content.open_blob(&digest) {
+            Ok(mut file) => {
+                file.seek(SeekFrom::Start(offset)).ok()?;
+                OfferedBlob::Stored(file)
+            }
+            Err(_) => OfferedBlob::Growing(download?.open_at(offset)),
+        };
+        Some(futures::stream::try_unfold(blob, read_next).boxed())
+    }
+}
+
+async fn read_next(mut blob: OfferedBlob) -> io::Result<Option<(Bytes, OfferedBlob)>> {
+    let read = move || blob.read_chunk().map(|chunk| chunk.map(|chunk| (chunk, blob)));
+    tokio::task::spawn_blocking(read).await.map_err(io::Error::other)?
+}

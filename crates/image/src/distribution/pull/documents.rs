@@ -1,0 +1,87 @@
+//! Gets the manifests and the configuration of an image.
+//!
+//! They come from the registry as long as it answers, so that it decides who may have the image. Neighbours replace it only when
+//! it is unreachable.
+
+use std::io;
+
+use bytes::Bytes;
+use futures::TryStreamExt;
+
+use crate::distribution::neighbours::{BlobChunks, NeighbourRequest};
+use crate::distribution::pull::{Pull, PullResult};
+use crate::formats::digest::Digest;
+use crate::formats::manifest::{Descriptor, Document, MAX_DOCUMENT_SIZE};
+use crate::formats::reference::ImageName;
+use crate::registry::{FetchedManifest, RegistryError};
+
+impl Pull {
+    /// Downloads a manifest or an index. `index` is the digest that the image's name refers to, if `name` is an entry of it.
+    pub(super) async fn fetch_manifest(
+        &self,
+        name: &ImageName,
+        index: Option<Digest>,
+    ) -> PullResult<FetchedManifest> {
+        let (Some(error), Some(&digest)) = (&self.registry_error, name.digest()) else {
+            return Ok(self.images.registry().fetch_manifest(name, self.credentials.as_ref()).await?);
+        };
+        let bytes = self.ask_neighbours(index.unwrap_or(digest), digest, digest).await;
+        let bytes = bytes.ok_or_else(|| error.clone())?;
+        let document = Document::parse(&bytes, None)
+            .map_err(|cause| RegistryError::BadManifest { name: self.name.familiar(), cause })?;
+        let descriptor = Descriptor::new(document.media_type(), digest, bytes.len() as u64);
+        Ok(FetchedManifest { descriptor, bytes, document })
+    }
+
+    /// Downloads the configuration that a manifest names.
+    pub(super) async fn download_config(
+        &self,
+        target: Digest,
+        manifest: Digest,
+        config: &Descriptor,
+    ) -> PullResult<Bytes> {
+        let Some(error) = &self.registry_error else {
+            let credentials = self.credentials.as_ref();
+            return Ok(self.images.registry().fetch_small_blob(&self.source, config, credentials).await?);
+        };
+        Ok(self.ask_neighbours(target, manifest, config.digest).await.ok_or_else(|| error.clone())?)
+    }
+
+    async fn ask_neighbours(&self, target: Digest, manifest: Digest, digest: Digest) -> Option<Bytes> {
+        let neighbours = &self.sharing.as_ref()?.neighbours;
+        let mut request = NeighbourRequest {
+            target,
+            manifest,
+            digest,
+            offset: 0,
+            is_layer: false,
+            lacks_registry: true,
+            failed: Vec::new(),
+        };
+        loop {
+            let (neighbour, chunks) = neighbours.open(&request).await?;
+            match receive_document(chunks, digest).await {
+                Ok(bytes) => return Some(bytes),
+                Err(error) => {
+                    tracing::warn!(node = neighbour.name, %digest, %error, "a neighbour has not delivered a document");
+                    request.failed.push(neighbour);
+                }
+            }
+        }
+    }
+}
+
+async fn receive_document(mut chunks: BlobChunks, digest: Digest) -> io::Result<Bytes> {
+    let mut bytes = Vec::new();
+    while let Some(chunk) = chunks.try_next().await? {
+        bytes.extend_from_slice(&chunk);
+        if bytes.len() as u64 > MAX_DOCUMENT_SIZE {
+            return Err(io::Error::other("it has sent too much"));
+        }
+    }
+    if bytes.is_empty() {
+        return Err(io::Error::other("it has sent nothing"));
+    }
+    digest.check(&bytes).map_err(|mismatch| io::Error::other(mismatch.to_string()))?;
+    Ok(bytes.into())
+}
