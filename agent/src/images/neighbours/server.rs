@@ -23,7 +23,7 @@ use super::NodeNeighbours;
 use super::transfer::split_into_frames;
 use crate::error::format_error;
 
-/// Largest number of blobs that are sent at once. Each may occupy a thread.
+/// Largest number of blobs that are sent at once.
 const MAX_TRANSFERS: usize = 128;
 /// Longest time until a node has sent its request, or has taken a part of the blob.
 const READER_TIMEOUT: Duration = Duration::from_secs(30);

@@ -13,6 +13,7 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use parking_lot::Mutex;
 use tokio::sync::watch;
+use tokio::time::timeout;
 
 use crate::formats::digest::Digest;
 use crate::formats::reference::ImageName;
@@ -117,9 +118,6 @@ enum OfferedBlob {
 impl OfferedBlob {
     /// Returns the next bytes, or `None` at the end. Blocks.
     fn read_chunk(&mut self) -> io::Result<Option<Bytes>> {
-        if matches!(self, OfferedBlob::Growing(download) if !download.wait_for_news(WAITING_INTERVAL)) {
-            return Ok(Some(Bytes::new()));
-        }
         let mut chunk = vec![0; MAX_CHUNK_SIZE];
         let length = match self {
             OfferedBlob::Stored(file) => file.read(&mut chunk)?,
@@ -176,6 +174,11 @@ impl Images {
 }
 
 async fn read_next(mut blob: OfferedBlob) -> io::Result<Option<(Bytes, OfferedBlob)>> {
+    if let OfferedBlob::Growing(download) = &blob
+        && timeout(WAITING_INTERVAL, download.wait_for_news()).await.is_err()
+    {
+        return Ok(Some((Bytes::new(), blob)));
+    }
     let read = move || blob.read_chunk().map(|chunk| chunk.map(|chunk| (chunk, blob)));
     tokio::task::spawn_blocking(read).await.map_err(io::Error::other)?
 }

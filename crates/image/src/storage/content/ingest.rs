@@ -5,11 +5,10 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinHandle;
 
 use crate::filesystem::fs_error::FsError;
@@ -32,6 +31,8 @@ enum Command {
 struct SharedProgress {
     state: Mutex<WriterProgress>,
     changed: Condvar,
+    /// Like `changed`, for async readers.
+    news: Notify,
 }
 
 #[derive(Default)]
@@ -49,6 +50,7 @@ impl SharedProgress {
     fn change(&self, change: impl FnOnce(&mut WriterProgress)) {
         change(&mut self.state.lock());
         self.changed.notify_all();
+        self.news.notify_waiters();
     }
 }
 
@@ -234,13 +236,21 @@ impl GrowingBlob {
         GrowingBlob { offset, restarts, ..self }
     }
 
-    /// Waits until a read would not block, but not longer than `timeout`. Returns whether that is the case.
-    pub(crate) fn wait_for_news(&self, timeout: Duration) -> bool {
-        let is_waiting = |state: &mut WriterProgress| {
-            state.restarts == self.restarts && state.written <= self.offset && state.committed.is_none()
-        };
-        let mut state = self.progress.state.lock();
-        !self.progress.changed.wait_while_for(&mut state, is_waiting, timeout).timed_out()
+    /// Waits until a read would not block. This occupies no thread.
+    pub(crate) async fn wait_for_news(&self) {
+        loop {
+            // Created before the check, so that no change in between is missed.
+            let notified = self.progress.news.notified();
+            if self.has_news() {
+                return;
+            }
+            notified.await;
+        }
+    }
+
+    fn has_news(&self) -> bool {
+        let state = self.progress.state.lock();
+        state.restarts != self.restarts || state.written > self.offset || state.committed.is_some()
     }
 
     /// Waits until the writer has finished. Returns whether the blob was committed.
