@@ -252,10 +252,13 @@ fn create_task(
     hold_until: Option<Timestamp>,
 ) {
     advance_next_id(state, id.0);
-    // The previous task in the slot of a job with parameters belongs to another run.
-    let begins_run = state
-        .service(service)
-        .is_some_and(|job| job.executions.iter().any(|run| run.slot.is_some() && run.first_task == Some(id)));
+    // The previous task in the slot of a job with parameters may belong to another run.
+    let begins_run = || {
+        let mut runs = state.service(service).into_iter().flat_map(|job| &job.executions);
+        runs.any(|run| run.slot.is_some() && run.first_task == Some(id))
+    };
+    let restarts = count_restarts(state, service, slot, template_version);
+    let restarts = if restarts > 0 && begins_run() { 0 } else { restarts };
     let status = TaskStatus { state: TaskState::New, since: state.now, ..TaskStatus::default() };
     let task = Task {
         id,
@@ -272,7 +275,7 @@ fn create_task(
         claimed_node: None,
         allocation: None,
         stopping: Timestamp::default(),
-        restarts: if begins_run { 0 } else { count_restarts(state, service, slot, template_version) },
+        restarts,
         rebalances: false,
         fixed_addresses: OrdMap::new(),
         stop_reason: None,
