@@ -140,7 +140,7 @@ impl Nftables {
         match value {
             Value::Member | Value::Absent => {}
             Value::Data(fields) => {
-                element.push(encode_value(ELEMENT_DATA, &encode_fields(fields, End::First)))
+                element.push(encode_value(ELEMENT_DATA, &encode_fields(fields, End::First)));
             }
             Value::Goto(chain) => {
                 element.push(encode_nested(ELEMENT_DATA, &[encode_verdict(libc::NFT_GOTO, Some(chain))]));

@@ -101,7 +101,7 @@ impl Inputs {
                 }
             }
             Owner::Service(id) => {
-                view.services.get(&id).into_iter().for_each(|service| needs.add_service(service))
+                view.services.get(&id).into_iter().for_each(|service| needs.add_service(service));
             }
             Owner::Task(id) => {
                 let attached = self.attached.get(&id);
