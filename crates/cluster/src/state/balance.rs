@@ -74,7 +74,7 @@ impl Domain for Balance {
     fn apply(&self, state: &mut State, event: &Event) {
         match event {
             Event::BalanceSet { settings } => {
-                state.cluster.iter_mut().for_each(|info| info.balance = *settings)
+                state.cluster.iter_mut().for_each(|info| info.balance = *settings);
             }
             Event::TaskRebalancing { id, .. } => change(&mut state.tasks, id, |task| task.rebalances = true),
             _ => {}
