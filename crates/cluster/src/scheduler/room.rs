@@ -89,12 +89,12 @@ pub(super) fn make_room(
         let claimed = task.claimed_node.and_then(|node| view.find(node)).and_then(find);
         let room = claimed.filter(|room| room.victims.is_empty()).or_else(|| match task.slot {
             Slot::Node(node) => view.find(node).and_then(find),
-            Slot::Replica(_)
-                if is_bound_by_slot || group.previous_tasks(task).any(|other| other.is_wanted()) =>
-            {
-                Search::new(promising.clone()).take_best(find)
+            Slot::Replica(_) if is_bound_by_slot => Search::new(promising.clone()).take_best(find),
+            // The tasks differ only on the nodes of their previous tasks, whose room they can have too.
+            Slot::Replica(_) => {
+                let own_nodes = group.previous_tasks(task).filter_map(|previous| view.find(previous.node?));
+                own_nodes.filter_map(find).chain(shared.take_best(find)).min_by_key(|room| room.cost)
             }
-            Slot::Replica(_) => shared.take_best(find),
         });
         match room {
             Some(room) if !state.is_blocked_by_lost_node(task, view.entries()[room.position].node.id) => {
