@@ -131,7 +131,7 @@ impl Download {
         while ingest.received() < size {
             match chunks.next().await {
                 Some(Ok(chunk)) if ingest.received() + chunk.len() as u64 <= size => {
-                    ingest.write(chunk).await?
+                    ingest.write(chunk).await?;
                 }
                 Some(Ok(_)) => return Ok(Some(io::Error::other("it has sent too much"))),
                 Some(Err(error)) => return Ok(Some(error)),
