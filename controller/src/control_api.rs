@@ -119,8 +119,8 @@ implement_calls! {
         promote_rollout(PromoteRolloutRequest) -> WriteResponse = stacks::promote_rollout;
         undo_rollout(UndoRolloutRequest) -> WriteResponse = stacks::undo_rollout;
         restart_tasks(RestartTasksRequest) -> WriteResponse = restart::restart_tasks;
-        start_run(v1::StartRunRequest) -> WriteResponse = job_runs::start_run;
-        cancel_runs(v1::CancelRunsRequest) -> WriteResponse = job_runs::cancel_runs;
+        start_run(StartRunRequest) -> WriteResponse = job_runs::start_run;
+        cancel_runs(CancelRunsRequest) -> WriteResponse = job_runs::cancel_runs;
         store_file(StoreFileRequest) -> WriteResponse = storage::store_file;
         remove_file(RemoveFileRequest) -> WriteResponse = storage::remove_file;
         get_recipient(GetRecipientRequest) -> v1::GetRecipientResponse = sops_keys::get_recipient;
