@@ -101,7 +101,7 @@ impl Sessions {
             match message {
                 Message::RecentUsage(usage) => self.reported.set_usage(key.node, usage),
                 Message::LoadReport(report) => {
-                    self.loads.set_report(&self.core.published.state(), key, report)
+                    self.loads.set_report(&self.core.published.state(), key, report);
                 }
                 Message::OfferedImages(offer) => self.images.spread.lock().set_offer(key, &offer),
                 Message::StoredNames(names) => self.reported.set_names(key.node, names),

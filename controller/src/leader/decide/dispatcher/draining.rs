@@ -135,7 +135,7 @@ fn list_senders(state: &State, networks: &NetworkIndex, audiences: &[Audience]) 
         match audience {
             Audience::Node(node) => _ = senders.insert(*node),
             Audience::Network(vni) => {
-                senders.extend(networks.members(*vni).into_iter().flat_map(|members| &members.nodes))
+                senders.extend(networks.members(*vni).into_iter().flat_map(|members| &members.nodes));
             }
         }
     }

@@ -209,7 +209,7 @@ impl Node {
         match self.tasks.get_mut(&id) {
             Some(task) if task.state == TaskState::Preparing => task.goal = goal,
             Some(_) if assigned.awaits_release => {
-                self.stopping.push_back((Instant::now() + RELEASE_TIMEOUT, id))
+                self.stopping.push_back((Instant::now() + RELEASE_TIMEOUT, id));
             }
             Some(_) => self.advance(id, goal),
             None => {
