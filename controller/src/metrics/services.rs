@@ -79,7 +79,7 @@ fn add_last_run(page: &mut Page, labels: &Labels, service: &Service) {
     if let Some(run) = service.executions.iter().rfind(|run| has_result(run.state)) {
         page.add(
             "wharf_job_failed",
-            "1 if the last run of a schedule has failed.",
+            "1 if the last run of a job has failed.",
             labels,
             u8::from(run.state == ExecutionState::Failed),
         );
@@ -104,8 +104,8 @@ fn add_slot(
     let (labels, container) =
         (labels.with("task", &state.task_name(newest)), newest.status.container.as_deref());
     let restarts = container.map_or(newest.restarts, |container| container.restarts);
-    // The state counts each run of a schedule as a restart.
-    if service.spec.schedule.is_none() {
+    // The runs of a job share its slots, so their restarts form no counter.
+    if !service.spec.has_runs() {
         page.add("wharf_task_restarts_total", "Restarts since the settings have changed.", &labels, restarts);
     }
     let ends = tasks.iter().filter_map(|task| Some((task.id, find_exit_reason(task)?)));

@@ -17,13 +17,14 @@ pub(crate) enum Switch {
 }
 
 impl Switch {
-    /// Returns the next spec of a service, or `None` if it stays as it is. A job without a schedule is left alone, because a
-    /// change would run it again.
+    /// Returns the next spec of a service, or `None` if it stays as it is. A job without a schedule or parameters is left alone,
+    /// because a change would run it again.
     pub(crate) fn change_spec(self, service: &Service) -> Option<ServiceSpec> {
         let mut spec = service.spec.clone().filter(|_| !service.removing && service.stack != RUN_STACK)?;
         let former = spec.labels.remove(STOPPED_LABEL);
         // A request must not wake a service that was asleep when its stack was stopped.
         let is_scaling = spec.scale.is_some_and(|policy| !policy.suspended);
+        let has_queue = !spec.parameters.is_empty();
         let mark = match (self, &mut spec.schedule, &mut spec.mode) {
             (Switch::Stop, Some(schedule), _) if !schedule.suspended => {
                 schedule.suspended = true;
@@ -38,6 +39,13 @@ impl Switch {
             }
             (Switch::Start, None, Some(Mode::Replicated(mode))) if mode.replicas == 0 => {
                 mode.replicas = former?.parse().ok()?;
+                None
+            }
+            (Switch::Stop, None, Some(Mode::ReplicatedJob(mode))) if has_queue && mode.completions > 0 => {
+                Some(std::mem::take(&mut mode.completions).to_string())
+            }
+            (Switch::Start, None, Some(Mode::ReplicatedJob(mode))) if has_queue && mode.completions == 0 => {
+                mode.completions = former?.parse().ok()?;
                 None
             }
             _ => return None,
@@ -83,7 +91,9 @@ mod tests {
     fn a_start_undoes_exactly_what_the_stop_has_done() {
         let replicated = |replicas| create_spec(Mode::Replicated(Replicated { replicas }), None);
         let job = |suspended| create_spec(Mode::ReplicatedJob(ReplicatedJob::default()), suspended);
-        for spec in [replicated(3), job(Some(false))] {
+        let mode = Some(Mode::ReplicatedJob(ReplicatedJob { completions: 2, concurrent: 2 }));
+        let with_queue = ServiceSpec { mode, parameters: vec!["FILE".to_owned()], ..ServiceSpec::default() };
+        for spec in [replicated(3), job(Some(false)), with_queue] {
             let stopped = change(Switch::Stop, &spec).unwrap();
             assert_eq!(change(Switch::Stop, &stopped), None);
             assert_eq!(change(Switch::Start, &stopped), Some(spec));

@@ -74,6 +74,13 @@ services:
         assert!(printed.contains(expected), "{command}: {printed}");
     }
 
+    let context = cluster.path("vera.json");
+    cluster.run_line(&format!("user add vera --role view:media --context-file {context}"));
+    cluster.run_line(&format!("context add {context} --name vera"));
+    let seen = cluster.run_line("--context vera describe job media/convert");
+    assert!(seen.contains("FILE=****") && !seen.contains("never"), "{seen}");
+    cluster.expect_refusal("--context vera job start convert FILE=a", "role operate");
+
     cluster.run_ok(&["job", "cancel", JOB, "1", "3"]);
     wait_for_states(&cluster, "cancelled running cancelled running");
     fs::write(format!("{directory}/go"), "").expect("write a file");
