@@ -162,7 +162,7 @@ fn tasks_that_stop_anyway_make_displacing_unnecessary() {
 #[test]
 fn tasks_with_data_or_without_restarts_are_protected() {
     let single_attempt = modify(sized(1, 600, -5), |spec| {
-        spec.template.restart = restart_policy(RestartCondition::None, 0, None)
+        spec.template.restart = restart_policy(RestartCondition::None, 0, None);
     });
     for (other, victims) in
         [(with_volume(sized(1, 600, 0)), 0), (single_attempt, 0), (with_volume(sized(1, 600, -1)), 1)]
