@@ -416,7 +416,7 @@ fn many_changes_are_sent_in_parts_but_all_before_a_new_task() {
     let vni = cluster.state.network("shop_back").unwrap().vni;
     cluster.dispatcher.change_networks(|_, notify| {
         (1..=1200).for_each(|number| {
-            notify(network_changes::Audience::Network(vni), NetworkItem::Task(TaskId(task.0 + 100 + number)))
+            notify(network_changes::Audience::Network(vni), NetworkItem::Task(TaskId(task.0 + 100 + number)));
         });
     });
     let count_tasks = |cluster: &mut TestCluster, node| {
