@@ -266,8 +266,11 @@ fn apply_message(state: &mut AgentState, message: Incoming, behavior: Behavior) 
         // Scripted agents have no files, volumes and images.
         Incoming::File(_) | Incoming::RemoveVolumes(_) | Incoming::Registries(_) | Incoming::ProxyNews(_) => {
         }
-        // Scripted agents have no networks, and stop tasks at once.
-        Incoming::NetworkNews(_) | Incoming::TasksReleased(_) | Incoming::FloatingAddress(_) => {}
+        // Scripted agents have no networks and no load, and stop tasks at once.
+        Incoming::NetworkNews(_)
+        | Incoming::TasksReleased(_)
+        | Incoming::FloatingAddress(_)
+        | Incoming::LoadQuery(_) => {}
         Incoming::Redirect(_) | Incoming::OpenStream(_) | Incoming::HeartbeatTaken(_) | Incoming::Pace(_) => {
         }
     }
