@@ -39,8 +39,8 @@ const MAX_RELAYS: usize = 16;
 const RELAY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Number of messages that wait to be sent to a node.
 const QUEUE_LENGTH: usize = 2;
-/// Time after an election in which nodes may not have sent their offers yet.
-const OFFERS_DUE: Duration = Duration::from_secs(5);
+/// Longest time after an election in which offers are awaited. The largest clusters need that for all their sessions.
+const MAX_OFFER_DELAY: Duration = Duration::from_secs(25);
 /// Largest number of layers in one pull. A tag may move between the attempts at several mirrors.
 const MAX_LAYERS: usize = 512;
 /// Length of the longest digest, that of SHA-512.
@@ -208,7 +208,10 @@ impl FollowedPull {
         }
         let now = images.started.elapsed();
         let found = spread.choose_source(&state, self.node, blob, question, now);
-        if found.node.is_empty() && question.lacks_registry && now < OFFERS_DUE {
+        drop(spread);
+        let awaits_offers =
+            || now < MAX_OFFER_DELAY && now < self.core.timings.node_timeout(state.nodes().count());
+        if found.node.is_empty() && question.lacks_registry && awaits_offers() {
             return Err(Status::unavailable("the offers of other nodes may not have arrived yet"));
         }
         Ok(found)

@@ -19,8 +19,8 @@ fn start_on(cluster: &Cluster, node: &str, image: &str) {
 /// Returns the digests of an image and of its layer.
 fn find_digests(cluster: &Cluster, image: &str) -> (String, String) {
     let text = cluster.run_ok(&["image", "inspect", image, "-o", "json"]);
-    let image: serde_json::Value = serde_json::from_str(&text).unwrap();
-    let read = |digest: &serde_json::Value| digest.as_str().unwrap().to_owned();
+    let image: serde_json::Value = serde_json::from_str(&text).expect("the output is valid JSON");
+    let read = |digest: &serde_json::Value| digest.as_str().expect("the image has digests").to_owned();
     (read(&image["digest"]), read(&image["layers"][0]["digest"]))
 }
 

@@ -26,7 +26,9 @@ use super::{NodeNeighbours, build_key, transfer};
 const MAX_ATTEMPTS: usize = 4;
 /// Longest time for an answer of the leader, including an election.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
-const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// The same without the registry. A new leader does not say that nobody has a blob before all nodes could connect to it.
+const PATIENT_LEADER_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// Neighbours of one pull.
 pub(super) struct PullNeighbours {
@@ -58,8 +60,8 @@ impl PullNeighbours {
             return None;
         }
         let question = self.build_question(request)?;
-        let Ok(Some((found, leader))) = timeout(LEADER_TIMEOUT, self.ask_until_answered(&question)).await
-        else {
+        let limit = if request.lacks_registry { PATIENT_LEADER_TIMEOUT } else { LEADER_TIMEOUT };
+        let Ok(Some((found, leader))) = timeout(limit, self.ask_until_answered(&question)).await else {
             self.has_given_up.store(true, Ordering::Relaxed);
             return None;
         };
