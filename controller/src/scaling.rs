@@ -24,6 +24,8 @@ use wharf_cluster::{
 use wharf_proto::v1::{LoadQuery, LoadReport};
 
 const INTERVAL: Duration = Duration::from_secs(1);
+/// Pause after a round with commands. It is short, because a service that has woken may depend on one that sleeps.
+const NEXT_ROUND: Duration = Duration::from_millis(10);
 /// Time for which a report with entries counts. An empty one counts as long as its session, so an idle node costs nothing.
 const REPORT_LIFETIME: Duration = Duration::from_secs(10);
 /// Largest number of tasks, and of services, in a report.
@@ -138,8 +140,8 @@ pub(crate) async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), 
             // A timeout is as good as a notification.
             let _ = tokio::time::timeout(INTERVAL, reported.wake_due.notified()).await;
         } else {
-            // The next round follows at once, because a service that has woken may depend on one that sleeps.
             core.proposer.propose_all(commands).await?;
+            tokio::time::sleep(NEXT_ROUND).await;
         }
     }
 }

@@ -6,9 +6,10 @@
 use super::{Loads, TaskLoad, count_replicas, is_updating};
 use crate::{
     ids::Timestamp,
-    model::{Mode, ScalePolicy, ScalingObstacle, Service, TaskState},
+    model::{Mode, ScalePolicy, ScalingObstacle, Service, Slot, TaskState},
     state::State,
 };
+use std::collections::BTreeMap;
 use wharf_units::{format_bytes, format_cpus};
 
 /// Share in percent by which the load may exceed the target before a task is added.
@@ -113,6 +114,8 @@ fn sum_tasks(
     now: Timestamp,
 ) -> (TaskLoad, bool) {
     let (mut sum, mut is_complete, mut has_task) = (TaskLoad::default(), true, false);
+    // A slot has two tasks while one replaces the other. They share the work, but each has all the memory.
+    let mut memory: BTreeMap<Slot, u64> = BTreeMap::new();
     let tasks = state.tasks_of(service.id);
     for task in tasks.filter(|task| task.is_wanted() && task.status.state == TaskState::Running) {
         has_task = true;
@@ -125,8 +128,10 @@ fn sum_tasks(
             load.memory = load.memory.min(policy.memory);
         }
         sum.nano_cpus = sum.nano_cpus.saturating_add(load.nano_cpus);
-        sum.memory = sum.memory.saturating_add(load.memory);
+        let of_slot = memory.entry(task.slot).or_default();
+        *of_slot = load.memory.max(*of_slot);
     }
+    sum.memory = memory.into_values().fold(0, u64::saturating_add);
     // Tasks that fail use nothing, whatever the load is.
     (sum, is_complete && (has_task || service.spec.is_asleep()))
 }

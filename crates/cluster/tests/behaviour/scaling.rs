@@ -183,7 +183,7 @@ fn updates_and_rollbacks_keep_the_number() {
     rig.world.propose(stale).unwrap();
     assert_eq!(rig.count(WEB), 7);
     let failing = modify(scaled("failing", 1, 9), |spec| {
-        spec.update = update_config(1, Order::StartFirst, FailureAction::Pause)
+        spec.update = update_config(1, Order::StartFirst, FailureAction::Pause);
     });
     rig.world.apply("shop", vec![("web", failing)]).unwrap();
     rig.world.run_for(1000);

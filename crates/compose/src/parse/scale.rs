@@ -35,11 +35,11 @@ pub(super) fn parse_scale(
     };
     if let Some(cpus) = section.field("cpus") {
         let base = find_base(|amounts| amounts.nano_cpus);
-        policy.nano_cpus = parse_target(&cpus, base, |field, report| field.parse_cpus(report), report)?;
+        policy.nano_cpus = parse_target(&cpus, base, Field::parse_cpus, report)?;
     }
     if let Some(memory) = section.field("memory") {
         let base = find_base(|amounts| amounts.memory);
-        policy.memory = parse_target(&memory, base, |field, report| field.parse_bytes(report), report)?;
+        policy.memory = parse_target(&memory, base, Field::parse_bytes, report)?;
     }
     if let Some(requests) = section.field("requests") {
         let text = requests.parse_text(report)?;
@@ -60,10 +60,10 @@ pub(super) fn parse_scale(
 }
 
 /// Parses an amount, or a percentage of `base`.
-fn parse_target(
-    field: &Field<'_>,
+fn parse_target<'a>(
+    field: &Field<'a>,
     base: Option<u64>,
-    parse_amount: fn(&Field<'_>, &mut Report) -> Option<u64>,
+    parse_amount: fn(&Field<'a>, &mut Report) -> Option<u64>,
     report: &mut Report,
 ) -> Option<u64> {
     let target = match (field.raw_text().and_then(|text| text.strip_suffix('%')), base) {
