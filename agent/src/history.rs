@@ -12,6 +12,7 @@ mod recent;
 mod sample;
 mod summary;
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -21,10 +22,12 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
+use wharf_cluster::{ids::TaskId, model::TaskState};
 use wharf_proto::history::{HOUR, MINUTE};
 use wharf_proto::v1::{RecentUsage, StoredNames, UsageHistory, UsageQuery};
 
 use crate::proxy::Proxy;
+use crate::spec::anonymous_volumes_dir;
 use crate::tasks::task::now_millis;
 use crate::usage::read_machine;
 use crate::worker::Worker;
@@ -160,8 +163,24 @@ impl History {
         loop {
             let counters = OptionFuture::from(proxy.as_deref().map(Proxy::read_counters)).await.flatten();
             let volumes = self.worker.volumes_dir().to_owned();
-            let machine = spawn_blocking(move || read_machine(&volumes)).await.unwrap_or_default();
-            let usage = self.recent.lock().measure(Instant::now(), &machine, counters.as_ref());
+            let is_running = |id: &TaskId| {
+                self.worker.status(*id).is_some_and(|status| status.state == TaskState::Running)
+            };
+            let running: Vec<TaskId> =
+                self.worker.assignments().iter().map(|task| task.id).filter(is_running).collect();
+            let read = move || {
+                // In doubt, a task has data.
+                let has_volumes =
+                    |id: TaskId| anonymous_volumes_dir(&volumes, id).try_exists().unwrap_or(true);
+                let own_volumes: BTreeMap<u64, bool> =
+                    running.into_iter().map(|id| (id.0, has_volumes(id))).collect();
+                (read_machine(&volumes), own_volumes)
+            };
+            let (machine, own_volumes) = spawn_blocking(read).await.unwrap_or_default();
+            let mut usage = self.recent.lock().measure(Instant::now(), &machine, counters.as_ref());
+            if let Some(report) = &mut usage.balance {
+                report.own_volumes = own_volumes;
+            }
             self.recent_usage.send_replace(Some(usage));
             sleep(RECENT_INTERVAL).await;
         }

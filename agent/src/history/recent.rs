@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use wharf_proto::history::MAX_RECENT_ROUTES;
 use wharf_proto::v1::{
-    DiskSpace, Kind, NodeUsage, NodeUse, RecentMemory, RecentRoute, RecentUsage, RouteRequests,
+    BalanceReport, DiskSpace, Kind, NodeUsage, NodeUse, RecentRoute, RecentUsage, RouteRequests,
 };
 use wharf_routes::control::Counters;
 
@@ -53,14 +53,15 @@ impl RecentMeter {
             // All requests of a proxy that starts later are new.
             None => _ = self.counters.get_or_insert_default(),
         }
-        let memory = machine.memory.as_ref().map(|memory| RecentMemory {
+        let balance = machine.memory.as_ref().map(|memory| BalanceReport {
             size: memory.total,
             used: memory.total.saturating_sub(memory.available),
             tasks: self.largest_tasks.clone(),
+            own_volumes: BTreeMap::new(),
         });
         RecentUsage {
             node: Some(self.measure_machine(now, machine)),
-            memory,
+            balance,
             routes: self.count_requests(now),
         }
     }

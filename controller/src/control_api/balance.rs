@@ -1,7 +1,8 @@
 //! Plans and starts the moves of a rebalancing, and answers what the loss of nodes would do.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
+use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 
 use super::{Call, agent_errors::not_leader_error, nodes::find_node, write};
@@ -26,6 +27,9 @@ use wharf_proto::{
 
 /// Largest number of moves that one call starts, so that it ends soon.
 const MAX_STARTS: usize = 20;
+/// Time for which a plan waits until the nodes have reported their new tasks.
+const REPORT_TIME: Duration = Duration::from_secs(8);
+const REPORT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Limits of the time for which a node has to be stable, in milliseconds.
 const STABLE_TIMES: std::ops::RangeInclusive<u64> = 1_000..=24 * 60 * 60_000;
 
@@ -44,14 +48,23 @@ pub(super) async fn plan(
             "this cluster cannot rebalance yet: upgrade all controllers first",
         ));
     }
-    let memory = call.dispatcher.current_sessions().ok_or_else(not_leader_error)?.reported.read_memory();
+    let sessions = call.dispatcher.current_sessions().ok_or_else(not_leader_error)?;
     let mut selection = Selection { services: None, is_live: request.live };
     for name in &request.names {
         selection.services.get_or_insert_default().extend(find_services(&state, name)?);
     }
-    let copy = state.clone();
-    let plan = run_decision(&state, move || plan_rebalance(&copy, &memory, &selection)).await;
-    Ok(convert_plan(&state, &plan.ok_or_else(describe_panic)?))
+    drop(state);
+    let deadline = Instant::now() + REPORT_TIME;
+    loop {
+        let (state, reports) = (call.published.state(), sessions.reported.read_balance_reports());
+        let (copy, selection) = (state.clone(), selection.clone());
+        let plan = run_decision(&state, move || plan_rebalance(&copy, &reports, &selection)).await;
+        let plan = plan.ok_or_else(describe_panic)?;
+        if !plan.lacks_reports || Instant::now() >= deadline {
+            return Ok(convert_plan(&state, &plan));
+        }
+        sleep(REPORT_POLL_INTERVAL).await;
+    }
 }
 
 /// Returns the services of a stack, or the service with this full name.

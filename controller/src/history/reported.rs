@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use wharf_cluster::{
     ids::{NodeId, TaskId},
-    rebalance::{MAX_MEASURED_TASKS, NodeMemory},
+    rebalance::{MAX_MEASURED_TASKS, NodeReport},
     state::State,
 };
 use wharf_proto::{
@@ -23,6 +23,8 @@ const LIFETIME: Duration = Duration::from_secs(90);
 /// Largest number of disks of a node, and longest name of a disk or route in bytes.
 const MAX_DISKS: usize = 4;
 const MAX_NAME_LENGTH: usize = 1024;
+/// Largest number of tasks of a node that a rebalancing knows.
+const MAX_REPORTED_TASKS: usize = 10_000;
 
 /// Measurements of the last minutes.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -48,7 +50,7 @@ struct Measurements {
     /// Time of each node's report, and its part of the sums.
     parts: BTreeMap<NodeId, (Instant, Vec<RecentRoute>)>,
     /// Older agents do not report this.
-    memory: BTreeMap<NodeId, NodeMemory>,
+    balance: BTreeMap<NodeId, NodeReport>,
 }
 
 impl Measurements {
@@ -71,7 +73,7 @@ impl Measurements {
 
     fn remove(&mut self, node: NodeId) {
         self.sums.nodes.remove(&node);
-        self.memory.remove(&node);
+        self.balance.remove(&node);
         if let Some((_, routes)) = self.parts.remove(&node) {
             self.change_sums(&routes, u64::wrapping_sub);
         }
@@ -96,20 +98,23 @@ impl Reported {
         measurements.change_sums(&routes, u64::wrapping_add);
         measurements.sums.nodes.insert(node, Arc::new(machine));
         measurements.parts.insert(node, (Instant::now(), routes));
-        if let Some(memory) = usage.memory.filter(|memory| memory.size > 0) {
+        if let Some(report) = usage.balance.filter(|report| report.size > 0) {
             let tasks =
-                memory.tasks.into_iter().take(MAX_MEASURED_TASKS).map(|(id, bytes)| (TaskId(id), bytes));
+                report.tasks.into_iter().take(MAX_MEASURED_TASKS).map(|(id, bytes)| (TaskId(id), bytes));
+            let own_volumes =
+                report.own_volumes.into_iter().take(MAX_REPORTED_TASKS).map(|(id, has)| (TaskId(id), has));
+            let (tasks, own_volumes) = (tasks.collect(), Arc::new(own_volumes.collect()));
             measurements
-                .memory
-                .insert(node, NodeMemory { size: memory.size, used: memory.used, tasks: tasks.collect() });
+                .balance
+                .insert(node, NodeReport { size: report.size, used: report.used, tasks, own_volumes });
         }
     }
 
-    /// Returns the memory of the nodes that have reported it recently.
-    pub(crate) fn read_memory(&self) -> BTreeMap<NodeId, NodeMemory> {
+    /// Returns what the nodes have reported for rebalancing.
+    pub(crate) fn read_balance_reports(&self) -> BTreeMap<NodeId, NodeReport> {
         let mut measurements = self.usage.lock();
         measurements.expire(Instant::now());
-        measurements.memory.clone()
+        measurements.balance.clone()
     }
 
     /// Returns the measurements of the last minutes.

@@ -26,9 +26,10 @@ pub(super) async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> LoopResult 
         if !rebalancer.is_due(&state, now) {
             continue;
         }
-        let (started, copy, memory) = (Instant::now(), state.clone(), sessions.reported.read_memory());
+        let (started, copy, reports) =
+            (Instant::now(), state.clone(), sessions.reported.read_balance_reports());
         let decide = move || {
-            let command = rebalancer.decide(&copy, &memory, now);
+            let command = rebalancer.decide(&copy, &reports, now);
             (rebalancer, command)
         };
         let command;

@@ -10,7 +10,7 @@ use nix::{
     sched::{CloneFlags, unshare},
 };
 use std::fs;
-use wharf_tests::{Cluster, import_busybox, wait_until};
+use wharf_tests::{Cluster, import_busybox, stack::sleeper, wait_until};
 
 /// Returns the nodes of a service's running tasks, sorted.
 fn list_nodes(cluster: &Cluster, service: &str) -> Vec<String> {
@@ -136,4 +136,16 @@ volumes:
     );
     assert_eq!(cluster.all_tasks("shop/db").len(), 1);
     expect_entries(&cluster, &["cluster.set-balance", "rebalancing: task.rebalance shop/web."]);
+
+    // Only the agent knows that these tasks have data.
+    cluster.run_line("rebalance --auto off");
+    let with_volume = format!("{}/with-volume:1", cluster.registry_address());
+    let dockerfile = format!("FROM {image}\nVOLUME /data\n");
+    let built = cluster.run_with_input(&["build", "-t", &with_volume, "-"], dockerfile.as_bytes());
+    assert!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));
+    cluster.run_line("node cordon a1");
+    cluster.apply(&sleeper(&with_volume, 2));
+    cluster.run_line("node activate a1");
+    write_meminfo(&files[0], 1_000, 900);
+    wait_for_plan(&cluster, "idle/sleeper stays: its image declares a volume");
 }

@@ -1,6 +1,6 @@
 //! Moves that the leader makes by itself: one at a time, between nodes that have been stable.
 
-use super::{NodeMemory, planner::Planner, progress::is_moving};
+use super::{NodeReport, planner::Planner, progress::is_moving};
 use crate::{
     command::Command,
     ids::{NodeId, Timestamp},
@@ -48,17 +48,17 @@ impl Rebalancer {
         self.next_decision <= now
     }
 
-    /// Returns the next move. `memory` has the nodes that have reported theirs.
+    /// Returns the next move. `reports` lacks the nodes that have sent none.
     pub fn decide(
         &mut self,
         state: &State,
-        memory: &BTreeMap<NodeId, NodeMemory>,
+        reports: &BTreeMap<NodeId, NodeReport>,
         now: Timestamp,
     ) -> Option<Command> {
         let stable_time = state.balance_settings().stable_time?;
         let interval = (stable_time / DECISIONS_PER_STABLE_TIME).clamp(MIN_INTERVAL, MAX_INTERVAL);
         self.next_decision = now.plus(interval);
-        self.observe(state, memory, now);
+        self.observe(state, reports, now);
         // The measurements need a while to show the effect of a move.
         let is_fresh =
             |task: &Task| task.status.running.is_some_and(|running| now.millis_since(running) < interval);
@@ -66,7 +66,7 @@ impl Rebalancer {
             self.nodes.values_mut().for_each(|seen| seen.short_since = None);
             return None;
         }
-        let mut planner = Planner::new(state, memory, 1);
+        let mut planner = Planner::new(state, reports, 1, false);
         let has_lasted = |since: Timestamp, time: u64| now.millis_since(since) >= time;
         let find_stable =
             |node: &NodeId| self.nodes.get(node).filter(|seen| has_lasted(seen.stable_since, stable_time));
@@ -93,14 +93,14 @@ impl Rebalancer {
         planner.moves.pop().map(|(step, _)| Command::RebalanceTask { step })
     }
 
-    fn observe(&mut self, state: &State, memory: &BTreeMap<NodeId, NodeMemory>, now: Timestamp) {
+    fn observe(&mut self, state: &State, reports: &BTreeMap<NodeId, NodeReport>, now: Timestamp) {
         let earlier = std::mem::take(&mut self.nodes);
         for node in state.nodes().filter(|node| node.is_schedulable()) {
             let new = Observation { stable_since: now, short_since: None, last_shortage: None };
             let mut seen = earlier.get(&node.id).copied().unwrap_or(new);
             // The node may have been away between two decisions.
             seen.stable_since = seen.stable_since.max(node.status.since);
-            let is_short = memory.get(&node.id).is_some_and(NodeMemory::is_short);
+            let is_short = reports.get(&node.id).is_some_and(NodeReport::is_short);
             seen.short_since = is_short.then(|| seen.short_since.unwrap_or(now));
             seen.last_shortage = is_short.then_some(now).or(seen.last_shortage);
             self.nodes.insert(node.id, seen);

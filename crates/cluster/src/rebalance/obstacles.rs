@@ -1,5 +1,6 @@
 //! Decides which tasks a rebalancing may move. The planner and the state machine use the same checks.
 
+use super::NodeReport;
 use crate::{
     error::Obstacle,
     feasibility::{Candidate, compute_allocation},
@@ -13,6 +14,7 @@ use crate::{
 use std::sync::Arc;
 
 const LOCAL_DATA: &str = "it has data on its node";
+pub(super) const UNREPORTED: &str = "its node has not reported yet whether it has data there";
 
 /// Move that is possible now.
 pub(crate) struct CheckedMove<'a> {
@@ -106,4 +108,13 @@ pub(super) fn find_task_obstacle(state: &State, task: &Task) -> Option<&'static 
         (!task.connections.is_empty(), "it has joined or left networks since its start"),
     ];
     obstacles.into_iter().find(|(applies, _)| *applies).map(|(_, reason)| reason)
+}
+
+/// Returns a reason unless the report of a task's node shows that the task's end deletes no volume.
+pub(super) fn find_volume_obstacle(report: Option<&NodeReport>, task: &Task) -> Option<&'static str> {
+    match report.and_then(|report| report.own_volumes.get(&task.id)) {
+        Some(false) => None,
+        Some(true) => Some("its image declares a volume, which only moves with --live"),
+        None => Some(UNREPORTED),
+    }
 }

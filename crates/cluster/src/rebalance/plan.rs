@@ -1,7 +1,8 @@
 //! Plan of a rebalancing that a user has asked for: the moves, their gain, and why tasks stay.
 
 use super::{
-    NodeMemory,
+    NodeReport,
+    obstacles::UNREPORTED,
     planner::{Movable, Planner, count_load},
 };
 use crate::{
@@ -38,6 +39,8 @@ pub struct RebalancePlan {
     pub staying: Vec<(ServiceId, &'static str)>,
     /// True if the plan has [`MAX_MOVES`], so that another one may find more.
     pub is_incomplete: bool,
+    /// True if tasks stay only because they are newer than the report of their node.
+    pub lacks_reports: bool,
 }
 
 /// Effect on a service. Each pair has the value before and after the moves.
@@ -66,14 +69,14 @@ pub struct NodeGain {
     pub stays_short: bool,
 }
 
-/// Plans a rebalancing. `memory` has the nodes that have reported theirs.
+/// Plans a rebalancing. `reports` lacks the nodes that have sent none.
 #[must_use]
 pub fn plan_rebalance(
     state: &State,
-    memory: &BTreeMap<NodeId, NodeMemory>,
+    reports: &BTreeMap<NodeId, NodeReport>,
     selection: &Selection,
 ) -> RebalancePlan {
-    let mut planner = Planner::new(state, memory, MAX_MOVES);
+    let mut planner = Planner::new(state, reports, MAX_MOVES, selection.is_live);
     let is_selected =
         |id: &ServiceId| selection.services.as_ref().is_none_or(|services| services.contains(id));
     planner.obstacles.retain(|id, _| is_selected(id));
@@ -100,9 +103,10 @@ pub fn plan_rebalance(
     });
     RebalancePlan {
         services: services.collect(),
-        nodes: describe_nodes(state, memory, &planner),
+        nodes: describe_nodes(state, reports, &planner),
         staying: explain_staying(&planner),
         is_incomplete: planner.is_full(),
+        lacks_reports: planner.obstacles.values().any(|reason| *reason == UNREPORTED),
         moves: planner.moves,
     }
 }
@@ -121,15 +125,22 @@ fn count_tasks(state: &State, service: ServiceId) -> BTreeMap<NodeId, usize> {
     counts
 }
 
-fn describe_nodes(before: &State, memory: &BTreeMap<NodeId, NodeMemory>, planner: &Planner) -> Vec<NodeGain> {
+fn describe_nodes(
+    before: &State,
+    reports: &BTreeMap<NodeId, NodeReport>,
+    planner: &Planner,
+) -> Vec<NodeGain> {
     let mut nodes = planner.short.clone();
     nodes.extend(planner.moves.iter().flat_map(|(step, from)| [*from, step.to]));
-    let to_percent = |memory: &NodeMemory| memory.used.saturating_mul(100) / memory.size.max(1);
+    let to_percent = |memory: &NodeReport| memory.used.saturating_mul(100) / memory.size.max(1);
     let describe = |node: NodeId| NodeGain {
         node,
         tasks: [before, &planner.state].map(|state| count_load(state, node)),
-        memory: memory.get(&node).zip(planner.memory.get(&node)).map(|(old, new)| [old, new].map(to_percent)),
-        stays_short: planner.memory.get(&node).is_some_and(NodeMemory::is_short),
+        memory: reports
+            .get(&node)
+            .zip(planner.reports.get(&node))
+            .map(|(old, new)| [old, new].map(to_percent)),
+        stays_short: planner.reports.get(&node).is_some_and(NodeReport::is_short),
     };
     nodes.into_iter().map(describe).collect()
 }
@@ -138,7 +149,7 @@ fn explain_staying(planner: &Planner) -> Vec<(ServiceId, &'static str)> {
     let is_of_interest = |service: ServiceId| {
         let counts = count_tasks(&planner.state, service);
         let most = counts.values().copied().max().unwrap_or(0);
-        counts.keys().any(|node| planner.memory.get(node).is_some_and(NodeMemory::is_short))
+        counts.keys().any(|node| planner.reports.get(node).is_some_and(NodeReport::is_short))
             || most > 1
                 && planner.targets.iter().any(|node| counts.get(node).copied().unwrap_or(0) + 1 < most)
     };

@@ -3,8 +3,10 @@
 //! and no later plan undoes a move.
 
 use super::{
-    NodeMemory,
-    obstacles::{find_service_obstacle, find_task_obstacle, is_replicated, list_claimed_nodes},
+    NodeReport,
+    obstacles::{
+        find_service_obstacle, find_task_obstacle, find_volume_obstacle, is_replicated, list_claimed_nodes,
+    },
 };
 use crate::{
     event::Event,
@@ -96,7 +98,7 @@ impl Standing {
 pub(super) struct Planner {
     /// State after the moves so far.
     pub(super) state: State,
-    pub(super) memory: BTreeMap<NodeId, NodeMemory>,
+    pub(super) reports: BTreeMap<NodeId, NodeReport>,
     pub(super) services: BTreeMap<ServiceId, Movable>,
     /// Other replicated services, and services of which some tasks stay, with the reason.
     pub(super) obstacles: BTreeMap<ServiceId, &'static str>,
@@ -112,14 +114,20 @@ pub(super) struct Planner {
 }
 
 impl Planner {
-    pub(super) fn new(state: &State, memory: &BTreeMap<NodeId, NodeMemory>, max_moves: usize) -> Self {
+    /// `is_live` is true if the tasks are to move with their memory and their own volumes.
+    pub(super) fn new(
+        state: &State,
+        reports: &BTreeMap<NodeId, NodeReport>,
+        max_moves: usize,
+        is_live: bool,
+    ) -> Self {
         let (locations, mut services, mut obstacles) =
             (Locations::new(state), BTreeMap::new(), BTreeMap::new());
         for service in state.services().filter(|service| is_replicated(service)) {
             let mut obstacle =
                 find_service_obstacle(&locations, service).or_else(|| find_unrest(state, service));
             if obstacle.is_none() {
-                let (movable, reason) = collect_tasks(state, service, memory);
+                let (movable, reason) = collect_tasks(state, service, reports, is_live);
                 services.insert(service.id, movable);
                 obstacle = reason;
             }
@@ -127,12 +135,12 @@ impl Planner {
         }
         let sources: BTreeSet<NodeId> =
             state.nodes().filter(|node| node.is_schedulable()).map(|node| node.id).collect();
-        let is_short = |node: &NodeId| memory.get(node).is_some_and(NodeMemory::is_short);
+        let is_short = |node: &NodeId| reports.get(node).is_some_and(NodeReport::is_short);
         let (short, mut targets): (BTreeSet<NodeId>, BTreeSet<NodeId>) =
             sources.iter().copied().partition(is_short);
         list_claimed_nodes(state).for_each(|node| _ = targets.remove(&node));
-        let (state, memory) = (state.clone(), memory.clone());
-        Planner { state, memory, services, obstacles, sources, targets, short, moves: Vec::new(), max_moves }
+        let (state, reports) = (state.clone(), reports.clone());
+        Planner { state, reports, services, obstacles, sources, targets, short, moves: Vec::new(), max_moves }
     }
 
     /// Adds moves until none is an improvement, or there are enough.
@@ -197,7 +205,7 @@ impl Planner {
 
     /// Returns a task that leaves a node that is short of memory: the smallest one that is enough, or else the largest.
     fn find_relief(&self, node: NodeId) -> Option<(ServiceId, TaskId, NodeId)> {
-        let memory = self.memory.get(&node).filter(|memory| memory.excess() > 0)?;
+        let memory = self.reports.get(&node).filter(|memory| memory.excess() > 0)?;
         let mut tasks: Vec<(TaskId, u64)> =
             memory.tasks.iter().map(|(task, bytes)| (*task, *bytes)).collect();
         tasks.retain(|(_, bytes)| memory.is_noticeable(*bytes));
@@ -208,7 +216,7 @@ impl Planner {
             let locations = Locations::new(&self.state);
             // A node without measurements may be short of memory too.
             let targets = self.rank_nodes(movable).into_iter().filter(|to| {
-                self.memory.contains_key(&to.node)
+                self.reports.contains_key(&to.node)
                     && self.can_take(&locations, movable, (task, bytes), to.node)
             });
             Some((movable.service.id, task, targets.min_by_key(Standing::rank)?.node))
@@ -313,7 +321,7 @@ impl Planner {
         self.targets.contains(&to)
             && !movable.avoided.contains(&to)
             && !strands_devices
-            && self.memory.get(&to).is_none_or(|memory| memory.has_room(bytes))
+            && self.reports.get(&to).is_none_or(|memory| memory.has_room(bytes))
             && check_feasibility(candidate, node, &load, locations).is_ok()
     }
 
@@ -342,12 +350,12 @@ impl Planner {
         movable.tasks.retain(|_, tasks| !tasks.is_empty());
         movable.tasks.entry(to).or_default().push(task);
 
-        let measured = self.memory.get_mut(&from).and_then(|memory| {
+        let measured = self.reports.get_mut(&from).and_then(|memory| {
             let bytes = memory.tasks.remove(&task)?;
             memory.used = memory.used.saturating_sub(bytes);
             Some(bytes)
         });
-        if let Some(memory) = self.memory.get_mut(&to) {
+        if let Some(memory) = self.reports.get_mut(&to) {
             let bytes = measured.unwrap_or(movable.memory);
             memory.used = memory.used.saturating_add(bytes);
             memory.tasks.insert(task, bytes);
@@ -395,7 +403,8 @@ fn find_unrest(state: &State, service: &Service) -> Option<&'static str> {
 fn collect_tasks(
     state: &State,
     service: &Arc<Service>,
-    memory: &BTreeMap<NodeId, NodeMemory>,
+    reports: &BTreeMap<NodeId, NodeReport>,
+    is_live: bool,
 ) -> (Movable, Option<&'static str>) {
     let template = &service.spec.template;
     let mut movable = Movable {
@@ -411,9 +420,10 @@ fn collect_tasks(
     for task in state.tasks_of(service.id).filter(|task| task.is_wanted()) {
         let Some(node) = task.node else { continue };
         *movable.counts.entry(node).or_default() += 1;
-        let bytes = memory.get(&node).and_then(|memory| memory.estimate(task.id));
+        let bytes = reports.get(&node).and_then(|memory| memory.estimate(task.id));
         movable.memory = movable.memory.max(bytes.unwrap_or(template.resources.reservations.memory));
-        match find_task_obstacle(state, task) {
+        let of_volumes = find_volume_obstacle(reports.get(&node), task).filter(|_| !is_live);
+        match find_task_obstacle(state, task).or(of_volumes) {
             Some(reason) => obstacle = Some(reason),
             None => movable.tasks.entry(node).or_default().push(task.id),
         }

@@ -4,7 +4,10 @@ use crate::world::{
     World,
     spec::{global, host_port, modify, replicated, restart_policy, update_config, with_volume},
 };
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 use wharf_cluster::{
     command::Command,
     ids::NodeId,
@@ -15,12 +18,12 @@ use wharf_cluster::{
     },
     preview::{Fate, plan_node_loss},
     rebalance::{
-        MOVE_TIMEOUT, MoveProgress, NodeMemory, RebalancePlan, Rebalancer, Selection, follow_moves,
+        MOVE_TIMEOUT, MoveProgress, NodeReport, RebalancePlan, Rebalancer, Selection, follow_moves,
         plan_rebalance,
     },
 };
 
-type Memory = BTreeMap<NodeId, NodeMemory>;
+type Memory = BTreeMap<NodeId, NodeReport>;
 
 fn set_availability(world: &mut World, nodes: impl IntoIterator<Item = usize>, availability: Availability) {
     for index in nodes {
@@ -49,7 +52,7 @@ fn plan(world: &World, memory: &Memory) -> RebalancePlan {
 }
 
 fn list_moves(world: &World) -> Vec<RebalanceMove> {
-    plan(world, &Memory::new()).moves.into_iter().map(|(step, _)| step).collect()
+    plan(world, &measure(world, &[])).moves.into_iter().map(|(step, _)| step).collect()
 }
 
 /// Makes moves as `wharf rebalance` does, and calls `observe` after each round. Returns their results.
@@ -85,7 +88,7 @@ fn web(replicas: u32, order: Order) -> ServiceSpec {
 fn two_of_six_tasks_move_to_a_returned_node_by_the_update_settings() {
     for (order, fewest_running) in [(Order::StartFirst, 6), (Order::StopFirst, 5)] {
         let mut world = start(3, 2, vec![("web", modify(web(6, order), |spec| spec.update.delay = 20_000))]);
-        let (planned, moves, began) = (plan(&world, &Memory::new()), list_moves(&world), world.now);
+        let (planned, moves, began) = (plan(&world, &measure(&world, &[])), list_moves(&world), world.now);
         assert_eq!((planned.services[0].nodes, planned.services[0].most_tasks), ([2, 3], [3, 2]));
         assert_eq!(Vec::from_iter(planned.nodes.iter().map(|node| node.tasks)), [[3, 2], [3, 2], [0, 2]]);
         let mut fewest = usize::MAX;
@@ -191,9 +194,25 @@ fn tasks_that_are_bound_to_their_node_stay_and_the_plan_says_why() {
         (change(device), "devices"),
     ] {
         let world = start(2, 1, vec![("web", spec), ("other", global("agent:1"))]);
-        let planned = plan(&world, &Memory::new());
+        let planned = plan(&world, &measure(&world, &[]));
         assert!(planned.moves.is_empty() && planned.staying[0].1.contains(reason), "{reason}: {planned:?}");
     }
+}
+
+#[test]
+fn a_task_that_may_have_a_volume_of_its_image_is_not_replaced() {
+    let world = start(2, 1, vec![("db", replicated("db:1", 2))]);
+    let mut reports = measure(&world, &[]);
+    for report in reports.values_mut() {
+        Arc::make_mut(&mut report.own_volumes).values_mut().for_each(|has_volume| *has_volume = true);
+    }
+    for (reports, reason) in [(&reports, "its image declares a volume"), (&Memory::new(), "has not reported")]
+    {
+        let planned = plan(&world, reports);
+        assert!(planned.moves.is_empty() && planned.staying[0].1.contains(reason), "{planned:?}");
+    }
+    let live = Selection { is_live: true, ..Selection::default() };
+    assert_eq!(plan_rebalance(&world.state, &reports, &live).moves.len(), 1);
 }
 
 #[test]
@@ -308,12 +327,26 @@ fn measure(world: &World, foreign: &[u64]) -> Memory {
             .filter(|task| task.node == Some(*node) && task.status.state == TaskState::Running);
         let tasks: BTreeMap<_, u64> = running
             .map(|task| {
-                (task.id, world.state.template_of(task).unwrap().container.image[4..].parse().unwrap())
+                (
+                    task.id,
+                    world
+                        .state
+                        .template_of(task)
+                        .unwrap()
+                        .container
+                        .image
+                        .split_once(':')
+                        .unwrap()
+                        .1
+                        .parse()
+                        .unwrap(),
+                )
             })
             .collect();
-        (*node, NodeMemory { size: 1_000, used: foreign + tasks.values().sum::<u64>(), tasks })
+        let own_volumes = Arc::new(tasks.keys().map(|task| (*task, false)).collect());
+        (*node, NodeReport { size: 1_000, used: foreign + tasks.values().sum::<u64>(), tasks, own_volumes })
     };
-    world.agents.keys().zip(foreign).map(read).collect()
+    world.agents.keys().zip(foreign.iter().chain(std::iter::repeat(&0))).map(read).collect()
 }
 
 #[test]

@@ -12,7 +12,10 @@ use crate::sim::{
     workload::{Operation, SHARED_VOLUME, declare_volumes},
     world::World,
 };
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 use wharf_cluster::{
     command::Command,
     ids::{NodeId, TaskId},
@@ -21,7 +24,7 @@ use wharf_cluster::{
         Availability, BalanceSettings, Mode, Mount, MountKind, Order, RebalanceGoal, RebalanceMove,
         ScalePolicy, ServiceName, ServiceSpec, StackSpec, StopReason, Task, TaskState,
     },
-    rebalance::{MoveProgress, NodeMemory, Rebalancer, Selection, follow_moves, plan_rebalance},
+    rebalance::{MoveProgress, NodeReport, Rebalancer, Selection, follow_moves, plan_rebalance},
     scaling::{Loads, Scaler, TaskLoad},
     state::State,
 };
@@ -146,7 +149,7 @@ fn read_web(state: &State) -> Option<(u32, Vec<TaskId>)> {
 }
 
 /// Checks that a move that the leader has chosen by itself leads to a better place.
-fn check_gain(state: &State, memory: &BTreeMap<NodeId, NodeMemory>, step: RebalanceMove) -> Checked {
+fn check_gain(state: &State, memory: &BTreeMap<NodeId, NodeReport>, step: RebalanceMove) -> Checked {
     let Some((task, from)) = state.task(step.task).and_then(|task| Some((task, task.node?))) else {
         return Ok(());
     };
@@ -160,7 +163,7 @@ fn check_gain(state: &State, memory: &BTreeMap<NodeId, NodeMemory>, step: Rebala
         [from, step.to].map(|node| count(node, &|other| other.service == task.service));
     // Lost tasks of a returned node count until they are kept or stopped.
     let [load_before, load_after] = [from, step.to].map(|node| state.load(node).count_all_wanted_tasks());
-    let is_short = |node: NodeId| memory.get(&node).is_some_and(NodeMemory::is_short);
+    let is_short = |node: NodeId| memory.get(&node).is_some_and(NodeReport::is_short);
     let is_better = match step.goal {
         RebalanceGoal::Memory => is_short(from),
         RebalanceGoal::Spread => own_after + 1 < own_before,
@@ -205,7 +208,7 @@ impl Scenario {
         self.check_changes()
     }
 
-    fn measure_memory(&self, state: &State) -> BTreeMap<NodeId, NodeMemory> {
+    fn measure_memory(&self, state: &State) -> BTreeMap<NodeId, NodeReport> {
         let measure = |node: NodeId| {
             let load = state.load(node);
             let running = load.tasks.iter().filter_map(|id| state.task(*id)).filter(|task| is_running(task));
@@ -218,7 +221,11 @@ impl Scenario {
                 })
                 .collect();
             let foreign = if self.crowded == Some(node) { MEMORY / 100 * 65 } else { 0 };
-            (node, NodeMemory { size: MEMORY, used: foreign + tasks.values().sum::<u64>(), tasks })
+            let own_volumes = Arc::new(tasks.keys().map(|task| (*task, false)).collect());
+            (
+                node,
+                NodeReport { size: MEMORY, used: foreign + tasks.values().sum::<u64>(), tasks, own_volumes },
+            )
         };
         state.nodes().map(|node| measure(node.id)).collect()
     }

@@ -1,7 +1,7 @@
-//! Memory that nodes really use, whatever their tasks reserve.
+//! What only a node knows: the memory that it really uses, and which tasks have volumes that only their image declares.
 
 use crate::ids::TaskId;
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 /// Number of tasks whose memory a node reports.
 pub const MAX_MEASURED_TASKS: usize = 16;
@@ -13,18 +13,20 @@ const RELIEVED_PERCENT: u64 = 85;
 /// No move fills a node beyond this share. The distance to the others keeps tasks from moving back and forth.
 const FULL_PERCENT: u64 = 80;
 
-/// Memory of a machine, in bytes.
+/// Latest report of a node. Memory is in bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct NodeMemory {
+pub struct NodeReport {
     /// All memory.
     pub size: u64,
     /// Memory of all programs, without caches.
     pub used: u64,
     /// The tasks that use the most.
     pub tasks: BTreeMap<TaskId, u64>,
+    /// Running tasks, each with true if it has a volume that is deleted with it.
+    pub own_volumes: Arc<BTreeMap<TaskId, bool>>,
 }
 
-impl NodeMemory {
+impl NodeReport {
     /// Returns whether the node needs help.
     #[must_use]
     pub fn is_short(&self) -> bool {
