@@ -99,6 +99,17 @@ fn the_node_with_the_least_important_victims_is_chosen() {
 }
 
 #[test]
+fn more_nodes_than_are_compared_all_get_their_turn() {
+    let mut world = World::at_newest_level(105);
+    deploy(&mut world, "usual", sized(104, 900, 0));
+    deploy(&mut world, "last", sized(1, 900, -1));
+    deploy(&mut world, "shop", sized(1, 400, 10));
+    assert_eq!(list_victims(&world), ["last/app.1"]);
+    deploy(&mut world, "shop", sized(210, 400, 10));
+    assert_eq!(count_running(&world, "shop"), 210);
+}
+
+#[test]
 fn nothing_stops_if_that_does_not_help() {
     let mut world = World::at_newest_level(1);
     deploy(&mut world, "equal", sized(1, 500, 10));
