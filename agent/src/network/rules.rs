@@ -135,6 +135,8 @@ impl Rules {
     /// Returns whether both lead to the same tasks, in whatever order.
     pub(super) fn is_equivalent_to(&self, other: &Rules) -> bool {
         self.needs == other.needs
+            && self.chains.keys().eq(other.chains.keys())
+            && self.chains.values().zip(other.chains.values()).all(|(one, other)| one.is_equivalent_to(other))
     }
 
     /// Follows a change of the inputs.

@@ -24,7 +24,8 @@ for scope in node container; do
 done
 ip -4 rule; ip -6 rule; bridge fdb show | grep dst | sort
 grep . /proc/sys/net/ipv4/ip_forward /proc/sys/net/ipv6/conf/all/forwarding /proc/sys/net/ipv4/conf/*/route_localnet /proc/sys/net/ipv4/conf/*/rp_filter
-nft list table inet wharf0";
+# Some sets keep the order in which their elements were added.
+nft list table inet wharf0 | sed -E 's/elements = .//; s/^[[:space:]]*//; s/(,| })$//' | sort";
 
 fn read_configuration(container: &str) -> String {
     run("env", &[&format!("CONTAINER={container}"), "sh", "-c", PRINT_CONFIGURATION])

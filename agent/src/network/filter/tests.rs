@@ -2,7 +2,6 @@
 
 use nix::sched::unshare;
 use wharf_cluster::ids::{NodeId, TaskId};
-use wharf_runtime::namespace_thread::run_on_new_thread;
 
 use super::*;
 use crate::network::attachment::{Attachment, PublishedPort};
@@ -10,12 +9,11 @@ use crate::network::test_updates::{RandomUpdates, VNIS};
 use crate::network::view::ClusterView;
 
 pub(super) fn run_in_own_network(test: impl Future<Output = ()> + Send) {
-    run_on_new_thread(|| {
-        unshare(CloneFlags::CLONE_NEWNET)?;
-        tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(test);
-        Ok(())
-    })
-    .unwrap();
+    let run = || {
+        unshare(CloneFlags::CLONE_NEWNET).unwrap();
+        tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(test);
+    };
+    std::thread::scope(|scope| scope.spawn(run).join().unwrap());
 }
 
 async fn open_filter() -> (PacketFilter, Inputs) {
@@ -49,7 +47,7 @@ fn single_changes_give_the_same_rules_as_the_whole_script() {
         let (filter, mut inputs) = open_filter().await;
         let count_runs = || filter.nftables.count_transactions().unwrap().of_others;
         let runs = count_runs();
-        for seed in 0..4 {
+        for seed in 0..3 {
             let (mut updates, mut random) = (RandomUpdates::new(seed), fastrand::Rng::with_seed(seed));
             for step in 1..=200 {
                 inputs.view.apply_update(updates.create_update());

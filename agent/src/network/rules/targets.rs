@@ -35,6 +35,16 @@ impl Targets {
         self.list.is_empty()
     }
 
+    /// Returns whether both rounds have the same targets, each equally often.
+    pub(super) fn is_equivalent_to(&self, other: &Targets) -> bool {
+        let [own, other] = [self, other].map(|targets| {
+            let mut round = targets.get_round().to_vec();
+            round.sort_unstable();
+            round
+        });
+        own == other
+    }
+
     fn get_round(&self) -> &[IpAddr] {
         self.mixed.as_deref().unwrap_or(&self.list)
     }
