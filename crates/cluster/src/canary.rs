@@ -117,10 +117,11 @@ fn decide(
     );
     let start = find_start(state, service);
     let has_lasted = start.is_some_and(|start| start.plus(settings.duration) <= now);
+    let has_enough_requests = new.requests >= u64::from(settings.min_requests);
     if errors.is_surely_worse() {
         return (CanaryVerdict::Failed, format!("the canary has more errors: {figures}"));
     }
-    if has_lasted && times.is_surely_worse() {
+    if has_lasted && has_enough_requests && times.is_surely_worse() {
         return (CanaryVerdict::Failed, format!("the canary is slower: {figures}"));
     }
     let awaited = if start.is_none() && count_tasks(service) > 0 {
@@ -131,7 +132,7 @@ fn decide(
         format!("runs for {}", format_duration(Duration::from_millis(settings.duration)))
     } else if *is_partial {
         "waits for the figures of nodes that do not answer".to_owned()
-    } else if new.requests < u64::from(settings.min_requests) {
+    } else if !has_enough_requests {
         format!("waits for {} requests", settings.min_requests)
     } else if !(errors.is_within_limit() && times.is_within_limit()) {
         "waits for more requests, because it may be worse".to_owned()

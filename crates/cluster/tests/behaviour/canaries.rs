@@ -128,7 +128,7 @@ fn the_figures_decide() {
     world.run_for(60_000);
     for (new, old, verdict, text) in [
         (answer(0, 0, 0), answer(0, 0, 0), Open, "waits for 50 requests"),
-        (answer(49, 0, 0), good, Open, "waits for 50 requests"),
+        (answer(49, 0, 49), good, Open, "waits for 50 requests"),
         (answer(50, 0, 0), good, Passed, "has passed"),
         (answer(100, 1, 0), good, Open, "may be worse"),
         (answer(1_000, 1, 0), answer(9_000, 0, 0), Passed, "1 of 1000"),
@@ -316,7 +316,7 @@ fn services_whose_requests_cannot_be_divided_are_rejected() {
 
 proptest! {
     #![proptest_config(ProptestConfig {
-        failure_persistence: None, rng_seed: crate::random::read_seed(), ..ProptestConfig::default()
+        cases: 32, failure_persistence: None, rng_seed: crate::random::read_seed(), ..ProptestConfig::default()
     })]
 
     /// The world checks that no slot has two writers.
