@@ -155,4 +155,8 @@ fn a_bad_version_reaches_at_most_its_share_and_a_good_one_fails_no_request() {
     assert_eq!(list_tasks(&cluster).len(), 2);
     assert_eq!(cluster.fetch_route(0, "http://shop.test/", &[]).unwrap(), "v4");
     cluster.expect_refusal("rollout promote shop/web", "has no canary to promote");
+
+    let global = std::fs::read_to_string(&file).unwrap().replace("replicas: 2", "mode: global");
+    let (has_succeeded, printed) = apply(&cluster, &cluster.write_file("global.yaml", &global));
+    assert!(!has_succeeded && printed.contains("canary: is only possible with mode: replicated"));
 }

@@ -3,18 +3,21 @@
 use std::{
     io::Write,
     net::{Ipv4Addr, TcpListener, TcpStream},
+    time::Duration,
 };
 
 use wharf_routes::{
-    control::{CanaryShare, Request, Server},
+    control::{ANSWER_TIMES, CanaryShare, Request, Server},
     rule::Rule,
     table::{Backend, Pool, Route, Scheme, StickyCookie, Table, Target},
 };
 
 use crate::bench::{Bench, echo, read_head};
 
+/// Answers late, and with an error.
 fn fail(mut stream: TcpStream) {
     read_head(&mut stream);
+    std::thread::sleep(Duration::from_millis(ANSWER_TIMES[0] + 2));
     stream.write_all(b"HTTP/1.1 500 Oops\r\nConnection: close\r\nContent-Length: 0\r\n\r\n").unwrap();
 }
 
@@ -58,7 +61,7 @@ fn a_canary_gets_its_share_of_requests_or_of_new_sessions() {
     assert!(errors >= 19, "{errors}");
     let counted = bench.call(&Request::GetCounters, &[]).counters.canaries[0];
     assert_eq!((counted.service, counted.update), (1, 7));
-    assert_eq!((counted.new.requests, counted.new.errors), (errors, errors));
+    assert_eq!((counted.new.requests, counted.new.errors, counted.new.slower[0]), (errors, errors, errors));
     assert_eq!((counted.old.requests, counted.old.errors), (100 - errors, 0));
 
     let find_cookie = |of_canary: bool| {
