@@ -19,7 +19,7 @@ const WEB: &str = "site/web";
 /// Pause of a client between two requests.
 const PAUSE: Duration = Duration::from_millis(250);
 
-fn create_stack(image: &str) -> String {
+fn create_stack(image: &str, cooldown: &str) -> String {
     format!(
         "name: site
 services:
@@ -32,7 +32,7 @@ services:
       traefik.http.routers.web.entrypoints: web
       traefik.http.services.web.loadbalancer.server.port: '8080'
     deploy:
-      x-wharf-scale: {{min: 0, max: 3, requests: 5, cooldown: 3s}}
+      x-wharf-scale: {{min: 0, max: 3, requests: 5, cooldown: {cooldown}}}
 "
     )
 }
@@ -98,8 +98,8 @@ fn wait_for_number(cluster: &Cluster, service: &str, number: u32) {
 #[test]
 fn no_request_fails_while_a_service_scales_up_down_to_zero_and_back() {
     let mut cluster = start_cluster(2, Vec::new());
-    let image = import_busybox(&cluster, "busybox:1");
-    cluster.apply(&create_stack(&image));
+    let image = import_busybox(&cluster, "1");
+    cluster.apply(&create_stack(&image, "1h"));
     for agent in [0, 1] {
         cluster.wait_for_route(agent, "http://web.test/", &[]);
     }
@@ -117,9 +117,10 @@ fn no_request_fails_while_a_service_scales_up_down_to_zero_and_back() {
             );
             let tasks = || Vec::from_iter(cluster.running_tasks(WEB).into_iter().map(|task| task.id));
             let before = tasks();
-            let output = cluster.apply(&create_stack(&image));
+            let output = cluster.apply(&create_stack(&image, "1h"));
             assert_eq!(tasks(), before, "{output}");
         });
+        cluster.apply(&create_stack(&image, "3s"));
         cluster.wait_for_running(WEB, 1, 120);
     });
 
@@ -155,7 +156,7 @@ fn no_request_fails_while_a_service_scales_up_down_to_zero_and_back() {
 #[test]
 fn processor_time_and_memory_add_tasks() {
     let cluster = start_cluster(1, Vec::new());
-    let image = import_busybox(&cluster, "busybox:1");
+    let image = import_busybox(&cluster, "1");
     cluster.apply(&format!(
         "name: work
 services:
