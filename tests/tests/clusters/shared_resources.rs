@@ -169,7 +169,7 @@ services:
         .expect("write a file");
     let list_nodes = || cluster.run_ok(&["get", "nodes", "-o", "yaml"]);
     wait_until("both nodes list the device", 60, list_nodes, |nodes| {
-        nodes.matches("example.com/gpu=new").count() == 2
+        nodes.matches("name: example.com/gpu=new").count() == 2
     });
 }
 

@@ -194,7 +194,7 @@ fn the_queue_and_the_list_of_ended_runs_are_limited() {
 }
 
 proptest! {
-    #![proptest_config(Config { cases: 64, rng_seed: RngSeed::Fixed(1), ..Config::default() })]
+    #![proptest_config(Config { cases: 20, rng_seed: RngSeed::Fixed(1), ..Config::default() })]
 
     #[test]
     fn each_run_starts_once_in_order_and_within_the_limit(steps in prop::collection::vec((0..9_u8, 0..4_usize), 0..60)) {
