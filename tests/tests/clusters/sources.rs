@@ -197,6 +197,8 @@ fn a_source_over_http_builds_and_previews_within_the_rights_of_its_user() {
     let with = |more: &str| write_project("build: .", "true", more);
     expect_refusal(&cluster, &shop, &[("compose.yaml", "services: {}\n")], "services");
     expect_refusal(&cluster, &shop, &[("compose.yaml", &with("    privileged: true\n"))], "privileged");
+    let important = with("").replace("deploy: {", "deploy: {placement: {x-wharf-priority: 1}, ");
+    expect_refusal(&cluster, &shop, &[("compose.yaml", &important)], "high-priority:1");
     expect_refusal(
         &cluster,
         &shop,

@@ -10,6 +10,7 @@ use crate::{
 use wharf_cluster::{
     access::Privilege,
     command::Command,
+    level::Level,
     model::{
         Condition, Dependency, Mode, Order, RestartCondition, Run, ServiceName, ServiceSpec, StackSpec,
         StopReason, TaskState, VolumeSpec,
@@ -338,7 +339,7 @@ fn a_priority_above_0_needs_a_permit_and_the_newest_level() {
         spec: create_stack("shop", sized(1, 0, priority)),
         expected_version: None,
     };
-    assert!(World::with_nodes(1).request(apply(-1)).is_err());
+    assert_eq!([0, -1].map(|priority| apply(priority).level()), [Level::FIRST, Level::SIXTH]);
 
     let mut world = World::at_newest_level(1);
     assert_eq!(refuse(&world, &apply(-1000)), "");
