@@ -67,6 +67,7 @@ services:
     for (command, expected) in [
         ("get jobs", "2 waiting"),
         ("describe job media/convert", "FILE=last"),
+        ("describe job media/convert", "gpu count=1 share=0.4"),
         ("describe node a1", "example.com/gpu=0, 80 % reserved"),
         ("describe task media/convert.1", "40 % of example.com/gpu=0"),
     ] {

@@ -4,6 +4,7 @@
 use super::is_default;
 use crate::error::Obstacle;
 use serde::{Deserialize, Serialize};
+use std::fmt;
 
 /// A whole device, in the unit of shares: thousandths.
 pub const WHOLE_DEVICE: u16 = 1000;
@@ -122,6 +123,21 @@ impl DeviceRequest {
     #[must_use]
     pub fn accepts(&self, device: &NodeDevice) -> bool {
         if self.is_named() { device.is_called(self.devices()) } else { device.is_a(self.devices()) }
+    }
+}
+
+impl fmt::Display for DeviceRequest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.devices())?;
+        match self.count() {
+            _ if self.is_named() => {}
+            Some(count) => write!(f, " count={count}")?,
+            None => f.write_str(" count=all")?,
+        }
+        if self.share() < WHOLE_DEVICE {
+            write!(f, " share={}", f64::from(self.share()) / f64::from(WHOLE_DEVICE))?;
+        }
+        Ok(())
     }
 }
 

@@ -115,6 +115,7 @@ const CUSTOM_FORMATS: &[&str] = &[
     "/template/placement/preferences",
     "/template/placement/platforms",
     "/template/container/ports",
+    "/template/container/devices/requests",
     "/template/container/mounts",
     "/template/container/files",
     "/template/container/initial_files",
@@ -149,6 +150,7 @@ pub(super) fn collect_settings(stack: &str, spec: &ServiceSpec) -> Settings {
         "volumes",
         mounts.as_array().into_iter().flatten().map(|mount| short_name(&format_value(mount))).collect(),
     );
+    list("devices.requests", container.devices.requests.iter().map(ToString::to_string).collect());
     list("networks", container.networks.keys().map(|name| short_name(name)).collect());
     list("deploy.placement.constraints", placement.constraints.iter().map(ToString::to_string).collect());
     list("deploy.placement.platforms", placement.platforms.iter().map(ToString::to_string).collect());
