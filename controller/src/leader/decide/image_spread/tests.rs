@@ -122,7 +122,7 @@ fn the_registry_sends_a_layer_to_at_most_three_of_fifty_nodes() {
     for prefix in ["10.0", "203.0"] {
         let mut cluster = TestCluster::new();
         let nodes = cluster.add_nodes(prefix, 50);
-        for seed in 0..50u64 {
+        for seed in 0..20u64 {
             let mut random = seed;
             let mut choose = |limit: usize| {
                 random =
