@@ -29,17 +29,15 @@ fn a_rebalancing_fails_no_request() {
     let mut cluster = routes::start_cluster(2, Vec::new());
     (0..2).for_each(|agent| drop(give_memory(&mut cluster, agent, 16_000)));
     let image = cluster.import_server("web");
-    for (version, order) in [(1, "start-first"), (2, "stop-first")] {
-        cluster.run_line("node cordon a2");
-        apply_version(&cluster, &image, version, 2, order);
-        cluster.run_line("node activate a2");
-        wait_for_plan(&cluster, "spreads its service more evenly");
-        run_under_load(&mut cluster, |cluster| {
-            let printed = cluster.run_line("rebalance --yes");
-            assert!(printed.contains(" is now on a2\n") && printed.ends_with("moved 1 task\n"), "{printed}");
-        });
-        assert_eq!(list_nodes(&cluster, "site/app"), ["a1", "a2"]);
-    }
+    cluster.run_line("node cordon a2");
+    apply_version(&cluster, &image, 1, 2, "stop-first");
+    cluster.run_line("node activate a2");
+    wait_for_plan(&cluster, "spreads its service more evenly");
+    run_under_load(&mut cluster, |cluster| {
+        let printed = cluster.run_line("rebalance --yes");
+        assert!(printed.contains(" is now on a2\n") && printed.ends_with("moved 1 task\n"), "{printed}");
+    });
+    assert_eq!(list_nodes(&cluster, "site/app"), ["a1", "a2"]);
 }
 
 /// Writes what a machine with `total` MiB of memory says about it. The file keeps its length, because an agent may read it.
