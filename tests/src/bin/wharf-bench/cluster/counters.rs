@@ -20,6 +20,8 @@ pub struct Counters {
     pub running: AtomicU64,
     /// Tasks that have ever run.
     pub started: AtomicU64,
+    /// Tasks that have stopped before all nodes had confirmed that they send them no connections.
+    pub unreleased: AtomicU64,
     /// Latest term of a leader.
     pub term: AtomicU64,
     /// Heartbeats that the leader has answered.

@@ -151,6 +151,8 @@ impl Node {
                 Some(incident) = self.incidents.recv() => self.suffer(incident),
                 () = sleep_until(next_stop.unwrap_or(next_usage)), if next_stop.is_some() => {
                     if let Some((_, task)) = self.stopping.pop_front() {
+                        let is_waiting = self.tasks.get(&task).is_some_and(|task| !task.state.is_final());
+                        self.counters.unreleased.fetch_add(is_waiting.into(), Relaxed);
                         self.advance(task, TaskState::Shutdown);
                     }
                     None

@@ -49,7 +49,11 @@ impl Bench<'_> {
                     |node: &v1::Node| node.description.as_ref().is_some_and(|own| own.address == address);
                 self.wait_for_nodes(|nodes| nodes.iter().any(has_address)).await;
             }
-            Row::NetworkUpdate => self.apply_network_service(2).await?,
+            Row::NetworkUpdate => {
+                self.apply_network_service(2).await?;
+                let unreleased = self.counters.unreleased.load(Relaxed) as f64;
+                self.figures.push(("tasks that stopped before all nodes had confirmed", unreleased));
+            }
         }
         Ok(())
     }
@@ -153,6 +157,7 @@ impl Bench<'_> {
         self.wharf
             .apply(&format!("name: shop\nservices:\n  web: {service}\nnetworks:\n  default: {network}\n"))
             .await?;
+        self.figures.push(("seconds until apply has returned", self.started.elapsed().as_secs_f64()));
         self.wait_for_tasks(started + u64::from(replicas)).await;
         self.figures.push(("tasks", replicas.into()));
         Ok(())
