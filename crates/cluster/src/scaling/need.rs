@@ -59,6 +59,9 @@ pub(super) fn find_need(
     if policy.min == 0 && tasks <= 1 {
         let cause = if traffic.milli_requests > 0 || traffic.open > 0 {
             Some("it has a request".to_owned())
+        } else if replicas > 0 && is_starting(state, service) {
+            // Otherwise, a slow pull would never end, and nobody would see that the task fails.
+            Some("its task is starting".to_owned())
         } else {
             find_running_dependent(state, service).map(|other| format!("{} depends on it", other.name))
         };
@@ -134,6 +137,12 @@ fn sum_tasks(
     sum.memory = memory.into_values().fold(0, u64::saturating_add);
     // Tasks that fail use nothing, whatever the load is.
     (sum, is_complete && (has_task || service.spec.is_asleep()))
+}
+
+/// Returns whether a service has tasks, of which none runs yet.
+fn is_starting(state: &State, service: &Service) -> bool {
+    let states = state.tasks_of(service.id).filter(|task| task.is_wanted()).map(|task| task.status.state);
+    states.max().is_some_and(|furthest| furthest < TaskState::Running)
 }
 
 /// Returns a service that depends on this one, and runs or is about to.

@@ -284,6 +284,12 @@ fn a_service_sleeps_and_wakes_with_those_that_depend_on_it() {
 }
 
 #[test]
+fn a_service_whose_task_has_not_started_stays_awake() {
+    let too_large = modify(scaled("web:1", 0, 1), |spec| spec.template.resources.reservations.memory = 5000);
+    assert_eq!(Rig::new(vec![("web", too_large)]).run_requests(70, 0), [1]);
+}
+
+#[test]
 fn a_service_with_published_ports_cannot_sleep() {
     let with_port =
         |min| modify(scaled("web:1", min, 2), |spec| spec.template.container.ports = vec![host_port(80)]);
