@@ -47,7 +47,11 @@ impl Proposal<'_> {
         self.remove_tasks(&mut emptiest, |task| {
             is_victim(task) || is_replaced(task) || task.desired > DesiredState::Running
         });
-        expect(self.fit(&displacement.tasks, node, emptiest), "the room is not enough")?;
+        // A task of a global service can bring a volume to the node, before or after the scheduler has looked for room.
+        let before = Locations::new(state);
+        let is_enough = fit(&before, state, &displacement.tasks, node, emptiest.clone())
+            || fit(&self.predict_locations(), state, &displacement.tasks, node, emptiest);
+        expect(is_enough, "the room is not enough")?;
         for (id, by) in &displacement.victims {
             let victim =
                 state.task(*id).and_then(|task| state.service(task.service).zip(state.template_of(task)));
@@ -59,7 +63,7 @@ impl Proposal<'_> {
             expect(is_allowed, "a victim is protected")?;
             let mut load = self.find_fullest_load(node, &displacement.tasks);
             self.remove_tasks(&mut load, |task| is_victim(task) && task.id != *id);
-            expect(!self.fit(&displacement.tasks, node, load), "a victim could stay")?;
+            expect(!fit(&before, state, &displacement.tasks, node, load), "a victim could stay")?;
         }
         for task in displacement.tasks.iter().filter_map(|id| state.task(*id)) {
             // The same decisions may bind a new volume or directory to a node.
@@ -73,7 +77,7 @@ impl Proposal<'_> {
             });
             for other in quiet {
                 let load = self.find_fullest_load(other.id, &[task.id]);
-                expect(!self.fit(&[task.id], other.id, load), "another node has room")?;
+                expect(!fit(&before, state, &[task.id], other.id, load), "another node has room")?;
             }
         }
         Ok(())
@@ -111,16 +115,29 @@ impl Proposal<'_> {
         }
     }
 
-    /// Returns whether all `tasks` fit on a node with this load.
-    fn fit(&self, tasks: &[TaskId], node: NodeId, mut load: NodeLoad) -> bool {
-        let locations = Locations::new(self.state);
-        tasks.iter().all(|id| {
-            let Some((task, node)) = self.state.task(*id).zip(self.state.node(node)) else { return false };
-            let Some(template) = self.state.template_of(task) else { return false };
-            let candidate = Candidate { template, service: task.service, slot: task.slot };
-            let fits = check_feasibility(candidate, node, &load, &locations).is_ok();
-            load.add_task(task.id, task.service, template);
-            fits
-        })
+    /// Returns the nodes of volumes after the placements.
+    fn predict_locations(&self) -> Locations<'_> {
+        let mut locations = Locations::new(self.state);
+        for (id, node) in self.placements {
+            let Some(task) = self.state.task(*id) else { continue };
+            let Some(template) = self.state.template_of(task) else { continue };
+            drop(
+                locations
+                    .add_placement(Candidate { template, service: task.service, slot: task.slot }, *node),
+            );
+        }
+        locations
     }
+}
+
+/// Returns whether all `tasks` fit on a node with this load.
+fn fit(locations: &Locations<'_>, state: &State, tasks: &[TaskId], node: NodeId, mut load: NodeLoad) -> bool {
+    tasks.iter().all(|id| {
+        let Some((task, node)) = state.task(*id).zip(state.node(node)) else { return false };
+        let Some(template) = state.template_of(task) else { return false };
+        let candidate = Candidate { template, service: task.service, slot: task.slot };
+        let fits = check_feasibility(candidate, node, &load, locations).is_ok();
+        load.add_task(task.id, task.service, template);
+        fits
+    })
 }
