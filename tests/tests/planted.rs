@@ -10,7 +10,7 @@ use wharf_tests::sim::{
     run::{choose_options, run_seed_with_options},
     scenario::{
         automation::{Automation, run_automation_scenario},
-        run_deposed_leader_scenario,
+        run_deposed_leader_scenario, run_restarted_loops_scenario,
         sources::run_source_scenario,
     },
     trace::TraceMode,
@@ -58,8 +58,6 @@ fn suitable_checks(bug: Bug) -> &'static [Check] {
 /// sooner. `WHARF_SIM_FIRST` replaces this seed, to look for a better one.
 fn first_seed(bug: Bug) -> u64 {
     match bug {
-        // Few seeds start the leader's loops twice in a term while agents connect.
-        Bug::SessionNumbersReused => 251,
         Bug::StoppedWithoutReplacement | Bug::RequestsForgotten => 4,
         Bug::MonitorIgnored => 6,
         Bug::WritersOverlap => 21,
@@ -121,8 +119,10 @@ macro_rules! test_bugs {
 
         #[test]
         fn every_bug_has_a_test() {
-            // The last three have separate tests.
-            let mut tested = vec![$(Bug::$bug,)* Bug::RemovedUnconfirmed, Bug::DeploymentRepeated, Bug::RebalancingNeverRests];
+            let mut tested = vec![$(Bug::$bug,)*];
+            // These have separate tests.
+            tested.extend([Bug::RemovedUnconfirmed, Bug::SessionNumbersReused]);
+            tested.extend([Bug::DeploymentRepeated, Bug::RebalancingNeverRests]);
             tested.sort();
             assert_eq!(tested, Bug::ALL);
         }
@@ -142,7 +142,6 @@ test_bugs! {
     two_tasks_in_a_slot_are_found: SlotShared,
     a_node_declared_down_too_early_is_found: NoGrace,
     a_dispatcher_that_forgets_tasks_is_found: HoldingsForgotten,
-    reused_session_numbers_are_found: SessionNumbersReused,
     an_ignored_node_loss_is_found: NodeLossIgnored,
     two_writers_of_a_volume_are_found: WritersOverlap,
     a_task_stopped_without_a_replacement_is_found: StoppedWithoutReplacement,
@@ -164,6 +163,16 @@ fn a_removal_reported_by_a_previous_leader_is_found() {
     activate(None);
     let check = found.expect("the scenario triggers the bug").check;
     assert!(suitable_checks(Bug::RemovedUnconfirmed).contains(&check), "{check}");
+}
+
+/// Few random seeds start the leader's loops twice in a term.
+#[test]
+fn reused_session_numbers_are_found() {
+    activate(Some(Bug::SessionNumbersReused));
+    let found = run_restarted_loops_scenario();
+    activate(None);
+    let check = found.expect("the scenario triggers the bug").check;
+    assert!(suitable_checks(Bug::SessionNumbersReused).contains(&check), "{check}");
 }
 
 #[test]

@@ -238,7 +238,7 @@ impl World {
 
     /// Restarts the leader's loops after a failed proposal. The leadership may have ended although Raft has
     /// not reported it yet.
-    fn restart_leadership(&mut self, controller: usize) {
+    pub(super) fn restart_leadership(&mut self, controller: usize) {
         self.end_leadership(controller);
         self.schedule_controller_event(controller, RESTART_DELAY, ControllerEvent::RestartLeader);
     }

@@ -100,6 +100,20 @@ pub fn run_deposed_leader_scenario() -> Option<Violation> {
     world.violation
 }
 
+/// Starts the leader's loops again twice in one term, as failed proposals do. Returns the violated rule, if any.
+///
+/// # Panics
+/// If the cluster has no leader.
+#[must_use]
+pub fn run_restarted_loops_scenario() -> Option<Violation> {
+    let mut world = start_cluster(2);
+    for _ in 0..2 {
+        world.restart_leadership(world.leader().expect("the cluster has converged"));
+        world.run_until(world.now + 30 * SECOND);
+    }
+    world.violation
+}
+
 pub mod automation;
 pub mod distance;
 #[cfg(test)]
