@@ -5,12 +5,12 @@
 
 use wharf_cluster::planted_bugs::{Bug, activate};
 use wharf_tests::sim::{
-    checks::Check,
+    checks::{Check, Violation},
     options::Options,
     run::{choose_options, run_seed_with_options},
     scenario::{
         automation::{Automation, run_automation_scenario},
-        run_deposed_leader_scenario, run_restarted_loops_scenario,
+        run_database_update_scenario, run_deposed_leader_scenario, run_restarted_loops_scenario,
         sources::run_source_scenario,
     },
     trace::TraceMode,
@@ -60,13 +60,11 @@ fn first_seed(bug: Bug) -> u64 {
     match bug {
         Bug::StoppedWithoutReplacement | Bug::RequestsForgotten => 4,
         Bug::MonitorIgnored => 6,
-        Bug::WritersOverlap => 21,
         Bug::ReadUnconfirmed => 12,
-        Bug::LateRunsDropped => 16,
-        Bug::PlacementUnchecked | Bug::MovingVolumeUsed => 19,
+        Bug::PlacementUnchecked | Bug::MovingVolumeUsed | Bug::LateRunsDropped => 19,
         Bug::SentBeforeDurable => 24,
         Bug::ReportsGoBack => 32,
-        Bug::LostRunRepeated => 29,
+        Bug::LostRunRepeated => 66,
         Bug::VoteForgotten => 39,
         Bug::NodeLossIgnored => 75,
         Bug::ArrivalUnmarked => 84,
@@ -121,7 +119,7 @@ macro_rules! test_bugs {
         fn every_bug_has_a_test() {
             let mut tested = vec![$(Bug::$bug,)*];
             // These have separate tests.
-            tested.extend([Bug::RemovedUnconfirmed, Bug::SessionNumbersReused]);
+            tested.extend([Bug::RemovedUnconfirmed, Bug::SessionNumbersReused, Bug::WritersOverlap]);
             tested.extend([Bug::DeploymentRepeated, Bug::RebalancingNeverRests]);
             tested.sort();
             assert_eq!(tested, Bug::ALL);
@@ -143,7 +141,6 @@ test_bugs! {
     a_node_declared_down_too_early_is_found: NoGrace,
     a_dispatcher_that_forgets_tasks_is_found: HoldingsForgotten,
     an_ignored_node_loss_is_found: NodeLossIgnored,
-    two_writers_of_a_volume_are_found: WritersOverlap,
     a_task_stopped_without_a_replacement_is_found: StoppedWithoutReplacement,
     a_batch_that_starts_too_early_is_found: MonitorIgnored,
     a_failed_version_that_comes_back_is_found: FailedVersionRestored,
@@ -154,25 +151,28 @@ test_bugs! {
     a_moved_task_that_runs_on_both_nodes_is_found: ArrivalUnmarked,
 }
 
-/// Random seeds almost never find this bug: a node must join while the previous leader is frozen, and connect to that
-/// leader right after it continues.
-#[test]
-fn a_removal_reported_by_a_previous_leader_is_found() {
-    activate(Some(Bug::RemovedUnconfirmed));
-    let found = run_deposed_leader_scenario();
+/// Runs a scenario that provokes a bug which few random seeds find.
+fn assert_provoked(bug: Bug, scenario: fn() -> Option<Violation>) {
+    activate(Some(bug));
+    let found = scenario();
     activate(None);
     let check = found.expect("the scenario triggers the bug").check;
-    assert!(suitable_checks(Bug::RemovedUnconfirmed).contains(&check), "{check}");
+    assert!(suitable_checks(bug).contains(&check), "{check}");
 }
 
-/// Few random seeds start the leader's loops twice in a term.
+#[test]
+fn a_removal_reported_by_a_previous_leader_is_found() {
+    assert_provoked(Bug::RemovedUnconfirmed, run_deposed_leader_scenario);
+}
+
 #[test]
 fn reused_session_numbers_are_found() {
-    activate(Some(Bug::SessionNumbersReused));
-    let found = run_restarted_loops_scenario();
-    activate(None);
-    let check = found.expect("the scenario triggers the bug").check;
-    assert!(suitable_checks(Bug::SessionNumbersReused).contains(&check), "{check}");
+    assert_provoked(Bug::SessionNumbersReused, run_restarted_loops_scenario);
+}
+
+#[test]
+fn two_writers_of_a_volume_are_found() {
+    assert_provoked(Bug::WritersOverlap, run_database_update_scenario);
 }
 
 #[test]

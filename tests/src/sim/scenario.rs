@@ -14,7 +14,7 @@ use std::{collections::BTreeMap, time::Duration};
 use wharf_cluster::{
     command::Command,
     level::Level,
-    model::{Mode as ServiceMode, ServiceSpec, StackSpec},
+    model::{Mode as ServiceMode, Mount, MountKind, Order, ServiceSpec, StackSpec},
 };
 
 /// Creates a cluster of three controllers and `node_count` nodes without faults. It runs a service with two
@@ -110,6 +110,25 @@ pub fn run_restarted_loops_scenario() -> Option<Violation> {
     for _ in 0..2 {
         world.restart_leadership(world.leader().expect("the cluster has converged"));
         world.run_until(world.now + 30 * SECOND);
+    }
+    world.violation
+}
+
+/// Updates a database with the order start-first. Returns the violated rule, if any.
+#[must_use]
+pub fn run_database_update_scenario() -> Option<Violation> {
+    let mut world = start_cluster(2);
+    for image in ["db:1", "db:2"] {
+        let mut db = ServiceSpec { mode: ServiceMode::Replicated { replicas: 1 }, ..ServiceSpec::default() };
+        let kind = MountKind::Volume { name: Some("blog_data".to_owned()), nocopy: false, subpath: None };
+        db.template.container.mounts = vec![Mount { kind, target: "/data".to_owned(), read_only: false }];
+        image.clone_into(&mut db.template.container.image);
+        db.update.order = Order::StartFirst;
+        let services = BTreeMap::from([("db".to_owned(), db)]);
+        let spec = StackSpec { name: "blog".to_owned(), services, ..StackSpec::default() };
+        let apply = Command::ApplyStack { spec, expected_version: None };
+        world.queue_operation(Operation::Command(Box::new(apply)));
+        world.run_until(world.now + 60 * SECOND);
     }
     world.violation
 }

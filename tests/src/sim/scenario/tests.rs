@@ -3,7 +3,10 @@
 
 use super::support::{disconnect_nodes, leader_state};
 use crate::sim::{
-    scenario::{run_deposed_leader_scenario, run_for, run_restarted_loops_scenario, start_cluster},
+    scenario::{
+        run_database_update_scenario, run_deposed_leader_scenario, run_for, run_restarted_loops_scenario,
+        start_cluster,
+    },
     workload::Operation,
     world::World,
 };
@@ -111,6 +114,11 @@ fn one_wrong_clock_does_not_change_the_clusters_time() {
 fn a_deposed_leader_does_not_reject_a_new_node_as_removed() {
     // The scenario violates the rule if the leader rejects the node. `None` means that no rule was violated.
     assert!(run_deposed_leader_scenario().is_none());
+}
+
+#[test]
+fn a_database_has_one_writer_although_its_order_is_start_first() {
+    assert!(run_database_update_scenario().is_none());
 }
 
 #[test]
