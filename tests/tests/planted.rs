@@ -60,6 +60,7 @@ fn first_seed(bug: Bug) -> u64 {
     match bug {
         Bug::StoppedWithoutReplacement | Bug::RequestsForgotten => 4,
         Bug::MonitorIgnored => 6,
+        Bug::FailedVersionRestored => 10,
         Bug::ReadUnconfirmed => 12,
         Bug::PlacementUnchecked | Bug::MovingVolumeUsed | Bug::LateRunsDropped => 19,
         Bug::SentBeforeDurable => 24,
