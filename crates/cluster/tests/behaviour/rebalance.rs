@@ -289,7 +289,7 @@ fn an_update_a_drain_or_scaling_overtakes_a_move_at_any_moment() {
             drop(world.apply(
                 "shop",
                 vec![("web", modify(web(2, order), |spec| spec.template.container.image = "web:2".into()))],
-            ))
+            ));
         },
         |world, _| set_availability(world, [0], Availability::Drained),
         |world, _| set_availability(world, [1], Availability::Drained),

@@ -2,7 +2,7 @@
 
 use crate::world::{
     World,
-    spec::{host_port, modify, replicated, update_config},
+    spec::{host_port, modify, replicated, update_config, with_volume},
 };
 use wharf_cluster::{
     command::Command,
@@ -287,6 +287,19 @@ fn a_service_sleeps_and_wakes_with_those_that_depend_on_it() {
 fn a_service_whose_task_has_not_started_stays_awake() {
     let too_large = modify(scaled("web:1", 0, 1), |spec| spec.template.resources.reservations.memory = 5000);
     assert_eq!(Rig::new(vec![("web", too_large)]).run_requests(70, 0), [1]);
+}
+
+#[test]
+fn a_sleeping_database_wakes_only_where_its_volume_is() {
+    let mut rig = Rig::new(vec![("web", with_volume(scaled("db:1", 0, 1)))]);
+    let home = rig.world.running(WEB)[0].node.unwrap();
+    assert_eq!(rig.run_requests(70, 0), [1, 0]);
+    rig.world.lose_node(home);
+    assert_eq!(rig.run(5, |world| create_traffic(world, 0, 1)), [1]);
+    assert!(rig.world.running(WEB).is_empty(), "the other node has no data");
+    rig.world.return_node(home);
+    rig.run(5, |world| create_traffic(world, 0, 1));
+    assert_eq!(Vec::from_iter(rig.world.running(WEB).iter().map(|task| task.node)), [Some(home)]);
 }
 
 #[test]
