@@ -46,7 +46,7 @@ const MAX_LAYERS: usize = 512;
 /// Length of the longest digest, that of SHA-512.
 const MAX_DIGEST_LENGTH: usize = 135;
 
-/// What the leader of one term knows about the images of nodes.
+/// Images of the nodes and their transfers, as the leader of one term knows them.
 pub(crate) struct NodeImages {
     pub(crate) spread: Mutex<ImageSpread>,
     relays: Semaphore,

@@ -31,7 +31,7 @@ const REPORT_LIFETIME: Duration = Duration::from_secs(10);
 /// Largest number of tasks, and of services, in a report.
 const MAX_ENTRIES: usize = 10_000;
 
-/// What the leader asks the agents about loads during one term, and their answers.
+/// Query of one term's leader for the loads of the nodes, and the agents' answers.
 #[derive(Default)]
 pub(crate) struct ReportedLoads {
     query: watch::Sender<LoadQuery>,

@@ -66,7 +66,7 @@ pub struct Scaler {
     services: BTreeMap<ServiceId, Observation>,
 }
 
-/// What a scaler has seen of one service.
+/// Recent needs of one service, and its obstacle.
 #[derive(Clone, Debug, Default)]
 struct Observation {
     /// Number of tasks after the last decision. Any other number was chosen by somebody else.

@@ -26,11 +26,11 @@ pub struct RebalanceMove {
     pub newest: TaskId,
     /// Node of the successor.
     pub to: NodeId,
-    /// What the move improves.
+    /// Goal of the move.
     pub goal: RebalanceGoal,
 }
 
-/// What a move improves, the most important first.
+/// Goals of moves, the most important first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RebalanceGoal {
     /// The old node is short of memory.

@@ -59,7 +59,7 @@ pub struct ClusterInfo {
     /// Labels of other tools that make services follow new images. (Since feature level 6.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub image_labels: Option<Arc<ImageLabels>>,
-    /// What the cluster does by itself about the load of its nodes. (Since feature level 6.)
+    /// Settings of automatic rebalancing, and of the check for the loss of a node. (Since feature level 6.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub balance: super::BalanceSettings,
     /// Identities without which the last rotation has ended, by role and id, each with the time at which it had got its

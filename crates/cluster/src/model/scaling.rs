@@ -128,7 +128,7 @@ impl ServiceSpec {
     }
 }
 
-/// What the cluster has done with the number of a service's tasks.
+/// Latest automatic changes of the number of a service's tasks, and the present obstacle.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ScalingHistory {

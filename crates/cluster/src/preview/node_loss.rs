@@ -29,7 +29,7 @@ pub struct NodeLoss {
 pub struct LostTask {
     /// Task.
     pub task: TaskId,
-    /// What becomes of its slot. This is never [`Fate::Stays`].
+    /// Outcome for its slot. This is never [`Fate::Stays`].
     pub fate: Fate,
     /// Reason why the successor has a node, but does not start by itself.
     pub wait: Option<String>,

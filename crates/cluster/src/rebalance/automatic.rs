@@ -21,7 +21,7 @@ const SHORTAGE_MEMORY: u64 = 60 * 60_000;
 const FAILURE_MEMORY: u64 = 24 * 60 * 60_000;
 const EARLY_FAILURE: u64 = 60_000;
 
-/// What one leader has seen of the nodes. The next leader waits for the whole stable time again.
+/// Observations of the nodes by one leader. The next leader waits for the whole stable time again.
 #[derive(Debug, Default)]
 pub struct Rebalancer {
     /// Nodes that accept tasks.

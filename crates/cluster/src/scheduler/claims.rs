@@ -14,7 +14,7 @@ use crate::{
 };
 use std::collections::BTreeSet;
 
-/// What the decisions so far have settled about tasks that leave their nodes.
+/// Results of the decisions so far about tasks that leave their nodes.
 #[derive(Clone, Default)]
 pub(super) struct Claims {
     /// Tasks that will stop because of these decisions.

@@ -166,7 +166,7 @@ fn find_room<'a>(
     Some(Room { position, victims, cost: (values.iter().map(|value| value.priority).max(), numbers) })
 }
 
-/// What is lost if a task is displaced. Tasks with a higher value are spared first.
+/// Cost of displacing a task. Tasks with a higher value are spared first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Value {
     priority: i32,

@@ -44,7 +44,7 @@ const MEMORY: u64 = 10_000;
 const CACHE_MEMORY: u64 = 2_500;
 const TASK_MEMORY: u64 = 150;
 
-/// What the cluster does in a run.
+/// Kinds of automation that are active in a run.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Automation {
     /// A service follows its load.

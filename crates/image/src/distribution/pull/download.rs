@@ -27,7 +27,7 @@ pub(super) struct Download {
     pub sharing: Option<LayerSharing>,
 }
 
-/// What the layers of an image need in order to come from neighbours, and to be passed on.
+/// Context for getting the layers of an image from neighbours, and for passing them on.
 #[derive(Clone)]
 pub(super) struct LayerSharing {
     pub pull: Arc<SharingPull>,

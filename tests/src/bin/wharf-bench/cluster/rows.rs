@@ -1,4 +1,4 @@
-//! What happens in each row of the benchmark, and when it is finished.
+//! Steps of each row of the benchmark, and the conditions for its end.
 
 use std::{
     net::Ipv4Addr,
