@@ -2,7 +2,7 @@
 //! sync.
 
 use nix::sys::signal::Signal;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use wharf_tests::{
     Cluster, Options, Strace, Syscall, linear,
     linear::{Call, Client, Consistency, Outcome, Route},
@@ -10,6 +10,18 @@ use wharf_tests::{
 
 /// Option for strace that delays each sync of a file by 20 ms.
 const SLOW_SYNCS: &str = "fdatasync,fsync:delay_enter=20000";
+
+/// Smallest difference between the two clocks, in nanoseconds, that shows that the system clock was set.
+const CLOCK_STEP: u64 = 50_000;
+
+/// Write of a client, with the times of the system clock.
+#[derive(Clone, Copy, Debug)]
+struct Write {
+    start: u64,
+    end: u64,
+    /// True if the system clock was set back meanwhile, as in a virtual machine. strace's times then show no order.
+    has_clock_step: bool,
+}
 
 /// Returns the time in nanoseconds since 1970, like the times of strace.
 fn now() -> u64 {
@@ -35,17 +47,19 @@ fn attach(cluster: &Cluster, index: usize, inject: Option<&str>) -> Strace {
 }
 
 /// Sends `writes` sequential writes from each of `clients` clients to a controller, over one connection. Each client
-/// changes its own stack. Returns the start and end of each write.
-fn write(cluster: &Cluster, controller: usize, clients: usize, writes: usize) -> Vec<(u64, u64)> {
+/// changes its own stack.
+fn write(cluster: &Cluster, controller: usize, clients: usize, writes: usize) -> Vec<Write> {
     let context = linear::admin_context(cluster);
     let write_all = move |mut client: Client, number: usize| async move {
         let key = format!("disk-{number}");
         let mut times = Vec::new();
         for value in 1..=writes as u64 {
-            let start = now();
+            let (start, started) = (now(), Instant::now());
             let (outcome, _) = client.call(&key, Call::Write { value }, Consistency::Linearizable).await;
             assert!(matches!(outcome, Outcome::Done { .. }), "{outcome:?}");
-            times.push((start, now()));
+            let (elapsed, end) = (started.elapsed().as_nanos(), now());
+            let has_clock_step = u128::from(start) + elapsed > u128::from(end + CLOCK_STEP);
+            times.push(Write { start, end, has_clock_step });
         }
         times
     };
@@ -66,16 +80,15 @@ fn write(cluster: &Cluster, controller: usize, clients: usize, writes: usize) ->
 }
 
 /// Returns the syncs of `file` from the start of the first write to the end of the last.
-fn find_syncs<'a>(calls: &'a [Syscall], file: &'a str, times: &[(u64, u64)]) -> Vec<&'a Syscall> {
-    let from = times.iter().map(|(start, _)| *start).min().unwrap_or(0);
-    let to = times.iter().map(|(_, end)| *end).max().unwrap_or(0);
+fn find_syncs<'a>(calls: &'a [Syscall], file: &'a str, times: &[Write]) -> Vec<&'a Syscall> {
+    let from = times.iter().map(|write| write.start).min().unwrap_or(0);
+    let to = times.iter().map(|write| write.end).max().unwrap_or(0);
     calls.iter().filter(|call| call.is_sync_of(file) && call.start >= from && call.end <= to).collect()
 }
 
-/// Returns the time at which a controller sent the end of its response to a write. The write took from `start` to
-/// `end`, and `calls` are the controller's system calls. A response may be sent in several parts, so the last part
-/// before `end` counts.
-fn response_time(calls: &[Syscall], client: &str, (start, end): (u64, u64)) -> u64 {
+/// Returns the time at which a controller sent the end of its response to a write. `calls` are its system calls.
+/// A response may be sent in several parts, so the last part before the write's end counts.
+fn response_time(calls: &[Syscall], client: &str, Write { start, end, .. }: Write) -> u64 {
     let calls_during_write = || calls.iter().filter(|call| (start..=end).contains(&call.start));
     match calls_during_write().rfind(|call| call.is_send_to(client)) {
         Some(call) => call.start,
@@ -88,9 +101,29 @@ fn response_time(calls: &[Syscall], client: &str, (start, end): (u64, u64)) -> u
     }
 }
 
-/// Returns whether `file` was synced between two times.
-fn was_synced(calls: &[Syscall], file: &str, from: u64, to: u64) -> bool {
-    calls.iter().any(|call| call.is_sync_of(file) && call.start >= from && call.end <= to)
+/// Returns the writes for which the times of strace show the order of the system calls.
+fn select_ordered(writes: &[Write]) -> Vec<Write> {
+    let (disturbed, ordered): (Vec<Write>, Vec<Write>) =
+        writes.iter().partition(|write| write.has_clock_step);
+    assert!(disturbed.len() <= 2, "the system clock is set back all the time: {disturbed:?}");
+    for write in disturbed {
+        println!("the system clock was set back during {write:?}, which is not checked");
+    }
+    ordered
+}
+
+/// Checks that `file` was synced between the start of a write and the time of its response.
+fn assert_synced(calls: &[Syscall], file: &str, write: Write, response: u64) {
+    let is_synced =
+        calls.iter().any(|call| call.is_sync_of(file) && call.start >= write.start && call.end <= response);
+    let duration = write.end - write.start;
+    let nearby =
+        calls.iter().filter(|call| call.end + duration >= write.start && call.start <= write.end + duration);
+    assert!(
+        is_synced,
+        "{write:?} was acknowledged at {response}, before {file} was synced: {:#?}",
+        nearby.collect::<Vec<_>>()
+    );
 }
 
 #[test]
@@ -104,12 +137,8 @@ fn writes_are_synced_before_they_are_acknowledged() {
     let strace = attach(&cluster, 0, None);
     let times = write(&cluster, 0, 1, WRITES);
     let calls = strace.stop();
-    for (number, time) in times.iter().enumerate() {
-        let response = response_time(&calls, &cluster.client_host().address, *time);
-        assert!(
-            was_synced(&calls, &file, time.0, response),
-            "write {number} was acknowledged without a sync between its request and its response"
-        );
+    for write in select_ordered(&times) {
+        assert_synced(&calls, &file, write, response_time(&calls, &cluster.client_host().address, write));
     }
     let sequential_syncs = find_syncs(&calls, &file, &times).len();
     println!("{WRITES} sequential writes: {sequential_syncs} syncs");
@@ -150,15 +179,10 @@ fn a_follower_syncs_before_it_confirms() {
         let times = write(&cluster, leader, 1, WRITES);
         let (leader_calls, follower_calls) = (leader_strace.stop(), follower_strace.stop());
         stopped_process.signal(Signal::SIGCONT);
-        for (number, time) in times.iter().enumerate() {
-            let response = response_time(&leader_calls, &cluster.client_host().address, *time);
+        for write in select_ordered(&times) {
+            let response = response_time(&leader_calls, &cluster.client_host().address, write);
             for (controller, calls) in [(leader, &leader_calls), (follower, &follower_calls)] {
-                assert!(
-                    was_synced(calls, &log_file(&cluster, controller), time.0, response),
-                    "write {number} was acknowledged before c{} (leader c{}) had synced it",
-                    controller + 1,
-                    leader + 1
-                );
+                assert_synced(calls, &log_file(&cluster, controller), write, response);
             }
         }
         let file = log_file(&cluster, follower);
