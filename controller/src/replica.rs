@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::broadcast::{self, error::RecvError};
 
 use crate::raft::{
@@ -20,7 +20,11 @@ use wharf_cluster::{
 use wharf_proto::codec::{decode_command, decode_snapshot, encode_snapshot};
 
 /// Number of batches that a subscriber may fall behind.
-const SUBSCRIBER_QUEUE: usize = 512;
+const SUBSCRIBER_QUEUE: usize = 4096;
+/// The same for a subscriber to rare events.
+const RARE_SUBSCRIBER_QUEUE: usize = 64;
+/// Size of the entries, in bytes, that cost as much time as one task in a snapshot.
+const LOG_BYTES_PER_TASK: u64 = 128;
 
 /// State of the cluster at a log index.
 #[derive(Clone, Debug, Default)]
@@ -54,7 +58,11 @@ pub enum Change {
 pub struct PublishedState {
     view: RwLock<View>,
     changes: broadcast::Sender<Change>,
+    selective: Mutex<Vec<(EventFilter, broadcast::Sender<Change>)>>,
 }
+
+/// Tells whether an event concerns a subscriber.
+type EventFilter = fn(&Event) -> bool;
 
 impl PublishedState {
     /// Returns the state after the last applied batch, with its log index.
@@ -76,10 +84,22 @@ impl PublishedState {
         Changes { receiver: self.changes.subscribe() }
     }
 
+    /// Subscribes to the batches that have a relevant event. Other batches do not wake the subscriber.
+    #[must_use]
+    pub fn subscribe_to(&self, is_relevant: EventFilter) -> Changes {
+        let (sender, receiver) = broadcast::channel(RARE_SUBSCRIBER_QUEUE);
+        self.selective.lock().push((is_relevant, sender));
+        Changes { receiver }
+    }
+
     fn publish(&self, view: View, change: Change) {
         let previous = std::mem::replace(&mut *self.view.write(), view);
         // Dropped after the lock is released: this can free a large part of the old state.
         drop(previous);
+        self.selective.lock().retain(|(is_relevant, subscriber)| match &change {
+            Change::Batch(batch) if !batch.events.iter().any(is_relevant) => subscriber.receiver_count() > 0,
+            _ => subscriber.send(change.clone()).is_ok(),
+        });
         // There may be no subscribers.
         let _ = self.changes.send(change);
     }
@@ -130,7 +150,8 @@ impl Replica {
     #[must_use]
     pub fn new(max_feature_level: Level) -> (Self, Arc<PublishedState>) {
         let (changes, _) = broadcast::channel(SUBSCRIBER_QUEUE);
-        let published = Arc::new(PublishedState { view: RwLock::default(), changes });
+        let published =
+            Arc::new(PublishedState { view: RwLock::default(), changes, selective: Mutex::default() });
         let replica = Replica {
             max_feature_level,
             state: State::default(),
@@ -174,6 +195,10 @@ impl StateMachine for Replica {
 
     /// Ignored: the addresses of members are in the table of controllers, which is part of the state.
     fn membership_changed(&mut self, _index: u64, _members: &ConfState, _changed: &[MemberChange]) {}
+
+    fn estimate_snapshot_cost(&self) -> u64 {
+        self.state.task_count() as u64 * LOG_BYTES_PER_TASK
+    }
 
     fn snapshot(&self) -> SnapshotEncoder {
         let state = self.state.clone();
@@ -237,6 +262,21 @@ mod tests {
         }
         assert!(matches!(changes.next().await, Some(Change::Resync)));
         assert!(matches!(changes.next().await, Some(Change::Batch(_))));
+    }
+
+    #[test]
+    fn a_selective_subscriber_gets_only_its_events_and_restored_states() {
+        let (mut replica, published) = Replica::new(Level::NEWEST);
+        let mut changes = published
+            .subscribe_to(|event| matches!(event, Event::NodeRegistered { node } if node.name == "two"));
+        for (index, name) in (1..).zip(["one", "two", "three"]) {
+            replica.apply(index, 1, &register(name)).unwrap().unwrap();
+            replica.applied_batch(index);
+        }
+        replica.restore(4, State::default());
+        assert!(matches!(changes.try_next(), Some(Change::Batch(batch)) if batch.index == 2));
+        assert!(matches!(changes.try_next(), Some(Change::Resync)));
+        assert!(changes.try_next().is_none());
     }
 
     #[test]

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
-use futures::TryFutureExt;
+use futures::{StreamExt, TryFutureExt};
 use tokio::net::TcpListener;
 use tonic::{body::Body, service::Routes, transport::Channel};
 use tower::ServiceExt;
@@ -25,7 +25,8 @@ use crate::{
     transport::RaftService,
 };
 use wharf_identity::{
-    CredentialsCell, Protocols, anonymous_grpc_server, grpc_server, server_config, tls_incoming_of_member,
+    CredentialsCell, Protocols, ServerStream, anonymous_grpc_server, grpc_server, server_config,
+    tls_incoming_of_member,
 };
 use wharf_proto::v1::{
     agent_api_server::AgentApiServer, certificate_api_server::CertificateApiServer,
@@ -46,7 +47,7 @@ pub(crate) async fn serve(
     (collector, metrics_port): (Arc<Collector>, Option<TcpListener>),
     credentials: CredentialsCell,
 ) -> Result<()> {
-    let config = server_config(&credentials, Protocols::Http2)?;
+    let config = server_config(&credentials, Protocols::Http2AndRaft)?;
     let own_api = open_own_api(&core, &credentials);
     let engine = engine::Endpoint::new(core.clone(), own_api.clone(), &credentials);
     let engine = Arc::new(engine.context("cannot create the endpoint of the Docker Engine API")?);
@@ -72,9 +73,14 @@ pub(crate) async fn serve(
         .prepare();
     let stopping = core.stopping.clone();
     let gate = Gate::new(routes, core.clone());
-    let (members, strangers) =
-        tls_incoming_of_member(listener, config, Some(credentials.clone())).split_by_certificate();
+    let incoming = tls_incoming_of_member(listener, config, Some(credentials.clone()));
+    let (members, strangers) = incoming.split(|stream| stream.peer().leaf().is_some());
+    let (peers, members) = members.split(ServerStream::is_for_raft);
     let stopped = || core.stopping.clone().cancelled_owned();
+    // The replica's thread reads its own messages. Behind the sessions of thousands of nodes they would wait for longer
+    // than an election takes. This server ends with the replica at the latest.
+    let peers = peers.map(|stream| stream.and_then(ServerStream::move_to_current_runtime));
+    core.raft.runtime.spawn(grpc_server().serve_with_incoming_shutdown(gate.clone(), peers, stopped()));
     let members = grpc_server().serve_with_incoming_shutdown(gate.clone(), members, stopped());
     let strangers = anonymous_grpc_server().serve_with_incoming_shutdown(gate, strangers, stopped());
     let grpc = async { tokio::try_join!(members, strangers).context("the server failed") };

@@ -33,13 +33,7 @@ use parking_lot::Mutex;
 use tokio::{sync::Semaphore, task::JoinSet};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::{
-    audit,
-    core::Core,
-    propose::WriteError,
-    raft::ProposeError,
-    replica::{Change, Changes},
-};
+use crate::{audit, core::Core, propose::WriteError, raft::ProposeError};
 use wharf_client::{ErrorKind, is_transient};
 use wharf_cluster::{
     access::{Action, Rights},
@@ -157,7 +151,10 @@ async fn propose(
 
 /// Polls the repositories, prepares their commits and judges these, while this controller leads.
 pub(crate) async fn run(core: Arc<Core>) -> Result<(), WriteError> {
-    let (mut changes, leading_since) = (core.published.subscribe(), core.proposer.now());
+    let mut changes = core
+        .published
+        .subscribe_to(|event| matches!(event, Event::SourceRecorded { .. } | Event::SourceRemoved { .. }));
+    let leading_since = core.proposer.now();
     let mut polls: BTreeMap<Arc<str>, AbortOnDropHandle<()>> = BTreeMap::new();
     // A deployment that is superseded loses its task, which ends its download or build.
     let mut preparations: BTreeMap<u64, AbortOnDropHandle<()>> = BTreeMap::new();
@@ -195,7 +192,7 @@ pub(crate) async fn run(core: Arc<Core>) -> Result<(), WriteError> {
         end_trials(&core, &state, leading_since).await;
         drop(state);
         tokio::select! {
-            changed = wait_for_sources(&mut changes) => changed?,
+            change = changes.next() => _ = change.ok_or(ProposeError::Stopped)?,
             () = tokio::time::sleep(VERDICT_INTERVAL), if has_trials => {}
         }
     }
@@ -222,17 +219,6 @@ async fn end_trials(core: &Arc<Core>, state: &State, leading_since: Timestamp) {
         // The next round decides again, or the next leader does.
         if let Ok(Err(error)) = result {
             tracing::debug!(%error, "cannot record the result of a deployment");
-        }
-    }
-}
-
-async fn wait_for_sources(changes: &mut Changes) -> Result<(), ProposeError> {
-    let is_relevant =
-        |event: &Event| matches!(event, Event::SourceRecorded { .. } | Event::SourceRemoved { .. });
-    loop {
-        match changes.next().await.ok_or(ProposeError::Stopped)? {
-            Change::Batch(batch) if !batch.events.iter().any(is_relevant) => {}
-            _ => return Ok(()),
         }
     }
 }

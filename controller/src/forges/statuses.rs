@@ -29,7 +29,7 @@ type States = BTreeMap<(Arc<str>, String), DeploymentState>;
 
 /// Sends statuses while this controller leads.
 pub(crate) async fn run(core: Arc<Core>) -> Result<(), WriteError> {
-    let mut changes = core.published.subscribe();
+    let mut changes = core.published.subscribe_to(|event| find_changed_source(event).is_some());
     let (mut tasks, mut wakers) = (JoinSet::new(), BTreeMap::<Arc<str>, watch::Sender<()>>::new());
     core.forges.errors.lock().clear();
     let mut change = Change::Resync;

@@ -22,7 +22,6 @@ use crate::{
         bootstrap::{CONTEXT_NAME, SHARED_ADMIN_ID, issue_admin_credentials},
         data_dir::DataDir,
     },
-    replica::Change,
 };
 use wharf_cluster::{
     event::Event,
@@ -41,7 +40,7 @@ const MAX_NAMES: usize = 4;
 
 /// Renews the certificates whenever necessary, for ever. `name` is that of this controller.
 pub(crate) async fn run(core: Arc<Core>, credentials: CredentialsCell, data_dir: DataDir, name: String) {
-    let mut changes = core.published.subscribe();
+    let mut changes = core.published.subscribe_to(concerns_certificates);
     // After a start, the certificate authority is unknown until the replica has applied its log.
     while core.published.state().cluster().is_none() {
         if changes.next().await.is_none() {
@@ -58,7 +57,6 @@ pub(crate) async fn run(core: Arc<Core>, credentials: CredentialsCell, data_dir:
         tokio::select! {
             change = changes.next() => match change {
                 None => return,
-                Some(Change::Batch(batch)) if !batch.events.iter().any(concerns_certificates) => continue,
                 Some(_) => dialer.set_addresses(list_controller_addresses(&core)),
             },
             _ = context_check.tick() => {}
@@ -78,7 +76,8 @@ fn concerns_certificates(event: &Event) -> bool {
         Event::HolderRecorded { holder } => holder.revoked.is_some(),
         event => matches!(
             event,
-            Event::ControllerRecorded { .. }
+            Event::ClusterInitialized { .. }
+                | Event::ControllerRecorded { .. }
                 | Event::ControllerRemoved { .. }
                 | Event::LevelRaised { .. }
                 | Event::RotationStarted { .. }

@@ -16,7 +16,6 @@ use crate::{
     core::Core,
     leader::decide::membership::{GroupChange, find_common_level, matches_table, next_change},
     raft::{ChangeError, ProposeError},
-    replica::Change,
 };
 use wharf_cluster::{command::Command, event::Event, ids::ControllerId, level::Level};
 
@@ -25,7 +24,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Runs until this controller is no longer the leader, or stops.
 pub(super) async fn run(core: Arc<Core>) -> LoopResult {
-    let mut changes = core.published.subscribe();
+    let mut changes = core.published.subscribe_to(concerns_controllers);
     let mut raft_status = core.raft.status();
     loop {
         record_addresses(&core).await?;
@@ -43,32 +42,19 @@ pub(super) async fn run(core: Arc<Core>) -> LoopResult {
             tokio::time::sleep(RETRY_INTERVAL).await;
             continue;
         }
-        loop {
-            tokio::select! {
-                change = changes.next() => {
-                    if concerns_controllers(&change.ok_or(ProposeError::Stopped)?) {
-                        break;
-                    }
-                }
-                () = core.peers.wait_for_change() => break,
-                changed = raft_status.changed(), if must_watch_status => {
-                    changed.map_err(|_| ProposeError::Stopped)?;
-                    tokio::time::sleep(RETRY_INTERVAL).await;
-                    break;
-                }
+        tokio::select! {
+            change = changes.next() => _ = change.ok_or(ProposeError::Stopped)?,
+            () = core.peers.wait_for_change() => {}
+            changed = raft_status.changed(), if must_watch_status => {
+                changed.map_err(|_| ProposeError::Stopped)?;
+                tokio::time::sleep(RETRY_INTERVAL).await;
             }
         }
     }
 }
 
-fn concerns_controllers(change: &Change) -> bool {
-    match change {
-        Change::Resync => true,
-        Change::Batch(batch) => batch
-            .events
-            .iter()
-            .any(|event| matches!(event, Event::ControllerRecorded { .. } | Event::ControllerRemoved { .. })),
-    }
+fn concerns_controllers(event: &Event) -> bool {
+    matches!(event, Event::ControllerRecorded { .. } | Event::ControllerRemoved { .. })
 }
 
 async fn apply_change(core: &Core, change: GroupChange) -> LoopResult {

@@ -3,6 +3,8 @@
 
 use std::{sync::Arc, time::Duration};
 
+use tokio::time::{Instant, sleep_until};
+
 use super::{LoopResult, decide::Orchestrator, offload};
 use crate::{
     core::Core,
@@ -15,6 +17,13 @@ use wharf_cluster::ids::Timestamp;
 const MAX_SLEEP: Duration = Duration::from_secs(60);
 /// Delay after the orchestrator panicked.
 const FAILURE_DELAY: Duration = Duration::from_secs(1);
+/// A decision examines whole services, and each report makes its service due again. So a decision that takes longer than
+/// this is followed by a pause, in which reports collect.
+const LONG_DECISION: Duration = Duration::from_millis(5);
+/// The pause is this many times as long as the decision.
+const PAUSE_FACTOR: u32 = 4;
+/// Longest such pause.
+const MAX_PAUSE: Duration = Duration::from_secs(1);
 
 pub(super) async fn run(core: Arc<Core>) -> LoopResult {
     let mut changes = core.published.subscribe();
@@ -22,7 +31,7 @@ pub(super) async fn run(core: Arc<Core>) -> LoopResult {
     loop {
         let now = wait_until_due(&core, &mut changes, &mut orchestrator).await?;
         let state = core.published.state();
-        let snapshot = state.clone();
+        let (started, snapshot) = (Instant::now(), state.clone());
         let decide = move || {
             let commands = orchestrator.decide(&snapshot, now);
             (orchestrator, commands)
@@ -31,7 +40,13 @@ pub(super) async fn run(core: Arc<Core>) -> LoopResult {
         match offload::run_decision(&state, decide).await {
             Some((decided, commands)) => {
                 orchestrator = decided;
+                let (duration, ended) = (started.elapsed(), Instant::now());
+                // A copy of the state keeps everything in memory that changes later.
+                drop(state);
                 core.proposer.propose_all(commands).await?;
+                if duration > LONG_DECISION {
+                    sleep_until(ended + (duration * PAUSE_FACTOR).min(MAX_PAUSE)).await;
+                }
             }
             None => {
                 tracing::error!("the orchestrator panicked; restarting it with a check of all services");

@@ -7,12 +7,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tonic::Status;
 
 use super::LoopResult;
-use crate::{
-    core::Core,
-    leader::decide::membership::is_majority,
-    raft::ProposeError,
-    replica::{Change, Changes},
-};
+use crate::{core::Core, leader::decide::membership::is_majority, raft::ProposeError};
 use wharf_cluster::{command::Command, event::Event, ids::ControllerId, level::Level, state::State};
 use wharf_identity::{VaultError, VaultKey};
 use wharf_proto::v1::{VaultKey as Message, identity_api_client::IdentityApiClient};
@@ -23,7 +18,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) async fn run(core: Arc<Core>, term: u64) -> LoopResult {
-    let mut changes = core.published.subscribe();
+    let mut changes = core.published.subscribe_to(concerns_key);
     // Other controllers that have confirmed the key.
     let mut holders = BTreeSet::new();
     loop {
@@ -36,7 +31,7 @@ pub(super) async fn run(core: Arc<Core>, term: u64) -> LoopResult {
             }
         };
         if is_complete {
-            wait_for_relevant_change(&mut changes).await?;
+            changes.next().await.ok_or(ProposeError::Stopped)?;
         } else {
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
@@ -155,23 +150,13 @@ async fn exchange_key(
     Ok(VaultKey::from_bytes(&response.key).ok())
 }
 
-/// Waits until a change of the state may require another distribution of the key.
-async fn wait_for_relevant_change(changes: &mut Changes) -> Result<(), ProposeError> {
-    loop {
-        let is_relevant = match changes.next().await.ok_or(ProposeError::Stopped)? {
-            Change::Resync => true,
-            Change::Batch(batch) => batch.events.iter().any(|event| {
-                matches!(
-                    event,
-                    Event::ClusterInitialized { .. }
-                        | Event::ControllerRecorded { .. }
-                        | Event::LevelRaised { .. }
-                        | Event::VaultSet { .. }
-                )
-            }),
-        };
-        if is_relevant {
-            return Ok(());
-        }
-    }
+/// Returns whether an event may require another distribution of the key.
+fn concerns_key(event: &Event) -> bool {
+    matches!(
+        event,
+        Event::ClusterInitialized { .. }
+            | Event::ControllerRecorded { .. }
+            | Event::LevelRaised { .. }
+            | Event::VaultSet { .. }
+    )
 }

@@ -135,6 +135,7 @@ pub fn start<S: StateMachine, D: Store>(
         requests,
         peers,
         status,
+        runtime: runtime.handle().clone(),
         accept_chunk: Arc::new(move |from, chunk| Some(weak_inbox.upgrade()?.accept(from, chunk))),
         max_command_bytes: config.max_command_bytes,
         queue_budget: ByteBudget::new(config.max_queued_bytes),

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use ::raft::eraftpb::Message;
+use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::byte_budget::{ByteBudget, Reservation};
@@ -63,6 +64,8 @@ pub struct RaftHandle<T> {
     pub(super) requests: mpsc::Sender<Request<T>>,
     pub(super) peers: mpsc::Sender<PeerInput>,
     pub(crate) status: watch::Receiver<RaftStatus>,
+    /// Runtime of the replica's thread, for the connections that carry its messages.
+    pub(crate) runtime: Handle,
     pub(super) accept_chunk: Arc<AcceptChunk>,
     /// Largest size of a command in bytes.
     pub(super) max_command_bytes: usize,
@@ -75,6 +78,7 @@ impl<T> Clone for RaftHandle<T> {
             requests: self.requests.clone(),
             peers: self.peers.clone(),
             status: self.status.clone(),
+            runtime: self.runtime.clone(),
             accept_chunk: self.accept_chunk.clone(),
             max_command_bytes: self.max_command_bytes,
             queue_budget: self.queue_budget.clone(),

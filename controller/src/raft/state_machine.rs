@@ -75,6 +75,11 @@ pub trait StateMachine: Send + 'static {
     /// The snapshot has to contain the members and their contexts.
     fn membership_changed(&mut self, index: u64, members: &ConfState, changed: &[MemberChange]);
 
+    /// Returns the size of the entries, in bytes, that take about as long to apply as this state takes to write and read.
+    fn estimate_snapshot_cost(&self) -> u64 {
+        0
+    }
+
     /// Captures the state in constant time. The returned closure encodes it.
     fn snapshot(&self) -> SnapshotEncoder;
 

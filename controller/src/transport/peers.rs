@@ -18,7 +18,7 @@ use tonic::{
 use super::{error_message::describe_error, link::Link};
 use crate::{propose::Raft, replica::PublishedState};
 use wharf_cluster::{ids::ControllerId, level::Level};
-use wharf_identity::{CredentialsCell, DialError, channel, connect};
+use wharf_identity::{CredentialsCell, DialError, channel, connect, raft_channel};
 use wharf_proto::v1::{Greeting, raft_api_client::RaftApiClient};
 
 // Metadata with which a controller introduces itself when it opens a stream.
@@ -161,7 +161,7 @@ impl Peers {
     /// Creates another channel to a controller, on the current runtime. Raft uses it, so that its messages do
     /// not wait behind other calls.
     pub(super) fn create_channel(&self, address: &str) -> Result<Channel, DialError> {
-        channel(address, &self.credentials)
+        raft_channel(address, &self.credentials)
     }
 
     /// Returns the address of a controller. The address that the peer itself has sent takes precedence over

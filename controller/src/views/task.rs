@@ -24,7 +24,10 @@ impl View for v1::Task {
             (None, Some(name)) => {
                 Box::new(state.service_named(name).into_iter().flat_map(|service| state.tasks_of(service.id)))
             }
-            (None, None) => Box::new(state.tasks()),
+            (None, None) => {
+                let services = state.services().filter(|service| filter.selects_service(service));
+                Box::new(services.flat_map(|service| state.tasks_of(service.id)))
+            }
         };
         tasks.filter_map(|task| select_task(filter, state, task))
     }

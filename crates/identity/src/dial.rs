@@ -18,7 +18,7 @@ use crate::explain::{describe_tls_error, find_cause};
 use crate::pin::{PinError, find_pin_error};
 use crate::role::Role;
 use crate::tcp::reduce_delays;
-use crate::tls::client_config;
+use crate::tls::{Protocols, build_client_config};
 
 /// Interval between keepalive messages on idle connections. Without them, a client does not notice a network partition.
 pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
@@ -36,13 +36,19 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Connects to the controller at `address` (host:port). The channel uses the current credentials of the cell, also when
 /// it reconnects.
 pub async fn connect(address: &str, cell: &CredentialsCell) -> Result<Channel, DialError> {
-    connect_with(address, Target::new(address, cell)?).await
+    connect_with(address, Target::new(address, cell, Protocols::Http2)?).await
 }
 
 /// Returns a channel to the controller at `address` that connects on first use. Use it for controllers that may not be
 /// running yet.
 pub fn channel(address: &str, cell: &CredentialsCell) -> Result<Channel, DialError> {
-    let target = Target::new(address, cell)?;
+    let target = Target::new(address, cell, Protocols::Http2)?;
+    Ok(create_endpoint(address)?.connect_with_connector_lazy(create_connector(target)))
+}
+
+/// Returns a [`channel`] for Raft messages, whose connection the other controller serves apart from all others.
+pub fn raft_channel(address: &str, cell: &CredentialsCell) -> Result<Channel, DialError> {
+    let target = Target::new(address, cell, Protocols::Http2AndRaft)?;
     Ok(create_endpoint(address)?.connect_with_connector_lazy(create_connector(target)))
 }
 
@@ -67,8 +73,9 @@ pub(crate) struct Target {
 }
 
 impl Target {
-    fn new(address: &str, cell: &CredentialsCell) -> Result<Self, DialError> {
-        let config = client_config(cell).map_err(|error| DialError::Setup { reason: error.to_string() })?;
+    fn new(address: &str, cell: &CredentialsCell, protocols: Protocols) -> Result<Self, DialError> {
+        let config = build_client_config(cell, protocols)
+            .map_err(|error| DialError::Setup { reason: error.to_string() })?;
         Ok(Self { address: address.into(), config, cell: Some(cell.clone()) })
     }
 

@@ -7,6 +7,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::os::fd::AsFd;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -200,6 +201,14 @@ impl AcceptedStream {
 
     pub(crate) fn monitor(&self) -> &TcpMonitor {
         &self.monitor
+    }
+
+    /// Lets the current runtime wait for the connection's data, instead of the one that has accepted it.
+    pub(crate) fn move_to_current_runtime(&mut self) -> io::Result<()> {
+        let copy = TcpStream::from_std(self.tcp.as_fd().try_clone_to_owned()?.into())?;
+        self.monitor.reattach(&copy);
+        self.tcp = copy;
+        Ok(())
     }
 }
 

@@ -38,25 +38,24 @@ pub struct TlsIncoming {
 }
 
 impl TlsIncoming {
-    /// Returns the connections with a client certificate, and those without one. Accepting ends when either is dropped.
-    pub fn split_by_certificate(mut self) -> (Self, Self) {
-        let [(members, with_certificate), (strangers, without)] =
-            [(); 2].map(|()| mpsc::channel(QUEUE_CAPACITY));
+    /// Returns the connections that `is_selected` accepts, and the others. Accepting ends when either is dropped.
+    pub fn split(mut self, is_selected: fn(&ServerStream) -> bool) -> (Self, Self) {
+        let [(to_selected, selected), (to_others, others)] = [(); 2].map(|()| mpsc::channel(QUEUE_CAPACITY));
         tokio::spawn(async move {
             let distribute = async {
                 while let Some(stream) = self.accepted.recv().await {
-                    let queue = if stream.peer().leaf().is_some() { &members } else { &strangers };
+                    let queue = if is_selected(&stream) { &to_selected } else { &to_others };
                     // Fails if the server is stopping.
                     let _ = queue.send(stream).await;
                 }
             };
             tokio::select! {
                 () = distribute => {}
-                () = members.closed() => {}
-                () = strangers.closed() => {}
+                () = to_selected.closed() => {}
+                () = to_others.closed() => {}
             }
         });
-        (TlsIncoming { accepted: with_certificate }, TlsIncoming { accepted: without })
+        (TlsIncoming { accepted: selected }, TlsIncoming { accepted: others })
     }
 }
 

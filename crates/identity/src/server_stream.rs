@@ -19,6 +19,7 @@ use crate::credentials::Credentials;
 use crate::listener::{AcceptedStream, Admission};
 use crate::peer::Peer;
 use crate::role::Role;
+use crate::tls::RAFT_PROTOCOL;
 
 /// Longest lifetime of a connection with a client certificate, even if the certificate expires later. The limit avoids
 /// an overflow in the timer.
@@ -92,6 +93,17 @@ impl ServerStream {
     /// Returns `true` if the connection uses HTTP/2.
     pub fn is_http2(&self) -> bool {
         self.inner.get_ref().1.alpn_protocol() == Some(b"h2")
+    }
+
+    /// Returns whether a controller has opened the connection with [`crate::raft_channel`].
+    pub fn is_for_raft(&self) -> bool {
+        self.inner.get_ref().1.alpn_protocol() == Some(RAFT_PROTOCOL)
+            && self.peer.identity().is_some_and(|client| client.role == Role::Controller)
+    }
+
+    /// Lets the current runtime wait for the connection's data, instead of the one that has accepted it.
+    pub fn move_to_current_runtime(mut self) -> io::Result<Self> {
+        self.inner.get_mut().0.move_to_current_runtime().map(|()| self)
     }
 }
 

@@ -46,6 +46,11 @@ impl TcpMonitor {
         Self(Arc::new(Mutex::new(Some(tcp.as_raw_fd()))))
     }
 
+    /// Uses another descriptor of the same connection. Call this before the previous one is closed.
+    pub(crate) fn reattach(&self, tcp: &TcpStream) {
+        *self.0.lock() = Some(tcp.as_raw_fd());
+    }
+
     pub(crate) fn detach(&self) {
         *self.0.lock() = None;
     }

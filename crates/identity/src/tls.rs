@@ -14,6 +14,9 @@ use crate::pin::PinnedVerifier;
 use crate::token::CaHash;
 use crate::trust::{ServerVerifier, client_verifier};
 
+/// Name of HTTP/2 in the handshake of a connection for Raft messages. Older controllers choose `h2` instead.
+pub(crate) const RAFT_PROTOCOL: &[u8] = b"wharf-raft-h2";
+
 /// Protocols that a server supports inside TLS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Protocols {
@@ -23,6 +26,8 @@ pub enum Protocols {
     Http2,
     /// HTTP/2 and HTTP/1.1.
     Http2AndHttp1,
+    /// HTTP/2 only, also under the name with which controllers mark their connections for Raft messages.
+    Http2AndRaft,
 }
 
 impl Protocols {
@@ -32,6 +37,7 @@ impl Protocols {
             Self::Http1 => vec![b"http/1.1".to_vec()],
             Self::Http2 => vec![b"h2".to_vec()],
             Self::Http2AndHttp1 => vec![b"h2".to_vec(), b"http/1.1".to_vec()],
+            Self::Http2AndRaft => vec![RAFT_PROTOCOL.to_vec(), b"h2".to_vec()],
         }
     }
 }
@@ -49,8 +55,16 @@ pub fn server_config(cell: &CredentialsCell, protocols: Protocols) -> Result<Arc
 
 /// Returns the settings of a client that uses the credentials in the cell and trusts only the cell's cluster.
 pub fn client_config(cell: &CredentialsCell) -> Result<Arc<ClientConfig>, TlsError> {
+    build_client_config(cell, Protocols::Http2)
+}
+
+/// Returns the settings of such a client that offers these protocols.
+pub(crate) fn build_client_config(
+    cell: &CredentialsCell,
+    protocols: Protocols,
+) -> Result<Arc<ClientConfig>, TlsError> {
     let mut config = build_member_config(cell, ServerVerifier(cell.clone()))?;
-    config.alpn_protocols = Protocols::Http2.alpn_names();
+    config.alpn_protocols = protocols.alpn_names();
     Ok(Arc::new(config))
 }
 

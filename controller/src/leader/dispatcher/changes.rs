@@ -8,14 +8,26 @@ use crate::{
     replica::{Change, Changes},
 };
 
+/// Largest number of further changes that are passed together with one.
+const MAX_WAITING_CHANGES: usize = 32;
+
 /// Runs until the replica stops.
 pub(super) async fn run(sessions: Arc<Sessions>, mut changes: Changes) -> LoopResult {
     loop {
         let change = changes.next().await.ok_or(ProposeError::Stopped)?;
-        sessions.with_dispatcher(|dispatcher, state, _| match &change {
-            Change::Batch(batch) => batch.events.iter().for_each(|event| dispatcher.observe(state, event)),
-            // Changes may have been missed.
-            Change::Resync => dispatcher.resync(state),
+        // Each call passes the changes of a network to all of its nodes. The state is read afterwards, so it includes them.
+        let waiting = std::iter::from_fn(|| changes.try_next()).take(MAX_WAITING_CHANGES);
+        let all: Vec<Change> = std::iter::once(change).chain(waiting).collect();
+        sessions.with_dispatcher(|dispatcher, state, _| {
+            for change in &all {
+                match change {
+                    Change::Batch(batch) => {
+                        batch.events.iter().for_each(|event| dispatcher.observe(state, event))
+                    }
+                    // Changes may have been missed.
+                    Change::Resync => dispatcher.resync(state),
+                }
+            }
         });
     }
 }

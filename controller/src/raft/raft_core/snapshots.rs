@@ -101,9 +101,11 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
         let (snapshots, policy) = (&self.snapshots, &self.config.snapshot);
         let has_many_changes =
             snapshots.entries_since >= policy.entries || snapshots.bytes_since >= policy.bytes;
-        // A large snapshot is replaced only after changes of at least half its size.
-        let is_due = snapshots.is_requested
-            || (has_many_changes && snapshots.bytes_since.saturating_mul(2) >= snapshots.bytes);
+        // A large snapshot is replaced only after changes of at least half its size. That size says too little about a
+        // state of many similar objects, because they compress well.
+        let is_worth_it = snapshots.bytes_since.saturating_mul(2) >= snapshots.bytes
+            && snapshots.bytes_since >= self.machine.estimate_snapshot_cost();
+        let is_due = snapshots.is_requested || (has_many_changes && is_worth_it);
         let is_covered = !self.raw.store().needs_snapshot_at(self.applied);
         if !is_due
             || is_covered
