@@ -7,6 +7,7 @@ mod connected;
 pub mod exchange;
 mod heartbeat;
 mod load;
+mod news;
 pub mod order;
 
 use std::convert::Infallible;

@@ -10,13 +10,15 @@ mod tunnels;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::Path;
+use std::sync::Arc;
 
-use futures::TryStreamExt;
+use futures::{TryStream, TryStreamExt};
 use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressScope};
 use rtnetlink::packet_route::link::{InfoData, InfoVxlan, LinkAttribute, LinkFlags, LinkInfo};
 use rtnetlink::packet_route::route::RouteMessage;
 use rtnetlink::{AddressMessageBuilder, Handle, LinkBridge, LinkUnspec, RouteMessageBuilder};
+use tokio::sync::Mutex;
 
 use super::address::{Cidr, Subnet};
 use super::{NetworkError, netns};
@@ -25,12 +27,16 @@ pub(super) use reply_routes::{REPLY_RULE_PRIORITY, calculate_reply_table};
 use routes::{build_route_on_any_link, find_route_subnet, link_route, with_preferred_source};
 pub(super) use tunnels::{Vxlan, VxlanTransport};
 
-/// Largest number of attempts to list links while other programs change them.
+/// Largest number of attempts to list objects while the kernel still sends a list whose reader was cancelled.
 const MAX_LIST_ATTEMPTS: u32 = 10;
 
 /// Netlink connection to one network namespace: the namespace of the thread that opens the connection.
 #[derive(Debug, Clone)]
-pub(super) struct Netlink(Handle);
+pub(super) struct Netlink {
+    handle: Handle,
+    /// Held while a list arrives. The kernel sends one at a time, and refuses further requests for lists meanwhile.
+    listing: Arc<Mutex<()>>,
+}
 
 /// Link of the agent, as the kernel has it.
 #[derive(Debug, Default)]
@@ -95,7 +101,7 @@ impl Netlink {
         let (connection, handle, _) = rtnetlink::new_connection()?;
         // This task ends when the last handle is dropped.
         tokio::spawn(connection);
-        Ok(Netlink(handle))
+        Ok(Netlink { handle, listing: Arc::default() })
     }
 
     /// Opens a netlink connection to another namespace.
@@ -109,7 +115,7 @@ impl Netlink {
 
     /// Returns the index of a link if the link exists.
     pub(super) async fn find_link(&self, name: &str) -> Result<Option<u32>, NetworkError> {
-        match self.0.link().get().match_name(name).execute().try_next().await {
+        match self.handle.link().get().match_name(name).execute().try_next().await {
             Ok(found) => Ok(found.map(|link| link.header.index)),
             Err(error) if has_errno(&error, libc::ENODEV) => Ok(None),
             Err(error) => Err(failed(format!("find link {name}"))(error)),
@@ -124,33 +130,32 @@ impl Netlink {
 
     /// Returns the links in a group. The agent assigns group numbers to its own links, to find them again.
     pub(super) async fn links_in_group(&self, group: u32) -> Result<Vec<Link>, NetworkError> {
-        let mut attempts = 1;
-        loop {
-            match self.list_links(group).await {
-                // The links have changed while the kernel listed them.
-                Err(error) if has_errno(&error, libc::EBUSY) && attempts < MAX_LIST_ATTEMPTS => attempts += 1,
-                listed => return listed.map_err(failed("list links")),
-            }
-        }
+        let all = self.list("links", || self.handle.link().get().execute()).await?;
+        let in_group = all.into_iter().filter(|link| link.attributes.contains(&LinkAttribute::Group(group)));
+        Ok(in_group.map(|link| Link::from_attributes(link.attributes)).collect())
     }
 
-    async fn list_links(&self, group: u32) -> Result<Vec<Link>, rtnetlink::Error> {
-        let mut found = Vec::new();
-        let mut links = self.0.link().get().execute();
-        while let Some(link) = links.try_next().await? {
-            if link.attributes.contains(&LinkAttribute::Group(group)) {
-                found.push(Link::from_attributes(link.attributes));
+    /// Returns the whole answer to a request for a list of `objects`.
+    async fn list<S: TryStream<Error = rtnetlink::Error>>(
+        &self,
+        objects: &str,
+        request: impl Fn() -> S,
+    ) -> Result<Vec<S::Ok>, NetworkError> {
+        let (_listing, mut attempts) = (self.listing.lock().await, 1);
+        loop {
+            match request().try_collect().await {
+                Err(error) if has_errno(&error, libc::EBUSY) && attempts < MAX_LIST_ATTEMPTS => attempts += 1,
+                listed => return listed.map_err(failed(format!("list {objects}"))),
             }
         }
-        Ok(found)
     }
 
     /// Returns the MTU of the link that has this address, if there is one.
     pub(super) async fn link_mtu(&self, address: Ipv4Addr) -> Result<Option<u32>, NetworkError> {
-        let mut addresses = self.0.address().get().set_address_filter(address.into()).execute();
-        let found = addresses.try_next().await.map_err(failed("list addresses"))?;
-        let Some(index) = found.map(|message| message.header.index) else { return Ok(None) };
-        let link = self.0.link().get().match_index(index).execute().try_next().await;
+        let request = || self.handle.address().get().set_address_filter(address.into()).execute();
+        let found = self.list("addresses", request).await?;
+        let Some(index) = found.first().map(|message| message.header.index) else { return Ok(None) };
+        let link = self.handle.link().get().match_index(index).execute().try_next().await;
         let link = link.map_err(failed(format!("read the link of {address}")))?;
         // A node can have its address on the loopback interface, and announce it to routers. Packets to other nodes use another
         // interface, whose MTU is lower.
@@ -160,7 +165,7 @@ impl Netlink {
 
     pub(super) async fn set_mtu(&self, name: &str, mtu: u32) -> Result<(), NetworkError> {
         let message = LinkUnspec::new_with_index(self.link_index(name).await?).mtu(mtu).build();
-        self.0.link().set(message).execute().await.map_err(failed(format!("set the MTU of {name}")))
+        self.handle.link().set(message).execute().await.map_err(failed(format!("set the MTU of {name}")))
     }
 
     /// Creates a bridge, or updates an existing one. Its hardware address is fixed: otherwise the kernel would change
@@ -168,13 +173,13 @@ impl Netlink {
     pub(super) async fn add_bridge(&self, name: &str, subnet: Subnet) -> Result<u32, NetworkError> {
         let action = format!("create bridge {name}");
         let message = LinkBridge::new(name).address(derive_mac_address(subnet.gateway()).to_vec()).build();
-        match self.0.link().add(message).execute().await {
+        match self.handle.link().add(message).execute().await {
             Err(error) if !has_errno(&error, libc::EEXIST) => return Err(failed(action)(error)),
             _ => {}
         }
         let deleted = || NetworkError::Other(format!("cannot {action}: it was deleted immediately"));
         let index = self.find_link(name).await?.ok_or_else(deleted)?;
-        let address = self.0.address().add(index, subnet.gateway().into(), subnet.prefix());
+        let address = self.handle.address().add(index, subnet.gateway().into(), subnet.prefix());
         let action = format!("add address {} to {name}", subnet.gateway());
         address.replace().execute().await.map_err(failed(action))?;
         self.enable_link(index, name).await?;
@@ -183,13 +188,13 @@ impl Netlink {
 
     async fn enable_link(&self, index: u32, name: &str) -> Result<(), NetworkError> {
         let message = LinkUnspec::new_with_index(index).up().build();
-        self.0.link().set(message).execute().await.map_err(failed(format!("set {name} up")))
+        self.handle.link().set(message).execute().await.map_err(failed(format!("set {name} up")))
     }
 
     /// Deletes a link. Returns whether it existed.
     pub(super) async fn delete_link(&self, name: &str) -> Result<bool, NetworkError> {
         let Some(index) = self.find_link(name).await? else { return Ok(false) };
-        match self.0.link().del(index).execute().await {
+        match self.handle.link().del(index).execute().await {
             Err(error) if !has_errno(&error, libc::ENODEV) => {
                 Err(failed(format!("delete link {name}"))(error))
             }
@@ -207,8 +212,7 @@ impl Netlink {
     /// whose names start with an excluded prefix, and temporary IPv6 addresses, which change too often to be reported.
     pub(super) async fn source_addresses(&self, excluded: &[&str]) -> Result<BTreeSet<IpAddr>, NetworkError> {
         let mut by_link: BTreeMap<u32, Vec<IpAddr>> = BTreeMap::new();
-        let mut addresses = self.0.address().get().execute();
-        while let Some(message) = addresses.try_next().await.map_err(failed("list addresses"))? {
+        for message in self.list("addresses", || self.handle.address().get().execute()).await? {
             // The same flag marks secondary IPv4 addresses, which routes and programs may choose as the source.
             let is_temporary = message.header.family == AddressFamily::Inet6
                 && message.header.flags.contains(AddressHeaderFlags::Secondary);
@@ -224,7 +228,7 @@ impl Netlink {
         }
         let mut sources = BTreeSet::new();
         for (index, addresses) in by_link {
-            let link = self.0.link().get().match_index(index).execute().try_next().await;
+            let link = self.handle.link().get().match_index(index).execute().try_next().await;
             // A link that was deleted meanwhile is skipped.
             let name = link.ok().flatten().map(|link| Link::from_attributes(link.attributes).name);
             if name.is_some_and(|name| !excluded.iter().any(|prefix| name.starts_with(prefix))) {
@@ -236,12 +240,8 @@ impl Netlink {
 
     /// Returns the IPv4 subnets that already have a route. The default route doesn't count.
     pub(super) async fn routed_subnets(&self) -> Result<Vec<Subnet>, NetworkError> {
-        let mut found = Vec::new();
-        let mut routes = self.0.route().get(RouteMessageBuilder::<Ipv4Addr>::new().build()).execute();
-        while let Some(route) = routes.try_next().await.map_err(failed("list routes"))? {
-            found.extend(find_route_subnet(&route));
-        }
-        Ok(found)
+        let request = || self.handle.route().get(RouteMessageBuilder::<Ipv4Addr>::new().build()).execute();
+        Ok(self.list("routes", request).await?.iter().filter_map(find_route_subnet).collect())
     }
 
     /// Adds a single address, without its subnet, to a link of this node.
@@ -251,7 +251,7 @@ impl Netlink {
         name: &str,
         address: IpAddr,
     ) -> Result<(), NetworkError> {
-        let mut add = self.0.address().add(index, address, Cidr::host(address).prefix_length).replace();
+        let mut add = self.handle.address().add(index, address, Cidr::host(address).prefix_length).replace();
         if address.is_ipv6() {
             // No other node can have this address, so duplicate address detection would only cause a delay.
             add.message_mut().header.flags |= AddressHeaderFlags::Nodad;
@@ -269,7 +269,7 @@ impl Netlink {
                 AddressMessageBuilder::<Ipv6Addr>::new().index(index).address(ipv6, 128).build()
             }
         };
-        let removed = self.0.address().del(message).execute().await;
+        let removed = self.handle.address().del(message).execute().await;
         ignore_missing(removed, &format!("remove address {address}"))
     }
 
@@ -289,12 +289,12 @@ impl Netlink {
     }
 
     async fn replace_route(&self, route: RouteMessage, description: &str) -> Result<(), NetworkError> {
-        let added = self.0.route().add(route).replace().execute().await;
+        let added = self.handle.route().add(route).replace().execute().await;
         added.map_err(failed(format!("add {description}")))
     }
 
     async fn delete_route(&self, route: RouteMessage, range: Cidr) -> Result<(), NetworkError> {
-        let deleted = self.0.route().del(route).execute().await;
+        let deleted = self.handle.route().del(route).execute().await;
         ignore_missing(deleted, &format!("remove the route to {range}"))
     }
 
@@ -305,7 +305,7 @@ impl Netlink {
         address: IpAddr,
         mac_address: [u8; 6],
     ) -> Result<(), NetworkError> {
-        let entry = self.0.neighbours().add(link, address).link_layer_address(&mac_address).replace();
+        let entry = self.handle.neighbours().add(link, address).link_layer_address(&mac_address).replace();
         entry.execute().await.map_err(failed(format!("add a neighbour entry for {address}")))
     }
 }
@@ -320,4 +320,17 @@ pub(crate) fn derive_mac_address(address: Ipv4Addr) -> [u8; 6] {
 /// Formats a hardware address as `ip` and `nft` expect it.
 pub(crate) fn format_mac_address([a, b, c, d, e, f]: [u8; 6]) -> String {
     format!("{a:02x}:{b:02x}:{c:02x}:{d:02x}:{e:02x}:{f:02x}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn several_tasks_can_list_addresses_at_once() {
+        let netlink = Netlink::open().unwrap();
+        for listed in futures::future::join_all((0..30).map(|_| netlink.list_addresses())).await {
+            assert!(listed.unwrap().iter().any(|(address, ..)| address.is_loopback()));
+        }
+    }
 }

@@ -149,7 +149,10 @@ impl ConnectedSession<'_> {
         loop {
             tokio::select! {
                 due = exchange.wait() => {
-                    let message = exchange.handle(due?).await?;
+                    let mut message = exchange.handle(due?).await?;
+                    if let Some(controller_message::Message::NetworkNews(news)) = &mut message {
+                        exchange.add_waiting_news(news);
+                    }
                     if message.is_some() {
                         exchange.keep_alive_during(self.apply_message(message)).await?;
                     }

@@ -5,19 +5,21 @@ use std::net::IpAddr;
 use std::pin::pin;
 use std::time::Duration;
 
+use futures::FutureExt;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
-use tonic::{Code, Streaming};
+use tonic::{Code, Status, Streaming};
 use wharf_proto::v1::agent_api_client::AgentApiClient;
 use wharf_proto::v1::controller_message::Message;
 use wharf_proto::v1::{
-    AgentMessage, ControllerMessage, Hello, TaskReport, TaskReports, Welcome, agent_message,
+    AgentMessage, ControllerMessage, Hello, NetworkNews, TaskReport, TaskReports, Welcome, agent_message,
 };
 
 use super::SessionError;
 use super::heartbeat::Heartbeats;
+use super::news;
 use super::order::Position;
 use crate::tasks::reports::Reports;
 
@@ -42,6 +44,8 @@ pub struct Exchange<'a> {
     /// Queue of the messages to the controller.
     pub to_controller: mpsc::Sender<AgentMessage>,
     inbound: Streaming<ControllerMessage>,
+    /// Result of a look at `inbound` that is not handled yet.
+    received: Option<Result<Option<ControllerMessage>, Status>>,
     reports: &'a Reports,
     /// Last change of the assignment that was accepted.
     position: Position,
@@ -112,6 +116,7 @@ impl<'a> Exchange<'a> {
             seen_address: seen.and_then(|address| address.to_str().ok()?.parse().ok()),
             to_controller,
             inbound,
+            received: None,
             reports,
             position,
             last_received: Instant::now(),
@@ -131,8 +136,14 @@ impl<'a> Exchange<'a> {
     /// If the session has ended, or the controller is silent for too long.
     pub async fn wait(&mut self) -> Result<Due, SessionError> {
         let timeout = self.heartbeats.timeout;
+        let receive = async {
+            match self.received.take() {
+                Some(received) => received,
+                None => self.inbound.message().await,
+            }
+        };
         tokio::select! {
-            message = self.inbound.message() => Ok(Due::Received(Box::new(message?.ok_or(SessionError::Closed)?))),
+            message = receive => Ok(Due::Received(Box::new(message?.ok_or(SessionError::Closed)?))),
             reports = self.reports.take(MAX_REPORTS), if self.reports_acknowledged => Ok(Due::Reports(reports)),
             () = self.heartbeats.tick() => Ok(Due::Heartbeat),
             () = sleep_until(self.last_received + timeout) => Err(SessionError::TimedOut(timeout)),
@@ -158,6 +169,21 @@ impl<'a> Exchange<'a> {
             Due::Heartbeat => self.heartbeats.message(&self.position),
         };
         send(&self.to_controller, outgoing).await.map(|()| None)
+    }
+
+    /// Adds the updates of networks that have arrived right after `first` to it.
+    pub(super) fn add_waiting_news(&mut self, first: &mut NetworkNews) {
+        while self.received.is_none() {
+            match self.inbound.message().now_or_never() {
+                Some(Ok(Some(ControllerMessage { message: Some(Message::NetworkNews(next)) })))
+                    if news::can_add(first, &next) =>
+                {
+                    news::add(first, next)
+                }
+                None => return,
+                other => self.received = other,
+            }
+        }
     }
 
     fn accept(&mut self, message: Message) -> Result<Message, SessionError> {

@@ -63,12 +63,12 @@ impl Netlink {
             .set_info_data(InfoData::Veth(InfoVeth::Peer(container_end)))
             .up()
             .build();
-        let mut created = self.0.link().add(message.clone()).execute().await;
+        let mut created = self.handle.link().add(message.clone()).execute().await;
         // The kernel deletes the link of a removed namespace some time later. That of the container's previous start may
         // still exist.
         if created.as_ref().is_err_and(|error| has_errno(error, libc::EEXIST)) {
             self.delete_link(link.name).await?;
-            created = self.0.link().add(message).execute().await;
+            created = self.handle.link().add(message).execute().await;
         }
         created.map_err(failed(format!("create link {}", link.name)))?;
         let container = Self::open_in(link.namespace)?;
@@ -165,7 +165,7 @@ impl Netlink {
         namespace: &Path,
     ) -> Result<[u8; 6], NetworkError> {
         let container = Self::open_in(namespace)?;
-        let links = container.0.link().get().match_name(CONTAINER_INTERFACE.to_owned());
+        let links = container.handle.link().get().match_name(CONTAINER_INTERFACE.to_owned());
         let link = links.execute().try_next().await;
         let link = link.map_err(failed(format!("find link {CONTAINER_INTERFACE} of a container")))?;
         let address =

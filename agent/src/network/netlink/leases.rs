@@ -12,8 +12,7 @@ impl Netlink {
     /// Returns the machine's IPv4 addresses, each with the length of its prefix and the index of its link.
     pub(in crate::network) async fn list_addresses(&self) -> Result<Vec<(Ipv4Addr, u8, u32)>, NetworkError> {
         let mut found = Vec::new();
-        let mut addresses = self.0.address().get().execute();
-        while let Some(message) = addresses.try_next().await.map_err(failed("list addresses"))? {
+        for message in self.list("addresses", || self.handle.address().get().execute()).await? {
             for attribute in message.attributes {
                 if let AddressAttribute::Local(IpAddr::V4(address)) = attribute {
                     found.push((address, message.header.prefix_len, message.header.index));
@@ -28,7 +27,7 @@ impl Netlink {
         &self,
         link: u32,
     ) -> Result<Option<[u8; 6]>, NetworkError> {
-        let found = self.0.link().get().match_index(link).execute().try_next().await;
+        let found = self.handle.link().get().match_index(link).execute().try_next().await;
         let found = found.map_err(failed("read the link of the floating address"))?.filter(|link| {
             link.header.flags.contains(LinkFlags::LowerUp) && !link.header.flags.contains(LinkFlags::Noarp)
         });
@@ -48,7 +47,7 @@ impl Netlink {
     ) -> Result<(), NetworkError> {
         let mut lifetime = CacheInfo::default();
         (lifetime.ifa_preferred, lifetime.ifa_valid) = (seconds, seconds);
-        let mut add = self.0.address().add(link, address.into(), 32).replace();
+        let mut add = self.handle.address().add(link, address.into(), 32).replace();
         let attributes = &mut add.message_mut().attributes;
         attributes.retain(|attribute| !matches!(attribute, AddressAttribute::Broadcast(_)));
         attributes.push(AddressAttribute::CacheInfo(lifetime));

@@ -38,7 +38,7 @@ impl Netlink {
 
     /// Adds a rule, unless an earlier agent has added it.
     async fn add_rule(&self, message: RuleMessage, action: &str) -> Result<(), NetworkError> {
-        let mut rule = self.0.rule().add();
+        let mut rule = self.handle.rule().add();
         *rule.message_mut() = message;
         match rule.execute().await {
             Err(error) if !has_errno(&error, libc::EEXIST) => Err(failed(action)(error)),
@@ -54,7 +54,7 @@ impl Netlink {
         mask: u32,
         node: IpAddr,
     ) -> Result<(), NetworkError> {
-        let removed = self.0.rule().del(build_reply_rule(mark, mask, node)).execute().await;
+        let removed = self.handle.rule().del(build_reply_rule(mark, mask, node)).execute().await;
         ignore_missing(removed, "remove a rule for replies")
     }
 
@@ -74,7 +74,7 @@ impl Netlink {
         ipv6: bool,
     ) -> Result<(), NetworkError> {
         for message in build_skip_rules(mask, ipv6) {
-            let removed = self.0.rule().del(message).execute().await;
+            let removed = self.handle.rule().del(message).execute().await;
             ignore_missing(removed, "remove a rule that skips those for replies")?;
         }
         Ok(())

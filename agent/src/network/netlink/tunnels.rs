@@ -67,7 +67,7 @@ impl Netlink {
             .mtu(mtu)
             .up()
             .build();
-        self.0.link().add(message).execute().await.map_err(failed(format!("create tunnel {name}")))?;
+        self.handle.link().add(message).execute().await.map_err(failed(format!("create tunnel {name}")))?;
         self.link_index(name).await
     }
 
@@ -87,7 +87,7 @@ impl Netlink {
         mtu: Option<u32>,
     ) -> Result<(), NetworkError> {
         let mac_address = derive_mac_address(peer_subnet.network_address());
-        let neighbours = self.0.neighbours();
+        let neighbours = self.handle.neighbours();
         // `Own` puts the entry into the table of the VXLAN device itself, not into that of a bridge.
         let entry = neighbours
             .add_bridge(device_index, &mac_address)
@@ -137,7 +137,7 @@ impl Netlink {
             IpAddr::V4(address) => NeighbourAddress::Inet(address),
             IpAddr::V6(address) => NeighbourAddress::Inet6(address),
         }));
-        let removed = self.0.neighbours().del(entry).execute().await;
+        let removed = self.handle.neighbours().del(entry).execute().await;
         ignore_missing(removed, &format!("remove the tunnel endpoint {endpoint}"))
     }
 
@@ -179,7 +179,7 @@ impl Netlink {
         &self,
         name: &str,
     ) -> Result<Option<bool>, NetworkError> {
-        let found = self.0.link().get().match_name(name).execute().try_next().await;
+        let found = self.handle.link().get().match_name(name).execute().try_next().await;
         let is_wireguard = |link: &LinkMessage| {
             link.attributes.iter().any(|attribute| match attribute {
                 LinkAttribute::LinkInfo(infos) => infos.contains(&LinkInfo::Kind(InfoKind::Wireguard)),
@@ -194,7 +194,7 @@ impl Netlink {
             Err(error) if has_errno(&error, libc::ENODEV) => {}
             Err(error) => return Err(failed(format!("find link {name}"))(error)),
         }
-        match self.0.link().add(LinkWireguard::new(name).build()).execute().await {
+        match self.handle.link().add(LinkWireguard::new(name).build()).execute().await {
             Ok(()) => Ok(Some(true)),
             Err(error) if has_errno(&error, libc::EOPNOTSUPP) => Ok(None),
             Err(error) => Err(failed(format!("create link {name}"))(error)),
@@ -214,7 +214,7 @@ impl Netlink {
         let index = self.link_index(name).await?;
         enable_ipv6(name)?;
         let message = LinkUnspec::new_with_index(index).mtu(mtu).up().build();
-        self.0.link().set(message).execute().await.map_err(failed(format!("set {name} up")))?;
+        self.handle.link().set(message).execute().await.map_err(failed(format!("set {name} up")))?;
         self.add_address(index, name, address.into()).await?;
         self.add_address(index, name, source.into()).await?;
         self.add_route(wireguard::node_addresses(), index, source.into()).await

@@ -22,8 +22,8 @@ impl Router {
         let (mut schedule, mut checks, mut rounds) =
             (Schedule::default(), FuturesUnordered::new(), interval(ROUND));
         rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut faults = self.state.lock().view().path_faults.clone();
         loop {
-            let mut faults;
             tokio::select! {
                 _ = rounds.tick() => {
                     let link_mtu = self.underlay.lock().mtu;
@@ -32,11 +32,9 @@ impl Router {
                         let target = targets[&path];
                         checks.push(async move { (path, check_path(target).await) });
                     }
-                    faults = self.state.lock().view().path_faults.clone();
                     faults.retain(|path, _| targets.contains_key(path));
                 }
                 Some((path, result)) = checks.next() => {
-                    faults = self.state.lock().view().path_faults.clone();
                     let previous = faults.remove(&path);
                     let fault = result.unwrap_or_else(|error| {
                         tracing::debug!(node = %path.node, %error, "cannot check the path to a node");
@@ -47,10 +45,14 @@ impl Router {
                     }
                     schedule.end_check(path, fault == Some(PathFault::Broken));
                     faults.extend(fault.map(|fault| (path, fault)));
+                    // Checks that began together end together, and each change of the faults costs a look at all peers.
+                    if !checks.is_empty() {
+                        continue;
                     }
+                }
             }
             report(schedule.list_unreached_nodes());
-            if let Err(error) = self.apply_path_faults(faults).await {
+            if let Err(error) = self.apply_path_faults(faults.clone()).await {
                 tracing::warn!(%error, "cannot adapt the networks to the paths to other nodes; retrying soon");
             }
         }

@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use futures::future::join_all;
+use tokio::sync::OnceCell;
 use tokio::time::sleep;
 use wharf_proto::v1::NetworkNews;
 
@@ -23,6 +25,8 @@ use crate::network::{Attachment, NetworkError};
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval between comparisons of the packet filter's whole table with what it should be.
 const COMPARISON_INTERVAL: Duration = Duration::from_secs(600);
+/// Number of peers whose routes are added at once. The kernel's answers must fit into the buffer of the socket.
+const PARALLEL_ROUTES: usize = 32;
 
 impl Router {
     /// Applies an update from the controllers. If this function succeeds, the kernel's configuration matches the
@@ -241,28 +245,39 @@ impl Router {
         current: &mut NetworkConfigs,
     ) -> Result<(), NetworkError> {
         let mut failure = None;
-        for step in steps {
-            // The route of an address that moves is replaced. Without one, its packets would be rejected for a moment.
-            let result = if step.is_replaced_in(desired) { Ok(()) } else { self.run_step(&step).await };
-            match result {
-                Ok(()) => record_step(current, desired, step),
-                Err(error) => {
-                    // A partly configured device is not recorded, so nothing would remove it later.
-                    let cleaned = match &step {
-                        Step::AddNetwork(vni, network) => self.remove_network(*vni, network).await,
-                        Step::AddSecondTunnel(vni, tunnel) => {
-                            self.netlink.delete_link(&tunnel.device_name(*vni)).await.map(drop)
-                        }
-                        _ => Ok(()),
-                    };
-                    if let Err(error) = cleaned {
-                        tracing::warn!(%error, "cannot remove a network that could not be created");
+        let share_device = |a: &Step, b: &Step| {
+            matches!((a, b), (Step::AddRoute(vni, device, _), Step::AddRoute(other_vni, other_device, _))
+                if (vni, device) == (other_vni, other_device))
+        };
+        // Requests that are sent together share the wake-ups of threads, which cost more than the kernel's work.
+        for steps in steps.chunk_by(share_device).flat_map(|steps| steps.chunks(PARALLEL_ROUTES)) {
+            let device = OnceCell::new();
+            let results = join_all(steps.iter().map(|step| self.run_step(step, desired, &device))).await;
+            for (step, result) in steps.iter().zip(results) {
+                match result {
+                    Ok(()) => record_step(current, desired, step.clone()),
+                    Err(error) => {
+                        self.undo_failed_step(step).await;
+                        failure = Some(error);
                     }
-                    failure = Some(error);
                 }
             }
         }
         failure.map_or(Ok(()), Err)
+    }
+
+    /// Removes a partly configured device. It is not recorded, so nothing would remove it later.
+    async fn undo_failed_step(&self, step: &Step) {
+        let removed = match step {
+            Step::AddNetwork(vni, network) => self.remove_network(*vni, network).await,
+            Step::AddSecondTunnel(vni, tunnel) => {
+                self.netlink.delete_link(&tunnel.device_name(*vni)).await.map(drop)
+            }
+            _ => Ok(()),
+        };
+        if let Err(error) = removed {
+            tracing::warn!(%error, "cannot remove a network that could not be created");
+        }
     }
 
     /// Enables IPv6 on the node if any container has an IPv6 address.
@@ -276,9 +291,17 @@ impl Router {
         enable_ipv6_forwarding()
     }
 
-    /// Runs a step. The route to a peer is skipped if the network has no VXLAN device.
-    async fn run_step(&self, step: &Step) -> Result<(), NetworkError> {
+    /// Runs a step. The route to a peer is skipped if the network has no VXLAN device. Steps that add routes
+    /// through the same device share its index in `device`.
+    async fn run_step(
+        &self,
+        step: &Step,
+        desired: &NetworkConfigs,
+        device: &OnceCell<Option<u32>>,
+    ) -> Result<(), NetworkError> {
         match step {
+            // The route of an address that moves is replaced. Without one, its packets would be rejected for a moment.
+            _ if step.is_replaced_in(desired) => Ok(()),
             Step::AddNetwork(vni, network) => self.add_network(*vni, network).await,
             Step::RemoveNetwork(vni, network) => self.remove_network(*vni, network).await,
             Step::AddSecondTunnel(vni, tunnel) => {
@@ -290,7 +313,8 @@ impl Router {
                 self.add_tunnel(*vni, tunnel, VxlanTransport::Wireguard).await
             }
             Step::AddRoute(vni, network, peer) => {
-                let Some(index) = self.netlink.find_link(&network.device_name(*vni)).await? else {
+                let name = network.device_name(*vni);
+                let Some(index) = *device.get_or_try_init(|| self.netlink.find_link(&name)).await? else {
                     return Ok(());
                 };
                 self.netlink
@@ -454,7 +478,9 @@ fn record_step(current: &mut NetworkConfigs, desired: &NetworkConfigs, step: Ste
         }
         Step::AddRoute(vni, _, peer) => {
             let id = desired.get(&vni).and_then(|network| {
-                network.peers.iter().find(|(_, candidate)| candidate.without_fixed_addresses() == peer)
+                let mut candidates =
+                    network.peers.iter().filter(|(_, candidate)| candidate.subnet == peer.subnet);
+                candidates.find(|(_, candidate)| candidate.without_fixed_addresses() == peer)
             });
             if let (Some(network), Some((id, _))) = (current.get_mut(&vni), id) {
                 network.peers.insert(*id, peer);
