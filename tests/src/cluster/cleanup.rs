@@ -1,8 +1,9 @@
 //! End of a test cluster: stops the programs and deletes everything that they have created. If the test has failed, the
 //! end of each log is printed first.
 
-use super::Cluster;
+use super::{Cluster, Member};
 use nix::mount::{MntFlags, umount2};
+use std::process::{Child, Stdio};
 
 /// Number of lines that a failed test prints of each log, unless `WHARF_TEST_LOG_LINES` contains another number.
 const DEFAULT_LOG_LINES: usize = 25;
@@ -39,15 +40,17 @@ impl Cluster {
 
     /// Removes the containers, mounts and cgroups of the agents, which outlive them.
     fn reset_agents(&self) {
-        for member in &self.agents {
+        // The kernel takes seconds to remove the rules for a hundred peers, and mostly waits meanwhile.
+        let start_reset = |member: &Member| {
             let program = self.bin.join("wharf-agent");
-            let reset = member
-                .host
-                .command(program.to_str().unwrap_or_default())
-                .args(["reset", "--yes", "--delete-volumes", "--data-dir", &self.path(&member.name)])
-                .args(["--run-dir", &self.run_dir(&member.name)])
-                .output();
-            match reset {
+            let mut command = member.host.command(program.to_str().unwrap_or_default());
+            command.args(["reset", "--yes", "--delete-volumes", "--data-dir", &self.path(&member.name)]);
+            command.args(["--run-dir", &self.run_dir(&member.name)]);
+            command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn()
+        };
+        let resets: Vec<_> = self.agents.iter().map(start_reset).collect();
+        for (member, reset) in self.agents.iter().zip(resets) {
+            match reset.and_then(Child::wait_with_output) {
                 Ok(output) if !output.status.success() => {
                     eprintln!("reset of {}: {}", member.name, String::from_utf8_lossy(&output.stderr));
                 }

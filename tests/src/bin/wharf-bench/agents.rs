@@ -1,6 +1,9 @@
 //! Time until a global service runs on many real agents, and the cost of one restarted task for the other nodes.
 
-use crate::{report::Report, usage::TreeUsage};
+use crate::{
+    report::Report,
+    usage::{TreeUsage, raise_priority},
+};
 use anyhow::{Context, ensure};
 use clap::Args;
 use nix::{
@@ -39,6 +42,11 @@ pub fn measure(args: &AgentsArgs, report: &mut Report) -> anyhow::Result<()> {
     let (agents, restarts) = (usize::from(args.agents), usize::from(args.restarts));
     let cluster = Cluster::start_with(Options { agents: args.agents, ..Options::default() });
     fix_neighbours(&cluster, agents)?;
+    for controller in
+        (0..usize::from(Options::default().controllers)).filter_map(|index| cluster.controller(index))
+    {
+        raise_priority(controller.pid())?;
+    }
     let file = cluster.write_file("stack.yaml", &create_stack(&import_busybox(&cluster, "1")));
     let start = Instant::now();
     cluster.run_ok(&["apply", "--yes", "--detach", "-f", &file]);

@@ -114,6 +114,10 @@ enum Benchmark {
     Rebuild(rebuild::RebuildArgs),
 }
 
+/// With the allocator of the C library, clients and nodes would take more time from the measured programs.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> anyhow::Result<()> {
     let Cli { benchmark, json, dir } = Cli::parse();
     let dir = dir.unwrap_or_else(std::env::temp_dir);

@@ -1,9 +1,9 @@
 //! Downloads from the registry when many nodes start a new image together.
 
-use crate::report::Report;
+use crate::{report::Report, usage::raise_priority};
 use anyhow::Context;
 use clap::Args;
-use std::{fs, process::Command, time::Instant};
+use std::{fs, time::Instant};
 use wharf_tests::{Cluster, Options, busybox_rootfs};
 
 /// Arguments of `spread`.
@@ -30,6 +30,7 @@ pub fn measure(args: &SpreadArgs, report: &mut Report) -> anyhow::Result<()> {
     let options =
         Options { controllers: 1, agents: args.nodes, agent_args, controller_args, ..Options::default() };
     let cluster = Cluster::start_with(options);
+    // Nodes that get no answer from the leader ask the registry.
     raise_priority(cluster.controller(0).context("the controller does not run")?.pid())?;
     raise_priority(std::process::id())?;
     let root = tempfile::tempdir()?;
@@ -60,17 +61,5 @@ pub fn measure(args: &SpreadArgs, report: &mut Report) -> anyhow::Result<()> {
     );
     report.add("seconds until all tasks run", &seconds);
     report.add("downloads of the layer from the registry", &downloads);
-    Ok(())
-}
-
-/// Lets a process and its later children run before the agents, as if it had a machine of its own. Nodes that get no answer from
-/// the leader ask the registry.
-fn raise_priority(pid: u32) -> anyhow::Result<()> {
-    for thread in fs::read_dir(format!("/proc/{pid}/task"))? {
-        // The command fails for a thread that has just ended.
-        let output =
-            Command::new("renice").args(["--priority", "-15", "-p"]).arg(thread?.file_name()).output();
-        output.context("cannot run renice")?;
-    }
     Ok(())
 }

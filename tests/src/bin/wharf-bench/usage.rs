@@ -1,6 +1,8 @@
-//! CPU time of processes.
+//! CPU time and priority of processes.
 
-use std::{fs, time::Duration};
+use std::{fs, process::Command, time::Duration};
+
+use anyhow::Context;
 
 /// Unit of CPU times in `/proc`. It is always 10 ms, independent of the kernel's tick.
 const TICK: Duration = Duration::from_millis(10);
@@ -92,4 +94,15 @@ impl Stat {
 
 fn ticks(count: u64) -> Duration {
     TICK * u32::try_from(count).unwrap_or(u32::MAX)
+}
+
+/// Lets a process and its later children run before the agents, as if it had a machine of its own.
+pub fn raise_priority(pid: u32) -> anyhow::Result<()> {
+    for thread in fs::read_dir(format!("/proc/{pid}/task"))? {
+        // The command fails for a thread that has just ended.
+        let output =
+            Command::new("renice").args(["--priority", "-15", "-p"]).arg(thread?.file_name()).output();
+        output.context("cannot run renice")?;
+    }
+    Ok(())
 }
