@@ -11,12 +11,14 @@ use tokio::sync::{Notify, watch};
 
 use crate::{
     core::Core,
-    leader::{decide::dispatcher::SessionKey, dispatcher::Sessions},
+    leader::{
+        decide::dispatcher::{SessionKey, list_proxy_nodes},
+        dispatcher::Sessions,
+    },
     propose::WriteError,
 };
 use wharf_cluster::{
     ids::{NodeId, ServiceId, TaskId},
-    model::NodeState,
     routing::Routing,
     scaling::{Loads, Scaler, TaskLoad, Traffic, list_scaled_services},
     state::State,
@@ -103,11 +105,8 @@ impl ReportedLoads {
             }
         }
         loads.has_all_traffic = loads.traffic.is_empty()
-            || state.nodes().all(|node| {
-                reports.get(&node.id).is_some_and(|known| known.report.counts_requests)
-                    || node.status.state == NodeState::Down
-                    || routing.list_ports(state, node).is_empty()
-            });
+            || list_proxy_nodes(state, routing)
+                .all(|node| reports.get(&node).is_some_and(|known| known.report.counts_requests));
         loads
     }
 }

@@ -3,13 +3,13 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use super::{LoopResult, dispatcher::Sessions};
+use super::{LoopResult, decide::dispatcher::list_proxy_nodes, dispatcher::Sessions};
 use crate::{core::Core, history::ask_agents};
 use wharf_cluster::{
     canary::{Measurements, judge},
     command::Command,
     ids::{NodeId, ServiceId, Timestamp},
-    model::{CanaryVerdict, NodeState, Service},
+    model::{CanaryVerdict, Service},
     state::State,
 };
 use wharf_proto::v1::{GetMetricsRequest, open_stream::What, stream_data::Data};
@@ -35,9 +35,7 @@ pub(super) async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> LoopResult 
             continue;
         }
         let routing = sessions.with_dispatcher(|dispatcher, state, _| dispatcher.find_routing(state));
-        let nodes = state.nodes().filter(|node| node.status.state != NodeState::Down);
-        let nodes: Vec<NodeId> =
-            nodes.filter(|node| !routing.list_ports(&state, node).is_empty()).map(|node| node.id).collect();
+        let nodes: Vec<NodeId> = list_proxy_nodes(&state, &routing).collect();
         let pause = PAUSE_PER_NODE * u32::try_from(nodes.len()).unwrap_or(u32::MAX);
         let figures = collect_figures(&sessions, &state, nodes, &services).await;
         let (now, mut commands) = (core.proposer.now(), Vec::new());

@@ -67,6 +67,7 @@ mod tests;
 
 pub use floating_address::has_floating_address;
 pub use messages::SessionRefusal;
+pub use proxies::list_proxy_nodes;
 pub use pushes::find_pushes;
 pub use registries::{create_registry_settings, select_stream_logins};
 pub use session::SessionKey;

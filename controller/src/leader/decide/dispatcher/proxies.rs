@@ -152,6 +152,12 @@ impl SentToProxy {
     }
 }
 
+/// Returns the nodes that should have a proxy, and are not down.
+pub fn list_proxy_nodes(state: &State, routing: &Routing) -> impl Iterator<Item = NodeId> {
+    let live = state.nodes().filter(|node| node.status.state != NodeState::Down);
+    live.filter(|node| !routing.list_ports(state, node).is_empty()).map(|node| node.id)
+}
+
 impl DispatcherState {
     /// Notifies the sessions if an event concerns their proxies.
     pub(super) fn observe_proxies(&mut self, state: &State, event: &Event) {
@@ -225,11 +231,8 @@ impl DispatcherState {
     /// Returns whether the proxies of all nodes that are not down have the answer to a challenge.
     pub fn is_challenge_ready(&mut self, state: &State, number: u64) -> bool {
         let routing = self.find_routing(state);
-        let mut nodes = state.nodes().filter(|node| {
-            node.status.state != NodeState::Down && !routing.list_ports(state, node).is_empty()
-        });
-        nodes.all(|node| {
-            let sent = self.sessions.get(&node.id).map(|session| &session.proxy);
+        list_proxy_nodes(state, &routing).all(|node| {
+            let sent = self.sessions.get(&node).map(|session| &session.proxy);
             sent.and_then(|sent| sent.status.as_ref().zip(sent.challenges.get(&number)))
                 .is_some_and(|(status, first)| status.sequence >= *first)
         })
