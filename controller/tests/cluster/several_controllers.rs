@@ -47,6 +47,18 @@ async fn any_controller_accepts_a_write_and_a_retry_is_executed_once() {
     assert!(refused.message().contains("none"), "{refused}");
 }
 
+/// The sessions of thousands of nodes can keep the threads for calls busy for seconds.
+#[tokio::test]
+async fn a_leader_stays_while_its_threads_for_calls_are_busy() {
+    let cluster = Cluster::start(3).await;
+    let status = cluster.controller(cluster.leader().await).core().raft.status();
+    let (term, config) = (status.borrow().term, RaftConfig::new(1));
+    // This test's only thread serves the calls of all three controllers. A leader steps down after two timeouts at the latest.
+    std::thread::sleep(config.tick * 3 * u32::try_from(config.election_ticks).unwrap());
+    let after = status.borrow().clone();
+    assert!(after.leading && after.term == term, "{after:?}");
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_controller_shows_the_same_controllers() {
     let cluster = Cluster::start(3).await;

@@ -25,6 +25,8 @@ pub struct Observations {
     pub memberships: BTreeMap<u64, (BTreeSet<u64>, BTreeSet<u64>)>,
     /// Number of successful reads.
     pub reads: usize,
+    /// What all state machines estimate as the cost of a snapshot.
+    pub snapshot_cost: u64,
 }
 
 impl Observations {
@@ -128,6 +130,10 @@ impl StateMachine for Machine {
                 _ => drop(self.contexts.insert(change.id, change.context.clone())),
             }
         }
+    }
+
+    fn estimate_snapshot_cost(&self) -> u64 {
+        self.checker.observations().snapshot_cost
     }
 
     fn snapshot(&self) -> SnapshotEncoder {

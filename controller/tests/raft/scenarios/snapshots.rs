@@ -29,6 +29,17 @@ fn a_replica_far_behind_gets_a_snapshot_and_the_entries_after_it() {
     assert_eq!(sim.core(3).unwrap().machine().contexts.len(), 3);
 }
 
+#[test]
+fn a_costly_snapshot_waits_for_as_many_changes() {
+    let mut sim = Sim::with_voters(3);
+    sim.checker.observations().snapshot_cost = 1 << 20;
+    let before = sim.status(1).first_index;
+    propose_commands(&mut sim, 1, 60);
+    assert_eq!(sim.status(1).first_index, before);
+    sim.checker.observations().snapshot_cost = 100;
+    sim.run_until("the log to be compacted", |sim| sim.status(1).first_index > before);
+}
+
 /// A corrupt snapshot on the leader's disk cannot be sent. The leader must create another one from its state
 /// in memory, even if no entry was applied since.
 #[test]
