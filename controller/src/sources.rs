@@ -192,7 +192,7 @@ pub(crate) async fn run(core: Arc<Core>) -> Result<(), WriteError> {
         end_trials(&core, &state, leading_since).await;
         drop(state);
         tokio::select! {
-            change = changes.next() => _ = change.ok_or(ProposeError::Stopped)?,
+            change = changes.next() => drop(change.ok_or(ProposeError::Stopped)?),
             () = tokio::time::sleep(VERDICT_INTERVAL), if has_trials => {}
         }
     }

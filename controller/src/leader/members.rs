@@ -43,7 +43,7 @@ pub(super) async fn run(core: Arc<Core>) -> LoopResult {
             continue;
         }
         tokio::select! {
-            change = changes.next() => _ = change.ok_or(ProposeError::Stopped)?,
+            change = changes.next() => drop(change.ok_or(ProposeError::Stopped)?),
             () = core.peers.wait_for_change() => {}
             changed = raft_status.changed(), if must_watch_status => {
                 changed.map_err(|_| ProposeError::Stopped)?;
