@@ -12,7 +12,8 @@ fn the_messages_for_a_change_do_not_grow_with_the_cluster() {
     let (switch, directory) = (Switch::new(), tempfile::tempdir().unwrap());
     let (host, file) = (switch.add_host("bench", 2), directory.path().join("results.json"));
     let args = format!(
-        "cluster --nodes {NODES} --tasks {TASKS} --service-size 100 --network-tasks {NETWORK_TASKS} --idle-seconds 1 --limit 180"
+        "cluster --nodes {NODES} --tasks {TASKS} --service-size 100 --network-tasks {NETWORK_TASKS} --idle-seconds 1 --limit 180 \
+         --short-services 5 --rounds 4"
     );
     let mut command = host.command(env!("CARGO_BIN_EXE_wharf-bench"));
     command
@@ -31,6 +32,7 @@ fn the_messages_for_a_change_do_not_grow_with_the_cluster() {
     };
 
     assert_eq!(find_row("leader-kill")["figures"]["nodes declared down or unknown"], 0.0);
+    assert!(find_row("memory")["figures"]["at the end"].as_f64().unwrap() > 0.0);
     // A task in an assignment has less than 400 bytes, and one in a network less than 100. The list of a network's nodes
     // has more than 700. An election only lowers these numbers, because new sessions begin with full messages.
     let replaced = find_row("nodes-lost")["figures"]["replaced tasks"].as_f64().unwrap() as u64;

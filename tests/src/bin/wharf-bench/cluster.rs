@@ -61,6 +61,14 @@ pub struct ClusterArgs {
     #[arg(long, value_parser = value_parser!(u32).range(1..))]
     network_tasks: Option<u32>,
 
+    /// Number of services that start and are removed in each round of `memory` [default: no such row]
+    #[arg(long, value_parser = value_parser!(u32).range(1..=1000))]
+    short_services: Option<u32>,
+
+    /// Number of these rounds
+    #[arg(long, default_value_t = 40, value_parser = value_parser!(u32).range(4..))]
+    rounds: u32,
+
     /// Seconds for which the idle cluster is measured
     #[arg(long, default_value_t = 20, value_parser = value_parser!(u64).range(1..=3600))]
     idle_seconds: u64,
@@ -99,6 +107,8 @@ enum Row {
     NetworkAddress,
     /// The service is updated, a tenth of its tasks at a time
     NetworkUpdate,
+    /// Short services come and go, with a request for each. The leader's memory should level off
+    Memory,
 }
 
 /// Cluster under measurement.
@@ -137,7 +147,8 @@ pub async fn measure(args: &ClusterArgs, dir: &Path, report: &mut Report) -> any
         started: Instant::now(),
         figures: Vec::new(),
     };
-    for row in Row::value_variants().iter().filter(|row| !args.skip.contains(row)) {
+    let is_wanted = |row: &&Row| !args.skip.contains(row) && (**row != Row::Memory || args.short_services.is_some());
+    for row in Row::value_variants().iter().filter(is_wanted) {
         let name = row.to_possible_value().context("a row has no name")?.get_name().to_owned();
         let result = timeout(Duration::from_secs(args.limit), bench.measure_row(*row, &name, report)).await;
         if let Err(error) = result.unwrap_or_else(|_| Err(anyhow!("not finished within {} s", args.limit))) {

@@ -75,7 +75,7 @@ pub fn label_request(node: &str, value: String) -> SetNodeLabelsRequest {
 }
 
 /// Returns a new request id.
-fn request_id() -> Bytes {
+pub fn request_id() -> Bytes {
     Bytes::copy_from_slice(&fastrand::u128(..).to_be_bytes())
 }
 

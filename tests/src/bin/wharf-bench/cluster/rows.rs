@@ -7,15 +7,16 @@ use std::{
 };
 
 use anyhow::Context;
+use futures::future::try_join_all;
 use tokio::time::sleep;
-use wharf_proto::v1::{self, Kind, object::Object};
+use wharf_proto::v1::{self, Kind, RemoveServiceRequest, object::Object};
 
 use super::{
     Bench, POLL_INTERVAL, Row,
     node::Incident,
     nodes::{FIRST_ADDRESS, start_nodes},
 };
-use crate::{report::Spread, usage::cpu_time};
+use crate::{connection::request_id, node::kib, report::Spread, usage::cpu_time};
 
 /// Number of times that each read is made.
 const READS: usize = 3;
@@ -54,6 +55,7 @@ impl Bench<'_> {
                 let unreleased = self.counters.unreleased.load(Relaxed) as f64;
                 self.figures.push(("tasks that stopped before all nodes had confirmed", unreleased));
             }
+            Row::Memory => self.run_short_services().await?,
         }
         Ok(())
     }
@@ -160,6 +162,33 @@ impl Bench<'_> {
         self.figures.push(("seconds until apply has returned", self.started.elapsed().as_secs_f64()));
         self.wait_for_tasks(started + u64::from(replicas)).await;
         self.figures.push(("tasks", replicas.into()));
+        Ok(())
+    }
+
+    async fn run_short_services(&mut self) -> anyhow::Result<()> {
+        let (count, rounds) = (self.args.short_services.unwrap_or(1), self.args.rounds);
+        let leader = self.controllers.leader().await?;
+        let (client, pid) = (self.controllers.client(leader).await?, self.controllers.pids()[leader]);
+        let service = self.wharf.describe_service("network_mode: none");
+        let mut quarters = ["MiB after a quarter", "after half", "after three quarters", "at the end"].into_iter();
+        for round in 1..=rounds {
+            let (started, running) = (self.counters.started.load(Relaxed), self.counters.running.load(Relaxed));
+            let services = (0..count).map(|number| format!("  s{number}: {service}\n"));
+            self.wharf.apply(&format!("name: short{round}\nservices:\n{}", String::from_iter(services))).await?;
+            wait_until(|| self.counters.started.load(Relaxed) >= started + u64::from(count)).await;
+            let removals = (0..count).map(|number| {
+                let service = format!("short{round}/s{number}");
+                let request = RemoveServiceRequest { request_id: request_id(), service, ..RemoveServiceRequest::default() };
+                let mut client = client.clone();
+                async move { client.remove_service(request).await }
+            });
+            try_join_all(removals).await?;
+            wait_until(|| self.counters.running.load(Relaxed) <= running).await;
+            if round * 4 / rounds > (round - 1) * 4 / rounds {
+                let memory = kib(pid, "VmRSS").unwrap_or(0) as f64 / 1024.0;
+                self.figures.extend(quarters.next().map(|quarter| (quarter, memory)));
+            }
+        }
         Ok(())
     }
 
