@@ -23,6 +23,9 @@ use wharf_proto::codec::{decode_command, decode_snapshot, encode_snapshot};
 const SUBSCRIBER_QUEUE: usize = 4096;
 /// The same for a subscriber to rare events.
 const RARE_SUBSCRIBER_QUEUE: usize = 64;
+/// Number of events that ends a batch. Few bytes of a command can cause many, and each takes up to 50 microseconds in a
+/// large cluster.
+const MAX_BATCH_EVENTS: usize = 1000;
 /// Size of the entries, in bytes, that cost as much time as one task in a snapshot.
 const LOG_BYTES_PER_TASK: u64 = 128;
 
@@ -179,6 +182,10 @@ impl StateMachine for Replica {
         let (outcome, events) = self.state.execute(&envelope);
         self.events.extend(events);
         Ok(outcome)
+    }
+
+    fn is_batch_full(&self) -> bool {
+        self.events.len() >= MAX_BATCH_EVENTS
     }
 
     fn applied_batch(&mut self, applied: u64) {

@@ -1,7 +1,11 @@
 //! Runs decisions that may take long, such as the choice of nodes for tasks, on a separate thread, so that they do not
 //! block other work.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::{
+ num::NonZero,
+ panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
+ thread,
+};
 
 use tokio::runtime::{Handle, RuntimeFlavor};
 use wharf_cluster::state::State;
@@ -11,6 +15,8 @@ use wharf_cluster::state::State;
 const INLINE_TASK_LIMIT: usize = 200;
 /// Number of tasks from which a look at all of them takes several milliseconds.
 const LARGE_STATE_TASKS: usize = 10_000;
+/// Number of tasks for each thread that shares a look at all of them.
+const TASKS_PER_THREAD: usize = 100_000;
 
 /// Runs `decision`, which works on `state` or a copy of it, on this thread or another one. Returns `None` if it
 /// panicked.
@@ -32,4 +38,23 @@ pub(crate) fn run_in_place<T>(state: &State, work: impl FnOnce() -> T) -> T {
         true => tokio::task::block_in_place(work),
         false => work(),
     }
+}
+
+/// Converts items that together concern every task of `state`, in their order. Several threads share the work if there are
+/// many tasks, because each mostly waits for memory.
+pub(crate) fn map_in_parallel<I: Sync, T: Send>(
+    state: &State,
+    items: &[I],
+    convert: impl Fn(&I) -> T + Sync,
+) -> Vec<T> {
+    let wanted = (state.task_count() / TASKS_PER_THREAD).min(items.len());
+    if wanted < 2 {
+        return items.iter().map(convert).collect();
+    }
+    let threads = wanted.min(thread::available_parallelism().map_or(1, NonZero::get));
+    thread::scope(|scope| {
+        let parts = items.chunks(items.len().div_ceil(threads));
+        let running = Vec::from_iter(parts.map(|part| scope.spawn(|| Vec::from_iter(part.iter().map(&convert)))));
+        running.into_iter().flat_map(|part| part.join().unwrap_or_else(|panic| resume_unwind(panic))).collect()
+    })
 }

@@ -21,7 +21,7 @@ const FAILURE_DELAY: Duration = Duration::from_secs(1);
 /// this is followed by a pause, in which reports collect.
 const LONG_DECISION: Duration = Duration::from_millis(5);
 /// The pause is this many times as long as the decision.
-const PAUSE_FACTOR: u32 = 4;
+const PAUSE_FACTOR: u32 = 9;
 /// Longest such pause.
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 

@@ -259,6 +259,10 @@ impl<S: StateMachine, D: Store> Driver<S, D> {
                 // Give the transport's tasks a turn, so that the messages are sent now.
                 tokio::task::yield_now().await;
             }
+            if self.core.has_backlog() {
+                // The first turn has only found the connections with new messages. This one reads them.
+                tokio::task::yield_now().await;
+            }
             // Finish this write before further ones are started, because writes must complete in order.
             while let Some(write) = self.inline_write.take() {
                 self.write_inline(write)?;

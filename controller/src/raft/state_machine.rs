@@ -65,6 +65,12 @@ pub trait StateMachine: Send + 'static {
     /// from the others without the command.
     fn apply(&mut self, index: u64, term: u64, command: &[u8]) -> Result<Self::Output, ApplyError>;
 
+    /// Returns whether the commands since the last batch were so much work that the replica has to answer its peers before
+    /// it applies further ones.
+    fn is_batch_full(&self) -> bool {
+        false
+    }
+
     /// Publishes the new state to readers. Called after each batch of commands with the last applied index,
     /// and before proposers and readers get their replies.
     fn applied_batch(&mut self, applied: u64) {

@@ -9,7 +9,7 @@ use super::{
     Affected, Filter, SortKey, View, brief,
     visibility::{find_owner_by_id, mask_password_labels, redact_container},
 };
-use crate::core::Core;
+use crate::{core::Core, leader::offload::map_in_parallel};
 use wharf_cluster::{
     access::{Action, Rights, find_service_owner},
     canary::awaits_promotion,
@@ -30,11 +30,12 @@ use wharf_proto::v1;
 
 impl View for v1::Service {
     fn select(filter: &Filter, _: &Core, state: &State) -> impl Iterator<Item = (SortKey, Self)> {
-        let services: Box<dyn Iterator<Item = _>> = match filter.parse_ids() {
-            Some(ids) => Box::new(ids.into_iter().filter_map(|id| state.service(id))),
-            None => Box::new(state.services()),
+        let mut services: Vec<_> = match filter.parse_ids() {
+            Some(ids) => ids.into_iter().filter_map(|id| state.service(id)).collect(),
+            None => state.services().collect(),
         };
-        services.filter_map(|service| select_service(filter, state, service))
+        services.retain(|service| filter.selects_service(service));
+        map_in_parallel(state, &services, |service| select_service(filter, state, service)).into_iter().flatten()
     }
 
     fn select_by_id(filter: &Filter, state: &State, id: u64) -> Option<(SortKey, Self)> {

@@ -134,7 +134,7 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
         loop {
             self.read_missing_entries()?;
             let Some(entry) = self.apply_queue.entries.front() else { break };
-            if bytes >= MAX_ROUND_BYTES {
+            if bytes >= MAX_ROUND_BYTES || self.machine.is_batch_full() {
                 self.apply_queue.has_more = true;
                 break;
             }

@@ -7,7 +7,7 @@ use super::SessionKey;
 use wharf_cluster::{command::TaskReport, state::State};
 
 /// Approximate largest size of a proposal, in bytes.
-const MAX_BATCH_BYTES: usize = 1 << 20;
+const MAX_BATCH_BYTES: usize = 512 << 10;
 /// Approximate size of the waiting reports, in bytes, at which no further reports are accepted from agents.
 const MAX_WAITING_BYTES: usize = 16 << 20;
 /// Approximate size of a report without its message, in bytes.
