@@ -2,9 +2,9 @@
 //! block other work.
 
 use std::{
- num::NonZero,
- panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
- thread,
+    num::NonZero,
+    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
+    thread,
 };
 
 use tokio::runtime::{Handle, RuntimeFlavor};
@@ -54,7 +54,11 @@ pub(crate) fn map_in_parallel<I: Sync, T: Send>(
     let threads = wanted.min(thread::available_parallelism().map_or(1, NonZero::get));
     thread::scope(|scope| {
         let parts = items.chunks(items.len().div_ceil(threads));
-        let running = Vec::from_iter(parts.map(|part| scope.spawn(|| Vec::from_iter(part.iter().map(&convert)))));
-        running.into_iter().flat_map(|part| part.join().unwrap_or_else(|panic| resume_unwind(panic))).collect()
+        let running =
+            Vec::from_iter(parts.map(|part| scope.spawn(|| Vec::from_iter(part.iter().map(&convert)))));
+        running
+            .into_iter()
+            .flat_map(|part| part.join().unwrap_or_else(|panic| resume_unwind(panic)))
+            .collect()
     })
 }

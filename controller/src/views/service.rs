@@ -35,7 +35,9 @@ impl View for v1::Service {
             None => state.services().collect(),
         };
         services.retain(|service| filter.selects_service(service));
-        map_in_parallel(state, &services, |service| select_service(filter, state, service)).into_iter().flatten()
+        map_in_parallel(state, &services, |service| select_service(filter, state, service))
+            .into_iter()
+            .flatten()
     }
 
     fn select_by_id(filter: &Filter, state: &State, id: u64) -> Option<(SortKey, Self)> {

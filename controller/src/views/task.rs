@@ -25,7 +25,8 @@ impl View for v1::Task {
                 Box::new(state.service_named(name).into_iter().flat_map(|service| state.tasks_of(service.id)))
             }
             (None, None) => {
-                let services = Vec::from_iter(state.services().filter(|service| filter.selects_service(service)));
+                let services =
+                    Vec::from_iter(state.services().filter(|service| filter.selects_service(service)));
                 Box::new(services.into_iter().flat_map(|service| state.tasks_of(service.id)))
             }
         };

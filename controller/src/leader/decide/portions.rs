@@ -12,10 +12,14 @@ pub(super) fn split_commands(commands: Vec<Command>) -> Vec<Command> {
     for command in commands {
         match command {
             Command::CreateTasks { tasks } => {
-                portions.extend(tasks.chunks(MAX_TASKS).map(|tasks| Command::CreateTasks { tasks: tasks.to_vec() }));
+                portions.extend(
+                    tasks.chunks(MAX_TASKS).map(|tasks| Command::CreateTasks { tasks: tasks.to_vec() }),
+                );
             }
             Command::PlaceTasks { placements } => portions.extend(
-                placements.chunks(MAX_TASKS).map(|placements| Command::PlaceTasks { placements: placements.to_vec() }),
+                placements
+                    .chunks(MAX_TASKS)
+                    .map(|placements| Command::PlaceTasks { placements: placements.to_vec() }),
             ),
             // The others take a fraction of the time for each task.
             command => portions.push(command),

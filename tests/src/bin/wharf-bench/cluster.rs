@@ -147,7 +147,8 @@ pub async fn measure(args: &ClusterArgs, dir: &Path, report: &mut Report) -> any
         started: Instant::now(),
         figures: Vec::new(),
     };
-    let is_wanted = |row: &&Row| !args.skip.contains(row) && (**row != Row::Memory || args.short_services.is_some());
+    let is_wanted =
+        |row: &&Row| !args.skip.contains(row) && (**row != Row::Memory || args.short_services.is_some());
     for row in Row::value_variants().iter().filter(is_wanted) {
         let name = row.to_possible_value().context("a row has no name")?.get_name().to_owned();
         let result = timeout(Duration::from_secs(args.limit), bench.measure_row(*row, &name, report)).await;

@@ -170,15 +170,23 @@ impl Bench<'_> {
         let leader = self.controllers.leader().await?;
         let (client, pid) = (self.controllers.client(leader).await?, self.controllers.pids()[leader]);
         let service = self.wharf.describe_service("network_mode: none");
-        let mut quarters = ["MiB after a quarter", "after half", "after three quarters", "at the end"].into_iter();
+        let mut quarters =
+            ["MiB after a quarter", "after half", "after three quarters", "at the end"].into_iter();
         for round in 1..=rounds {
-            let (started, running) = (self.counters.started.load(Relaxed), self.counters.running.load(Relaxed));
+            let (started, running) =
+                (self.counters.started.load(Relaxed), self.counters.running.load(Relaxed));
             let services = (0..count).map(|number| format!("  s{number}: {service}\n"));
-            self.wharf.apply(&format!("name: short{round}\nservices:\n{}", String::from_iter(services))).await?;
+            self.wharf
+                .apply(&format!("name: short{round}\nservices:\n{}", String::from_iter(services)))
+                .await?;
             wait_until(|| self.counters.started.load(Relaxed) >= started + u64::from(count)).await;
             let removals = (0..count).map(|number| {
                 let service = format!("short{round}/s{number}");
-                let request = RemoveServiceRequest { request_id: request_id(), service, ..RemoveServiceRequest::default() };
+                let request = RemoveServiceRequest {
+                    request_id: request_id(),
+                    service,
+                    ..RemoveServiceRequest::default()
+                };
                 let mut client = client.clone();
                 async move { client.remove_service(request).await }
             });
