@@ -178,7 +178,7 @@ impl<'a> Exchange<'a> {
                 Some(Ok(Some(ControllerMessage { message: Some(Message::NetworkNews(next)) })))
                     if news::can_add(first, &next) =>
                 {
-                    news::add(first, next)
+                    news::add(first, next);
                 }
                 None => return,
                 other => self.received = other,

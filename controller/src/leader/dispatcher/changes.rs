@@ -22,7 +22,7 @@ pub(super) async fn run(sessions: Arc<Sessions>, mut changes: Changes) -> LoopRe
             for change in &all {
                 match change {
                     Change::Batch(batch) => {
-                        batch.events.iter().for_each(|event| dispatcher.observe(state, event))
+                        batch.events.iter().for_each(|event| dispatcher.observe(state, event));
                     }
                     // Changes may have been missed.
                     Change::Resync => dispatcher.resync(state),
