@@ -25,7 +25,7 @@ pub struct Observations {
     pub memberships: BTreeMap<u64, (BTreeSet<u64>, BTreeSet<u64>)>,
     /// Number of successful reads.
     pub reads: usize,
-    /// What all state machines estimate as the cost of a snapshot.
+    /// Cost of a snapshot that all state machines report, in bytes of entries.
     pub snapshot_cost: u64,
 }
 
