@@ -28,7 +28,7 @@ pub struct Syscall {
     /// End of the call.
     pub end: u64,
     /// Return value. For reads and writes it is the number of bytes.
-    pub result: i64,
+    pub result: u64,
 }
 
 impl Syscall {
@@ -66,7 +66,8 @@ impl Strace {
         let messages = directory.path().join("messages");
         let mut command = host.command("strace");
         command.args(["--follow-forks", "--decode-fds=all", "--string-limit=0", "--syscall-times=ns"]);
-        command.args(["--absolute-timestamps=format:unix,precision:ns", "--successful-only"]);
+        // With `--successful-only`, strace garbles a call during which another thread ends. So the parser drops failed calls.
+        command.arg("--absolute-timestamps=format:unix,precision:ns");
         command.arg("--trace=fsync,fdatasync,sync_file_range,write,writev,sendto,sendmsg");
         if let Some(inject) = inject {
             command.arg(format!("--inject={inject}"));
@@ -139,7 +140,7 @@ fn parse(text: &str) -> Vec<Syscall> {
     calls
 }
 
-/// Parses `name(4<target>, ...) = result <seconds>`.
+/// Parses `name(4<target>, ...) = result <seconds>`. Returns `None` for a failed call, whose result is negative.
 fn parse_call(start: u64, text: &str) -> Option<Syscall> {
     let (name, rest) = text.split_once('(')?;
     let (arguments, outcome) = rest.rsplit_once(" = ")?;
@@ -188,6 +189,7 @@ mod tests {
 11 1795546120.757585201 sendto(5<TCP:[10.88.0.11:7400->10.88.0.2:33308]>, \"\"..., 70, MSG_NOSIGNAL, NULL, 0) = 70 <0.000032480>
 11 1795546120.757600000 read(7<anon_inode:[eventfd]>, 0x7f, 8) = 8 <0.000000100>
 10 1795546120.759399556 <... fdatasync resumed>) = 0 <0.001899418>
+10 1795546120.760000000 fdatasync(6</data/raft.redb>) = -1 EIO (Input/output error) <0.000001000>
 10 1795546120.772817801 +++ exited with 0 +++
 ";
         let calls = parse(text);

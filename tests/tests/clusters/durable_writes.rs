@@ -2,25 +2,23 @@
 //! sync.
 
 use nix::sys::signal::Signal;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::{
+    process::{Command, Stdio},
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
 use wharf_tests::{
-    Cluster, Options, Strace, Syscall, linear,
+    Cluster, Options, Strace, Switch, Syscall, linear,
     linear::{Call, Client, Consistency, Outcome, Route},
 };
 
 /// Option for strace that delays each sync of a file by 20 ms.
 const SLOW_SYNCS: &str = "fdatasync,fsync:delay_enter=20000";
 
-/// Smallest difference between the two clocks, in nanoseconds, that shows that the system clock was set.
-const CLOCK_STEP: u64 = 50_000;
-
 /// Write of a client, with the times of the system clock.
 #[derive(Clone, Copy, Debug)]
 struct Write {
     start: u64,
     end: u64,
-    /// True if the system clock was set back meanwhile, as in a virtual machine. strace's times then show no order.
-    has_clock_step: bool,
 }
 
 /// Returns the time in nanoseconds since 1970, like the times of strace.
@@ -54,12 +52,10 @@ fn write(cluster: &Cluster, controller: usize, clients: usize, writes: usize) ->
         let key = format!("disk-{number}");
         let mut times = Vec::new();
         for value in 1..=writes as u64 {
-            let (start, started) = (now(), Instant::now());
+            let start = now();
             let (outcome, _) = client.call(&key, Call::Write { value }, Consistency::Linearizable).await;
             assert!(matches!(outcome, Outcome::Done { .. }), "{outcome:?}");
-            let (elapsed, end) = (started.elapsed().as_nanos(), now());
-            let has_clock_step = u128::from(start) + elapsed > u128::from(end + CLOCK_STEP);
-            times.push(Write { start, end, has_clock_step });
+            times.push(Write { start, end: now() });
         }
         times
     };
@@ -88,7 +84,7 @@ fn find_syncs<'a>(calls: &'a [Syscall], file: &'a str, times: &[Write]) -> Vec<&
 
 /// Returns the time at which a controller sent the end of its response to a write. `calls` are its system calls.
 /// A response may be sent in several parts, so the last part before the write's end counts.
-fn response_time(calls: &[Syscall], client: &str, Write { start, end, .. }: Write) -> u64 {
+fn response_time(calls: &[Syscall], client: &str, Write { start, end }: Write) -> u64 {
     let calls_during_write = || calls.iter().filter(|call| (start..=end).contains(&call.start));
     match calls_during_write().rfind(|call| call.is_send_to(client)) {
         Some(call) => call.start,
@@ -99,17 +95,6 @@ fn response_time(calls: &[Syscall], client: &str, Write { start, end, .. }: Writ
             )
         }
     }
-}
-
-/// Returns the writes for which the times of strace show the order of the system calls.
-fn select_ordered(writes: &[Write]) -> Vec<Write> {
-    let (disturbed, ordered): (Vec<Write>, Vec<Write>) =
-        writes.iter().partition(|write| write.has_clock_step);
-    assert!(disturbed.len() <= 2, "the system clock is set back all the time: {disturbed:?}");
-    for write in disturbed {
-        println!("the system clock was set back during {write:?}, which is not checked");
-    }
-    ordered
 }
 
 /// Checks that `file` was synced between the start of a write and the time of its response.
@@ -137,7 +122,7 @@ fn writes_are_synced_before_they_are_acknowledged() {
     let strace = attach(&cluster, 0, None);
     let times = write(&cluster, 0, 1, WRITES);
     let calls = strace.stop();
-    for write in select_ordered(&times) {
+    for &write in &times {
         assert_synced(&calls, &file, write, response_time(&calls, &cluster.client_host().address, write));
     }
     let sequential_syncs = find_syncs(&calls, &file, &times).len();
@@ -179,7 +164,7 @@ fn a_follower_syncs_before_it_confirms() {
         let times = write(&cluster, leader, 1, WRITES);
         let (leader_calls, follower_calls) = (leader_strace.stop(), follower_strace.stop());
         stopped_process.signal(Signal::SIGCONT);
-        for write in select_ordered(&times) {
+        for &write in &times {
             let response = response_time(&leader_calls, &cluster.client_host().address, write);
             for (controller, calls) in [(leader, &leader_calls), (follower, &follower_calls)] {
                 assert_synced(calls, &log_file(&cluster, controller), write, response);
@@ -192,4 +177,22 @@ fn a_follower_syncs_before_it_confirms() {
             follower + 1
         );
     }
+}
+
+/// Controllers end their idle threads at any time.
+#[test]
+fn a_sync_is_recorded_although_another_thread_ends_meanwhile() {
+    const PROGRAM: &str = "import os, sys, tempfile, threading
+file = tempfile.TemporaryFile()
+sys.stdin.read()
+threading.Timer(0.2, int).start()
+os.fdatasync(file)";
+    let switch = Switch::new();
+    let host = switch.add_host("c1", 11);
+    let mut program = Command::new("python3").args(["-c", PROGRAM]).stdin(Stdio::piped()).spawn().unwrap();
+    let strace = Strace::attach(&host, program.id(), Some("fdatasync:delay_enter=1000000"));
+    // Waiting closes the program's input.
+    assert!(program.wait().unwrap().success());
+    let calls = strace.stop();
+    assert!(calls.iter().any(|call| call.name == "fdatasync"), "{calls:#?}");
 }
