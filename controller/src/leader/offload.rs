@@ -7,6 +7,7 @@ use std::{
     thread,
 };
 
+use parking_lot::Mutex;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use wharf_cluster::state::State;
 
@@ -40,25 +41,44 @@ pub(crate) fn run_in_place<T>(state: &State, work: impl FnOnce() -> T) -> T {
     }
 }
 
-/// Converts items that together concern every task of `state`, in their order. Several threads share the work if there are
+/// Converts items that together concern up to `task_count` tasks, in their order. Several threads share the work if there are
 /// many tasks, because each mostly waits for memory.
 pub(crate) fn map_in_parallel<I: Sync, T: Send>(
-    state: &State,
+    task_count: usize,
     items: &[I],
     convert: impl Fn(&I) -> T + Sync,
 ) -> Vec<T> {
-    let wanted = (state.task_count() / TASKS_PER_THREAD).min(items.len());
-    if wanted < 2 {
-        return items.iter().map(convert).collect();
-    }
+    /// Only one caller at a time gets further threads, so that readers cannot multiply them.
+    static TURN: Mutex<()> = Mutex::new(());
+    let convert_all = &|part: &[I]| Vec::from_iter(part.iter().map(&convert));
+    let wanted = (task_count / TASKS_PER_THREAD).min(items.len());
+    let Some(_turn) = TURN.try_lock().filter(|_| wanted > 1) else { return convert_all(items) };
     let threads = wanted.min(thread::available_parallelism().map_or(1, NonZero::get));
     thread::scope(|scope| {
         let parts = items.chunks(items.len().div_ceil(threads));
-        let running =
-            Vec::from_iter(parts.map(|part| scope.spawn(|| Vec::from_iter(part.iter().map(&convert)))));
-        running
-            .into_iter()
-            .flat_map(|part| part.join().unwrap_or_else(|panic| resume_unwind(panic)))
-            .collect()
+        let started = Vec::from_iter(
+            parts.map(|part| (part, thread::Builder::new().spawn_scoped(scope, move || convert_all(part)))),
+        );
+        Vec::from_iter(started.into_iter().flat_map(|(part, thread)| match thread {
+            Ok(thread) => thread.join().unwrap_or_else(|panic| resume_unwind(panic)),
+            // The machine allows no further thread.
+            Err(_) => convert_all(part),
+        }))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn items_keep_their_order_and_a_second_caller_gets_no_threads() {
+        let (items, tasks) = ([1, 2, 3, 4, 5], 10 * TASKS_PER_THREAD);
+        let doubled = map_in_parallel(tasks, &items, |item| {
+            let caller = thread::current().id();
+            assert_eq!(map_in_parallel(tasks, &items, |_| thread::current().id()), [caller; 5]);
+            item * 2
+        });
+        assert_eq!(doubled, [2, 4, 6, 8, 10]);
+    }
 }

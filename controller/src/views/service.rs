@@ -35,7 +35,7 @@ impl View for v1::Service {
             None => state.services().collect(),
         };
         services.retain(|service| filter.selects_service(service));
-        map_in_parallel(state, &services, |service| select_service(filter, state, service))
+        map_in_parallel(state.task_count(), &services, |service| select_service(filter, state, service))
             .into_iter()
             .flatten()
     }
