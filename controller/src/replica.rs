@@ -260,6 +260,18 @@ mod tests {
         assert_eq!((batch.index, batch.events.len()), (2, 2));
     }
 
+    #[test]
+    fn many_events_end_a_batch() {
+        let (mut replica, _) = Replica::new(Level::NEWEST);
+        for index in 1..=MAX_BATCH_EVENTS as u64 {
+            assert!(!replica.is_batch_full());
+            replica.apply(index, 1, &register(&format!("n{index}"))).unwrap().unwrap();
+        }
+        assert!(replica.is_batch_full());
+        replica.applied_batch(MAX_BATCH_EVENTS as u64);
+        assert!(!replica.is_batch_full());
+    }
+
     #[tokio::test]
     async fn a_subscriber_that_falls_behind_is_notified() {
         let (mut replica, published) = Replica::new(Level::NEWEST);

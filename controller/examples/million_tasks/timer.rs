@@ -80,6 +80,10 @@ impl StateMachine for TimedReplica {
         self.replica.apply(index, term, command)
     }
 
+    fn is_batch_full(&self) -> bool {
+        self.replica.is_batch_full()
+    }
+
     fn applied_batch(&mut self, applied: u64) {
         self.replica.applied_batch(applied);
     }

@@ -8,7 +8,6 @@
 //! * `clock`: the time that commands carry
 //! * [`dispatcher`]: messages to the agents, and the states of their nodes
 //! * `orchestrator`: which tasks are created, replaced and stopped; `scheduler`: on which nodes they run
-//! * `portions`: how their commands are split
 //! * [`image_spread`]: from which node or registry each node gets the layers of an image
 //! * [`membership`]: which controllers vote, and the feature level that all of them support
 //! * `reachability`: whether another controller should lead, because more agents reach it
@@ -18,7 +17,6 @@ pub mod dispatcher;
 pub mod image_spread;
 pub mod membership;
 mod orchestrator;
-mod portions;
 mod reachability;
 mod scheduler;
 

@@ -34,6 +34,10 @@ use std::{
     sync::Arc,
 };
 
+/// Largest number of tasks that the leader puts into one command. A replica answers no peer while it applies a command, and a
+/// leader whose followers are silent for an election timeout steps down.
+pub(crate) const MAX_TASKS_PER_COMMAND: usize = 1000;
+
 /// Change that the state machine accepts or rejects. A command that is marked with a feature level is only
 /// proposed in clusters that have this level (see [`crate::level`]).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -30,7 +30,7 @@ pub use explain::{
 };
 
 use crate::{
-    command::{Command, Displacement},
+    command::{Command, Displacement, MAX_TASKS_PER_COMMAND},
     ids::{NodeId, ServiceId, TaskId},
     model::DesiredState,
     state::{NodeLoad, State},
@@ -86,10 +86,9 @@ impl Decisions {
     /// Returns the commands to propose. Reasons that the state already contains are omitted.
     #[must_use]
     pub fn commands(&self) -> Vec<Command> {
-        let mut commands = Vec::new();
-        if !self.placed.is_empty() {
-            commands.push(Command::PlaceTasks { placements: self.placed.clone() });
-        }
+        let placed = self.placed.chunks(MAX_TASKS_PER_COMMAND);
+        let mut commands =
+            Vec::from_iter(placed.map(|placed| Command::PlaceTasks { placements: placed.to_vec() }));
         let displacements =
             self.displacements.values().filter(|displacement| !displacement.victims.is_empty());
         let displacements: Vec<Displacement> = displacements.cloned().collect();

@@ -91,6 +91,10 @@ impl StateMachine for ObservedReplica {
         Ok(outcome)
     }
 
+    fn is_batch_full(&self) -> bool {
+        self.replica.is_batch_full()
+    }
+
     fn applied_batch(&mut self, applied: u64) {
         self.replica.applied_batch(applied);
         self.replica_events.add(ReplicaEvent::Published { index: applied, state: self.published.state() });

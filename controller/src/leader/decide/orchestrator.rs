@@ -1,7 +1,6 @@
 //! Decisions of the orchestrators, which create, replace and stop tasks. Only services that an event concerned, and
 //! those whose next deadline has passed, are checked.
 
-use super::portions::split_commands;
 use wharf_cluster::{
     command::Command,
     event::Event,
@@ -53,7 +52,7 @@ impl Orchestrator {
         let scope = self.queue.take_scope(state, now);
         let changes = reconcile(state, &scope, now, &self.limits);
         self.queue.add_later_reconciliations(&changes);
-        split_commands(changes.commands)
+        changes.commands
     }
 }
 

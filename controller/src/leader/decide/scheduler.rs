@@ -1,7 +1,6 @@
 //! Decisions of the scheduler, which selects nodes for tasks. They are due whenever a task needs a node or the
 //! available resources have changed.
 
-use super::portions::split_commands;
 use wharf_cluster::{
     command::Command, event::Event, orchestrator::ReconcileQueue, scheduler::schedule, state::State,
 };
@@ -45,6 +44,6 @@ impl Scheduler {
         let must_repeat = decisions.is_incomplete || !decisions.placed.is_empty();
         self.queue =
             if must_repeat { ReconcileQueue::with_all_services() } else { ReconcileQueue::default() };
-        split_commands(decisions.commands())
+        decisions.commands()
     }
 }

@@ -3,14 +3,11 @@
 
 use super::{Limits, Reconciliation};
 use crate::{
-    command::{Command, NewTask},
+    command::{Command, MAX_TASKS_PER_COMMAND, NewTask},
     ids::{NodeId, ServiceId, TaskId, Timestamp},
     model::{DesiredState, RolloutState, ServiceName, Slot, Task},
 };
 use std::{collections::BTreeMap, sync::Arc};
-
-/// Largest number of tasks in one command, so that log entries stay small.
-const MAX_TASKS_PER_COMMAND: usize = 5_000;
 
 /// Changes of one reconciliation.
 #[derive(Default)]

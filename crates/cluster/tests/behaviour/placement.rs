@@ -12,6 +12,7 @@ use wharf_cluster::{
     model::{
         Availability, Condition, Dependency, Mode, NodeState, Platform, Preference, ServiceSpec, Strategy,
     },
+    orchestrator::{Scope, reconcile},
     scheduler::schedule,
 };
 
@@ -60,6 +61,23 @@ fn reasons_are_counted_by_filter() {
         "3 of 6 nodes: not enough memory, 2: constraint node.labels.disk==ssd, 1: cordoned or drained"
     );
     assert!(schedule(&world.state).commands().is_empty(), "a known reason is not reported again");
+}
+
+#[test]
+fn many_tasks_are_created_and_placed_in_portions() {
+    let count_tasks = |commands: Vec<Command>| {
+        Vec::from_iter(commands.iter().filter_map(|command| match command {
+            Command::CreateTasks { tasks } => Some(tasks.len()),
+            Command::PlaceTasks { placements } => Some(placements.len()),
+            _ => None,
+        }))
+    };
+    let mut world = World::with_nodes(10);
+    world.apply("shop", vec![("web", replicated("web:1", 1001))]).unwrap();
+    let creations = reconcile(&world.state, &Scope::All, world.now, &world.limits).commands;
+    assert_eq!(count_tasks(creations), [1000, 1]);
+    world.orchestrate(&Scope::All);
+    assert_eq!(count_tasks(schedule(&world.state).commands()), [1000, 1]);
 }
 
 #[test]
