@@ -17,9 +17,10 @@ use wharf_cluster::ids::Timestamp;
 const MAX_SLEEP: Duration = Duration::from_secs(60);
 /// Delay after the orchestrator panicked.
 const FAILURE_DELAY: Duration = Duration::from_secs(1);
-/// A decision examines whole services, and each report makes its service due again. So a decision that takes longer than
-/// this is followed by a pause, in which reports collect.
+/// Duration of a decision beyond which a pause follows.
 const LONG_DECISION: Duration = Duration::from_millis(5);
+/// Number of tasks below which only a busy machine makes a decision long.
+const MIN_TASKS_FOR_PAUSE: usize = 1000;
 /// The pause is this many times as long as the decision.
 const PAUSE_FACTOR: u32 = 9;
 /// Longest such pause.
@@ -40,12 +41,12 @@ pub(super) async fn run(core: Arc<Core>) -> LoopResult {
         match offload::run_decision(&state, decide).await {
             Some((decided, commands)) => {
                 orchestrator = decided;
-                let (duration, ended) = (started.elapsed(), Instant::now());
+                let (pause, ended) = (choose_pause(state.task_count(), started.elapsed()), Instant::now());
                 // A copy of the state keeps everything in memory that changes later.
                 drop(state);
                 core.proposer.propose_all(commands).await?;
-                if duration > LONG_DECISION {
-                    sleep_until(ended + (duration * PAUSE_FACTOR).min(MAX_PAUSE)).await;
+                if let Some(pause) = pause {
+                    sleep_until(ended + pause).await;
                 }
             }
             None => {
@@ -55,6 +56,13 @@ pub(super) async fn run(core: Arc<Core>) -> LoopResult {
             }
         }
     }
+}
+
+/// Returns the pause after a decision. A decision examines whole services, and each report makes its service due again. So
+/// reports should collect after a long one.
+fn choose_pause(task_count: usize, decision: Duration) -> Option<Duration> {
+    let is_costly = task_count >= MIN_TASKS_FOR_PAUSE && decision > LONG_DECISION;
+    is_costly.then(|| (decision * PAUSE_FACTOR).min(MAX_PAUSE))
 }
 
 /// Waits until something is due, and returns the current time.
@@ -88,5 +96,19 @@ fn observe(core: &Core, orchestrator: &mut Orchestrator, change: &Change) {
             let state = core.published.state();
             batch.events.iter().for_each(|event| orchestrator.observe(&state, event));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_long_decisions_of_large_clusters_cause_a_pause() {
+        let millis = Duration::from_millis;
+        assert_eq!(choose_pause(1000, millis(10)), Some(millis(90)));
+        assert_eq!(choose_pause(1000, millis(500)), Some(millis(1000)));
+        assert_eq!(choose_pause(1000, millis(1)), None);
+        assert_eq!(choose_pause(999, millis(500)), None);
     }
 }
