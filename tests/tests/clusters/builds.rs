@@ -2,6 +2,7 @@
 
 use std::{
     fs,
+    os::unix::fs::FileExt,
     path::{Path, PathBuf},
     process::Command,
     sync::atomic::{AtomicBool, Ordering},
@@ -221,6 +222,8 @@ services:
     let directory = PathBuf::from(cluster.path("changing"));
     fs::create_dir(&directory).expect("create a directory");
     fs::write(directory.join("Dockerfile"), "FROM scratch\nCOPY log /\n").expect("write a file");
+    // It is changed in place. A file that is written anew is empty nearly all the time on a slow disk.
+    let log = fs::File::create(directory.join("log")).expect("create a file");
     let is_noticed = AtomicBool::new(false);
     thread::scope(|scope| {
         scope.spawn(|| {
@@ -228,7 +231,8 @@ services:
             let mut number = 100_000;
             while !is_noticed.load(Ordering::Relaxed) && start.elapsed() < Duration::from_secs(90) {
                 number += 1;
-                fs::write(directory.join("log"), number.to_string()).expect("write a file");
+                log.write_all_at(number.to_string().as_bytes(), 0).expect("write a file");
+                thread::sleep(Duration::from_millis(1));
             }
         });
         let context = directory.to_string_lossy();
