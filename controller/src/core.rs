@@ -95,6 +95,9 @@ pub struct CoreFields {
     pub(crate) volume_jobs: crate::volume_jobs::RunningJobs,
     /// Held from the check of a client's command until it is applied, if the check depends on the state.
     pub(crate) checked_writes: Arc<tokio::sync::Mutex<()>>,
+    /// Held from reading a certificate of a site or the proxy's settings until the change is applied. Commands replace
+    /// whole records, so one change could undo another one.
+    pub(crate) proxy_writes: tokio::sync::Mutex<()>,
 }
 
 impl Core {

@@ -330,6 +330,7 @@ async fn start_replica(
         volume_turns: Default::default(),
         volume_jobs: Default::default(),
         checked_writes: Arc::default(),
+        proxy_writes: tokio::sync::Mutex::default(),
     };
     Ok((Arc::new(core.into()), thread))
 }

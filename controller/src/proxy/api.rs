@@ -40,14 +40,12 @@ const PARALLEL_REQUESTS: usize = 64;
 /// Handles requests about routes.
 pub(crate) struct ProxyService {
     core: Arc<Core>,
-    /// Held while the settings change, so that no change undoes another one.
-    changing: tokio::sync::Mutex<()>,
 }
 
 impl ProxyService {
     /// Creates the gRPC service.
     pub(crate) fn server(core: Arc<Core>) -> ProxyApiServer<Self> {
-        ProxyApiServer::new(ProxyService { core, changing: tokio::sync::Mutex::default() })
+        ProxyApiServer::new(ProxyService { core })
     }
 
     fn find_sessions(&self) -> Result<Arc<Sessions>, Status> {
@@ -132,6 +130,7 @@ impl ProxyApi for ProxyService {
     ) -> Result<Response<WriteResponse>, Status> {
         let call = Call::from_request(&self.core, &request)?;
         let SiteCertificateRequest { request_id, name } = request.into_inner();
+        let _changing = self.core.proxy_writes.lock().await;
         let (name, state) = (
             parse_host(&name).map_err(|cause| Status::invalid_argument(cause.to_string()))?,
             self.core.read_latest().await?.state,
@@ -163,7 +162,8 @@ impl ProxyApi for ProxyService {
     }
 
     async fn set_proxy(&self, request: Request<SetProxyRequest>) -> Result<Response<WriteResponse>, Status> {
-        let (call, _changing) = (Call::from_request(&self.core, &request)?, self.changing.lock().await);
+        let call = Call::from_request(&self.core, &request)?;
+        let _changing = self.core.proxy_writes.lock().await;
         let (request, state) = (request.into_inner(), self.core.read_latest().await?.state);
         if ["dns-credentials-file", "eab-key-file"].iter().any(|name| request.settings.contains_key(*name)) {
             self.core.vault.key_for_new_data(&state)?;

@@ -60,6 +60,7 @@ pub(crate) async fn keep_certificates(core: Arc<Core>, sessions: Arc<Sessions>) 
             continue;
         }
         (handled, next_check) = (Arc::downgrade(&routing), Instant::now() + CHECK_INTERVAL);
+        let _changing = core.proxy_writes.lock().await;
         let (state, now) = (core.published.state(), core.proposer.now());
         if core.vault.key_for_new_data(&state).is_err() {
             continue;
@@ -153,6 +154,7 @@ impl AcmeJobs {
 }
 
 async fn store_result(core: &Core, name: &str, result: Result<SiteCertificate, Failure>) {
+    let _changing = core.proxy_writes.lock().await;
     let record = match result {
         Ok(issued) => {
             tracing::info!(name, "got a certificate");
@@ -175,6 +177,7 @@ async fn follow_advice(
 ) -> Option<(String, Duration)> {
     let issued = known.issued.as_ref()?;
     let (due, delay) = client.ask_about_renewal(issued).await;
+    let _changing = core.proxy_writes.lock().await;
     // An admin may have asked for a renewal meanwhile.
     let is_unchanged = core.published.state().site_certificate(Issuer::Acme, &known.name) == Some(&known);
     if let Some(due) = due.filter(|due| *due != known.due && is_unchanged) {

@@ -8,7 +8,9 @@ mod pebble;
 use pebble::{DIRECTORY, add_address, create_certificate, start_authority, start_name_server};
 use serde_json::Value;
 use std::{fs, path::Path, time::UNIX_EPOCH};
-use wharf_tests::{Cluster, Options, Process, directory_contains, import_busybox, wait_for, wait_until};
+use wharf_tests::{
+    Cluster, Options, Process, Strace, directory_contains, import_busybox, wait_for, wait_until,
+};
 
 const DAY: u64 = 86_400;
 const P256: &str = "ec -pkeyopt ec_paramgen_curve:P-256";
@@ -87,13 +89,16 @@ impl Setup {
 
     /// Renews the certificate for `both.test`, and runs `fail` while the authority checks the name.
     fn renew_during(&mut self, fail: impl FnOnce(&mut Cluster)) {
-        let (before, held) = (
-            self.wait_for_certificate("both.test", |found| found["state"] == "valid"),
-            self.cluster.path("held"),
-        );
-        let hold = self.cluster.write_file("hold", "");
-        self.cluster.run_ok(&["certificate", "renew", "both.test"]);
-        wait_for("the authority asks", 120, || fs::remove_file(&held).ok());
+        let (hold, held) = (self.cluster.write_file("hold", ""), self.cluster.path("held"));
+        // Pebble reuses an earlier check for one order in a hundred, even if it is told to reuse none.
+        let before = wait_for("the authority checks the name", 300, || {
+            let before = self.wait_for_certificate("both.test", |found| found["state"] == "valid");
+            self.cluster.run_ok(&["certificate", "renew", "both.test"]);
+            self.wait_for_certificate("both.test", |found| {
+                Path::new(&held).exists() || found["fingerprint"] != before["fingerprint"]
+            });
+            fs::remove_file(&held).is_ok().then_some(before)
+        });
         fail(&mut self.cluster);
         fs::remove_file(hold).unwrap();
         self.wait_for_trust(0, "both.test");
@@ -122,6 +127,7 @@ fn each_challenge_gets_a_certificate() {
         (29 * DAY - 60..=31 * DAY + 60).contains(&rest) && rest.abs_diff(90 * DAY * 333 / 1000) > 2
     };
     setup.wait_for_certificate("first.test", is_advised);
+    check_overlapping_renewals(&setup);
 
     let failed = setup.wait_for_certificate("lost.test", |found| found["state"] == "failed");
     assert!(failed["problem"].as_str().unwrap().contains("check that lost.test leads to a node"), "{failed}");
@@ -177,6 +183,20 @@ fn each_challenge_gets_a_certificate() {
     );
 
     check_certificates_of_users(&setup);
+}
+
+/// A renewal that is asked for while a new certificate is being stored does not bring the old one back.
+fn check_overlapping_renewals(setup: &Setup) {
+    let cluster = &setup.cluster;
+    let read_fingerprint = || setup.wait_for_certificate("first.test", |_| true)["fingerprint"].clone();
+    let count_certificates = || cluster.read_log("c1").matches("got a certificate").count();
+    let (old, count) = (read_fingerprint(), count_certificates());
+    let pid = cluster.controller(0).unwrap().pid();
+    let _slow_disk = Strace::attach(cluster.controller_host(0), pid, Some("fdatasync:delay_enter=1000000"));
+    cluster.run_ok(&["certificate", "renew", "first.test"]);
+    wait_until("a new certificate arrives", 120, count_certificates, |now| *now > count);
+    cluster.run_ok(&["certificate", "renew", "first.test"]);
+    assert_ne!(read_fingerprint(), old);
 }
 
 fn check_certificates_of_users(setup: &Setup) {
