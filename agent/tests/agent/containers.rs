@@ -396,7 +396,8 @@ async fn clients_can_wait_for_the_next_exit() {
     // A program that was to be restarted stays stopped. The delay before a restart doubles each time.
     node.assign(&[container(1, "no"), container(2, "always")]).await;
     start(&node, 2).await;
-    for restarts in 1..4 {
+    // The last delay has to outlast the sync of the exit status, during which the stop request waits.
+    for restarts in 1..6 {
         node.runtime.end(2, 5);
         let is_restarted = || {
             let state = node.status(2).unwrap().container.unwrap().state;

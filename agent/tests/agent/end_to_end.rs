@@ -93,6 +93,7 @@ fn a_task_that_stops_gets_one_signal_even_if_the_agent_restarts_and_a_user_stops
         // `docker stop` of a service's task.
         let stop = || What::Kill(Kill { signal: 15, stop: Some(StopContainer::default()) });
         let client = agent.interact(None, 1, stop());
+        let requested_at = std::time::Instant::now();
         agent.assign(tasks.iter().map(|task| with_desired_state(task, "shutdown")).collect()).await;
         wait_until("the signal to arrive", || has_output(&agent, "TERM")).await;
         // The agent records a signal after it has sent it. If it dies in between, a second signal is better than none.
@@ -103,14 +104,16 @@ fn a_task_that_stops_gets_one_signal_even_if_the_agent_restarts_and_a_user_stops
         agent.kill().await;
 
         let agent = node.start_agent().await;
+        // On a slow disk, the agent's restart can outlast the grace period.
+        let due_seconds = requested_at.elapsed().as_secs_f64().max(3.0);
         let _client = agent.interact(None, 1, stop());
         let killed = agent.wait_for_state(2, TaskState::Shutdown).await;
         // A busy machine may kill it a moment later.
         let message = &killed.message;
-        assert!(
-            message.starts_with("killed after 3") && message.ends_with("s: it did not stop"),
-            "{message}"
-        );
+        let seconds =
+            message.strip_prefix("killed after ").and_then(|rest| rest.strip_suffix(" s: it did not stop"));
+        let seconds: f64 = seconds.expect(message).parse().unwrap();
+        assert!((3.0..due_seconds + 1.0).contains(&seconds), "{message}");
         std::fs::write(format!("/proc/{pid}/root/tmp/end"), "").unwrap();
         let ended = agent.wait_for_state(1, TaskState::Shutdown).await;
         assert_eq!(ended.message, "ended with code 0 after SIGTERM");

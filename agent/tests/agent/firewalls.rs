@@ -63,7 +63,7 @@ fn containers_reach_each_other_next_to_docker_but_not_dockers_containers() {
         let server_address = SocketAddr::from((two.address, 80));
         let reaches =
             || inside(&one.netns, move || read_answer(server_address, Duration::from_millis(300))).is_ok();
-        assert!(reaches());
+        inside(&one.netns, move || client_address_seen_by(server_address));
 
         // A container on Docker's bridge whose port is not published.
         let (docker, other) = open_docker(dir.path()).await;

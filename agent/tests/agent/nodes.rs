@@ -399,16 +399,18 @@ fn a_task_joins_and_leaves_networks_while_it_runs() {
         let reaches = move |from: &Attachment| {
             inside(&from.netns, move || read_answer(server_address, FAILURE_TIMEOUT)).ok()
         };
+        let seen_address =
+            move |from: &Attachment| inside(&from.netns, move || client_address_seen_by(server_address));
         assert_eq!((reaches(&shop_task), reaches(&plain_task)), (None, None));
         assert_eq!(a.reconnect(&router_a, 1, &["shop"]).await, shop_task, "nothing changes");
 
         // The tasks get an address in the new network and keep the others.
         let joined = a.reconnect(&router_a, 1, &["other", "shop"]).await;
         assert_eq!((joined.address, joined.addresses.len()), (shop_task.address, 2));
-        assert_eq!(reaches(&shop_task), Some(joined.addresses[&4098].to_string()));
+        assert_eq!(seen_address(&shop_task), joined.addresses[&4098].to_string());
         let mixed = a.reconnect(&router_a, 3, &["other"]).await;
         assert_eq!(mixed.address, plain_task.address);
-        assert_eq!(reaches(&plain_task), Some(mixed.addresses[&4098].to_string()));
+        assert_eq!(seen_address(&plain_task), mixed.addresses[&4098].to_string());
         serve_connections(&joined, 81, 1);
         let joined_address = SocketAddr::from((joined.addresses[&4098], 81));
         assert_eq!(
@@ -423,7 +425,7 @@ fn a_task_joins_and_leaves_networks_while_it_runs() {
         assert_eq!(router_a.attachments()[&TaskId(1)], joined);
         let moved = a.reconnect(&router_a, 1, &["other"]).await;
         assert_eq!((moved.address, moved.addresses.len()), (joined.addresses[&4098], 1));
-        assert_eq!(reaches(&shop_task), Some(moved.address.to_string()));
+        assert_eq!(seen_address(&shop_task), moved.address.to_string());
         let inside_it =
             || inside(&shop_task.netns, || run("ip", &["-4", "-o", "addr"]) + &run("ip", &["route"]));
         assert!(!inside_it().contains("10.70."), "{}", inside_it());

@@ -48,6 +48,8 @@ pub struct AgentState {
     pub end_status: Option<Status>,
     /// Address of a controller that the agent cannot reach.
     pub unreachable_controller: Option<String>,
+    /// True from the acceptance of a session until its end.
+    has_session: bool,
     /// Number of messages with reports that the agent has sent.
     sent_reports: u64,
     /// Tasks whose state the agent has not reported yet.
@@ -134,6 +136,12 @@ impl Agent {
         self.behavior.send_replace(behavior);
     }
 
+    /// Ends the session, and waits for that: the agent sees only its latest behavior, so it could miss a short one.
+    pub async fn disconnect(&self) {
+        self.set_behavior(Behavior::Disconnected);
+        self.wait("the end of the session", |state| !state.has_session).await;
+    }
+
     pub async fn wait(&self, what: &str, ready: impl Fn(&AgentState) -> bool) {
         wait_for(what, || async { ready(&self.state.lock()).then_some(()) }).await;
     }
@@ -155,6 +163,7 @@ async fn keep_session(
             result = run_session(&hello, &dialer, &cell, &state, behaviors.clone()) => result,
             _ = async { behaviors.clone().wait_for(|behavior| *behavior == Behavior::Disconnected).await.map(drop) } => Ok(()),
         };
+        state.lock().has_session = false;
         if let Err(status) = result {
             state.lock().end_status = Some(status);
         }
@@ -239,7 +248,10 @@ async fn send(sender: &mpsc::Sender<AgentMessage>, message: Outgoing) -> Result<
 fn apply_message(state: &mut AgentState, message: Incoming, behavior: Behavior) -> Option<TaskReports> {
     let mut changed_tasks = Vec::new();
     match message {
-        Incoming::Welcome(_) => state.sessions += 1,
+        Incoming::Welcome(_) => {
+            state.sessions += 1;
+            state.has_session = true;
+        }
         Incoming::Full(full) => {
             state.full_assignments += 1;
             assert!(is_newer(full.generation, state.generation), "an older assignment");

@@ -40,7 +40,7 @@ async fn an_agent_gets_the_full_assignment_first_and_then_differences() {
     agent.wait("acknowledged reports", |state| state.acknowledged_reports > 0).await;
 
     // After a while, the agent reconnects and gets the full assignment in a new session.
-    agent.set_behavior(Behavior::Disconnected);
+    agent.disconnect().await;
     let scale =
         ScaleServicesRequest { request_id: new_request_id(), replicas: [("shop/web".to_owned(), 3)].into() };
     client.scale_services(scale).await.unwrap();
@@ -136,7 +136,7 @@ async fn a_node_is_not_down_when_its_session_ends() {
     let agent = Agent::start(&cluster, "one").await;
     wait_for_state(&cluster, "one", "ready").await;
     for round in 2..5 {
-        agent.set_behavior(Behavior::Disconnected);
+        agent.disconnect().await;
         // Much shorter than the 2 s without a heartbeat after which a node is down.
         tokio::time::sleep(Duration::from_millis(100)).await;
         agent.set_behavior(Behavior::Normal);
@@ -159,7 +159,7 @@ async fn a_new_leader_gives_every_node_the_full_timeout() {
     agent.wait("a session with the new leader", |state| state.full_assignments >= 2).await;
     assert_eq!(get_node_state(&cluster, "one").await, "ready");
     // The next leader declares the node down after the full timeout.
-    agent.set_behavior(Behavior::Disconnected);
+    agent.disconnect().await;
     let next_leader = cluster.leader().await;
     // Restart the first leader, so that two controllers remain without the next one.
     cluster.restart(leader).await;

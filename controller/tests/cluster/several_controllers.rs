@@ -198,9 +198,10 @@ async fn a_removed_controller_stops_and_the_others_continue() {
 
     // While one of the last two is down, the other one cannot be removed.
     let follower = cluster.follower().await;
+    // The leader may step down before the follower has closed its log.
+    let leader = cluster.settings[cluster.leader().await].name.clone();
     cluster.kill(follower).await;
     let name = cluster.settings[follower].name.clone();
-    let leader = cluster.settings[cluster.leader().await].name.clone();
     wait_for("the lost one is noticed", || async {
         let mut client = client.clone();
         let shown = client.get(GetRequest { stale: true, ..request_kind(Kind::Controller) }).await.ok()?.into_inner();

@@ -122,7 +122,9 @@ pub fn config(id: u64) -> RaftConfig {
 impl Cluster {
     /// Starts a cluster on real disks.
     pub async fn start(count: u64) -> Self {
-        Self::start_with(count, None, |config| config).await
+        // A follower answers heartbeats only after its pending writes, so the election timeout has to outlast slow syncs.
+        let wait_longer = |config| RaftConfig { election_ticks: 150, election_jitter: 0..75, ..config };
+        Self::start_with(count, None, wait_longer).await
     }
 
     /// Starts a cluster on disks that can fail.
