@@ -216,8 +216,9 @@ fn a_paused_task_can_be_read_and_stopped() {
         "-c",
         "i=0; while true; do i=$((i+1)); echo $i > /tmp/new; mv /tmp/new /tmp/now; sleep 0.05; done",
     ]);
-    let first = sh(&cluster, "sleep 0.3; cat /tmp/now");
-    assert_ne!(sh(&cluster, "sleep 0.3; cat /tmp/now"), first);
+    let read_count = || sh(&cluster, "cat /tmp/now 2>/dev/null || true");
+    let first = wait_for("the first number", 30, || Some(read_count()).filter(|count| !count.is_empty()));
+    wait_for("the task counts", 30, || (sh(&cluster, "cat /tmp/now") != first).then_some(()));
     // The health check cannot pass while the task is paused.
     cluster.run_ok(&["pause", "box/main"]);
     wait_for("the task is paused", 30, || (state(&cluster) == "paused").then_some(()));

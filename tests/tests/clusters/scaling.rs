@@ -149,6 +149,11 @@ fn no_request_fails_while_a_service_scales_up_down_to_zero_and_back() {
         }
         let waited = request(cluster.client_host(), &cluster.agent_host(round % 2).address).unwrap();
         println!("first request after sleep {round}: {waited:.0?}");
+        if round == 0 {
+            // If the stopping task has answered, the service wakes only with the node's next report.
+            let describe = || cluster.run_line("describe site/web");
+            wait_until("the service has woken", 60, describe, |text| text.contains("it has a request"));
+        }
     }
     cluster.expect_refusal("scale site/web=4", "scales by itself between 0 and 3 tasks");
 }

@@ -107,6 +107,8 @@ fn a_stack_follows_its_directory_over_ssh_through_failures_and_a_lost_leader() {
     let broken = shop.commit(&[(file, &write_project(&image, "exit 7", mounts)), (page, "two")]);
     let failed = expect_result(&cluster, &broken, "rolled-back");
     assert!(failed["message"].as_str().unwrap().contains("exit code 7"), "{failed:#}");
+    // The tasks follow later, so another attempt of the broken version may still count as running.
+    wait_until("the earlier version runs", 60, || cluster.service("shop/web"), |web| web.up_to_date == 1);
     cluster.wait_for_running("shop/web", 1, 60);
     assert_eq!(read_file(&cluster, "/site/index.html"), "one");
 
@@ -185,11 +187,8 @@ fn a_source_over_http_builds_and_previews_within_the_rights_of_its_user() {
         environment.contains("GREETING=hello") && !environment.contains("RUST_BACKTRACE"),
         "{environment}"
     );
-    expect_result(
-        &cluster,
-        &shop.commit(&[("README.md", "The image does not have this file.")]),
-        "unchanged",
-    );
+    let last_good = shop.commit(&[("README.md", "The image does not have this file.")]);
+    expect_result(&cluster, &last_good, "unchanged");
 
     // None of these commits changes the stack.
     let task = cluster.running_tasks("shop/web").remove(0).id;
@@ -229,6 +228,8 @@ fn a_source_over_http_builds_and_previews_within_the_rights_of_its_user() {
         &[("Dockerfile", &format!("FROM {base}\nRUN echo no compiler | tr a-z A-Z; exit 1\n"))],
         "NO COMPILER",
     );
+    // The look that finds the last force push gives the source a new version. A `source set` at that moment is refused.
+    expect_result(&cluster, &last_good, "unchanged");
     assert_eq!(cluster.running_tasks("shop/web").remove(0).id, task);
 
     // A branch gets a stack and a host name, which go away with it.

@@ -131,7 +131,11 @@ fn a_database_and_its_client_keep_their_connection_through_moves_and_failures() 
 
     // The database stays if one of the three programs is killed while the task exists twice.
     let index = |node: &str| usize::from(node.as_bytes()[1] - b'1');
+    // A node refuses the volume until the deletion of its last copy is recorded. A plan without another target shows that.
+    cluster.run_ok(&["node", "cordon", &db.node]);
     for killed in [None, Some(index(third)), Some(index(&client.node))] {
+        let plan = || cluster.run_ok(&["node", "drain", third, "--volumes", "--dry-run"]);
+        wait_until("the volume can move", 60, plan, |plan| plan.contains("volume shop_data moves to"));
         criu.hold("restore");
         let mut command = cluster.client_command(&["move", "shop/db", "--to", &client.node]);
         let mut moving = command.stderr(Stdio::null()).spawn().unwrap();

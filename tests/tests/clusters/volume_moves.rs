@@ -62,7 +62,11 @@ fn a_database_under_load_loses_no_confirmed_row_in_ten_moves() {
     for _ in 0..10 {
         wait_for_rows();
         node = if node == "a1" { "a2" } else { "a1" }.to_owned();
-        let output = cluster.run(&["volume", "move", "shop_data", "--to", &node, "--detach"]);
+        // A node refuses the volume until it has deleted its copy from the previous move. `volume inspect` does not show that.
+        let request_move = || cluster.run(&["volume", "move", "shop_data", "--to", &node, "--detach"]);
+        let output = wait_until("the previous copy is deleted", 60, request_move, |output| {
+            !String::from_utf8_lossy(&output.stderr).contains("is still deleting older data")
+        });
         let notes = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success() && notes.contains("while its tasks run"), "{notes}");
         assert_eq!(cluster.wait_for_running("shop/db", 1, 60)[0].node, node);
