@@ -28,7 +28,9 @@ fn containers_survive_their_agent() {
     fs::set_permissions(&systemctl, fs::Permissions::from_mode(0o755)).expect("make the program executable");
     let path = std::env::var("PATH").unwrap_or_default();
     let agent_path = format!("{}:{path}", programs.path().display());
-    let mut cluster = Cluster::start_with(Options { agent_path, ..Options::default() });
+    // With a slow disk, a restart of the agent can take so long that its tasks would be replaced.
+    let controller_args = ["--missed-heartbeats", "600"].map(str::to_owned).into();
+    let mut cluster = Cluster::start_with(Options { agent_path, controller_args, ..Options::default() });
     let image = import_busybox(&cluster, "1");
     cluster.apply(&stack::sleeper(&image, 6));
     let before = cluster.wait_for_running("idle/sleeper", 6, 60);

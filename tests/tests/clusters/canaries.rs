@@ -112,6 +112,13 @@ fn a_bad_version_reaches_at_most_its_share_and_a_good_one_fails_no_request() {
     assert_eq!(Vec::from_iter(answers.keys()), ["200 v1", "500 v2"]);
     assert!(answers["500 v2"] * 4 <= answers["200 v1"]);
     wait_until("only the old tasks run", 90, || list_tasks(&cluster), |tasks| *tasks == old_tasks);
+    // The rollback is complete before the nodes know of it. The canary is stopped once they send it no more requests.
+    wait_until(
+        "the canary has ended",
+        90,
+        || cluster.all_tasks("shop/web"),
+        |tasks| tasks.iter().all(|task| task.state != "running" || old_tasks.contains(&task.id)),
+    );
 
     let answers = run_under_load(&mut cluster, |cluster, _| {
         assert!(apply(cluster, &write_stack(cluster, &image, 3, 200, "")).0);

@@ -1,6 +1,7 @@
 //! Tests common features of Compose files on real nodes: output during shutdown, names in shared networks, missing
 //! files, links, inherited and anonymous volumes, and access to new tasks.
 
+use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use wharf_tests::{Cluster, import_busybox, wait_until};
@@ -93,17 +94,15 @@ services:
     for _ in 0..3 {
         cluster.apply(&stack);
         let mut follow = cluster.client_command(&["logs", "-f", "words/app"]);
-        let follow = follow.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("start the client");
-        wait_until(
-            "the first line of the log",
-            30,
-            || cluster.run_ok(&["logs", "words/app"]),
-            |logs| logs.contains("ready"),
-        );
+        let path = cluster.path("followed");
+        let file = fs::File::create(&path).expect("create a file");
+        let follow = follow.stdout(file).stderr(Stdio::piped()).spawn().expect("start the client");
+        // Only its own output shows that this client has connected.
+        let read_logs = || fs::read_to_string(&path).expect("read a file");
+        wait_until("the first line of the log", 30, read_logs, |logs| logs.contains("ready"));
         cluster.run_ok(&["rm", "stack", "words", "--yes"]);
         let output = follow.wait_with_output().expect("wait for the client");
-        let (logs, errors) =
-            (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+        let (logs, errors) = (read_logs(), String::from_utf8_lossy(&output.stderr));
         assert!(logs.contains("got it") && logs.contains("bye"), "{logs}{errors}");
         assert!(!errors.contains("cannot read the log"), "{errors}");
     }
@@ -189,12 +188,17 @@ services:
             has("moved/seed", "done") && has("moved/web", "1/1") && has("moved/db", "1/1")
         },
     );
-    let request = |host: &str| {
-        cluster.run_ok(&["exec", "moved/web", "wget", "-qO-", &format!("http://{host}/")]).trim().to_owned()
+    // `slow` may not have started yet, and the node of `web` learns of tasks later than the controller.
+    let wait_for_page = |host: &str, page: &str| {
+        let url = format!("http://{host}/");
+        let request = || cluster.run(&["exec", "moved/web", "wget", "-qO-", &url]);
+        let output = wait_until(&url, 60, request, |output| output.status.success());
+        assert_eq!(String::from_utf8_lossy(&output.stdout).trim(), page, "{url}");
     };
-    assert_eq!([request("moved-database"), request("db.moved_default")], ["found", "found"]);
+    wait_for_page("moved-database", "found");
+    wait_for_page("db.moved_default", "found");
     // Before the health check succeeds, only the task's own name resolves.
-    assert_eq!(request("slow-1"), "slow");
+    wait_for_page("slow-1", "slow");
     cluster.run_ok(&["exec", "moved/slow", "touch", "/healthy"]);
 
     cluster.run_ok(&["exec", "moved/web", "test", "-S", "/var/run/docker.sock"]);

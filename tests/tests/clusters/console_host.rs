@@ -47,6 +47,12 @@ fn people_log_in_at_the_host_name_of_the_console() {
         let (status, page) = request(&cluster, "/login-callback?code=a&state=b", args);
         assert!(status == 403 && !page.contains("wharf-session"), "{page}");
     }
+    // Each address has a few attempts in a second. They come back one by one, so no login from this address may follow.
+    let many = request(&cluster, "/login?provider=none[1-200]", &["--parallel"]).1;
+    assert!(many.contains("too many logins come from your address"), "{many:.2000}");
+    wait_for("the address has a turn again", 60, || {
+        (request(&cluster, "/login?provider=none", &[]).0 == 404).then_some(())
+    });
     // The browser runs beside the controller, because the provider has only a loopback address.
     let mut script =
         cluster.python_command_on(cluster.controller_host(0), "tests/clusters/console/logins.py");
@@ -127,12 +133,6 @@ fn a_link_logs_one_browser_in(cluster: &Cluster) -> String {
             );
         }
     }
-    // Each address has a few attempts in a second.
-    let many = request(cluster, "/login?provider=none[1-200]", &["--parallel"]).1;
-    assert!(many.contains("too many logins come from your address"), "{many:.2000}");
-    wait_for("the address has a turn again", 60, || {
-        (request(cluster, "/login?provider=none", &[]).0 == 404).then_some(())
-    });
 
     let run_as_ann = |args: &[&str]| {
         let output = cluster.client_command(args).env("WHARF_CONFIG_DIR", cluster.path("ann")).output();

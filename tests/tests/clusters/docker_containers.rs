@@ -146,7 +146,14 @@ fn output_and_input_reach_the_container() {
     assert_eq!((text(&run.stdout), text(&run.stderr)), ("first\nthird".to_owned(), "second\n".to_owned()));
     let logs = docker.run(&["logs", "talk"]);
     assert_eq!((text(&logs.stdout), text(&logs.stderr)), ("first\nthird".to_owned(), "second\n".to_owned()));
-    assert_eq!(docker.run_ok(&["logs", "--tail", "1", "talk"]), "third");
+    // The streams have separate pipes, so a late reader can get the end of either one last. Each line begins with its time.
+    let read_both = |args: &[&str]| {
+        let output = docker.run(args);
+        text(&[output.stderr, output.stdout].concat())
+    };
+    let all = read_both(&["logs", "-t", "talk"]);
+    let last = all.lines().max().expect("the log has lines");
+    assert_eq!(read_both(&["logs", "-t", "--tail", "1", "talk"]).trim_end(), last);
     let stamped = docker.run_ok(&["logs", "-t", "talk"]);
     assert!(stamped.lines().all(|line| line.starts_with("20") && line.contains("Z ")), "{stamped}");
     let seen = docker.run_ok(&["logs", "-f", "--since", "1h", "talk"]);

@@ -267,8 +267,9 @@ def stop_project(console):
     console.open("stack?name=notes")
     for button, state in [("Start", "running"), ("Stop", "stopped")]:
         console.confirm(button)
-        expect(console.page.locator("#heading .state")).to_have_text(state)
+        # The notice disappears after 8 s, and the next update of a slow page can take longer.
         console.shows("#notice .good", "notes")
+        expect(console.page.locator("#heading .state")).to_have_text(state)
     call("DELETE", "/containers/notes-web-1")
 
 
