@@ -232,6 +232,15 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
         } else {
             self.last_heard.insert(message.from, self.now);
         }
+        if message.get_msg_type() == MessageType::MsgHeartbeatResponse && message.reject {
+            // This is the sign of life of a follower that waits for its disk. raft-rs would send it further entries.
+            if message.term == self.raw.raft.term
+                && let Some(progress) = self.raw.raft.mut_prs().get_mut(message.from)
+            {
+                progress.recent_active = true;
+            }
+            return Ok(());
+        }
         let raft = &self.raw.raft;
         let last = raft.raft_log.last_index();
         if message.term >= raft.term {

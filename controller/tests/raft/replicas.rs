@@ -122,7 +122,7 @@ pub fn config(id: u64) -> RaftConfig {
 impl Cluster {
     /// Starts a cluster on real disks.
     pub async fn start(count: u64) -> Self {
-        // A follower answers heartbeats only after its pending writes, so the election timeout has to outlast slow syncs.
+        // Votes wait for the disk, and so does a replica during its first slow sync. The election timeout has to outlast that.
         let wait_longer = |config| RaftConfig { election_ticks: 150, election_jitter: 0..75, ..config };
         Self::start_with(count, None, wait_longer).await
     }

@@ -10,6 +10,8 @@ use crate::raft::storage::SnapshotRecord;
 #[derive(Debug, Default)]
 pub(super) struct PendingWrite {
     pub(super) id: u64,
+    /// Tick at which the write was requested.
+    pub(super) requested_at: u64,
     /// raft-rs's number of the newest `Ready` that the write covers.
     pub(super) ready: Option<u64>,
     /// Commit index that becomes durable with the write.
@@ -64,6 +66,11 @@ impl PendingWrites {
         let write = self.queue.pop_front()?;
         self.durable_commit = self.durable_commit.max(write.commit);
         Some(write)
+    }
+
+    /// Returns the tick at which the oldest pending write was requested.
+    pub(super) fn find_oldest_tick(&self) -> Option<u64> {
+        self.queue.front().map(|write| write.requested_at)
     }
 
     /// Returns whether a new term or vote is not durable yet.

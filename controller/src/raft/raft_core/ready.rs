@@ -9,6 +9,11 @@ use crate::raft::state_machine::StateMachine;
 use crate::raft::storage::{Batch, LogPosition, Store, encode_entry};
 use wharf_cluster::planted_bugs::{self, Bug};
 
+/// Number of ticks after which a write counts as slow.
+const SLOW_WRITE_TICKS: u64 = 2;
+/// Number of election timeouts after which a write counts as hung, so that its replica appears unreachable.
+const HUNG_WRITE_TIMEOUTS: u64 = 10;
+
 impl<S: StateMachine, D: Store> RaftCore<S, D> {
     /// Processes all inputs since the last call: applies committed entries, replies to their proposers, and
     /// returns the actions for the driver. The driver calls it again soon if [`RaftCore::has_backlog`]
@@ -57,7 +62,8 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
         }
         let ready_number = ready.number();
         let committed = ready.take_committed_entries();
-        let (immediate, deferred) = (ready.take_messages(), ready.take_persisted_messages());
+        let (mut immediate, deferred) = (ready.take_messages(), ready.take_persisted_messages());
+        immediate.extend(self.create_sign_of_life(&deferred));
         let write = self.stage_changes(&mut ready);
         self.raw.advance_append_async(ready);
         match write {
@@ -81,6 +87,20 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
         }
         self.send_when_durable(deferred);
         self.apply_queue.extend(committed);
+    }
+
+    /// Returns a sign of life if the response to a heartbeat waits for a slow disk. Without one, a healthy leader would step
+    /// down. It is a copy of the response with `reject` set, and confirms neither an entry nor a read.
+    fn create_sign_of_life(&self, deferred: &[Message]) -> Option<Message> {
+        let waited = self.now - self.pending_writes.find_oldest_tick()?;
+        let is_slow =
+            (SLOW_WRITE_TICKS..HUNG_WRITE_TIMEOUTS * self.config.election_ticks as u64).contains(&waited);
+        let response =
+            deferred.iter().rfind(|message| message.get_msg_type() == MessageType::MsgHeartbeatResponse);
+        let mut sign = response.filter(|_| is_slow)?.clone();
+        sign.reject = true;
+        sign.context.clear();
+        Some(sign)
     }
 
     /// Updates the log in memory and returns the changes to write, if there are any.
@@ -123,7 +143,7 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
     }
 
     pub(super) fn push_write(&mut self, write: PendingWrite, batch: Batch) {
-        let id = self.pending_writes.push(write);
+        let id = self.pending_writes.push(PendingWrite { requested_at: self.now, ..write });
         self.effects.writes.push(Write { id, batch });
     }
 

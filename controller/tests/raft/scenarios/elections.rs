@@ -256,3 +256,18 @@ fn a_replica_that_receives_nothing_is_not_active() {
         assert!(!sim.status(1).peers[&3].active);
     }
 }
+
+#[test]
+fn a_leader_stays_while_the_disks_of_its_followers_are_slow_but_not_if_they_hang() {
+    let mut sim = Sim::with_voters(3);
+    let command = sim.propose(1);
+    sim.persist_all(1);
+    for (ticks, leader) in [(60, Some(1)), (70, None)] {
+        for _ in 0..ticks {
+            (1..=3).for_each(|id| sim.tick(id));
+            sim.deliver_all();
+        }
+        assert_eq!(sim.leader(), leader);
+        assert!(!is_acknowledged(&sim, &command));
+    }
+}
