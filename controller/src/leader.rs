@@ -58,7 +58,7 @@ pub(crate) async fn run(core: Arc<Core>, stop: CancellationToken) {
         loops.spawn(crate::csi::run(core.clone(), sessions.clone()));
         loops.spawn(crate::image_updates::run(core.clone(), sessions.clone()));
         loops.spawn(crate::login::cleanup::run(core.clone()));
-        loops.spawn(members::run(core.clone()));
+        loops.spawn(members::run(core.clone(), current.term));
         loops.spawn(crate::notify::run(core.clone()));
         loops.spawn(orchestrate::run(core.clone()));
         loops.spawn(crate::problems::run(core.clone(), sessions.clone()));

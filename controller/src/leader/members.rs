@@ -1,6 +1,6 @@
 //! Keeps the members of the Raft group equal to the table of controllers, which is part of the replicated state:
 //! * a controller in the table that is no member becomes a learner;
-//! * a learner that has caught up and is to vote becomes a voter;
+//! * a learner that has caught up and is to vote gets the key for secrets, and becomes a voter;
 //! * a voter that is not to vote becomes a learner;
 //! * a member that is not in the table is removed.
 //!
@@ -11,7 +11,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use super::LoopResult;
+use super::{LoopResult, vault};
 use crate::{
     core::Core,
     leader::decide::membership::{GroupChange, find_common_level, matches_table, next_change},
@@ -23,7 +23,7 @@ use wharf_cluster::{command::Command, event::Event, ids::ControllerId, level::Le
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Runs until this controller is no longer the leader, or stops.
-pub(super) async fn run(core: Arc<Core>) -> LoopResult {
+pub(super) async fn run(core: Arc<Core>, term: u64) -> LoopResult {
     let mut changes = core.published.subscribe_to(concerns_controllers);
     let mut raft_status = core.raft.status();
     loop {
@@ -38,7 +38,7 @@ pub(super) async fn run(core: Arc<Core>) -> LoopResult {
             (next_change(&state, &status), is_pending || state.level() < core.max_feature_level)
         };
         if let Some(change) = next_change {
-            apply_change(&core, change).await?;
+            apply_change(&core, term, change).await?;
             tokio::time::sleep(RETRY_INTERVAL).await;
             continue;
         }
@@ -57,11 +57,13 @@ fn concerns_controllers(event: &Event) -> bool {
     matches!(event, Event::ControllerRecorded { .. } | Event::ControllerRemoved { .. })
 }
 
-async fn apply_change(core: &Core, change: GroupChange) -> LoopResult {
+async fn apply_change(core: &Core, term: u64, change: GroupChange) -> LoopResult {
     let result = match &change {
         GroupChange::Add(controller) => {
             core.raft.add_learner(controller.id.0, controller.address.clone().into()).await
         }
+        // A majority of voters must be able to read the secrets without this leader.
+        GroupChange::Promote(id) if !vault::prepare_voter(core, term, *id).await => return Ok(()),
         GroupChange::Promote(id) => core.raft.promote(id.0).await,
         GroupChange::Demote(id) => core.raft.demote(id.0).await,
         GroupChange::Remove(id) => core.raft.remove(id.0).await,

@@ -38,6 +38,14 @@ pub(super) async fn run(core: Arc<Core>, term: u64) -> LoopResult {
     }
 }
 
+/// Sends the key to a learner. Returns whether it may vote: it has the key, or this leader has none to give.
+pub(super) async fn prepare_voter(core: &Core, term: u64, learner: ControllerId) -> bool {
+    let state = core.published.state();
+    let id = state.cluster().map_or("", |info| &info.vault);
+    let Some(key) = core.vault.key().filter(|key| id.is_empty() || key.id() == id) else { return true };
+    exchange_key(core, learner, Some((&key, term))).await.is_ok_and(|theirs| theirs == Some(key))
+}
+
 enum DistributionError {
     /// A command was not committed, so the loop ends.
     Write(crate::propose::WriteError),

@@ -95,10 +95,8 @@ fn a_backup_restores_the_cluster_after_all_controllers_are_lost() {
         || cluster.controllers(),
         |all| all.iter().filter(|controller| controller.role != "learner").count() == 2,
     );
-    assert_eq!(vault_key(&cluster, "c2"), Some(key.clone()), "the restored controller has another key");
-    wait_for("the new controller has the key", 60, || {
-        vault_key(&cluster, "c1").filter(|stored| *stored == key)
-    });
+    assert_eq!(vault_key(&cluster, "c1"), Some(key.clone()), "a controller votes without the key");
+    assert_eq!(vault_key(&cluster, "c2"), Some(key), "the restored controller has another key");
 }
 
 #[test]
