@@ -279,7 +279,8 @@ fn a_command_in_another_task_runs_once_outlives_the_agent_and_leaves_that_task_a
         assert_eq!(agent.wait_for_state(2, TaskState::Failed).await.exit.unwrap().code, 3);
         assert_eq!(agent.output(2), ["given own"]);
         agent.wait_for_state(3, TaskState::Shutdown).await;
-        agent.exec(1, "while ps | grep -q '[s]leep 999'; do sleep 0.05; done").await;
+        let wait_for_child = "while ps | grep -q '[s]leep 999'; do sleep 0.05; done; echo gone";
+        assert_eq!(agent.exec(1, wait_for_child).await, "gone\n");
         assert!(is_alive(web_pid));
         agent.remove_all(&node).await;
     });

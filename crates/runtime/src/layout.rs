@@ -28,6 +28,8 @@ pub(crate) const STARTED: &str = "started.json";
 pub(crate) const EXIT: &str = "exit.json";
 /// Request to stop the container, see [`StopRecord`].
 pub(crate) const STOP: &str = "stop.json";
+/// Empty file that exists from before the signal to stop. [`STOP`] is written after it, when the program may have ended.
+pub(crate) const STOPPING: &str = "stopping";
 /// Reason why the container could not be created, or not removed completely after its exit.
 pub(crate) const ERROR: &str = "error";
 /// File that is locked while CRIU saves the container. CRIU inherits the lock, so it outlives the agent.

@@ -12,7 +12,7 @@ use wharf_files::Durability;
 
 use super::{Inner, Shims, io_error};
 use crate::api::{ContainerRuntime, Exit, RuntimeError, StopRequest, StopSignal};
-use crate::layout::{self, STOP, StopRecord, to_nanos};
+use crate::layout::{self, STOP, STOPPING, StopRecord, to_nanos};
 
 /// Result of a request to stop a container.
 struct Stopping {
@@ -69,6 +69,8 @@ impl Shims {
             StopSignal::Chosen(_) => known.as_ref().is_none_or(|known| known.signal != number),
         };
         let is_shim_hung = if is_new {
+            // A full disk must not prevent the signal. Writing the record reports it.
+            let _ = std::fs::File::create(self.inner.dir(id)?.join(STOPPING));
             !self.send_signal(id, number).await?
         } else {
             matches!(self.probe(id).await, Err(RuntimeError::Hung(_)))

@@ -12,7 +12,7 @@ use nix::unistd::{Pid, pipe2};
 
 use super::exec;
 use super::process::{fork_child, install_stdio, read_text, wait_for};
-use crate::layout::{CONFIG, RUNTIME_PID, STOP};
+use crate::layout::{CONFIG, RUNTIME_PID, STOPPING};
 
 /// Starts the command in the container with the bundle `container`, and returns its pid. The command becomes a child of the
 /// shim.
@@ -44,7 +44,7 @@ pub(super) fn start(container: &Path, stdio: &[OwnedFd; 3]) -> Result<i32> {
 /// Kills the processes that a stopped command has left in its container. Those of a command that has ended by itself stay,
 /// as after `docker exec`.
 pub(super) fn kill_rest_if_stopped(pid: i32) {
-    if Path::new(STOP).exists() {
+    if Path::new(STOPPING).exists() {
         // The command led a process group. This fails if no process is left in it.
         let _ = killpg(Pid::from_raw(pid), Signal::SIGKILL);
     }
