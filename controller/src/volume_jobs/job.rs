@@ -20,14 +20,14 @@ use wharf_cluster::{
     backup::{BackupCommand, CommandTime, find_commands, find_service_without_task},
     command::Command,
     ids::{NodeId, ServiceId},
-    model::NodeState,
+    model::{NodeState, TaskState},
     state::State,
 };
 use wharf_proto::v1::{RunCommand, SavedCopy, VolumeJobProgress, volume_step::Step};
 
 /// Largest number of tasks that a note names.
 const MAX_NAMED_TASKS: usize = 5;
-/// Time for stopped services to run again, so that the commands after a copy can run in them.
+/// Time for services to start, so that the commands before and after a copy can run in them.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(120);
 
 type Client = mpsc::UnboundedSender<Result<VolumeJobProgress, Status>>;
@@ -179,8 +179,27 @@ impl Job {
         })
     }
 
+    /// Waits for tasks that have a command to run but are not healthy yet. The first backup is due as soon as they start.
+    async fn wait_for_starting_tasks(&self, volumes: &[&JobVolume]) {
+        let check = |state: &State| {
+            let is_starting = volumes.iter().any(|volume| {
+                find_service_without_task(state, &volume.name).is_some()
+                    && state
+                        .tasks_using_volume(&volume.name)
+                        .any(|task| task.status.state == TaskState::Starting)
+            });
+            (!is_starting).then_some(Ok(()))
+        };
+        if check(&self.core.published.state()).is_none() {
+            self.send_note("waiting for a task that is starting".to_owned());
+            // The caller reports a task that still does not run.
+            let _ = tokio::time::timeout(RESTART_TIMEOUT, wait_for_state(&self.core, check)).await;
+        }
+    }
+
     /// Runs the commands that the services of the volumes want before a copy, once for each task.
     pub(super) async fn run_commands_before(&self, volumes: &[&JobVolume]) -> Result<()> {
+        self.wait_for_starting_tasks(volumes).await;
         let state = self.core.published.state();
         let (mut services, mut tasks) = (BTreeSet::new(), BTreeSet::new());
         for &volume in volumes {

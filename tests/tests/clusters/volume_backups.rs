@@ -8,7 +8,7 @@ use std::{
     process::{Command, Stdio},
     time::Duration,
 };
-use wharf_tests::{Cluster, Options, import_busybox, wait_for, wait_until};
+use wharf_tests::{Cluster, Options, Process, import_busybox, wait_for, wait_until};
 
 const PASSWORD: &str = "correct horse\n";
 
@@ -136,6 +136,26 @@ fn a_snapshot_of_a_stack_has_one_moment_and_can_be_restored() {
     cluster.start_agent(0);
     wait_for_writes();
     check_order_of_commands(&cluster);
+    check_starting_task(&cluster);
+}
+
+/// Checks that the command before a copy waits until its task is healthy.
+fn check_starting_task(cluster: &Cluster) {
+    let check = "    healthcheck: {test: 'test -e /first/healthy', start_period: 10m, start_interval: 200ms}\n    labels:";
+    let stack = create_stack(&import_busybox(cluster, "1"), "wharf.backup.before: 'true'", "");
+    let file = cluster.write_file("starting.yaml", &stack.replace("    labels:", check));
+    cluster.run_ok(&["apply", "--yes", "--detach", "-f", &file]);
+    wait_until(
+        "the task starts",
+        60,
+        || cluster.all_tasks("shop/db"),
+        |tasks| tasks.iter().any(|task| task.state == "starting"),
+    );
+    let command = cluster.client_command(&["volume", "snapshot", "shop_first", "--name", "awaited"]);
+    let snapshot = Process::spawn(command, Path::new(&cluster.path("snapshot.log")));
+    wait_until("the job waits", 60, || snapshot.output(), |output| output.contains("is starting"));
+    fs::write(find_volume(cluster, "shop_first").join("_data/healthy"), "").expect("write a file");
+    wait_until("the snapshot is made", 60, || snapshot.output(), |output| output.contains("awaited"));
 }
 
 /// Checks that a job begins only after the commands of the previous one, also if that has failed.
