@@ -41,6 +41,8 @@ fn start(cluster: &Cluster, program: &str, args: &[&str]) -> Process {
         .client_host()
         .command(find_route_tool(&format!("pebble/usr/bin/{program}")).to_str().unwrap());
     command.args(args).env("PEBBLE_VA_NOSLEEP", "1").env("PEBBLE_AUTHZREUSE", "0");
+    // The library tries three nonces. At the default of 5 %, a request fails in one of a few hundred tests.
+    command.env("PEBBLE_WFE_NONCEREJECT", "1");
     Process::spawn(command, Path::new(&cluster.path(&format!("{program}.log"))))
 }
 
