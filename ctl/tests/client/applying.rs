@@ -2,7 +2,7 @@
 //! whose responses are in `script`. The first argument of `expect_failure` is the expected exit code. The objects of the
 //! cluster are created by `service(name, running tasks, desired tasks)` and `task(name, id, state, message)`.
 
-use crate::support::{Cluster, Objects, node, plan, service, task};
+use crate::support::{Cluster, Objects, SHORT_TIMEOUT, node, plan, service, task};
 use tokio::sync::watch;
 use tonic::Status;
 use wharf_proto::v1::{
@@ -142,8 +142,9 @@ fn a_timeout_is_reported_with_the_reasons() {
         let waiting = task("shop/web.1", "t1", "pending", "3 of 3 nodes: not enough memory");
         objects.send_replace(vec![service("shop/web", 0, 1), waiting]);
     });
-    let outcome = cluster.run(&["apply", "--yes", "-f", "stack.yaml", "--timeout", "1s"]);
-    outcome.expect_failure(1, &["after 1s", "shop/web.1 is pending: 3 of 3 nodes: not enough memory"]);
+    let outcome = cluster.run(&["apply", "--yes", "-f", "stack.yaml", "--timeout", SHORT_TIMEOUT]);
+    let waited = format!("after {SHORT_TIMEOUT}");
+    outcome.expect_failure(1, &[waited.as_str(), "shop/web.1 is pending: 3 of 3 nodes: not enough memory"]);
 }
 
 #[test]
@@ -200,7 +201,7 @@ fn scaling_down_waits_until_the_surplus_tasks_have_stopped() {
     cluster.script.on_next_write(move |objects| {
         objects.send_replace(vec![service("shop/web", 1, 1), stopping.clone()]);
     });
-    cluster.run(&["scale", "web=1", "--timeout", "1s"]).expect_failure(1, &["not all tasks run"]);
+    cluster.run(&["scale", "web=1", "--timeout", SHORT_TIMEOUT]).expect_failure(1, &["not all tasks run"]);
     cluster.script.on_next_write(|objects| {
         objects.send_replace(vec![service("shop/web", 1, 1)]);
     });
@@ -227,7 +228,7 @@ fn rm_waits_until_all_services_are_removed() {
         objects.send_replace(vec![removing()]);
     });
     cluster
-        .run(&["rm", "shop", "--yes", "--timeout", "1s"])
+        .run(&["rm", "shop", "--yes", "--timeout", SHORT_TIMEOUT])
         .expect_failure(1, &["stack shop is not removed yet", "shop/web"]);
 }
 
@@ -264,7 +265,7 @@ fn drain_waits_until_the_node_is_empty() {
         objects.send_replace(vec![task("shop/web.1", "t1", "running", "")]);
     });
     cluster
-        .run(&["node", "drain", "a1", "--timeout", "1s"])
+        .run(&["node", "drain", "a1", "--timeout", SHORT_TIMEOUT])
         .expect_failure(1, &["draining a1: 1 task left\n", "1 task is still on a1"]);
     cluster.script.on_next_write(play_states(vec![vec![task("shop/web.1", "t1", "shutdown", "")]]));
     let outcome = cluster.run(&["node", "drain", "a1", "--timeout", "20s"]);

@@ -1,7 +1,7 @@
 //! `wharf context`, and the selection of a context. Clusters consist of fake controllers, whose objects a test sets in
 //! `script`. The first argument of `expect_failure` is the expected exit code.
 
-use crate::support::{Cluster, controller_at, node};
+use crate::support::{Cluster, SHORT_TIMEOUT, controller_at, node};
 use std::{fs, net::Ipv4Addr, os::unix::fs::PermissionsExt, time::Duration};
 use tokio::net::TcpSocket;
 
@@ -66,7 +66,7 @@ fn contexts_are_added_used_changed_and_removed() {
     socket.bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
     let refusing = socket.local_addr().unwrap().to_string();
     mine.run(&["context", "set", "home", "--addresses", &refusing]).expect_success();
-    mine.run(&["get", "nodes", "--timeout", "200ms"]).expect_failure(3, &[&refusing]);
+    mine.run(&["get", "nodes", "--timeout", SHORT_TIMEOUT]).expect_failure(3, &[&refusing]);
     mine.run(&["get", "nodes", "--context", "work"]).expect_failure(4, &["work"]);
     mine.run(&["context", "rm", "home", "--yes"]).expect_success();
     assert!(!stored.exists());

@@ -80,13 +80,10 @@ fn tasks_that_have_passed_a_health_check_are_not_monitored() {
     // The health check is in the image: only then is a task `starting` while its program runs.
     let cluster = start_cluster();
     cluster.script.on_next_write(|objects| {
-        let objects = objects.clone();
-        tokio::spawn(async move {
-            objects.send_replace(vec![monitored(0, 60_000, |_| {}), attempt(1, "starting")]);
-            tokio::time::sleep(Duration::from_millis(500)).await;
-            objects.send_replace(vec![monitored(1, 60_000, |_| {}), attempt(1, "running")]);
-        });
+        objects.send_replace(vec![monitored(0, 60_000, |_| {}), attempt(1, "starting")]);
     });
+    *cluster.script.after_task_list.lock().unwrap() =
+        Some(vec![monitored(1, 60_000, |_| {}), attempt(1, "running")]);
     apply(&cluster);
 }
 
@@ -100,13 +97,10 @@ fn tasks_that_were_starting_for_their_hooks_are_monitored() {
     };
     let cluster = start_cluster();
     cluster.script.on_next_write(move |objects| {
-        let objects = objects.clone();
-        tokio::spawn(async move {
-            objects.send_replace(vec![monitored(0, 3_000, add_hook), attempt(1, "starting")]);
-            tokio::time::sleep(Duration::from_millis(500)).await;
-            objects.send_replace(vec![monitored(1, 3_000, add_hook), attempt(1, "running")]);
-        });
+        objects.send_replace(vec![monitored(0, 3_000, add_hook), attempt(1, "starting")]);
     });
+    *cluster.script.after_task_list.lock().unwrap() =
+        Some(vec![monitored(1, 3_000, add_hook), attempt(1, "running")]);
     let started = Instant::now();
     cluster.run(&["apply", "--yes", "-f", "stack.yaml", "--timeout", "20s"]).expect_success();
     assert!(started.elapsed() >= Duration::from_secs(3), "{:?}", started.elapsed());

@@ -7,5 +7,5 @@ mod service;
 
 pub(crate) use cluster::Cluster;
 pub(crate) use objects::{controller, controller_at, event, network, node, plan, service, stack, task};
-pub(crate) use run::{command, run_in};
+pub(crate) use run::{SHORT_TIMEOUT, command, run_in};
 pub(crate) use service::{Objects, Script};

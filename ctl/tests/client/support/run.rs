@@ -7,6 +7,10 @@ use std::{
     process::{Child, ChildStderr, ChildStdout, Command, ExitStatus, Stdio},
 };
 
+/// Value of `--timeout` for commands that are meant to time out. It also limits each call, so it must be enough for a
+/// connection and an answer on a busy machine.
+pub(crate) const SHORT_TIMEOUT: &str = "4s";
+
 /// Result of a completed run.
 #[derive(Debug)]
 pub(crate) struct Outcome {
@@ -27,8 +31,11 @@ impl Outcome {
     #[track_caller]
     pub(crate) fn expect_failure(&self, code: i32, words: &[&str]) {
         assert_eq!(self.code, code, "{self:#?}");
+        // The notice about retries has their cause too, but the final error must name it.
+        let error: String =
+            self.err.split_inclusive('\n').filter(|line| !line.starts_with("retrying for ")).collect();
         for word in words {
-            assert!(self.err.contains(word), "\"{word}\" is missing: {self:#?}");
+            assert!(error.contains(word), "\"{word}\" is missing: {self:#?}");
         }
     }
 }

@@ -49,6 +49,8 @@ pub(crate) struct Script {
     pub(crate) log_requests: Mutex<Vec<LogsRequest>>,
     /// Change of the objects after the next successful write.
     pub(crate) on_write: Mutex<Option<OnWrite>>,
+    /// Objects that replace the current ones once a watch has listed the tasks, so that its client sees both states.
+    pub(crate) after_task_list: Mutex<Option<Objects>>,
     /// While this is set, writes are received but get no response.
     pub(crate) withholds_responses: watch::Sender<bool>,
     /// Lines of each log stream. The last stream ends normally, and the previous ones break.
@@ -71,6 +73,7 @@ impl Script {
             applied: Mutex::default(),
             log_requests: Mutex::default(),
             on_write: Mutex::default(),
+            after_task_list: Mutex::default(),
             withholds_responses: watch::Sender::default(),
             logs: Mutex::default(),
             logs_of: Mutex::default(),
@@ -166,16 +169,21 @@ fn select_objects(all: &Objects, request: &GetRequest) -> BTreeMap<String, Objec
 
 /// Sends the selected objects and then every change, like a controller. Ends when the client has disconnected.
 async fn send_updates(
-    mut objects: watch::Receiver<Objects>,
+    script: Arc<Script>,
     request: GetRequest,
     client: mpsc::Sender<Result<WatchResponse, Status>>,
 ) -> Option<()> {
     let response = |change: Change, object| Ok(WatchResponse { change: change.into(), object, index: 1 });
+    let mut objects = script.objects.subscribe();
     let mut sent = select_objects(&objects.borrow_and_update(), &request);
     for object in sent.values() {
         client.send(response(Change::Added, Some(object.clone()))).await.ok()?;
     }
     client.send(response(Change::Bookmark, None)).await.ok()?;
+    let next = script.after_task_list.lock().unwrap().take_if(|_| request.kind() == Kind::Task);
+    if let Some(next) = next {
+        script.set_objects(next);
+    }
     loop {
         tokio::select! {
             changed = objects.changed() => changed.ok()?,
@@ -400,7 +408,7 @@ impl ControlApi for FakeControl {
 
     async fn watch(&self, request: Request<GetRequest>) -> Reply<Self::WatchStream> {
         let (client, stream) = mpsc::channel(16);
-        tokio::spawn(send_updates(self.0.objects.subscribe(), request.into_inner(), client));
+        tokio::spawn(send_updates(self.0.clone(), request.into_inner(), client));
         Ok(Response::new(Box::pin(ReceiverStream::new(stream))))
     }
 
