@@ -7,6 +7,9 @@ use wharf_runtime::api::{ContainerRuntime, EXEC_OUTPUT_LIMIT, ExecSpec, RuntimeE
 use wharf_runtime::spec::{Resources, User};
 
 const EXEC_TIMEOUT: Duration = Duration::from_secs(20);
+/// Timeout of commands that never end. If a busy machine needs ten times as long to start and observe one, the result is
+/// `NodeOverloaded` instead.
+const SHORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 fn shell(script: &str) -> ExecSpec {
     ExecSpec::new(["sh", "-c", script].map(str::to_owned).into())
@@ -70,7 +73,7 @@ async fn a_command_that_times_out_is_killed_with_its_children() {
         let begin = Instant::now();
         // The numbers of seconds identify the processes in the output of `ps`.
         let command = shell("echo started; sleep 333 & (sleep 334 &) ; sleep 335");
-        let done = with_timeout(node.shims.exec("box", command, Duration::from_millis(300))).await.unwrap();
+        let done = with_timeout(node.shims.exec("box", command, SHORT_TIMEOUT)).await.unwrap();
         assert!(done.code.is_none() && begin.elapsed() < common::DEADLINE, "{runtime}: {done:?}");
         assert_eq!(done.output, b"started\n");
         let left =
@@ -158,7 +161,7 @@ async fn the_first_process_inherits_no_killed_child_of_a_check_that_times_out() 
         // Health checks are read-only commands. With `true`, the shell stays the parent of `sleep`, and the check has a
         // child process to kill.
         let check = ExecSpec { is_read_only: true, ..shell("sleep 337; true") };
-        let done = with_timeout(node.shims.exec("db", check, Duration::from_millis(300))).await.unwrap();
+        let done = with_timeout(node.shims.exec("db", check, SHORT_TIMEOUT)).await.unwrap();
         assert_eq!(done.code, None, "{runtime}: {done:?}");
         // This child process is inherited by the first process.
         with_timeout(node.shims.exec("db", shell("(sleep 0.1 &)"), EXEC_TIMEOUT)).await.unwrap();

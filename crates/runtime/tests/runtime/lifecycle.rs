@@ -112,11 +112,12 @@ async fn a_stopping_container_gets_one_signal_and_one_grace_period() {
     node.start(&node.script("deaf", script)).await.unwrap();
     node.wait_for_output("deaf", "ready").await;
     let chosen = StopSignal::Chosen(libc::SIGINT);
-    for signal in [StopSignal::Own(libc::SIGTERM), chosen, chosen] {
+    for (signal, name) in [(StopSignal::Own(libc::SIGTERM), "TERM"), (chosen, "INT"), (chosen, "INT")] {
         let stop = node.shims.stop("deaf", signal, Duration::from_secs(1000));
         tokio::time::timeout(Duration::from_millis(300), stop).await.unwrap_err();
+        // A shell with several pending signals runs their traps in the order of their numbers.
+        node.wait_for_output("deaf", name).await;
     }
-    node.wait_for_output("deaf", "INT").await;
     let own = StopSignal::Own(libc::SIGTERM);
     let exit = with_timeout(node.shims.stop("deaf", own, Duration::from_millis(100))).await.unwrap();
     assert_eq!(exit.code, 137);
@@ -247,15 +248,19 @@ async fn the_container_of_a_killed_shim_is_killed() {
         let found = node.start(&node.script("found", "sleep 1000")).await.unwrap();
         let shims = node.shims.clone();
         let waiter = tokio::spawn(async move { shims.wait("waited").await });
+        let mut killed = Vec::new();
         for id in ["waited", "found"] {
             // The command line of a shim contains this path.
             let path = node.dir.path().join("run").join(id);
             for pid in common::find_processes_with(path.to_str().unwrap()) {
                 nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::SIGKILL).unwrap();
+                killed.push(pid);
             }
         }
         let exit = with_timeout(waiter).await.unwrap().unwrap();
         assert!(exit.lost && !is_alive(waited.pid), "{runtime}: {exit:?}");
+        // Until a killed shim has exited, its socket is open, and its container counts as running.
+        wait_until("the exit of the shims", || !killed.iter().copied().any(is_alive)).await;
         node.restart_agent();
         let listed = node.shims.list().await.unwrap();
         let lost = |id: &str| {
