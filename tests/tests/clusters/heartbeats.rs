@@ -185,7 +185,11 @@ fn an_agent_with_interruptions_keeps_its_containers() {
         signal_agent(&cluster, 0, Signal::SIGSTOP);
         sleep(NODE_TIMEOUT / 2);
         signal_agent(&cluster, 0, Signal::SIGCONT);
-        sleep(HEARTBEAT_INTERVAL / 3);
+        let continued = Instant::now();
+        // If the agent did not run in between, two interruptions would add up to the timeout of its node.
+        let list_processes = || cluster.run(&["top", &before[0].name]);
+        wait_until("the agent answers", 30, list_processes, |output| output.status.success());
+        sleep((HEARTBEAT_INTERVAL / 3).saturating_sub(continued.elapsed()));
         for task in &before {
             assert!(task.pid.is_some_and(is_running), "a healthy container was stopped: {task:?}");
         }

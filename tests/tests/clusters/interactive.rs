@@ -467,7 +467,7 @@ fn a_client_can_detach_and_attach_again() {
     // Ctrl+P and Ctrl+Q detach the client.
     first.send_keys(b"\x10\x11");
     assert_eq!(first.wait_for_exit(), 0, "{}", first.screen());
-    assert!(first.screen().contains("wharf attach run/shell.1"), "{}", first.screen());
+    first.wait_for_text("wharf attach run/shell.1");
     let mut second = start(&["attach", "run/shell"]);
     second.send_keys(b"\r");
     second.wait_for_text("# ");

@@ -236,7 +236,8 @@ fn a_running_task_can_be_connected_and_disconnected() {
         cluster.run_ok(&["network", "connect", "--alias", "front-door", "shop_back", "shop/web.1"]);
     assert!(response.starts_with("task shop/web.1 connected to network shop_back: 10."), "{response}");
     let db = wait_for("the address of db", 10, || cluster.resolve_name("shop/web.1", "db").pop_first());
-    assert!(cluster.fetch_from_task("shop/web.1", &db).is_some_and(|response| response.starts_with("db-")));
+    // The node of `db` may learn of the connection later, and WireGuard repeats a handshake only after 5 s.
+    assert!(wait_for("a response", 30, || cluster.fetch_from_task("shop/web.1", &db)).starts_with("db-"));
     // Only the connected task is in the network, with its service's name and its alias.
     for name in ["web", "front-door"] {
         let web = wait_for(name, 10, || cluster.resolve_name("shop/db.1", name).pop_first());
@@ -279,7 +280,8 @@ fn a_running_task_can_be_connected_and_disconnected() {
         || cluster.fetch_from_task("shop/web.1", &db),
         Option::is_none,
     );
-    assert_eq!(cluster.resolve_name("shop/web.1", "db").pop_first(), None);
+    // The node changes its names after the addresses and the packet filter.
+    wait_until("the name is gone", 10, || cluster.resolve_name("shop/web.1", "db"), BTreeSet::is_empty);
     let (code, error) = cluster.run_err(&["network", "connect", "shop_back", "shop/web"]);
     assert!(code == 2 && error.contains("several tasks"), "{error}");
 }

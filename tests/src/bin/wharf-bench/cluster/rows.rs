@@ -16,7 +16,9 @@ use super::{
     node::Incident,
     nodes::{FIRST_ADDRESS, start_nodes},
 };
-use crate::{connection::request_id, node::kib, report::Spread, usage::cpu_time};
+use crate::{
+    connection::request_id, controllers::retry_until_ok, node::kib, report::Spread, usage::cpu_time,
+};
 
 /// Number of times that each read is made.
 const READS: usize = 3;
@@ -187,8 +189,11 @@ impl Bench<'_> {
                     service,
                     ..RemoveServiceRequest::default()
                 };
-                let mut client = client.clone();
-                async move { client.remove_service(request).await }
+                let client = client.clone();
+                // An election fails the request. Its id lets it take effect only once.
+                retry_until_ok("the removal of a service", async move || {
+                    client.clone().remove_service(request.clone()).await.context("the request has failed")
+                })
             });
             try_join_all(removals).await?;
             wait_until(|| self.counters.running.load(Relaxed) <= running).await;
