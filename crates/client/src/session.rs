@@ -1,6 +1,7 @@
 //! Interactions with tasks and nodes, such as commands in containers. Each is a stream of frames in both directions.
 
 use crate::{Api, Client, Result};
+use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
@@ -54,15 +55,24 @@ impl Client {
     /// # Errors
     /// As [`Client::call`].
     pub async fn open_session(&self, interaction: Interaction, queue: usize) -> Result<Session> {
+        let is_unanswered = &AtomicBool::new(false);
         let start = |mut api: Api| {
             let (sender, queue) = mpsc::channel(queue.max(1));
             // The queue is empty and its receiver exists, so this does not fail.
             let _ = sender.try_send(client_frame::Frame::Begin(interaction.clone()).into());
             async move {
-                let response = api.interact(ReceiverStream::new(queue)).await?;
-                Ok(response.map(|frames| Session { sender, frames: Frames(frames) }))
+                is_unanswered.store(true, Ordering::Relaxed);
+                let response = api.interact(ReceiverStream::new(queue)).await;
+                is_unanswered.store(false, Ordering::Relaxed);
+                Ok(response?.map(|frames| Session { sender, frames: Frames(frames) }))
             }
         };
-        self.call(start).await
+        self.call(start).await.map_err(|mut error| {
+            // A controller waits longer for a task to start than the usual timeout allows.
+            if is_unanswered.load(Ordering::Relaxed) {
+                error.message += "; it may be waiting for the task to start, see: wharf get tasks";
+            }
+            error
+        })
     }
 }

@@ -91,6 +91,14 @@ fn invalid_input_gives_clear_errors() {
     let described = cluster.run_ok(&["describe", "service", "nowhere/main"]);
     assert!(described.contains("node.labels.disk==ssd"), "{described}");
 
+    // A command waits for a task whose dependency never starts.
+    let dependency = format!(
+        "    depends_on: [db]\n  db: {{image: {image}, deploy: {{placement: {{constraints: [node.labels.disk==ssd]}}}}}}\n"
+    );
+    apply(&stack_with_one_task("blocked", &image, &dependency));
+    wait_for_message(&cluster, "blocked/main", &["waiting for db"]);
+    cluster.expect_refusal("--timeout 4s exec blocked/main true", "waiting for the task to start");
+
     // The program does not exist. Without `init`, the container cannot start. Otherwise `init` would start,
     // and only `init` would notice the error.
     apply(
