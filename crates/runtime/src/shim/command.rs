@@ -12,7 +12,7 @@ use nix::unistd::{Pid, pipe2};
 
 use super::exec;
 use super::process::{fork_child, install_stdio, read_text, wait_for};
-use crate::layout::{CONFIG, RUNTIME_PID, STOPPING};
+use crate::layout::{CONFIG, RUNTIME_PID, STOP, STOPPING};
 
 /// Starts the command in the container with the bundle `container`, and returns its pid. The command becomes a child of the
 /// shim.
@@ -44,7 +44,8 @@ pub(super) fn start(container: &Path, stdio: &[OwnedFd; 3]) -> Result<i32> {
 /// Kills the processes that a stopped command has left in its container. Those of a command that has ended by itself stay,
 /// as after `docker exec`.
 pub(super) fn kill_rest_if_stopped(pid: i32) {
-    if Path::new(STOPPING).exists() {
+    // Older agents write only the second file.
+    if Path::new(STOPPING).exists() || Path::new(STOP).exists() {
         // The command led a process group. This fails if no process is left in it.
         let _ = killpg(Pid::from_raw(pid), Signal::SIGKILL);
     }
