@@ -43,7 +43,17 @@ pub(super) async fn prepare_voter(core: &Core, term: u64, learner: ControllerId)
     let state = core.published.state();
     let id = state.cluster().map_or("", |info| &info.vault);
     let Some(key) = core.vault.key().filter(|key| id.is_empty() || key.id() == id) else { return true };
-    exchange_key(core, learner, Some((&key, term))).await.is_ok_and(|theirs| theirs == Some(key))
+    let reason = match exchange_key(core, learner, Some((&key, term))).await {
+        Ok(theirs) if theirs == Some(key) => return true,
+        Ok(_) => "it has not accepted the key".to_owned(),
+        Err(status) => status.message().to_owned(),
+    };
+    tracing::warn!(
+        controller = %learner, reason,
+        "a controller cannot vote without the key for secrets, and later ones wait for it; see its log, or remove it"
+    );
+    tokio::time::sleep(RETRY_INTERVAL).await;
+    false
 }
 
 enum DistributionError {
