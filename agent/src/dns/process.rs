@@ -74,7 +74,7 @@ async fn handle_requests(listener: UnixListener, process: Arc<DnsProcess>, null:
         };
         let process = process.clone();
         tokio::spawn(async move {
-            if let Err(error) = process.handle_request(stream).await {
+            if let Err(error) = process.serve_connection(stream).await {
                 tracing::debug!(%error, "cannot handle a request to the DNS server");
             }
         });
@@ -156,27 +156,30 @@ impl HandoverState {
 }
 
 impl DnsProcess {
-    /// Handles one request. The process exits here if it is told to, or if another process has taken over.
-    async fn handle_request(&self, mut stream: tokio::net::UnixStream) -> io::Result<()> {
-        let mut line = String::new();
-        BufReader::new(&mut stream).read_line(&mut line).await?;
-        match serde_json::from_str(&line)? {
-            Request::Update(update) => {
-                self.update(*update).await?;
-                stream.write_all(b"true\n").await
-            }
-            Request::HandOver => {
-                self.sockets.send_to(&stream)?;
-                match stream.read_u8().await {
-                    Ok(_) => self.shut_down().await,
-                    Err(_) => Ok(()),
+    /// Handles the requests of a connection. The process exits here if it is told to, or if another process has taken over.
+    async fn serve_connection(&self, stream: tokio::net::UnixStream) -> io::Result<()> {
+        let mut lines = BufReader::new(stream).lines();
+        while let Some(line) = lines.next_line().await? {
+            let stream = lines.get_mut();
+            match serde_json::from_str(&line)? {
+                Request::Update(update) => {
+                    self.update(*update).await?;
+                    stream.write_all(b"true\n").await?;
+                }
+                Request::HandOver => {
+                    self.sockets.send_to(stream.get_ref())?;
+                    return match stream.read_u8().await {
+                        Ok(_) => self.shut_down().await,
+                        Err(_) => Ok(()),
+                    };
+                }
+                Request::Stop => {
+                    self.handover.lock().await.stop_predecessors();
+                    std::process::exit(0)
                 }
             }
-            Request::Stop => {
-                self.handover.lock().await.stop_predecessors();
-                std::process::exit(0)
-            }
         }
+        Ok(())
     }
 
     /// Answers queries from new data. The first update starts the server loops.

@@ -65,21 +65,39 @@ pub(crate) async fn start<I: AsRef<OsStr>>(
     result.map_err(|_| anyhow!("the process did not start within {} s", TIMEOUT.as_secs()))?.map(|()| child)
 }
 
-/// Sends a request to a process's socket and returns the answer. The request and the answer are each one line of JSON.
+/// Connection to a process's socket. Each request and each answer is one line of JSON.
+#[derive(Debug)]
+pub(crate) struct Connection(BufReader<UnixStream>);
+
+impl Connection {
+    /// Connects without waiting for the process: the kernel accepts or refuses at once.
+    pub(crate) async fn open(socket: &Path) -> io::Result<Self> {
+        Ok(Connection(BufReader::new(UnixStream::connect(socket).await?)))
+    }
+
+    /// Sends a request and returns the answer. If this fails or is cancelled, the connection must be dropped.
+    pub(crate) async fn send<A: DeserializeOwned>(
+        &mut self,
+        request: &(impl Serialize + Sync),
+    ) -> io::Result<A> {
+        let exchange = async {
+            let mut line = serde_json::to_vec(request)?;
+            line.push(b'\n');
+            self.0.write_all(&line).await?;
+            let mut answer = String::new();
+            self.0.read_line(&mut answer).await?;
+            Ok(serde_json::from_str(&answer)?)
+        };
+        timeout(TIMEOUT, exchange).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+    }
+}
+
+/// Sends a single request to a process's socket and returns the answer.
 pub(crate) async fn send_request<A: DeserializeOwned>(
     socket: &Path,
     request: &(impl Serialize + Sync),
 ) -> io::Result<A> {
-    let exchange = async {
-        let mut stream = UnixStream::connect(socket).await?;
-        let mut line = serde_json::to_vec(request)?;
-        line.push(b'\n');
-        stream.write_all(&line).await?;
-        let mut answer = String::new();
-        BufReader::new(stream).read_line(&mut answer).await?;
-        Ok(serde_json::from_str(&answer)?)
-    };
-    timeout(TIMEOUT, exchange).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+    Connection::open(socket).await?.send(request).await
 }
 
 /// Opens `/dev/null` for reading and writing.

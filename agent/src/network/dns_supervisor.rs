@@ -21,7 +21,7 @@ use tracing::level_filters::LevelFilter;
 
 use super::view::{ClusterView, DnsData, ViewChange};
 use crate::error::format_error;
-use crate::host::subprocess::{send_request, start};
+use crate::host::subprocess::{Connection, send_request, start};
 
 /// Name of the directory for the processes' sockets, in the agent's run directory.
 pub(crate) const DIRECTORY: &str = "names";
@@ -33,7 +33,7 @@ const SOCKET: &str = "socket";
 /// same version.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Request<'a> {
-    /// Answer queries from new data. The response is `true`.
+    /// Answer queries from new data. The response is `true`, and further requests may follow.
     Update(Box<DnsUpdate<'a>>),
     /// Send the sockets, and exit when the next byte arrives. If the connection closes before that, the successor has
     /// failed and this process continues.
@@ -88,8 +88,8 @@ pub(crate) struct Supervisor {
 enum ServerState {
     /// No running process is known.
     NotRunning,
-    /// The process is running and has received this data.
-    Running(Arc<DnsData>),
+    /// The process is running and has received this data. The connection stays open, because a new one costs more than an update.
+    Running(Connection, Arc<DnsData>),
     /// The process has been stopped and must not be started again.
     Stopped,
 }
@@ -107,30 +107,26 @@ impl Supervisor {
     pub(crate) async fn update(self: &Arc<Self>) -> Result<()> {
         let mut state = self.state.lock().await;
         let current = self.data.borrow().clone();
-        let previous = match &*state {
+        match &*state {
             ServerState::Stopped => return Ok(()),
-            ServerState::Running(previous) if Arc::ptr_eq(previous, &current) => return Ok(()),
-            ServerState::Running(previous) => Some(previous.clone()),
-            ServerState::NotRunning => None,
-        };
-        // If this function is cancelled, it is unknown what the process has received.
-        *state = ServerState::NotRunning;
-        let is_updated = match previous {
-            Some(previous) => {
-                let socket = self.options.directory.join(SOCKET);
-                send_data(&socket, &current, Some(&*previous)).await.is_ok()
-            }
-            None => false,
-        };
-        if !is_updated {
-            self.start_process(&current).await?;
+            ServerState::Running(_, known) if Arc::ptr_eq(known, &current) => return Ok(()),
+            _ => {}
         }
-        *state = ServerState::Running(current);
+        // If this function is cancelled, it is unknown what the process has received.
+        let previous = std::mem::replace(&mut *state, ServerState::NotRunning);
+        let connection = if let ServerState::Running(mut connection, known) = previous
+            && send_data(&mut connection, &current, Some(&*known)).await.is_ok()
+        {
+            connection
+        } else {
+            self.start_process(&current).await?
+        };
+        *state = ServerState::Running(connection, current);
         Ok(())
     }
 
     /// Starts a process, which replaces a previous one.
-    async fn start_process(self: &Arc<Self>, data: &DnsData) -> Result<()> {
+    async fn start_process(self: &Arc<Self>, data: &DnsData) -> Result<Connection> {
         let DnsServerOptions { program, directory, address, upstream } = &self.options;
         let failed = || directory.display().to_string();
         fs::DirBuilder::new().recursive(true).mode(0o700).create(directory).with_context(failed)?;
@@ -142,8 +138,9 @@ impl Supervisor {
         let socket = directory.join(pid.to_string());
         // The task ends with the process.
         drop(tokio::spawn(supervise(Arc::downgrade(self), child)));
+        let mut connection = Connection::open(&socket).await.with_context(failed)?;
         // With its first data, the process starts to answer queries and tells all previous processes to exit.
-        send_data(&socket, data, None).await.with_context(failed)?;
+        send_data(&mut connection, data, None).await.with_context(failed)?;
         fs::rename(&socket, directory.join(SOCKET)).with_context(failed)?;
         // Delete the sockets that other processes left because their agent stopped while it started them. These processes
         // were told to exit too.
@@ -151,13 +148,13 @@ impl Supervisor {
         for entry in entries.filter(|entry| entry.file_name() != SOCKET) {
             fs::remove_file(entry.path()).with_context(failed)?;
         }
-        Ok(())
+        Ok(connection)
     }
 
     /// Records that no process is running.
     async fn mark_not_running(&self) {
         let mut state = self.state.lock().await;
-        if let ServerState::Running(_) = *state {
+        if let ServerState::Running(..) = *state {
             *state = ServerState::NotRunning;
         }
     }
@@ -195,12 +192,12 @@ fn supervise(supervisor: Weak<Supervisor>, mut child: Child) -> BoxFuture<'stati
 }
 
 /// Sends data to a process, as far as it differs from the data that the process has.
-async fn send_data(socket: &Path, data: &DnsData, known: Option<&DnsData>) -> io::Result<()> {
+async fn send_data(connection: &mut Connection, data: &DnsData, known: Option<&DnsData>) -> io::Result<()> {
     let change = known.and_then(|known| ViewChange::between(&known.view, &data.view));
     let view = change.is_none().then_some(Cow::Borrowed(&data.view));
     let clients = known.is_none_or(|known| !known.has_same_clients(data)).then_some(Cow::Borrowed(data));
     let request = Request::Update(Box::new(DnsUpdate { view, change, clients }));
-    send_request::<bool>(socket, &request).await.map(drop)
+    connection.send::<bool>(&request).await.map(drop)
 }
 
 /// Stops all DNS server processes with a socket in this directory, and deletes the directory.
