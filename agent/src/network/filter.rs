@@ -18,6 +18,7 @@ use nix::sched::{CloneFlags, setns};
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 use tokio::sync::Mutex;
+use tokio::task::spawn_blocking;
 use wharf_cluster::model::Protocol;
 
 use super::NetworkError;
@@ -29,12 +30,15 @@ use super::view::TaskEndpoint;
 pub(super) use listing::Listing;
 pub(super) use nftables::Nftables;
 
+/// Largest transaction that a thread of the runtime commits itself. Heartbeats would wait for a long one.
+const MAX_INLINE_CHANGES: usize = 256;
+
 /// The agent's table, and the rules that it contains.
 #[derive(Debug)]
 pub(super) struct PacketFilter {
     bridge: BridgeConfig,
     nftables: Arc<Nftables>,
-    table: Mutex<Table>,
+    table: Arc<Mutex<Table>>,
     guard_chain: Listing,
     /// Addresses of tasks that may have connections of which the table has no record.
     unrecorded: parking_lot::Mutex<BTreeSet<IpAddr>>,
@@ -70,7 +74,7 @@ impl PacketFilter {
         let filter = PacketFilter {
             bridge,
             nftables,
-            table: Mutex::new(table),
+            table: Arc::new(Mutex::new(table)),
             guard_chain,
             unrecorded: parking_lot::Mutex::default(),
             compared_at: parking_lot::Mutex::default(),
@@ -84,16 +88,24 @@ impl PacketFilter {
         &self,
         current: impl FnOnce() -> Inputs + Send,
     ) -> Result<UdpTargets, NetworkError> {
-        let mut table = self.table.lock().await;
+        let mut table = self.table.clone().lock_owned().await;
         let previous = table.rules.inputs().clone();
         let update = table.rules.update(current());
         table.changed_targets.extend(update.udp_targets);
-        if !table.is_outdated
-            && let Err(error) = self.nftables.commit(&update.changes)
-        {
-            tracing::warn!(%error, "cannot update the packet filter's table: creating it again");
-            table.is_outdated = true;
-        }
+        let (changes, nftables) = (update.changes, self.nftables.clone());
+        let is_small = changes.len() <= MAX_INLINE_CHANGES;
+        // The table stays locked until the transaction has ended, also if this function is cancelled.
+        let commit = move || {
+            if !table.is_outdated
+                && let Err(error) = nftables.commit(&changes)
+            {
+                tracing::warn!(%error, "cannot update the packet filter's table: creating it again");
+                table.is_outdated = true;
+            }
+            table
+        };
+        let failed = |error| NetworkError::Other(format!("cannot update the packet filter: {error}"));
+        let mut table = if is_small { commit() } else { spawn_blocking(commit).await.map_err(failed)? };
         if table.is_outdated {
             self.mark_tasks_unrecorded(&previous);
             self.write_table(&mut table).await?;

@@ -10,7 +10,7 @@ mod needs;
 mod table;
 mod targets;
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;
 mod udp;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -219,7 +219,7 @@ impl Rules {
         if known.is_none() && added.is_empty() {
             return;
         }
-        let before = known.as_ref().map(Targets::find_selection);
+        let before = known.as_ref().map(Targets::list_selections);
         let mut targets = known.unwrap_or_else(|| {
             changes.push(Change::AddChain(chain));
             Targets::new(self.allocate_block())
@@ -232,8 +232,9 @@ impl Rules {
             }
             return;
         }
-        if before != Some(targets.find_selection()) {
-            changes.push(Change::SetRules(chain, targets.find_selection()));
+        let selections = targets.list_selections();
+        if before.as_ref() != Some(&selections) {
+            changes.push(Change::SetRules(chain, selections));
         }
         self.chains.insert(chain, targets);
     }
@@ -276,8 +277,8 @@ impl Rules {
         let (table, mut script) = (&bridge.name, render_table(bridge));
         for (chain, targets) in &self.chains {
             script += &format!("add chain inet {table} {chain}\n");
-            let selection = targets.find_selection().map(|selection| format_rule(chain, selection));
-            for rule in selection.as_deref().into_iter().chain(["drop"]) {
+            let rules = targets.list_selections().into_iter().map(|selection| format_rule(chain, selection));
+            for rule in rules.chain(["drop".to_owned()]) {
                 script += &format!("add rule inet {table} {chain} {rule}\n");
             }
         }

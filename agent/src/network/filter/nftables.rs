@@ -112,10 +112,10 @@ impl Nftables {
             Change::DeleteChain(chain) => {
                 vec![flush(chain), name_chain(libc::NFT_MSG_DELCHAIN, CHAIN_NAME, chain)]
             }
-            Change::SetRules(chain, selection) => {
+            Change::SetRules(chain, selections) => {
                 let drop = vec![encode_immediate(VERDICT_REGISTER, encode_verdict(libc::NF_DROP, None))];
                 let rules =
-                    selection.map(|selection| encode_selection(chain, selection)).into_iter().chain([drop]);
+                    selections.iter().map(|selection| encode_selection(chain, *selection)).chain([drop]);
                 let rules = rules.map(|rule| {
                     let attributes =
                         [encode_text(RULE_CHAIN, &chain.to_string()), encode_nested(RULE_EXPRESSIONS, &rule)];

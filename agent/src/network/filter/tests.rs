@@ -1,17 +1,24 @@
 //! Tests with the real kernel, in a network namespace of their own.
 
+use std::net::UdpSocket;
+use std::time::Instant;
+
+use futures::FutureExt;
 use nix::sched::unshare;
 use wharf_cluster::ids::{NodeId, TaskId};
+use wharf_proto::v1::NetworkNews;
 
 use super::*;
 use crate::network::attachment::{Attachment, PublishedPort};
+use crate::network::rules::tests::{create_rules, create_task};
 use crate::network::test_updates::{RandomUpdates, VNIS};
 use crate::network::view::ClusterView;
 
 pub(super) fn run_in_own_network(test: impl Future<Output = ()> + Send) {
     let run = || {
         unshare(CloneFlags::CLONE_NEWNET).unwrap();
-        tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(test);
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        runtime.max_blocking_threads(1).enable_all().build().unwrap().block_on(test);
     };
     std::thread::scope(|scope| scope.spawn(run).join().unwrap());
 }
@@ -59,6 +66,63 @@ fn single_changes_give_the_same_rules_as_the_whole_script() {
                 }
             }
         }
+    });
+}
+
+#[test]
+fn the_tasks_of_a_large_service_get_equal_shares_while_their_number_changes() {
+    run_in_own_network(async {
+        // All tasks are addresses of this namespace.
+        let routes = "link set lo up\nroute add local 10.64.0.0/16 dev lo\n";
+        assert!(
+            run_with_input(Command::new("ip").args(["-batch", "-"]), routes).await.unwrap().status.success()
+        );
+        let servers =
+            Vec::from_iter((0..140).map(|id| UdpSocket::bind(format!("10.64.0.{}:99", 200 - id)).unwrap()));
+        for server in &servers {
+            server.set_nonblocking(true).unwrap();
+        }
+        let mut client_ports = 10_000..;
+        let (filter, _) = open_filter().await;
+        let count_runs = || filter.nftables.count_transactions().unwrap().of_others;
+        let runs = count_runs();
+        for count in [130, 128, 132, 133, 64, 63, 62] {
+            let mut inputs = create_rules().inputs().clone();
+            let tasks = (0..count).map(|id| create_task(200 - id, 2)).collect();
+            inputs.view.apply_update(NetworkNews { tasks, ..NetworkNews::default() });
+            filter.apply(|| inputs).await.unwrap();
+            assert_eq!(count_runs(), runs, "{count} tasks: the kernel has refused a change");
+            assert_eq!(filter.find_differences().await.unwrap(), [""; 0], "{count} tasks");
+            let total = usize::from(count) * 4;
+            for port in client_ports.by_ref().take(total) {
+                // Sending fails if the packet is dropped.
+                UdpSocket::bind(("10.64.9.0", port)).unwrap().send_to(b"x", "10.64.0.5:99").unwrap();
+            }
+            let (mut shares, start) = (vec![0; count.into()], Instant::now());
+            while shares.iter().sum::<usize>() < total {
+                assert!(start.elapsed().as_secs() < 30, "{count} tasks: {shares:?}");
+                for (share, server) in shares.iter_mut().zip(&servers) {
+                    *share += usize::from(server.recv(&mut [0]).is_ok());
+                }
+            }
+            assert!(shares.iter().all(|share| (3..=5).contains(share)), "{count} tasks: {shares:?}");
+        }
+    });
+}
+
+#[test]
+fn a_large_change_runs_on_another_thread_and_survives_its_caller() {
+    run_in_own_network(async {
+        let ((filter, _), mut inputs) = (open_filter().await, create_rules().inputs().clone());
+        let tasks = (100..400).map(|id| create_task(id, 2)).collect();
+        inputs.view.apply_update(NetworkNews { tasks, ..NetworkNews::default() });
+        // The only other thread is busy until the caller is gone.
+        let (release, released) = std::sync::mpsc::channel();
+        spawn_blocking(move || released.recv());
+        assert!(tokio::task::unconstrained(filter.apply(|| inputs)).now_or_never().is_none());
+        release.send(()).unwrap();
+        assert_eq!(filter.find_differences().await.unwrap(), [""; 0]);
+        assert!(run_nft("list map inet wharf0 targets\n").await.unwrap().contains("10.64.1.143"));
     });
 }
 

@@ -99,10 +99,10 @@ pub(in crate::network) struct Selection {
 pub(in crate::network) enum Change {
     DeleteElement(Key),
     AddChain(Chain),
-    /// Replace the rules of a chain: one that selects a target, if there is any, and one that drops. A packet that meets
+    /// Replace the rules of a chain: those that select a target, and one that drops. A packet that meets
     /// a transaction may find the old rule without its target. Dropping it makes the sender retry, whereas a rejection
     /// would report that the service is down.
-    SetRules(Chain, Option<Selection>),
+    SetRules(Chain, Vec<Selection>),
     AddElement(Key, Value),
     DeleteChain(Chain),
 }

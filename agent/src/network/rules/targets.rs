@@ -3,9 +3,14 @@
 //! All chains share one map of targets. Each has a block of its keys, and its rule counts through the used ones. These
 //! have no gaps, so the last target takes the position of a removed one. A change of one target therefore changes at most
 //! two elements and the rule. Only a chain with canaries has a longer round, which is computed again for each change.
+//!
+//! For each new rule, the kernel examines the whole map and all chains. So a chain with many targets keeps its rules while
+//! their number changes little. Its first rule counts through a few more keys than are used. A connection that gets an
+//! unused one passes on to a second rule, which counts through a few less.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::ops::RangeInclusive;
 
 use super::TARGETS_MAP;
 use super::entries::{Change, Field, Key, Selection, Value};
@@ -13,6 +18,9 @@ use crate::network::canaries::mix_canaries;
 
 /// Number of keys in a block. Further targets get no connections until others are removed.
 const BLOCK_SIZE: usize = 1 << 16;
+/// Number of targets for each one that may come or go without new rules. The last targets, which the second rule leaves
+/// out, then get up to 3 % fewer connections.
+const TARGETS_PER_MARGIN: usize = 64;
 
 /// Targets of a chain.
 #[derive(Debug)]
@@ -24,11 +32,13 @@ pub(super) struct Targets {
     positions: BTreeMap<IpAddr, usize>,
     /// Round that is used instead of `list` while there are canaries.
     mixed: Option<Vec<IpAddr>>,
+    /// Numbers of used keys for which the rules are right.
+    counts: RangeInclusive<usize>,
 }
 
 impl Targets {
     pub(super) fn new(block: Option<u16>) -> Self {
-        Targets { block, list: Vec::new(), positions: BTreeMap::new(), mixed: None }
+        Targets { block, list: Vec::new(), positions: BTreeMap::new(), mixed: None, counts: 0..=0 }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -49,10 +59,26 @@ impl Targets {
         self.mixed.as_deref().unwrap_or(&self.list)
     }
 
-    /// Returns the keys that are in use, if there are any.
-    pub(super) fn find_selection(&self) -> Option<Selection> {
-        let (first, count) = (usize::from(self.block?) * BLOCK_SIZE, self.get_round().len().min(BLOCK_SIZE));
-        (count > 0).then_some(Selection { first: first as u32, count: count as u32 })
+    /// Returns the keys through which each rule counts.
+    pub(super) fn list_selections(&self) -> Vec<Selection> {
+        let Some(block) = self.block.filter(|_| !self.is_empty()) else { return Vec::new() };
+        let first = (usize::from(block) * BLOCK_SIZE) as u32;
+        let counts = [self.counts.end(), self.counts.start()];
+        let mut selections = Vec::from(counts.map(|count| Selection { first, count: *count as u32 }));
+        selections.dedup();
+        selections
+    }
+
+    /// Chooses other rules if the present ones are wrong for the round.
+    fn fit_counts(&mut self) {
+        let count = self.get_round().len().min(BLOCK_SIZE);
+        if self.mixed.is_some() {
+            // Canaries get exactly their share.
+            self.counts = count..=count;
+        } else if !self.counts.contains(&count) {
+            let margin = count / TARGETS_PER_MARGIN;
+            self.counts = count - margin..=BLOCK_SIZE.min(count + margin);
+        }
     }
 
     pub(super) fn list_elements(&self) -> impl Iterator<Item = (Key, Value)> {
@@ -81,6 +107,7 @@ impl Targets {
             canaries.iter().map(|(percent, _)| *percent as usize).min().filter(|_| !self.is_empty());
         let canaries: Vec<IpAddr> = canaries.iter().map(|(_, canary)| *canary).collect();
         self.mixed = percent.map(|percent| mix_canaries(&self.list, &canaries, percent));
+        self.fit_counts();
         let (round, mut changes) = (self.get_round(), Vec::new());
         if let Some(old) = old_round {
             before = (0..old.len().max(round.len()))
@@ -134,6 +161,6 @@ mod tests {
         let changes = targets.update(&[], &addresses[..1], &[]);
         let (key, value) = targets.create_element(0, addresses[65_536]).unwrap();
         assert_eq!(changes, [Change::DeleteElement(key.clone()), Change::AddElement(key, value)]);
-        assert_eq!(targets.find_selection(), Some(Selection { first: 0xffff_0000, count: 65_536 }));
+        assert_eq!(targets.list_selections()[0], Selection { first: 0xffff_0000, count: 65_536 });
     }
 }

@@ -8,7 +8,7 @@ use super::*;
 use crate::network::attachment::{Attachment, PublishedPort};
 
 /// Returns the rules of node 1 for a service without tasks. Its published port prefers local tasks.
-fn create_rules() -> Rules {
+pub(in crate::network) fn create_rules() -> Rules {
     let network = |vni, name: &str, prefix: &str| v1::NodeNetwork {
         vni,
         name: name.to_owned(),
@@ -34,7 +34,7 @@ fn create_rules() -> Rules {
     Rules::new(Inputs { node: Some(NodeId(1)), subnet, view, attached: imbl::OrdMap::new() })
 }
 
-fn create_task(id: u16, node: u64) -> v1::TaskEndpoint {
+pub(in crate::network) fn create_task(id: u16, node: u64) -> v1::TaskEndpoint {
     let [high, low] = id.to_be_bytes();
     v1::TaskEndpoint {
         id: TaskId(id.into()).to_string(),
@@ -59,7 +59,7 @@ fn describe_change(change: &Change) -> String {
         Change::AddElement(key, value) => format!("+ {} {}", key.set, format_element(key, value)),
         Change::AddChain(chain) => format!("+ {chain}"),
         Change::DeleteChain(chain) => format!("- {chain}"),
-        Change::SetRules(chain, selection) => format!("{chain}: {} targets", selection.unwrap().count),
+        Change::SetRules(chain, selections) => format!("{chain}: {} targets", selections[0].count),
     }
 }
 
@@ -108,8 +108,9 @@ fn the_change_of_one_task_does_not_grow_with_the_service() {
         before.list_changed_owners(rules.inputs()),
         [20, 107].map(|id| Owner::Task(TaskId(id))).into()
     );
-    // In each of the two chains, the last target takes the free position.
-    assert_eq!(change_tasks(&mut rules, Vec::new(), &[200]).len(), 8);
+    // In each of the two chains, the last target takes the free position. The rules stay.
+    assert_eq!(change_tasks(&mut rules, Vec::new(), &[200]).len(), 6);
+    assert_eq!(change_tasks(&mut rules, vec![create_task(21, 2)], &[]).len(), 2);
 }
 
 #[test]
