@@ -12,8 +12,8 @@ use wharf_agent::{dns, rootless};
 
 /// Number of threads for blocking disk and kernel calls. Each of them uses some memory.
 const BLOCKING_THREADS: usize = 64;
-/// Size of each thread's stack. Without optimization, functions need several times as much space.
-const STACK_BYTES: usize = if cfg!(debug_assertions) { 2 << 20 } else { 1 << 20 };
+/// Size of each thread's stack. It also suits builds without optimization. Unused pages cost no memory.
+const STACK_BYTES: usize = 2 << 20;
 /// Time for threads to finish their current work when the agent exits.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval at which freed memory is returned to the machine: short enough for other programs that need the memory, and

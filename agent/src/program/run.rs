@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
+use tokio_util::task::AbortOnDropHandle;
 use wharf_identity::{CredentialsCell, Dialer, IdentityDirectory, spawn_renewal};
 use wharf_proto::v1::NodeDescription;
 use wharf_runtime::api::ContainerRuntime;
@@ -193,7 +194,9 @@ async fn run_agent(
         description,
         seen_address,
     };
-    match session.run().await {}
+    // The main thread waits for no sockets. Another thread would have to wake it for each message.
+    let session = AbortOnDropHandle::new(tokio::spawn(async move { session.run().await }));
+    match session.await.context("the session with the controllers has failed")? {}
 }
 
 /// Returns the node's description, the local address of its tunnels, and its address if the agent can follow changes of it.
