@@ -27,6 +27,10 @@ pub struct AgentsArgs {
     /// Number of restarted tasks. Each is on another node, and only the remaining nodes are measured
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u8).range(1..))]
     restarts: u8,
+
+    /// Start the tasks without a network, and restart none. This shows what images and containers alone cost
+    #[arg(long)]
+    no_network: bool,
 }
 
 const SERVICE: &str = "all/web";
@@ -38,7 +42,7 @@ const SETTLING_TIME: Duration = Duration::from_secs(6);
 
 /// Runs the benchmark and prints the results.
 pub fn measure(args: &AgentsArgs, report: &mut Report) -> anyhow::Result<()> {
-    ensure!(args.restarts < args.agents, "--restarts must be less than --agents");
+    ensure!(args.no_network || args.restarts < args.agents, "--restarts must be less than --agents");
     let (agents, restarts) = (usize::from(args.agents), usize::from(args.restarts));
     let cluster = Cluster::start_with(Options { agents: args.agents, ..Options::default() });
     fix_neighbours(&cluster, agents)?;
@@ -47,13 +51,17 @@ pub fn measure(args: &AgentsArgs, report: &mut Report) -> anyhow::Result<()> {
     {
         raise_priority(controller.pid())?;
     }
-    let file = cluster.write_file("stack.yaml", &create_stack(&import_busybox(&cluster, "1")));
+    let file =
+        cluster.write_file("stack.yaml", &create_stack(&import_busybox(&cluster, "1"), args.no_network));
     let start = Instant::now();
     cluster.run_ok(&["apply", "--yes", "--detach", "-f", &file]);
     let tasks = wait_for_tasks(&cluster, agents, "")?;
     let seconds = start.elapsed().as_secs_f64();
-    println!("from apply until a task with a published port runs on each of {agents} nodes: {seconds:.1} s");
+    println!("from apply until a task runs on each of {agents} nodes: {seconds:.1} s");
     report.add("from apply until all tasks run (s)", &seconds);
+    if args.no_network {
+        return Ok(());
+    }
 
     sleep(SETTLING_TIME * 2);
     let others: Vec<u32> = (restarts..agents).filter_map(|index| Some(cluster.agent(index)?.pid())).collect();
@@ -86,14 +94,15 @@ pub fn measure(args: &AgentsArgs, report: &mut Report) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn create_stack(image: &str) -> String {
+fn create_stack(image: &str, no_network: bool) -> String {
+    let network = if no_network { "network_mode: none" } else { "ports: ['8080:8080']" };
     format!(
         r#"name: all
 services:
   web:
     image: {image}
     command: ["httpd", "-f", "-p", "8080"]
-    ports: ["8080:8080"]
+    {network}
     deploy:
       mode: global
       restart_policy: {{ condition: any, delay: 100ms }}
