@@ -161,6 +161,7 @@ mod tests {
         let changes = targets.update(&[], &addresses[..1], &[]);
         let (key, value) = targets.create_element(0, addresses[65_536]).unwrap();
         assert_eq!(changes, [Change::DeleteElement(key.clone()), Change::AddElement(key, value)]);
-        assert_eq!(targets.list_selections()[0], Selection { first: 0xffff_0000, count: 65_536 });
+        let selections = [65_536, 64_512].map(|count| Selection { first: 0xffff_0000, count });
+        assert_eq!(targets.list_selections(), selections);
     }
 }

@@ -59,7 +59,10 @@ fn describe_change(change: &Change) -> String {
         Change::AddElement(key, value) => format!("+ {} {}", key.set, format_element(key, value)),
         Change::AddChain(chain) => format!("+ {chain}"),
         Change::DeleteChain(chain) => format!("- {chain}"),
-        Change::SetRules(chain, selections) => format!("{chain}: {} targets", selections[0].count),
+        Change::SetRules(chain, selections) => {
+            let counts = Vec::from_iter(selections.iter().map(|selection| selection.count.to_string()));
+            format!("{chain}: {} targets", counts.join(", then "))
+        }
     }
 }
 
@@ -99,7 +102,9 @@ fn a_published_port_prefers_local_tasks_and_is_idle_without_any() {
 #[test]
 fn the_change_of_one_task_does_not_grow_with_the_service() {
     let mut rules = create_rules();
-    change_tasks(&mut rules, (100..3100).map(|id| create_task(id, 2)).collect(), &[]);
+    let added = change_tasks(&mut rules, (100..3100).map(|id| create_task(id, 2)).collect(), &[]);
+    // The counts differ by 3 %, which limits the difference between the shares of the tasks.
+    assert!(added.contains(&"service-4096-5: 3046, then 2954 targets".to_owned()));
     let before = rules.inputs().clone();
     let replaced =
         ["- targets 7", "- targets 65543", "+ targets 7 : 10.64.0.20", "+ targets 65543 : 10.65.0.20"];
