@@ -20,6 +20,7 @@ mod inspect;
 mod layers;
 mod limits;
 mod node_details;
+mod port_forward;
 mod processes;
 mod signals;
 mod stdio;
@@ -152,6 +153,7 @@ fn interact_with_task<'a>(
     match what {
         Some(What::Attach(options)) => attach::attach(task, options, client, sender).boxed(),
         Some(What::Exec(command)) => exec::exec(task, command, client, sender).boxed(),
+        Some(What::Connect(request)) => port_forward::forward(task, request, client, sender).boxed(),
         Some(What::Kill(kill)) => signals::kill(task, kill).boxed(),
         Some(What::Top(_)) => processes::send_processes(task, sender).boxed(),
         Some(What::Stats(_)) => processes::send_stats(task, sender).boxed(),

@@ -59,8 +59,8 @@ pub use stack::{
 };
 pub use store::{CreateFile, Recipient, SecretCommand, StoredFileCommand};
 pub use task::{
-    Attach, Commit, Cp, DetachArgs, Diff, Exec, Export, Inspect, Kill, Move, Pause, Restart, Run, Stats, Top,
-    Wait,
+    Attach, Commit, Cp, DetachArgs, Diff, Exec, Export, Inspect, Kill, Move, Pause, PortForward, PortPair,
+    Restart, Run, Stats, Top, Wait,
 };
 pub use volume::{CopyArgs, RepositoryArgs, RestoreVolume, VolumeCommand, VolumeSelection};
 

@@ -118,6 +118,7 @@ async fn execute<'a>(
         Command::Attach(args) => tasks::attach::attach(open_client()?, args).await,
         Command::Kill(args) => tasks::kill::kill(open_client()?, &args).await,
         Command::Cp(args) => tasks::cp::copy(open_client()?, args).await,
+        Command::PortForward(args) => tasks::port_forward::forward_ports(open_client()?, &args).await,
         Command::Diff(args) => tasks::diff::print_changes(open_client()?, &args).await,
         Command::Inspect(args) => queries::inspect::inspect(open_client()?, &args).await,
         Command::Restart(args) => services::restart::restart(open_client()?, args, wait_timeout).await,

@@ -64,6 +64,10 @@ pub fn check_interaction(interaction: &v1::Interaction) -> Result<(), Invalid> {
             // The settings are checked when they are converted to the model.
             | What::Update(_),
         ) => Ok(()),
+        Some(What::Connect(connection)) => {
+            reject_if(!(1..=65_535).contains(&connection.port), "port", "must be from 1 to 65535")?;
+            Ok(())
+        }
         Some(What::Start(start)) => check_networks(start.networks.as_ref()),
         Some(What::Stop(stop)) => check_stop(stop),
         Some(What::Checkpoint(request)) => request.action.as_ref().map_or(Ok(()), check_checkpoint_name),

@@ -19,6 +19,7 @@ pub(crate) fn describe_interaction(
         What::Attach(attach) => ("task.attach", if attach.input { "with input" } else { "" }.to_owned()),
         What::CopyOut(copy) => ("task.copy-out", path(&copy.path)),
         What::CopyIn(copy) => ("task.copy-in", path(&copy.path)),
+        What::Connect(connection) => ("task.port-forward", format!("port {}", connection.port)),
         What::Export(_) => ("task.export", String::new()),
         What::Commit(commit) => ("task.commit", commit.name.clone()),
         What::Start(_) => ("task.start", String::new()),

@@ -3,8 +3,8 @@
 use super::{
     Apply, Attach, Backup, Commit, Config, ContextCommand, ControllerCommand, Cp, Describe, Diff, Down,
     Events, Exec, Export, Get, ImageCommand, Import, Inspect, Kill, Login, Logs, Move, NetworkCommand,
-    NodeCommand, Pause, Plan, RegistryCommand, Restart, Restore, Rm, RolloutCommand, Run, Scale, Shortcut,
-    Stats, StoredFileCommand, TokenCommand, Top, Update, VolumeCommand, Wait,
+    NodeCommand, Pause, Plan, PortForward, RegistryCommand, Restart, Restore, Rm, RolloutCommand, Run, Scale,
+    Shortcut, Stats, StoredFileCommand, TokenCommand, Top, Update, VolumeCommand, Wait,
 };
 use super::{Audit, CertificateCommand, ProxyCommand};
 use clap::Subcommand;
@@ -199,6 +199,14 @@ Examples:
   wharf cp shop/web.3:/etc - | tar tv
   tar c assets | wharf cp - shop/web.3:/srv")]
     Cp(Cp),
+    /// Forward local ports to a task
+    ///
+    /// Connections pass through the controllers, so the task needs no published port. This needs the same rights as exec,
+    /// and each connection is in the audit log. The command runs until Ctrl+C.
+    #[command(after_help = "Examples:
+  wharf port-forward shop/db 5432
+  wharf port-forward shop/web.3 8080:80 9090")]
+    PortForward(PortForward),
     /// List changes to the root file system of a running task
     ///
     /// Each path is marked A (added), C (changed) or D (deleted). Volumes and other mounts are not included.

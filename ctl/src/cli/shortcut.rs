@@ -218,8 +218,8 @@ pub fn suggest_alternative(command: &str) -> Option<&'static str> {
         "uncordon" => "to make a node schedulable again, use: wharf node activate NODE",
         "drain" => "to move all tasks off a node, use: wharf node drain NODE",
         "label" | "taint" => "to label a node, use: wharf node label NODE KEY=VALUE",
-        "port" | "port-forward" | "expose" => {
-            "to list published ports, use: wharf get services; to publish a port, add it to the Compose file"
+        "port" | "expose" => {
+            "to reach a port from this computer, use: wharf port-forward SERVICE PORT; to list published ports, use: wharf get services"
         }
         "info" | "system" | "cluster-info" | "swarm" => {
             "to show the state of the cluster, use: wharf get nodes, wharf get controllers"

@@ -2,7 +2,7 @@
 
 use super::{Format, RegistryArgs};
 use clap::Args;
-use std::{ffi::OsString, path::PathBuf};
+use std::{ffi::OsString, net::IpAddr, path::PathBuf};
 
 #[derive(Debug, Args)]
 pub struct Exec {
@@ -36,6 +36,40 @@ pub struct Exec {
     /// Command with its arguments
     #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true, value_name = "COMMAND")]
     pub command: Vec<String>,
+}
+
+#[derive(Debug, Args)]
+pub struct PortForward {
+    /// Local address to listen on; everybody who reaches it can connect to the task
+    #[arg(long, value_name = "IP", default_value = "127.0.0.1")]
+    pub address: IpAddr,
+    /// Task; for a service, each connection goes to its first running task
+    #[arg(value_name = "TASK|SERVICE")]
+    pub target: String,
+    /// TCP port in the container; the local port is the same unless LOCAL is given, and 0 chooses a free port
+    #[arg(required = true, value_name = "[LOCAL:]PORT", value_parser = parse_port_pair)]
+    pub ports: Vec<PortPair>,
+}
+
+/// Local port, and the port of a task to which it leads.
+#[derive(Clone, Copy, Debug)]
+pub struct PortPair {
+    pub local: u16,
+    pub remote: u16,
+}
+
+fn parse_port_pair(text: &str) -> Result<PortPair, &'static str> {
+    if text.ends_with("/udp") {
+        return Err("only TCP can be forwarded");
+    }
+    let text = text.strip_suffix("/tcp").unwrap_or(text);
+    let (local, remote) = text.split_once(':').unwrap_or((text, text));
+    // kubectl's users write `:5432` for a free port.
+    let local = if local.is_empty() { Ok(0) } else { local.parse() };
+    match (local, remote.parse()) {
+        (Ok(local), Ok(remote @ 1..)) => Ok(PortPair { local, remote }),
+        _ => Err("write a port from 1 to 65535, such as 5432, or two ports, such as 15432:5432"),
+    }
 }
 
 /// Options for detaching from a task, and for forwarding signals to it.

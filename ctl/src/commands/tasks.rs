@@ -10,6 +10,7 @@ pub(super) mod kill;
 pub(super) mod logs;
 pub(super) mod moves;
 pub(super) mod pause;
+pub(super) mod port_forward;
 pub(super) mod run;
 pub(super) mod running_tasks;
 pub(super) mod stats;

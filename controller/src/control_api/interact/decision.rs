@@ -61,6 +61,7 @@ pub(super) fn check_interaction(
             .and_then(|()| check_privilege(state, stack, "the command", &Privilege::new("privileged", ""))),
         What::Exec(_)
         | What::Attach(_)
+        | What::Connect(_)
         | What::Resize(_)
         | What::CopyOut(_)
         | What::CopyIn(_)

@@ -32,6 +32,7 @@ pub(super) fn waits_for_start(what: &What) -> bool {
         what,
         What::Exec(_)
             | What::Attach(_)
+            | What::Connect(_)
             | What::CopyOut(_)
             | What::CopyIn(_)
             | What::StatPath(_)

@@ -165,6 +165,7 @@ impl Objects {
                 remove: true,
                 ..Default::default()
             }),
+            "connect" => What::Connect(v1::PortConnection { port: 80 }),
             "kill" => What::Kill(v1::Kill { signal: 18, stop: None }),
             "top" => What::Top(v1::Top {}),
             "stats" => What::Stats(v1::Stats {}),

@@ -1,0 +1,153 @@
+//! Connects a client to a TCP port of a task, for `wharf port-forward`.
+
+use std::fs::File;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
+
+use nix::sched::{CloneFlags, setns};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::tcp::{ReadHalf, WriteHalf};
+use tokio::net::{TcpSocket, TcpStream};
+use tonic::Code;
+use tonic::codegen::Bytes;
+use wharf_proto::interact::FRAME_DATA_SIZE;
+use wharf_proto::v1::server_frame::Frame;
+use wharf_proto::v1::{EndOfOutput, Ended, PortConnection, Refusal, client_frame};
+use wharf_runtime::api::RuntimeError;
+use wharf_runtime::namespace_thread::run_on_new_thread;
+
+use super::frames::{ClientFrames, FrameSender};
+use super::{InteractionResult, TaskHandle, invalid_request, refusal, run_blocking};
+
+/// Longest wait for the task to accept. A connection inside a namespace only waits if the task's backlog is full.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Largest number of addresses that are tried. A task in the node's network has those of all the node's links.
+const MAX_ADDRESSES: usize = 16;
+
+/// Connects to the port, and copies both directions until they have ended.
+pub(super) async fn forward(
+    task: &TaskHandle<'_>,
+    request: PortConnection,
+    client: &mut ClientFrames,
+    sender: &FrameSender,
+) -> InteractionResult {
+    let port = u16::try_from(request.port).map_err(|error| invalid_request(&error))?;
+    let mut stream = connect(task, port).await?;
+    // The client has already decided when to send. Without this option, the connection is only slower.
+    let _ = stream.set_nodelay(true);
+    // If the client has disconnected, the caller notices it.
+    let _ = sender.send(Frame::Begun(task.create_begun())).await;
+    let (from_task, to_task) = stream.split();
+    tokio::try_join!(copy_input(client, to_task), copy_output(task, from_task, sender))?;
+    Ok(Ended::default())
+}
+
+/// Connects to the first address of the task at which a program listens.
+async fn connect(task: &TaskHandle<'_>, port: u16) -> Result<TcpStream, Refusal> {
+    let namespace = open_namespace(task).await?;
+    let name = task.name.clone();
+    let sockets = run_blocking(move || {
+        run_on_new_thread(|| create_sockets(&namespace)).map_err(|error| {
+            refusal(Code::Internal, format!("cannot enter the network of task {name}: {error}"))
+        })
+    })
+    .await?;
+    let attempts = async {
+        for (socket, address) in sockets {
+            if let Ok(stream) = socket.connect(SocketAddr::new(address, port)).await {
+                return Some(stream);
+            }
+        }
+        None
+    };
+    let cause = match tokio::time::timeout(CONNECT_TIMEOUT, attempts).await {
+        Ok(Some(stream)) => return Ok(stream),
+        Ok(None) => "no program listens there",
+        Err(_) => "its program does not accept the connection",
+    };
+    let name = &task.name;
+    let message = format!(
+        "cannot connect to port {port}/tcp of task {name}: {cause}; name the port inside the container, or see: wharf logs {name}"
+    );
+    Err(refusal(Code::FailedPrecondition, message))
+}
+
+async fn open_namespace(task: &TaskHandle<'_>) -> Result<File, Refusal> {
+    let read_pid = || async {
+        let container = task.worker.runtime().inspect(&task.container_id).await;
+        container.map(|container| container.pid).map_err(|error| task.to_refusal(error))
+    };
+    let pid = read_pid().await?;
+    let namespace = File::open(format!("/proc/{pid}/ns/net"));
+    // If the container has ended meanwhile, the process id may belong to a process of another user.
+    let is_same_process = read_pid().await? == pid;
+    namespace
+        .ok()
+        .filter(|_| is_same_process)
+        .ok_or_else(|| task.to_refusal(RuntimeError::NotRunning(task.container_id.clone())))
+}
+
+/// Moves this thread into the namespace, and returns a socket for each address there, beginning with the loopback addresses. Some
+/// servers listen only at the address of their host name.
+fn create_sockets(namespace: &File) -> io::Result<Vec<(TcpSocket, IpAddr)>> {
+    setns(namespace, CloneFlags::CLONE_NEWNET)?;
+    let own = nix::ifaddrs::getifaddrs()?.filter_map(|interface| {
+        let address = interface.address?;
+        let ipv4 = address.as_sockaddr_in().map(|address| IpAddr::from(address.ip()));
+        ipv4.or_else(|| address.as_sockaddr_in6().map(|address| address.ip().into()))
+    });
+    let loopback = [IpAddr::from(Ipv4Addr::LOCALHOST), Ipv6Addr::LOCALHOST.into()];
+    let mut sockets = Vec::new();
+    for address in
+        loopback.into_iter().chain(own.filter(|address| !address.is_loopback())).take(MAX_ADDRESSES)
+    {
+        match address {
+            IpAddr::V4(_) => sockets.push((TcpSocket::new_v4()?, address)),
+            // The kernel may have no IPv6.
+            IpAddr::V6(_) => sockets.extend(TcpSocket::new_v6().ok().map(|socket| (socket, address))),
+        }
+    }
+    Ok(sockets)
+}
+
+async fn copy_input(client: &mut ClientFrames, mut to_task: WriteHalf<'_>) -> Result<(), Refusal> {
+    loop {
+        match client.next().await.map_err(|error| invalid_request(&error))? {
+            Some(client_frame::Frame::Input(bytes)) => {
+                // The task has closed the connection. The client still gets what the task has sent before.
+                if to_task.write_all(&bytes).await.is_err() {
+                    return Ok(());
+                }
+            }
+            Some(client_frame::Frame::EndOfInput(_)) => {
+                // This fails if the task has closed the connection already.
+                let _ = to_task.shutdown().await;
+                return Ok(());
+            }
+            // Other frames, such as signals, are for a process.
+            Some(_) => {}
+            None => return Err(refusal(Code::Cancelled, "the client has disconnected")),
+        }
+    }
+}
+
+async fn copy_output(
+    task: &TaskHandle<'_>,
+    mut from_task: ReadHalf<'_>,
+    sender: &FrameSender,
+) -> Result<(), Refusal> {
+    let mut buffer = vec![0; FRAME_DATA_SIZE];
+    loop {
+        let count = from_task.read(&mut buffer).await.map_err(|error| {
+            refusal(Code::Aborted, format!("the connection to task {} has failed: {error}", task.name))
+        })?;
+        let frame = match count {
+            0 => Frame::EndOfOutput(EndOfOutput {}),
+            _ => Frame::Output(Bytes::copy_from_slice(&buffer[..count])),
+        };
+        if sender.send(frame).await.is_err() || count == 0 {
+            return Ok(());
+        }
+    }
+}

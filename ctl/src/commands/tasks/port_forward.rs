@@ -1,0 +1,155 @@
+//! `wharf port-forward`: connects local TCP ports to ports of a task, through a controller.
+
+use std::{future::pending, net::IpAddr, pin::pin, time::Duration};
+
+use futures::{
+    StreamExt,
+    stream::{self, FuturesUnordered},
+};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{
+        TcpListener, TcpStream,
+        tcp::{ReadHalf, WriteHalf},
+    },
+    sync::mpsc,
+    time::timeout,
+};
+use wharf_proto::{
+    interact::FRAME_DATA_SIZE,
+    v1::{
+        ClientFrame, EndOfInput, Interaction, PortConnection, client_frame, interaction::What,
+        server_frame::Frame,
+    },
+};
+
+use crate::{
+    cli::{PortForward, PortPair},
+    client::Client,
+    failure::{Failure, Result},
+    interact::{Session, open_session},
+    names,
+    output::{print_line, sanitize},
+};
+
+/// Largest number of open connections; further connections wait. This is half of an agent's streams, so that logs, commands and
+/// backups on the node keep working.
+const MAX_CONNECTIONS: usize = 32;
+/// Longest delay after a failure to accept a connection.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+
+/// Forwards connections until the user stops the command.
+///
+/// # Errors
+/// If a local port cannot be opened, or a port of the task cannot be reached at the start.
+pub(crate) async fn forward_ports(client: &Client, args: &PortForward) -> Result<()> {
+    let target = names::resolve_service_or_task(client, &args.target).await?;
+    let mut listeners = Vec::new();
+    for &ports in &args.ports {
+        let listener = listen(args.address, ports).await?;
+        // The user's program would only see a closed connection, without the reason.
+        connect(client, &target, ports.remote).await?;
+        listeners.push((listener, ports.remote));
+    }
+    for (listener, port) in &listeners {
+        print_line(&format!(
+            "Forwarding {} to port {port} of {}",
+            listener.local_addr()?,
+            sanitize(&target)
+        ))?;
+    }
+    let mut accepted = stream::select_all(listeners.iter().map(|(listener, port)| {
+        stream::poll_fn(move |context| {
+            listener.poll_accept(context).map_ok(|(stream, _)| (stream, *port)).map(Some)
+        })
+    }));
+    let mut connections = FuturesUnordered::new();
+    let mut addresses = pin!(client.follow_addresses());
+    loop {
+        tokio::select! {
+            Some(accepted) = accepted.next(), if connections.len() < MAX_CONNECTIONS => match accepted {
+                Ok((stream, port)) => connections.push(serve_connection(client, &target, port, stream)),
+                // There are too many open files, until some connections end.
+                Err(_) => drop(timeout(RETRY_DELAY, connections.next()).await),
+            },
+            Some(()) = connections.next() => {}
+            never = &mut addresses => match never {},
+        }
+    }
+}
+
+async fn listen(address: IpAddr, ports: PortPair) -> Result<TcpListener> {
+    let PortPair { local, remote } = ports;
+    TcpListener::bind((address, local)).await.map_err(|error| {
+        Failure::failed(format!(
+            "cannot listen on port {local} of {address}: {error}; choose another local port with LOCAL:{remote}, or a free port with 0:{remote}"
+        ))
+    })
+}
+
+/// Returns a session whose connection the task has accepted.
+async fn connect(client: &Client, target: &str, port: u16) -> Result<Session> {
+    let what = Some(What::Connect(PortConnection { port: port.into() }));
+    let connected = async {
+        let mut session = open_session(client, Interaction { target: target.to_owned(), what }).await?;
+        session.next_frame().await?;
+        Ok(session)
+    };
+    connected.await.map_err(|mut failure: Failure| {
+        // Programs below feature level 7 send no cause with this refusal.
+        if failure.message.contains("not supported by this version") {
+            failure.message =
+                format!("cannot forward ports of {target}: upgrade the controllers and its node first");
+        }
+        failure
+    })
+}
+
+async fn serve_connection(client: &Client, target: &str, port: u16, mut stream: TcpStream) {
+    // Small requests must not wait for each other. Without this option, they are only slower.
+    let _ = stream.set_nodelay(true);
+    let forwarded = async {
+        let session = connect(client, target, port).await?;
+        let (from_user, to_user) = stream.split();
+        let sender = session.sender();
+        tokio::select! {
+            () = copy_input(from_user, sender) => Ok(()),
+            result = copy_output(session, to_user) => result,
+        }
+    };
+    if let Err(failure) = forwarded.await {
+        eprintln!("warning: port {port}: {}", sanitize(&failure.message));
+        // A reset tells the user's program that its data is incomplete.
+        let _ = stream.set_zero_linger();
+    }
+}
+
+/// Sends what the user's program writes. Returns only if its connection fails.
+async fn copy_input(mut from_user: ReadHalf<'_>, sender: mpsc::Sender<ClientFrame>) {
+    let mut buffer = vec![0; FRAME_DATA_SIZE];
+    while let Ok(count) = from_user.read(&mut buffer).await {
+        let frame = match count {
+            0 => client_frame::Frame::EndOfInput(EndOfInput {}),
+            _ => client_frame::Frame::Input(buffer[..count].to_vec().into()),
+        };
+        // The rest of the output follows, or the reason why the session has ended.
+        if sender.send(frame.into()).await.is_err() || count == 0 {
+            return pending().await;
+        }
+    }
+}
+
+/// Writes what the task sends, until the session ends or the user's program closes its connection.
+async fn copy_output(mut session: Session, mut to_user: WriteHalf<'_>) -> Result<()> {
+    while let Some(frame) = session.next_frame().await? {
+        let written = match frame {
+            Frame::Output(bytes) => to_user.write_all(&bytes).await,
+            Frame::EndOfOutput(_) => to_user.shutdown().await,
+            _ => Ok(()),
+        };
+        if written.is_err() {
+            break;
+        }
+    }
+    Ok(())
+}
