@@ -30,8 +30,10 @@ impl Level {
     pub const FIFTH: Level = Level(5);
     /// Authors of templates, and reasons of waits and failures as fields.
     pub const SIXTH: Level = Level(6);
+    /// Source ranges of published ports, and the pool of subnets.
+    pub const SEVENTH: Level = Level(7);
     /// Highest level that this version supports.
-    pub const NEWEST: Level = Level::SIXTH;
+    pub const NEWEST: Level = Level::SEVENTH;
 
     /// Returns whether this is the first level, which is not serialized because older versions do not know
     /// the field.

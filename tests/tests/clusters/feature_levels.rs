@@ -46,7 +46,7 @@ secrets: {{word: {{file: ./word}}}}
             |all: &Vec<wharf_tests::ControllerView>| all.iter().all(|controller| controller.reachable);
         wait_until("all controllers are reachable", 60, || cluster.controllers(), is_complete);
     }
-    wait_for_level(&cluster, "5 of 6");
+    wait_for_level(&cluster, "5 of 7");
     cluster.kill_controller(2);
     wait_until(
         "its loss is known",
@@ -66,7 +66,7 @@ secrets: {{word: {{file: ./word}}}}
     assert!(read_check().is_null());
 
     cluster.run_line("controller rm c3 --force --yes");
-    wait_for_level(&cluster, "6");
+    wait_for_level(&cluster, "7");
     for request in requests {
         cluster.run_line(request);
     }
