@@ -52,7 +52,7 @@ build_programs() {
 
 # Builds the programs for a trial. Without optimisation this is much faster.
 build_quick_programs() {
-    print_step "Building the programs without optimisation. The first build takes several minutes"
+    print_step "Building the programs without optimisation. On 2 cores, the first build takes about 10 minutes"
     build_programs quick
 }
 
