@@ -67,5 +67,5 @@ mod views;
 mod volume_jobs;
 
 pub use program::cli::Cli;
-pub use program::start::{Controller, ControllerError, StopReason, find_exit_code};
-pub use sources::run_source_parser;
+pub use program::entry::run_program;
+pub use program::start::{Controller, ControllerError, StopReason};

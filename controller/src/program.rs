@@ -3,6 +3,7 @@
 pub(crate) mod bootstrap;
 pub(crate) mod cli;
 pub(crate) mod data_dir;
+pub(crate) mod entry;
 pub(crate) mod join;
 pub mod settings;
 pub(crate) mod start;

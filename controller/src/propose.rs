@@ -24,7 +24,8 @@ use wharf_cluster::{
     model::AuditEntry,
     state::{Outcome, Rejection, Reply},
 };
-use wharf_proto::{codec::encode_command, v1::Cause};
+use wharf_codec::encode_command;
+use wharf_proto::v1::Cause;
 
 /// Handle of the controller's replica.
 pub type Raft = RaftHandle<Outcome>;

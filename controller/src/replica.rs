@@ -17,7 +17,7 @@ use wharf_cluster::{
     planted_bugs::{self, Bug},
     state::{Outcome, State},
 };
-use wharf_proto::codec::{decode_command, decode_snapshot, encode_snapshot};
+use wharf_codec::{decode_command, decode_snapshot, encode_snapshot};
 
 /// Number of batches that a subscriber may fall behind.
 const SUBSCRIBER_QUEUE: usize = 4096;
@@ -238,7 +238,7 @@ mod tests {
         ids::Timestamp,
         model::NodeDescription,
     };
-    use wharf_proto::codec::encode_command;
+    use wharf_codec::encode_command;
 
     fn register(hostname: &str) -> Vec<u8> {
         let description = NodeDescription { hostname: hostname.to_owned(), ..NodeDescription::default() };

@@ -1,10 +1,9 @@
-//! Messages between Wharf's programs, and formats of their files.
+//! Messages between Wharf's programs.
 //!
 //! * [`v1`]: generated from `proto/wharf/v1/*.proto`
 //! * [`csi`]: generated from `proto/csi/v1/csi.proto`, for calls to storage drivers
 //! * [`convert`]: conversion between messages and the cluster's model; all messages from outside are
 //!   validated here
-//! * [`codec`]: the encoding of log entries and snapshots
 //! * [`interact`]: checks of clients' requests to tasks, such as `exec`, `attach` and `cp`
 //! * [`detach_keys`]: the keys that detach a client from a terminal
 //! * [`kinds`]: the description of each kind of object, from which clients list, describe and remove it
@@ -13,11 +12,8 @@
 //! * [`history`]: rules for measurements and logs of the past
 //! * [`neighbours`]: tickets for images that nodes get from each other
 //! * [`project`]: listings of the files of a Compose project
-//! * [`backup`]: the backup file, which contains a cluster's complete state
 
-pub mod backup;
 mod cause;
-pub mod codec;
 pub mod convert;
 pub mod detach_keys;
 pub mod display;

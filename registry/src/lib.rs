@@ -37,6 +37,7 @@ mod manifest;
 mod metrics;
 mod name;
 mod pattern;
+mod program;
 mod route;
 mod server;
 mod storage;
@@ -49,6 +50,7 @@ pub use cluster::{Cluster, ControllerError};
 pub use in_use::fetch_images_in_use;
 pub use name::{NameError, RepoName};
 pub use pattern::{Pattern, PatternError};
+pub use program::run_program;
 pub use server::{Server, Settings};
 pub use storage::{
     GarbageOptions, GarbageStats, ImageInUse, Keep, Limits, Location, RetentionRule, RetentionRuleError,

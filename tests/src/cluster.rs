@@ -5,6 +5,7 @@ mod agents;
 mod cleanup;
 mod client;
 mod controllers;
+mod reader;
 mod registry;
 
 use crate::{
@@ -77,6 +78,7 @@ pub struct Cluster {
     options: Options,
     /// Host from which the tests run `wharf`.
     client: Host,
+    reader: reader::Reader,
     controllers: Vec<Member>,
     registry: Member,
     agents: Vec<Member>,
@@ -121,6 +123,7 @@ impl Cluster {
             agents: (1..=options.agents).map(|n| member(format!("a{n}"), 30 + n)).collect(),
             options,
             switch,
+            reader: reader::Reader::default(),
         };
         cluster.start_members();
         cluster

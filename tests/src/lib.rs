@@ -4,8 +4,7 @@
 //! The programs come from `WHARF_BIN_DIR`. By default, the tests use the programs in their own build directory
 //! (`target/release` or `target/debug`).
 //!
-//! Two modules are more than a harness: [`linear`] checks whether reads and writes on such a cluster are linearizable,
-//! and [`sim`] simulates the control plane in one thread, without a real cluster and without root.
+//! [`linear`] is more than a harness: it checks whether reads and writes on such a cluster are linearizable.
 
 mod cluster;
 mod cpu_limit;
@@ -31,7 +30,6 @@ mod routes;
 mod run_directory;
 mod servers;
 mod shared_root;
-pub mod sim;
 pub mod stack;
 mod strace;
 mod terminal;

@@ -1,4 +1,4 @@
-//! Methods that query a cluster's objects with `wharf`.
+//! Methods that query a cluster's objects. Frequent queries use an open connection, and run `wharf` only if that fails.
 
 use crate::{
     cluster::Cluster,
@@ -6,6 +6,13 @@ use crate::{
     wait::wait_until,
 };
 use serde::de::DeserializeOwned;
+use wharf_client::objects::list_request;
+use wharf_proto::v1::{GetRequest, Kind};
+
+fn select_tasks(service: &str) -> GetRequest {
+    assert!(service.contains('/'), "name the service {service} with its stack");
+    GetRequest { service: service.to_owned(), ..list_request(Kind::Task) }
+}
 
 impl Cluster {
     /// Runs `wharf` and parses its JSON output. Returns `None` if the command fails.
@@ -30,7 +37,8 @@ impl Cluster {
     /// Lists the nodes.
     #[must_use]
     pub fn nodes(&self) -> Vec<NodeView> {
-        self.list(&["get", "nodes", "-o", "json"])
+        self.read_objects(list_request(Kind::Node))
+            .unwrap_or_else(|| self.list(&["get", "nodes", "-o", "json"]))
     }
 
     /// Waits until every node is ready.
@@ -58,19 +66,26 @@ impl Cluster {
     /// If there is no such service.
     #[must_use]
     pub fn service(&self, name: &str) -> ServiceView {
-        self.list(&["get", "services", name, "-o", "json"]).pop().expect("a named service is listed")
+        let request = GetRequest { names: vec![name.to_owned()], ..list_request(Kind::Service) };
+        let read = self.read_objects(request).and_then(|mut services| services.pop());
+        read.or_else(|| self.list(&["get", "services", name, "-o", "json"]).pop())
+            .expect("a named service is listed")
     }
 
     /// Lists the tasks of a service that have not ended.
     #[must_use]
     pub fn tasks(&self, service: &str) -> Vec<TaskView> {
-        self.list(&["get", "tasks", "--service", service, "-o", "json"])
+        let request = select_tasks(service);
+        self.read_objects(request)
+            .unwrap_or_else(|| self.list(&["get", "tasks", "--service", service, "-o", "json"]))
     }
 
     /// Lists all tasks of a service, including those that have ended.
     #[must_use]
     pub fn all_tasks(&self, service: &str) -> Vec<TaskView> {
-        self.list(&["get", "tasks", "--service", service, "--all", "-o", "json"])
+        let request = GetRequest { all: true, ..select_tasks(service) };
+        self.read_objects(request)
+            .unwrap_or_else(|| self.list(&["get", "tasks", "--service", service, "--all", "-o", "json"]))
     }
 
     /// Lists the running tasks of a service on ready nodes, sorted by name.

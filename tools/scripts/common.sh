@@ -10,7 +10,7 @@ test_packages=(git openssh-client python3-venv runc skopeo procps strace util-li
 
 # Cargo options for tests and fuzz targets. They are the same everywhere, because cargo builds the libraries again for other
 # packages or features. The feature adds the bugs that the simulation must find; all of them are off by default.
-test_build=(--workspace --locked --features wharf-tests/planted-bugs)
+test_build=(--workspace --locked --features wharf-sim/planted-bugs)
 
 # Linters and other tools that this machine lacks.
 dev_tools=$root_dir/target/dev-tools

@@ -15,12 +15,12 @@ use wharf_cluster::{
     command::{Command, Envelope},
     state::{Outcome, Reply},
 };
+use wharf_codec::encode_command;
 use wharf_controller::{
     clock,
     raft::{self, LogStore, RaftConfig, RaftHandle, RaftStatus, RaftThread},
     replica::{PublishedState, Replica},
 };
-use wharf_proto::codec::encode_command;
 
 /// Running replica.
 pub struct Member {

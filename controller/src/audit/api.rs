@@ -22,13 +22,11 @@ use wharf_cluster::{
     model::{AuditRecord, AuditServer, Blob},
     state::State,
 };
-use wharf_proto::{
-    codec::decode_command,
-    v1::{
-        AuditEntries, AuditEntry, AuditServerStatus, CommitRecordRequest, GetAuditServerRequest,
-        ReadAuditRequest, SetAuditServerRequest, WriteResponse,
-        audit_api_server::{AuditApi, AuditApiServer},
-    },
+use wharf_codec::decode_command;
+use wharf_proto::v1::{
+    AuditEntries, AuditEntry, AuditServerStatus, CommitRecordRequest, GetAuditServerRequest,
+    ReadAuditRequest, SetAuditServerRequest, WriteResponse,
+    audit_api_server::{AuditApi, AuditApiServer},
 };
 
 /// Largest number of entries in a message. The largest entries then still fit into one.

@@ -7,10 +7,8 @@ use tonic::{Code, Status};
 
 use crate::{clock, core::Core};
 use wharf_cluster::command::{Command, Envelope};
-use wharf_proto::{
-    codec::encode_command,
-    v1::{CommitRecordRequest, audit_api_client::AuditApiClient},
-};
+use wharf_codec::encode_command;
+use wharf_proto::v1::{CommitRecordRequest, audit_api_client::AuditApiClient};
 
 /// Shortest time between two writes of the queue.
 const QUEUE_INTERVAL: Duration = Duration::from_secs(1);

@@ -29,12 +29,12 @@ use crate::{
     transport::OWN_VERSION,
 };
 use wharf_cluster::state::State;
-use wharf_identity::{Authority, Identity, Role};
-use wharf_proto::{
+use wharf_codec::{
     backup::{BackupWriter, Header, SecretsKey},
-    codec::encode_snapshot,
-    v1::{BackupChunk, RestoreRequest, RestoreResponse, restore_request::Part},
+    encode_snapshot,
 };
+use wharf_identity::{Authority, Identity, Role};
+use wharf_proto::v1::{BackupChunk, RestoreRequest, RestoreResponse, restore_request::Part};
 
 /// Largest number of bytes of a backup in one message.
 const CHUNK_SIZE: usize = 256 << 10;

@@ -18,7 +18,7 @@ use crate::{
     raft::{EntryContent, LogMembers, LogStore, MemberChange, OfflineLog},
 };
 use wharf_cluster::{command::Envelope, level::Level, state::State};
-use wharf_proto::codec::decode_command;
+use wharf_codec::decode_command;
 
 /// Options of `wharf-controller inspect`.
 #[derive(Args, Clone, Debug)]

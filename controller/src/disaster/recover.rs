@@ -28,8 +28,8 @@ use wharf_cluster::{
     model::Controller,
     state::{RecoveryController, State},
 };
+use wharf_codec::encode_snapshot;
 use wharf_identity::{Credentials, CredentialsCell, connect};
-use wharf_proto::codec::encode_snapshot;
 
 /// Longest time that another controller has to answer before it counts as lost.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);

@@ -9,7 +9,7 @@ use crate::{
     raft::{LogItem, LogMembers, OfflineLog},
 };
 use wharf_cluster::{level::Level, state::State};
-use wharf_proto::codec::{decode_command, decode_snapshot};
+use wharf_codec::{decode_command, decode_snapshot};
 
 /// Returns the path of the log in a data directory, or an error if there is none.
 pub(super) fn find_log(data_dir: &Path) -> Result<PathBuf> {

@@ -25,8 +25,8 @@ use crate::{
     },
     raft::LogStore,
 };
+use wharf_codec::backup;
 use wharf_identity::Credentials;
-use wharf_proto::backup;
 
 /// Restores the data directory from the staged backup or the one in `settings`. Returns the controller's new
 /// credentials, or `None` if there is nothing to restore or the backup in `settings` was restored earlier.

@@ -25,11 +25,11 @@ use wharf_cluster::{
     level::Level,
     state::Rejection,
 };
+use wharf_codec::{decode_command, encode_command};
 use wharf_identity::{
     Authority, ClientContext, Credentials, Identity, KeyAndRequest, Role, SubjectName, TokenSecret,
     VaultError, VaultKey,
 };
-use wharf_proto::codec::{decode_command, encode_command};
 
 /// Id of a cluster's first controller.
 pub const FIRST_CONTROLLER: ControllerId = ControllerId(1);

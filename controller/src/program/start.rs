@@ -3,6 +3,7 @@
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result, anyhow, bail};
+use futures::future::BoxFuture;
 use thiserror::Error;
 use tokio::{net::TcpListener, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
@@ -92,7 +93,12 @@ impl Controller {
     ///
     /// # Errors
     /// When the controller cannot start.
-    pub async fn start(settings: Settings) -> Result<Self> {
+    pub fn start(settings: Settings) -> BoxFuture<'static, Result<Self>> {
+        // Without the box, each test program would compile most of the controller again.
+        Box::pin(Self::start_parts(settings))
+    }
+
+    async fn start_parts(settings: Settings) -> Result<Self> {
         let data_dir = DataDir::open(&settings.data_dir)?;
         // Bind before contacting other controllers, so that a port in use is found first.
         let listen_error = |error| ControllerError::Listen(settings.listen, error);

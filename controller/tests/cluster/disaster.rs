@@ -13,6 +13,7 @@ use crate::{
         list_tasks, new_request_id, start_controller, wait_for, wait_for_running,
     },
 };
+use wharf_codec::backup::Backup;
 use wharf_controller::{
     ControllerError, StopReason,
     disaster::{recover, restore::RestoreError},
@@ -20,12 +21,9 @@ use wharf_controller::{
     raft::StoreError,
 };
 use wharf_identity::{ClientContext, Credentials, CredentialsCell, KeyAndRequest, connect};
-use wharf_proto::{
-    backup::Backup,
-    v1::{
-        BackupRequest, GetRequest, RemoveStackRequest, RestoreBegin, RestoreRequest, RestoreResponse,
-        control_api_client::ControlApiClient, restore_request::Part,
-    },
+use wharf_proto::v1::{
+    BackupRequest, GetRequest, RemoveStackRequest, RestoreBegin, RestoreRequest, RestoreResponse,
+    control_api_client::ControlApiClient, restore_request::Part,
 };
 
 async fn download_backup(client: &mut Client) -> Vec<u8> {

@@ -1,6 +1,6 @@
 //! Upgrade of a running cluster, one controller at a time. The controllers simulate the first version by
 //! supporting only the first feature level. Their log was written by the real first version
-//! (`proto/tests/fixtures/level1`).
+//! (`crates/codec/tests/fixtures/level1`).
 
 use tonic::{Code, Status};
 
@@ -14,7 +14,7 @@ use wharf_proto::v1::SetControllerVotesRequest;
 /// Returns the log entries that the first version wrote. Each line of the file is one entry in hexadecimal.
 fn read_fixture() -> Vec<Vec<u8>> {
     let byte = |digits: &[u8]| u8::from_str_radix(str::from_utf8(digits).unwrap(), 16).unwrap();
-    let lines = include_str!("../../../proto/tests/fixtures/level1/log.txt").lines();
+    let lines = include_str!("../../../crates/codec/tests/fixtures/level1/log.txt").lines();
     lines.map(|line| line.as_bytes().chunks(2).map(byte).collect()).collect()
 }
 

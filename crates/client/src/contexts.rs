@@ -58,18 +58,24 @@ impl Contexts {
     /// If none of the environment variables is set.
     pub fn open() -> Result<Self> {
         if let Some(directory) = std::env::var_os("WHARF_CONFIG_DIR") {
-            return Ok(Contexts { directory: directory.into() });
+            return Ok(Self::in_directory(directory.into()));
         }
         let config = std::env::var_os("XDG_CONFIG_HOME")
             .map(PathBuf::from)
             .or_else(|| std::env::var_os("HOME").map(|home| Path::new(&home).join(".config")));
         match config {
-            Some(config) => Ok(Contexts { directory: config.join("wharf") }),
+            Some(config) => Ok(Self::in_directory(config.join("wharf"))),
             None => Err(Error::new(
                 ErrorKind::Invalid,
                 "cannot find the configuration directory: set HOME or WHARF_CONFIG_DIR",
             )),
         }
+    }
+
+    /// Returns the contexts in this configuration directory.
+    #[must_use]
+    pub fn in_directory(directory: PathBuf) -> Self {
+        Contexts { directory }
     }
 
     fn path(&self, name: &str) -> Result<PathBuf> {

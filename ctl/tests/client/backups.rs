@@ -8,11 +8,11 @@ use std::{
     path::{Path, PathBuf},
 };
 use tonic::Status;
-use wharf_proto::{
+use wharf_codec::{
     backup::{BackupWriter, Header},
-    cluster::state::State,
-    codec::encode_snapshot,
+    encode_snapshot,
 };
+use wharf_proto::cluster::state::State;
 
 /// Returns a valid backup with an empty state at this index of the log. Its header has a number of nodes, which commands
 /// print.

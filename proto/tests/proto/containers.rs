@@ -9,11 +9,8 @@ use wharf_cluster::{
         PortBinding, Protocol, PublishedPort, ServiceSpec, TaskState, TaskTemplate,
     },
 };
-use wharf_proto::{
-    codec::{decode_command, encode_command},
-    convert::check_container_name,
-    v1,
-};
+use wharf_codec::{decode_command, encode_command};
+use wharf_proto::{convert::check_container_name, v1};
 
 fn create_report() -> TaskReport {
     let port = |published, protocol, host_ip: Option<&str>| PublishedPort {

@@ -1,34 +1,11 @@
-//! Tests of the encodings, the backup file and the checks of messages, and of compatibility with data of
-//! earlier versions.
+//! Tests of the checks of messages.
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
-mod backup;
-mod commands;
 mod containers;
 mod detach_keys;
 mod display;
 mod interact;
-mod level1;
 mod neighbours;
 mod registry;
-mod snapshot;
-mod stored_levels;
 mod text_lengths;
-
-use std::io::Read;
-use wharf_cluster::state::State;
-use wharf_proto::codec::encode_snapshot;
-
-fn encode(state: &State) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    encode_snapshot(state, &mut bytes).unwrap();
-    bytes
-}
-
-/// Returns the feature level of a snapshot and its decompressed content.
-fn decompress(snapshot: &[u8]) -> (u8, Vec<u8>) {
-    let mut content = Vec::new();
-    zstd::Decoder::new(&snapshot[1..]).unwrap().read_to_end(&mut content).unwrap();
-    (snapshot[0], content)
-}

@@ -25,7 +25,7 @@ fn copy_directory(from: &Path, to: &Path) {
     }
 }
 
-/// Returns a data directory with a copy of `tests/fixtures/store-LAYOUT`, which contains the image `tiny:1`.
+/// Returns a data directory with a copy of `tests/formats/fixtures/store-LAYOUT`, which contains the image `tiny:1`.
 fn copy_store(layout: u8) -> TempDir {
     let dir = TempDir::new().unwrap();
     let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/fixtures/store-{layout}"));

@@ -2,10 +2,12 @@
 
 use super::Cluster;
 use crate::host::Host;
+use serde::de::DeserializeOwned;
 use std::{
     io::Write,
     process::{Command, Output, Stdio},
 };
+use wharf_proto::v1::GetRequest;
 
 impl Cluster {
     /// Returns the host, a network namespace, in which the client runs.
@@ -50,6 +52,11 @@ impl Cluster {
             .env("WHARF", self.bin.join("wharf"))
             .env("WHARF_CONFIG_DIR", self.directory.path().join("client"));
         command
+    }
+
+    /// Reads objects without a start of `wharf`. Returns `None` if that fails.
+    pub(crate) fn read_objects<T: DeserializeOwned>(&self, request: GetRequest) -> Option<Vec<T>> {
+        self.reader.read(&self.client, self.directory.path().join("client"), request)
     }
 
     /// Runs `wharf` and returns its output and exit status.

@@ -1,7 +1,6 @@
 //! Tests on real clusters. Each program runs on its own host, which is a network namespace.
 
 mod access;
-mod agent_store;
 mod agents;
 mod apply;
 mod audit_entries;
@@ -45,7 +44,6 @@ mod image_updates;
 mod images;
 mod interactive;
 mod job_parameters;
-mod large_clusters;
 mod linearizability;
 mod logins;
 mod lost_machines;
@@ -58,6 +56,7 @@ mod node_networks;
 mod notifications;
 mod package;
 mod partition;
+mod port_forward;
 mod priorities;
 mod problems;
 mod project_files;
@@ -83,7 +82,6 @@ mod site_certificates;
 mod sites;
 mod sources;
 mod stack;
-mod stored_data;
 mod stores;
 mod task_moves;
 mod traces;

@@ -3,17 +3,17 @@
 
 use std::io::{Cursor, Read};
 
-use wharf_proto::backup::Backup;
+use wharf_codec::backup::Backup;
+use wharf_codec::{decode_command, decode_snapshot, encode_command, encode_snapshot};
 use wharf_proto::cluster::{
     command::{Command, Envelope},
     ids::Timestamp,
     level::Level,
     state::State,
 };
-use wharf_proto::codec::{decode_command, decode_snapshot, encode_command, encode_snapshot};
 
 /// Log entries that an older version encoded, one per line in hexadecimal.
-const LOG: &str = include_str!("../../../proto/tests/fixtures/level1/log.txt");
+const LOG: &str = include_str!("../../../crates/codec/tests/fixtures/level1/log.txt");
 
 /// Decodes the bytes. Decoded commands and snapshots must stay the same when they are encoded and decoded again.
 /// `Level::NEWEST` means that the decoder accepts all feature levels.

@@ -9,7 +9,7 @@ use wharf_proto::cluster::command::Command;
 use wharf_proto::cluster::ids::NodeId;
 use wharf_proto::cluster::level::Level;
 use wharf_proto::cluster::model::{NodeDescription, ServiceSpec, StackSpec, TaskTemplate};
-use wharf_proto::{Invalid, codec, interact, v1};
+use wharf_proto::{Invalid, interact, v1};
 
 /// Decodes and validates the message. An accepted message must stay the same when it is converted back and validated
 /// again.
@@ -78,8 +78,8 @@ pub fn seeds() -> Vec<Vec<u8>> {
         v1::ProjectEntry { path: "a/b".into(), size: 1, chunks: vec!["1f".into()], ..Default::default() };
     let listing = v1::ProjectListing::from_entries([file]);
     let mut seeds = vec![seed(8, &|buffer| listing.encode_raw(buffer))];
-    for entry in crate::codec::log_entries() {
-        let envelope = codec::decode_command(&entry, Level::NEWEST).expect("the entry is valid");
+    for entry in crate::wharf_codec::log_entries() {
+        let envelope = wharf_codec::decode_command(&entry, Level::NEWEST).expect("the entry is valid");
         match envelope.command {
             Command::ApplyStack { spec, .. } => {
                 for service in spec.services.values() {

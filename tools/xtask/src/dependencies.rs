@@ -5,7 +5,10 @@ use cargo_metadata::{DependencyKind, Metadata};
 /// Small crates that depend on no other one, and that all may use.
 const FOUNDATIONS: [&str; 4] = ["files", "sops", "tls", "units"];
 
-/// The other crates without the prefix `wharf-`, each with those that it may use. `tests` may use all.
+/// Crates in `tests` that may use all others.
+const TESTS: [&str; 3] = ["bench", "formats", "sim"];
+
+/// The other crates without the prefix `wharf-`, each with those that it may use.
 const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("routes", ""),
     ("image", ""),
@@ -15,6 +18,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("build", "image"),
     ("compose", "cluster routes"),
     ("runtime", "cluster"),
+    ("codec", "cluster"),
     ("proto", "cluster"),
     ("identity", "proto"),
     ("metrics", "cluster proto"),
@@ -25,14 +29,16 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("console", "client cluster compose identity problems proto"),
     (
         "controller",
-        "build client cluster compose console engine identity metrics notify problems proto routes traces",
+        "build client cluster codec compose console engine identity metrics notify problems proto routes traces",
     ),
     ("agent", "build cluster engine identity image metrics proto routes runtime"),
     ("registry", "identity image proto"),
-    ("ctl", "build client cluster compose identity image problems proto routes traces"),
+    ("ctl", "build client cluster codec compose identity image problems proto routes traces"),
     // `testkit` is only for tests: other crates may use it as a dev-dependency.
     ("testkit", "controller"),
-    ("fuzz", "build cluster compose engine identity image notify proto proxy routes"),
+    ("fuzz", "build cluster codec compose engine identity image notify proto proxy routes"),
+    // The tests on clusters use no library of a program, so that a change of a program does not compile them again.
+    ("tests", "client cluster identity problems proto"),
     ("xtask", ""),
 ];
 
@@ -47,7 +53,7 @@ pub fn check(metadata: &Metadata) -> Vec<String> {
         let allowed: Vec<&str> = match ALLOWED_DEPENDENCIES.iter().find(|(known, _)| *known == name) {
             Some((_, allowed)) => allowed.split_whitespace().chain(FOUNDATIONS).collect(),
             None if FOUNDATIONS.contains(&name) => Vec::new(),
-            None if name == "tests" => continue,
+            None if TESTS.contains(&name) => continue,
             None => {
                 problems.push(format!(
                     "crate {name} is missing in the table of allowed dependencies; add it in {}",

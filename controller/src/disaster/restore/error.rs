@@ -8,8 +8,8 @@ use std::{
 use thiserror::Error;
 
 use crate::program::data_dir::DataDirError;
+use wharf_codec::backup::BackupError;
 use wharf_identity::AuthorityError;
-use wharf_proto::backup::BackupError;
 
 /// Reasons why a backup cannot be restored.
 #[derive(Debug, Error)]

@@ -19,8 +19,8 @@ use wharf_cluster::{
     command::{Command, Envelope},
     state::RecoveryController,
 };
+use wharf_codec::encode_snapshot;
 use wharf_identity::{Authority, ClientContext, Credentials, VaultKey};
-use wharf_proto::codec::encode_snapshot;
 
 /// Replaces the contents of the data directory with those of a new controller of the restored cluster.
 /// Returns its credentials.

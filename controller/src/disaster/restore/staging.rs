@@ -11,7 +11,7 @@ use std::{
 use super::{RestoreError, disk_error};
 use crate::program::data_dir::DataDir;
 use wharf_cluster::state::State;
-use wharf_proto::backup::{Backup, BackupError, MAX_BACKUP_SIZE};
+use wharf_codec::backup::{Backup, BackupError, MAX_BACKUP_SIZE};
 
 /// Bytes that must stay free besides the backup and the log created from it, because a full disk stops the
 /// controller.

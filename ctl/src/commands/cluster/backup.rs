@@ -17,10 +17,8 @@ use std::{
 };
 use tempfile::NamedTempFile;
 use tonic::Streaming;
-use wharf_proto::{
-    backup::{Backup, Header},
-    v1::{BackupChunk, BackupRequest},
-};
+use wharf_codec::backup::{Backup, Header};
+use wharf_proto::v1::{BackupChunk, BackupRequest};
 
 /// First bytes of every backup.
 const MAGIC: &[u8] = b"WHARFBAK";

@@ -1,0 +1,91 @@
+//! Entry point of `wharf-controller`.
+
+use std::{
+    io::{BufWriter, IsTerminal, stderr, stdout},
+    process::ExitCode,
+};
+
+use anyhow::Context;
+use clap::{CommandFactory, FromArgMatches};
+use tokio::signal::unix::{SignalKind, signal};
+use tracing_subscriber::EnvFilter;
+
+use crate::{
+    disaster::{inspect, recover},
+    program::{
+        cli::Cli,
+        settings::Settings,
+        start::{Controller, StopReason, find_exit_code},
+    },
+};
+use wharf_proto::display::format_error;
+
+/// Runs the program with the arguments of the process. `version` is the text for `--version`.
+///
+/// This function is in the library, because the body of an `async fn` is compiled in the crate that polls it.
+#[must_use]
+pub fn run_program(version: &'static str) -> ExitCode {
+    let matches = Cli::command().version(version).get_matches();
+    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    // Only the supervisor of a running controller acts on the exit code.
+    let is_offline = cli.inspect_options().is_some() || cli.recover_options().is_some();
+    let Err(error) = execute(cli) else { return ExitCode::SUCCESS };
+    eprintln!("Error: {}", format_error(error.as_ref()));
+    ExitCode::from(if is_offline { 1 } else { find_exit_code(&error) })
+}
+
+fn execute(cli: Cli) -> anyhow::Result<()> {
+    if cli.is_parser() {
+        return Ok(wharf_console::run_parser()?);
+    }
+    if cli.is_source_parser() {
+        return Ok(crate::sources::run_source_parser()?);
+    }
+    let filter = EnvFilter::try_new(&cli.log).with_context(|| format!("--log {}", cli.log))?;
+    let colours = stderr().is_terminal();
+    tracing_subscriber::fmt().with_env_filter(filter).with_ansi(colours).with_writer(stderr).init();
+    // Two threads are enough: the replica and its disk have their own, and expensive decisions run in the
+    // blocking pool.
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .max_blocking_threads(16)
+        .enable_all()
+        .build()
+        .context("cannot start the runtime")?;
+    if let Some(options) = cli.inspect_options() {
+        return inspect::run(options, &mut BufWriter::new(stdout().lock()));
+    }
+    if let Some((data_dir, skip_confirmation)) = cli.recover_options() {
+        return runtime.block_on(recover::run(&data_dir, skip_confirmation, &mut stdout()));
+    }
+    let settings = cli.into_settings()?;
+    runtime.block_on(async {
+        let mut terminate = signal(SignalKind::terminate()).context("cannot listen for SIGTERM")?;
+        let mut interrupt = signal(SignalKind::interrupt()).context("cannot listen for SIGINT")?;
+        let stop = async {
+            tokio::select! {
+                _ = terminate.recv() => {}
+                _ = interrupt.recv() => {}
+            }
+            tracing::info!("stopping");
+        };
+        run(settings, stop).await
+    })
+}
+
+/// Runs the controller until `stop` completes. Starts it again after its cluster was replaced by a restored
+/// one.
+async fn run(settings: Settings, stop: impl Future<Output = ()>) -> anyhow::Result<()> {
+    tokio::pin!(stop);
+    loop {
+        let controller = tokio::select! {
+            started = Controller::start(settings.clone()) => started?,
+            // Joining a cluster can take long, so it can be interrupted.
+            () = &mut stop => return Ok(()),
+        };
+        match controller.run_until(&mut stop).await? {
+            StopReason::Stopped => return Ok(()),
+            StopReason::ClusterReplaced => tracing::info!("starting again to serve the restored cluster"),
+        }
+    }
+}

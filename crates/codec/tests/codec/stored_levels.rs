@@ -1,0 +1,52 @@
+//! Compatibility with the versions whose highest feature level is 3, 4 or 5 (see ADR 6): their backups can be read, and the
+//! current version encodes the state in the same way.
+
+use crate::{decompress, encode};
+use std::{collections::HashSet, io::Cursor, mem::discriminant};
+use wharf_cluster::level::Level;
+use wharf_codec::{backup::Backup, decode_snapshot};
+
+const BACKUPS: [(Level, &[u8]); 3] = [
+    (Level::THIRD, include_bytes!("../fixtures/level3/backup")),
+    (Level::FOURTH, include_bytes!("../fixtures/level4/backup")),
+    (Level::FIFTH, include_bytes!("../fixtures/level5/backup")),
+];
+
+/// Returns the snapshot in a backup. Before it are 16 bytes (magic, format version and header length) and the header; after
+/// it are 40 bytes (length of the snapshot and checksum).
+fn get_snapshot(backup: &[u8]) -> &[u8] {
+    let header = u32::from_le_bytes(backup[12..16].try_into().unwrap()) as usize;
+    &backup[16 + header..backup.len() - 40]
+}
+
+#[test]
+fn backups_of_released_versions_can_be_read() {
+    for (level, backup) in BACKUPS {
+        let mut backup = Backup::open(Cursor::new(backup)).unwrap();
+        let state = backup.state().unwrap();
+        assert_eq!(state.level(), level);
+        assert_eq!(state.nodes().count() as u64, backup.header.nodes);
+        assert_eq!(state.services().count() as u64, backup.header.services);
+        assert!(state.services().any(|service| service.name.to_string() == "shop/web"));
+    }
+}
+
+/// Controllers of these versions read snapshots of a newer leader until the feature level of the cluster is raised.
+/// Therefore a new field must not be written while it has its default value.
+#[test]
+fn states_of_released_versions_are_encoded_as_before() {
+    for (level, backup) in BACKUPS {
+        let state = decode_snapshot(get_snapshot(backup), level).unwrap();
+        assert!(
+            decompress(&encode(&state)) == decompress(get_snapshot(backup)),
+            "the encoding of a state of level {level} has changed"
+        );
+    }
+}
+
+#[test]
+fn the_backup_of_level_5_has_every_kind_of_item() {
+    let state = decode_snapshot(get_snapshot(BACKUPS[2].1), Level::FIFTH).unwrap();
+    let kinds: HashSet<_> = state.snapshot_items().map(|item| discriminant(&item)).collect();
+    assert_eq!(kinds.len(), 21);
+}

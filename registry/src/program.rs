@@ -1,0 +1,154 @@
+//! Entry point of `wharf-registry`.
+
+mod args;
+mod certificate;
+mod collector;
+mod membership;
+mod users;
+
+use std::io::IsTerminal;
+use std::process::ExitCode;
+use std::sync::Arc;
+
+use anyhow::{Context, Result, ensure};
+use clap::{CommandFactory, FromArgMatches};
+use rustls::ServerConfig;
+use tokio::signal::unix::{SignalKind, signal};
+use wharf_identity::Protocols;
+
+use crate::{AnonymousAccess, CacheSettings, Cluster, Limits, Server, Settings};
+use args::{Args, Command, ServeArgs};
+
+/// Runs the program with the arguments of the process. `version` is the text for `--version`.
+///
+/// This function is in the library, because the body of an `async fn` is compiled in the crate that polls it.
+#[must_use]
+pub fn run_program(version: &'static str) -> ExitCode {
+    let matches = Args::command().version(version).get_matches();
+    let args = Args::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    tracing_subscriber::fmt()
+        .with_env_filter(tracing_subscriber::EnvFilter::new(&args.log))
+        .with_writer(std::io::stderr)
+        .with_ansi(std::io::stderr().is_terminal())
+        .init();
+    let runtime = match tokio::runtime::Runtime::new().context("cannot start the async runtime") {
+        Ok(runtime) => runtime,
+        Err(error) => return report_failure(&error),
+    };
+    let result = runtime.block_on(async {
+        match args.command {
+            Some(Command::Gc(args)) => collector::run(args).await,
+            Some(Command::Untagged { repository, store }) => {
+                collector::list_untagged(&repository, &store).await
+            }
+            Some(Command::User(command)) => users::run(command).await,
+            None => serve(args.serve).await,
+        }
+    });
+    match result {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => report_failure(&error),
+    }
+}
+
+fn report_failure(error: &anyhow::Error) -> ExitCode {
+    eprintln!("wharf-registry: {error:#}");
+    ExitCode::FAILURE
+}
+
+async fn serve(args: ServeArgs) -> Result<()> {
+    let mut stop = std::pin::pin!(listen_for_stop()?);
+    let cluster = tokio::select! {
+        cluster = membership::join_or_load(&args) => cluster?,
+        // Joining waits until a controller responds. A signal stops the registry during this time, too.
+        () = &mut stop => return Ok(()),
+    };
+    let tls = build_tls_config(&args, cluster.as_ref())?;
+    let scheme = if tls.is_some() { "https" } else { "http" };
+    warn_of_access(&args, scheme);
+    let server = Server::start(build_settings(&args, tls, cluster.clone())).await?;
+    // Other processes can collect garbage in the same storage. They read from these records what they have to keep.
+    collector::store_immutable_tags(&server.storage(), &args.immutable_tags).await?;
+    collector::store_cluster(&server.storage(), &args.store.location(), cluster.as_ref()).await?;
+    if let Some(interval) = collector::choose_interval(&args, cluster.as_ref()) {
+        let (retention, grace) = (args.retention.clone(), args.gc_grace.into());
+        // It runs until the process exits.
+        tokio::spawn(collector::run_at_intervals(server.storage(), cluster, retention, grace, interval));
+    }
+    let storage = args.store.location();
+    tracing::info!(listen = %server.local_addr(), scheme, %storage, "registry is ready");
+    server.run(stop).await;
+    tracing::info!("registry stopped");
+    Ok(())
+}
+
+fn build_settings(args: &ServeArgs, tls: Option<Arc<ServerConfig>>, cluster: Option<Cluster>) -> Settings {
+    Settings {
+        listen: args.listen,
+        data_dir: args.store.data_dir.clone(),
+        location: args.store.location(),
+        limits: Limits {
+            max_blob: args.max_blob_bytes,
+            upload_ttl: args.upload_ttl.into(),
+            immutable_tags: args.immutable_tags.clone(),
+        },
+        tls,
+        anonymous: args.anonymous_access(),
+        external_url: args.external_url.clone(),
+        cache: CacheSettings {
+            upstreams: args.cache.clone(),
+            docker_config: args.registry_config.clone(),
+            cluster,
+            ..CacheSettings::default()
+        },
+    }
+}
+
+fn warn_of_access(args: &ServeArgs, scheme: &str) {
+    if args.allow_everyone {
+        tracing::warn!("--allow-everyone: everyone who reaches the port can pull, push and delete images");
+    } else if scheme == "http" && !args.listen.ip().is_loopback() {
+        tracing::warn!("--plain-http: passwords are sent without encryption");
+    }
+    if args.require_client_cert {
+        tracing::info!("--require-client-cert has no effect: pushes always need an identity");
+    }
+    if args.anonymous_access() == AnonymousAccess::None {
+        tracing::info!("clients need an account or a certificate of the cluster, also to pull");
+    }
+}
+
+/// Returns the TLS configuration for the arguments, or none for plain HTTP.
+fn build_tls_config(args: &ServeArgs, cluster: Option<&Cluster>) -> Result<Option<Arc<ServerConfig>>> {
+    let credentials = cluster.map(|cluster| &cluster.credentials);
+    if let (Some(certificate), Some(key)) = (&args.tls_cert, &args.tls_key) {
+        // With `credentials`, clients can identify themselves by certificates of the cluster in this case too.
+        return certificate::load_server_config(certificate, key, credentials).map(Some);
+    }
+    if args.plain_http {
+        return Ok(None);
+    }
+    if let Some(credentials) = credentials {
+        return Ok(Some(wharf_identity::server_config(credentials, Protocols::Http2AndHttp1)?));
+    }
+    ensure!(
+        args.listen.ip().is_loopback(),
+        "{} can be reached from other machines, but there is no certificate: use --join and --token to get \
+             one from your cluster, --tls-cert and --tls-key to set your own, --listen 127.0.0.1:5000 to serve only \
+             this machine, or --plain-http to accept the risk",
+        args.listen
+    );
+    Ok(None)
+}
+
+/// Returns a future that completes at the first signal that stops the registry.
+fn listen_for_stop() -> Result<impl Future<Output = ()>> {
+    let listen = |kind| signal(kind).context("cannot handle signals");
+    let (mut terminate, mut interrupt) = (listen(SignalKind::terminate())?, listen(SignalKind::interrupt())?);
+    Ok(async move {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+    })
+}

@@ -1,0 +1,161 @@
+//! Garbage collection: on the command line, and at intervals while the registry is running.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use anyhow::{Context, Result, bail};
+use bytes::Bytes;
+
+use super::args::{GcArgs, RetentionArgs, ServeArgs, StoreArgs};
+use super::membership;
+use crate::{
+    Cluster, GarbageOptions, GarbageStats, Limits, Location, Pattern, RepoName, Storage, StorageError,
+    fetch_images_in_use, find_recently_used, forget_unused,
+};
+
+/// Kind and name of the record that contains the patterns of immutable tags.
+const SETTINGS: &str = "settings";
+const IMMUTABLE_TAGS: &str = "immutable-tags";
+/// Kind of the records that contain the IDs of the clusters whose registries serve the store.
+const CLUSTERS: &str = "clusters";
+/// Default interval for members of a cluster. Other registries collect garbage only if the user sets an interval.
+const DEFAULT_INTERVAL: Duration = Duration::from_secs(6 * 60 * 60);
+/// Maximum delay of the first collection. Without it, a registry that restarts often would never collect garbage.
+const MAX_FIRST_DELAY: Duration = Duration::from_secs(10 * 60);
+
+/// Runs `wharf-registry gc`.
+pub(crate) async fn run(args: GcArgs) -> Result<()> {
+    let storage = Storage::open_shared(&args.store.location(), Limits::default()).await?;
+    let immutable_tags = load_immutable_tags(&storage).await?;
+    let storage = storage.with_immutable_tags(immutable_tags);
+    let cluster = membership::load(&args.store.data_dir)?;
+    let grace = args.grace.into();
+    let found = collect(&storage, cluster.as_ref(), &args.retention, grace, args.dry_run).await?;
+    let verb = if args.dry_run { "would delete" } else { "deleted" };
+    println!("{verb}: {found}");
+    Ok(())
+}
+
+/// Stores the patterns of the serving registry, so that `wharf-registry gc` also keeps its immutable tags.
+pub(crate) async fn store_immutable_tags(storage: &Storage, patterns: &[Pattern]) -> Result<()> {
+    let content = serde_json::to_vec(patterns).context("cannot encode the patterns of immutable tags")?;
+    Ok(storage.put_record(SETTINGS, IMMUTABLE_TAGS, content.into()).await?)
+}
+
+async fn load_immutable_tags(storage: &Storage) -> Result<Vec<Pattern>> {
+    let Some(content) = storage.record(SETTINGS, IMMUTABLE_TAGS).await? else { return Ok(Vec::new()) };
+    serde_json::from_slice(&content).context("cannot read the patterns of immutable tags in the store")
+}
+
+/// Stores the ID of the cluster that the serving registry is a member of. Services of this cluster may use images of
+/// the store, and only its controllers know which ones.
+pub(crate) async fn store_cluster(
+    storage: &Storage,
+    location: &Location,
+    cluster: Option<&Cluster>,
+) -> Result<()> {
+    let own = cluster.map(cluster_record_name);
+    if let Some(name) = &own {
+        storage.create_record(CLUSTERS, name, Bytes::new()).await?;
+    }
+    // Only one registry can serve a directory. If there are records of other clusters, it has left those clusters.
+    if matches!(location, Location::Directory(_)) {
+        for (name, _) in storage.records(CLUSTERS).await? {
+            if Some(&name) != own.as_ref() {
+                storage.remove_record(CLUSTERS, &name).await?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns the name of a cluster's record: its ID in lower case, because names of records cannot contain upper-case
+/// letters.
+fn cluster_record_name(cluster: &Cluster) -> String {
+    cluster.credentials.get().identity().cluster.to_ascii_lowercase()
+}
+
+/// Fails if services of a cluster may use images of the store, and this process is no member of that cluster, so it
+/// cannot ask the controllers which images are in use.
+async fn check_clusters(storage: &Storage, cluster: Option<&Cluster>) -> Result<()> {
+    let own = cluster.map(cluster_record_name);
+    let clusters = storage.records(CLUSTERS).await?;
+    if let Some((other, _)) = clusters.into_iter().find(|(name, _)| Some(name) != own.as_ref()) {
+        bail!(
+            "nothing was deleted, because services of the cluster {other} may use images of this store: use the \
+             --data-dir of a registry that has joined this cluster. If the cluster does not exist any more, delete the \
+             object _records/{CLUSTERS}/{other} from the store"
+        );
+    }
+    Ok(())
+}
+
+/// Runs `wharf-registry untagged`: prints the digest, the size in bytes and the time of the push of each image.
+pub(crate) async fn list_untagged(repository: &RepoName, store: &StoreArgs) -> Result<()> {
+    let storage = Storage::open_shared(&store.location(), Limits::default()).await?;
+    for image in storage.untagged(repository).await? {
+        println!("{} {} {}", image.digest, image.size, humantime::format_rfc3339_seconds(image.pushed));
+    }
+    Ok(())
+}
+
+/// Returns the interval between collections, or `None` if they are turned off.
+pub(crate) fn choose_interval(args: &ServeArgs, cluster: Option<&Cluster>) -> Option<Duration> {
+    let default = if cluster.is_some() { DEFAULT_INTERVAL } else { Duration::ZERO };
+    Some(args.gc_interval.map_or(default, Into::into)).filter(|interval| !interval.is_zero())
+}
+
+/// Collects garbage at intervals. Never returns.
+pub(crate) async fn run_at_intervals(
+    storage: Arc<Storage>,
+    cluster: Option<Cluster>,
+    retention: RetentionArgs,
+    grace: Duration,
+    interval: Duration,
+) {
+    let dry_run = false;
+    tokio::time::sleep(interval.min(MAX_FIRST_DELAY)).await;
+    loop {
+        match collect(&storage, cluster.as_ref(), &retention, grace, dry_run).await {
+            Ok(stats) => tracing::info!(%stats, "collected garbage"),
+            // Only one replica at a time can collect garbage in a shared store.
+            Err(error)
+                if matches!(error.downcast_ref::<StorageError>(), Some(StorageError::CollectionRunning)) =>
+            {
+                tracing::debug!("another replica is collecting garbage");
+            }
+            Err(error) => tracing::warn!("cannot collect garbage; trying again later: {error:#}"),
+        }
+        tokio::time::sleep(interval).await;
+    }
+}
+
+/// Collects garbage once. Deletes nothing if a cluster may use images and its controllers do not respond.
+async fn collect(
+    storage: &Storage,
+    cluster: Option<&Cluster>,
+    retention: &RetentionArgs,
+    grace: Duration,
+    dry_run: bool,
+) -> Result<GarbageStats> {
+    let now = SystemTime::now();
+    check_clusters(storage, cluster).await?;
+    let mut in_use = match cluster {
+        Some(cluster) => fetch_images_in_use(&cluster.dialer).await.context(
+            "nothing was deleted, because the cluster does not report which images its services use",
+        )?,
+        // Services run only in a cluster.
+        None => HashSet::new(),
+    };
+    // Cached images have no tags that would keep them. Their records contain the last use.
+    let cache_ttl = retention.cache_ttl.into();
+    in_use.extend(find_recently_used(storage, cache_ttl, now).await?);
+    let options = GarbageOptions { grace, dry_run, retention: retention.retention.clone(), in_use };
+    let stats = storage.collect_garbage(&options, now).await?;
+    // The images without a recent use were just deleted, so their records are not needed any more.
+    if !dry_run {
+        forget_unused(storage, cache_ttl, now).await?;
+    }
+    Ok(stats)
+}

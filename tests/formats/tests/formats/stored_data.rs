@@ -1,0 +1,151 @@
+//! Checks that the programs can read data of released versions, whose clusters had feature level 3, 4 or 5: a log, an agent's
+//! database and a client's contexts.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+};
+use wharf_agent::store::Store;
+use wharf_cluster::{level::Level, model::TaskState, state::State};
+use wharf_codec::{backup::Backup, decode_command, encode_command};
+use wharf_controller::raft::{LogItem, LogStore, OfflineLog, StoreError};
+use wharf_tests::{Cluster, Options, program_directory};
+
+/// Data that a released version has stored.
+struct StoredData {
+    level: Level,
+    /// Tasks in the agent's database.
+    tasks: &'static [&'static str],
+    running: usize,
+    /// First address of a controller.
+    controller: &'static str,
+}
+
+const RELEASED: [StoredData; 3] = [
+    StoredData {
+        level: Level::THIRD,
+        tasks: &["run/once.1", "shop/agent.a1", "shop/web.2"],
+        running: 3,
+        controller: "10.88.0.11:7400",
+    },
+    StoredData {
+        level: Level::FOURTH,
+        tasks: &["run/box@a1.1", "shop/agent.a1", "shop/web.2"],
+        running: 8,
+        controller: "10.77.0.11:7400",
+    },
+    StoredData {
+        level: Level::FIFTH,
+        tasks: &["run/box.1", "shop/agent.a1", "shop/web.2", "storage/driver.a1"],
+        running: 7,
+        controller: "10.88.0.11:7400",
+    },
+];
+
+impl StoredData {
+    fn fixtures(&self) -> PathBuf {
+        Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("fixtures/level{}", self.level))
+    }
+
+    /// Copies the files to a temporary directory, because programs change the files that they open.
+    fn copy(&self) -> tempfile::TempDir {
+        let directory = tempfile::tempdir().expect("create a directory");
+        for file in ["raft.redb", "agent.redb"] {
+            fs::copy(self.fixtures().join(file), directory.path().join(file)).expect("copy a file");
+        }
+        directory
+    }
+}
+
+#[test]
+fn the_logs_of_released_versions_give_the_same_state() {
+    for data in RELEASED {
+        let backup = format!("../../crates/codec/tests/fixtures/level{}/backup", data.level);
+        let backup = Path::new(env!("CARGO_MANIFEST_DIR")).join(backup);
+        let mut backup = Backup::open(fs::File::open(backup).expect("open the backup"))
+            .expect("the file is a valid backup");
+        let directory = data.copy();
+        let store = LogStore::open(directory.path().join("raft.redb")).expect("open the log");
+        let log = OfflineLog::open(&store).expect("the log is complete");
+        let mut state = State::default();
+        let mut commands = 0;
+        log.read(|item| {
+            let LogItem::Command { index, bytes } = item else { panic!("the log starts with a snapshot") };
+            let envelope = decode_command(bytes, data.level).expect("decode a command of this level");
+            assert_eq!(encode_command(&envelope), bytes, "{:?} is encoded differently", envelope.command);
+            if index <= backup.header.index {
+                let _ = state.execute(&envelope);
+                commands += 1;
+            }
+            Ok::<(), StoreError>(())
+        })
+        .expect("read the log");
+        assert!(commands > 50, "the log has only {commands} commands");
+        assert!(
+            state == backup.state().expect("read the state in the backup"),
+            "the log gives another state"
+        );
+    }
+}
+
+#[test]
+fn the_agents_databases_of_released_versions_can_be_read() {
+    for data in RELEASED {
+        let directory = data.copy();
+        let store = Store::open(directory.path()).expect("open the database");
+        // A database that cannot be read is renamed to this, and replaced by an empty one.
+        assert!(!directory.path().join("agent.redb.damaged").exists());
+        let tasks = store.tasks().expect("read the tasks");
+        let names: Vec<&str> = tasks.iter().map(|task| task.name.as_str()).collect();
+        for name in data.tasks {
+            assert!(names.contains(name), "{name} is missing in {names:?}");
+        }
+        let statuses = store.statuses().expect("read the statuses");
+        let running = statuses.iter().filter(|(_, status)| status.state == TaskState::Running).count();
+        assert_eq!(running, data.running, "{statuses:?}");
+        assert_eq!(store.controllers().expect("read the addresses")[0], data.controller);
+        assert!(store.generation().expect("read the generation").term > 0);
+    }
+}
+
+#[test]
+fn contexts_of_released_versions_can_be_read() {
+    for data in RELEASED {
+        let output = Command::new(program_directory().join("wharf"))
+            .args(["context", "ls", "-o", "json"])
+            .env("WHARF_CONFIG_DIR", data.fixtures().join("client"))
+            .output()
+            .expect("run the client");
+        let contexts = String::from_utf8_lossy(&output.stdout);
+        assert!(output.status.success(), "{output:?}");
+        assert!(contexts.contains(data.controller) && contexts.contains("\"test\""), "{contexts}");
+    }
+}
+
+#[test]
+fn snapshots_and_backups_of_released_versions_can_be_restored() {
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
+    let volumes = cluster.agent_dirs(0).1.join("volumes");
+    cluster.run_ok(&["volume", "create", "shop_data", "--node", "a1"]);
+    for (archive, target) in
+        [("volume.tar.gz", volumes.clone()), ("repository.tar.gz", cluster.path("").into())]
+    {
+        fs::create_dir_all(&target).expect("create a directory");
+        let status = Command::new("tar")
+            .arg("-xf")
+            .arg(RELEASED[2].fixtures().join(archive))
+            .arg("-C")
+            .arg(target)
+            .status();
+        assert!(status.expect("run tar").success());
+    }
+    cluster.run_ok(&["secret", "create", "password", &cluster.write_file("password", "fixture")]);
+    let (file, repository) = (volumes.join("shop_data/_data/file"), cluster.path("repository"));
+    let backup = ["--backup", "latest", "--repository", &repository, "--secret", "password=password"];
+    for source in [&["--snapshot", "one"][..], &backup] {
+        fs::write(&file, "changed").expect("write a file");
+        cluster.run_ok(&[&["volume", "restore", "shop_data", "--yes"], source].concat());
+        assert_eq!(fs::read_to_string(&file).expect("read the file"), "saved\n");
+    }
+}

@@ -1,0 +1,119 @@
+//! Runs the simulation for many seeds, or prints the trace of one seed:
+//!
+//! `cargo run --release -p wharf-sim -- --minutes 60`
+
+use clap::Parser;
+use nix::sys::{
+    resource::{UsageWho, getrusage},
+    time::TimeValLike,
+};
+use std::{
+    process::ExitCode,
+    time::{Duration, Instant},
+};
+use wharf_sim::{
+    run::{run_seed, run_seed_with_trace},
+    stats::Stats,
+    trace::TraceMode,
+};
+
+#[derive(Parser)]
+#[command(about = "Simulate the control plane with faults")]
+struct Cli {
+    /// Run only this seed
+    #[arg(long)]
+    seed: Option<u64>,
+    /// Print each event of the run
+    #[arg(long, requires = "seed")]
+    trace: bool,
+    /// Time for which to run seeds
+    #[arg(long, default_value_t = 1.0)]
+    minutes: f64,
+    /// Number of seeds to run instead
+    #[arg(long)]
+    seeds: Option<u64>,
+    /// First seed [default: random]
+    #[arg(long)]
+    first: Option<u64>,
+    /// Number of threads
+    #[arg(long, default_value_t = 1)]
+    threads: u64,
+    /// Continue after a failure
+    #[arg(long)]
+    keep_going: bool,
+}
+
+fn main() -> ExitCode {
+    let cli = Cli::parse();
+    if let Some(seed) = cli.seed {
+        let outcome = if cli.trace { run_seed_with_trace(seed, TraceMode::Print) } else { run_seed(seed) };
+        println!("{}", outcome.stats);
+        return match outcome.failure {
+            Some(failure) => {
+                println!("{failure}");
+                ExitCode::FAILURE
+            }
+            None => ExitCode::SUCCESS,
+        };
+    }
+    let first = cli.first.unwrap_or_else(|| fastrand::u64(..));
+    let start = Instant::now();
+    let threads = cli.threads.max(1);
+    let workers: Vec<_> = (0..threads)
+        .map(|worker| {
+            let (minutes, seeds, keep_going) = (cli.minutes, cli.seeds, cli.keep_going);
+            std::thread::spawn(move || {
+                let (mut stats, mut failures) = (Stats::default(), Vec::new());
+                // With n threads, each thread runs every nth seed.
+                let mut count = worker;
+                loop {
+                    let finished = match seeds {
+                        Some(seeds) => count >= seeds,
+                        None => start.elapsed() >= Duration::from_secs_f64(minutes * 60.0),
+                    };
+                    // The other threads continue after a failure of this one.
+                    if finished || (!keep_going && !failures.is_empty()) {
+                        return (stats, failures);
+                    }
+                    let outcome = run_seed(first.wrapping_add(count));
+                    stats.add(&outcome.stats);
+                    if let Some(failure) = outcome.failure {
+                        println!("{failure}\n");
+                        failures.push((failure.seed, failure.violation));
+                    }
+                    count += threads;
+                }
+            })
+        })
+        .collect();
+    let (mut stats, mut failures) = (Stats::default(), Vec::new());
+    for worker in workers {
+        match worker.join() {
+            Ok((worker_stats, failed)) => {
+                stats.add(&worker_stats);
+                failures.extend(failed);
+            }
+            Err(_) => return ExitCode::FAILURE,
+        }
+    }
+    // `stats.simulated` is in microseconds.
+    let minutes = start.elapsed().as_secs_f64() / 60.0;
+    println!("first seed         {first}");
+    print!("{stats}");
+    #[expect(clippy::cast_precision_loss, reason = "the figures are only printed")]
+    let (seeds_per_second, hours) =
+        (stats.seeds as f64 / minutes / 60.0, stats.simulated as f64 / 3.6e9 / minutes / threads as f64);
+    println!("elapsed minutes    {minutes:.2} on {threads} threads");
+    if let Ok(used) = getrusage(UsageWho::RUSAGE_SELF) {
+        let seconds = (used.user_time() + used.system_time()).num_milliseconds() / 1000;
+        println!("CPU time           {} min {:02} s", seconds / 60, seconds % 60);
+    }
+    println!(
+        "speed              {seeds_per_second:.1} seeds per second, {hours:.1} simulated hours per minute"
+    );
+    println!("failures           {}", failures.len());
+    for (seed, violation) in &failures {
+        println!("  {seed}: {}: {}", violation.check, violation.detail);
+    }
+    if failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}

@@ -1,0 +1,128 @@
+//! Simulates a cluster with the random numbers of one seed: first with faults, then without. At the end, the cluster
+//! must have converged.
+
+use super::{
+    checks::{Check, Violation},
+    options::Options,
+    rng::Rng,
+    stats::Stats,
+    time::SECOND,
+    trace::TraceMode,
+    world::World,
+};
+use std::{
+    fmt,
+    panic::{AssertUnwindSafe, catch_unwind},
+};
+
+/// Number of trace lines in the report of a failure.
+const TRACE_LINES: usize = 60;
+
+/// Failed run.
+#[derive(Clone, Debug)]
+pub struct Failure {
+    /// Seed of the run.
+    pub seed: u64,
+    /// Number of events before the failure.
+    pub step: u64,
+    /// Violated rule.
+    pub violation: Violation,
+    /// Last lines of the trace.
+    pub lines: Vec<String>,
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for line in &self.lines {
+            writeln!(f, "{line}")?;
+        }
+        writeln!(f, "seed {} fails at event {}: {}", self.seed, self.step, self.violation.check)?;
+        writeln!(f, "{}", self.violation.detail)?;
+        writeln!(f, "repeat: WHARF_SIM_SEED={} cargo test -p wharf-sim --test simulation", self.seed)?;
+        write!(f, "full trace: cargo run --release -p wharf-sim -- --seed {} --trace", self.seed)
+    }
+}
+
+/// Result of a run.
+pub struct Outcome {
+    /// Counters of the run.
+    pub stats: Stats,
+    /// Failure, if there was one.
+    pub failure: Option<Failure>,
+    /// Recorded lines of the trace.
+    pub lines: Vec<String>,
+}
+
+/// Runs a seed. If it fails, runs it again to record the last lines of the trace.
+#[must_use]
+pub fn run_seed(seed: u64) -> Outcome {
+    let outcome = run_seed_with_trace(seed, TraceMode::Off);
+    if outcome.failure.is_some() { run_seed_with_trace(seed, TraceMode::Last(TRACE_LINES)) } else { outcome }
+}
+
+/// Runs a seed with a trace.
+#[must_use]
+pub fn run_seed_with_trace(seed: u64, mode: TraceMode) -> Outcome {
+    run_seed_with_options(seed, choose_options(seed), mode)
+}
+
+/// Returns the settings of a seed.
+#[must_use]
+pub fn choose_options(seed: u64) -> Options {
+    // The settings have their own generator, so that a change to them does not affect the rest of a run.
+    Options::choose(&mut Rng::new(!seed))
+}
+
+/// Runs a seed with these settings.
+#[must_use]
+pub fn run_seed_with_options(seed: u64, options: Options, mode: TraceMode) -> Outcome {
+    let mut world = World::new(seed, options, mode);
+    let result = catch_unwind(AssertUnwindSafe(|| simulate(&mut world)));
+    if let Err(panic) = result {
+        // The message of a panic is a `&str` or a `String`.
+        let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
+        let text = text.or_else(|| panic.downcast_ref::<String>().cloned());
+        world.record_violation(Check::Panic, text.unwrap_or_default());
+    }
+    let mut stats = std::mem::take(&mut world.stats);
+    stats.seeds = 1;
+    stats.simulated = world.now;
+    stats.events = world.event_count;
+    stats.commands = world.checks.history.commands;
+    stats.writes = world.checks.responses.writes;
+    stats.reads = world.checks.responses.reads;
+    stats.runs = world.checks.runs.count;
+    stats.task_moves = world.checks.tasks.moves;
+    stats.volume_moves = world.checks.volumes.moves;
+    if world.net.lost > 0 {
+        stats.faults.insert("message lost", world.net.lost);
+    }
+    if world.net.duplicated > 0 {
+        stats.faults.insert("message repeated", world.net.duplicated);
+    }
+    let lines = world.trace.lines();
+    let step = world.event_count;
+    let failure =
+        world.violation.take().map(|violation| Failure { seed, step, violation, lines: lines.clone() });
+    Outcome { stats, failure, lines }
+}
+
+/// Runs a cluster with faults, ends them, and waits until the cluster has converged.
+fn simulate(world: &mut World) {
+    world.set_up();
+    world.run_until(world.options.fault_time);
+    if world.violation.is_some() {
+        return;
+    }
+    world.stop_faults();
+    let deadline = world.now + world.options.recovery_time;
+    let mut difference = String::new();
+    while world.now < deadline && world.violation.is_none() {
+        world.run_until(world.now + 2 * SECOND);
+        match world.check_converged() {
+            Ok(()) => return,
+            Err(detail) => difference = detail,
+        }
+    }
+    world.record_violation(Check::NotConverged, difference);
+}

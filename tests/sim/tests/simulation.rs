@@ -1,0 +1,128 @@
+//! Simulates the control plane with faults, once for each seed.
+//!
+//! `WHARF_SIM_SEEDS` sets the number of seeds, `WHARF_SIM_FIRST` the first one, and `WHARF_SIM_SEED` a single one.
+
+use std::num::NonZero;
+use wharf_sim::{
+    run::{run_seed, run_seed_with_trace},
+    scenario::{
+        automation::{Automation, run_automation_scenario},
+        distance::DistantCluster,
+        sources::run_source_scenario,
+    },
+    stats::Stats,
+    time::MILLI,
+    trace::TraceMode,
+};
+
+fn read_number(name: &str) -> Option<u64> {
+    std::env::var(name).ok().map(|text| text.parse().expect("the value is a number"))
+}
+
+#[test]
+fn the_control_plane_survives_faults() {
+    let (first, count) = match read_number("WHARF_SIM_SEED") {
+        Some(seed) => (seed, 1),
+        None => (read_number("WHARF_SIM_FIRST").unwrap_or(1), read_number("WHARF_SIM_SEEDS").unwrap_or(3)),
+    };
+    let workers = std::thread::available_parallelism().map_or(1, NonZero::get) as u64;
+    let run_seeds = |worker: u64| {
+        let mut stats = Stats::default();
+        for seed in (first + worker..first + count)
+            .step_by(usize::try_from(workers).expect("the number of processors fits"))
+        {
+            let outcome = run_seed(seed);
+            stats.add(&outcome.stats);
+            if let Some(failure) = outcome.failure {
+                panic!("{failure}");
+            }
+        }
+        stats
+    };
+    let mut stats = Stats::default();
+    std::thread::scope(|scope| {
+        let workers: Vec<_> = (0..workers).map(|worker| scope.spawn(move || run_seeds(worker))).collect();
+        for worker in workers {
+            // The worker has already printed its panic message.
+            stats.add(&worker.join().expect("no seed fails"));
+        }
+    });
+    println!("{stats}");
+}
+
+#[test]
+fn faults_repeat_no_deployment_of_a_source_and_lose_none() {
+    let first = read_number("WHARF_SIM_FIRST").unwrap_or(1);
+    let seeds = first..first + read_number("WHARF_SIM_SEEDS").unwrap_or(0).max(8);
+    let (mut deployed, mut rolled_back, mut takeovers) = (0, 0, 0);
+    for seed in seeds {
+        let results =
+            run_source_scenario(seed).unwrap_or_else(|violation| panic!("seed {seed}: {violation:?}"));
+        deployed += results.deployed;
+        rolled_back += results.rolled_back;
+        takeovers += results.takeovers;
+    }
+    println!(
+        "{deployed} commits deployed, {rolled_back} rolled back, {takeovers} taken over by another leader"
+    );
+    assert!(deployed > 0 && rolled_back > 0 && takeovers > 0);
+}
+
+#[test]
+fn scaling_rebalancing_and_displacing_come_to_rest() {
+    let (first, none) = (read_number("WHARF_SIM_FIRST").unwrap_or(1), Automation::default());
+    let (mut scalings, mut moves, mut reliefs, mut displacements) = (0, 0, 0, 0);
+    for seed in first..first + read_number("WHARF_SIM_SEEDS").unwrap_or(0).max(6) {
+        let automation = match seed % 6 {
+            1 => Automation { scales: true, ..none },
+            3 => Automation { rebalances: true, ..none },
+            5 => Automation { displaces: true, ..none },
+            _ => Automation::ALL,
+        };
+        let changes = run_automation_scenario(seed, automation)
+            .unwrap_or_else(|violation| panic!("seed {seed}, {automation:?}: {violation:?}"));
+        scalings += changes.scalings;
+        moves += changes.moves;
+        reliefs += changes.reliefs;
+        displacements += changes.displacements;
+    }
+    println!("{scalings} scalings, {moves} moves ({reliefs} for memory), {displacements} displaced tasks");
+    assert!(scalings > 0 && moves > 0 && displacements > 0);
+}
+
+#[test]
+fn a_seed_always_gives_the_same_run() {
+    let all_lines = TraceMode::Last(usize::MAX);
+    // This seed causes hundreds of faults of all kinds, and installs snapshots.
+    let run = || run_seed_with_trace(17, all_lines);
+    let (first, second) = (run(), run());
+    assert_eq!(first.stats, second.stats);
+    let difference = first.lines.iter().zip(&second.lines).find(|(first, second)| first != second);
+    assert_eq!(difference, None);
+    assert_eq!(first.lines.len(), second.lines.len());
+}
+
+#[test]
+fn between_distant_controllers_a_read_takes_a_round_trip_or_two() {
+    for round_trip in [130 * MILLI, 400 * MILLI] {
+        let mut cluster = DistantCluster::start(round_trip);
+        for (at_leader, round_trips) in [(true, 1), (false, 2)] {
+            let time = cluster.measure_read(at_leader);
+            // A read waits up to one tick for its round.
+            assert!(
+                time < round_trips * round_trip + 70 * MILLI,
+                "{time} µs with a round trip of {round_trip}"
+            );
+        }
+    }
+}
+
+#[test]
+fn distant_controllers_need_one_election_to_replace_their_leader() {
+    let round_trip = 400 * MILLI;
+    let mut cluster = DistantCluster::start(round_trip);
+    let times: Vec<_> = (0..6).map(|_| cluster.measure_election()).collect();
+    // Half a round trip for the end of the connections, and one each for pre-votes, votes and the first entry.
+    assert!(times.iter().all(|time| *time < 4 * round_trip), "{times:?}");
+    assert_eq!(cluster.count_false_alarms(), 0);
+}
