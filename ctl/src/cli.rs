@@ -130,6 +130,13 @@ pub struct Cli {
     pub command: Command,
 }
 
+impl Command {
+    /// Returns whether signals to this process are forwarded to a process in the cluster.
+    pub fn forwards_signals(&self) -> bool {
+        matches!(self, Command::Exec(_) | Command::Run(_) | Command::Attach(_))
+    }
+}
+
 impl Cli {
     /// Returns the timeout of one call, including retries at other controllers.
     pub fn call_timeout(&self) -> Duration {

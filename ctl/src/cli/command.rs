@@ -647,10 +647,3 @@ Examples:
     #[command(flatten)]
     Shortcut(Shortcut),
 }
-
-impl Command {
-    /// Returns whether signals to this process are forwarded to a process in the cluster.
-    pub fn forwards_signals(&self) -> bool {
-        matches!(self, Command::Exec(_) | Command::Run(_) | Command::Attach(_))
-    }
-}
