@@ -4,6 +4,7 @@
 pub(crate) mod address;
 mod csi_plugins;
 pub mod description;
+pub(crate) mod limitations;
 pub mod session;
 pub mod streams;
 pub mod trouble;

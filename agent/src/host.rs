@@ -1,6 +1,7 @@
 //! The machine that the agent runs on: its addresses, disk, directories, mounts, devices, user ids, processes and shutdown.
 
 pub mod cdi;
+pub mod cloud;
 pub(crate) mod connection;
 pub(crate) mod directories;
 pub(crate) mod disk;

@@ -12,6 +12,7 @@ mod firewalls;
 pub mod floating;
 pub mod forward;
 mod loopback;
+pub mod machine_routes;
 pub mod moving;
 mod mtu;
 mod netfilter;

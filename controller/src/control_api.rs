@@ -130,6 +130,7 @@ implement_calls! {
         move_volume(MoveVolumeRequest) -> Self::MoveVolumeStream = volume_jobs::move_volume;
         run_volume_job(VolumeJobRequest) -> Self::RunVolumeJobStream = volume_jobs::start_job;
         remove_network(RemoveNetworkRequest) -> WriteResponse = networks::remove;
+        set_subnet_pool(SetSubnetPoolRequest) -> v1::SubnetPool = networks::set_pool;
         connect_task(ConnectTaskRequest) -> WriteResponse = networks::connect;
         disconnect_task(DisconnectTaskRequest) -> WriteResponse = networks::disconnect;
         set_registry(SetRegistryRequest) -> WriteResponse = registries::set;

@@ -200,6 +200,11 @@ unpack_criu() {
     chmod +x "$1/bin/criu"
 }
 
+# Unpacks AppArmor's parser, which checks the profile of containers. Its installation would load profiles on this machine.
+install_apparmor_parser() {
+    [ -x "$root_dir/target/apparmor/sbin/apparmor_parser" ] || unpack_packages bookworm "$root_dir/target/apparmor" download apparmor || exit
+}
+
 # Programs and libraries for the tests of routes.
 route_tools=$root_dir/target/route-tools
 

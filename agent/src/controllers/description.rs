@@ -88,7 +88,7 @@ pub(crate) fn spawn_updates(
 }
 
 /// Sets the field of the description that `field` selects. Receivers are notified only if its value changes.
-fn set_field<T: PartialEq>(
+pub(super) fn set_field<T: PartialEq>(
     description: &watch::Sender<NodeDescription>,
     field: fn(&mut NodeDescription) -> &mut T,
     value: T,

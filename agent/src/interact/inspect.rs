@@ -29,6 +29,8 @@ pub(super) async fn inspect(task_handle: &TaskHandle<'_>, sender: &FrameSender) 
             paused: live.paused,
             cgroup: live.cgroup.display().to_string(),
             mounts: list_mounts(live.pid),
+            apparmor_profile: wharf_runtime::apparmor::read_profile(&live.pid.to_string())
+                .unwrap_or_default(),
             ..Live::default()
         },
         Err(RuntimeError::NotFound(_) | RuntimeError::NotRunning(_)) if task_handle.is_standalone() => {

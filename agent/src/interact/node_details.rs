@@ -11,10 +11,12 @@ use nix::ifaddrs::getifaddrs;
 use tonic::Code;
 use wharf_build::exec::Builder;
 use wharf_cluster::ids::TaskId;
+use wharf_cluster::model::APPARMOR_DEFAULT;
 use wharf_image::{Images, ImagesError, measure_files};
 use wharf_proto::v1::server_frame::Frame;
 use wharf_proto::v1::{DescribeNode, Ended, NodeDetails};
-use wharf_runtime::host::{CgroupMode, HostFacts, is_in_user_namespace};
+use wharf_runtime::apparmor;
+use wharf_runtime::host::{CgroupMode, HostFacts, is_rootless};
 
 use super::frames::FrameSender;
 use super::{InteractionResult, refusal, run_blocking};
@@ -80,10 +82,13 @@ fn read_os_field(text: &str, name: &str) -> Option<String> {
 
 fn list_security_options() -> Vec<String> {
     let mut options = vec!["seccomp".to_owned()];
+    if apparmor::is_loaded(APPARMOR_DEFAULT) {
+        options.push("apparmor".to_owned());
+    }
     if Path::new("/sys/fs/cgroup/cgroup.controllers").exists() {
         options.push("cgroupns".to_owned());
     }
-    if is_in_user_namespace() {
+    if is_rootless() {
         options.push("rootless".to_owned());
     }
     options

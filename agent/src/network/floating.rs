@@ -21,6 +21,7 @@ use wharf_proto::v1;
 use super::address::Subnet;
 use super::format_mac_address;
 use super::netlink::Netlink;
+use crate::host::cloud::{DMI_DIRECTORY, find_routed_cloud};
 use arp::ArpSocket;
 use claim::{Action, Claim, Situation, TICK};
 
@@ -30,6 +31,7 @@ const FILE: &str = "floating-address";
 const LEASE_SECONDS: u32 = 2;
 const RESTART_SECONDS: u32 = 5;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+const CLOUD_ADVICE: &str = "use the provider's load balancer or floating IP instead";
 
 /// This node's part in keeping the floating address.
 #[derive(Debug)]
@@ -215,11 +217,29 @@ impl Link {
         }
         let around =
             others.into_iter().filter(|(own, prefix, _)| Subnet::new(*own, *prefix).contains(address));
-        let (.., index) = around.max_by_key(|(_, prefix, _)| *prefix).context("no link is in its subnet")?;
+        let (.., index) = around.max_by_key(|(_, prefix, _)| *prefix).with_context(explain_missing_link)?;
         let socket = ArpSocket::open(index).context("cannot open a socket for ARP")?;
         // The previous agent has left the address.
         let claim =
             if same.iter().any(|(.., link)| *link == index) { Claim::take() } else { Claim::default() };
         Ok(Link { netlink, index, socket, claim })
     }
+}
+
+/// Explains why the machine has no link for the floating address.
+fn explain_missing_link() -> String {
+    let cause = match find_routed_cloud(Path::new(DMI_DIRECTORY)) {
+        Some(cloud) => format!("This machine is in {cloud}, whose network ignores ARP"),
+        None => "If the machine's address has the prefix /32, its network does not use ARP".to_owned(),
+    };
+    format!("no link is in its subnet. {cause}: {CLOUD_ADVICE}")
+}
+
+/// Returns a warning for a node that has the floating address in a cloud, where no packets arrive for it.
+pub(crate) fn describe_cloud_limitation() -> Option<String> {
+    let cloud = find_routed_cloud(Path::new(DMI_DIRECTORY))?;
+    Some(format!(
+        "it has the floating address, but the network of {cloud} ignores ARP and probably sends it no packets: \
+         {CLOUD_ADVICE}, and run wharf proxy set --floating-address \"\""
+    ))
 }

@@ -3,6 +3,7 @@
 
 mod containers;
 mod leases;
+mod machine_routes;
 mod reply_routes;
 mod routes;
 mod tunnels;

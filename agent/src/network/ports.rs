@@ -14,7 +14,7 @@ use nix::sys::socket::sockopt::{ReuseAddr, ReusePort};
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, SockaddrIn, bind, setsockopt, socket};
 use wharf_cluster::ids::TaskId;
 use wharf_cluster::model::{Port, PortMode, PortRange, Protocol};
-use wharf_runtime::host::is_in_user_namespace;
+use wharf_runtime::host::is_rootless;
 
 use super::loopback::LoopbackListener;
 use super::{NetworkError, PublishedPort};
@@ -78,7 +78,7 @@ impl PortBinder for SocketBinder {
         let socket = socket(AddressFamily::Inet, kind, SockFlag::SOCK_CLOEXEC, None)?;
         // Other processes may bind the same port: the node's DNS server binds port 53. Of a rootless agent, the process
         // that keeps the namespaces binds every published port, too, to forward it from the machine's network.
-        let is_rootless = is_in_user_namespace();
+        let is_rootless = is_rootless();
         setsockopt(&socket, ReusePort, &(is_rootless || port == DNS_PORT))?;
         let address = std::net::SocketAddrV4::new(host_ip.unwrap_or(Ipv4Addr::UNSPECIFIED), port);
         match bind(socket.as_raw_fd(), &SockaddrIn::from(address)) {

@@ -15,6 +15,7 @@ use wharf_runtime::api::ContainerRuntime;
 
 use crate::controllers::address::NodeAddress;
 use crate::controllers::description::{self, describe_node};
+use crate::controllers::limitations;
 use crate::controllers::session::Session;
 use crate::controllers::streams::Streams;
 use crate::engine::{self, Sockets};
@@ -24,6 +25,7 @@ use crate::host::{directories, machine};
 use crate::local_api::LocalObjects;
 use crate::metrics_port::{MeasuredNode, MetricsPort};
 use crate::network::floating::FloatingAddress;
+use crate::network::machine_routes::RouteWatcher;
 use crate::network::router;
 use crate::program::node::{self, LocalState, Node};
 use crate::program::node_identity::{self, load_or_join};
@@ -140,6 +142,8 @@ async fn run_agent(
     local.store.set_controllers(&controllers)?;
     let credentials = CredentialsCell::new(identity.credentials.clone());
     let dialer = Dialer::new(controllers, credentials.clone());
+    // A rootless agent does not see the machine's routes, and changes none.
+    let routes = if namespaces.is_none() { Some(RouteWatcher::open(&settings.bridge).await?) } else { None };
     let Node { worker, router, builder } =
         Node::start(settings, namespaces, &local, &credentials, tunnel_address).await?;
     // This cannot fail, because the value is set only here.
@@ -155,6 +159,7 @@ async fn run_agent(
         &floating_address,
         &description_sender,
     );
+    limitations::spawn_updates(&local.host, &worker, routes, &floating_address, &description_sender);
     let (seen_address, seen) = watch::channel(None);
     if let Some(address) = followed {
         tokio::spawn(address.follow(dialer.clone(), router.clone(), seen, description_sender));

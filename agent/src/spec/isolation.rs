@@ -12,6 +12,7 @@ pub(super) fn set_isolation(container: &mut runtime::ContainerSpec, spec: &Conta
     container.privileged = isolation.privileged;
     container.no_new_privileges = isolation.no_new_privileges.unwrap_or(!isolation.privileged);
     container.seccomp = isolation.seccomp.clone();
+    container.apparmor.clone_from(&isolation.apparmor);
     container.unmasked = isolation.has_unmasked_paths;
     container.ipc = isolation.ipc;
     container.host_pid = isolation.host_pid;

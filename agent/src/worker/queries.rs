@@ -51,6 +51,15 @@ impl Worker {
         Some((id, task.name.clone()))
     }
 
+    /// Returns whether a task that has not ended has a memory limit.
+    pub(crate) fn has_memory_limits(&self) -> bool {
+        let is_limited = |task: &Arc<TaskAssignment>| task.resources.limits.memory > 0;
+        self.tasks.lock().iter().any(|(id, entry)| {
+            let has_limit = entry.assignment.borrow().0.as_ref().is_some_and(is_limited);
+            has_limit && self.status(*id).is_some_and(|status| status.state <= TaskState::Running)
+        })
+    }
+
     /// Waits until `check` returns a value. `check` is called at once, and then whenever a task is assigned or changes
     /// its state.
     pub(crate) async fn wait_until<T>(&self, mut check: impl FnMut() -> Option<T>) -> T {

@@ -14,6 +14,7 @@ mod layers;
 mod lifecycle;
 mod log_options;
 mod logs;
+mod machine;
 mod network_plan;
 mod nodes;
 mod plugins;

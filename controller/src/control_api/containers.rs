@@ -109,6 +109,7 @@ async fn create_with_id(
     let preferred_label = request.near.split_once('=').map(|(key, value)| (key.to_owned(), value.to_owned()));
     let required_node = find_required_node(call, &state, &request)?;
     let mut spec = create_spec(&state, request, creator)?;
+    spec.lower_to(state.level());
     assign_owner(call, id, &name, &mut spec).await?;
     let (spec, state) = (Arc::new(spec), call.published.state());
     let node = match required_node {

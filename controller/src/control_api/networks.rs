@@ -7,11 +7,12 @@ use super::{
     service_or_task::ServiceOrTask,
     write_request::{Lookup, look_up, write},
 };
-use wharf_cluster::{access::label_with_stack, command::Command, ids::TaskId, state::State};
+use wharf_cluster::{access::label_with_stack, command::Command, ids::TaskId, model::Subnet, state::State};
 use wharf_proto::{
     convert::{check_aliases, check_stored_network_name, convert_network_spec, parse_address},
     v1::{
-        ConnectTaskRequest, CreateNetworkRequest, DisconnectTaskRequest, RemoveNetworkRequest, WriteResponse,
+        ConnectTaskRequest, CreateNetworkRequest, DisconnectTaskRequest, RemoveNetworkRequest,
+        SetSubnetPoolRequest, SubnetPool, WriteResponse,
     },
 };
 
@@ -29,6 +30,17 @@ pub(super) async fn create(call: &Call, request: CreateNetworkRequest) -> Result
 
 pub(super) async fn remove(call: &Call, request: RemoveNetworkRequest) -> Result<WriteResponse, Status> {
     write(call, &request.request_id, Command::RemoveNetwork { name: request.name }).await
+}
+
+/// Changes the pool if the request has one, and returns it.
+pub(super) async fn set_pool(call: &Call, request: SetSubnetPoolRequest) -> Result<SubnetPool, Status> {
+    if request.pool.is_empty() {
+        return Ok(SubnetPool { pool: call.read_latest().await?.state.subnet_pool().to_string() });
+    }
+    let pool =
+        request.pool.parse::<Subnet>().map_err(|error| Status::invalid_argument(format!("pool: {error}")))?;
+    write(call, &request.request_id, Command::SetSubnetPool { pool }).await?;
+    Ok(SubnetPool { pool: pool.to_string() })
 }
 
 pub(super) async fn connect(call: &Call, request: ConnectTaskRequest) -> Result<WriteResponse, Status> {

@@ -330,6 +330,8 @@ pub enum Command {
     CreateNetwork { name: String, spec: NetworkSpec },
     /// Removes a network that no service uses.
     RemoveNetwork { name: String },
+    /// Sets the range for the subnets of new networks. (Since feature level 7.)
+    SetSubnetPool { pool: crate::model::Subnet },
     /// Connects a running task to a network.
     ConnectTask {
         task: TaskId,

@@ -158,6 +158,8 @@ pub enum Event {
     ProjectApplied { stack: Arc<str>, version: String },
     /// The id of the key that encrypts secrets was set.
     VaultSet { id: Arc<str> },
+    /// The range for the subnets of new networks was changed. (Since feature level 7.)
+    SubnetPoolSet { pool: crate::model::Subnet },
 
     /// A volume was created, or its declared settings changed.
     VolumeRecorded { name: Arc<str>, stack: Option<Arc<str>>, spec: VolumeSpec },
@@ -271,6 +273,7 @@ impl Event {
             | Event::LevelRaised { .. }
             | Event::ControllerRecorded { .. }
             | Event::ControllerRemoved { .. }
+            | Event::SubnetPoolSet { .. }
             | Event::VaultSet { .. } => &Cluster,
             Event::NodeRegistered { .. }
             | Event::NodeRemoved { .. }

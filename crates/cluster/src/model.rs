@@ -94,7 +94,8 @@ pub use image_updates::{
     InstalledImage,
 };
 pub use isolation::{
-    CgroupNamespace, DeviceNode, Devices, IpcMode, Isolation, MASKED_PATHS, READONLY_PATHS, Seccomp, Terminal,
+    APPARMOR_DEFAULT, APPARMOR_UNCONFINED, CgroupNamespace, DeviceNode, Devices, IpcMode, Isolation,
+    MASKED_PATHS, READONLY_PATHS, Seccomp, Terminal,
 };
 pub use kernel_settings::{BlockIo, DeviceRate, DeviceWeight, KernelSettings};
 pub use log_driver::LogDriver;

@@ -40,6 +40,7 @@ define_kinds! {
     NodeTroubled: "node-troubled", Node;
     PortTaken: "port-taken", Node;
     NodesUnreached: "nodes-unreached", Node;
+    NodeLimited: "node-limited", Node;
     DiskFilling: "disk-filling", Node;
     ProxyFailing: "proxy-failing", Node;
     NodeNeeded: "node-needed", Node;

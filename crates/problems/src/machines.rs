@@ -111,6 +111,12 @@ fn find_trouble(node: &Node) -> Option<Problem> {
     } else if !node.message.is_empty() && !description.unreached_nodes.is_empty() {
         let test = advise("Then test again:", "wharf doctor");
         (Kind::NodesUnreached, "does not reach other nodes", &node.message, test)
+    } else if !description.limitations.is_empty() {
+        let reason = Vec::from_iter(description.limitations.values().map(String::as_str)).join(". Also, ");
+        let accept =
+            advise("To accept it for now:", format!("wharf notify silence node-limited:{name} --for 30d"));
+        let title = format!("Node {name} has a limitation");
+        return Some(create_problem(Kind::NodeLimited, name, WARNING, title, &reason, vec![accept]));
     } else {
         return None;
     };

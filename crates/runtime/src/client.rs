@@ -121,6 +121,12 @@ impl Shims {
         config.run_dir = config.run_dir.canonicalize()?;
         config.log_dir = config.log_dir.canonicalize()?;
         config.shim = config.shim.canonicalize()?;
+        if config.host.apparmor
+            && let Err(error) = crate::apparmor::load_default()
+        {
+            tracing::warn!(%error, "containers get no AppArmor profile, so those of the machine may apply to them");
+            config.host.apparmor = false;
+        }
         let create_permits =
             Semaphore::new(CREATES_PER_CPU * usize::try_from(config.host.cpus).unwrap_or(1).max(1));
         let is_warming_up = AtomicBool::new(false);

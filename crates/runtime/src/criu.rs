@@ -22,13 +22,6 @@ use crate::client::SHIM_PATH;
 /// shim instead.
 pub(crate) const PIPES: &str = "pipes.json";
 
-/// Finds CRIU in the `PATH` of this process, or in the usual directories.
-pub(crate) fn find_program() -> Option<PathBuf> {
-    let own = std::env::var_os("PATH").unwrap_or_default();
-    let directories = std::env::split_paths(&own).chain(std::env::split_paths(SHIM_PATH));
-    directories.map(|directory| directory.join("criu")).find(|path| path.is_absolute() && path.is_file())
-}
-
 /// Run of CRIU with a checkpoint.
 pub(crate) struct Criu {
     pub(crate) command: Command,

@@ -10,8 +10,10 @@ use std::path::{Path, PathBuf};
 use nix::unistd::{AccessFlags, access};
 use serde::{Deserialize, Serialize};
 
+pub(crate) use programs::find_program;
 pub use programs::{allow_programs, unmount_programs};
-pub use users::{UserNamespace, choose_ping_group_range, is_in_user_namespace};
+pub(crate) use users::is_in_user_namespace;
+pub use users::{UserNamespace, choose_ping_group_range, is_rootless};
 pub use wharf_cluster::model::CgroupMode;
 
 /// CPU architecture, as far as seccomp profiles depend on it.
@@ -40,6 +42,8 @@ pub struct HostFacts {
     pub io_weights: IoWeights,
     /// The kernel can filter system calls.
     pub seccomp: bool,
+    /// Containers can get AppArmor profiles.
+    pub apparmor: bool,
     /// CPU architecture.
     pub arch: Arch,
     /// Kernel version: major and minor.
@@ -101,6 +105,7 @@ impl HostFacts {
             io_weights: detect_io_weights(&mounts, &own_cgroup),
             cgroup_mounts: mounts,
             seccomp: status.lines().any(|l| l.starts_with("Seccomp:")),
+            apparmor: crate::apparmor::is_usable(),
             arch: match std::env::consts::ARCH {
                 "x86_64" => Arch::Amd64,
                 "aarch64" => Arch::Arm64,
@@ -127,6 +132,19 @@ impl HostFacts {
     #[must_use]
     pub fn may_raise_limits(&self) -> bool {
         self.user_namespace.is_none() && self.capabilities.contains("CAP_SYS_RESOURCE")
+    }
+
+    /// Returns `true` if this process belongs to an agent that an ordinary user has started.
+    #[must_use]
+    pub fn is_rootless(&self) -> bool {
+        self.user_namespace.is_some_and(|namespace| namespace.is_rootless)
+    }
+
+    /// Returns `true` if containers run without their memory limits. A rootless agent rejects such containers instead,
+    /// as it rejects all limits that it cannot set.
+    #[must_use]
+    pub fn ignores_memory_limits(&self) -> bool {
+        !self.has_controller("memory") && !self.is_rootless()
     }
 
     /// Returns the hierarchy of a controller.
@@ -159,6 +177,7 @@ impl HostFacts {
             rt_scheduling: cgroup_mode != CgroupMode::V2,
             io_weights: IoWeights { total: true, by_device: true },
             seccomp: true,
+            apparmor: true,
             arch: Arch::Amd64,
             kernel: (6, 1),
             cpus: 4,

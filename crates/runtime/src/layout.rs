@@ -79,6 +79,9 @@ pub(crate) struct ShimConfig {
     /// Network namespace that the embedded runtime enters before the container's user namespace.
     #[serde(default)]
     pub(crate) netns: Option<PathBuf>,
+    /// Kernel parameters that the embedded runtime sets in the network namespace, with their values.
+    #[serde(default)]
+    pub(crate) network_sysctls: Vec<(String, String)>,
     /// Mount points of the container with a propagation that libcontainer does not set.
     #[serde(default)]
     pub(crate) propagations: Vec<(PathBuf, String)>,

@@ -19,6 +19,7 @@
 //! Logs are in `<log_dir>/<id>/` (see [`logs`]) and stay until they are removed.
 
 pub mod api;
+pub mod apparmor;
 pub mod checkpoint;
 pub mod client;
 pub mod command_error;

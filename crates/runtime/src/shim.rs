@@ -26,6 +26,7 @@ mod run;
 mod seccomp;
 mod serve;
 mod supervise;
+mod sysctls;
 mod user_namespace;
 
 pub use exec::exec;

@@ -107,6 +107,10 @@ pub struct ContainerSpec {
     pub no_new_privileges: bool,
     /// System call filter.
     pub seccomp: Seccomp,
+    /// Name of the AppArmor profile, or `unconfined`. If absent, a container that is not privileged has the default
+    /// profile. Hosts without AppArmor ignore it, as in Docker.
+    #[serde(default)]
+    pub apparmor: Option<String>,
     /// Neither mask parts of `/proc` and `/sys` nor make them read-only.
     pub unmasked: bool,
     /// Run a small init as pid 1, which forwards signals and reaps orphans.
@@ -248,7 +252,7 @@ pub enum MountKind {
 pub enum Network {
     /// Namespace of the host.
     Host,
-    /// Existing namespace, such as `/run/netns/NAME`.
+    /// Existing namespace, such as `/run/netns/NAME`. Its creator sets Docker's default kernel parameters.
     Path(PathBuf),
     /// New namespace with only a loopback interface (`network_mode: none`).
     #[default]

@@ -68,6 +68,21 @@ Examples:
         /// Name of the task, such as shop/web.1
         task: String,
     },
+    /// Show or set the range from which new networks get their subnets
+    ///
+    /// The default is 10.64.0.0/10. Choose another range if your machines reach such addresses through their default route,
+    /// or through a route for all of 10.0.0.0/8. Subnets for which a node has a narrower route are avoided anyway.
+    ///
+    /// Existing networks keep their subnets.
+    #[command(after_help = "\
+Examples:
+  wharf network pool
+  wharf network pool 172.16.0.0/12")]
+    Pool {
+        /// New range; without one, the present one is shown
+        #[arg(value_name = "CIDR")]
+        pool: Option<Subnet>,
+    },
     /// Remove networks that no service uses
     Rm {
         /// Names of the networks

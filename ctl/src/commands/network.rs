@@ -3,7 +3,7 @@
 use super::{confirm, queries::get, stacks::rm::remove_object, tasks::running_tasks::list_running_tasks_of};
 use crate::{
     cli::{CreateNetwork, Format, NetworkCommand},
-    client::{Client, list_request, request_id},
+    client::{Client, explain_unknown_call, list_request, request_id},
     failure::{Failure, Result},
     output::{self, print_line},
     watch::{Update, Watch},
@@ -14,7 +14,8 @@ use tokio::time::timeout;
 use wharf_cluster::model::{INGRESS_NETWORK, NETWORK_PROBLEM};
 use wharf_proto::kinds::NETWORKS;
 use wharf_proto::v1::{
-    ConnectTaskRequest, CreateNetworkRequest, DisconnectTaskRequest, GetRequest, Kind, NetworkSpec, object,
+    ConnectTaskRequest, CreateNetworkRequest, DisconnectTaskRequest, GetRequest, Kind, NetworkSpec,
+    SetSubnetPoolRequest, object,
 };
 
 /// Equivalent of [`NETWORK_PROBLEM`] in messages of agents of version 0.1.0.
@@ -48,6 +49,15 @@ pub(crate) async fn run(client: &Client, command: NetworkCommand, wait_timeout: 
             let request = DisconnectTaskRequest { request_id: request_id(), network, task };
             client.write(request, async |mut api, request| api.disconnect_task(request).await).await?;
             print_line(&message)
+        }
+        NetworkCommand::Pool { pool } => {
+            let pool = pool.map(|pool| pool.to_string()).unwrap_or_default();
+            let request = SetSubnetPoolRequest { request_id: request_id(), pool };
+            let explain = |status| explain_unknown_call(status, "has a fixed pool of subnets");
+            let reply = client
+                .write(request, async |mut api, request| api.set_subnet_pool(request).await.map_err(explain))
+                .await?;
+            print_line(&reply.pool)
         }
         NetworkCommand::Rm { names } => {
             for name in names {

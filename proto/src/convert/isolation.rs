@@ -8,7 +8,7 @@ use crate::{
     v1,
 };
 use wharf_cluster::keywords::Keyword;
-use wharf_cluster::model::{DeviceNode, Devices, Isolation, Seccomp, Terminal};
+use wharf_cluster::model::{APPARMOR_DEFAULT, DeviceNode, Devices, Isolation, Seccomp, Terminal};
 
 impl TryFrom<v1::Isolation> for Isolation {
     type Error = Invalid;
@@ -27,6 +27,7 @@ impl TryFrom<v1::Isolation> for Isolation {
             privileged: message.privileged,
             no_new_privileges: message.no_new_privileges,
             seccomp,
+            apparmor: convert_apparmor_profile(message.apparmor)?,
             has_unmasked_paths: message.unmasked,
             ipc: parse_keyword("ipc", &message.ipc)?,
             host_pid: message.host_pid,
@@ -35,6 +36,13 @@ impl TryFrom<v1::Isolation> for Isolation {
             cgroup: parse_keyword("cgroup", &message.cgroup)?,
         })
     }
+}
+
+/// Returns `None` for the default profile, which Docker's files and clients name `docker-default`.
+fn convert_apparmor_profile(name: String) -> Result<Option<String>, Invalid> {
+    let is_invalid = name.len() > 255 || name.contains(char::is_control);
+    reject_if(is_invalid, "security_opt.apparmor", format_args!("is not the name of a profile"))?;
+    Ok(Some(name).filter(|name| !["", "docker-default", APPARMOR_DEFAULT].contains(&name.as_str())))
 }
 
 impl From<&Isolation> for v1::Isolation {
@@ -47,6 +55,7 @@ impl From<&Isolation> for v1::Isolation {
                 Seccomp::Unconfined => Some(v1::Seccomp { profile: None }),
                 Seccomp::Profile(profile) => Some(v1::Seccomp { profile: Some(profile.clone()) }),
             },
+            apparmor: isolation.apparmor.clone().unwrap_or_default(),
             unmasked: isolation.has_unmasked_paths,
             ipc: isolation.ipc.keyword().to_owned(),
             host_pid: isolation.host_pid,

@@ -31,6 +31,9 @@ impl TryFrom<v1::NodeDescription> for NodeDescription {
         limits::check_texts("addresses", message.addresses.iter())?;
         limits::check_texts("taken_ports", message.taken_ports.iter())?;
         limits::check_texts("unreached_nodes", message.unreached_nodes.iter())?;
+        limits::check_texts("routed_subnets", message.routed_subnets.iter())?;
+        limits::check_texts("limitations", message.limitations.keys())?;
+        limits::check_texts("limitations", message.limitations.values())?;
         check_labels(&message.labels)?;
         limits::check_texts("volume_plugins", message.volume_plugins.keys())?;
         limits::check_count("csi_plugins", message.csi_plugins.len())?;
@@ -59,6 +62,8 @@ impl TryFrom<v1::NodeDescription> for NodeDescription {
             translated_address: message.translated_address,
             unreached_nodes: message.unreached_nodes.iter().filter_map(|id| id.parse().ok()).collect(),
             has_project_files: message.has_project_files,
+            routed_subnets: message.routed_subnets.iter().filter_map(|text| text.parse().ok()).collect(),
+            limitations: message.limitations,
             csi_plugins: message.csi_plugins.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?,
             volume_plugins: plugins.collect::<Result<_, Invalid>>()?,
         })
@@ -90,6 +95,8 @@ impl From<&NodeDescription> for v1::NodeDescription {
             translated_address: node.translated_address.clone(),
             unreached_nodes: node.unreached_nodes.iter().map(ToString::to_string).collect(),
             has_project_files: node.has_project_files,
+            routed_subnets: node.routed_subnets.iter().map(ToString::to_string).collect(),
+            limitations: node.limitations.clone(),
             csi_plugins: node.csi_plugins.iter().map(Into::into).collect(),
             volume_plugins: node
                 .volume_plugins

@@ -357,7 +357,28 @@ fn lose_node(cluster: &Cluster, observer: &Observer) {
     cluster.agent_host(2).reconnect();
 }
 
+/// A network avoids the subnet that a node routes elsewhere. A later route to addresses of containers is a problem.
+fn overlap_route(cluster: &Cluster, observer: &Observer) {
+    let change_route = |verb: &str, subnet: &str| {
+        let mut ip = cluster.agent_host(0).command("ip");
+        ip.args(["route", verb, subnet, "via", &cluster.client_host().address, "table", "52"]);
+        assert!(ip.status().expect("ip can be run").success());
+    };
+    assert_eq!(cluster.run_line("network pool").trim(), "10.64.0.0/10");
+    cluster.run_line("network pool 172.20.0.0/14");
+    change_route("add", "172.20.0.0/16");
+    let read_node = || cluster.run_line("get nodes a1 -o json");
+    wait_until("a1 reports its route", 60, read_node, |node| node.contains("172.20.0.0/16"));
+    cluster.run_line("network create pooled");
+    assert!(cluster.run_line("network inspect pooled").contains("172.21.0.0/18"));
+    // Every node has the subnet of its bridge.
+    change_route("add", "10.201.15.0/24");
+    observer.expect(cluster, &["node-limited:a1"]);
+    change_route("delete", "10.201.15.0/24");
+}
+
 fn break_machines(cluster: &mut Cluster, observer: &Observer) {
+    overlap_route(cluster, observer);
     let follower = (cluster.leader() + 1) % 3;
     let name = format!("c{}", follower + 1);
     let shrunk = Command::new("mount").args(["-o", "remount,size=96m", &cluster.path(&name)]).status();

@@ -42,6 +42,7 @@ pub(super) async fn run(
     let name = run.name.clone();
     let mut spec = create_spec(run)?;
     let state = core.published.state();
+    spec.lower_to(state.level());
     state.qualify_image(&mut spec.template.container.image);
     stack_spec::set_file_versions(&state, &mut spec.template.container.files)?;
     stack_spec::check_local_volumes(&state, &spec.template.container)?;

@@ -137,9 +137,9 @@ impl<'a> Subject<'a> {
     ) -> Result<(), Refusal> {
         let privileges = match self {
             Subject::Volume(name) => state.volume(name).map(|volume| list_volume_privileges(&volume.spec)),
-            Subject::Network(name) => {
-                state.network(name).map(|network| list_network_privileges(name, &network.spec))
-            }
+            Subject::Network(name) => state
+                .network(name)
+                .map(|network| list_network_privileges(name, &network.spec, state.subnet_pool())),
             Subject::File(..) => None,
         };
         let is_own = self.find_owner(state).is_none_or(|owner| rights.allows(action, owner));
@@ -268,7 +268,8 @@ pub(crate) fn check_network(
         return rights.check_anywhere(Action::Manage);
     }
     Subject::Network(name).check_creation(state, rights, stack)?;
-    check_privileges(state, stack, &format!("network {name}"), &list_network_privileges(name, spec))
+    let privileges = list_network_privileges(name, spec, state.subnet_pool());
+    check_privileges(state, stack, &format!("network {name}"), &privileges)
 }
 
 /// Checks that an admin's stack does not get a volume by accident that the users of another stack can read. They may have created

@@ -11,7 +11,7 @@ use crate::{
         Subnet, VolumeSpec, parse_priority,
     },
 };
-use std::{fmt, net::Ipv4Addr, path::Path};
+use std::{fmt, path::Path};
 
 /// All kinds of privileges: the word in a permit, the name of its value if it has one, and what it allows.
 pub const PRIVILEGE_KINDS: [(&str, &str, &str); 36] = [
@@ -19,7 +19,7 @@ pub const PRIVILEGE_KINDS: [(&str, &str, &str); 36] = [
     ("privileged", "", "privileged containers, commands and hooks"),
     ("host-network", "", "the node's network, also in builds"),
     ("host-namespaces", "", "the node's PID, IPC, UTS, user or cgroup namespace"),
-    ("unconfined", "", "another seccomp profile or none, and unmasked paths"),
+    ("unconfined", "", "another seccomp or AppArmor profile or none, and unmasked paths"),
     ("capability", "NAME", "a capability beyond Docker's default"),
     ("sysctl", "NAME", "a kernel parameter that may affect the node"),
     ("bind", "PATH", "a bind mount of exactly this path"),
@@ -42,7 +42,7 @@ pub const PRIVILEGE_KINDS: [(&str, &str, &str); 36] = [
     ("volume-driver", "NAME", "volumes of a plugin or CSI driver"),
     ("volume-type", "TYPE", "volumes that mount a file system, such as nfs"),
     ("backup", "REPOSITORY", "backups in this repository"),
-    ("subnet", "CIDR", "a network outside of 10.64.0.0/10"),
+    ("subnet", "CIDR", "a network outside of the range that wharf network pool shows"),
     ("cni", "NAME", "a network of CNI plugins"),
     ("push", "REPOSITORY", "images of this name, which belongs to no stack of the user"),
     ("network", "NAME", "a network of another stack"),
@@ -220,6 +220,7 @@ pub(super) fn list_container_privileges(container: &ContainerSpec) -> Vec<Privil
         privileged,
         no_new_privileges: _,
         seccomp,
+        apparmor,
         has_unmasked_paths,
         ipc,
         host_pid,
@@ -241,7 +242,7 @@ pub(super) fn list_container_privileges(container: &ContainerSpec) -> Vec<Privil
         ),
         (*network_mode == NetworkMode::Host, "host-network"),
         (has_host_namespace, "host-namespaces"),
-        (*seccomp != Seccomp::Default || *has_unmasked_paths, "unconfined"),
+        (*seccomp != Seccomp::Default || apparmor.is_some() || *has_unmasked_paths, "unconfined"),
         (!rules.is_empty(), "device-rules"),
         (!requests.is_empty(), "device-requests"),
         (has_priority, "priority"),
@@ -356,10 +357,9 @@ pub(super) fn list_volume_privileges(spec: &VolumeSpec) -> Vec<Privilege> {
 
 /// Returns the privileges of a network. Nodes route its subnet to containers, which would get the traffic for machines with
 /// such addresses.
-pub(super) fn list_network_privileges(name: &str, spec: &NetworkSpec) -> Vec<Privilege> {
+pub(super) fn list_network_privileges(name: &str, spec: &NetworkSpec, pool: Subnet) -> Vec<Privilege> {
     #[rustfmt::skip]
     let NetworkSpec { driver, subnet, conf_list, internal: _, attachable: _, ipv6: _, encrypted: _, external: _, labels: _, mtu: _ } = spec;
-    let pool = Subnet::new(Ipv4Addr::new(10, 64, 0, 0), 10);
     let foreign = subnet.filter(|subnet| subnet.prefix() < pool.prefix() || !pool.overlaps(*subnet));
     let plugins = (*driver == NetworkDriver::Cni)
         .then(|| Privilege::new("cni", if conf_list.is_empty() { name } else { conf_list }));

@@ -18,10 +18,10 @@ impl StackSpec {
     #[must_use]
     pub fn level(&self) -> Level {
         let StackSpec { name: _, services, volumes, networks, secrets, configs, project } = self;
-        if !project.is_empty() {
-            return Level::SIXTH;
-        }
         let services = services.values().map(ServiceSpec::level);
+        if !project.is_empty() {
+            return services.fold(Level::SIXTH, Level::max);
+        }
         let network_levels = networks.values().map(NetworkSpec::level);
         let stack_level = choose_level(is_default(networks) && is_default(secrets) && is_default(configs));
         find_highest_level(
@@ -98,7 +98,12 @@ impl NodeDescription {
             translated_address,
             unreached_nodes,
             has_project_files,
+            routed_subnets,
+            limitations,
         } = self;
+        if !routed_subnets.is_empty() || !limitations.is_empty() {
+            return Level::SEVENTH;
+        }
         if !taken_ports.is_empty()
             || *address_lost
             || !translated_address.is_empty()
@@ -120,6 +125,10 @@ impl NodeDescription {
     #[must_use]
     pub fn lowered_to(&self, level: Level) -> NodeDescription {
         let mut lowered = self.clone();
+        if level < Level::SEVENTH {
+            lowered.routed_subnets.clear();
+            lowered.limitations.clear();
+        }
         if level < Level::SIXTH {
             (lowered.taken_ports, lowered.address_lost) = (Vec::new(), false);
             lowered.translated_address.clear();
@@ -166,6 +175,9 @@ impl ServiceSpec {
             image_policy,
             author,
         } = self;
+        if template.container.level() == Level::SEVENTH {
+            return Level::SEVENTH;
+        }
         if canary.is_some() {
             return Level::SIXTH;
         }
@@ -198,6 +210,14 @@ impl ServiceSpec {
 
     /// Removes settings that controllers of `level` do not support, if the service works without them.
     pub fn lower_to(&mut self, level: Level) {
+        if level < Level::SEVENTH {
+            // Agents are upgraded after the controllers, and earlier ones confine no container.
+            self.template
+                .container
+                .isolation
+                .apparmor
+                .take_if(|name| name == crate::model::APPARMOR_UNCONFINED);
+        }
         if level < Level::FIFTH {
             self.update.chose_default_monitor = false;
             self.rollback.chose_default_monitor = false;
@@ -255,6 +275,9 @@ impl ContainerSpec {
             joins_ingress,
             initial_files: _,
         } = self;
+        if isolation.apparmor.is_some() {
+            return Level::SEVENTH;
+        }
         if self.uses_project_files() || files.iter().any(crate::model::FileUse::is_environment) {
             return Level::SIXTH;
         }

@@ -62,6 +62,9 @@ pub struct ClusterInfo {
     /// Settings of automatic rebalancing, and of the check for the loss of a node. (Since feature level 6.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub balance: super::BalanceSettings,
+    /// Range from which networks get their subnets, unless it is the default. (Since feature level 7.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub subnet_pool: Option<super::Subnet>,
     /// Identities without which the last rotation has ended, by role and id, each with the time at which it had got its
     /// credentials. (Since feature level 6.)
     #[serde(default, skip_serializing_if = "is_default")]

@@ -22,6 +22,11 @@ pub const MASKED_PATHS: [&str; 12] = [
 pub const READONLY_PATHS: [&str; 5] =
     ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 
+/// Name of the AppArmor profile that containers have by default.
+pub const APPARMOR_DEFAULT: &str = "wharf-default";
+/// Name that stands for no AppArmor profile.
+pub const APPARMOR_UNCONFINED: &str = "unconfined";
+
 /// Isolation of a container from its node. The defaults are Docker's, except for `no_new_privileges`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -33,6 +38,9 @@ pub struct Isolation {
     pub no_new_privileges: Option<bool>,
     /// System call filter.
     pub seccomp: Seccomp,
+    /// AppArmor profile instead of the default one, or [`APPARMOR_UNCONFINED`]. (Since feature level 7.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub apparmor: Option<String>,
     /// True if nothing in `/proc` and `/sys` is masked or read-only.
     // Stored under this name, so that other versions can read the field.
     #[serde(rename = "unmasked")]

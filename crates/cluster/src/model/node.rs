@@ -166,6 +166,13 @@ pub struct NodeDescription {
     /// True if the agent can give containers the files of their project. (Since feature level 6.)
     #[serde(skip_serializing_if = "is_default")]
     pub has_project_files: bool,
+    /// Subnets that the machine routes elsewhere than to containers. New networks avoid them. (Since feature level 7.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub routed_subnets: Vec<super::Subnet>,
+    /// Things that do not work on the node although it runs tasks, by topic. Each text names cause and remedy. (Since
+    /// feature level 7.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub limitations: BTreeMap<String, String>,
 }
 
 impl NodeDescription {

@@ -238,6 +238,9 @@ impl Domain for Cluster {
                     info.vault = id.to_string();
                 }
             }
+            Event::SubnetPoolSet { pool } => {
+                state.cluster.iter_mut().for_each(|info| info.subnet_pool = Some(*pool));
+            }
             _ => {}
         }
     }
@@ -257,6 +260,9 @@ impl Domain for Cluster {
                 Content::new("controller", name, "removed", "")
             }
             Event::VaultSet { .. } => Content::new("cluster", "vault", "sealed", "secrets can be kept"),
+            Event::SubnetPoolSet { pool } => {
+                Content::new("cluster", "subnet pool", "changed", &pool.to_string())
+            }
             _ => return None,
         })
     }

@@ -6,6 +6,7 @@
 pub(crate) mod connections;
 pub(super) mod network_allocator;
 pub(super) mod ports;
+pub(crate) mod subnet_pool;
 
 use super::{
     Rejection, State,

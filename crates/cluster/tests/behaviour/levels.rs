@@ -109,6 +109,19 @@ fn shared_namespaces_and_devices_need_the_fourth_level() {
 }
 
 #[test]
+fn an_apparmor_profile_needs_the_seventh_level_and_its_absence_does_not() {
+    for (profile, lowered) in [("mine", Level::SEVENTH), ("unconfined", Level::SIXTH)] {
+        let mut spec = crate::world::spec::replicated("web:1", 1);
+        // This setting of an earlier level must not hide the profile.
+        spec.template.placement.priority = 1;
+        spec.template.container.isolation.apparmor = Some(profile.to_owned());
+        assert_eq!(spec.level(), Level::SEVENTH);
+        spec.lower_to(Level::SIXTH);
+        assert_eq!(spec.level(), lowered);
+    }
+}
+
+#[test]
 fn later_features_need_the_third_level() {
     let check = HealthCheck {
         test: HealthTest::Image,

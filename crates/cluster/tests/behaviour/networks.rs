@@ -559,3 +559,27 @@ fn an_mtu_and_the_reports_of_a_nodes_network_need_the_sixth_level() {
     assert_eq!(description.level(), Level::SIXTH);
     assert_eq!(description.lowered_to(Level::FIFTH), NodeDescription::default());
 }
+
+#[test]
+fn new_networks_come_from_the_pool_and_avoid_the_routes_of_nodes() {
+    use wharf_cluster::level::Level;
+    let mut world = World::at_newest_level(1);
+    let allocate = |world: &mut World, name: &str| {
+        world.request(create(name, NetworkSpec::default()))?;
+        Ok::<_, Rejection>(world.state.network(name).unwrap().subnet.to_string())
+    };
+    let routed_subnets = ["10.64.3.0/24", "172.20.0.0/15"].map(|text| text.parse().unwrap()).into();
+    let description = NodeDescription { routed_subnets, ..NodeDescription::default() };
+    assert_eq!(description.level(), Level::SEVENTH);
+    assert_eq!(description.lowered_to(Level::SIXTH), NodeDescription::default());
+    world.propose(Command::RegisterNode { description }).unwrap();
+    assert_eq!(allocate(&mut world, "first").unwrap(), "10.64.64.0/18");
+
+    let set_pool = |text: &str| Command::SetSubnetPool { pool: text.parse().unwrap() };
+    assert!(expect_error(world.request(set_pool("172.20.0.0/20"))).contains("too small"));
+    world.request(set_pool("172.20.0.0/16")).unwrap();
+    assert!(allocate(&mut world, "second").unwrap_err().to_string().contains("wharf network pool"));
+    world.request(set_pool("172.20.0.0/14")).unwrap();
+    assert_eq!(allocate(&mut world, "second").unwrap(), "172.22.0.0/18");
+    assert_eq!(world.state.network("first").unwrap().subnet.to_string(), "10.64.64.0/18");
+}

@@ -253,7 +253,7 @@ services:
   web:
     image: web:1
     privileged: true
-    security_opt: [no-new-privileges, seccomp=unconfined]
+    security_opt: [no-new-privileges, seccomp=unconfined, apparmor=mine]
     pid: host
     ipc: none
     cgroup: private
@@ -288,6 +288,7 @@ services:
         privileged: true,
         no_new_privileges: Some(true),
         seccomp: cluster::Seccomp::Unconfined,
+        apparmor: Some("mine".to_owned()),
         ipc: cluster::IpcMode::None,
         host_pid: true,
         cgroup: cluster::CgroupNamespace::Private,

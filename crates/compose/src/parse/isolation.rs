@@ -122,17 +122,17 @@ fn parse_security(session: &mut Session<'_>, field: &Field<'_>, isolation: &mut 
 seccomp_path = Some(path.to_owned());
             }
             ("systempaths", "unconfined") => isolation.has_unmasked_paths = true,
-            // Containers have no AppArmor profile and no SELinux label anyway.
-            ("apparmor", "unconfined") | ("label", "disable") => {}
-            ("apparmor" | "label", _) => item.warn(
-                report,
-                "has no effect",
-                "containers are confined by capabilities, seccomp and namespaces, not by AppArmor or SELinux",
-            ),
+            ("apparmor", "") => {
+                item.error(report, "the profile is missing: write apparmor=NAME or apparmor=unconfined");
+            }
+            ("apparmor", name) => isolation.apparmor = Some(name.to_owned()),
+            // Containers have no SELinux label anyway.
+            ("label", "disable") => {}
+            ("label", _) => item.warn(report, "has no effect", "containers have no SELinux label"),
             _ => item.error_hint(
                 report,
                 format_args!("unknown option {key:?}"),
-                "supported options are no-new-privileges, seccomp=FILE, seccomp=unconfined and systempaths=unconfined",
+                "supported options are no-new-privileges, seccomp=FILE, seccomp=unconfined, apparmor=NAME and systempaths=unconfined",
             ),
         }
     }

@@ -86,6 +86,7 @@ fn print_isolation(service: &Service) -> Mapping {
     let security = [
         isolation.no_new_privileges.map(|is_on| format!("no-new-privileges={is_on}")),
         seccomp.map(|profile| format!("seccomp={profile}")),
+        isolation.apparmor.as_ref().map(|name| format!("apparmor={name}")),
         isolation.has_unmasked_paths.then(|| "systempaths=unconfined".to_owned()),
     ];
     let owner = |service: &Option<String>| service.as_ref().map(|name| format!("{SERVICE_PREFIX}{name}"));

@@ -153,7 +153,7 @@ fn describe(
         "Platform": "linux",
         "MountLabel": "",
         "ProcessLabel": "",
-        "AppArmorProfile": "",
+        "AppArmorProfile": live.map_or("", |live| &live.apparmor_profile),
         "HostConfig": host_config,
         "GraphDriver": { "Name": "overlay2", "Data": { "MergedDir": live.map_or("", |live| &live.rootfs) } },
         "Config": config,

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::json::{is_default, omit_defaults};
-pub(super) use container::{ContainerSpec, Dns, FileReference, FileTarget, Privileges, Seccomp};
+pub(super) use container::{AppArmor, ContainerSpec, Dns, FileReference, FileTarget, Privileges, Seccomp};
 
 /// Settings of a service.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use libcontainer::oci_spec::runtime::{
-    Hook, LinuxDeviceCgroup, LinuxDeviceType, LinuxNamespace, LinuxNamespaceType, LinuxResources,
+    Hook, Linux, LinuxDeviceCgroup, LinuxDeviceType, LinuxNamespace, LinuxNamespaceType, LinuxResources,
     LinuxSeccomp, Mount, Process, Spec,
 };
 
@@ -25,6 +25,8 @@ pub(crate) struct ShimSettings {
     pub(crate) device_cgroup: Option<DeviceCgroup>,
     /// Network namespace to enter.
     pub(crate) netns: Option<PathBuf>,
+    /// Kernel parameters of the network namespace, with their values.
+    pub(crate) network_sysctls: Vec<(String, String)>,
     /// Mount points and their propagation.
     pub(crate) propagations: Vec<(PathBuf, String)>,
     /// Cgroup files to write, with their content.
@@ -42,6 +44,7 @@ pub(crate) struct ShimSettings {
 /// - libcontainer enters a new user namespace before all other namespaces. It may then no longer enter a network
 ///   namespace that belongs to the host's user namespace.
 /// - libcontainer ignores some limits and the propagation of mounts.
+/// - libcontainer sets kernel parameters through a detached procfs, which LXC's AppArmor profile mistakes for `/sys`.
 pub(crate) fn adapt_spec(spec: &mut Spec, host: &HostFacts) -> Result<ShimSettings, CreateError> {
     let mut settings = ShimSettings::default();
     let mut linux = spec.linux().clone().unwrap_or_default();
@@ -68,7 +71,7 @@ pub(crate) fn adapt_spec(spec: &mut Spec, host: &HostFacts) -> Result<ShimSettin
                 super::limits::list_all_limits(&resources, host, &cgroup_path)
             };
         }
-        // The conversion to the OCI spec rejects resource limits on hosts without cgroups, so no limit is lost here.
+        // On hosts without cgroups, the conversion to the OCI spec leaves no limit that would be lost here.
         CgroupMode::None if host.user_namespace.is_some() => {
             linux.set_resources(None);
         }
@@ -79,6 +82,7 @@ pub(crate) fn adapt_spec(spec: &mut Spec, host: &HostFacts) -> Result<ShimSettin
         }
     }
 
+    settings.network_sysctls = take_network_sysctls(&mut linux);
     let mut namespaces = linux.namespaces().clone().unwrap_or_default();
     if namespaces.iter().any(|namespace| namespace.typ() == LinuxNamespaceType::User) {
         let is_existing_network = |namespace: &LinuxNamespace| {
@@ -103,6 +107,19 @@ pub(crate) fn adapt_spec(spec: &mut Spec, host: &HostFacts) -> Result<ShimSettin
     spec.set_linux(Some(linux));
     settings.propagations = list_propagations(spec);
     Ok(settings)
+}
+
+/// Removes and returns the parameters of the container's own network namespace. With a user namespace they stay, because
+/// their values can contain ids of this namespace.
+fn take_network_sysctls(linux: &mut Linux) -> Vec<(String, String)> {
+    let has_namespace = |kind| linux.namespaces().iter().flatten().any(|namespace| namespace.typ() == kind);
+    if !has_namespace(LinuxNamespaceType::Network) || has_namespace(LinuxNamespaceType::User) {
+        return Vec::new();
+    }
+    let all = linux.sysctl().clone().unwrap_or_default().into_iter();
+    let (network, others): (Vec<_>, Vec<_>) = all.partition(|(name, _)| name.starts_with("net."));
+    linux.set_sysctl((!others.is_empty()).then(|| others.into_iter().collect()));
+    network
 }
 
 /// Makes the kernel refuse links on the way to nested targets. libcontainer would follow one that another container has made
@@ -257,7 +274,7 @@ mod tests {
     fn rootless_containers_have_no_device_rules_and_need_no_cgroups() {
         for mode in [CgroupMode::V2, CgroupMode::None] {
             let mut host = HostFacts::for_test(mode);
-            host.user_namespace = Some(crate::host::UserNamespace { owns_network: true });
+            host.user_namespace = Some(crate::host::UserNamespace { owns_network: true, is_rootless: true });
             let spec = ContainerSpec::new("c", "/r", vec!["true".to_owned()]);
             let mut oci = build_oci_spec(&spec, &host, None).unwrap();
             assert_eq!(adapt_spec(&mut oci, &host).unwrap().device_cgroup, None);

@@ -16,7 +16,7 @@ use super::{Inner, Shims, cgroup, freezer, io_error, processes};
 use crate::api::{CreateError, CreateRequest, RuntimeError, Started};
 use crate::checkpoint::{Checkpoints, Connections, Restore};
 use crate::criu::{self, Criu, PIPES};
-use crate::host::CgroupMode;
+use crate::host::{CgroupMode, find_program};
 use crate::layout::{self, CHECKPOINT_LOCK, CONFIG, RestoreConfig, to_nanos};
 use crate::runtimes::{EMBEDDED, Runtime};
 use crate::spec::openat2_with_retry;
@@ -25,6 +25,8 @@ use crate::spec::openat2_with_retry;
 const MAX_DELETED_FILE: &str = "1G";
 /// File that exists in the description of a node with cgroup v2.
 const CGROUP_V2: &str = "cgroup-v2";
+/// File that exists in the description of a node whose containers have AppArmor profiles.
+const APPARMOR: &str = "apparmor";
 
 #[async_trait]
 impl Checkpoints for Shims {
@@ -41,9 +43,10 @@ impl Checkpoints for Shims {
     async fn describe_node(&self, directory: &Path) -> Result<(), RuntimeError> {
         let (program, directory) =
             (self.inner.find_criu(Some(EMBEDDED)).map_err(to_runtime_error)?, directory.to_owned());
-        if self.inner.config.host.cgroup_mode == CgroupMode::V2 {
-            fs::write(directory.join(CGROUP_V2), "")
-                .map_err(|e| io_error("cannot write to", &directory, e))?;
+        let host = &self.inner.config.host;
+        let features = [(CGROUP_V2, host.cgroup_mode == CgroupMode::V2), (APPARMOR, host.apparmor)];
+        for (file, _) in features.into_iter().filter(|(_, is_present)| *is_present) {
+            fs::write(directory.join(file), "").map_err(|e| io_error("cannot write to", &directory, e))?;
         }
         let dump = move |_: &Inner| Criu::new(&program, &["cpuinfo", "dump"], &directory).run();
         self.run_blocking(dump).await.map_err(to_runtime_error)
@@ -76,13 +79,16 @@ impl Checkpoints for Shims {
 impl Inner {
     /// Returns the path of CRIU, or why containers of a runtime have no checkpoints here.
     fn find_criu(&self, runtime: Option<&str>) -> Result<PathBuf> {
-        if self.config.host.user_namespace.is_some() {
+        if self.config.host.is_rootless() {
             bail!("a rootless agent cannot save or restore the memory of containers");
+        }
+        if self.config.host.user_namespace.is_some() {
+            bail!("an agent in an unprivileged container cannot save or restore the memory of containers");
         }
         if self.config.runtimes.get(runtime) != Some(&Runtime::Embedded) {
             bail!("only containers of the built-in runtime ({EMBEDDED}) can be saved and restored");
         }
-        criu::find_program().context("the program criu is missing: install CRIU 4.2 or newer")
+        find_program("criu").context("the program criu is missing: install CRIU 4.2 or newer")
     }
 
     /// Pauses or resumes a container, after a checkpoint that is being made.
@@ -140,6 +146,10 @@ impl Inner {
     fn check_other_node(&self, program: &Path, directory: &Path) -> Result<(), RuntimeError> {
         if directory.join(CGROUP_V2).exists() != (self.config.host.cgroup_mode == CgroupMode::V2) {
             return Err(RuntimeError::Runtime("the nodes have different versions of cgroups".to_owned()));
+        }
+        // CRIU gives each process its former profile, and has no option to drop it on a kernel without AppArmor.
+        if directory.join(APPARMOR).exists() && !self.config.host.apparmor {
+            return Err(RuntimeError::Runtime("only the container's present node uses AppArmor".to_owned()));
         }
         let checked = Criu::new(program, &["cpuinfo", "check"], directory).run();
         checked.map_err(|error| {

@@ -15,6 +15,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use super::bundle::{self, ShimSettings};
 use super::{Inner, cgroup, make_private_dir, shim_socket};
 use crate::api::{CommandError, CreateError, CreateRequest, Started, reports_full_disk};
+use crate::apparmor;
 use crate::checkpoint::Restore;
 use crate::host::CgroupMode;
 use crate::layout::{self, CONFIG, LogConfig, Reply, SECCOMP, SHIM_CONFIG, ShimConfig};
@@ -51,6 +52,10 @@ impl Inner {
         let runtime = self.find_runtime(request)?;
         let spec = resolve_user_and_groups(&request.spec)?;
         let mut oci = build_oci_spec(&spec, &self.config.host, Some(&self.init_path()))?;
+        if let Some(profile) = oci.process().as_ref().and_then(|process| process.apparmor_profile().as_ref())
+        {
+            apparmor::ensure_loaded(profile).map_err(CreateError::Runtime)?;
+        }
         let nested = check_mount_targets(&spec.rootfs, oci.mounts().as_deref().unwrap_or_default())?;
         // The embedded runtime, libcontainer, ignores some settings or misapplies them. The shim applies these instead.
         let settings = match runtime {
@@ -178,6 +183,7 @@ impl Inner {
             has_user_namespace: spec.users.is_some(),
             has_new_network: spec.network == Network::Isolated,
             netns: settings.netns,
+            network_sysctls: settings.network_sysctls,
             propagations: settings.propagations,
             limit_files: settings.limit_files,
             command_in: None,

@@ -21,6 +21,7 @@ use super::child_processes::kill_descendants;
 use super::exec_timeout::{ExecTimeout, IntervalResult};
 use super::{Inner, io_error, processes};
 use crate::api::{EXEC_OUTPUT_LIMIT, ExecOutput, ExecSpec, RuntimeError};
+use crate::apparmor;
 use crate::host::HostFacts;
 use crate::interactive::WindowSize;
 use crate::layout::{self, CONFIG, EXIT, ShimConfig};
@@ -133,6 +134,9 @@ pub(super) fn build_process(
     let spec: Option<Spec> = layout::read_json(&path).map_err(|e| io_error("cannot read", &path, e))?;
     let spec = spec.ok_or_else(|| RuntimeError::Runtime(format!("{} is missing", path.display())))?;
     let mut process = spec.process().clone().unwrap_or_default();
+    if let Some(profile) = process.apparmor_profile() {
+        apparmor::ensure_loaded(profile).map_err(RuntimeError::Runtime)?;
+    }
     let mut env = process.env().clone().unwrap_or_default();
     for variable in &command.env {
         let key = variable.split('=').next().unwrap_or_default();

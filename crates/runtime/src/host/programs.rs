@@ -1,11 +1,20 @@
-//! Allows containers to execute programs from a directory of the host. Bind mounts keep the flags of the source's
-//! mount, and Debian and Ubuntu mount `/run` with `noexec`.
+//! Finds programs of the host, and allows containers to execute those of a directory. Bind mounts keep the flags of the
+//! source's mount, and Debian and Ubuntu mount `/run` with `noexec`.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::statvfs::{FsFlags, statvfs};
+
+use crate::client::SHIM_PATH;
+
+/// Finds a program in the `PATH` of this process, or in the usual directories.
+pub(crate) fn find_program(name: &str) -> Option<PathBuf> {
+    let own = std::env::var_os("PATH").unwrap_or_default();
+    let directories = std::env::split_paths(&own).chain(std::env::split_paths(SHIM_PATH));
+    directories.map(|directory| directory.join(name)).find(|path| path.is_absolute() && path.is_file())
+}
 
 /// Allows the execution of the files in a directory. If its file system is mounted with `noexec`, the directory is
 /// mounted on itself without this flag. A process that is root only in a user namespace cannot remove the flag: then an

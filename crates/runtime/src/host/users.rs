@@ -1,5 +1,5 @@
-//! User namespaces. The processes of a rootless agent are root only in a user namespace, so the kernel denies them
-//! operations on resources that belong to the initial one.
+//! User namespaces. The processes of a rootless agent, and those of an unprivileged LXC container, are root only in a
+//! user namespace. The kernel denies them operations on resources that belong to the initial one.
 
 use std::fs::{self, File};
 use std::io;
@@ -16,21 +16,35 @@ const LAST_GROUP: u32 = i32::MAX as u32;
 pub struct UserNamespace {
     /// The user namespace also owns the network namespace of the process.
     pub owns_network: bool,
+    /// The namespace is that of a rootless agent, not that of a whole machine in a container.
+    pub is_rootless: bool,
 }
 
 impl UserNamespace {
     /// Returns the namespace of this process, or `None` for the initial one.
     pub(super) fn detect() -> io::Result<Option<Self>> {
         let map = fs::read_to_string("/proc/self/uid_map")?;
-        Ok((!is_identity_map(&map))
-            .then(|| UserNamespace { owns_network: owns_network_namespace().unwrap_or(false) }))
+        Ok((!is_identity_map(&map)).then(|| UserNamespace {
+            owns_network: owns_network_namespace().unwrap_or(false),
+            is_rootless: is_rootless_map(&map),
+        }))
     }
 }
 
 /// Returns `true` if this process is not in the initial user namespace.
-#[must_use]
-pub fn is_in_user_namespace() -> bool {
+pub(crate) fn is_in_user_namespace() -> bool {
     fs::read_to_string("/proc/self/uid_map").is_ok_and(|map| !is_identity_map(&map))
+}
+
+/// Returns `true` if this process is in the user namespace of a rootless agent.
+#[must_use]
+pub fn is_rootless() -> bool {
+    fs::read_to_string("/proc/self/uid_map").is_ok_and(|map| is_rootless_map(&map))
+}
+
+/// Returns `true` if root stands for the single id of a user. In a machine's container, root is the first id of a range.
+fn is_rootless_map(map: &str) -> bool {
+    map.lines().any(|line| matches!(Vec::from_iter(line.split_whitespace())[..], ["0", _, "1"]))
 }
 
 /// Returns `true` if a map assigns every id to itself.
@@ -82,6 +96,11 @@ mod tests {
         let identity = "         0          0 4294967295\n";
         let part = "         0       1000          1\n         1     100000      65536\n";
         assert!(is_identity_map(identity) && !is_identity_map(part) && !is_identity_map(""));
+        // The second map of LXC passes one user of the host through.
+        let of_lxc = ["0 100000 65536\n", "0 100000 1000\n1000 1000 1\n1001 101001 64535\n"];
+        assert!(
+            is_rootless_map(part) && !is_rootless_map(identity) && !of_lxc.into_iter().any(is_rootless_map)
+        );
         assert_eq!(
             (find_last_group(identity), find_last_group(part), find_last_group("")),
             (LAST_GROUP, 65_536, LAST_GROUP)

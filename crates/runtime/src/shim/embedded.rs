@@ -21,7 +21,7 @@ use super::process::{fork_child, install_stdio, kill_children, read_text, reset_
 use super::propagation;
 use super::report::{Outcome, StatusReport};
 use super::seccomp::CompiledFilter;
-use super::{devices, loopback, mount_view, user_namespace};
+use super::{devices, loopback, mount_view, sysctls, user_namespace};
 use crate::layout::{CONSOLE_SOCKET, SECCOMP, ShimConfig};
 
 /// Creates and starts the container whose bundle is the current directory. Its first process gets `stdio` as stdin,
@@ -88,6 +88,7 @@ fn create(config: &ShimConfig, stdio: &[OwnedFd; 3], report: &StatusReport) -> R
         devices::restrict(cgroup).context("cannot restrict the container's devices")?;
     }
     propagation::set(pid.as_raw(), &config.propagations)?;
+    sysctls::set_in_network(pid.as_raw(), &config.network_sysctls).context("cannot set a sysctl")?;
     if config.has_new_network {
         loopback::enable(pid.as_raw()).context("cannot enable the loopback interface")?;
     }

@@ -116,6 +116,10 @@ fn enter_container(container: &OwnedFd, cgroup_files: &[PathBuf], process: &Proc
     for limit in process.rlimits().iter().flatten() {
         set_limit(&limit.typ().to_string(), limit.soft(), limit.hard())?;
     }
+    // The command inherits this request, which takes effect at its exec.
+    if let Some(profile) = process.apparmor_profile() {
+        libcontainer::apparmor::apply_profile(profile)?;
+    }
     // SAFETY: takes plain numbers. This process has one thread, as required for entering a user namespace.
     if unsafe { libc::setns(container.as_raw_fd(), NAMESPACES) } != 0 {
         return Err(io::Error::last_os_error()).context("cannot enter the container's namespaces");

@@ -66,27 +66,27 @@ pub(crate) fn check_fields(spec: &ContainerSpec) -> Result<(), SpecError> {
 
 /// Rejects settings that need the host's root privileges if the agent does not have them.
 pub(crate) fn check_privileges(spec: &ContainerSpec, host: &HostFacts) -> Result<(), SpecError> {
-    let is_rootless = host.user_namespace.is_some();
+    let lack = match host.user_namespace {
+        Some(namespace) if namespace.is_rootless => "runs without root",
+        Some(_) => "runs in an unprivileged container",
+        None => "does not have CAP_SYS_RESOURCE",
+    };
     let is_unprivileged = !host.may_raise_limits();
     if spec.oom_score_adj.is_some_and(|score| score < 0) && is_unprivileged {
         let reason = "cannot protect a container from the OOM killer (oom_score_adj below 0): the agent does not have \
                           CAP_SYS_RESOURCE";
         return Err(SpecError::Host(reason.to_owned()));
     }
-    if is_rootless && spec.domainname.is_some() {
-        let reason = "cannot set a NIS domain name (domainname): its agent runs without root";
-        return Err(SpecError::Host(reason.to_owned()));
+    if host.user_namespace.is_some() && spec.domainname.is_some() {
+        return Err(SpecError::Host(format!("cannot set a NIS domain name (domainname): its agent {lack}")));
     }
     for ulimit in spec.ulimits.iter().filter(|_| is_unprivileged) {
         let resource = find_kernel_resource(&format!("RLIMIT_{}", ulimit.name.to_ascii_uppercase()));
         let limit = resource.and_then(|resource| Some(getrlimit(resource).ok()?.1));
         if let Some(limit) = limit.filter(|limit| ulimit.hard > *limit) {
             let name = &ulimit.name;
-            let reason_of_limit =
-                if is_rootless { "runs without root" } else { "does not have CAP_SYS_RESOURCE" };
-            let reason = format!(
-                "cannot raise ulimit {name} above {limit}, the limit of its agent, which {reason_of_limit}"
-            );
+            let reason =
+                format!("cannot raise ulimit {name} above {limit}, the limit of its agent, which {lack}");
             return Err(SpecError::Host(reason));
         }
     }

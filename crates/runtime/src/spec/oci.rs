@@ -6,7 +6,7 @@ use libcontainer::oci_spec::runtime::{
     Box as ConsoleSize, BoxBuilder, Linux, LinuxIdMapping, LinuxIdMappingBuilder, Process, Root, Spec,
     User as OciUser,
 };
-use wharf_cluster::model::{MASKED_PATHS, READONLY_PATHS};
+use wharf_cluster::model::{APPARMOR_DEFAULT, APPARMOR_UNCONFINED, MASKED_PATHS, READONLY_PATHS};
 
 use super::capabilities::{build_oci_capabilities, choose_capabilities};
 use super::device_edits;
@@ -62,6 +62,7 @@ pub fn build_oci_spec(
         .set_rlimits(Some(build_oci_rlimits(&spec.ulimits, host)?))
         // If the value is absent instead of false, libcontainer loads the filter before it drops capabilities.
         .set_no_new_privileges(spec.no_new_privileges.then_some(true))
+        .set_apparmor_profile(host.apparmor.then(|| choose_apparmor_profile(spec).to_owned()))
         .set_oom_score_adj(Some(choose_oom_score(spec, host)));
 
     let mut root = Root::default();
@@ -83,7 +84,7 @@ pub fn build_oci_spec(
         .set_cgroups_path(Some(PathBuf::from(spec.cgroup_path())))
         .set_resources(Some(limits))
         .set_devices(Some(devices.into_iter().map(|device| device.node).collect()))
-        .set_sysctl(Some(build_sysctls(spec, host)))
+        .set_sysctl(Some(build_sysctls(spec)))
         .set_seccomp(build_oci_seccomp(seccomp, &capabilities, host)?)
         .set_rootfs_propagation(choose_rootfs_propagation(spec))
         .set_masked_paths(protected_paths(&MASKED_PATHS, &host.thermal_directories))
@@ -99,6 +100,11 @@ pub fn build_oci_spec(
         .set_annotations(Some(spec.annotations.clone().into_iter().collect()))
         .set_linux(Some(linux));
     Ok(oci)
+}
+
+/// Returns the AppArmor profile. As in Docker, a privileged container is unconfined unless a profile is given.
+fn choose_apparmor_profile(spec: &ContainerSpec) -> &str {
+    spec.apparmor.as_deref().unwrap_or(if spec.privileged { APPARMOR_UNCONFINED } else { APPARMOR_DEFAULT })
 }
 
 /// Returns the OOM score adjustment, which is always set: a container that inherited the agent's score would be killed
@@ -163,17 +169,16 @@ fn build_env(spec: &ContainerSpec) -> Vec<String> {
     env
 }
 
-fn build_sysctls(spec: &ContainerSpec, host: &HostFacts) -> std::collections::HashMap<String, String> {
+fn build_sysctls(spec: &ContainerSpec) -> std::collections::HashMap<String, String> {
     let mut all = std::collections::HashMap::new();
-    // A network namespace that existed before belongs to the host's user namespace, so a container with its own user
-    // namespace may not change the parameters. The creator of the network namespace has set them.
-    let is_existing_network = spec.users.is_some() && matches!(spec.network, Network::Path(_));
-    if spec.network != Network::Host && !is_existing_network {
+    // The creator of an existing namespace has set these. Another container there may have changed them.
+    if spec.network == Network::Isolated {
         // As in Docker, all users may use ports below 1024 and ping in the container's own network namespace.
         all.insert("net.ipv4.ip_unprivileged_port_start".to_owned(), "0".to_owned());
         // In a user namespace, the kernel only accepts groups that exist there.
-        let groups =
-            host.user_namespace.map_or_else(|| "0 2147483647".to_owned(), |_| choose_ping_group_range());
+        let groups = spec
+            .users
+            .map_or_else(choose_ping_group_range, |users| format!("0 {}", users.count.saturating_sub(1)));
         all.insert("net.ipv4.ping_group_range".to_owned(), groups);
     }
     // Set as a sysctl like in Docker, because not every runtime supports the field of the OCI spec.
@@ -202,7 +207,7 @@ mod tests {
         assert_eq!(score(convert(|spec| spec.oom_score_adj = Some(-5), &host)), Some(-5));
         // An agent without root may not lower its own score.
         host.oom_score_adj = 200;
-        host.user_namespace = Some(crate::host::UserNamespace { owns_network: true });
+        host.user_namespace = Some(crate::host::UserNamespace { owns_network: true, is_rootless: true });
         assert_eq!(score(convert(|_| {}, &host)), Some(200));
         assert_eq!(score(convert(|spec| spec.oom_score_adj = Some(300), &host)), Some(300));
     }

@@ -149,10 +149,12 @@ pub(crate) fn build_oci_resources(
 /// Returns cgroup v2 files for settings that OCI runtimes convert differently.
 fn list_v2_files(limits: &Resources, host: &HostFacts) -> Result<HashMap<String, String>, SpecError> {
     let mut files = HashMap::new();
-    if let Some(shares) = limits.cpu_shares {
+    if let Some(shares) = limits.cpu_shares.filter(|_| host.has_controller("cpu")) {
         files.insert("cpu.weight".to_owned(), convert_shares_to_weight(shares).to_string());
     }
-    if let Some(swap) = convert_swap_limit(limits)?.filter(|_| host.swap_accounting) {
+    if let Some(swap) =
+        convert_swap_limit(limits)?.filter(|_| host.swap_accounting && host.has_controller("memory"))
+    {
         files.insert("memory.swap.max".to_owned(), swap);
     }
     Ok(files)
@@ -198,7 +200,7 @@ pub(super) fn require_controller(host: &HostFacts, controller: &str, limit: &str
     if host.has_controller(controller) {
         return Ok(());
     }
-    let why = if host.user_namespace.is_some() {
+    let why = if host.is_rootless() {
         ": its agent runs without root, and the controller is not delegated to it"
     } else {
         ""
@@ -211,9 +213,10 @@ pub(super) fn require_controller(host: &HostFacts, controller: &str, limit: &str
 fn convert_cpu_limits(limits: &Resources, host: &HostFacts) -> Result<Option<LinuxCpu>, SpecError> {
     let mut cpu = LinuxCpu::default();
     let mut is_limited = false;
-    let has_time_limit = [limits.nano_cpus, limits.cpu_shares, limits.cpu_period].iter().any(Option::is_some)
-        || limits.cpu_quota.is_some();
-    if has_time_limit {
+    let has_time_limit =
+        limits.nano_cpus.is_some() || limits.cpu_period.is_some() || limits.cpu_quota.is_some();
+    // Shares also stand for a reservation, which the scheduler keeps without the kernel.
+    if has_time_limit || limits.cpu_shares.is_some() && host.has_controller("cpu") {
         require_controller(host, "cpu", "cpus")?;
         let shares = limits.cpu_shares.filter(|_| host.cgroup_mode != CgroupMode::V2);
         cpu.set_shares(shares).set_quota(limits.cpu_quota).set_period(limits.cpu_period);
@@ -262,14 +265,17 @@ fn check_cpuset(text: &str, online: u32) -> Result<String, SpecError> {
 fn convert_memory_limits(limits: &Resources, host: &HostFacts) -> Result<Option<LinuxMemory>, SpecError> {
     // Without a memory limit, an unlimited swap is the default anyway.
     let total = limits.memory_swap.filter(|swap| *swap > 0 || (*swap < 0 && limits.memory.is_some()));
-    let has_limit = [limits.memory, limits.memory_reservation].iter().any(Option::is_some) || total.is_some();
+    let has_limit = limits.memory.is_some() || total.is_some();
     let mut is_tuned = limits.memory_swappiness.is_some() || limits.oom_kill_disable;
     if is_tuned && host.cgroup_mode == CgroupMode::V2 {
         // As in Docker, because many files from the time of cgroup v1 have these settings.
         tracing::warn!("ignoring mem_swappiness and oom_kill_disable of a container: they need cgroup v1");
         is_tuned = false;
     }
-    if !has_limit && !is_tuned {
+    // Raspberry Pi OS turns the controller off. As in Docker, containers run nevertheless, and the agent reports that. The
+    // scheduler keeps a reservation without the kernel.
+    let has_reservation = limits.memory_reservation.is_some() && host.has_controller("memory");
+    if host.ignores_memory_limits() || !has_limit && !has_reservation && !is_tuned {
         return Ok(None);
     }
     require_controller(host, "memory", "memory")?;

@@ -346,6 +346,10 @@ impl ControlApi for FakeControl {
         Err(Status::unimplemented("controllers of feature level 5 do not have this call"))
     }
 
+    async fn set_subnet_pool(&self, _: Request<v1::SetSubnetPoolRequest>) -> Reply<v1::SubnetPool> {
+        Err(Status::unimplemented("controllers of feature level 6 do not have this call"))
+    }
+
     async fn set_balance(&self, _: Request<v1::SetBalanceRequest>) -> Reply<v1::BalanceSettings> {
         Err(Status::unimplemented("controllers of feature level 5 do not have this call"))
     }

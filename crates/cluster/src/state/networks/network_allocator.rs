@@ -19,8 +19,6 @@ use std::{
     sync::Arc,
 };
 
-/// Pool for the subnets of networks that declare no subnet: 10.64.0.0/10.
-const SUBNET_POOL: (Ipv4Addr, u8) = (Ipv4Addr::new(10, 64, 0, 0), 10);
 /// Longest prefix of an assigned overlay subnet: room for 60 nodes.
 const MAX_OVERLAY_PREFIX: u8 = 18;
 /// Shortest prefix of an assigned overlay subnet: room for 960 nodes.
@@ -166,8 +164,8 @@ impl<'a> NetworkAllocator<'a> {
             Some(subnet) => self.check_subnet(name, subnet).map(|()| subnet)?,
             None => self.find_free_subnet(name, spec.driver).ok_or_else(|| {
                 Rejection::Precondition(format!(
-                    "no subnet is free for network {name}: choose one (ipam: config: - subnet: …, or --subnet), or \
-                     remove unused networks (wharf network ls)"
+                    "no subnet is free for network {name}: choose one (ipam: config: - subnet: …, or --subnet), \
+                     remove unused networks (wharf network ls), or choose another pool (wharf network pool)"
                 ))
             })?,
         };
@@ -224,13 +222,13 @@ impl<'a> NetworkAllocator<'a> {
     /// Returns a free subnet with room for twice the current number of nodes, or a smaller one if none is
     /// free.
     fn find_free_subnet(&self, name: &str, driver: NetworkDriver) -> Option<Subnet> {
-        let pool = Subnet::new(SUBNET_POOL.0, SUBNET_POOL.1);
-        let taken: Vec<Subnet> = self
+        let pool = self.state.subnet_pool();
+        let taken: BTreeSet<Subnet> = self
             .networks
             .values()
             .map(|network| network.subnet)
-            // The subnets that the nodes themselves are in are unknown. A /16 around the address of a node
-            // probably contains the machines near it.
+            .chain(self.state.nodes().flat_map(|node| node.description.routed_subnets.iter().copied()))
+            // A /16 around the address of a node probably contains the machines near it, also those behind its default route.
             .chain(self.node_addresses().map(|(_, address)| Subnet::new(address, 16)))
             .filter(|taken| taken.overlaps(pool))
             .collect();
@@ -240,8 +238,9 @@ impl<'a> NetworkAllocator<'a> {
             NetworkDriver::Overlay | NetworkDriver::Cni => {
                 let largest = if name == INGRESS_NETWORK { MIN_INGRESS_PREFIX } else { MIN_OVERLAY_PREFIX };
                 let nodes = 2 * self.state.nodes.len();
-                let holds =
-                    |prefix: &u8| driver.max_nodes(Subnet::new(SUBNET_POOL.0, *prefix)) as usize >= nodes;
+                let holds = |prefix: &u8| {
+                    driver.max_nodes(Subnet::new(pool.network_address(), *prefix)) as usize >= nodes
+                };
                 (largest..=MAX_OVERLAY_PREFIX).rev().find(holds).unwrap_or(largest)..=MAX_OVERLAY_PREFIX
             }
         };

@@ -18,7 +18,7 @@ use wharf_cluster::{
 #[test]
 fn each_way_to_root_on_a_node_needs_its_own_permit() {
     type Change = fn(&mut ContainerSpec);
-    let cases: [(&str, Change); 33] = [
+    let cases: [(&str, Change); 34] = [
         ("privileged", |c| c.isolation.privileged = true),
         ("privileged", |c| c.hooks.pre_stop.push(Hook { privileged: true, ..Hook::default() })),
         ("host-network", |c| c.network_mode = NetworkMode::Host),
@@ -29,6 +29,7 @@ fn each_way_to_root_on_a_node_needs_its_own_permit() {
         ("host-namespaces", |c| c.isolation.cgroup = CgroupNamespace::Host),
         ("unconfined", |c| c.isolation.seccomp = Seccomp::Unconfined),
         ("unconfined", |c| c.isolation.seccomp = Seccomp::Profile("{}".to_owned())),
+        ("unconfined", |c| c.isolation.apparmor = Some("unconfined".to_owned())),
         ("unconfined", |c| c.isolation.has_unmasked_paths = true),
         ("capability:SYS_ADMIN", |c| c.cap_add.push("cap_sys_admin".to_owned())),
         ("capability:ALL", |c| c.cap_add.push("all".to_owned())),

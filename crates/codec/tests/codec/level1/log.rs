@@ -100,6 +100,8 @@ fn node_commands() -> Vec<Command> {
         translated_address: String::new(),
         unreached_nodes: Vec::new(),
         has_project_files: false,
+        routed_subnets: Vec::new(),
+        limitations: BTreeMap::new(),
     };
     let with_hostname =
         |hostname: &str| NodeDescription { hostname: hostname.to_owned(), ..description.clone() };

@@ -105,13 +105,9 @@ fn set_security(isolation: &mut v1::Isolation, host: &HostConfig) -> Result<(), 
                 isolation.seccomp = Some(v1::Seccomp { profile: Some(profile.to_owned()) });
             }
             ("systempaths", "unconfined") => isolation.unmasked = true,
-            // Containers have neither AppArmor profiles nor SELinux labels, so there is nothing to disable.
-            ("apparmor", "unconfined" | "docker-default") | ("label", _) => {}
-            ("apparmor", profile) => {
-                return Err(ApiError::invalid(format!(
-                    "SecurityOpt: AppArmor profile {profile:?} is not supported"
-                )));
-            }
+            ("apparmor", profile) => profile.clone_into(&mut isolation.apparmor),
+            // Containers have no SELinux labels, so there is nothing to disable.
+            ("label", _) => {}
             _ => return Err(invalid()),
         }
     }

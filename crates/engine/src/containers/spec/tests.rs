@@ -365,7 +365,6 @@ fn unsupported_settings_are_named() {
         assert!(error(&json!({ name: [] })).contains("can only be empty together"), "{name}");
         spec(&json!({ name: [], "Privileged": true }));
     }
-    assert!(error(&json!({ "SecurityOpt": ["apparmor=custom"] })).contains("AppArmor"));
     let converted =
         try_convert(&node(), json!({ "HostConfig": { "KernelMemory": 5, "CgroupParent": "/x" } })).unwrap();
     assert_eq!(converted.warnings.len(), 2);
@@ -374,12 +373,13 @@ fn unsupported_settings_are_named() {
 #[test]
 fn isolation_and_devices_are_converted() {
     let spec = spec(&json!({
-        "SecurityOpt": ["no-new-privileges", "seccomp=unconfined", "label=disable"], "IpcMode": "host", "UTSMode": "host",
+        "SecurityOpt": ["no-new-privileges", "seccomp=unconfined", "label=disable", "apparmor=mine"], "IpcMode": "host", "UTSMode": "host",
         "MaskedPaths": [], "ReadonlyPaths": [], "Devices": [{ "PathOnHost": "/dev/fuse" }],
         "DeviceRequests": [{ "Count": -1, "Capabilities": [["gpu"]] }, { "Driver": "nvidia", "DeviceIDs": ["0"] }]
     }));
     let isolation = spec.isolation.unwrap();
     assert_eq!(isolation.no_new_privileges, Some(true));
+    assert_eq!(isolation.apparmor, "mine");
     assert!(isolation.seccomp.unwrap().profile.is_none() && isolation.unmasked && isolation.host_uts);
     assert_eq!(isolation.ipc, "host");
     let devices = spec.devices.unwrap();

@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, path::Path};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use wharf_cluster::model::ENVIRONMENT_TARGET;
+use wharf_cluster::model::{APPARMOR_UNCONFINED, ENVIRONMENT_TARGET};
 use wharf_proto::v1;
 
 use super::{Context, STOP_TIMEOUT, mounts, to_millis};
@@ -178,10 +178,12 @@ fn set_privileges(isolation: &mut v1::Isolation, privileges: &Privileges) -> Res
     if privileges.credential_spec.is_some() {
         return Err(ApiError::invalid("Privileges.CredentialSpec is only supported for Windows"));
     }
-    // Containers have neither SELinux labels nor AppArmor profiles, so there is nothing to disable.
-    let app_armor = privileges.app_armor.as_ref().map_or("", |app_armor| app_armor.mode.as_str());
-    if !matches!(app_armor, "" | "default" | "disabled") {
-        return Err(ApiError::invalid(format!("Privileges.AppArmor: invalid mode {app_armor:?}")));
+    match privileges.app_armor.as_ref().map_or("", |app_armor| app_armor.mode.as_str()) {
+        // Docker's API cannot name the profile of a service, so one from a Compose file stays.
+        "" if isolation.apparmor != APPARMOR_UNCONFINED => {}
+        "" | "default" => isolation.apparmor.clear(),
+        "disabled" => APPARMOR_UNCONFINED.clone_into(&mut isolation.apparmor),
+        mode => return Err(ApiError::invalid(format!("Privileges.AppArmor: invalid mode {mode:?}"))),
     }
     let seccomp = privileges.seccomp.clone().unwrap_or_default();
     isolation.seccomp = match seccomp.mode.as_str() {

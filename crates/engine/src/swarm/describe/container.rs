@@ -3,7 +3,7 @@
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use wharf_cluster::{
     keywords::Keyword,
-    model::{ENVIRONMENT_TARGET, FileKind},
+    model::{APPARMOR_UNCONFINED, ENVIRONMENT_TARGET, FileKind},
 };
 use wharf_proto::v1::{self, mount::Kind};
 
@@ -13,7 +13,7 @@ use crate::{
     images::short_name,
     swarm::{
         references::References,
-        schema::{ContainerSpec, Dns, FileReference, FileTarget, Privileges, Seccomp},
+        schema::{AppArmor, ContainerSpec, Dns, FileReference, FileTarget, Privileges, Seccomp},
     },
 };
 
@@ -79,7 +79,9 @@ fn convert_privileges(isolation: Option<&v1::Isolation>) -> Option<Privileges> {
     });
     // Wharf's default is true, except for privileged containers.
     let no_new_privileges = isolation.no_new_privileges.unwrap_or(!isolation.privileged);
-    let privileges = Privileges { seccomp, no_new_privileges, ..Privileges::default() };
+    let app_armor =
+        (isolation.apparmor == APPARMOR_UNCONFINED).then(|| AppArmor { mode: "disabled".to_owned() });
+    let privileges = Privileges { seccomp, app_armor, no_new_privileges, ..Privileges::default() };
     (privileges != Privileges::default()).then_some(privileges)
 }
 

@@ -1,0 +1,81 @@
+//! Reports what does not work on this node, although it runs tasks. The controllers list it as a problem.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::sleep;
+use wharf_proto::v1::NodeDescription;
+use wharf_runtime::host::HostFacts;
+
+use crate::network::floating::{FloatingAddress, describe_cloud_limitation};
+use crate::network::machine_routes::{RouteTable, RouteWatcher};
+use crate::worker::Worker;
+
+/// Interval at which a node without the memory controller looks for tasks with limits.
+const MEMORY_INTERVAL: Duration = Duration::from_secs(2);
+const MEMORY_UNLIMITED: &str = "tasks run without their memory limits, because its kernel has no memory cgroup controller: \
+    add cgroup_enable=memory to the kernel's command line (on Raspberry Pi OS in /boot/firmware/cmdline.txt), and restart \
+    the machine";
+
+/// Starts background updates of the description's limitations and routes, which run until the process ends.
+pub(crate) fn spawn_updates(
+    host: &HostFacts,
+    worker: &Arc<Worker>,
+    routes: Option<RouteWatcher>,
+    floating_address: &FloatingAddress,
+    description: &watch::Sender<NodeDescription>,
+) {
+    if host.ignores_memory_limits() {
+        tokio::spawn(update_memory(worker.clone(), description.clone()));
+    }
+    if let Some(text) = describe_cloud_limitation() {
+        tokio::spawn(update_floating_address(text, floating_address.watch(), description.clone()));
+    }
+    if let Some(routes) = routes {
+        let description = description.clone();
+        tokio::spawn(routes.run(move |table| report_routes(table, &description)));
+    }
+}
+
+async fn update_memory(worker: Arc<Worker>, description: watch::Sender<NodeDescription>) {
+    loop {
+        set_limitation(&description, "memory", worker.has_memory_limits().then_some(MEMORY_UNLIMITED));
+        sleep(MEMORY_INTERVAL).await;
+    }
+}
+
+async fn update_floating_address(
+    text: String,
+    mut is_held: watch::Receiver<bool>,
+    description: watch::Sender<NodeDescription>,
+) {
+    loop {
+        let limitation = is_held.borrow_and_update().then_some(text.as_str());
+        set_limitation(&description, "floating-address", limitation);
+        if is_held.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+fn report_routes(table: &RouteTable, description: &watch::Sender<NodeDescription>) {
+    let subnets = table.list_foreign_subnets().iter().map(ToString::to_string).collect();
+    super::description::set_field(description, |description| &mut description.routed_subnets, subnets);
+    set_limitation(description, "routes", table.describe_conflict().as_deref());
+}
+
+fn set_limitation(description: &watch::Sender<NodeDescription>, topic: &str, text: Option<&str>) {
+    description.send_if_modified(|description| {
+        if description.limitations.get(topic).map(String::as_str) == text {
+            return false;
+        }
+        if let Some(text) = text {
+            tracing::warn!("this node has a limitation: {text}");
+            description.limitations.insert(topic.to_owned(), text.to_owned());
+        } else {
+            description.limitations.remove(topic);
+        }
+        true
+    });
+}

@@ -1,0 +1,51 @@
+//! Lists the IPv4 routes of all tables, whoever has added them.
+
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+
+use rtnetlink::RouteMessageBuilder;
+use rtnetlink::packet_route::link::LinkAttribute;
+use rtnetlink::packet_route::route::{RouteAttribute, RouteHeader, RouteMessage, RouteType};
+
+use super::Netlink;
+use super::routes::find_route_subnet;
+use crate::network::NetworkError;
+use crate::network::machine_routes::MachineRoute;
+
+impl Netlink {
+    /// Returns the routes that lead to other machines or to containers. `is_own_link` recognises the agent's links by name.
+    pub(in crate::network) async fn list_machine_routes(
+        &self,
+        is_own_link: impl Fn(&str) -> bool,
+    ) -> Result<Vec<MachineRoute>, NetworkError> {
+        let request = || self.handle.route().get(RouteMessageBuilder::<Ipv4Addr>::new().build()).execute();
+        let routes = self.list("routes", request).await?;
+        let links = self.list("links", || self.handle.link().get().execute()).await?;
+        let (mut own_links, mut other_links) = (BTreeSet::new(), BTreeSet::new());
+        for link in links {
+            let has_own_name = |attribute: &LinkAttribute| matches!(attribute, LinkAttribute::IfName(name) if is_own_link(name));
+            let set =
+                if link.attributes.iter().any(has_own_name) { &mut own_links } else { &mut other_links };
+            set.insert(link.header.index);
+        }
+        let convert = |route: &RouteMessage| {
+            let (mut is_own, mut has_metric) = (false, false);
+            for attribute in &route.attributes {
+                match attribute {
+                    RouteAttribute::Oif(link) if own_links.contains(link) => is_own = true,
+                    // The link was deleted meanwhile, and its routes with it.
+                    RouteAttribute::Oif(link) if !other_links.contains(link) => return None,
+                    RouteAttribute::Priority(metric) => has_metric = *metric != 0,
+                    _ => {}
+                }
+            }
+            let is_replaceable = route.header.table == RouteHeader::RT_TABLE_MAIN && !has_metric;
+            Some(MachineRoute { subnet: find_route_subnet(route)?, is_own, is_replaceable })
+        };
+        Ok(routes
+            .iter()
+            .filter(|route| route.header.kind == RouteType::Unicast)
+            .filter_map(convert)
+            .collect())
+    }
+}

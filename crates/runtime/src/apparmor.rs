@@ -1,0 +1,83 @@
+//! AppArmor profiles of containers. A process without a profile gets the machine's profile for each path that it
+//! executes, although the file at this path is the container's.
+
+use std::fs;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use wharf_cluster::model::{APPARMOR_DEFAULT, APPARMOR_UNCONFINED};
+
+use crate::host::{find_program, is_in_user_namespace};
+
+/// Text of the default profile.
+pub const DEFAULT_PROFILE: &str = include_str!("apparmor.profile");
+
+const PARSER: &str = "apparmor_parser";
+/// File that lists the loaded profiles as `NAME (MODE)`.
+const LOADED_PROFILES: &str = "/sys/kernel/security/apparmor/profiles";
+/// Files that show that this machine is itself a container, such as one of LXC.
+const CONTAINER_MARKS: [&str; 3] = ["/run/systemd/container", "/run/.containerenv", "/.dockerenv"];
+
+/// Returns whether this process can give profiles to containers. Inside a container, or under a profile of its own, the
+/// kernel may refuse the change of the profile. Containers then inherit the confinement of this process.
+pub(crate) fn is_usable() -> bool {
+    let is_enabled = fs::read("/sys/module/apparmor/parameters/enabled").is_ok_and(|on| on.starts_with(b"Y"));
+    is_enabled
+        && !is_in_user_namespace()
+        && !CONTAINER_MARKS.iter().any(|mark| Path::new(mark).exists())
+        && read_profile("self").as_deref() == Some(APPARMOR_UNCONFINED)
+        && Path::new(LOADED_PROFILES).exists()
+}
+
+/// Returns the name of the profile of a process in `/proc`, or `None` if the kernel has no AppArmor.
+#[must_use]
+pub fn read_profile(process: &str) -> Option<String> {
+    let label = fs::read_to_string(PathBuf::from_iter(["/proc", process, "attr/apparmor/current"])).ok()?;
+    Some(remove_mode(label.trim_end()).to_owned())
+}
+
+/// Returns whether processes can get a profile.
+#[must_use]
+pub fn is_loaded(profile: &str) -> bool {
+    profile == APPARMOR_UNCONFINED
+        || fs::read_to_string(LOADED_PROFILES)
+            .is_ok_and(|list| list.lines().any(|line| remove_mode(line) == profile))
+}
+
+fn remove_mode(label: &str) -> &str {
+    label.rsplit_once(" (").map_or(label, |(name, _)| name)
+}
+
+/// Loads the default profile, or replaces it by the text of this version. Running containers keep it.
+pub(crate) fn load_default() -> io::Result<()> {
+    let missing = || io::Error::other(format!("{PARSER} is missing: install the package apparmor"));
+    let mut parser = Command::new(find_program(PARSER).ok_or_else(missing)?)
+        .args(["--replace", "--skip-cache"])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .spawn()?;
+    let written = parser.stdin.take().map_or(Ok(()), |mut input| input.write_all(DEFAULT_PROFILE.as_bytes()));
+    let output = parser.wait_with_output()?;
+    if !output.status.success() {
+        let message = String::from_utf8_lossy(&output.stderr);
+        return Err(io::Error::other(format!("{PARSER} has failed: {}", message.trim())));
+    }
+    written
+}
+
+/// Makes sure that a process can get a profile. Tools such as `aa-remove-unknown` unload the default profile, because
+/// it has no file.
+pub(crate) fn ensure_loaded(profile: &str) -> Result<(), String> {
+    if is_loaded(profile) {
+        return Ok(());
+    }
+    if profile == APPARMOR_DEFAULT {
+        return load_default()
+            .map_err(|error| format!("cannot load the AppArmor profile {profile}: {error}"));
+    }
+    Err(format!(
+        "security_opt: this node has no AppArmor profile {profile}; load it there with: {PARSER} --replace FILE"
+    ))
+}
