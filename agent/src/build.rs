@@ -91,7 +91,7 @@ impl ContainerRunner for NodeContainers {
         };
         let mut clean_up = CleanUp(Some(command));
         let attached = match container.network {
-            RunNetwork::Default => clean_up.attach().await.map(Some),
+            RunNetwork::Default => clean_up.attach(container.blocks_metadata).await.map(Some),
             RunNetwork::None | RunNetwork::Host => Ok(None),
         };
         let exit_code = match attached {
@@ -182,13 +182,16 @@ impl NodeContainers {
                 spec::format_extra_hosts(None, &settings.hosts)
             )
         };
+        // Commands resolve names as tasks do. The node's own name servers may be on its loopback interface.
+        let (node, dns) = (read(&self.node_config.resolv_conf), Dns::default());
+        let resolv_conf = match self.node_config.dns_server.filter(|_| attached.is_some()) {
+            Some(server) => spec::create_network_resolv_conf(&node, server, &dns),
+            None => spec::adapt_resolv_conf(&node, own_network, &dns),
+        };
         let directory = self.node_config.task_dir(task);
         let files = [
             (spec::HOSTS, hosts),
-            (
-                spec::RESOLV_CONF,
-                spec::adapt_resolv_conf(&read(&self.node_config.resolv_conf), own_network, &Dns::default()),
-            ),
+            (spec::RESOLV_CONF, resolv_conf),
             (spec::HOSTNAME, format!("{hostname}\n")),
         ];
         std::fs::create_dir_all(&directory)
@@ -239,10 +242,11 @@ struct CleanUp(Option<StartedCommand>);
 impl CleanUp {
     /// Attaches the command to the node's bridge. The attachment continues if this call is cancelled, because only a
     /// complete attachment can be removed.
-    async fn attach(&mut self) -> Result<Attachment> {
+    async fn attach(&mut self, blocks_metadata: bool) -> Result<Attachment> {
         let Some(command) = &mut self.0 else { bail!("the command has been removed") };
         let (network, task) = (command.containers.network.clone(), command.task);
-        let attach = async move { network.attach(task, AttachOptions::default()).await };
+        let options = AttachOptions { blocks_metadata, ..AttachOptions::default() };
+        let attach = async move { network.attach(task, options).await };
         let attached = command.attaching.insert(tokio::spawn(attach)).await;
         command.attaching = None;
         Ok(attached??)

@@ -43,10 +43,11 @@ pub struct DnsServer {
 
 /// Describes why the server cannot listen: the port is in use, or the address doesn't belong to the node.
 fn bind_error((address, cause): (SocketAddr, io::Error)) -> anyhow::Error {
-    anyhow!(
-        "cannot answer DNS queries on {address}: {cause}; if another name server of this node listens on all \
-         addresses, restrict it to its own"
-    )
+    let remedy = match cause.kind() {
+        io::ErrorKind::AddrInUse => "; find the program that has the port with: ss -lntup",
+        _ => "",
+    };
+    anyhow!("cannot answer DNS queries on {address}: {cause}{remedy}")
 }
 
 impl DnsServer {
@@ -63,10 +64,7 @@ impl DnsServer {
     ) -> anyhow::Result<DnsServer> {
         let mut sockets = Vec::new();
         for &address in addresses {
-            // Blocks while a previous server still has the address.
-            let bound = tokio::task::spawn_blocking(move || ServerSockets::bind(address)).await;
-            let bound = bound.unwrap_or_else(|error| Err(io::Error::other(error)));
-            sockets.push(bound.map_err(|error| bind_error((address, error)))?);
+            sockets.push(ServerSockets::bind(address).map_err(|error| bind_error((address, error)))?);
         }
         DnsServer::start_on_sockets(sockets, data, upstream).map_err(bind_error)
     }

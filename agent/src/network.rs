@@ -64,6 +64,8 @@ pub struct AttachOptions<'a> {
     pub links: &'a [(&'a str, &'a str)],
     /// Stack of the task. Its services take precedence when the task looks up a name.
     pub stack: &'a str,
+    /// Set if the task must not reach the metadata service of the machine's cloud.
+    pub blocks_metadata: bool,
     /// Longest wait for another task to release a port or an address; a few seconds if `None`.
     pub release_timeout: Option<Duration>,
     /// For a task that is being moved to this node: the addresses that it keeps, by VNI. Its network starts blocked

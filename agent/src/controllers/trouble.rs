@@ -1,5 +1,6 @@
-//! Detects problems that keep this node from taking new tasks: a full disk, a database that cannot be written, or a
-//! shutdown of the machine. The controllers learn of them from the node's description, which is sent without using the disk.
+//! Detects problems that keep this node from taking new tasks: a full disk, a database that cannot be written, a
+//! network that containers cannot use, or a shutdown of the machine. The controllers learn of them from the node's
+//! description, which is sent without using the disk.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -10,6 +11,7 @@ use tokio::time::sleep;
 use wharf_proto::v1::NodeDescription;
 
 use crate::host::disk::{DiskState, describe_full_disk};
+use crate::network::router::Router;
 use crate::store::Store;
 use crate::worker::Worker;
 
@@ -24,6 +26,7 @@ const SHUTTING_DOWN: &str = "its machine shuts down";
 pub(crate) async fn update_trouble(
     directory: PathBuf,
     store: Store,
+    router: Option<Arc<Router>>,
     worker: Arc<Worker>,
     description: watch::Sender<NodeDescription>,
 ) {
@@ -35,7 +38,9 @@ pub(crate) async fn update_trouble(
             _ if shutting_down => SHUTTING_DOWN.to_owned(),
             _ if is_full => describe_full_disk(&directory),
             Some(reason) => reason.to_string(),
-            None => String::new(),
+            None => {
+                router.as_ref().and_then(|router| router.find_firewall_or_dns_trouble()).unwrap_or_default()
+            }
         };
         let trouble: String = trouble.chars().take(MAX_REASON_CHARS).collect();
         description.send_if_modified(|description| {

@@ -18,19 +18,17 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::sync::{Mutex, watch};
 use tokio::time::timeout;
 
-use super::DnsServer;
 use super::serve::ERROR_DELAY;
 use super::sockets::ServerSockets;
+use super::{DnsServer, bind_error};
 use crate::host::subprocess::{drop_privileges, open_null, report_ready_keeping_stderr};
-use crate::network::dns_supervisor::{DnsUpdate, Request};
+use crate::network::dns_supervisor::{DnsUpdate, HANDOVER_TIMEOUT, Request};
 use crate::network::view::DnsData;
 
 /// User and group id that no account has: systemd leaves this range unassigned.
 const UNUSED_ID: u32 = 1_900_000_053;
 /// Number of threads that answer queries.
 const THREADS: usize = 2;
-/// Timeout for receiving the sockets of a previous process.
-const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for answering the accepted queries after another process has taken over.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -90,12 +88,7 @@ fn bind_sockets(args: &DnsServerArgs) -> Result<(UnixListener, Arc<DnsProcess>)>
     let mut received = predecessors.iter().filter_map(|stream| ServerSockets::receive_from(stream).ok());
     let sockets = match received.find(|sockets| sockets.address == *address) {
         Some(sockets) => sockets,
-        None => ServerSockets::bind(*address).with_context(|| {
-            format!(
-                "cannot answer DNS queries on {address}; if another name server of this node listens on all \
-                 addresses, restrict it to its own"
-            )
-        })?,
+        None => ServerSockets::bind(*address).map_err(|error| bind_error((*address, error)))?,
     };
     let path = directory.join(std::process::id().to_string());
     let listener =

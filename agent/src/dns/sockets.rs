@@ -5,18 +5,12 @@ use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::net::UnixStream;
-use std::thread::sleep;
-use std::time::{Duration, Instant};
 
 use nix::sys::socket::{
     AddressFamily, Backlog, SockFlag, SockType, SockaddrStorage, bind, listen, setsockopt, socket, sockopt,
 };
 use wharf_files::descriptors::{receive, send};
 
-/// Longest wait for a previous server to release its address.
-const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time between two attempts to bind an address that is in use.
-const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// Maximum number of connections that wait to be accepted.
 const MAX_PENDING_CONNECTIONS: i32 = 1024;
 /// Size of the receive buffer in bytes, including the kernel's overhead: enough for some thousand queries.
@@ -32,20 +26,8 @@ pub struct ServerSockets {
 }
 
 impl ServerSockets {
-    /// Binds the sockets. Waits if a previous server has yet to release the address.
+    /// Binds the sockets. They share the port with those of a previous server.
     pub fn bind(address: SocketAddr) -> io::Result<Self> {
-        let deadline = Instant::now() + RELEASE_TIMEOUT;
-        loop {
-            match Self::try_bind(address) {
-                Err(error) if error.kind() == ErrorKind::AddrInUse && Instant::now() < deadline => {
-                    sleep(RETRY_INTERVAL);
-                }
-                result => return result,
-            }
-        }
-    }
-
-    fn try_bind(address: SocketAddr) -> io::Result<Self> {
         let udp = bind_socket(address, SockType::Datagram)?;
         // Without privileges, the buffer has its default size.
         let _ = setsockopt(&udp, sockopt::RcvBufForce, &RECEIVE_BUFFER_SIZE);

@@ -47,6 +47,9 @@ pub struct Attachment {
     /// Stack of the task; empty if an earlier version stored the file.
     #[serde(default)]
     pub stack: String,
+    /// Set if the container must not reach the metadata service of the machine's cloud.
+    #[serde(default)]
+    pub blocks_metadata: bool,
 }
 
 impl Attachment {
@@ -63,6 +66,7 @@ impl Attachment {
             dns_search: Vec::new(),
             links: BTreeMap::new(),
             stack: String::new(),
+            blocks_metadata: false,
         }
     }
 

@@ -5,11 +5,14 @@ use std::borrow::Cow;
 use std::ffi::OsStr;
 use std::fs;
 use std::io::{self, Write};
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use futures::future::BoxFuture;
@@ -18,7 +21,10 @@ use tokio::io::AsyncReadExt;
 use tokio::process::Child;
 use tokio::sync::{Mutex, watch};
 use tracing::level_filters::LevelFilter;
+use wharf_files::descriptors::receive;
 
+use super::firewalls::blocks_dns_port;
+use super::ports::{DNS_PORT, OWN_DNS_PORT};
 use super::view::{ClusterView, DnsData, ViewChange};
 use crate::error::format_error;
 use crate::host::subprocess::{Connection, send_request, start};
@@ -27,6 +33,10 @@ use crate::host::subprocess::{Connection, send_request, start};
 pub(crate) const DIRECTORY: &str = "names";
 /// Socket of the active process. A process that has yet to receive data uses its process id as the name.
 const SOCKET: &str = "socket";
+/// Timeout for receiving the sockets of a running process.
+pub(crate) const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
+/// Shortest time between two attempts to start a process, so that not every change of a task waits for a failure.
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// Request from an agent or a later server process, as one line of JSON. Another version may send `HandOver` and
 /// `Stop`, so their form must not change. `Update` only comes from the agent that started this process, which has the
@@ -82,12 +92,16 @@ pub(crate) struct Supervisor {
     /// The latest data for the server.
     data: watch::Receiver<Arc<DnsData>>,
     state: Mutex<ServerState>,
+    /// Reason why no process can be started.
+    trouble: parking_lot::Mutex<Option<String>>,
 }
 
 #[derive(Debug)]
 enum ServerState {
     /// No running process is known.
     NotRunning,
+    /// A start has failed at this time.
+    Failed(Instant),
     /// The process is running and has received this data. The connection stays open, because a new one costs more than an update.
     Running(Connection, Arc<DnsData>),
     /// The process has been stopped and must not be started again.
@@ -96,20 +110,24 @@ enum ServerState {
 
 impl Supervisor {
     pub(crate) fn new(options: DnsServerOptions, data: watch::Receiver<Arc<DnsData>>) -> Arc<Self> {
-        Arc::new(Supervisor { options, data, state: Mutex::new(ServerState::NotRunning) })
+        let state = Mutex::new(ServerState::NotRunning);
+        Arc::new(Supervisor { options, data, state, trouble: parking_lot::Mutex::default() })
+    }
+
+    /// Returns why the server does not run, if its last start has failed.
+    pub(crate) fn trouble(&self) -> Option<String> {
+        self.trouble.lock().clone()
     }
 
     /// Sends the latest data to the process, starting it if needed. If several callers wait, one message serves all of
-    /// them.
-    ///
-    /// # Errors
-    /// If the process doesn't respond and another one cannot be started.
-    pub(crate) async fn update(self: &Arc<Self>) -> Result<()> {
+    /// them. A failed start is recorded in [`Supervisor::trouble`].
+    pub(crate) async fn update(self: &Arc<Self>) {
         let mut state = self.state.lock().await;
         let current = self.data.borrow().clone();
         match &*state {
-            ServerState::Stopped => return Ok(()),
-            ServerState::Running(_, known) if Arc::ptr_eq(known, &current) => return Ok(()),
+            ServerState::Stopped => return,
+            ServerState::Failed(time) if time.elapsed() < RETRY_DELAY => return,
+            ServerState::Running(_, known) if Arc::ptr_eq(known, &current) => return,
             _ => {}
         }
         // If this function is cancelled, it is unknown what the process has received.
@@ -117,12 +135,24 @@ impl Supervisor {
         let connection = if let ServerState::Running(mut connection, known) = previous
             && send_data(&mut connection, &current, Some(&*known)).await.is_ok()
         {
-            connection
+            Ok(connection)
         } else {
-            self.start_process(&current).await?
+            self.start_process(&current).await
         };
-        *state = ServerState::Running(connection, current);
-        Ok(())
+        let trouble = connection
+            .as_ref()
+            .err()
+            .map(|error| format!("its DNS server cannot start: {}", format_error(error)));
+        *state = match connection {
+            Ok(connection) => ServerState::Running(connection, current),
+            Err(_) => ServerState::Failed(Instant::now()),
+        };
+        if std::mem::replace(&mut *self.trouble.lock(), trouble.clone()) != trouble {
+            match trouble {
+                Some(reason) => tracing::error!(reason, "containers of this node resolve no names; retrying"),
+                None => tracing::info!("the DNS server has started"),
+            }
+        }
     }
 
     /// Starts a process, which replaces a previous one.
@@ -166,6 +196,34 @@ impl Supervisor {
     }
 }
 
+/// Returns the port on which the DNS server is to listen at `gateway`, the address of the bridge.
+pub(super) async fn choose_port(run_dir: &Path, bridge: &str, gateway: Ipv4Addr) -> u16 {
+    // A running server keeps its port, because the kernel keeps leading tracked connections to that port.
+    let socket = run_dir.join(DIRECTORY).join(SOCKET);
+    if let Ok(Ok(address)) = tokio::task::spawn_blocking(move || ask_for_address(&socket)).await
+        && address.ip() == gateway
+    {
+        return address.port();
+    }
+    // An administrator may have opened a firewall only for the standard port.
+    let standard = (gateway, DNS_PORT);
+    let needs_standard_port = blocks_dns_port(bridge, OWN_DNS_PORT).await
+        && !blocks_dns_port(bridge, DNS_PORT).await
+        && UdpSocket::bind(standard).is_ok()
+        && TcpListener::bind(standard).is_ok();
+    if needs_standard_port { DNS_PORT } else { OWN_DNS_PORT }
+}
+
+/// Returns the address at which a running process of any version listens. The process continues, because the handover is
+/// not completed.
+fn ask_for_address(socket: &Path) -> io::Result<SocketAddr> {
+    let mut stream = UnixStream::connect(socket)?;
+    stream.set_read_timeout(Some(HANDOVER_TIMEOUT))?;
+    writeln!(stream, "{}", serde_json::to_string(&Request::HandOver)?)?;
+    let (_, sockets) = receive(stream.as_raw_fd())?;
+    UdpSocket::from(sockets.into_iter().next().ok_or(io::ErrorKind::InvalidData)?).local_addr()
+}
+
 /// Copies the log of a DNS server process to the agent's log. Starts another process if this one exits without being
 /// replaced.
 fn supervise(supervisor: Weak<Supervisor>, mut child: Child) -> BoxFuture<'static, ()> {
@@ -185,9 +243,7 @@ fn supervise(supervisor: Weak<Supervisor>, mut child: Child) -> BoxFuture<'stati
         }
         tracing::warn!(?status, "the DNS server has exited: starting another one");
         supervisor.mark_not_running().await;
-        if let Err(error) = supervisor.update().await {
-            tracing::error!(error = format_error(&error), "cannot start the DNS server: retrying later");
-        }
+        supervisor.update().await;
     })
 }
 

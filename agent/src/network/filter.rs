@@ -27,7 +27,7 @@ use super::rules::{
     BridgeConfig, ByteOrder, Change, GUARD_CHAIN, Inputs, Key, Rules, UdpTargets, delete_table_command,
 };
 use super::view::TaskEndpoint;
-pub(super) use listing::Listing;
+use listing::Listing;
 pub(super) use nftables::Nftables;
 
 /// Largest transaction that a thread of the runtime commits itself. Heartbeats would wait for a long one.

@@ -1,303 +1,317 @@
-//! Other packet filters of the node. Each of them sees every forwarded packet, and may drop packets that the agent's
+//! Other packet filters of the node. Each of them sees the packets of containers, and may drop packets that the agent's
 //! own table accepts.
 //!
-//! Docker and ufw make iptables and ip6tables drop all packets that no rule accepts. The agent adds a chain of its own
-//! after all other rules there, so that packets that another rule rejects stay rejected. For firewalld, and for rules
-//! that an administrator wrote, the agent logs which commands to run.
+//! The agent opens iptables, which Docker, ufw and many cloud images use, with chains of its own ([`jumps`]). It does not
+//! change firewalld or tables that an administrator wrote. If these block containers ([`ruleset`]), the node is troubled.
+
+mod iptables;
+mod jumps;
+mod legacy;
+mod ruleset;
 
 use std::collections::BTreeSet;
+use std::net::SocketAddrV4;
 use std::sync::Arc;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, ensure};
 use parking_lot::Mutex;
 use tokio::process::Command;
 
-use super::NetworkError;
-use super::filter::{Listing, Nftables, run_nft, run_with_input};
+use super::filter::{Nftables, run_with_input};
+use super::ports::DEFAULT_IMAGE_PORT;
 use super::rules::VXLAN_PORT;
 use super::wireguard::WIREGUARD_PORT;
 use crate::error::format_error;
+use iptables::{Backend, Iptables};
+use jumps::{Listing, OwnChain};
+use ruleset::{Probe, Ruleset};
 
-/// Interface patterns of container links and of tunnels to other nodes, as iptables and firewalld write them.
-const CONTAINER_LINKS: [&str; 2] = ["wh+", "vx+"];
-/// Interface patterns of Docker's bridges. Only Docker's own rules decide which packets reach its containers.
-const DOCKER_BRIDGES: [&str; 2] = ["docker0", "br-+"];
+const FIREWALLD_TABLE: &str = "inet firewalld";
+const TRUST_LINKS: &str = "firewall-cmd --permanent --zone=trusted --add-interface=wh+ --add-interface=vx+";
 
-/// Programs and files of iptables for one address family.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Iptables {
-    /// Program that lists the rules.
-    program: &'static str,
-    /// Program that applies several changes in one transaction.
-    restore: &'static str,
-    /// Table that the program changes, as `nft` names it.
-    table: &'static str,
-    /// File that lists the tables of the legacy version of iptables, which `nft` doesn't show.
-    legacy: &'static str,
-}
-
-const IPTABLES: [Iptables; 2] = [
-    Iptables {
-        program: "iptables",
-        restore: "iptables-restore",
-        table: "ip filter",
-        legacy: "/proc/net/ip_tables_names",
-    },
-    Iptables {
-        program: "ip6tables",
-        restore: "ip6tables-restore",
-        table: "ip6 filter",
-        legacy: "/proc/net/ip6_tables_names",
-    },
-];
-
-/// Makes other packet filters accept the traffic of containers.
+/// Makes other packet filters accept the traffic of containers, and finds those that block it nevertheless.
 #[derive(Debug)]
 pub(super) struct Firewalls {
-    /// Name of the agent's chain in iptables.
-    chain: String,
-    /// Chains of all tables.
-    chains: Listing,
-    /// Problems that were logged already, so that each is logged once.
+    bridge: String,
+    /// Address at which the DNS server listens.
+    dns_server: SocketAddrV4,
+    nftables: Arc<Nftables>,
+    /// Result of the last check; `None` before the first.
+    last_check: tokio::sync::Mutex<Option<Check>>,
+    trouble: Mutex<Option<String>>,
+    /// Warnings that were logged already, so that each is logged once.
     logged: Mutex<BTreeSet<String>>,
 }
 
-/// Other packet filters that may drop forwarded packets.
-#[derive(Debug, Default, PartialEq, Eq)]
-struct ForeignFilters {
-    /// Programs in [`IPTABLES`] whose rules may drop packets.
-    iptables: BTreeSet<&'static str>,
-    firewalld: bool,
-    /// Other chains, each with its table, as `nft` names them: `inet filter forward`.
-    others: Vec<String>,
+#[derive(Debug)]
+struct Check {
+    /// Version of the rules before the check.
+    version: Option<Version>,
+    blockage: Option<Blockage>,
+}
+
+/// Values that change with everything that a check depends on. Reading them starts no process.
+#[derive(Debug, PartialEq, Eq)]
+struct Version {
+    nftables: u32,
+    legacy: Vec<u64>,
+    ipv6: bool,
+}
+
+/// Firewall that blocks containers.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Blockage {
+    /// Short text for the node's description.
+    cause: String,
+    /// Complete instructions for the log.
+    remedy: String,
+    /// Set if another attempt may succeed although no rule has changed.
+    needs_retry: bool,
 }
 
 impl Firewalls {
     /// Creates the manager for the node whose bridge has this name.
-    pub(super) fn new(bridge: &str, nftables: Arc<Nftables>) -> Self {
-        let chains = Listing::new("list chains\n".to_owned(), nftables);
-        Firewalls { chain: format!("WHARF-{bridge}"), chains, logged: Mutex::default() }
+    pub(super) fn new(bridge: &str, dns_server: SocketAddrV4, nftables: Arc<Nftables>) -> Self {
+        let (last_check, trouble, logged) = Default::default();
+        Firewalls { bridge: bridge.to_owned(), dns_server, nftables, last_check, trouble, logged }
     }
 
-    /// Makes the other packet filters accept the traffic of containers, or logs how to do so. `ipv6` states whether
-    /// containers have IPv6 addresses.
-    pub(super) async fn accept_containers(&self, ipv6: bool) -> Result<(), NetworkError> {
-        let found = find_filters(&self.chains.read().await?, ipv6);
-        for tool in IPTABLES {
-            if (found.iptables.contains(&tool.program) || tool.is_legacy())
-                && let Err(error) = self.update_iptables(tool).await
-                && self.logged.lock().insert(tool.program.to_owned())
-            {
-                tracing::warn!(
-                    error = format_error(&error),
-                    "{} may drop packets of containers, and its rules cannot be changed. Install the package iptables, or \
-                     make its FORWARD chain accept packets from and to the interfaces wh+ and vx+",
-                    tool.program
-                );
-            }
-        }
-        if found.firewalld && self.needs_logging("table inet firewalld").await {
-            let [containers, tunnels] = CONTAINER_LINKS;
-            tracing::warn!(
-                "firewalld drops packets of containers. Run: firewall-cmd --permanent --zone=trusted \
-                 --add-interface={containers} --add-interface={tunnels} && firewall-cmd --permanent \
-                 --add-port={VXLAN_PORT}/udp --add-port={WIREGUARD_PORT}/udp && firewall-cmd --reload"
-            );
-        }
-        for chain in &found.others {
-            if self.needs_logging(&format!("chain {chain}")).await {
-                let links = "{ \"wh*\", \"vx*\" } accept";
-                tracing::warn!(
-                    "chain {chain} of the packet filter drops packets of containers. Run this, and add it to the file \
-                     that the rules are loaded from: nft 'insert rule {chain} iifname {links}; insert rule {chain} oifname {links}'"
-                );
-            }
-        }
-        Ok(())
+    /// Returns why containers are blocked, if they are.
+    pub(super) fn trouble(&self) -> Option<String> {
+        self.trouble.lock().clone()
+    }
+
+    /// Makes the other packet filters accept the traffic of containers, and updates [`Firewalls::trouble`]. `ipv6` states
+    /// whether containers have IPv6 addresses.
+    pub(super) async fn accept_containers(&self, ipv6: bool) {
+        let mut last_check = self.last_check.lock().await;
+        let version = self.read_version(ipv6);
+        let is_current = |last: &&Check| {
+            version.is_some()
+                && last.version == version
+                && last.blockage.as_ref().is_none_or(|blockage| !blockage.needs_retry)
+        };
+        let blockage = match last_check.as_ref().filter(is_current) {
+            Some(last) => last.blockage.clone(),
+            None => self.open_firewalls(ipv6).await,
+        };
+        // Firewalls block everything for a moment while they reload, so only a second check confirms a new blockage.
+        let is_confirmed = last_check.as_ref().is_none_or(|last| last.blockage.is_some());
+        self.report(blockage.as_ref().filter(|_| is_confirmed));
+        *last_check = Some(Check { version, blockage });
     }
 
     /// Removes the agent's rules from iptables.
     pub(super) async fn remove(&self) -> Result<()> {
-        for tool in IPTABLES {
-            self.remove_iptables_chain(tool).await?;
+        let chains = list_chains().await.unwrap_or_default();
+        for tool in Iptables::ALL {
+            let own_chains = self.list_own_chains(tool);
+            let may_have_chains = match tool.backend {
+                Backend::Nftables => own_chains.iter().any(|own| chains.has_chain(tool.table(), &own.name)),
+                Backend::Legacy => legacy::has_filter_table(tool.ipv6),
+            };
+            if may_have_chains {
+                let program = tool.find_program().await?;
+                let listed = program.list().await?;
+                let listing = Listing::parse(&listed);
+                let commands: String = own_chains.iter().map(|own| listing.plan_removal(own)).collect();
+                if !commands.is_empty() {
+                    program.apply(&commands).await?;
+                }
+            }
         }
         Ok(())
     }
 
-    /// Removes the agent's chain and the rules that jump to it, if they exist.
-    async fn remove_iptables_chain(&self, tool: Iptables) -> Result<()> {
-        let chain = &self.chain;
-        let known = self.chains.read().await.is_ok_and(|chains| has_chain(&chains, tool.table, chain));
-        if !known && !tool.is_legacy() {
-            return Ok(());
-        }
-        let listed = tool.list().await?;
-        if !listed.lines().any(|line| line == format!("-N {chain}")) {
-            return Ok(());
-        }
-        let jump = format!("-A FORWARD -j {chain}");
-        let jumps = listed.lines().filter(|line| *line == jump).count();
-        let jumps = format!("-D FORWARD -j {chain}\n").repeat(jumps);
-        tool.apply(&format!("{jumps}-F {chain}\n-X {chain}\n")).await
+    /// Returns `None` if the kernel does not tell the version.
+    fn read_version(&self, ipv6: bool) -> Option<Version> {
+        let families = [false, true].into_iter().filter(|ipv6| legacy::has_filter_table(*ipv6));
+        let legacy = families.map(|ipv6| legacy::hash_filter_table(ipv6).ok()).collect::<Option<_>>()?;
+        Some(Version { nftables: self.nftables.count_foreign_transactions()?, legacy, ipv6 })
     }
 
-    async fn update_iptables(&self, tool: Iptables) -> Result<()> {
-        match find_missing_rules(&tool.list().await?, &self.chain) {
-            Some(rules) => {
-                tracing::info!(chain = self.chain, "making {} accept packets of containers", tool.program);
-                tool.apply(&rules).await
+    fn list_own_chains(&self, tool: Iptables) -> [OwnChain; 2] {
+        let dns_server = (!tool.ipv6).then_some(self.dns_server);
+        [OwnChain::for_forwarding(&self.bridge), OwnChain::for_input(&self.bridge, dns_server)]
+    }
+
+    /// Opens iptables. Returns the first firewall that still blocks containers.
+    async fn open_firewalls(&self, ipv6: bool) -> Option<Blockage> {
+        let chains = list_chains().await.inspect_err(|error| self.warn_of_unread_rules(error));
+        let (chains, mut blockage) = (chains.unwrap_or_default(), None);
+        for tool in Iptables::ALL {
+            let is_in_use = match tool.backend {
+                Backend::Nftables => ["INPUT", "FORWARD", jumps::DOCKER_CHAIN]
+                    .iter()
+                    .any(|name| chains.has_chain(tool.table(), name)),
+                Backend::Legacy => legacy::has_filter_table(tool.ipv6),
+            };
+            if is_in_use {
+                blockage = blockage.or(self.open_iptables(tool).await.filter(|_| ipv6 || !tool.ipv6));
             }
-            None => Ok(()),
         }
-    }
-
-    /// Returns whether to log a table or chain that drops packets of containers. Each is logged only once, and not
-    /// at all if an administrator has added a rule for the containers' links.
-    async fn needs_logging(&self, object: &str) -> bool {
-        let logged = self.logged.lock().contains(object);
-        !logged
-            && run_nft(&format!("list {object}\n")).await.is_ok_and(|rules| !rules.contains("\"wh*\""))
-            && self.logged.lock().insert(object.to_owned())
-    }
-}
-
-impl Iptables {
-    /// Returns whether the legacy version of iptables filters packets. Whether it drops any is visible only in its rules.
-    fn is_legacy(self) -> bool {
-        std::fs::read_to_string(self.legacy).is_ok_and(|names| names.lines().any(|name| name == "filter"))
-    }
-
-    async fn list(self) -> Result<String> {
-        run_iptables(self.program, &["-w", "-S"], "").await
-    }
-
-    /// Applies changes in one transaction and leaves all other rules alone.
-    async fn apply(self, rules: &str) -> Result<()> {
-        let input = format!("*filter\n{rules}COMMIT\n");
-        run_iptables(self.restore, &["-w", "--noflush"], &input).await.map(drop)
-    }
-}
-
-/// Returns the table, the name and the hook of each chain in a listing. The hook is empty if the chain has none.
-fn parse_chains(listed: &str) -> Vec<(&str, &str, &str)> {
-    let (mut table, mut chains) = ("", Vec::new());
-    for line in listed.lines().map(str::trim) {
-        let name = |kind| line.strip_prefix(kind).and_then(|line| line.strip_suffix(" {"));
-        if let Some(name) = name("table ") {
-            table = name;
-        } else if let Some(name) = name("chain ") {
-            chains.push((table, name, ""));
-        } else if let Some((.., hook)) = chains.last_mut().filter(|_| line.starts_with("type ")) {
-            *hook = line;
+        for table in list_foreign_tables(&chains, &self.bridge) {
+            match list_table(table).await {
+                Ok(rules) => blockage = blockage.or(self.examine_table(table, &rules, ipv6)),
+                Err(error) => self.warn_of_unread_rules(&error),
+            }
         }
+        blockage
     }
-    chains
-}
 
-fn has_chain(listed: &str, table: &str, chain: &str) -> bool {
-    parse_chains(listed).iter().any(|(in_table, name, _)| (*in_table, *name) == (table, chain))
-}
-
-/// Finds the filters that may drop packets in a listing of all chains. Among the tables that iptables does not manage,
-/// those for IPv6 alone matter only if containers have IPv6 addresses.
-fn find_filters(listed: &str, ipv6: bool) -> ForeignFilters {
-    let mut found = ForeignFilters {
-        firewalld: listed.lines().any(|line| line == "table inet firewalld {"),
-        ..ForeignFilters::default()
-    };
-    for (table, chain, hook) in parse_chains(listed) {
-        let drops = hook.contains(" hook forward ") && hook.contains("policy drop");
-        let tool = IPTABLES.iter().find(|tool| tool.table == table);
-        let affects_containers = match table.split(' ').next() {
-            Some("ip" | "inet") => true,
-            kind => kind == Some("ip6") && ipv6,
+    /// Adds or repairs the agent's chains and jumps. Returns a blockage if that is necessary and fails.
+    async fn open_iptables(&self, tool: Iptables) -> Option<Blockage> {
+        let read = async {
+            let program = tool.find_program().await?;
+            anyhow::Ok((program.list().await?, program))
         };
-        // The chain `DOCKER-USER` shows that Docker may still set the policy to drop (see `find_missing_rules`).
-        if let Some(tool) = tool.filter(|_| chain == "DOCKER-USER" || (drops && chain == "FORWARD")) {
-            found.iptables.insert(tool.program);
-        } else if drops && affects_containers && table != "inet firewalld" {
-            found.others.push(format!("{table} {chain}"));
-        }
-    }
-    found
-}
-
-/// Returns the missing rules for an iptables listing, or `None` if packets of containers are accepted already.
-fn find_missing_rules(listed: &str, chain: &str) -> Option<String> {
-    let has = |wanted: &str| listed.lines().any(|line| line == wanted);
-    // If Docker's chain exists, the policy may still become DROP: Docker sets it when it starts.
-    if !has("-P FORWARD DROP") && !has("-N DOCKER-USER") {
-        return None;
-    }
-    let docker = DOCKER_BRIDGES.iter().map(|link| format!("-A {chain} -o {link} -j RETURN"));
-    let containers = CONTAINER_LINKS
-        .iter()
-        .flat_map(|link| ["-i", "-o"].map(|direction| format!("-A {chain} {direction} {link} -j ACCEPT")));
-    let rules: Vec<String> = docker.chain(containers).collect();
-    let jump = format!("-A FORWARD -j {chain}");
-    let prefix = format!("-A {chain} ");
-    if has(&jump) && listed.lines().filter(|line| line.starts_with(&prefix)).eq(rules.iter()) {
-        return None;
-    }
-    let jump = if has(&jump) { String::new() } else { format!("{jump}\n") };
-    // This line creates the chain, or empties it.
-    Some(format!(":{chain} - [0:0]\n{}\n{jump}", rules.join("\n")))
-}
-
-async fn run_iptables(program: &str, args: &[&str], input: &str) -> Result<String> {
-    let output = run_with_input(Command::new(program).args(args), input)
-        .await
-        .with_context(|| format!("cannot run {program}; install the package iptables"))?;
-    if output.status.success() {
-        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
-    }
-    bail!("{program}: {}", String::from_utf8_lossy(&output.stderr).trim())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_filters_that_may_drop_forwarded_packets_are_found() {
-        let chains = "table inet wharf0 {\n\tchain forward {\n\t\ttype filter hook forward priority filter; policy accept;\n\t}\n}\n\
-             table ip filter {\n\tchain FORWARD {\n\t\ttype filter hook forward priority filter; policy accept;\n\t}\n}\n";
-        // The second argument states whether containers have IPv6 addresses.
-        assert_eq!(find_filters(chains, true), ForeignFilters::default());
-        for (table, program) in [("ip", "iptables"), ("ip6", "ip6tables")] {
-            let hook = "type filter hook forward priority filter; policy drop;";
-            let ufw = format!("table {table} filter {{\n\tchain FORWARD {{\n\t\t{hook}\n\t}}\n}}\n");
-            let docker = format!("table {table} filter {{\n\tchain DOCKER-USER {{\n\t}}\n}}\n");
-            for listed in [ufw, docker] {
-                assert_eq!(
-                    find_filters(&listed, false),
-                    ForeignFilters { iptables: [program].into(), ..ForeignFilters::default() }
-                );
+        let (listed, program) = match read.await {
+            Ok(read) => read,
+            Err(error) => {
+                // `nft` shows the rules of the other backend, and they are examined like those of any table.
+                if tool.backend == Backend::Legacy {
+                    self.warn_of_unread_rules(&error);
+                }
+                return None;
             }
-            let by_hand = format!("table {table} mine {{\n\tchain forward {{\n\t\t{hook}\n\t}}\n}}\n");
-            assert_eq!(find_filters(&by_hand, true).others, [format!("{table} mine forward")]);
-            assert_eq!(find_filters(&by_hand, false).others.is_empty(), table == "ip6");
+        };
+        let (listing, mut blockage) = (Listing::parse(&listed), None);
+        for own in self.list_own_chains(tool) {
+            let Some(repair) = listing.plan_repair(&own) else { continue };
+            match program.apply(&repair.commands).await {
+                Ok(()) => tracing::info!(
+                    chain = own.name,
+                    found = repair.found,
+                    "made chain {} of {program} accept packets of containers",
+                    own.hook
+                ),
+                Err(error) if repair.is_blocked => {
+                    let hook = own.hook;
+                    blockage = Some(Blockage {
+                        cause: format!(
+                            "chain {hook} of {program} blocks containers, and cannot be changed: {}",
+                            format_error(&error)
+                        ),
+                        remedy: format!(
+                            "add these rules to {program}: {}",
+                            repair.commands.replace('\n', "; ")
+                        ),
+                        needs_retry: true,
+                    });
+                }
+                Err(error) => self.warn_once(format!("cannot change {program}: {}", format_error(&error))),
+            }
         }
-        let by_hand = "table inet filter {\n\tchain input {\n\t\ttype filter hook input priority filter; policy drop;\n\t}\n\
-             \tchain forward {\n\t\ttype filter hook forward priority filter; policy drop;\n\t}\n}\ntable inet firewalld {\n}\n";
-        let others = vec!["inet filter forward".to_owned()];
-        assert_eq!(
-            find_filters(by_hand, false),
-            ForeignFilters { iptables: BTreeSet::new(), firewalld: true, others }
-        );
+        blockage
     }
 
-    #[test]
-    fn missing_rules_are_added_once_if_packets_would_be_dropped() {
-        assert_eq!(find_missing_rules("-P FORWARD ACCEPT\n", "WHARF-w"), None);
-        let before = "-P FORWARD DROP\n-A FORWARD -j DOCKER-USER\n";
-        let rules = find_missing_rules(before, "WHARF-w").unwrap();
-        assert!(rules.starts_with(":WHARF-w - [0:0]\n-A WHARF-w -o docker0 -j RETURN\n"), "{rules}");
-        assert!(rules.ends_with("-A WHARF-w -o vx+ -j ACCEPT\n-A FORWARD -j WHARF-w\n"), "{rules}");
-        let after = format!("{before}{}", rules.replace(":WHARF-w - [0:0]", "-N WHARF-w"));
-        assert_eq!(find_missing_rules(&after, "WHARF-w"), None);
-        // The chain was flushed, but the rule that jumps to it remains.
-        let emptied = format!("{before}-N WHARF-w\n-A FORWARD -j WHARF-w\n");
-        assert!(!find_missing_rules(&emptied, "WHARF-w").unwrap().contains("-A FORWARD"));
+    /// Returns how a table blocks containers, if it does.
+    fn examine_table(&self, table: &str, rules: &Ruleset, ipv6: bool) -> Option<Blockage> {
+        if table == FIREWALLD_TABLE && ipv6 && rules.has_strict_reverse_path_filter() {
+            self.warn_once(
+                "firewalld drops IPv6 connections to published ports that other nodes pass on; set IPv6_rpfilter=loose \
+                 (before firewalld 2.2: no) in /etc/firewalld/firewalld.conf, and restart firewalld"
+                    .to_owned(),
+            );
+        }
+        let probes = [Probe::Forward { ipv6: false }, Probe::Dns { port: self.dns_server.port() }];
+        let mut probes = probes.into_iter().chain(ipv6.then_some(Probe::Forward { ipv6: true }));
+        probes.find_map(|probe| Some(describe_blockage(table, rules.find_blocking_chain(probe)?, probe)))
     }
+
+    fn report(&self, blockage: Option<&Blockage>) {
+        let cause = blockage.map(|blockage| blockage.cause.clone());
+        if std::mem::replace(&mut *self.trouble.lock(), cause.clone()) == cause {
+            return;
+        }
+        match blockage {
+            Some(Blockage { cause, remedy, .. }) => tracing::warn!(remedy = %remedy, "{cause}"),
+            None => tracing::info!("no firewall blocks containers any more"),
+        }
+    }
+
+    fn warn_of_unread_rules(&self, error: &anyhow::Error) {
+        self.warn_once(format!("cannot check whether a firewall blocks containers: {}", format_error(error)));
+    }
+
+    fn warn_once(&self, warning: String) {
+        let mut logged = self.logged.lock();
+        if !logged.contains(&warning) {
+            tracing::warn!("{warning}");
+            logged.insert(warning);
+        }
+    }
+}
+
+/// Returns whether a firewall that the agent does not open drops the DNS queries of containers to this port.
+pub(super) async fn blocks_dns_port(bridge: &str, port: u16) -> bool {
+    // `Firewalls` logs the errors when it reads the same rules.
+    let chains = list_chains().await.unwrap_or_default();
+    for table in list_foreign_tables(&chains, bridge) {
+        let rules = list_table(table).await.unwrap_or_default();
+        let chain = rules.find_blocking_chain(Probe::Dns { port });
+        if chain.is_some_and(|chain| (table, chain) != ("ip filter", "INPUT")) {
+            return true;
+        }
+    }
+    false
+}
+
+fn describe_blockage(table: &str, chain: &str, probe: Probe) -> Blockage {
+    let chain = format!("{table} {chain}");
+    let save = "and add that to the file that the rules are loaded from";
+    let (cause, remedy) = match probe {
+        _ if table == FIREWALLD_TABLE => (
+            format!("firewalld blocks containers; run: {TRUST_LINKS} && firewall-cmd --reload"),
+            format!(
+                "run: {TRUST_LINKS} && firewall-cmd --permanent --add-port={VXLAN_PORT}/udp \
+                 --add-port={WIREGUARD_PORT}/udp --add-port={DEFAULT_IMAGE_PORT}/tcp && firewall-cmd --reload"
+            ),
+        ),
+        Probe::Forward { .. } => {
+            let links = "{ \"wh*\", \"vx*\" } accept";
+            (
+                format!(
+                    "nftables chain {chain} blocks containers: make it accept packets from and to wh* and vx*"
+                ),
+                format!(
+                    "run nft 'insert rule {chain} iifname {links}; insert rule {chain} oifname {links}', {save}"
+                ),
+            )
+        }
+        Probe::Dns { port } => (
+            format!(
+                "nftables chain {chain} blocks the DNS queries of containers: make it accept {port}/udp and {port}/tcp \
+                 from wh*"
+            ),
+            format!(
+                "run nft 'insert rule {chain} iifname \"wh*\" meta l4proto {{ tcp, udp }} th dport {port} accept', {save}"
+            ),
+        ),
+    };
+    Blockage { cause, remedy, needs_retry: false }
+}
+
+/// Returns the tables of other programs that filter the packets of containers.
+fn list_foreign_tables<'a>(chains: &'a Ruleset, bridge: &str) -> BTreeSet<&'a str> {
+    let own = format!("inet {bridge}");
+    chains.list_filtering_tables().filter(|table| *table != own).collect()
+}
+
+/// Lists the chains of all tables, without their rules.
+async fn list_chains() -> Result<Ruleset> {
+    read_ruleset("list chains").await
+}
+
+async fn list_table(table: &str) -> Result<Ruleset> {
+    read_ruleset(&format!("list table {table}")).await
+}
+
+async fn read_ruleset(command: &str) -> Result<Ruleset> {
+    // `--terse` leaves out the elements of named sets, which lists of banned addresses make very large.
+    let mut nft = Command::new("nft");
+    nft.args(["--json", "--terse"]).args(command.split(' '));
+    let output = run_with_input(&mut nft, "").await.context("cannot run nft")?;
+    ensure!(output.status.success(), "nft {command}: {}", String::from_utf8_lossy(&output.stderr).trim());
+    Ruleset::parse(&String::from_utf8_lossy(&output.stdout)).with_context(|| format!("nft {command}"))
 }

@@ -28,6 +28,10 @@ const DEFAULT_RANGE: PortRange = PortRange { first: 28_000, last: 29_999 };
 
 /// Port of DNS servers.
 pub(crate) const DNS_PORT: u16 = 53;
+/// Port to which the packet filter leads the DNS queries of containers, so that port 53 stays free for other name servers.
+pub(crate) const OWN_DNS_PORT: u16 = 7453;
+/// Default port at which nodes get images from each other.
+pub(crate) const DEFAULT_IMAGE_PORT: u16 = 7483;
 
 /// Port on all addresses of the node.
 pub type NodePort = (Protocol, u16);
@@ -76,10 +80,10 @@ impl PortBinder for SocketBinder {
             Protocol::Udp => SockType::Datagram,
         };
         let socket = socket(AddressFamily::Inet, kind, SockFlag::SOCK_CLOEXEC, None)?;
-        // Other processes may bind the same port: the node's DNS server binds port 53. Of a rootless agent, the process
-        // that keeps the namespaces binds every published port, too, to forward it from the machine's network.
+        // Other processes may bind the same port: the node's DNS server binds one of two. Of a rootless agent, the
+        // process that keeps the namespaces binds every published port, too, to forward it from the machine's network.
         let is_rootless = is_rootless();
-        setsockopt(&socket, ReusePort, &(is_rootless || port == DNS_PORT))?;
+        setsockopt(&socket, ReusePort, &(is_rootless || [DNS_PORT, OWN_DNS_PORT].contains(&port)))?;
         let address = std::net::SocketAddrV4::new(host_ip.unwrap_or(Ipv4Addr::UNSPECIFIED), port);
         match bind(socket.as_raw_fd(), &SockaddrIn::from(address)) {
             // Connections of a program that no longer listens, such as the proxy, must not keep the port. Afterwards the option is

@@ -4,6 +4,7 @@
 
 mod attach;
 mod change_networks;
+mod firewalls;
 mod moving;
 mod paths;
 mod reconcile;
@@ -14,7 +15,7 @@ mod underlay;
 mod view_file;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::PathBuf;
@@ -40,7 +41,7 @@ use super::mtu::DEFAULT_MTU;
 use super::netlink::Netlink;
 use super::netns::{NetworkNamespaces, is_network_namespace};
 use super::network_config::NetworkConfigs;
-use super::ports::{DNS_PORT, NodePort};
+use super::ports::NodePort;
 use super::rules::{BridgeConfig, UdpTargets, list_ingress_ports};
 use super::sysctl::set_sysctl;
 use super::view::{ClusterView, DnsData};
@@ -154,8 +155,14 @@ impl Router {
         }
         let bridge_index = netlink.add_bridge(&name, subnet).await?;
         enable_forwarding(&name)?;
-        let bridge =
-            BridgeConfig { group: link_group(&name), name, subnet, guarded_ports: options.guarded_ports };
+        let dns_port = dns_supervisor::choose_port(&options.run_dir, &name, subnet.gateway()).await;
+        let bridge = BridgeConfig {
+            group: link_group(&name),
+            name,
+            subnet,
+            dns_port,
+            guarded_ports: options.guarded_ports,
+        };
         let view_file = ViewFile::new(&options.run_dir);
         let cni_connections = attached
             .iter()
@@ -190,7 +197,7 @@ impl Router {
             dns_server: OnceLock::new(),
             program: options.program,
             run_dir: options.run_dir,
-            firewalls: Firewalls::new(&bridge.name, nftables),
+            firewalls: Firewalls::new(&bridge.name, SocketAddrV4::new(subnet.gateway(), dns_port), nftables),
             cni,
             conntrack,
             bridge,
@@ -215,7 +222,7 @@ impl Router {
         router.restore_networks().await?;
         router.remove_leftovers().await?;
         router.add_missing_dns_routes().await;
-        router.update_firewalls().await?;
+        router.update_firewalls().await;
         Ok(router)
     }
 
@@ -231,20 +238,17 @@ impl Router {
 
     /// Starts the DNS server for the node's containers, in a process that outlives this one, and returns its address.
     /// External names are forwarded to the name servers in the file `upstream`.
-    ///
-    /// # Errors
-    /// If the process cannot be started, for example because another program uses the port.
-    pub async fn start_dns_server(&self, upstream: PathBuf) -> Result<IpAddr, NetworkError> {
+    /// If the process cannot be started, the node is troubled until [`Router::run_maintenance`] succeeds in starting it.
+    pub async fn start_dns_server(&self, upstream: PathBuf) -> IpAddr {
         let address = IpAddr::V4(self.gateway());
         let options = dns_supervisor::DnsServerOptions {
             program: self.program.clone(),
             directory: self.run_dir.join(dns_supervisor::DIRECTORY),
-            address: (address, DNS_PORT).into(),
+            address: (address, self.bridge.dns_port).into(),
             upstream,
         };
-        let server = self.dns_server.get_or_init(|| Supervisor::new(options, self.dns_data()));
-        server.update().await.map_err(|error| NetworkError::Other(format_error(&error)))?;
-        Ok(address)
+        self.dns_server.get_or_init(|| Supervisor::new(options, self.dns_data())).update().await;
+        address
     }
 
     /// Returns this node's public keys for encrypted networks. There are none while the node is in no such network.
@@ -291,17 +295,9 @@ impl Router {
     }
 
     /// Restores the packet filter's table if other programs changed it, and applies rules that could not be applied before.
-    /// Does the same for the rules in the packet filters of other programs.
     async fn restore_filters(&self) -> Result<(), NetworkError> {
         self.packet_filter.check_guard_chain().await;
-        self.apply_firewall_rules().await?;
-        self.update_firewalls().await
-    }
-
-    /// Makes the packet filters of other programs accept the containers' packets.
-    async fn update_firewalls(&self) -> Result<(), NetworkError> {
-        let ipv6 = self.state.lock().view().has_ipv6();
-        self.firewalls.accept_containers(ipv6).await
+        self.apply_firewall_rules().await
     }
 
     /// Removes namespaces, records and links of tasks that a killed agent process hadn't finished attaching.
@@ -359,10 +355,8 @@ impl Router {
     }
 
     async fn update_dns_server(&self) {
-        if let Some(server) = self.dns_server.get()
-            && let Err(error) = server.update().await
-        {
-            tracing::warn!(error = format_error(&error), "cannot update the DNS server");
+        if let Some(server) = self.dns_server.get() {
+            server.update().await;
         }
     }
 }

@@ -50,6 +50,8 @@ pub(super) struct BridgeConfig {
     pub(super) name: String,
     /// Subnet for containers that are in no network of the cluster.
     pub(super) subnet: Subnet,
+    /// Port at which the DNS server listens.
+    pub(super) dns_port: u16,
     /// Group of the links to containers.
     pub(super) group: u32,
     /// Ports of the node that its containers must not reach.

@@ -132,7 +132,7 @@ pub struct Cli {
     image_downloads: u16,
 
     /// TCP port at which other nodes get the images of their tasks from this one; 0 opens none
-    #[arg(long, value_name = "PORT", default_value_t = 7483)]
+    #[arg(long, value_name = "PORT", default_value_t = crate::network::ports::DEFAULT_IMAGE_PORT)]
     image_port: u16,
 
     /// Disk usage, in percent, above which unused images are deleted; 100 disables deletion

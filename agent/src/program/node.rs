@@ -138,7 +138,7 @@ impl Node {
             .await
             .context("cannot set up the node's networks")?;
         let dns_server = match &router {
-            Some(router) => start_dns_server(router, settings.resolv_conf.clone()).await,
+            Some(router) => Some(router.start_dns_server(settings.resolv_conf.clone()).await),
             None => None,
         };
         let node_config = NodeConfig {
@@ -288,21 +288,6 @@ pub(crate) fn build_router_options(
             record_dir: settings.data_dir.join("cni"),
         },
         ..RouterOptions::default()
-    }
-}
-
-/// Starts the DNS server for the node's containers, and returns its address. Returns `None` if the server cannot start:
-/// the node works without it.
-async fn start_dns_server(router: &Router, upstream: PathBuf) -> Option<IpAddr> {
-    match router.start_dns_server(upstream).await {
-        Ok(address) => Some(address),
-        Err(error) => {
-            tracing::error!(
-                %error,
-                "cannot start the DNS server: containers do not find each other by name, and use the node's name servers"
-            );
-            None
-        }
     }
 }
 

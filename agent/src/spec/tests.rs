@@ -13,6 +13,7 @@ fn task(spec: ContainerSpec) -> TaskAssignment {
     TaskAssignment {
         namespace_owners: BTreeMap::new(),
         devices: Vec::new(),
+        blocks_metadata: false,
         awaits_release: false,
         drain: std::time::Duration::ZERO,
         restart: None,

@@ -56,6 +56,8 @@ pub struct TaskAssignment {
     pub namespace_owners: BTreeMap<String, TaskId>,
     /// Full names of the devices that are reserved for the task.
     pub devices: Vec<String>,
+    /// The container must not reach the metadata service of the machine's cloud. Applies from its next attachment.
+    pub blocks_metadata: bool,
     /// Other nodes may still send connections to the task: it is stopped only after they have stopped doing so.
     pub awaits_release: bool,
     /// Time for which it may finish the requests of proxies after its release.
@@ -157,6 +159,7 @@ impl TryFrom<v1::AssignedTask> for TaskAssignment {
             depends_on: message.depends_on,
             namespace_owners: namespace_owners.collect::<Result<_>>()?,
             devices: message.devices,
+            blocks_metadata: message.blocks_metadata,
             awaits_release: message.awaits_release,
             drain: std::time::Duration::from_millis(message.drain),
             // An agent that does not know the policy leaves the restart to the controllers.

@@ -2,6 +2,7 @@
 //! stands for a small image that the node has.
 
 mod files;
+mod network;
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,18 +1,18 @@
 //! Tests the DNS server process: it keeps answering while agents stop and start.
 
 use std::io::{ErrorKind, Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use hickory_resolver::proto::op::{Message, MessageType, OpCode, Query};
 use hickory_resolver::proto::rr::{Name, RecordType};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use wharf_agent::network::router::{Router, RouterOptions};
-use wharf_agent::network::{AttachOptions, Network};
+use wharf_agent::network::{AttachOptions, Attachment, Network};
 use wharf_cluster::ids::TaskId;
 use wharf_cluster::model::{Port, Protocol};
 use wharf_proto::v1::NetworkNews;
@@ -23,10 +23,12 @@ use crate::support::{in_own_network, run, wait_until};
 
 /// Address of Docker's DNS server.
 const DOCKER_RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
+/// Name that the DNS server resolves to the node for every container.
+pub(crate) const NODE_NAME: &str = "host.wharf.internal";
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Starts the network part of an agent with this run directory, and its DNS server.
-async fn open(dir: &Path) -> Router {
+pub(crate) async fn open(dir: &Path) -> Router {
     let options = RouterOptions {
         name: "wharf0".into(),
         run_dir: dir.to_owned(),
@@ -34,7 +36,7 @@ async fn open(dir: &Path) -> Router {
         ..RouterOptions::default()
     };
     let router = Router::open(options).await.unwrap();
-    router.start_dns_server(dir.join("resolv.conf")).await.unwrap();
+    router.start_dns_server(dir.join("resolv.conf")).await;
     router
 }
 
@@ -53,7 +55,7 @@ fn describe_answer(answer: &[u8]) -> String {
 }
 
 /// Sends one query in a datagram and returns the answer.
-fn query_udp(server: Ipv4Addr, name: &str, timeout: Duration) -> std::io::Result<String> {
+pub(crate) fn query_udp(server: Ipv4Addr, name: &str, timeout: Duration) -> std::io::Result<String> {
     let socket = UdpSocket::bind("0.0.0.0:0")?;
     socket.set_read_timeout(Some(timeout))?;
     socket.connect((server, 53))?;
@@ -63,7 +65,7 @@ fn query_udp(server: Ipv4Addr, name: &str, timeout: Duration) -> std::io::Result
     Ok(describe_answer(&buffer[..length]))
 }
 
-fn query_tcp(server: Ipv4Addr, name: &str) -> String {
+pub(crate) fn query_tcp(server: Ipv4Addr, name: &str) -> String {
     let mut stream = TcpStream::connect_timeout(&SocketAddr::from((server, 53)), TIMEOUT).unwrap();
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let query = encode_query(name);
@@ -177,5 +179,96 @@ fn names_are_resolved_while_agents_stop_and_start() {
         }
         router.remove().await.unwrap();
         wait_until("the exit of the server", || server_processes(dir.path()).is_empty()).await;
+    });
+}
+
+#[track_caller]
+fn assert_resolves(container: &Attachment, gateway: Ipv4Addr) {
+    let answers = inside(&container.netns, move || {
+        [gateway, DOCKER_RESOLVER]
+            .map(|server| [query_udp(server, NODE_NAME, TIMEOUT).unwrap(), query_tcp(server, NODE_NAME)])
+    });
+    assert_eq!(answers.concat(), vec![gateway.to_string(); 4]);
+}
+
+/// Listens on a port of all addresses, as dnsmasq does.
+fn occupy_port(port: u16) -> (UdpSocket, TcpListener) {
+    (UdpSocket::bind(("0.0.0.0", port)).unwrap(), TcpListener::bind(("0.0.0.0", port)).unwrap())
+}
+
+#[test]
+fn another_name_server_can_have_port_53_before_and_after_the_agent_starts() {
+    in_own_network(|| async {
+        let dir = tempfile::tempdir().unwrap();
+        let other_server = occupy_port(53);
+        let router = open(dir.path()).await;
+        // A container may also publish the port on which the agent's server listens.
+        let ports = [Port { target: 53, published: Some(7453), protocol: Protocol::Udp, ..Port::default() }];
+        let options = AttachOptions { ports: &ports, ..AttachOptions::default() };
+        let container = router.attach(TaskId(1), options).await.unwrap();
+        assert_resolves(&container, router.gateway());
+        drop(other_server);
+        // A process that another test starts has copies of the sockets for a moment.
+        wait_until("port 53 is free", || {
+            UdpSocket::bind("0.0.0.0:53").is_ok() && TcpListener::bind("0.0.0.0:53").is_ok()
+        })
+        .await;
+        router.detach(TaskId(1)).await.unwrap();
+        router.remove().await.unwrap();
+    });
+}
+
+#[test]
+fn a_server_that_cannot_start_is_a_trouble_and_delays_nothing() {
+    in_own_network(|| async {
+        let dir = tempfile::tempdir().unwrap();
+        let (other_program, started) = (occupy_port(7453), Instant::now());
+        let router = open(dir.path()).await;
+        for id in 1..5 {
+            router.attach(TaskId(id), AttachOptions::default()).await.unwrap();
+        }
+        assert!(started.elapsed() < Duration::from_secs(20), "each step has waited for the port");
+        let trouble = router.find_firewall_or_dns_trouble().unwrap();
+        assert!(trouble.contains("10.201.0.1:7453: Address already in use"), "{trouble}");
+
+        drop(other_program);
+        tokio::select! {
+            () = router.run_maintenance() => {}
+            () = wait_until("the server runs", || router.find_firewall_or_dns_trouble().is_none()) => {}
+        }
+        assert_resolves(&router.attachments()[&TaskId(1)], router.gateway());
+        for id in 1..5 {
+            router.detach(TaskId(id)).await.unwrap();
+        }
+        router.remove().await.unwrap();
+    });
+}
+
+#[test]
+fn the_server_uses_port_53_for_a_firewall_and_keeps_it_for_its_clients() {
+    in_own_network(|| async {
+        let dir = tempfile::tempdir().unwrap();
+        let rules = "iifname \"wh*\" meta l4proto { tcp, udp } th dport 53 accept";
+        let chain = format!("chain input {{ type filter hook input priority 0; policy drop; {rules}; }}");
+        run("nft", &[&format!("table inet mine {{ {chain}; }}")]);
+        let router = open(dir.path()).await;
+        assert_eq!(router.find_firewall_or_dns_trouble(), None);
+        let container = router.attach(TaskId(1), AttachOptions::default()).await.unwrap();
+        assert_resolves(&container, router.gateway());
+
+        // The server is now on the same port as that of an earlier version. A client such as nginx keeps its socket.
+        run("nft", &["delete table inet mine"]);
+        let client = inside(&container.netns, || UdpSocket::bind("0.0.0.0:0").unwrap());
+        client.connect((DOCKER_RESOLVER, 53)).unwrap();
+        client.set_read_timeout(Some(TIMEOUT)).unwrap();
+        let ask = || client.send(&encode_query(NODE_NAME)).and_then(|_| client.recv(&mut [0; 512])).unwrap();
+        ask();
+        drop(router);
+        let router = open(dir.path()).await;
+        wait_until("the exit of the previous server", || server_processes(dir.path()).len() == 1).await;
+        ask();
+        assert_resolves(&container, router.gateway());
+        router.detach(TaskId(1)).await.unwrap();
+        router.remove().await.unwrap();
     });
 }

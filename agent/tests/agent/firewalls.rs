@@ -1,5 +1,8 @@
 //! Tests the router next to packet filters of other programs, in a network namespace of its own.
 
+mod own_tables;
+mod repairs;
+
 use std::io::Write;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;

@@ -68,6 +68,8 @@ pub struct Container {
     pub mounts: Vec<ContainerMount>,
     /// Network of the command.
     pub network: RunNetwork,
+    /// Set if the command must not reach the metadata service of the machine's cloud.
+    pub blocks_metadata: bool,
     /// Settings that apply to all commands of the build.
     pub command_settings: CommandSettings,
 }

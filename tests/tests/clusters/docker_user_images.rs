@@ -96,6 +96,13 @@ fn use_docker(ann: &Ann<'_>, shop: &str) {
 
 fn use_wharf(ann: &Ann<'_>, shop: &str, base: &str) {
     succeed(ann.wharf(&format!("apply --yes --build -f {shop}/stack.yaml")));
+    // The test reads the node's rules, and sends nothing to a metadata service.
+    let blocks_metadata = || {
+        let mut nft = ann.cluster.agent_host(0).command("nft");
+        succeed(nft.arg("list set inet wharf0 no_metadata").output().expect("nft can be run"))
+            .contains("elements")
+    };
+    assert!(blocks_metadata(), "the task of a user without a permit");
     refuse(ann.wharf(&format!("build -t blog/web {shop}")), "deploy:blog");
     refuse(ann.wharf(&format!("build -t shop/web --cache-to blog/cache {shop}")), "deploy:blog");
     // A build that is not pushed must not replace the node's copy of an image either.
@@ -107,6 +114,8 @@ fn use_wharf(ann: &Ann<'_>, shop: &str, base: &str) {
     refuse(ann.wharf(&with_host_network), "host-network");
     ann.cluster.run_ok(&["permit", "add", "shop", "host-network"]);
     succeed(ann.wharf(&with_host_network));
+    succeed(ann.wharf("restart shop/api --detach"));
+    wait_until("the next task has the permit", 60, blocks_metadata, |blocks| !blocks);
 }
 
 fn use_registry(ann: &Ann<'_>, registry: &str) {

@@ -73,6 +73,19 @@ services:
 
     cluster.run_ok(&["apply", "--yes", "-f", &without_conflicts]);
     wait_for_node(&cluster, "a2", |node| node.message.is_empty());
+    check_blocking_firewall(&cluster);
+}
+
+/// Checks that a node is troubled while a firewall that its agent does not change blocks containers.
+fn check_blocking_firewall(cluster: &Cluster) {
+    let nft =
+        |line: &str| assert!(cluster.agent_host(1).command("nft").arg(line).status().unwrap().success());
+    nft("table inet mine { chain forward { type filter hook forward priority 0; policy drop; }; }");
+    wait_for_node(cluster, "a2", |node| {
+        node.state == "troubled" && node.message.contains("inet mine forward")
+    });
+    nft("delete table inet mine");
+    wait_for_node(cluster, "a2", |node| node.state == "ready");
 }
 
 /// Returns a stack with a task on each node in each of three networks. `mtu` is that of the network `narrow`.

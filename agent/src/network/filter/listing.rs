@@ -24,7 +24,7 @@ impl Listing {
 
     /// Returns the current output.
     pub(in crate::network) async fn read(&self) -> Result<String, NetworkError> {
-        let count = self.nftables.count_transactions().map(|transactions| transactions.of_others);
+        let count = self.nftables.count_foreign_transactions();
         if let Some((_, output)) = self.last.lock().as_ref().filter(|(last, _)| Some(*last) == count) {
             return Ok(output.clone());
         }

@@ -92,6 +92,11 @@ impl Nftables {
         Some(Transactions { all, of_others: all.wrapping_sub(*commits) })
     }
 
+    /// Returns a number that changes with each transaction of another program.
+    pub(in crate::network) fn count_foreign_transactions(&self) -> Option<u32> {
+        self.count_transactions().map(|transactions| transactions.of_others)
+    }
+
     fn encode_change(&self, change: &Change) -> Vec<Message> {
         // With `EXCL`, the kernel refuses what exists already. The table is then not as the agent believes.
         let create = NLM_F_CREATE | NLM_F_EXCL;

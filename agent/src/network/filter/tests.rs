@@ -25,7 +25,8 @@ pub(super) fn run_in_own_network(test: impl Future<Output = ()> + Send) {
 
 async fn open_filter() -> (PacketFilter, Inputs) {
     let subnet = "10.201.0.0/20".parse().unwrap();
-    let bridge = BridgeConfig { name: "wharf0".to_owned(), subnet, group: 8, guarded_ports: vec![7400] };
+    let bridge =
+        BridgeConfig { name: "wharf0".to_owned(), subnet, dns_port: 53, group: 8, guarded_ports: vec![7400] };
     let inputs =
         Inputs { node: Some(NodeId(1)), subnet, view: ClusterView::default(), attached: imbl::OrdMap::new() };
     let nftables = Arc::new(Nftables::open(&bridge.name).unwrap());

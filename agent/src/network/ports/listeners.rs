@@ -8,7 +8,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use wharf_cluster::model::Protocol;
 
-use super::{DNS_PORT, NodePort, protocol_name};
+use super::{DNS_PORT, NodePort, OWN_DNS_PORT, protocol_name};
 
 /// State of a TCP socket that listens, and of a UDP socket without a peer (`TCP_LISTEN` and `TCP_CLOSE`).
 const LISTENING: &str = "0A";
@@ -65,5 +65,6 @@ fn parse_address(text: &str) -> Option<SocketAddr> {
 /// loopback addresses other than 127.0.0.1, such as that of systemd-resolved.
 fn is_redirected(address: SocketAddr, gateway: Ipv4Addr) -> bool {
     let is_spared = address.ip().is_loopback() && address.ip() != Ipv4Addr::LOCALHOST;
-    !is_spared && address != SocketAddr::from((gateway, DNS_PORT))
+    let is_dns_server = address.ip() == gateway && [DNS_PORT, OWN_DNS_PORT].contains(&address.port());
+    !is_spared && !is_dns_server
 }

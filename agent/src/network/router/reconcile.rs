@@ -60,6 +60,7 @@ impl Router {
         tokio::join!(
             self.maintain_networks(),
             self.maintain_ports(),
+            self.maintain_firewalls(),
             self.maintain_plugins(),
             self.maintain_table()
         );

@@ -12,6 +12,7 @@ use super::{LINK_PREFIX, RouterOptions, choose_subnet, find_underlay_mtu, link_g
 use crate::host::local_address::find_address;
 use crate::network::address::{Cidr, DOCKER_DNS_ADDRESS, both_addresses, dual_stack_addresses, ipv6_of};
 use crate::network::attachment::{AttachmentStore, SourceRoute};
+use crate::network::dns_supervisor;
 use crate::network::mtu::{calculate_container_mtu, calculate_network_mtu, fit_route_mtu};
 use crate::network::netlink::{
     CONTAINER_INTERFACE, Netlink, REPLY_RULE_PRIORITY, calculate_reply_table, derive_mac_address,
@@ -53,6 +54,7 @@ pub async fn create_network_script(options: RouterOptions) -> Result<String, Net
         _ => None,
     });
     let bridge = BridgeConfig {
+        dns_port: dns_supervisor::choose_port(&options.run_dir, &options.name, subnet.gateway()).await,
         group: link_group(&options.name),
         name: options.name,
         subnet,

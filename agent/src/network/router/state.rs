@@ -282,6 +282,7 @@ impl State {
         options.dns_search.clone_into(&mut attached.dns_search);
         attached.set_links(options.links);
         options.stack.clone_into(&mut attached.stack);
+        attached.blocks_metadata = options.blocks_metadata;
         attached.addresses = allocated;
         attached.ipv6 = self.ipv6_networks(&attached);
         Ok(attached)

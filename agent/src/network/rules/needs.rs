@@ -106,6 +106,7 @@ impl Inputs {
             Owner::Task(id) => {
                 let attached = self.attached.get(&id);
                 attached.into_iter().for_each(|attached| needs.add_published_ports(attached));
+                attached.into_iter().for_each(|attached| needs.add_metadata_block(attached));
                 let canary = view.starting_tasks.get(&id).filter(|task| view.is_usable_canary(task));
                 if let Some(task) = view.tasks.get(&id).or(canary)
                     && let Some(service) = view.services.get(&task.service)
@@ -214,6 +215,14 @@ impl Needs<'_> {
         let zone = (mark >> ORIGIN_MASK.trailing_zeros()) as u16;
         self.add_element("origin_marks", false, &key, Value::Data(vec![Field::Number(mark)]));
         self.add_element("origin_zones", false, &key, Value::Data(vec![Field::Zone(zone)]));
+    }
+
+    fn add_metadata_block(&mut self, attached: &Attachment) {
+        if attached.blocks_metadata {
+            for address in attached.all_addresses() {
+                self.add_element("no_metadata", address.is_ipv6(), &[Field::Address(address)], Value::Member);
+            }
+        }
     }
 
     /// Lists the TCP ports of a service as idle. Each of its tasks overrides that.

@@ -6,6 +6,11 @@ use crate::network::address::{DOCKER_DNS_ADDRESS, IPV6_NETWORK, ipv6_of};
 use crate::network::network_config::ORIGIN_MASK;
 use crate::network::wireguard::{NODE_NETWORK, WIREGUARD_DEVICE, WIREGUARD_PORT};
 
+/// Link-local addresses, at which clouds serve the credentials and the user data of a machine.
+const METADATA_NETWORK: &str = "169.254.0.0/16";
+/// IPv6 addresses of the metadata services of AWS and Google Cloud.
+const METADATA_ADDRESSES6: &str = "fd00:ec2::254, fd20:ce::254";
+
 /// Builds the fixed part of the table. Each packet passes these chains several times on its way from node to node, so
 /// conditions that are cheap and apply to most packets come first. `fib daddr type local` selects packets to addresses
 /// of the node. `fib saddr . iif oif 0` selects packets whose source address is not reached through the interface that
@@ -19,6 +24,7 @@ use crate::network::wireguard::{NODE_NETWORK, WIREGUARD_DEVICE, WIREGUARD_PORT};
 /// * `container_subnets`: subnets of all networks that the node routes
 /// * `connected_subnets`: pairs of subnets; containers in the first one may connect to those in the second one
 /// * `internal_subnets`: subnets whose containers cannot connect to the outside
+/// * `no_metadata`: addresses of containers that must not reach the metadata service of the machine's cloud
 /// * `hairpin_clients`: pairs of another node's address and the subnet of its containers
 /// * `services`, `ingress`: chain that selects a task, by virtual IP or by port that every node publishes
 /// * `targets`: addresses of the tasks that these chains select (see [`targets`](super::targets))
@@ -32,7 +38,7 @@ use crate::network::wireguard::{NODE_NETWORK, WIREGUARD_DEVICE, WIREGUARD_PORT};
 ///   network (see [`udp`](super::udp))
 /// * `node_addresses`: the node's own address in each network, by the network's subnet
 pub(super) fn render_table(bridge: &BridgeConfig) -> String {
-    let BridgeConfig { name, subnet, group, guarded_ports } = bridge;
+    let BridgeConfig { name, subnet, dns_port, group, guarded_ports } = bridge;
     // Interface groups: `group` contains the links to containers, and `tunnels` the tunnels to other nodes.
     let (gateway, tunnels) = (subnet.gateway(), bridge.tunnel_group());
     let gateway6 = ipv6_of(gateway);
@@ -52,6 +58,8 @@ table inet {name} {{
   set internal_subnets {{ type ipv4_addr; flags interval; }}
   set connected_subnets6 {{ type ipv6_addr . ipv6_addr; flags interval; }}
   set internal_subnets6 {{ type ipv6_addr; flags interval; }}
+  set no_metadata {{ type ipv4_addr; }}
+  set no_metadata6 {{ type ipv6_addr; }}
   set hairpin_clients {{ type ipv4_addr . ipv4_addr; flags interval; }}
   set hairpin_clients6 {{ type ipv6_addr . ipv6_addr; flags interval; }}
   map origin_marks {{ type ether_addr : mark; }}
@@ -130,6 +138,8 @@ table inet {name} {{
     ip6 saddr . ip6 daddr @connected_subnets6 return
     ip daddr @container_subnets drop
     ip6 daddr {IPV6_NETWORK} drop
+    ip daddr {METADATA_NETWORK} ip saddr @no_metadata drop
+    ip6 daddr {{ {METADATA_ADDRESSES6} }} ip6 saddr @no_metadata6 drop
     ip saddr @internal_subnets drop
     ip6 saddr @internal_subnets6 drop
     udp dport {{ {VXLAN_PORT}, {WIREGUARD_PORT} }} drop
@@ -188,7 +198,7 @@ table inet {name} {{
   chain prerouting {{
     type nat hook prerouting priority dstnat; policy accept;
     # DNS queries go to the node's DNS server even if a container publishes this port.
-    iifgroup {group} ip daddr {{ {gateway}, {DOCKER_DNS_ADDRESS} }} meta l4proto {{ tcp, udp }} th dport 53 dnat ip to {gateway}
+    iifgroup {group} ip daddr {{ {gateway}, {DOCKER_DNS_ADDRESS} }} meta l4proto {{ tcp, udp }} th dport 53 dnat ip to {gateway}:{dns_port}
     ip daddr vmap @services
     ip6 daddr vmap @services6
     fib daddr type local jump published_ports

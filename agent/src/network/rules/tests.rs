@@ -141,6 +141,7 @@ fn old_versions_of_nft_get_swapped_keys() {
     let bridge = BridgeConfig {
         name: "t".to_owned(),
         subnet: rules.inputs.subnet,
+        dns_port: 53,
         group: 8,
         guarded_ports: Vec::new(),
     };

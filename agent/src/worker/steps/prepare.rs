@@ -345,6 +345,7 @@ impl Worker {
             dns_search: &spec.dns.search,
             links: &links,
             stack: &naming_stack,
+            blocks_metadata: task.blocks_metadata,
             release_timeout: spec.lifecycle.is_some().then_some(PORT_RELEASE_TIMEOUT),
         };
         self.components.network.attach(task.id, options).await.map(Some)

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use wharf_build::context::EntryKind;
 use wharf_build::context::scan::{DigestCache, read_ignore_patterns, scan};
 use wharf_build::dockerfile::Dockerfile;
-use wharf_build::exec::{BuildSpec, Builder, BuiltImage, CommandSettings, Event};
+use wharf_build::exec::{BuildSpec, Builder, BuiltImage, CommandSettings, Event, UserLimits};
 use wharf_build::graph::{BuildGraph, GraphOptions};
 
 use super::real_node::{IMAGE, Node};
@@ -24,6 +24,7 @@ pub struct BuildTest {
     pub command_settings: CommandSettings,
     /// Latest timestamp in the image, in seconds since 1970.
     pub epoch: Option<i64>,
+    pub limits: Option<UserLimits>,
     pub log: Arc<Mutex<Vec<Event>>>,
 }
 
@@ -31,9 +32,13 @@ impl BuildTest {
     pub async fn new() -> Self {
         let node = Node::new().await;
         let builder = node.builder().await;
+        BuildTest::with_builder(node, builder)
+    }
+
+    pub fn with_builder(node: Node, builder: Builder) -> Self {
         let context = tempfile::tempdir().unwrap();
         let (args, secrets, command_settings, log) = Default::default();
-        BuildTest { node, builder, context, args, secrets, command_settings, epoch: None, log }
+        BuildTest { node, builder, context, args, secrets, command_settings, epoch: None, limits: None, log }
     }
 
     pub fn write_file(&self, name: &str, text: &str) {
@@ -75,7 +80,7 @@ impl BuildTest {
             contexts: BTreeMap::new(),
             cache_from: Vec::new(),
             cache_to: None,
-            limits: None,
+            limits: self.limits.clone(),
         };
         self.log.lock().clear();
         let log = self.log.clone();

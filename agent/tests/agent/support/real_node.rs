@@ -1,5 +1,6 @@
 //! A node with the real runtime, images and network, in a directory and a network namespace of the test.
 
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,6 +8,7 @@ use std::time::Duration;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use wharf_agent::build::NodeContainers;
 use wharf_agent::images::NodeImages;
+use wharf_agent::network::Network;
 use wharf_agent::network::router::{Router, RouterOptions};
 use wharf_agent::registries::RegistryAccess;
 use wharf_agent::store::Store;
@@ -127,12 +129,25 @@ impl Node {
         let shims = open_shims(&data, &run_dir);
         let options = RouterOptions { name: "wharf0".into(), run_dir, ..RouterOptions::default() };
         let bridge = Router::open(options).await.unwrap();
-        self.open_builder(self.images(), shims, Arc::new(bridge))
+        self.open_builder(self.images(), shims, Arc::new(bridge), self.node_config())
     }
 
-    fn open_builder(&self, images: Images, shims: Shims, bridge: Arc<Router>) -> Builder {
+    /// Like [`Node::builder`], on a node that runs its DNS server and has this text in its `resolv.conf`.
+    pub async fn builder_with_dns(&self, resolv_conf: &str) -> (Builder, Arc<Router>) {
         let (data, run_dir) = self.directories();
-        let containers = NodeContainers::new(Arc::new(shims), bridge, self.node_config());
+        let file = run_dir.join("resolv.conf");
+        std::fs::write(&file, resolv_conf).unwrap();
+        // The server reads the file without privileges.
+        std::fs::set_permissions(self.dir.path(), PermissionsExt::from_mode(0o755)).unwrap();
+        let router = Arc::new(crate::dns::open(&run_dir).await);
+        let config =
+            NodeConfig { resolv_conf: file, dns_server: Some(router.gateway().into()), ..self.node_config() };
+        (self.open_builder(self.images(), open_shims(&data, &run_dir), router.clone(), config), router)
+    }
+
+    fn open_builder(&self, images: Images, shims: Shims, bridge: Arc<Router>, config: NodeConfig) -> Builder {
+        let (data, run_dir) = self.directories();
+        let containers = NodeContainers::new(Arc::new(shims), bridge, config);
         let (root, scratch) = (data.join("build"), run_dir.join("build"));
         Builder::open(images, Arc::new(containers), &root, &scratch).unwrap()
     }
@@ -238,7 +253,7 @@ impl Agent {
 
     /// Opens a builder that shares the agent's images.
     pub fn builder(&self, node: &Node) -> Builder {
-        node.open_builder(self.images.clone(), self.shims.clone(), self.bridge.clone())
+        node.open_builder(self.images.clone(), self.shims.clone(), self.bridge.clone(), node.node_config())
     }
 
     /// Starts an interaction with a task. Only some interactions need a builder.

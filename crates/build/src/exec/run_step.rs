@@ -113,6 +113,7 @@ async fn run_container(
         user: step.user.clone(),
         mounts,
         network,
+        blocks_metadata: !state.spec.may_use_host_network(),
         command_settings: state.spec.command_settings.clone(),
     };
     let containers = Arc::clone(&state.inner.containers);

@@ -9,7 +9,7 @@ use std::{
 
 use super::draining::DrainingTasks;
 use wharf_cluster::{
-    access::find_service_owner,
+    access::{Privilege, check_privilege, find_service_owner},
     expand::{self, TaskContext},
     ids::{NodeId, TaskId},
     model::{
@@ -209,6 +209,7 @@ impl Assignment {
                 0
             },
             joins_ingress: container.joins_ingress,
+            blocks_metadata: !may_reach_metadata(state, service, task),
             origin: Some(describe_origin(service, task)),
             moving: task.moving.as_ref().map(|moving| TaskMove {
                 number: moving.number,
@@ -226,6 +227,15 @@ impl Assignment {
             },
         })
     }
+}
+
+/// Returns whether a task may reach the metadata service of its machine's cloud, which has the machine's credentials. A
+/// template of a non-admin user needs the permit for the node's network, which leads there anyway.
+fn may_reach_metadata(state: &State, service: &Service, task: &Task) -> bool {
+    let is_of_admin =
+        service.templates.get(&task.template_version).is_some_and(|found| found.author.is_none());
+    let stack = find_service_owner(&service.name, &service.spec);
+    is_of_admin || check_privilege(state, stack, "the task", &Privilege::new("host-network", "")).is_ok()
 }
 
 /// Returns what the node stores with the measurements and the log of a task.

@@ -1,0 +1,255 @@
+//! Decides which chains the agent needs in iptables, and where `INPUT` and `FORWARD` jump to them. Pure.
+//!
+//! The jump in `FORWARD` comes after all rules that decide about particular packets, so that packets which an
+//! administrator rejects stay rejected. It comes before the rules that log and reject whatever is left.
+
+use std::collections::HashMap;
+use std::net::SocketAddrV4;
+
+use crate::network::rules::VXLAN_PORT;
+use crate::network::wireguard::WIREGUARD_DEVICE;
+
+/// Chain that shows that Docker runs. Docker may set the policy of `FORWARD` to `DROP` at any of its starts.
+pub(super) const DOCKER_CHAIN: &str = "DOCKER-USER";
+/// Start of the names of the chains of all agents on a machine.
+const CHAIN_PREFIX: &str = "WHARF-";
+/// Interface patterns of container links and of tunnels to other nodes.
+const CONTAINER_LINKS: &str = "wh+";
+const TUNNELS: &str = "vx+";
+/// Interface patterns of Docker's bridges. Only Docker's own rules decide which packets reach its containers.
+const DOCKER_BRIDGES: [&str; 2] = ["docker0", "br-+"];
+/// Largest number of nested jumps that are followed.
+const MAX_DEPTH: usize = 16;
+
+/// Built-in chain that packets of containers pass.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Hook {
+    Input,
+    Forward,
+}
+
+impl std::fmt::Display for Hook {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str(if *self == Hook::Input { "INPUT" } else { "FORWARD" })
+    }
+}
+
+/// Chain of the agent.
+#[derive(Debug)]
+pub(super) struct OwnChain {
+    pub(super) name: String,
+    /// Chain that jumps to it.
+    pub(super) hook: Hook,
+    /// Rules as `iptables -S` prints them after the name of the chain.
+    rules: Vec<String>,
+}
+
+impl OwnChain {
+    /// Returns the chain that accepts packets from and to containers.
+    pub(super) fn for_forwarding(bridge: &str) -> Self {
+        let docker = DOCKER_BRIDGES.map(|link| format!("-o {link} -j RETURN"));
+        let containers = [CONTAINER_LINKS, TUNNELS]
+            .into_iter()
+            .flat_map(|link| ["-i", "-o"].map(|direction| format!("{direction} {link} -j ACCEPT")));
+        let rules = docker.into_iter().chain(containers).collect();
+        OwnChain { name: format!("{CHAIN_PREFIX}{bridge}"), hook: Hook::Forward, rules }
+    }
+
+    /// Returns the chain that accepts what the node itself gets through the agent's interfaces. For IPv4, these are queries
+    /// to `dns_server` and the checks of paths. For IPv6, which has no `dns_server`, they are decrypted tunnel packets.
+    pub(super) fn for_input(bridge: &str, dns_server: Option<SocketAddrV4>) -> Self {
+        let accept =
+            |protocol: &str, port: u16| format!("-p {protocol} -m {protocol} --dport {port} -j ACCEPT");
+        let rules = match dns_server {
+            Some(server) => vec![
+                format!("-d {}/32 -i {CONTAINER_LINKS} {}", server.ip(), accept("udp", server.port())),
+                format!("-d {}/32 -i {CONTAINER_LINKS} {}", server.ip(), accept("tcp", server.port())),
+                format!("-i {TUNNELS} -p icmp -m icmp --icmp-type 8 -j ACCEPT"),
+            ],
+            None => vec![format!("-i {WIREGUARD_DEVICE} {}", accept("udp", VXLAN_PORT))],
+        };
+        OwnChain { name: format!("{CHAIN_PREFIX}IN-{bridge}"), hook: Hook::Input, rules }
+    }
+
+    fn format_jump(&self) -> String {
+        format!("-j {}", self.name)
+    }
+}
+
+/// Change that makes iptables accept the packets of a chain of the agent.
+#[derive(Debug)]
+pub(super) struct Repair {
+    /// What is wrong, for the log.
+    pub(super) found: &'static str,
+    /// Input for `iptables-restore`.
+    pub(super) commands: String,
+    /// Set if the packets are dropped until the change is made.
+    pub(super) is_blocked: bool,
+}
+
+/// What a rule does with new connections, in the order of growing consequences.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Effect {
+    Nothing,
+    /// It logs packets, or chooses how all packets of a protocol are rejected. Such rules precede a final rejection.
+    PreparesRejection,
+    /// It accepts or rejects particular packets.
+    Decides,
+    RejectsAll,
+}
+
+/// New connections to which a rule applies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Scope {
+    All,
+    Protocol,
+    Particular,
+}
+
+/// Output of `iptables -S`.
+#[derive(Debug)]
+pub(super) struct Listing<'a> {
+    /// Rules of each chain.
+    chains: HashMap<&'a str, Vec<&'a str>>,
+    /// Built-in chains with the policy `DROP`.
+    dropping: Vec<&'a str>,
+}
+
+impl<'a> Listing<'a> {
+    pub(super) fn parse(listed: &'a str) -> Self {
+        let mut listing = Listing { chains: HashMap::new(), dropping: Vec::new() };
+        for line in listed.lines() {
+            let mut parts = line.splitn(3, ' ');
+            match (parts.next(), parts.next(), parts.next().unwrap_or_default()) {
+                (Some("-P"), Some(chain), "DROP") => listing.dropping.push(chain),
+                (Some("-N"), Some(chain), _) => drop(listing.chains.insert(chain, Vec::new())),
+                (Some("-A"), Some(chain), rule) => listing.chains.entry(chain).or_default().push(rule),
+                _ => {}
+            }
+        }
+        listing
+    }
+
+    /// Returns the change that a chain of the agent needs; `None` if it is right, or if nothing drops its packets.
+    pub(super) fn plan_repair(&self, own: &OwnChain) -> Option<Repair> {
+        let (name, hook, jump) = (own.name.as_str(), own.hook.to_string(), own.format_jump());
+        let rules = self.list_rules(&hook);
+        let others = rules.iter().filter(|rule| **rule != jump);
+        let effects: Vec<Effect> = others.map(|rule| self.find_effect(rule, 0)).collect();
+        let rejection = effects.iter().position(|effect| *effect == Effect::RejectsAll);
+        let rejects = rejection.is_some() || self.dropping.contains(&hook.as_str());
+        let may_reject_later = own.hook == Hook::Forward && self.chains.contains_key(DOCKER_CHAIN);
+        if !rejects && !may_reject_later && !self.chains.contains_key(name) {
+            return None;
+        }
+
+        // The jump is right anywhere from `first` to `last`. So two agents of a machine do not compete for one place.
+        let end = rejection.unwrap_or(effects.len());
+        let decided =
+            effects[..end].iter().rposition(|effect| *effect == Effect::Decides).map_or(0, |at| at + 1);
+        let last = (decided..end).find(|at| rejects && effects[*at] != Effect::Nothing).unwrap_or(end);
+        // The chain for `INPUT` accepts so little that it goes first, before rules such as "deny from 10.0.0.0/8".
+        let (first, place) = if own.hook == Hook::Input { (0, 0) } else { (decided, last) };
+        let jumps: Vec<usize> = (0..rules.len()).filter(|at| rules[*at] == jump).collect();
+        let is_placed = matches!(jumps[..], [at] if (first..=last).contains(&at));
+        let is_complete = self.list_rules(name) == own.rules;
+        let found = match (jumps.is_empty(), is_placed, is_complete) {
+            (true, ..) => "the jump to the chain was missing",
+            (_, false, _) => "the jump to the chain was in the wrong place",
+            (_, _, false) => "the chain had other rules",
+            _ => return None,
+        };
+
+        // The first line creates the chain, or empties it.
+        let mut commands = format!(":{name} - [0:0]\n");
+        commands.extend(own.rules.iter().map(|rule| format!("-A {name} {rule}\n")));
+        if !is_placed {
+            commands += &format!("-D {hook} {jump}\n").repeat(jumps.len());
+            commands += &match place == effects.len() {
+                true => format!("-A {hook} {jump}\n"),
+                false => format!("-I {hook} {} {jump}\n", place + 1),
+            };
+        }
+        let is_reached = is_complete && jumps.first().is_some_and(|at| *at <= end);
+        Some(Repair { found, commands, is_blocked: rejects && !is_reached })
+    }
+
+    /// Returns the commands that remove a chain of the agent and the jumps to it, if they exist.
+    pub(super) fn plan_removal(&self, own: &OwnChain) -> String {
+        let (name, hook, jump) = (own.name.as_str(), own.hook.to_string(), own.format_jump());
+        if !self.chains.contains_key(name) {
+            return String::new();
+        }
+        let jumps = self.list_rules(&hook).iter().filter(|rule| **rule == jump).count();
+        format!("{}-F {name}\n-X {name}\n", format!("-D {hook} {jump}\n").repeat(jumps))
+    }
+
+    fn list_rules(&self, chain: &str) -> &[&'a str] {
+        self.chains.get(chain).map(Vec::as_slice).unwrap_or_default()
+    }
+
+    fn find_effect(&self, rule: &str, depth: usize) -> Effect {
+        let (scope, target) = parse_rule(rule);
+        let effect = match target {
+            "" | "RETURN" => Effect::Nothing,
+            "LOG" | "NFLOG" => Effect::PreparesRejection,
+            "DROP" | "REJECT" => Effect::RejectsAll,
+            _ if target.starts_with(CHAIN_PREFIX) => Effect::Nothing,
+            _ if depth < MAX_DEPTH && self.chains.contains_key(target) => {
+                self.find_chain_effect(target, depth + 1)
+            }
+            _ => Effect::Decides,
+        };
+        match (effect, scope) {
+            (Effect::RejectsAll, Scope::Protocol) => Effect::PreparesRejection,
+            (Effect::RejectsAll, Scope::Particular) => Effect::Decides,
+            _ => effect,
+        }
+    }
+
+    fn find_chain_effect(&self, chain: &str, depth: usize) -> Effect {
+        let (mut effect, mut may_return) = (Effect::Nothing, false);
+        for rule in self.list_rules(chain) {
+            may_return |= parse_rule(rule).1 == "RETURN";
+            match self.find_effect(rule, depth) {
+                // Such a chain is a filter that some packets pass, not the end of the rules.
+                Effect::RejectsAll if may_return => return Effect::Decides,
+                Effect::RejectsAll => return Effect::RejectsAll,
+                other => effect = effect.max(other),
+            }
+        }
+        effect
+    }
+}
+
+/// Returns the scope of a rule, and its target, which is empty if the rule only counts.
+fn parse_rule(rule: &str) -> (Scope, &str) {
+    let (mut words, mut scope) = (split_words(rule), Scope::All);
+    while let Some(word) = words.next() {
+        let is_general = match word {
+            "-j" | "-g" => return (scope, words.next().unwrap_or_default()),
+            // The options of a match follow, and set the scope.
+            "-m" | "--comment" => words.next().is_some(),
+            "--ctstate" | "--state" => words.next().is_some_and(|states| states.contains("NEW")),
+            "-p" if scope == Scope::All => {
+                scope = Scope::Protocol;
+                matches!(words.next(), Some("tcp" | "udp"))
+            }
+            _ => false,
+        };
+        if !is_general {
+            scope = Scope::Particular;
+        }
+    }
+    (scope, "")
+}
+
+/// Splits a rule at the spaces that are outside of quotes.
+fn split_words(rule: &str) -> impl Iterator<Item = &str> {
+    let (mut is_quoted, mut is_escaped) = (false, false);
+    rule.split(move |character: char| {
+        is_quoted ^= character == '"' && !is_escaped;
+        is_escaped = character == '\\' && !is_escaped;
+        character == ' ' && !is_quoted
+    })
+}

@@ -1,0 +1,290 @@
+//! Finds out whether chains of nftables block containers, by following a packet through their rules. Pure. The input is
+//! the JSON of `nft` (libnftables-json(5)).
+//!
+//! A wrong alarm would take a working node out of service. So a condition that is not understood may be true or false,
+//! and a chain counts as blocking only if it drops the packet in every case.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+
+/// Start of the names of the links to containers. The rest of a name is unknown.
+const LINK_PREFIX: &str = "wh";
+/// Largest number of nested jumps, as in the kernel.
+const MAX_DEPTH: usize = 16;
+
+/// First packet of a connection that a container opens.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Probe {
+    /// TCP to an unknown port of another container on the node.
+    Forward { ipv6: bool },
+    /// UDP to the node's DNS server, which listens on this port.
+    Dns { port: u16 },
+}
+
+/// Whether a condition holds. The conjunction of two is their minimum.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Truth {
+    No,
+    Maybe,
+    Yes,
+}
+
+impl From<bool> for Truth {
+    fn from(holds: bool) -> Self {
+        if holds { Truth::Yes } else { Truth::No }
+    }
+}
+
+/// What can happen to a packet besides being dropped.
+#[derive(Debug, Clone, Copy, Default)]
+struct Outcomes {
+    is_accepted: bool,
+    /// The packet leaves the chain without a verdict.
+    returns: bool,
+}
+
+#[derive(Debug, Default)]
+struct Chain {
+    /// Empty unless this is a base chain.
+    hook: String,
+    drops_by_default: bool,
+    /// Statements of each rule.
+    rules: Vec<Vec<Value>>,
+}
+
+/// Chains by their table, such as `inet filter`, and their name.
+#[derive(Debug, Default)]
+pub(super) struct Ruleset(BTreeMap<(String, String), Chain>);
+
+impl Ruleset {
+    pub(super) fn parse(json: &str) -> serde_json::Result<Self> {
+        let listing: Value = serde_json::from_str(json)?;
+        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+        let name_table =
+            |object: &Value, field: &str| format!("{} {}", text(&object["family"]), text(&object[field]));
+        let (mut chains, mut dormant) = (BTreeMap::<_, Chain>::new(), Vec::new());
+        for object in list_items(&listing["nftables"]) {
+            if let Some(table) = object.get("table") {
+                if list_items(&table["flags"]).iter().any(|flag| flag == "dormant") {
+                    dormant.push(name_table(table, "name"));
+                }
+            } else if let Some(chain) = object.get("chain") {
+                let entry = chains.entry((name_table(chain, "table"), text(&chain["name"]))).or_default();
+                (entry.hook, entry.drops_by_default) = (text(&chain["hook"]), chain["policy"] == "drop");
+            } else if let Some(rule) = object.get("rule") {
+                let entry = chains.entry((name_table(rule, "table"), text(&rule["chain"]))).or_default();
+                entry.rules.push(list_items(&rule["expr"]).to_vec());
+            }
+        }
+        chains.retain(|(table, _), _| !dormant.contains(table));
+        Ok(Ruleset(chains))
+    }
+
+    pub(super) fn has_chain(&self, table: &str, name: &str) -> bool {
+        self.find_chain(table, name).is_some()
+    }
+
+    /// Returns the table of each chain that a probe may pass.
+    pub(super) fn list_filtering_tables(&self) -> impl Iterator<Item = &str> {
+        let probes = [Probe::Forward { ipv6: false }, Probe::Forward { ipv6: true }, Probe::Dns { port: 0 }];
+        let chains = self.0.iter();
+        chains
+            .filter(move |((table, _), chain)| probes.iter().any(|probe| probe.enters(table, chain)))
+            .map(|((table, _), _)| table.as_str())
+    }
+
+    /// Returns the name of a base chain that certainly drops the packet.
+    pub(super) fn find_blocking_chain(&self, probe: Probe) -> Option<&str> {
+        let mut entered = self.0.iter().filter(|((table, _), chain)| probe.enters(table, chain));
+        let blocking = entered.find(|((table, _), chain)| {
+            let Outcomes { is_accepted, returns } = self.follow_chain(table, chain, probe, 0);
+            !is_accepted && (!returns || chain.drops_by_default)
+        });
+        blocking.map(|((_, name), _)| name.as_str())
+    }
+
+    /// Returns whether a rule requires that the route to a packet's source uses the interface that the packet came from.
+    pub(super) fn has_strict_reverse_path_filter(&self) -> bool {
+        let statements = self.0.values().flat_map(|chain| &chain.rules).flatten();
+        let mut flags =
+            statements.flat_map(|statement| list_items(&statement["match"]["left"]["fib"]["flags"]));
+        flags.any(|flag| flag == "iif")
+    }
+
+    fn find_chain(&self, table: &str, name: &str) -> Option<&Chain> {
+        self.0.get(&(table.to_owned(), name.to_owned()))
+    }
+
+    fn follow_chain(&self, table: &str, chain: &Chain, probe: Probe, depth: usize) -> Outcomes {
+        let mut outcomes = Outcomes::default();
+        for (applies, verdict) in chain.rules.iter().flat_map(|rule| list_verdicts(rule, probe)) {
+            let follow = |name| match self.find_chain(table, name).filter(|_| depth < MAX_DEPTH) {
+                Some(next) => self.follow_chain(table, next, probe, depth + 1),
+                None => Outcomes { is_accepted: true, returns: true },
+            };
+            let (next, continues) = match verdict {
+                Verdict::Accept => (Outcomes { is_accepted: true, returns: false }, false),
+                Verdict::Drop => (Outcomes::default(), false),
+                Verdict::Return => (Outcomes { is_accepted: false, returns: true }, false),
+                Verdict::Goto(name) => (follow(name), false),
+                Verdict::Jump(name) => {
+                    let called = follow(name);
+                    (Outcomes { returns: false, ..called }, called.returns)
+                }
+            };
+            outcomes.is_accepted |= next.is_accepted;
+            outcomes.returns |= next.returns;
+            if outcomes.is_accepted || (applies == Truth::Yes && !continues) {
+                return outcomes;
+            }
+        }
+        Outcomes { returns: true, ..outcomes }
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Verdict<'a> {
+    Accept,
+    Drop,
+    Return,
+    Jump(&'a str),
+    Goto(&'a str),
+}
+
+/// Returns the verdicts that a rule may give, each with whether it applies to the packet.
+fn list_verdicts(rule: &[Value], probe: Probe) -> Vec<(Truth, Verdict<'_>)> {
+    let (mut applies, mut verdicts) = (Truth::Yes, Vec::new());
+    for statement in rule {
+        if let Some(verdict) = parse_verdict(statement) {
+            verdicts.push((applies, verdict));
+        } else if let Some(condition) = statement.get("match") {
+            let operator = condition["op"].as_str().unwrap_or_default();
+            applies = applies.min(probe.compare(&condition["left"], operator, &condition["right"]));
+        } else if let Some(map) = statement.get("vmap") {
+            // The elements of a named map are not listed.
+            if map["data"].is_string() {
+                verdicts.push((applies.min(Truth::Maybe), Verdict::Accept));
+            }
+            for element in list_items(&map["data"]["set"]) {
+                let is_selected = applies.min(probe.compare(&map["key"], "==", &element[0]));
+                verdicts.extend(parse_verdict(&element[1]).map(|verdict| (is_selected, verdict)));
+            }
+        } else if statement.get("counter").or(statement.get("log")).is_none() {
+            applies = applies.min(Truth::Maybe);
+        }
+    }
+    verdicts.retain(|(applies, _)| *applies != Truth::No);
+    verdicts
+}
+
+fn parse_verdict(statement: &Value) -> Option<Verdict<'_>> {
+    let (kind, details) = statement.as_object()?.iter().next()?;
+    match kind.as_str() {
+        // A program decides about queued packets.
+        "accept" | "queue" => Some(Verdict::Accept),
+        "drop" | "reject" => Some(Verdict::Drop),
+        "xt" if details["name"] == "REJECT" => Some(Verdict::Drop),
+        "xt" if details["name"] == "NFQUEUE" => Some(Verdict::Accept),
+        "return" => Some(Verdict::Return),
+        "jump" => Some(details["target"].as_str().map_or(Verdict::Accept, Verdict::Jump)),
+        "goto" => Some(details["target"].as_str().map_or(Verdict::Accept, Verdict::Goto)),
+        _ => None,
+    }
+}
+
+/// Returns the items of an array. `nft` prints an array of one item as that item.
+fn list_items(value: &Value) -> &[Value] {
+    match value {
+        Value::Array(items) => items,
+        Value::Null => &[],
+        item => std::slice::from_ref(item),
+    }
+}
+
+impl Probe {
+    fn enters(self, table: &str, chain: &Chain) -> bool {
+        let hook = if matches!(self, Probe::Dns { .. }) { "input" } else { "forward" };
+        let family = table.split(' ').next().unwrap_or_default();
+        chain.hook == hook && (family == "inet" || family == self.family())
+    }
+
+    fn family(self) -> &'static str {
+        if self == (Probe::Forward { ipv6: true }) { "ip6" } else { "ip" }
+    }
+
+    /// Returns the name and the number of the transport protocol.
+    fn protocol(self) -> (&'static str, i32) {
+        match self {
+            Probe::Forward { .. } => ("tcp", libc::IPPROTO_TCP),
+            Probe::Dns { .. } => ("udp", libc::IPPROTO_UDP),
+        }
+    }
+
+    /// Compares a property of the packet with a value, or with a set of values.
+    fn compare(self, property: &Value, operator: &str, values: &Value) -> Truth {
+        // A condition on a header that the packet lacks is false, also if it is negated.
+        let header = property["payload"]["protocol"].as_str();
+        if header.is_some_and(|header| !["ether", "th", self.family(), self.protocol().0].contains(&header)) {
+            return Truth::No;
+        }
+        let values = list_items(values.get("set").unwrap_or(values));
+        let is_equal =
+            values.iter().map(|value| self.has_value(property, value)).max().unwrap_or(Truth::Maybe);
+        match (operator, is_equal) {
+            ("==" | "in", _) => is_equal,
+            ("!=", Truth::Yes) => Truth::No,
+            ("!=", Truth::No) => Truth::Yes,
+            _ => Truth::Maybe,
+        }
+    }
+
+    fn has_value(self, property: &Value, value: &Value) -> Truth {
+        let kinds = [("meta", "key"), ("ct", "key"), ("payload", "field")];
+        let Some(name) =
+            kinds.iter().find_map(|(kind, field)| Some((*kind, property[kind][field].as_str()?)))
+        else {
+            return Truth::Maybe;
+        };
+        let is_forwarded = matches!(self, Probe::Forward { .. });
+        match (name, value.as_str()) {
+            // The elements of a named set are not listed.
+            (_, Some(text)) if text.starts_with('@') => Truth::Maybe,
+            (("meta", "iifname"), Some(pattern)) => match_link(pattern),
+            (("meta", "oifname"), Some(pattern)) if is_forwarded => match_link(pattern),
+            // These name one interface or one machine, and containers come and go.
+            (("meta", "iif" | "oif") | ("payload", "saddr"), Some(_)) => Truth::No,
+            (("meta", "nfproto"), Some(family)) => ((family == "ipv6") == (self.family() == "ip6")).into(),
+            (("meta", "l4proto") | ("payload", "protocol" | "nexthdr"), Some(protocol)) => {
+                (protocol == self.protocol().0).into()
+            }
+            (("meta", "l4proto") | ("payload", "protocol" | "nexthdr"), None) if value.is_number() => {
+                (*value == self.protocol().1).into()
+            }
+            (("ct", "state"), Some(state)) => (state == "new").into(),
+            (("ct", "status"), Some("dnat")) if is_forwarded => Truth::No,
+            (("payload", "dport"), None) => self.has_port(value),
+            _ => Truth::Maybe,
+        }
+    }
+
+    /// Returns whether the packet's destination port is this number, or in this range.
+    fn has_port(self, ports: &Value) -> Truth {
+        let (first, last) = ports.get("range").map_or((ports, ports), |range| (&range[0], &range[1]));
+        match (self, first.as_u64(), last.as_u64()) {
+            (Probe::Dns { port }, Some(first), Some(last)) => {
+                (first..=last).contains(&u64::from(port)).into()
+            }
+            _ => Truth::Maybe,
+        }
+    }
+}
+
+/// Returns whether the name of a container's link matches a pattern.
+fn match_link(pattern: &str) -> Truth {
+    match pattern.strip_suffix('*') {
+        Some(prefix) if LINK_PREFIX.starts_with(prefix) => Truth::Yes,
+        Some(prefix) if prefix.starts_with(LINK_PREFIX) => Truth::Maybe,
+        _ => Truth::No,
+    }
+}
