@@ -92,6 +92,8 @@ fn dns_data(clients: &[Ipv4Addr]) -> DnsData {
             networks: [(NETWORK, ServiceNetwork { address, aliases: Vec::new() })].into(),
             ports: BTreeMap::new(),
             local: false,
+            limited_ports: BTreeMap::new(),
+            allowed_sources: wharf_cluster::model::AllowedSources::default(),
         };
         data.view.services.insert(id, service);
         for slot in 1..=TASKS {

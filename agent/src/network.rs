@@ -38,7 +38,7 @@ use async_trait::async_trait;
 use thiserror::Error;
 use tokio::sync::watch;
 use wharf_cluster::ids::TaskId;
-use wharf_cluster::model::{Port, PortRange, Protocol};
+use wharf_cluster::model::{AddressRange, AllowedSources, Port, PortRange, Protocol};
 use wharf_proto::v1::NetworkNews;
 use wharf_runtime::api::reports_full_disk;
 
@@ -51,6 +51,8 @@ pub(crate) use netlink::{derive_mac_address, format_mac_address};
 pub struct AttachOptions<'a> {
     /// Ports to publish on this node.
     pub ports: &'a [Port],
+    /// Addresses that may connect to these ports.
+    pub allowed_sources: Option<&'a AllowedSources>,
     /// Hardware address of the container's interface; derived from its IP address if `None`.
     pub mac_address: Option<[u8; 6]>,
     /// Networks of the cluster to join. The task's connections to the outside use its address in the first one. If the
@@ -97,6 +99,16 @@ pub trait Network: Send + Sync + 'static {
         Ok(())
     }
 
+    /// Replaces the addresses that may connect to the ports which a task publishes on this node. Does nothing if the task isn't
+    /// attached.
+    async fn set_allowed_sources(
+        &self,
+        _task: TaskId,
+        _allowed: &AllowedSources,
+    ) -> Result<(), NetworkError> {
+        Ok(())
+    }
+
     /// Makes an attached task reachable by its names and services if its program had ended and runs again.
     async fn announce(&self, _task: TaskId) -> Result<(), NetworkError> {
         Ok(())
@@ -121,6 +133,11 @@ pub trait Network: Send + Sync + 'static {
     /// Returns the ports that every node publishes, including this one.
     fn ingress_ports(&self) -> BTreeSet<(Protocol, u16)> {
         BTreeSet::new()
+    }
+
+    /// Returns the allowed sources of those [`Network::ingress_ports`] that are limited.
+    fn ingress_limits(&self) -> BTreeMap<ports::NodePort, Vec<AddressRange>> {
+        BTreeMap::new()
     }
 
     /// Returns those of [`Network::ingress_ports`] that other programs of the node keep; `None` if it publishes no ports.

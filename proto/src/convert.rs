@@ -3,6 +3,7 @@
 //! A request that only one handler reads needs no module here. That handler uses the general checks.
 
 mod access;
+mod allowed_sources;
 mod backups;
 mod container;
 mod container_state;
@@ -27,8 +28,9 @@ mod volumes;
 
 pub use crate::limits::{check_count, check_name, check_text};
 pub use access::{convert_access_record, parse_access_kind, parse_grants};
+pub use allowed_sources::{encode_allowed_sources, parse_allowed_sources};
 pub use backups::{check_snapshot_name, parse_copy_mode};
-pub use container::{convert_extra_hosts, parse_mac_address};
+pub use container::{convert_extra_hosts, convert_port, parse_mac_address};
 pub use container_state::{check_container_name, check_container_request};
 pub use csi::convert_csi_reply;
 pub use files::{check_content, check_file_name};

@@ -43,8 +43,13 @@ pub fn add_notes(plan: &mut PlanStackResponse, spec: &StackSpec, completing_serv
     for change in changed {
         let Some((_, name)) = change.service.split_once('/') else { continue };
         let Some(service) = spec.services.get(name) else { continue };
-        let mut add_note =
-            |text: &str| notes.push(PlannedNote { service: change.service.clone(), text: text.to_owned() });
+        let mut add_note = |text: &str| {
+            notes.push(PlannedNote {
+                service: change.service.clone(),
+                text: text.to_owned(),
+                is_warning: false,
+            })
+        };
         if mounts_cluster_socket(service) && !has_role_label(service) {
             add_note(
                 "it mounts Docker's socket, and so has its creator's rights on the cluster (the label wharf.role: view reduces them)",

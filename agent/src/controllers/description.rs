@@ -57,6 +57,7 @@ pub fn describe_node(
         labels: settings.labels.clone(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         has_project_files: true,
+        limits_sources: true,
         // The background updates that `spawn_updates` starts set the other fields.
         ..NodeDescription::default()
     }

@@ -196,7 +196,7 @@ impl Zone {
             false => dual_stack_addresses(service_network.address, ipv6).collect(),
         };
         self.names_by_address.extend(addresses.iter().map(|address| ((*address, None), name.clone())));
-        let ports = service.ports.iter().map(|((published, protocol), port)| (*published, *protocol, *port));
+        let ports = service.list_ports();
         let (ports, tasks) = (ports.collect(), BTreeMap::new());
         self.members.insert(id, NamedService { stack: service.stack.clone(), addresses, ports, tasks });
         let mut names: BTreeSet<String> =

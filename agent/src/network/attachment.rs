@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use wharf_cluster::ids::TaskId;
-use wharf_cluster::model::{self, Protocol};
+use wharf_cluster::model::{self, AllowedSources, Protocol};
 use wharf_files::{Durability, if_exists, write_atomically};
 
 use super::NetworkError;
@@ -25,6 +25,9 @@ pub struct Attachment {
     pub address: Ipv4Addr,
     /// Ports that the task publishes on this node.
     pub ports: Vec<PublishedPort>,
+    /// Addresses that may connect to these ports.
+    #[serde(default, skip_serializing_if = "AllowedSources::is_empty")]
+    pub allowed_sources: AllowedSources,
     /// Addresses in the cluster's networks, by VNI (VXLAN network identifier).
     #[serde(default)]
     pub addresses: BTreeMap<u32, Ipv4Addr>,
@@ -59,6 +62,7 @@ impl Attachment {
             netns,
             address,
             ports: Vec::new(),
+            allowed_sources: AllowedSources::default(),
             addresses: BTreeMap::new(),
             cni_addresses: BTreeMap::new(),
             ipv6: Vec::new(),
@@ -155,6 +159,26 @@ impl From<&PublishedPort> for model::PublishedPort {
     }
 }
 
+/// Name under which limited ports are stored. After a downgrade, the agent would otherwise publish them without their limit.
+const LIMITED_PORTS: &str = "limited_ports";
+
+fn encode_attachment(attached: &Attachment) -> serde_json::Result<Vec<u8>> {
+    let mut stored = serde_json::to_value(attached)?;
+    if !attached.allowed_sources.is_empty() {
+        let ports = std::mem::replace(&mut stored["ports"], serde_json::json!([]));
+        stored[LIMITED_PORTS] = ports;
+    }
+    serde_json::to_vec(&stored)
+}
+
+fn decode_attachment(bytes: &[u8]) -> Option<Attachment> {
+    let mut stored: serde_json::Map<String, serde_json::Value> = serde_json::from_slice(bytes).ok()?;
+    if let Some(ports) = stored.remove(LIMITED_PORTS) {
+        stored.insert("ports".to_owned(), ports);
+    }
+    serde_json::from_value(stored.into()).ok()
+}
+
 /// Directory with one file per attached task.
 #[derive(Debug)]
 pub(super) struct AttachmentStore(PathBuf);
@@ -188,7 +212,7 @@ impl AttachmentStore {
         for entry in entries {
             let path = entry.map_err(NetworkError::io("read", &self.0))?.path();
             let id = path.file_stem().and_then(|name| name.to_str()).and_then(|name| name.parse().ok());
-            let attached = fs::read(&path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
+            let attached = fs::read(&path).ok().and_then(|bytes| decode_attachment(&bytes));
             if let (Some(id), Some(attached)) = (id, attached) {
                 attachments.insert(id, attached);
             }
@@ -206,7 +230,7 @@ impl AttachmentStore {
     pub(super) fn save(&self, task: TaskId, attached: &Attachment) -> Result<(), NetworkError> {
         let path = self.path(task);
         // The file needs no fsync, because a restart of the machine removes the namespace that it describes.
-        let written = serde_json::to_vec(attached).map_err(io::Error::from);
+        let written = encode_attachment(attached).map_err(io::Error::from);
         written
             .and_then(|bytes| write_atomically(&path, &bytes, 0o600, Durability::None))
             .map_err(NetworkError::io("write", &path))

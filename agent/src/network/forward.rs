@@ -4,16 +4,17 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::net::{SocketAddr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr, SocketAddrV4};
 use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{sleep, timeout};
-use wharf_cluster::model::Protocol;
+use wharf_cluster::model::{AddressRange, Protocol};
 
 /// Timeout for connecting to a container.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -36,6 +37,18 @@ pub struct PortForward {
     pub from: SocketAddrV4,
     /// Address and port of the container.
     pub to: SocketAddrV4,
+}
+
+/// Addresses that may use a forwarded port besides the machine's loopback addresses; `None` for all.
+pub(crate) type SourceLimit = Option<Vec<AddressRange>>;
+
+fn is_allowed(limit: Option<&[AddressRange]>, client: IpAddr) -> bool {
+    client.is_loopback() || limit.is_none_or(|ranges| ranges.iter().any(|range| range.contains(client)))
+}
+
+/// Returns the limit of a port that everybody may use.
+pub(crate) fn allow_everybody() -> watch::Receiver<SourceLimit> {
+    watch::channel(None).1
 }
 
 /// Socket in the machine's network.
@@ -63,27 +76,50 @@ impl HostSocket {
     }
 
     /// Forwards traffic until the returned task is aborted. Open connections continue.
-    pub(crate) fn serve(self, to: SocketAddrV4) -> io::Result<JoinHandle<()>> {
+    pub(crate) fn serve(
+        self,
+        to: SocketAddrV4,
+        limit: watch::Receiver<SourceLimit>,
+    ) -> io::Result<JoinHandle<()>> {
         Ok(match self {
-            HostSocket::Tcp(listener) => tokio::spawn(forward_tcp(TcpListener::from_std(listener)?, to)),
-            HostSocket::Udp(socket) => tokio::spawn(forward_udp(Arc::new(UdpSocket::from_std(socket)?), to)),
+            HostSocket::Tcp(listener) => {
+                tokio::spawn(forward_tcp(TcpListener::from_std(listener)?, to, limit))
+            }
+            HostSocket::Udp(socket) => {
+                tokio::spawn(forward_udp(Arc::new(UdpSocket::from_std(socket)?), to, limit))
+            }
         })
     }
 }
 
 /// Forwards each connection to another address. Open connections continue when this future is dropped. Agents that run
 /// as root use this function for ports on the node's `::1`.
-pub(crate) async fn forward_tcp(listener: TcpListener, to: SocketAddrV4) {
+pub(crate) async fn forward_tcp(
+    listener: TcpListener,
+    to: SocketAddrV4,
+    limit: watch::Receiver<SourceLimit>,
+) {
     loop {
-        let Ok((mut client, _)) = listener.accept().await else {
+        let Ok((mut client, address)) = listener.accept().await else {
             sleep(ERROR_DELAY).await;
             continue;
         };
+        if !is_allowed(limit.borrow().as_deref(), address.ip()) {
+            continue;
+        }
+        let mut limit = limit.clone();
         tokio::spawn(async move {
             // If the target doesn't accept the connection, the client only sees that its own connection is closed.
             if let Ok(Ok(mut container)) = timeout(CONNECT_TIMEOUT, TcpStream::connect(to)).await {
                 let (_, _) = (client.set_nodelay(true), container.set_nodelay(true));
-                let _ = copy_bidirectional(&mut client, &mut container).await;
+                // A narrower limit also ends open connections. The end of the limit's sender does not.
+                let refused = async {
+                    limit.wait_for(|limit| !is_allowed(limit.as_deref(), address.ip())).await.is_ok()
+                };
+                tokio::select! {
+                    _ = copy_bidirectional(&mut client, &mut container) => {}
+                    true = refused => {}
+                }
             }
         });
     }
@@ -91,7 +127,11 @@ pub(crate) async fn forward_tcp(listener: TcpListener, to: SocketAddrV4) {
 
 /// Forwards datagrams to the container. Each client has its own socket there, so that the responses are sent to the
 /// right client. Agents that run as root use this function for ports on the node's `::1`.
-pub(crate) async fn forward_udp(host_socket: Arc<UdpSocket>, to: SocketAddrV4) {
+pub(crate) async fn forward_udp(
+    host_socket: Arc<UdpSocket>,
+    to: SocketAddrV4,
+    limit: watch::Receiver<SourceLimit>,
+) {
     let mut clients: HashMap<SocketAddr, Arc<UdpSocket>> = HashMap::new();
     // These tasks are aborted together with this function, so that none of them keeps the listening socket open.
     let mut response_tasks = JoinSet::new();
@@ -108,6 +148,9 @@ pub(crate) async fn forward_udp(host_socket: Arc<UdpSocket>, to: SocketAddrV4) {
             sleep(ERROR_DELAY).await;
             continue;
         };
+        if !is_allowed(limit.borrow().as_deref(), client.ip()) {
+            continue;
+        }
         if !clients.contains_key(&client) {
             if clients.len() >= MAX_CLIENTS {
                 continue;
@@ -172,7 +215,7 @@ mod tests {
         let host_socket = HostSocket::open(Protocol::Tcp, "127.0.0.1:0".parse().unwrap()).unwrap();
         let HostSocket::Tcp(listener) = &host_socket else { unreachable!() };
         let from = listener.local_addr().unwrap();
-        let task = host_socket.serve(to).unwrap();
+        let task = host_socket.serve(to, allow_everybody()).unwrap();
         let mut client = TcpStream::connect(from).await.unwrap();
         client.write_all(b"ping").await.unwrap();
         client.shutdown().await.unwrap();
@@ -194,7 +237,7 @@ mod tests {
         let host_socket = HostSocket::open(Protocol::Udp, "127.0.0.1:0".parse().unwrap()).unwrap();
         let HostSocket::Udp(socket) = &host_socket else { unreachable!() };
         let from = socket.local_addr().unwrap();
-        let task = host_socket.serve(to).unwrap();
+        let task = host_socket.serve(to, allow_everybody()).unwrap();
         let clients =
             [UdpSocket::bind("127.0.0.1:0").await.unwrap(), UdpSocket::bind("127.0.0.1:0").await.unwrap()];
         for (client, word) in clients.iter().zip([b"a", b"b"]) {

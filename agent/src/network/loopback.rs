@@ -1,6 +1,6 @@
 //! Publishes ports on the node's `::1`, which `localhost` resolves to first. The kernel forwards no packets from this
 //! address (docs/adr/0014-ipv6-addresses-follow-ipv4.md), so the agent accepts these connections and datagrams, and
-//! forwards them to `127.0.0.1`.
+//! forwards them to `127.0.0.1`. Only the node itself can use `::1`, and no limit of a port applies to it.
 
 use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddrV4};
@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 use wharf_cluster::model::Protocol;
 
-use crate::network::forward::{forward_tcp, forward_udp};
+use crate::network::forward::{allow_everybody, forward_tcp, forward_udp};
 
 /// Interval between attempts to listen on a port that another program uses.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -37,12 +37,12 @@ async fn forward_port(protocol: Protocol, port: u16) {
     match protocol {
         Protocol::Tcp => {
             if let Some(listener) = bind(|| TcpListener::bind(from)).await {
-                forward_tcp(listener, to).await;
+                forward_tcp(listener, to, allow_everybody()).await;
             }
         }
         Protocol::Udp => {
             if let Some(socket) = bind(|| UdpSocket::bind(from)).await {
-                forward_udp(Arc::new(socket), to).await;
+                forward_udp(Arc::new(socket), to, allow_everybody()).await;
             }
         }
     }

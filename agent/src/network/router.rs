@@ -27,7 +27,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 use wharf_cluster::ids::{NodeId, TaskId};
-use wharf_cluster::model::Protocol;
+use wharf_cluster::model::{AddressRange, AllowedSources, Protocol};
 use wharf_proto::v1::NetworkNews;
 
 use super::address::{Subnet, subnet_candidates};
@@ -379,6 +379,10 @@ impl Network for Router {
         self.set_task_links(task, links).await
     }
 
+    async fn set_allowed_sources(&self, task: TaskId, allowed: &AllowedSources) -> Result<(), NetworkError> {
+        self.set_task_sources(task, allowed).await
+    }
+
     async fn announce(&self, task: TaskId) -> Result<(), NetworkError> {
         if self.state.lock().restore_endpoint(task) {
             self.apply_firewall_rules().await?;
@@ -407,6 +411,10 @@ impl Network for Router {
 
     fn ingress_ports(&self) -> BTreeSet<(Protocol, u16)> {
         list_ingress_ports(self.state.lock().view())
+    }
+
+    fn ingress_limits(&self) -> BTreeMap<NodePort, Vec<AddressRange>> {
+        super::rules::list_ingress_limits(self.state.lock().view())
     }
 
     fn watch_taken_ports(&self) -> Option<watch::Receiver<BTreeSet<NodePort>>> {

@@ -6,6 +6,7 @@
 //! open connections.
 
 mod entries;
+mod limits;
 mod needs;
 mod table;
 mod targets;
@@ -18,9 +19,10 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use wharf_cluster::model::{Protocol, Subnet};
 
-use super::view::ClusterView;
+use super::view::{ClusterView, Service};
 pub(super) use entries::{Chain, Change, Entrance, Field, Key, Selection, Value};
 use entries::{format_element, format_rule};
+pub(super) use limits::list_ingress_limits;
 pub(super) use needs::Inputs;
 use needs::{Need, Owner};
 pub(super) use table::delete_table_command;
@@ -313,6 +315,6 @@ fn count_needs(inputs: &Inputs, owners: &BTreeSet<Owner>, step: isize, counts: &
 
 /// Returns the ports that every node publishes.
 pub(super) fn list_ingress_ports(view: &ClusterView) -> BTreeSet<(Protocol, u16)> {
-    let ports = view.services.values().flat_map(|service| service.ports.keys());
-    ports.map(|(published, protocol)| (*protocol, *published)).collect()
+    let ports = view.services.values().flat_map(Service::list_ports);
+    ports.map(|(published, protocol, _)| (protocol, published)).collect()
 }

@@ -107,7 +107,16 @@ impl RandomUpdates {
         });
         let ports = ports.collect();
         let (name, stack) = (format!("service{id}"), "shop".to_owned());
-        ServiceEndpoint { id, stack, name, dnsrr: self.0.u8(..6) == 0, networks, ports, local: self.0.bool() }
+        ServiceEndpoint {
+            id,
+            stack,
+            name,
+            dnsrr: self.0.u8(..6) == 0,
+            networks,
+            ports,
+            local: self.0.bool(),
+            ..ServiceEndpoint::default()
+        }
     }
 
     fn create_task(&mut self) -> TaskEndpoint {

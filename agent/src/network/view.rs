@@ -11,9 +11,9 @@ use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use wharf_cluster::ids::{NodeId, ServiceId, TaskId};
 use wharf_cluster::keywords::Keyword;
-use wharf_cluster::model::{INGRESS_NETWORK, Protocol, Subnet};
+use wharf_cluster::model::{AllowedSources, INGRESS_NETWORK, Protocol, Subnet};
 use wharf_cluster::ways::Way;
-use wharf_proto::v1;
+use wharf_proto::{convert::parse_allowed_sources, v1};
 use wharf_routes::control::CanaryShare;
 
 use super::RequestedNetwork;
@@ -175,6 +175,20 @@ pub struct Service {
     pub ports: BTreeMap<(u16, Protocol), u16>,
     /// Set if a node sends connections to these ports to its own tasks, as long as it has any.
     pub local: bool,
+    /// Replaces `ports` if there are `allowed_sources`, so that an older agent does not publish them from the stored view.
+    #[serde(default, with = "pairs")]
+    pub limited_ports: BTreeMap<(u16, Protocol), u16>,
+    /// Addresses that may connect to `limited_ports`.
+    #[serde(default)]
+    pub allowed_sources: AllowedSources,
+}
+
+impl Service {
+    /// Returns the ports that every node publishes: the published port, its protocol, and that of the container.
+    pub(crate) fn list_ports(&self) -> impl Iterator<Item = (u16, Protocol, u16)> {
+        let ports = self.ports.iter().chain(&self.limited_ports);
+        ports.map(|((published, protocol), target)| (*published, *protocol, *target))
+    }
 }
 
 /// A service's virtual IP and aliases in one network.
@@ -517,6 +531,8 @@ fn read_service(message: v1::ServiceEndpoint) -> Option<(ServiceId, Service)> {
         networks: message.networks.into_iter().map(member).collect::<Option<_>>()?,
         ports: message.ports.into_iter().map(port).collect::<Option<_>>()?,
         local: message.local,
+        limited_ports: message.limited_ports.into_iter().map(port).collect::<Option<_>>()?,
+        allowed_sources: parse_allowed_sources(&message.allowed_sources).ok()?,
     };
     Some((message.id.parse().ok()?, service))
 }

@@ -19,7 +19,7 @@ use nix::sched::{CloneFlags, unshare};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::unistd::{getgid, getuid, setgroups, setsid};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt};
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 use wharf_files::if_exists;
@@ -29,7 +29,7 @@ use super::setup::Setup;
 use super::uplink::NAME_SERVER;
 use crate::host::subprocess::{READY, open_null, print_line, report_ready};
 use crate::host::users::SubIdRange;
-use crate::network::forward::{ERROR_DELAY, HostSocket, PortForward};
+use crate::network::forward::{ERROR_DELAY, HostSocket, PortForward, SourceLimit};
 use crate::network::ports::{BoundPort, PortBinder as _, SocketBinder};
 
 /// Cgroup of the agent's own processes, next to those of the containers.
@@ -246,18 +246,16 @@ async fn serve(listener: UnixListener, socket_opener: Option<HostSocketOpener>) 
         let mut reader = tokio::io::BufReader::new((&mut stream).take(MAX_REQUEST_SIZE));
         let Ok(Ok(_)) = timeout(REQUEST_TIMEOUT, reader.read_line(&mut line)).await else { continue };
         let Ok(request) = serde_json::from_str::<Request>(&line) else { continue };
+        let is_last = matches!(request, Request::Stop);
+        let opener = socket_opener.as_ref();
         let response = match request {
             Request::ListForwards => Response::Forwards(forwards.keys().copied().collect()),
-            Request::AddForward(forward) if forwards.contains_key(&forward) => Response::Done,
-            Request::AddForward(forward) => match start_forward(socket_opener.as_ref(), forward).await {
-                Ok(opened) => {
-                    forwards.insert(forward, opened);
-                    Response::Done
-                }
-                Err(error) => Response::Failed(error.raw_os_error().unwrap_or(libc::EIO)),
-            },
+            Request::AddForward(forward) => add_forward(&mut forwards, opener, forward, None).await,
+            Request::AddLimitedForward(forward, ranges) => {
+                add_forward(&mut forwards, opener, forward, Some(ranges)).await
+            }
             Request::RemoveForward(forward) => {
-                if let Some(OpenForward { task, reservation }) = forwards.remove(&forward) {
+                if let Some(OpenForward { task, reservation, .. }) = forwards.remove(&forward) {
                     task.abort();
                     // The port is released when the task has ended. The result is always a cancellation.
                     let _ = task.await;
@@ -271,15 +269,36 @@ async fn serve(listener: UnixListener, socket_opener: Option<HostSocketOpener>) 
         line.push(b'\n');
         // If the agent was killed meanwhile, the next agent process sends the request again.
         let _ = stream.write_all(&line).await;
-        if matches!(request, Request::Stop) {
+        if is_last {
             return Ok(());
         }
+    }
+}
+
+/// Forwards a port, or replaces its limit if it is forwarded already.
+async fn add_forward(
+    forwards: &mut BTreeMap<PortForward, OpenForward>,
+    socket_opener: Option<&HostSocketOpener>,
+    forward: PortForward,
+    limit: SourceLimit,
+) -> Response {
+    if let Some(opened) = forwards.get(&forward) {
+        opened.limit.send_replace(limit);
+        return Response::Done;
+    }
+    match start_forward(socket_opener, forward, limit).await {
+        Ok(opened) => {
+            forwards.insert(forward, opened);
+            Response::Done
+        }
+        Err(error) => Response::Failed(error.raw_os_error().unwrap_or(libc::EIO)),
     }
 }
 
 /// Port that is forwarded from the machine's network.
 struct OpenForward {
     task: JoinHandle<()>,
+    limit: watch::Sender<SourceLimit>,
     /// Reservation of the same port inside the namespace. The agent has one too, but only while it runs. Without any
     /// reservation, `pasta` would bind the port, as it does with all ports that are in use on the machine, and the next
     /// agent process could not reserve it again.
@@ -291,11 +310,17 @@ struct OpenForward {
 async fn start_forward(
     socket_opener: Option<&HostSocketOpener>,
     forward: PortForward,
+    limit: SourceLimit,
 ) -> io::Result<OpenForward> {
     let socket_opener = socket_opener.ok_or_else(|| io::Error::from_raw_os_error(libc::ENETUNREACH))?;
     let address = Some(*forward.from.ip()).filter(|address| !address.is_unspecified());
     let reservation = SocketBinder.bind_port(address, forward.protocol, forward.from.port())?;
-    Ok(OpenForward { task: socket_opener.open(forward).await?.serve(forward.to)?, reservation })
+    let (limit, receiver) = watch::channel(limit);
+    Ok(OpenForward {
+        task: socket_opener.open(forward).await?.serve(forward.to, receiver)?,
+        limit,
+        reservation,
+    })
 }
 
 #[cfg(test)]

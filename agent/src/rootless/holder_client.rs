@@ -12,11 +12,12 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use serde::{Deserialize, Serialize};
+use wharf_cluster::model::AddressRange;
 
 use super::holder::AGENT_CGROUP;
 use super::host::find_cgroup;
 use crate::host::subprocess::send_request;
-use crate::network::forward::PortForward;
+use crate::network::forward::{PortForward, SourceLimit};
 
 /// Name of the socket in the holder's directory.
 pub(super) const SOCKET: &str = "holder.sock";
@@ -27,9 +28,11 @@ pub(super) enum Request {
     /// List the forwarded ports.
     #[serde(rename = "Forwards")]
     ListForwards,
-    /// Forward a port. Succeeds if it is forwarded already.
+    /// Forward a port for everybody. Succeeds if it is forwarded already.
     #[serde(rename = "Open")]
     AddForward(PortForward),
+    /// Forward a port for these addresses only. A holder of an earlier version does not answer.
+    AddLimitedForward(PortForward, Vec<AddressRange>),
     /// Stop forwarding a port. Succeeds if it isn't forwarded.
     #[serde(rename = "Close")]
     RemoveForward(PortForward),
@@ -108,8 +111,20 @@ impl HolderClient {
         }
     }
 
-    pub(super) async fn add_forward(&self, forward: PortForward) -> io::Result<()> {
-        self.send(&Request::AddForward(forward)).await
+    /// Forwards a port, or changes its limit. The port is closed if the holder does not accept the limit.
+    pub(super) async fn add_forward(&self, forward: PortForward, limit: SourceLimit) -> io::Result<()> {
+        let Some(mut ranges) = limit else { return self.send(&Request::AddForward(forward)).await };
+        // The holder listens only on IPv4, and the size of a request is limited.
+        ranges.retain(|range| range.first().is_ipv4());
+        let Err(error) = self.send(&Request::AddLimitedForward(forward, ranges)).await else { return Ok(()) };
+        self.remove_forward(forward).await?;
+        Err(match error.raw_os_error() {
+            Some(_) => error,
+            None => io::Error::new(
+                io::ErrorKind::Unsupported,
+                "the process `wharf-agent hold` is too old for x-wharf-allow: restart the machine",
+            ),
+        })
     }
 
     pub(super) async fn remove_forward(&self, forward: PortForward) -> io::Result<()> {

@@ -10,12 +10,12 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use tokio::sync::{Mutex, watch};
 use wharf_cluster::ids::TaskId;
-use wharf_cluster::model::{Port, Protocol};
+use wharf_cluster::model::{AllowedSources, Port, Protocol};
 use wharf_proto::v1::NetworkNews;
 
 use super::Namespaces;
 use super::holder_client::HolderClient;
-use crate::network::forward::PortForward;
+use crate::network::forward::{PortForward, SourceLimit};
 use crate::network::ports::{MAX_ABSENCE, NodePort, protocol_name};
 use crate::network::{AttachOptions, Attachment, Network, NetworkError, RequestedNetwork};
 
@@ -45,8 +45,8 @@ impl Namespaces {
 struct ForwardingNetwork {
     bridge: Arc<dyn Network>,
     holder: HolderClient,
-    /// Ports that every node publishes, and whether each could be opened here.
-    ingress_ports: Mutex<BTreeMap<PortForward, bool>>,
+    /// Ports that every node publishes, and the limit of each that could be opened here.
+    ingress_ports: Mutex<BTreeMap<PortForward, Option<SourceLimit>>>,
     /// Those of them that programs of the machine have.
     taken_ports: watch::Sender<BTreeSet<NodePort>>,
     /// Tasks whose ports have yet to be forwarded to their current address: the one that their connections to the outside
@@ -78,16 +78,18 @@ impl ForwardingNetwork {
 
     /// Completes or reverts what a previous agent process may have left unfinished.
     async fn recover(&self) -> io::Result<()> {
-        let wanted: BTreeSet<PortForward> =
+        let wanted: BTreeMap<PortForward, SourceLimit> =
             self.bridge.attachments().values().flat_map(list_port_forwards).collect();
         let open_forwards = self.holder.list_forwards().await?;
         let ingress_forwards = self.desired_ingress_forwards();
-        for forward in open_forwards.difference(&wanted).filter(|forward| !ingress_forwards.contains(forward))
-        {
-            self.holder.remove_forward(*forward).await?;
+        for forward in open_forwards {
+            if !wanted.contains_key(&forward) && !ingress_forwards.contains_key(&forward) {
+                self.holder.remove_forward(forward).await?;
+            }
         }
-        for forward in wanted.difference(&open_forwards) {
-            if let Err(error) = self.holder.add_forward(*forward).await {
+        // An open port may still have an earlier limit.
+        for (forward, limit) in wanted {
+            if let Err(error) = self.holder.add_forward(forward, limit).await {
                 tracing::warn!(port = forward.from.port(), %error, "cannot open a published port again");
             }
         }
@@ -96,14 +98,16 @@ impl ForwardingNetwork {
 
     /// Returns the forwards of the ports that every node publishes. Their target is the loopback address of the agent's
     /// own network, where the packet filter distributes connections to the tasks of all nodes.
-    fn desired_ingress_forwards(&self) -> BTreeSet<PortForward> {
+    fn desired_ingress_forwards(&self) -> BTreeMap<PortForward, SourceLimit> {
         let ports = self.bridge.ingress_ports().into_iter();
+        // The limits are read second, so that a port which was just added is never seen without its limit.
+        let mut limits = self.bridge.ingress_limits();
         let forward = |(protocol, port)| PortForward {
             protocol,
             from: SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, port),
             to: SocketAddrV4::new(Ipv4Addr::LOCALHOST, port),
         };
-        ports.map(forward).collect()
+        ports.map(|port| (forward(port), limits.remove(&port))).collect()
     }
 
     /// Opens the ports that every node publishes, and closes ports that are no longer published. If a port is in use,
@@ -112,24 +116,25 @@ impl ForwardingNetwork {
     async fn update_ingress_forwards(&self) -> io::Result<()> {
         let mut ingress_ports = self.ingress_ports.lock().await;
         let wanted = self.desired_ingress_forwards();
-        let unwanted = ingress_ports.keys().filter(|forward| !wanted.contains(forward)).copied();
+        let unwanted = ingress_ports.keys().filter(|forward| !wanted.contains_key(forward)).copied();
         for forward in unwanted.collect::<Vec<_>>() {
             self.holder.remove_forward(forward).await?;
             ingress_ports.remove(&forward);
         }
         let mut taken = BTreeSet::new();
-        for forward in wanted {
-            if ingress_ports.get(&forward) == Some(&true) {
+        for (forward, limit) in wanted {
+            let before = ingress_ports.get(&forward);
+            if before.and_then(Option::as_ref) == Some(&limit) {
                 continue;
             }
-            let opened = self.holder.add_forward(forward).await;
+            let opened = self.holder.add_forward(forward, limit.clone()).await;
             if let Err(error) = &opened
-                && !ingress_ports.contains_key(&forward)
+                && before != Some(&None)
             {
                 let error = port_error(&forward, error);
                 tracing::warn!(%error, "cannot open a port that all nodes publish");
             }
-            ingress_ports.insert(forward, opened.is_ok());
+            ingress_ports.insert(forward, opened.is_ok().then_some(limit));
             if opened.is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse) {
                 taken.insert((forward.protocol, forward.from.port()));
             }
@@ -141,7 +146,7 @@ impl ForwardingNetwork {
     /// Closes a task's ports, also those that are still forwarded to an earlier address of the task.
     async fn close_ports(&self, attached: &Attachment) -> Result<(), NetworkError> {
         let ports: BTreeSet<_> =
-            list_port_forwards(attached).map(|forward| (forward.protocol, forward.from)).collect();
+            list_port_forwards(attached).map(|(forward, _)| (forward.protocol, forward.from)).collect();
         if ports.is_empty() {
             return Ok(());
         }
@@ -156,10 +161,13 @@ impl ForwardingNetwork {
     }
 
     async fn open_ports(&self, attached: &Attachment) -> Result<(), NetworkError> {
-        for forward in list_port_forwards(attached) {
-            self.holder.add_forward(forward).await.map_err(|error| port_error(&forward, &error))?;
+        // A failure must not leave further ports with an earlier limit.
+        let mut result = Ok(());
+        for (forward, limit) in list_port_forwards(attached) {
+            let opened = self.holder.add_forward(forward, limit).await;
+            result = result.and(opened.map_err(|error| port_error(&forward, &error)));
         }
-        Ok(())
+        result
     }
 }
 
@@ -167,17 +175,22 @@ fn request_failed(holder: &HolderClient) -> impl FnOnce(io::Error) -> NetworkErr
     NetworkError::io("send a request to the process in", holder.directory())
 }
 
-fn list_port_forwards(attached: &Attachment) -> impl Iterator<Item = PortForward> {
-    let address = attached.address;
-    attached.ports.iter().map(move |port| PortForward {
-        protocol: port.protocol,
-        from: SocketAddrV4::new(port.host_ip.unwrap_or(Ipv4Addr::UNSPECIFIED), port.published),
-        to: SocketAddrV4::new(address, port.target),
+fn list_port_forwards(attached: &Attachment) -> impl Iterator<Item = (PortForward, SourceLimit)> {
+    attached.ports.iter().map(|port| {
+        let forward = PortForward {
+            protocol: port.protocol,
+            from: SocketAddrV4::new(port.host_ip.unwrap_or(Ipv4Addr::UNSPECIFIED), port.published),
+            to: SocketAddrV4::new(attached.address, port.target),
+        };
+        (forward, attached.allowed_sources.find_limit(port.target))
     })
 }
 
 fn port_error(forward: &PortForward, error: &io::Error) -> NetworkError {
     let owner = match error.kind() {
+        io::ErrorKind::Unsupported => {
+            return NetworkError::Other(format!("port {} is closed, because {error}", forward.from.port()));
+        }
         io::ErrorKind::AddrInUse => "another program of the node".to_owned(),
         io::ErrorKind::PermissionDenied => {
             "root (low ports are reserved unless net.ipv4.ip_unprivileged_port_start is lower)".to_owned()
@@ -279,6 +292,15 @@ impl Network for ForwardingNetwork {
 
     async fn set_links(&self, task: TaskId, links: &[(&str, &str)]) -> Result<(), NetworkError> {
         self.bridge.set_links(task, links).await
+    }
+
+    async fn set_allowed_sources(&self, task: TaskId, allowed: &AllowedSources) -> Result<(), NetworkError> {
+        let Some(before) = self.bridge.attachments().remove(&task) else { return Ok(()) };
+        if allowed.is_empty() && before.allowed_sources.is_empty() {
+            return Ok(());
+        }
+        let stored = self.bridge.set_allowed_sources(task, allowed).await;
+        self.open_ports(&Attachment { allowed_sources: allowed.clone(), ..before }).await.and(stored)
     }
 
     async fn announce(&self, task: TaskId) -> Result<(), NetworkError> {
@@ -416,7 +438,7 @@ mod tests {
                         Response::Done
                     }
                     // `HolderClient::find` connects without a request.
-                    Ok(Request::Stop) | Err(_) => continue,
+                    Ok(Request::Stop | Request::AddLimitedForward(..)) | Err(_) => continue,
                 };
                 // The client has closed the connection if it does not wait for the response any more.
                 let _ = writeln!(stream.get_mut(), "{}", serde_json::to_string(&response).unwrap());

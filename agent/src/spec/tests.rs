@@ -19,6 +19,7 @@ fn task(spec: ContainerSpec) -> TaskAssignment {
         restart: None,
         moving: None,
         origin: None,
+        allowed_sources: wharf_cluster::model::AllowedSources::default(),
         id: TaskId(35),
         name: "shop/web.3".into(),
         stack: "shop".into(),

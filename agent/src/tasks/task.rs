@@ -8,8 +8,8 @@ use anyhow::Result;
 use serde::{Deserialize, Serialize};
 use wharf_cluster::ids::TaskId;
 use wharf_cluster::model::{
-    CSI_DIR, CSI_SOCKET, ContainerPhase, ContainerSpec, DesiredState, Exit, Lifecycle, NetworkMode,
-    PublishedPort, Resources, RestartPolicy, TaskState,
+    AllowedSources, CSI_DIR, CSI_SOCKET, ContainerPhase, ContainerSpec, DesiredState, Exit, Lifecycle,
+    NetworkMode, PublishedPort, Resources, RestartPolicy, TaskState,
 };
 use wharf_proto::{Invalid, convert, v1};
 
@@ -18,8 +18,8 @@ use crate::tasks::lifecycle::ContainerRecord;
 /// Number of digits of a container's id that are its default host name, as in Docker.
 const SHORT_ID_LENGTH: usize = 12;
 
-/// A task as a controller assigned it. Only `desired`, `awaits_release`, `drain`, `moving`, the names and the networks in `container` may
-/// change later.
+/// A task as a controller assigned it. Only `desired`, `awaits_release`, `drain`, `moving`, `allowed_sources`, the names and the
+/// networks in `container` may change later.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TaskAssignment {
     /// Id of the task.
@@ -68,6 +68,8 @@ pub struct TaskAssignment {
     pub moving: Option<AssignedMove>,
     /// Facts for measurements and logs that outlive the task. Older controllers do not send them.
     pub origin: Option<v1::TaskOrigin>,
+    /// Addresses that may connect to the ports which the task publishes on this node.
+    pub allowed_sources: AllowedSources,
 }
 
 /// Move of a task, as one of its two nodes sees it.
@@ -127,7 +129,10 @@ impl TryFrom<v1::AssignedTask> for TaskAssignment {
             let owner = owner.parse::<TaskId>()?;
             Ok((service, owner))
         });
-        let mut container: Result<ContainerSpec, Invalid> = message.container.unwrap_or_default().try_into();
+        let allowed_sources = convert::parse_allowed_sources(&message.allowed_sources)?;
+        let mut container = message.container.unwrap_or_default();
+        container.ports.extend(message.limited_ports);
+        let mut container: Result<ContainerSpec, Invalid> = container.try_into();
         if let Ok(spec) = &mut container {
             set_default_hostname(spec, id);
             if spec.csi_driver.is_some() {
@@ -166,6 +171,7 @@ impl TryFrom<v1::AssignedTask> for TaskAssignment {
             restart: message.restart.and_then(|policy| policy.try_into().ok()),
             moving: message.moving.map(AssignedMove::from),
             origin: message.origin,
+            allowed_sources,
             volume_options,
             volume_limits,
             plugin_volumes,

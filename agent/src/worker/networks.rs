@@ -72,6 +72,7 @@ impl Worker {
         else {
             return Ok(());
         };
+        self.components.network.set_allowed_sources(task.id, &task.allowed_sources).await?;
         let attached = self.components.network.set_networks(task.id, &list_requested_networks(spec)).await?;
         let addresses = attached.network_addresses();
         if state.borrow().addresses == addresses {

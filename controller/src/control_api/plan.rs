@@ -10,9 +10,10 @@ use crate::{projects::StagedProject, propose::WriteError};
 use wharf_cluster::{
     access::Rights,
     command::Command,
+    exposure::list_opened_ports,
     ids::Timestamp,
     image_updates::keep_followed_images,
-    model::{Mode, ServiceName, Slot, StackSpec},
+    model::{Mode, PortMode, ServiceName, Slot, StackSpec},
     preview::{Action, DisplacedTask, PlannedTask, Preview, preview},
     state::{Rejection, State},
     timetable::format_next_times,
@@ -54,6 +55,7 @@ pub(super) async fn plan_stack(
         planned.notes.extend(kept_images);
         planned.notes.extend(describe_displaced(&planned.displaced, &rights));
         let mut response = create_response(&state, &spec, &planned);
+        response.notes.extend(describe_ports(&state, &spec));
         project.add_to_plan(&mut response);
         Ok(response)
     });
@@ -74,6 +76,31 @@ fn describe_next_runs(spec: &StackSpec, now: Timestamp) -> impl Iterator<Item = 
         let times = format_next_times(service.active_schedule()?, now, SHOWN_RUNS).join(", ");
         Some((ServiceName::new(&spec.name, name), format!("next runs: {times}")))
     })
+}
+
+/// Returns notes about the ports that the change opens to everybody, and about limited ports that old agents do not publish.
+fn describe_ports(state: &State, spec: &StackSpec) -> Vec<PlannedNote> {
+    let mut notes = Vec::new();
+    for (name, wanted) in &spec.services {
+        let name = ServiceName::new(&spec.name, name);
+        let mut add_note =
+            |text, is_warning| notes.push(PlannedNote { service: name.to_string(), text, is_warning });
+        for port in list_opened_ports(state.service_named(&name).map(|known| &*known.spec), wanted) {
+            match port.write_warning(&name) {
+                Some(warning) => add_note(warning, true),
+                None => add_note(port.to_string(), false),
+            }
+        }
+        if !wanted.allowed_sources.is_empty()
+            && wanted.template.container.ports.iter().any(|port| port.mode == PortMode::Ingress)
+            && state.nodes().any(|node| !node.description.limits_sources)
+        {
+            let text =
+                "nodes whose agent is too old for x-wharf-allow do not publish its ports (wharf upgrade)";
+            add_note(text.to_owned(), false);
+        }
+    }
+    notes
 }
 
 /// Returns notes that name the tasks which each service displaces. Tasks that the caller may not see are only counted.
@@ -155,7 +182,11 @@ fn create_response(state: &State, spec: &StackSpec, planned: &Preview) -> PlanSt
         notes: planned
             .notes
             .iter()
-            .map(|(service, text)| PlannedNote { service: service.to_string(), text: text.clone() })
+            .map(|(service, text)| PlannedNote {
+                service: service.to_string(),
+                text: text.clone(),
+                is_warning: false,
+            })
             .collect(),
         objects: planned
             .objects

@@ -28,6 +28,10 @@ pub(super) async fn apply(call: &Call, request: ApplyServiceRequest) -> Result<A
     let spec = request.spec.ok_or_else(|| Status::invalid_argument("spec: is missing"))?;
     let mut spec: ServiceSpec = spec.try_into()?;
     let state = call.published.state();
+    // An older client drops the field when it changes the spec that it has read. That must not open the ports.
+    if let Some(known) = state.service_named(&service).filter(|_| spec.allowed_sources.is_empty()) {
+        spec.allowed_sources.clone_from(&known.spec.allowed_sources);
+    }
     spec.lower_to(state.level());
     check_dependencies(&state, &service, &spec)?;
     check_local_volumes(&state, &spec.template.container)?;

@@ -56,9 +56,14 @@ fn complete_changes(
         return Err(Status::aborted(format!("stack {name} has changed since the plan was made: plan again")));
     }
     let mut services = state.list_declared_specs(name);
-    for (service, changed) in changes.services {
+    for (service, mut changed) in changes.services {
         let known = services.get_mut(&service);
-        *known.ok_or_else(|| missing_error("service", format!("{name}/{service}")))? = changed;
+        let known = known.ok_or_else(|| missing_error("service", format!("{name}/{service}")))?;
+        // An older client drops the field when it changes the spec that it has read. That must not open the ports.
+        if changed.allowed_sources.is_empty() {
+            changed.allowed_sources = std::mem::take(&mut known.allowed_sources);
+        }
+        *known = changed;
     }
     Ok(state.complete_spec(stack, services))
 }

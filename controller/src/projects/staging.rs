@@ -165,7 +165,7 @@ impl StagedProject {
     }
 
     fn add_note(&mut self, offer: &OfferedMount, text: String) {
-        self.notes.push(PlannedNote { service: self.name_service(offer), text });
+        self.notes.push(PlannedNote { service: self.name_service(offer), text, is_warning: false });
     }
 }
 

@@ -231,7 +231,9 @@ fn describe_plan(plan: &PlanStackResponse) -> Vec<String> {
     });
     let objects =
         plan.objects.iter().map(|object| format!("{} {} {}", object.action, object.kind, object.name));
-    let notes = plan.notes.iter().map(|note| format!("note on {}: {}", note.service, note.text));
+    let notes = plan.notes.iter().map(|note| {
+        format!("{} on {}: {}", if note.is_warning { "warning" } else { "note" }, note.service, note.text)
+    });
     services.chain(objects).chain(notes).collect()
 }
 

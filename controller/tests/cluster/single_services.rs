@@ -52,6 +52,26 @@ async fn a_service_is_created_and_changed_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_that_does_not_know_allowed_sources_keeps_them() {
+    let cluster = Cluster::start(1).await;
+    let mut client = cluster.client(0).await;
+    let stack = create_web_stack(1);
+    let unlimited = stack.services["web"].clone();
+    let rules =
+        vec![v1::SourceRule { first_target: 80, last_target: 80, sources: vec!["10.0.0.0/8".to_owned()] }];
+    let limited = v1::ServiceSpec { allowed_sources: rules.clone(), ..unlimited.clone() };
+    let created = wait_for("a new service", || async {
+        apply(&mut client.clone(), "shop/web", limited.clone(), 0).await.ok()
+    })
+    .await;
+    apply(&mut client, "shop/web", unlimited, created.version).await.unwrap();
+    let request =
+        v1::ApplyStackRequest { request_id: new_request_id(), changes: Some(stack), ..Default::default() };
+    client.apply_stack(request).await.unwrap();
+    assert_eq!(list_services(&mut client).await.unwrap().remove(0).spec.unwrap().allowed_sources, rules);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn labels_do_not_change_if_the_content_differs_from_the_given_one() {
     let cluster = Cluster::start(1).await;
     let mut client = cluster.client(0).await;

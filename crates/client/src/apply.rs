@@ -224,7 +224,9 @@ impl Client {
         let controllers: Vec<Controller> = self.list(&list_request(Kind::Controller)).await?;
         let level = controllers.iter().map(|controller| controller.cluster_level).max();
         let Some(level) = level.filter(|level| *level < needed.0.into()) else { return Ok(()) };
-        let settings = if needed == Level::FIFTH {
+        let settings = if needed == Level::SEVENTH {
+            "limits of published ports (x-wharf-allow)"
+        } else if needed == Level::FIFTH {
             "volume plugins, backups and schedules"
         } else {
             "autoscaling, canaries, priorities, affinities, files of projects, image updates, suspended schedules and options of snapshots"
@@ -237,6 +239,9 @@ impl Client {
 
 /// Returns the feature level that a service needs, if older controllers would ignore a part of it.
 fn find_service_level(spec: &ServiceSpec) -> Option<Level> {
+    if !spec.allowed_sources.is_empty() {
+        return Some(Level::SEVENTH);
+    }
     let container = spec.template.as_ref().and_then(|template| template.container.as_ref());
     let placement = spec.template.as_ref().and_then(|template| template.placement.as_ref());
     if placement.is_some_and(|placement| placement.priority != 0 || !placement.affinities.is_empty()) {

@@ -57,6 +57,8 @@ pub enum Reason {
     ClusterSocket,
     /// The task uses files of its project, and the node's agent is too old for that.
     ProjectFiles,
+    /// The task publishes limited ports on its own node, and the node's agent is too old for that.
+    AllowedSources,
 }
 
 impl fmt::Display for Reason {
@@ -81,6 +83,7 @@ impl fmt::Display for Reason {
             Reason::ProjectFiles => {
                 f.write_str("its agent is too old for the files of a project (wharf upgrade)")
             }
+            Reason::AllowedSources => f.write_str("its agent is too old for x-wharf-allow (wharf upgrade)"),
             Reason::Directory(elsewhere) => elsewhere.fmt(f),
             Reason::Affinity(text)
             | Reason::Volume(text)
@@ -248,6 +251,12 @@ pub fn check_eligibility(state: &State, candidate: Candidate<'_>, node: &Node) -
     }
     if !node.description.has_project_files && candidate.template.container.uses_project_files() {
         return Err(Reason::ProjectFiles);
+    }
+    let has_limits = |service: &Arc<Service>| {
+        service.spec.allowed_sources.limits_host_ports(&candidate.template.container)
+    };
+    if !node.description.limits_sources && state.service(candidate.service).is_some_and(has_limits) {
+        return Err(Reason::AllowedSources);
     }
     check_placement_rules(candidate, node)?;
     // This is no placement rule, because those also stop tasks that run.

@@ -47,6 +47,7 @@ pub mod docker_socket;
 pub mod error;
 pub mod event;
 pub mod expand;
+pub mod exposure;
 pub mod feasibility;
 pub mod ids;
 pub mod image_updates;

@@ -10,6 +10,7 @@
 mod access;
 mod affinity;
 mod allocation;
+mod allowed_sources;
 mod audit;
 mod backup;
 mod balance;
@@ -61,6 +62,7 @@ pub use access::{
 };
 pub use affinity::{Affinity, Distance, MAX_AFFINITIES};
 pub use allocation::Allocation;
+pub use allowed_sources::{AddressRange, AllowedSources, SourceRule};
 pub use audit::{AuditEntry, AuditRecord, AuditResult, AuditServer};
 pub use backup::{
     BackupHistory, BackupPolicy, BackupResult, CopyMode, REPOSITORY_SECRETS, RETENTION_RULES, RepositoryCheck,

@@ -134,6 +134,7 @@ fn convert_service(project: &compose::Project, service: &compose::Service) -> Re
         rollback: update(&deploy.rollback_config),
         canary: deploy.canary,
         local_traffic: service.local_traffic,
+        allowed_sources: service.allowed_sources.clone(),
         image_policy: service.image_policy.clone().map(Box::new),
         endpoint_mode: deploy.endpoint_mode,
         // Only set for the tasks of `wharf run`.

@@ -1,6 +1,7 @@
 //! Converts the merged tree of all Compose files to the model: checks types, units and dependencies between keys, and
 //! sets defaults.
 
+mod allowed_sources;
 mod backup;
 pub(crate) mod build;
 mod canary;

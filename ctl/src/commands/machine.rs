@@ -9,6 +9,7 @@ pub(super) mod doctor;
 mod facts;
 mod join_command;
 mod members;
+mod open_ports;
 mod probe;
 mod release;
 mod remove;

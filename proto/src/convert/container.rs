@@ -352,7 +352,11 @@ impl From<&Mount> for v1::Mount {
     }
 }
 
-fn convert_port(message: v1::Port) -> Result<Port, Invalid> {
+/// Converts a published port.
+///
+/// # Errors
+/// If a number, the address or a keyword is invalid.
+pub fn convert_port(message: v1::Port) -> Result<Port, Invalid> {
     let port_number = |value: u32| match u16::try_from(value) {
         Ok(port) if port > 0 => Ok(port),
         _ => Err(Invalid::new("ports", format!("{value} is not a port number"))),

@@ -1,7 +1,7 @@
 //! Conversion of services, and of the parts of a task's template besides the container.
 
 use super::keywords::parse_keyword;
-use super::{Invalid, check_labels};
+use super::{Invalid, check_labels, encode_allowed_sources, parse_allowed_sources};
 use crate::{
     limits::{self, reject_if},
     v1,
@@ -69,6 +69,7 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
             rollback: convert_update("rollback", message.rollback)?,
             endpoint_mode: parse_keyword("endpoint_mode", &message.endpoint_mode)?,
             local_traffic: message.local_traffic,
+            allowed_sources: parse_allowed_sources(&message.allowed_sources)?,
             // A run is the service of a single container, as of `wharf run`. Stacks cannot declare runs.
             run: None,
             author: None,
@@ -259,6 +260,7 @@ impl From<&ServiceSpec> for v1::ServiceSpec {
             canary: service.canary.map(Into::into),
             endpoint_mode: service.endpoint_mode.keyword().to_owned(),
             local_traffic: service.local_traffic,
+            allowed_sources: encode_allowed_sources(&service.allowed_sources),
             depends_on: service.depends_on.iter().map(|(name, other)| (name.clone(), other.into())).collect(),
             posted: service.docker_settings.clone(),
             schedule: service.schedule.as_ref().map(Into::into),

@@ -1,6 +1,7 @@
 //! Tests rootless agents: containers with user namespaces, published ports, networks, restarts, unsupported settings and the
 //! reset.
 
+use crate::limited_ports::{probe_port, start_echo};
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
@@ -282,9 +283,38 @@ fn containers_of_rootless_and_other_nodes_are_connected() {
         let response = fetch_from_outside(&format!("10.88.0.2:{port}"));
         assert!(response.starts_with(task), "{response}");
     }
+    check_limited_ports(&cluster, &image);
     cluster.apply(&stack::sleeper(&image, 2));
     let at_home = cluster.running_tasks("idle/sleeper").into_iter().find(|task| task.node == "home").unwrap();
     cluster.expect_refusal(&format!("move {} --to a1", at_home.name), "a rootless agent cannot save");
     cluster.run_ok(&["rm", "stack", "shop", "--yes"]);
     agent.reset();
+}
+
+/// Checks that the listeners of the rootless node, 10.88.0.2, enforce `x-wharf-allow` and follow its changes.
+fn check_limited_ports(cluster: &Cluster, image: &str) {
+    let hosts = [cluster.add_host("office", 70), cluster.add_host("cafe", 90)];
+    let mut echo = None;
+    for (allowed, refused) in [(&hosts[0], &hosts[1]), (&hosts[1], &hosts[0])] {
+        cluster.apply(&format!(
+            "name: private
+services:
+  db:
+    image: {image}
+    ports: ['8090:80', '8090:7001/udp', {{target: 80, published: 8091, mode: host}}]
+    x-wharf-allow: {}
+    deploy: {{placement: {{constraints: [engine.labels.rootless == true]}}, update_config: {{monitor: 1s}}}}
+",
+            allowed.address
+        ));
+        echo.get_or_insert_with(|| start_echo(cluster, "private/db"));
+        // A listener accepts a refused connection, and closes it at once.
+        for address in ["10.88.0.2:8090", "10.88.0.2:8091"] {
+            wait_for(address, 30, || fetch(allowed, address).ok());
+            fetch(refused, address).expect_err(address);
+        }
+        let is_answered = |from| probe_port(from, "10.88.0.2:8090/udp").join().expect("no panic");
+        wait_for("an answer by UDP", 30, || is_answered(allowed).then_some(()));
+        assert!(!is_answered(refused));
+    }
 }

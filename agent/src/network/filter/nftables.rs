@@ -192,10 +192,15 @@ fn encode_fields(fields: &[Field], end: End) -> Vec<u8> {
             }
             (Field::Range(range), End::Last) => {
                 let host_bits = Cidr::host(range.address).prefix_length - range.prefix_length;
-                bytes.extend(encode_address(range.address, (1 << host_bits) - 1));
+                bytes.extend(encode_address(
+                    range.address,
+                    u128::MAX.checked_shr(128 - u32::from(host_bits)).unwrap_or(0),
+                ));
             }
             (Field::Protocol(protocol), _) => bytes.push(encode_protocol(protocol)),
-            (Field::Port(port), _) => bytes.extend(port.to_be_bytes()),
+            (Field::Port(port), _)
+            | (Field::Ports(port, _), End::First)
+            | (Field::Ports(_, port), End::Last) => bytes.extend(port.to_be_bytes()),
             (Field::MacAddress(address), _) => bytes.extend(address),
             (Field::Number(number), _) => bytes.extend(number.to_ne_bytes()),
             (Field::Zone(zone), _) => bytes.extend(zone.to_ne_bytes()),

@@ -6,6 +6,7 @@ use std::time::Instant;
 use futures::FutureExt;
 use nix::sched::unshare;
 use wharf_cluster::ids::{NodeId, TaskId};
+use wharf_cluster::model::{AllowedSources, SourceRule};
 use wharf_proto::v1::NetworkNews;
 
 use super::*;
@@ -46,6 +47,11 @@ fn change_container(inputs: &mut Inputs, random: &mut fastrand::Rng) {
         if random.bool() { Protocol::Tcp } else { Protocol::Udp },
     );
     attached.ports.push(PublishedPort { host_ip, protocol, published: random.u16(9000..9004), target: 80 });
+    // Several containers may have the same port, with ranges that overlap.
+    let ranges = ["0.0.0.0/0", "10.0.0.0/8", "10.1.0.0/16", "10.1.0.9", "::/0", "fd00::/8", "fd00::1"];
+    let sources = ranges.iter().filter(|_| random.bool()).map(|range| range.parse().unwrap()).collect();
+    let rule = random.bool().then_some(SourceRule { targets: SourceRule::ALL_PORTS, sources });
+    attached.allowed_sources = AllowedSources::new(Vec::from_iter(rule)).unwrap();
     inputs.attached.insert(id, attached);
 }
 

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use wharf_cluster::ids::TaskId;
+use wharf_cluster::model::AllowedSources;
 
 use super::attach::allow_ports_on_localhost;
 use super::{LINK_PREFIX, Router};
@@ -55,6 +56,26 @@ impl Router {
         }
         self.publish_dns_data().await;
         self.save_attachment(task)
+    }
+
+    /// Replaces the allowed sources of an attached task, as [`Network::set_allowed_sources`] describes.
+    pub(super) async fn set_task_sources(
+        &self,
+        task: TaskId,
+        allowed: &AllowedSources,
+    ) -> Result<(), NetworkError> {
+        {
+            let mut state = self.state.lock();
+            let Some(attached) = state.attached().get(&task) else { return Ok(()) };
+            // Equal rules are applied again, because the previous attempt may have failed.
+            if allowed.is_empty() && attached.allowed_sources.is_empty() {
+                return Ok(());
+            }
+            let attached = Attachment { allowed_sources: allowed.clone(), ..attached.clone() };
+            state.insert(task, attached);
+        }
+        let filtered = self.apply_firewall_rules().await;
+        filtered.and(self.save_attachment(task))
     }
 
     /// Stores the current attachment of a task, unless the task was detached. The lock ensures that no earlier attachment

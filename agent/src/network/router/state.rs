@@ -281,6 +281,7 @@ impl State {
         attached.dns = options.dns.iter().filter_map(|server| server.parse().ok()).collect();
         options.dns_search.clone_into(&mut attached.dns_search);
         attached.set_links(options.links);
+        attached.allowed_sources = options.allowed_sources.cloned().unwrap_or_default();
         options.stack.clone_into(&mut attached.stack);
         attached.blocks_metadata = options.blocks_metadata;
         attached.addresses = allocated;

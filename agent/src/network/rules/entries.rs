@@ -5,7 +5,7 @@ use std::fmt::{self, Display, Formatter};
 use std::net::IpAddr;
 
 use wharf_cluster::ids::ServiceId;
-use wharf_cluster::model::Protocol;
+use wharf_cluster::model::{PortRange, Protocol};
 
 use crate::network::address::Cidr;
 use crate::network::netlink::format_mac_address;
@@ -19,6 +19,8 @@ pub(in crate::network) enum Field {
     Range(Cidr),
     Protocol(Protocol),
     Port(u16),
+    /// First and last port, beside a `Range`.
+    Ports(u16, u16),
     MacAddress([u8; 6]),
     /// Packet mark, or position of a target.
     Number(u32),
@@ -144,6 +146,7 @@ impl Display for Field {
             Field::Range(range) => write!(f, "{range}"),
             Field::Protocol(protocol) => f.write_str(protocol_name(*protocol)),
             Field::Port(number) | Field::Zone(number) => write!(f, "{number}"),
+            Field::Ports(first, last) => PortRange { first: *first, last: *last }.fmt(f),
             Field::MacAddress(address) => f.write_str(&format_mac_address(*address)),
             Field::Number(number) => write!(f, "{number}"),
         }

@@ -40,6 +40,8 @@ pub(super) enum Owner {
     Service(ServiceId),
     /// A task on any node, and its container if that is on this one.
     Task(TaskId),
+    /// All ports that are limited to source addresses.
+    Limits,
 }
 
 /// Part of the table. It exists while any owner needs it.
@@ -56,7 +58,7 @@ pub(super) enum Need {
 
 impl Inputs {
     pub(super) fn list_owners(&self) -> BTreeSet<Owner> {
-        let mut owners = BTreeSet::from([Owner::Networks]);
+        let mut owners = BTreeSet::from([Owner::Networks, Owner::Limits]);
         for (vni, network) in &self.view.networks {
             owners.extend(network.peers.keys().map(|node| Owner::Peer(*vni, *node)));
         }
@@ -85,7 +87,20 @@ impl Inputs {
             owners.extend(canaries.map(|(id, _)| Owner::Task(*id)));
         }
         owners.extend(services.into_iter().map(Owner::Service));
+        if owners.iter().any(|owner| self.has_limits(*owner) || next.has_limits(*owner)) {
+            owners.insert(Owner::Limits);
+        }
         owners
+    }
+
+    /// Returns whether an owner has ports that are limited to source addresses.
+    fn has_limits(&self, owner: Owner) -> bool {
+        let allowed = match owner {
+            Owner::Service(id) => self.view.services.get(&id).map(|service| &service.allowed_sources),
+            Owner::Task(id) => self.attached.get(&id).map(|attached| &attached.allowed_sources),
+            Owner::Networks | Owner::Peer(..) | Owner::Limits => None,
+        };
+        allowed.is_some_and(|allowed| !allowed.is_empty())
     }
 
     /// Returns the needs of an owner; none if it does not exist.
@@ -93,6 +108,7 @@ impl Inputs {
         let (view, mut needs) = (&self.view, Needs { inputs: self, list: Vec::new() });
         match owner {
             Owner::Networks => needs.add_networks(),
+            Owner::Limits => return super::limits::list_needs(self),
             Owner::Peer(vni, node) => {
                 if let Some(network) = view.networks.get(&vni)
                     && let Some(peer) = network.peers.get(&node)
@@ -121,9 +137,8 @@ impl Inputs {
 
     /// Returns the ports of a service that this node publishes: the published port, its protocol, and that of the container.
     fn list_ports(&self, service: &Service) -> Vec<(u16, Protocol, u16)> {
-        let ports =
-            service.ports.iter().map(|((published, protocol), target)| (*published, *protocol, *target));
-        ports
+        service
+            .list_ports()
             .filter(|(published, protocol, _)| !self.view.taken_ports.contains(&(*protocol, *published)))
             .collect()
     }
@@ -261,7 +276,7 @@ impl Needs<'_> {
             let answering = attached.and_then(|attached| find_answering_address(attached, vni, address));
             // Tasks of this node also answer the packets that other nodes accept at a port that is taken here.
             if let Some(answering) = answering
-                && service.ports.keys().any(|(_, protocol)| *protocol == Protocol::Udp)
+                && service.list_ports().any(|(_, protocol, _)| protocol == Protocol::Udp)
             {
                 let value = Value::Data(vec![Field::Address(answering)]);
                 self.add_element("udp_addresses", ipv6, &[Field::Address(address)], value);

@@ -37,6 +37,8 @@ const METADATA_ADDRESSES6: &str = "fd00:ec2::254, fd20:ce::254";
 /// * `udp_addresses`: address from which a container of this node answers UDP packets, by its address in the ingress
 ///   network (see [`udp`](super::udp))
 /// * `node_addresses`: the node's own address in each network, by the network's subnet
+/// * `limited_ports`, `allowed_sources`: published ports that are limited to source addresses, and these addresses;
+///   `limited_on` and `allowed_on` are for ports on a single address of the node
 pub(super) fn render_table(bridge: &BridgeConfig) -> String {
     let BridgeConfig { name, subnet, dns_port, group, guarded_ports } = bridge;
     // Interface groups: `group` contains the links to containers, and `tunnels` the tunnels to other nodes.
@@ -76,6 +78,11 @@ table inet {name} {{
   set {REACHED_SET} {{ type ipv4_addr . inet_proto; flags dynamic; }}
   set {REACHED_SET}6 {{ type ipv6_addr . inet_proto; flags dynamic; }}
   set idle_ports {{ type inet_service; }}
+  set limited_ports {{ type inet_proto . inet_service; }}
+  set limited_on {{ type ipv4_addr . inet_proto . inet_service; }}
+  set allowed_sources {{ type inet_proto . inet_service . ipv4_addr; flags interval; }}
+  set allowed_sources6 {{ type inet_proto . inet_service . ipv6_addr; flags interval; }}
+  set allowed_on {{ type ipv4_addr . inet_proto . inet_service . ipv4_addr; flags interval; }}
   map udp_addresses {{ type ipv4_addr : ipv4_addr; }}
   map udp_addresses6 {{ type ipv6_addr : ipv6_addr; }}
   map node_addresses {{ type ipv4_addr : ipv4_addr; flags interval; }}
@@ -112,6 +119,8 @@ table inet {name} {{
   # loopback addresses.
   chain filter_connections {{
     type filter hook prerouting priority mangle; policy accept;
+    meta l4proto . th dport @limited_ports jump check_source
+    ip daddr . meta l4proto . th dport @limited_on jump check_source
     iifgroup {group} goto from_container
     ct state established accept
     ip daddr 127.0.0.0/8 iifgroup {tunnels} drop
@@ -120,6 +129,17 @@ table inet {name} {{
     iif \"lo\" accept
     ip daddr @container_subnets drop
     ip6 daddr {IPV6_NETWORK} drop
+  }}
+  # Checks each packet to a limited port, not only the first one, so that a narrower limit also ends open connections.
+  chain check_source {{
+    ct direction reply return
+    iif \"lo\" return
+    fib daddr type != local return
+    iifgroup {group} ip daddr {{ {gateway}, {DOCKER_DNS_ADDRESS} }} th dport 53 return
+    ip daddr . meta l4proto . th dport . ip saddr @allowed_on return
+    meta l4proto . th dport . ip saddr @allowed_sources return
+    meta l4proto . th dport . ip6 saddr @allowed_sources6 return
+    drop
   }}
   chain mark_origin {{
     ct mark set ether saddr map @origin_marks

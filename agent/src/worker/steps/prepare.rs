@@ -339,6 +339,7 @@ impl Worker {
         let options = AttachOptions {
             arriving: task.arriving_addresses(),
             ports: &spec.ports,
+            allowed_sources: Some(&task.allowed_sources),
             mac_address,
             networks: &networks,
             dns: &spec.dns.servers,

@@ -98,10 +98,11 @@ impl NodeDescription {
             translated_address,
             unreached_nodes,
             has_project_files,
+            limits_sources,
             routed_subnets,
             limitations,
         } = self;
-        if !routed_subnets.is_empty() || !limitations.is_empty() {
+        if *limits_sources || !routed_subnets.is_empty() || !limitations.is_empty() {
             return Level::SEVENTH;
         }
         if !taken_ports.is_empty()
@@ -126,6 +127,7 @@ impl NodeDescription {
     pub fn lowered_to(&self, level: Level) -> NodeDescription {
         let mut lowered = self.clone();
         if level < Level::SEVENTH {
+            lowered.limits_sources = false;
             lowered.routed_subnets.clear();
             lowered.limitations.clear();
         }
@@ -166,6 +168,7 @@ impl ServiceSpec {
             endpoint_mode: _,
             scale,
             local_traffic,
+            allowed_sources,
             run,
             depends_on,
             docker_settings,
@@ -175,7 +178,7 @@ impl ServiceSpec {
             image_policy,
             author,
         } = self;
-        if template.container.level() == Level::SEVENTH {
+        if !allowed_sources.is_empty() || template.container.level() == Level::SEVENTH {
             return Level::SEVENTH;
         }
         if canary.is_some() {

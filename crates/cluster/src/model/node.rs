@@ -166,6 +166,9 @@ pub struct NodeDescription {
     /// True if the agent can give containers the files of their project. (Since feature level 6.)
     #[serde(skip_serializing_if = "is_default")]
     pub has_project_files: bool,
+    /// True if the agent can limit published ports to source addresses. (Since feature level 7.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub limits_sources: bool,
     /// Subnets that the machine routes elsewhere than to containers. New networks avoid them. (Since feature level 7.)
     #[serde(skip_serializing_if = "is_default")]
     pub routed_subnets: Vec<super::Subnet>,

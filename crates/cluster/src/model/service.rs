@@ -2,6 +2,7 @@
 
 use super::{
     access::Author,
+    allowed_sources::AllowedSources,
     canary::Canary,
     dependency::Dependency,
     image_updates::{ImageHistory, ImagePolicy},
@@ -89,6 +90,10 @@ pub struct ServiceSpec {
     /// accepted the connection, if that node has a task of the service.
     #[serde(skip_serializing_if = "is_default")]
     pub local_traffic: bool,
+    /// Addresses that may connect to its published ports. They are not in the template, so that a change replaces no task and a
+    /// rollback does not remove them. (Since feature level 7.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub allowed_sources: AllowedSources,
     /// Set if the service is a run.
     #[serde(skip_serializing_if = "is_default")]
     pub run: Option<Run>,
@@ -364,6 +369,9 @@ pub struct TemplateVersion {
     /// Writer of these settings; `None` for an admin, and for templates from below feature level 6.
     #[serde(default, skip_serializing_if = "is_default")]
     pub author: Option<Author>,
+    /// Rules of the published ports when this version was last the current one. (Since feature level 7.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub allowed_sources: AllowedSources,
     /// Creation time.
     pub created: Timestamp,
 }

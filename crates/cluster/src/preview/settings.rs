@@ -1,7 +1,9 @@
 //! Converts a service's spec to settings with the names and formats of a Compose file, so that two specs can be
 //! compared and their differences shown.
 
-use crate::model::{Condition, Dependency, FileUse, Mode, MountKind, Port, PortMode, Protocol, ServiceSpec};
+use crate::model::{
+    Condition, Dependency, FileUse, Mode, MountKind, Port, PortMode, Protocol, ServiceSpec, SourceRule,
+};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
@@ -110,6 +112,7 @@ const CUSTOM_FORMATS: &[&str] = &[
     "/posted",
     "/scale",
     "/depends_on",
+    "/allowed_sources",
     "/template/restarted",
     "/template/placement/constraints",
     "/template/placement/preferences",
@@ -146,6 +149,7 @@ pub(super) fn collect_settings(stack: &str, spec: &ServiceSpec) -> Settings {
     let placement = &template.placement;
     let mut list = |name: &str, values: Vec<String>| settings.insert(name.to_owned(), Setting::List(values));
     list("ports", container.ports.iter().map(format_port).collect());
+    list("x-wharf-allow", spec.allowed_sources.rules().iter().flat_map(format_sources).collect());
     list(
         "volumes",
         mounts.as_array().into_iter().flatten().map(|mount| short_name(&format_value(mount))).collect(),
@@ -358,6 +362,17 @@ fn format_port(port: &Port) -> String {
     text.push_str(if port.protocol == Protocol::Udp { "/udp" } else { "" });
     text.push_str(if port.mode == PortMode::Host { " (mode host)" } else { "" });
     text
+}
+
+/// Returns an item for each source of a rule.
+fn format_sources(rule: &SourceRule) -> Vec<String> {
+    let ports = if rule.targets == SourceRule::ALL_PORTS {
+        String::new()
+    } else {
+        format!(" for port {}", rule.targets)
+    };
+    let sources = rule.sources.iter().map(|source| format!("{source}{ports}"));
+    sources.chain(rule.sources.is_empty().then(|| format!("nobody{ports}"))).collect()
 }
 
 fn format_condition(dependency: Dependency) -> String {

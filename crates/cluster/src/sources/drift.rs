@@ -38,6 +38,9 @@ pub(super) fn list_changed_settings(service: &Service, applied: &ServiceSpec) ->
     current.template.restarted = applied.template.restarted;
     if service.rollout.as_ref().is_some_and(Rollout::is_automatic_rollback) {
         current.template.clone_from(&applied.template);
+        if applied.allowed_sources.is_empty() {
+            current.allowed_sources.clone_from(&applied.allowed_sources);
+        }
     }
     if current.active_scale().is_some() && applied.scale.is_some() {
         current.mode = applied.mode;

@@ -303,6 +303,7 @@ fn restore_template(state: &State, service: &Service, to: u64) -> EventsResult {
         ))
     })?;
     let mut spec = ServiceSpec { template: (*template.spec).clone(), ..(*service.spec).clone() };
+    spec.allowed_sources.clone_from(service.find_allowed_sources(to));
     // The labels of the template and of the service together declare the routes, and nobody has checked this pair.
     let has_routes = spec.template.container.labels.keys().any(|label| is_route_label(label));
     if has_routes && (template.author.is_some() || spec.author.is_some()) {

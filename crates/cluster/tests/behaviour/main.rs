@@ -9,6 +9,7 @@
 
 mod access;
 mod affinities;
+mod allowed_sources;
 mod audit;
 mod backup_safety;
 mod canaries;

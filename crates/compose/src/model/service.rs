@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use wharf_cluster::model::{Condition, ContainerSpec, Dependency, ImagePolicy, LogDriver, PullPolicy};
+use wharf_cluster::model::{
+    AllowedSources, Condition, ContainerSpec, Dependency, ImagePolicy, LogDriver, PullPolicy,
+};
 
 use super::{Build, Deploy, FileUse, Healthcheck, Mount, NetworkMode, Port, Tmpfs};
 
@@ -59,6 +61,8 @@ pub struct Service {
     pub volumes: Vec<Mount>,
     /// Nodes forward connections to tasks on the same node, if there are any (`x-wharf-traffic: local`).
     pub local_traffic: bool,
+    /// Addresses that may connect to the published ports (`x-wharf-allow`).
+    pub allowed_sources: AllowedSources,
     /// Which new images the service gets, and when (`x-wharf-update`).
     pub image_policy: Option<ImagePolicy>,
 }

@@ -6,8 +6,9 @@ use wharf_cluster::model::{ContainerSpec, FileKind, PullPolicy};
 
 use super::field::{Field, Object};
 use super::{
-    Declarations, build, command, csi, dependencies, deploy, environment, health, image_policy, isolation,
-    kernel_settings, labels, limits, logging, mounts, names, networks, ports, stored_files,
+    Declarations, allowed_sources, build, command, csi, dependencies, deploy, environment, health,
+    image_policy, isolation, kernel_settings, labels, limits, logging, mounts, names, networks, ports,
+    stored_files,
 };
 use crate::interpolate::Variables;
 use crate::model::{NetworkMode, Port, Service};
@@ -102,6 +103,8 @@ pub(super) fn parse_service(
     let logging = object.parse("logging", report, logging::parse_logging);
     names::parse_names(get_effective_field, &network, &mut container, report);
     let ports = get_effective_field("ports").map(|field| parse_published_ports(&field, &network, report));
+    let ports = ports.unwrap_or_default();
+    let allowed_sources = allowed_sources::parse_allowed_sources(&object, &network, &ports, report);
     parse_process(&object, &mut container, report);
     container.csi_driver =
         get_field("x-wharf-csi").and_then(|field| csi::parse_driver(&field, &container, report));
@@ -120,7 +123,8 @@ pub(super) fn parse_service(
         image_policy,
         network,
         platform: object.parse("platform", report, parse_platform),
-        ports: ports.unwrap_or_default(),
+        ports,
+        allowed_sources,
         pull_policy: object.parse("pull_policy", report, parse_pull_policy),
         seccomp_path,
         secrets,

@@ -55,6 +55,7 @@ impl Print for Service {
             .with("user", &container.user)
             .with_set("volumes", &self.volumes)
             .with("working_dir", &container.working_dir)
+            .with("x-wharf-allow", &self.allowed_sources)
             .with("x-wharf-csi", &container.csi_driver)
             .with_text("x-wharf-traffic", self.local_traffic.then_some("local"))
             .with("x-wharf-update", &self.image_policy)

@@ -295,6 +295,7 @@ const SERVICE_KEYS: &[Key] = &[
     key("volumes", List(&MOUNT), Targets),
     key("volumes_from", Value, Unique),
     key("working_dir", Value, Replace),
+    key("x-wharf-allow", Value, Replace),
     key("x-wharf-csi", Object(&CSI_DRIVER), Replace),
     key("x-wharf-route", Value, Replace),
     key("x-wharf-traffic", Value, Replace),

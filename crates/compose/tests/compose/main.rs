@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
+mod allowed_sources;
 mod backups;
 mod canary;
 mod common;

@@ -27,6 +27,10 @@ const MEANINGS: &[(&str, &str)] = &[
         "x-wharf-traffic",
         "With `local`, a node forwards a published port only to its own tasks, if it has any.",
     ),
+    (
+        "x-wharf-allow",
+        "Addresses and ranges that may connect to the published ports, as a list or by the container's port.",
+    ),
     ("x-wharf-affinity", "Rules about the nodes of other services."),
     ("x-wharf-affinity[].far", "The node has no task of this service: `db`, or `STACK/db`."),
     ("x-wharf-affinity[].near", "The node has a task of this service."),

@@ -203,10 +203,13 @@ pub(super) fn render_changes(plan: &PlanStackResponse) -> Markup {
                     @if matches!(&*change.action, "update" | "scale") {
                         ul .differences { @for difference in &change.differences { li { (difference.replace(" -> ", " → ")) } } }
                     }
-                    @for note in plan.notes.iter().filter(|note| note.service == change.service) { small { "Note: " (note.text) } }
+                    @for note in plan.notes.iter().filter(|note| note.service == change.service && !note.is_warning) { small { "Note: " (note.text) } }
                 }
             }
             @for object in &plan.objects { li { (render_state(judge(&object.action), &object.action)) " " (object.kind) " " strong { (object.name) } } }
+        }
+        @for warning in plan.notes.iter().filter(|note| note.is_warning) {
+            div .card .problem .warning { p { strong { "Warning on " (warning.service) } } p .reason { (warning.text) } }
         }
         @for failure in &plan.unplaced {
             @let tasks = if failure.tasks == 0 { "any task".to_owned() } else { count(failure.tasks, "task") };

@@ -125,6 +125,12 @@ pub(super) fn apply_changes(
         set_networks(container, requested_networks(after), context.references)?;
     }
     let mut warnings = change_template(template, &before.task_template, task, context)?;
+    if before.endpoint_spec != after.endpoint_spec && !spec.allowed_sources.is_empty() {
+        warnings.push(
+            "x-wharf-allow of this service still applies: its ports are closed to all other addresses"
+                .to_owned(),
+        );
+    }
     let priority = after.labels.get(model::PRIORITY_LABEL);
     if before.labels.get(model::PRIORITY_LABEL) != priority {
         let parsed = priority.map(|text| model::parse_priority(text)).transpose();

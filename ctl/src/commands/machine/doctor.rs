@@ -120,6 +120,11 @@ impl Report {
                 .add(vec![Finding::problem("the test of the network has failed", &failure.message)], None)?,
         }
 
+        for line in super::open_ports::describe_open_ports(client).await? {
+            print_line(&line)?;
+            self.lines.push(line);
+        }
+
         // Users may keep anything in labels.
         let mut nodes = members.nodes.clone();
         for node in &mut nodes {

@@ -118,7 +118,7 @@ fn format_plan(stack: &str, plan: &PlanStackResponse) -> String {
     }
     // Notes with the same text are shown once, for all their services.
     let mut notes: Vec<(&str, Vec<&str>)> = Vec::new();
-    for note in &plan.notes {
+    for note in plan.notes.iter().filter(|note| !note.is_warning) {
         match notes.iter_mut().find(|(text, _)| *text == note.text) {
             Some((_, services)) => services.push(&note.service),
             None => notes.push((&note.text, vec![&note.service])),
@@ -126,6 +126,9 @@ fn format_plan(stack: &str, plan: &PlanStackResponse) -> String {
     }
     for (note, services) in notes {
         let _ = writeln!(text, "Note on {}: {}", services.join(", "), sanitize(note));
+    }
+    for warning in plan.notes.iter().filter(|note| note.is_warning) {
+        let _ = writeln!(text, "Warning on {}: {}", warning.service, sanitize(&warning.text));
     }
     if !has_changes(plan) {
         text.push_str("Nothing changes.\n");
@@ -232,6 +235,7 @@ mod tests {
             notes: vec![PlannedNote {
                 service: "shop/api".to_owned(),
                 text: "each task stops before its successor starts".to_owned(),
+                is_warning: false,
             }],
             objects: vec![object("network", "update"), object("volume", "create")],
         };

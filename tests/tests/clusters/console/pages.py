@@ -109,10 +109,14 @@ def deploy(console):
     form = {"file": f"name: huge\nservices: {{a: {{image: busybox:1}}}}\nsecrets: {{{secrets}}}", "variables": variables}
     answer = console.window.request.post(console.base + "check", form=form, headers={"Origin": "/".join(console.base.split("/")[:3])})
     assert "too large" in answer.text(), answer.text()[:500]
+    page.fill("#file", "name: shop\nservices:\n  db:\n    image: busybox:1\n    ports: ['5432:5432']\n")
+    console.press("Show the plan")
+    expect(page.locator("#plan .warning")).to_contain_text("the usual port of PostgreSQL")
     plan_shop(console, "missing")
     console.shows("#findings", re.compile("error: service web.*busybox:missing"))
     plan_shop(console, 1)
     expect(page.locator("#plan tr", has_text="shop/db.1")).to_contain_text("a1")
+    expect(page.locator("#plan")).to_contain_text("port 8080/tcp (to 80) of every node is open to everybody")
     console.inspect("deploy")
     console.follow("Apply this plan", "button")
     expect(page.locator("#tasks .state.good")).to_have_count(3)

@@ -13,12 +13,13 @@ use wharf_cluster::{
     expand::{self, TaskContext},
     ids::{NodeId, TaskId},
     model::{
-        Connections, ContainerSpec, CsiRole, DesiredState, FileKind, RestartCondition, RestartPolicy,
-        Service, ServiceName, Slot, Task, TaskTemplate,
+        AllowedSources, Connections, ContainerSpec, CsiRole, DesiredState, FileKind, PortMode,
+        RestartCondition, RestartPolicy, Service, ServiceName, Slot, Task, TaskTemplate,
     },
     planted_bugs::{self, Bug},
     state::State,
 };
+use wharf_proto::convert::encode_allowed_sources;
 use wharf_proto::v1::{
     AssignedFile, AssignedTask, AssignmentDifference, AssignmentFull, Generation, TaskMove, TaskOrigin,
 };
@@ -44,6 +45,7 @@ struct SentTask {
     service: Option<ServiceName>,
     /// Number of the task's move.
     moving: Option<u64>,
+    allowed_sources: AllowedSources,
 }
 
 impl SentTask {
@@ -55,6 +57,7 @@ impl SentTask {
             connections: task.connections.clone(),
             service,
             moving,
+            allowed_sources: find_host_limits(state, task).cloned().unwrap_or_default(),
         }
     }
 }
@@ -171,6 +174,15 @@ impl Assignment {
             .flat_map(|volume| state.services_of_csi_driver(&volume.spec.driver, CsiRole::Node));
         // The tasks whose namespaces this one shares are sent under the name `hosts`.
         let namespace_owners = task.allocation.iter().flat_map(|allocation| &allocation.namespace_owners);
+        let allowed_sources = find_host_limits(state, task);
+        let mut message = wharf_proto::v1::ContainerSpec::from(&*container);
+        let mut limited_ports = Vec::new();
+        if allowed_sources.is_some() {
+            let ports = container.ports.iter();
+            let (host, ingress): (Vec<_>, Vec<_>) = ports.partition(|port| port.mode == PortMode::Host);
+            [limited_ports, message.ports] =
+                [host, ingress].map(|ports| ports.into_iter().map(Into::into).collect());
+        }
         Some(AssignedTask {
             id: id.to_string(),
             name: state.task_name(task),
@@ -184,7 +196,9 @@ impl Assignment {
             },
             desired: desired.to_string(),
             template_version: task.template_version,
-            container: Some((&*container).into()),
+            container: Some(message),
+            limited_ports,
+            allowed_sources: allowed_sources.map(encode_allowed_sources).unwrap_or_default(),
             resources: Some((&template.resources).into()),
             volumes: volumes.collect(),
             depends_on: service
@@ -227,6 +241,12 @@ impl Assignment {
             },
         })
     }
+}
+
+/// Returns the rules for the ports that a task publishes on its own node, if it has such ports and they are limited.
+fn find_host_limits<'a>(state: &'a State, task: &Task) -> Option<&'a AllowedSources> {
+    let allowed = state.service(task.service)?.find_allowed_sources(task.template_version);
+    allowed.limits_host_ports(&state.template_of(task)?.container).then_some(allowed)
 }
 
 /// Returns whether a task may reach the metadata service of its machine's cloud, which has the machine's credentials. A

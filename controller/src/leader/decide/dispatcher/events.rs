@@ -5,7 +5,12 @@ use super::{
     DispatcherState, EndReason, JOIN_TIMEOUT, draining::DrainingTasks, list_controller_addresses,
     networks::NetworkIndex, node_tasks::NodeTasks,
 };
-use wharf_cluster::{event::Event, ids::NodeId, model::NodeState, state::State};
+use wharf_cluster::{
+    event::Event,
+    ids::{NodeId, ServiceId},
+    model::{NodeState, PortMode},
+    state::State,
+};
 
 impl DispatcherState {
     /// Processes an applied event.
@@ -39,14 +44,10 @@ impl DispatcherState {
             Event::NodeStateChanged { node, state: to, .. } if *to != NodeState::Ready => {
                 self.observe_node_state(*node, *to);
             }
-            // The assignment contains the name.
-            Event::ServiceRenamed { id, .. } => {
-                for task in state.tasks_of(*id) {
-                    let Some(node) = task.node else { continue };
-                    self.update_outbox(node, |outbox| {
-                        outbox.changed_tasks.insert(task.id);
-                    });
-                }
+            // The assignment contains the name, and the allowed sources of the ports on a task's own node.
+            Event::ServiceRenamed { id, .. } => self.mark_tasks_changed(state, *id),
+            Event::ServiceUpdated { id, rollout, .. } if may_change_limits(state, *id, rollout.is_some()) => {
+                self.mark_tasks_changed(state, *id);
             }
             Event::VolumeRemoving { name } => {
                 let nodes = state.volume(name).map(|volume| volume.nodes.clone()).unwrap_or_default();
@@ -68,6 +69,15 @@ impl DispatcherState {
                 self.update_controllers(state);
             }
             _ => {}
+        }
+    }
+
+    fn mark_tasks_changed(&mut self, state: &State, service: ServiceId) {
+        for task in state.tasks_of(service) {
+            let Some(node) = task.node else { continue };
+            self.update_outbox(node, |outbox| {
+                outbox.changed_tasks.insert(task.id);
+            });
         }
     }
 
@@ -106,4 +116,13 @@ impl DispatcherState {
             self.update_all_outboxes(|outbox| outbox.controller_addresses = true);
         }
     }
+}
+
+/// Returns whether an update of a service may change the allowed sources of ports on its tasks' own nodes.
+fn may_change_limits(state: &State, id: ServiceId, has_new_template: bool) -> bool {
+    let templates = || state.service(id).into_iter().flat_map(|service| service.templates.values());
+    let mut ports = templates().flat_map(|template| &template.spec.container.ports);
+    // Only an update that keeps the template leaves no trace of removed rules.
+    ports.any(|port| port.mode == PortMode::Host)
+        && (!has_new_template || templates().any(|template| !template.allowed_sources.is_empty()))
 }

@@ -14,6 +14,7 @@ use wharf_cluster::{
     model::{self, EndpointMode, INGRESS_NETWORK, Network, NetworkDriver, PortMode, Subnet},
     state::State,
 };
+use wharf_proto::convert::encode_allowed_sources;
 use wharf_proto::v1::{
     IngressPort, NetworkNews, NetworkPeer, NetworkSpec, NodeNetwork, PeerChanges, Port, RelayPartners,
     ServiceEndpoint, ServiceNetwork, TaskEndpoint,
@@ -303,13 +304,18 @@ impl NetworkUpdates {
             let Port { target, published, protocol, .. } = port.into();
             Some(IngressPort { published: published?, target, protocol })
         });
+        let (ports, allowed_sources) = (ports.collect(), &service.spec.allowed_sources);
+        let (ports, limited_ports) =
+            if allowed_sources.is_empty() { (ports, Vec::new()) } else { (Vec::new(), ports) };
         Some(ServiceEndpoint {
             id: id.to_string(),
             stack: find_naming_stack(&service.name),
             name: local_name(&service.name.service).to_owned(),
             dnsrr: service.spec.endpoint_mode == EndpointMode::Dnsrr,
             networks,
-            ports: ports.collect(),
+            ports,
+            limited_ports,
+            allowed_sources: encode_allowed_sources(allowed_sources),
             local: service.spec.local_traffic,
         })
     }

@@ -6,8 +6,8 @@ use crate::{
     ids::{ServiceId, Timestamp},
     level::Level,
     model::{
-        Author, Execution, ExecutionState, KEPT_EXECUTIONS, KEPT_PARAMETER_RUNS, Rollout, RolloutState,
-        Service, ServiceName, ServiceSpec, Stack, TemplateVersion, VolumeSpec,
+        AllowedSources, Author, Execution, ExecutionState, KEPT_EXECUTIONS, KEPT_PARAMETER_RUNS, Rollout,
+        RolloutState, Service, ServiceName, ServiceSpec, Stack, TemplateVersion, VolumeSpec,
     },
     orchestrator::ReconcileQueue,
     state::{
@@ -232,8 +232,12 @@ fn find_template_author(
 }
 
 fn new_service(id: ServiceId, name: ServiceName, spec: &Arc<ServiceSpec>, now: Timestamp) -> Service {
-    let template =
-        TemplateVersion { spec: Arc::new(spec.template.clone()), author: spec.author.clone(), created: now };
+    let template = TemplateVersion {
+        spec: Arc::new(spec.template.clone()),
+        author: spec.author.clone(),
+        allowed_sources: spec.allowed_sources.clone(),
+        created: now,
+    };
     Service {
         id,
         name,
@@ -337,15 +341,14 @@ fn update_service(
             canary_versions: Vec::new(),
         });
     }
-    service
-        .templates
-        .entry(template_version)
-        .or_insert_with(|| TemplateVersion {
-            spec: Arc::new(spec.template.clone()),
-            author: None,
-            created: now,
-        })
-        .author = author;
+    let template = service.templates.entry(template_version).or_insert_with(|| TemplateVersion {
+        spec: Arc::new(spec.template.clone()),
+        author: None,
+        allowed_sources: AllowedSources::default(),
+        created: now,
+    });
+    template.author = author;
+    template.allowed_sources.clone_from(&spec.allowed_sources);
     let oldest_kept = service.templates.keys().rev().nth(TEMPLATES_KEPT - 1).copied().unwrap_or(0);
     let previous_version = service.rollout.as_ref().map_or(template_version, |rollout| rollout.from);
     service.template_version = template_version;

@@ -7,7 +7,7 @@ use crate::{
     event::Event,
     ids::ServiceId,
     level::Level,
-    model::{AuditEntry, ContainerSpec, FileKind, Service, ServiceName, StackSpec},
+    model::{AuditEntry, ContainerSpec, FileKind, Service, ServiceName, ServiceSpec, StackSpec},
     state::{
         Rejection, State, files,
         handler::{Handler, Rules},
@@ -74,6 +74,7 @@ pub(crate) fn apply(spec: &StackSpec, expected_version: Option<u64>) -> Handler<
                     next_id += 1;
                 }
                 Some(service) => {
+                    check_new_limits(state, service, wanted)?;
                     events.extend(services::update(service, wanted)?);
                     networks.add_service(service.id, &name, wanted)?;
                 }
@@ -122,6 +123,25 @@ fn check_ports(state: &State, spec: &StackSpec) -> Result<(), Rejection> {
     // The stack's declared services get the new spec or are removed, so their present ports do not matter.
     let keeps_ports = |other: &Service| *other.name.stack != *spec.name || other.is_run();
     ports::check_conflicts(state, wanted.iter().map(|(name, container)| (name, *container)), keeps_ports)
+}
+
+/// Rejects a limit for ports that an old agent has published already, because that agent would keep them open.
+fn check_new_limits(state: &State, service: &Service, wanted: &ServiceSpec) -> Result<(), Rejection> {
+    let allowed = &wanted.allowed_sources;
+    if allowed.is_empty() || *allowed == service.spec.allowed_sources {
+        return Ok(());
+    }
+    let tasks = state.tasks_of(service.id).filter(|task| !task.is_final());
+    let limited = tasks.filter(|task| {
+        state.template_of(task).is_some_and(|template| allowed.limits_host_ports(&template.container))
+    });
+    match limited.filter_map(|task| state.node(task.node?)).find(|node| !node.description.limits_sources) {
+        None => Ok(()),
+        Some(node) => Err(Rejection::Precondition(format!(
+            "service {} has a task on {}, whose agent is too old for x-wharf-allow: run wharf upgrade, or drain that node",
+            service.name, node.name
+        ))),
+    }
 }
 
 /// Removes a stack with its services, networks, secrets and configs. Its volumes stay.

@@ -100,6 +100,7 @@ fn node_commands() -> Vec<Command> {
         translated_address: String::new(),
         unreached_nodes: Vec::new(),
         has_project_files: false,
+        limits_sources: false,
         routed_subnets: Vec::new(),
         limitations: BTreeMap::new(),
     };

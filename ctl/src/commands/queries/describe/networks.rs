@@ -32,6 +32,15 @@ pub(super) fn add_service_addresses(service: &Service, networks: &[Network], tex
         }
     }
     add_ports(container, text);
+    for rule in service.spec.iter().flat_map(|spec| &spec.allowed_sources) {
+        let sources = if rule.sources.is_empty() { "nobody".to_owned() } else { rule.sources.join(", ") };
+        let ports = match (rule.first_target, rule.last_target) {
+            (1, 65_535) => "all ports".to_owned(),
+            (first, last) if first == last => format!("port {first}"),
+            (first, last) => format!("ports {first}-{last}"),
+        };
+        add_line(text, "Allowed", &format!("{sources} for {ports}"));
+    }
 }
 
 fn add_ports(container: &ContainerSpec, text: &mut String) {

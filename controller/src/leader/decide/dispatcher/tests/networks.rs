@@ -291,6 +291,37 @@ fn ingress_ports_are_sent_to_all_nodes() {
 }
 
 #[test]
+fn limited_ports_are_only_in_fields_that_old_agents_ignore() {
+    use wharf_cluster::model::{AllowedSources, SourceRule};
+    let (mut cluster, nodes) = start_cluster(1);
+    let description =
+        wharf_cluster::model::NodeDescription::clone(&cluster.state.node(nodes[0]).unwrap().description);
+    let description = wharf_cluster::model::NodeDescription { limits_sources: true, ..description };
+    cluster.execute(Command::DescribeNode { node: nodes[0], description });
+    let rule = SourceRule { targets: SourceRule::ALL_PORTS, sources: ["10.0.0.0/8".parse().unwrap()].into() };
+    let mut web = ServiceSpec::clone(&cluster.state.services().next().unwrap().spec);
+    web.allowed_sources = AllowedSources::new(vec![rule]).unwrap();
+    let port = |published, mode| Port { target: 80, published: Some(published), mode, ..Port::default() };
+    web.template.container.ports = vec![port(8080, PortMode::Ingress), port(8081, PortMode::Host)];
+    let spec = StackSpec {
+        name: "shop".to_owned(),
+        services: [("web".to_owned(), web)].into(),
+        networks: [("shop_back".to_owned(), NetworkSpec::default())].into(),
+        ..StackSpec::default()
+    };
+    cluster.execute(Command::ApplyStack { spec, expected_version: None });
+    cluster.place(nodes[0]);
+    let messages = cluster.take_messages(nodes[0]);
+    let service = &find_network_update(&messages).unwrap().services[0];
+    assert_eq!((service.ports.len(), service.limited_ports[0].published), (0, 8080));
+    let Some(Message::Difference(difference)) = messages.last() else { panic!("{messages:?}") };
+    let task = &difference.tasks[0];
+    let list_numbers = |ports: &[v1::Port]| Vec::from_iter(ports.iter().filter_map(|port| port.published));
+    assert_eq!(list_numbers(&task.container.as_ref().unwrap().ports), [8080]);
+    assert_eq!(list_numbers(&task.limited_ports), [8081]);
+}
+
+#[test]
 fn ingress_networks_include_the_addresses_of_each_node() {
     let (mut cluster, nodes) = TestCluster::new(2);
     cluster.execute(Command::RaiseLevel { to: Level::THIRD });

@@ -1,0 +1,153 @@
+//! Tells users which published ports are open, and to whom.
+
+use crate::{
+    keywords::Keyword,
+    model::{AddressRange, AllowedSources, Port, PortMode, PortRange, Protocol, ServiceName, ServiceSpec},
+};
+use std::{fmt, net::IpAddr};
+
+/// Default TCP ports of databases and caches. Many of them accept clients without a password.
+const DATABASES: [(u16, &str); 16] = [
+    (1433, "SQL Server"),
+    (1521, "Oracle Database"),
+    (2379, "etcd"),
+    (3306, "MySQL"),
+    (5432, "PostgreSQL"),
+    (5984, "CouchDB"),
+    (6379, "Redis"),
+    (6432, "PgBouncer"),
+    (7687, "Neo4j"),
+    (8086, "InfluxDB"),
+    (9042, "Cassandra"),
+    (9200, "Elasticsearch"),
+    (11211, "Memcached"),
+    (26257, "CockroachDB"),
+    (27017, "MongoDB"),
+    (28015, "RethinkDB"),
+];
+
+/// Published port, or consecutive ports with the same settings.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Exposure {
+    /// Ports of the container.
+    targets: PortRange,
+    /// Ports of the node; `None` if a free port is chosen later.
+    published: Option<PortRange>,
+    protocol: Protocol,
+    mode: PortMode,
+    /// Address of the node; `None` for all.
+    address: Option<IpAddr>,
+    /// Addresses that may connect; `None` for all.
+    limit: Option<Vec<AddressRange>>,
+}
+
+impl Exposure {
+    fn new(port: &Port, allowed: &AllowedSources) -> Self {
+        let address = port.host_ip.as_deref().and_then(|address| address.parse::<IpAddr>().ok());
+        Exposure {
+            targets: port.target.into(),
+            published: port.published.map(PortRange::from),
+            protocol: port.protocol,
+            mode: port.mode,
+            address: address.filter(|address| port.mode == PortMode::Host && !address.is_unspecified()),
+            limit: allowed.find_limit(port.target),
+        }
+    }
+
+    fn is_local(&self) -> bool {
+        self.address.is_some_and(|address| address.is_loopback())
+    }
+
+    /// Returns whether all IPv4 or all IPv6 addresses may connect.
+    fn is_public(&self) -> bool {
+        let has_all = |ranges: &Vec<AddressRange>| ranges.iter().any(|range| range.prefix_length() == 0);
+        !self.is_local() && self.limit.as_ref().is_none_or(has_all)
+    }
+
+    /// Appends the port that follows these ports. Returns false for any other port.
+    fn append(&mut self, next: &Exposure) -> bool {
+        let follows = |own: PortRange, next: PortRange| own.last.checked_add(1) == Some(next.first);
+        let is_next = follows(self.targets, next.targets)
+            && match (self.published, next.published) {
+                (Some(own), Some(next)) => follows(own, next),
+                (own, next) => own == next,
+            }
+            && *self == Exposure { targets: self.targets, published: self.published, ..next.clone() };
+        if is_next {
+            self.targets.last = next.targets.last;
+            self.published =
+                self.published.zip(next.published).map(|(own, next)| PortRange { last: next.last, ..own });
+        }
+        is_next
+    }
+
+    /// Returns a warning with its remedies, if everybody can connect to the usual port of a database.
+    #[must_use]
+    pub fn write_warning(&self, service: &ServiceName) -> Option<String> {
+        let database = DATABASES.iter().find(|(port, _)| self.targets.numbers().contains(port));
+        let (port, database) = database.filter(|_| self.is_public() && self.protocol == Protocol::Tcp)?;
+        Some(format!(
+            "{self}, whatever ufw denies, and {port} is the usual port of {database}. Other services need no published port: remove \
+             it from ports, and connect with wharf port-forward {service} {port}. Or name the clients: x-wharf-allow: [ADDRESS]"
+        ))
+    }
+}
+
+impl fmt::Display for Exposure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (targets, protocol) = (self.targets, self.protocol.keyword());
+        match self.published {
+            Some(published) if published == targets => write!(f, "port {targets}/{protocol}")?,
+            Some(published) => write!(f, "port {published}/{protocol} (to {targets})")?,
+            None => write!(f, "a free port (to {targets}/{protocol})")?,
+        }
+        if let Some(address) = self.address {
+            write!(f, " at {address}")?;
+        }
+        let nodes = if self.mode == PortMode::Ingress { "every node" } else { "each task's node" };
+        write!(f, " of {nodes} is open to ")?;
+        match &self.limit {
+            None if !self.is_local() => f.write_str("everybody"),
+            Some(ranges) if !ranges.is_empty() && !self.is_local() => {
+                let ranges = Vec::from_iter(ranges.iter().map(AddressRange::to_string)).join(", ");
+                if self.is_public() { write!(f, "everybody ({ranges})") } else { f.write_str(&ranges) }
+            }
+            _ => f.write_str("that node only"),
+        }
+    }
+}
+
+fn merge_consecutive(ports: impl Iterator<Item = Exposure>) -> Vec<Exposure> {
+    let mut merged: Vec<Exposure> = Vec::new();
+    for port in ports {
+        if !merged.last_mut().is_some_and(|last| last.append(&port)) {
+            merged.push(port);
+        }
+    }
+    merged
+}
+
+/// Returns the published ports of a service.
+#[must_use]
+pub fn list_exposures(ports: &[Port], allowed: &AllowedSources) -> Vec<Exposure> {
+    merge_consecutive(ports.iter().map(|port| Exposure::new(port, allowed)))
+}
+
+/// Returns the ports that a change opens to everybody. `before` is `None` for a new service.
+#[must_use]
+pub fn list_opened_ports(before: Option<&ServiceSpec>, after: &ServiceSpec) -> Vec<Exposure> {
+    let list_public = |spec: &ServiceSpec| -> Vec<Exposure> {
+        let ports = spec.template.container.ports.iter();
+        ports.map(|port| Exposure::new(port, &spec.allowed_sources)).filter(Exposure::is_public).collect()
+    };
+    let known = before.map(list_public).unwrap_or_default();
+    let is_new = |new: &Exposure| {
+        // A service keeps the number that the cluster has chosen for a port.
+        !known.iter().any(|old| {
+            (old.targets, old.protocol, old.mode, old.address)
+                == (new.targets, new.protocol, new.mode, new.address)
+                && (new.published.is_none() || new.published == old.published)
+        })
+    };
+    merge_consecutive(list_public(after).into_iter().filter(is_new))
+}

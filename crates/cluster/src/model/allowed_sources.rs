@@ -1,0 +1,191 @@
+//! Limits of a service's published ports to source addresses: the key `x-wharf-allow`.
+
+use super::{ContainerSpec, PortMode, PortRange, Service};
+use crate::error::InvalidValue;
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::BTreeSet,
+    fmt,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    str::FromStr,
+};
+
+/// Largest number of address ranges in all rules of a service, and of its rules.
+const MAX_RANGES: usize = 128;
+
+/// IPv4 or IPv6 addresses with a common prefix. A range sorts before the ranges that it contains.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct AddressRange {
+    first: IpAddr,
+    prefix_length: u8,
+}
+
+impl AddressRange {
+    /// All IPv4 addresses, and all IPv6 addresses.
+    pub const EVERYBODY: [AddressRange; 2] = [
+        AddressRange { first: IpAddr::V4(Ipv4Addr::UNSPECIFIED), prefix_length: 0 },
+        AddressRange { first: IpAddr::V6(Ipv6Addr::UNSPECIFIED), prefix_length: 0 },
+    ];
+
+    /// Returns the first address.
+    #[must_use]
+    pub fn first(self) -> IpAddr {
+        self.first
+    }
+
+    /// Returns the number of bits that all addresses have in common.
+    #[must_use]
+    pub fn prefix_length(self) -> u8 {
+        self.prefix_length
+    }
+
+    /// Returns whether an address is in the range.
+    #[must_use]
+    pub fn contains(self, address: IpAddr) -> bool {
+        clear_host_bits(address, self.prefix_length) == self.first
+    }
+}
+
+fn count_bits(address: IpAddr) -> u8 {
+    if address.is_ipv4() { 32 } else { 128 }
+}
+
+fn clear_host_bits(address: IpAddr, prefix_length: u8) -> IpAddr {
+    let prefix_length = u32::from(prefix_length);
+    match address {
+        IpAddr::V4(address) => {
+            Ipv4Addr::from_bits(address.to_bits() & !u32::MAX.checked_shr(prefix_length).unwrap_or(0)).into()
+        }
+        IpAddr::V6(address) => {
+            Ipv6Addr::from_bits(address.to_bits() & !u128::MAX.checked_shr(prefix_length).unwrap_or(0)).into()
+        }
+    }
+}
+
+impl FromStr for AddressRange {
+    type Err = InvalidValue;
+
+    fn from_str(text: &str) -> Result<Self, InvalidValue> {
+        let invalid = || {
+            InvalidValue(format!(
+                "{text:?} is not an address or a range: write 203.0.113.7, 10.0.0.0/8 or 2001:db8::/32"
+            ))
+        };
+        let (address, length) =
+            text.split_once('/').map_or((text, None), |(left, right)| (left, Some(right)));
+        let address: IpAddr = address.parse().map_err(|_| invalid())?;
+        let prefix_length = length.map_or(Some(count_bits(address)), |length| length.parse().ok());
+        let prefix_length =
+            prefix_length.filter(|length| *length <= count_bits(address)).ok_or_else(invalid)?;
+        if address.to_canonical() != address {
+            return Err(InvalidValue(format!("{text} matches no client: write its IPv4 address instead")));
+        }
+        let range = AddressRange { first: clear_host_bits(address, prefix_length), prefix_length };
+        // Rounding down would turn a mistyped `203.0.113.7/2` into a quarter of the internet.
+        if range.first != address {
+            return Err(InvalidValue(format!(
+                "{text} is not the beginning of its range: write {range}, or {address} for one address"
+            )));
+        }
+        Ok(range)
+    }
+}
+
+impl fmt::Display for AddressRange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.prefix_length == count_bits(self.first) {
+            return self.first.fmt(f);
+        }
+        write!(f, "{}/{}", self.first, self.prefix_length)
+    }
+}
+
+impl TryFrom<String> for AddressRange {
+    type Error = InvalidValue;
+
+    fn try_from(text: String) -> Result<Self, InvalidValue> {
+        text.parse()
+    }
+}
+
+impl From<AddressRange> for String {
+    fn from(range: AddressRange) -> Self {
+        range.to_string()
+    }
+}
+
+/// Addresses that may connect to some published ports of a service.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SourceRule {
+    /// Ports of the container, for TCP and UDP.
+    pub targets: PortRange,
+    /// Allowed source addresses.
+    pub sources: BTreeSet<AddressRange>,
+}
+
+impl SourceRule {
+    /// Targets of a rule for all ports of a service.
+    pub const ALL_PORTS: PortRange = PortRange { first: 1, last: u16::MAX };
+}
+
+/// Rules for the published ports of a service. Without any rule, the ports are open to everybody. Otherwise, a port is closed
+/// unless a rule opens it, so that a port which is added without its rule is not exposed.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct AllowedSources(Vec<SourceRule>);
+
+impl AllowedSources {
+    /// Checks the size of the rules.
+    ///
+    /// # Errors
+    /// If there are too many rules or address ranges.
+    pub fn new(rules: Vec<SourceRule>) -> Result<Self, InvalidValue> {
+        if rules.iter().map(|rule| rule.sources.len().max(1)).sum::<usize>() > MAX_RANGES {
+            return Err(InvalidValue(format!("has more than {MAX_RANGES} address ranges: combine them")));
+        }
+        Ok(AllowedSources(rules))
+    }
+
+    /// Returns the rules.
+    #[must_use]
+    pub fn rules(&self) -> &[SourceRule] {
+        &self.0
+    }
+
+    /// Returns whether there is no rule.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns the ranges that may connect to a port of the container, sorted and without overlaps. Returns `None` if the port
+    /// has no limit.
+    #[must_use]
+    pub fn find_limit(&self, target: u16) -> Option<Vec<AddressRange>> {
+        let rules = self.0.iter().filter(|rule| rule.targets.numbers().contains(&target));
+        let mut ranges: Vec<AddressRange> = rules.flat_map(|rule| &rule.sources).copied().collect();
+        ranges.sort_unstable();
+        ranges.dedup_by(|later, earlier| earlier.contains(later.first));
+        (!self.is_empty() && ranges != AddressRange::EVERYBODY).then_some(ranges)
+    }
+
+    /// Returns whether the node of such a container has to enforce the rules.
+    #[must_use]
+    pub fn limits_host_ports(&self, container: &ContainerSpec) -> bool {
+        !self.is_empty() && container.ports.iter().any(|port| port.mode == PortMode::Host)
+    }
+}
+
+impl Service {
+    /// Returns the rules for the tasks of a template version. If an update removes the rules, as together with the ports, older
+    /// versions keep the rules that they had.
+    #[must_use]
+    pub fn find_allowed_sources(&self, version: u64) -> &AllowedSources {
+        let current = &self.spec.allowed_sources;
+        let template = self.templates.get(&version).filter(|_| current.is_empty());
+        let former = template.map(|template| &template.allowed_sources).filter(|former| !former.is_empty());
+        // Tasks of an equivalent version are never replaced, so they follow the current rules.
+        former.filter(|_| !self.has_equivalent_templates(version, self.template_version)).unwrap_or(current)
+    }
+}

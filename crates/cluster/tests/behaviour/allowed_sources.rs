@@ -1,0 +1,104 @@
+//! Limits of published ports: what keeps them, which nodes get their tasks, and what users are told.
+
+use crate::world::{
+    World,
+    spec::{host_port, modify, replicated},
+};
+use wharf_cluster::{
+    command::Command,
+    exposure::{Exposure, list_exposures, list_opened_ports},
+    level::Level,
+    model::{AllowedSources, NodeDescription, Port, PortMode, ServiceName, ServiceSpec, SourceRule},
+};
+
+fn allow(source: &str) -> AllowedSources {
+    let sources = [source.parse().unwrap()].into();
+    AllowedSources::new(vec![SourceRule { targets: SourceRule::ALL_PORTS, sources }]).unwrap()
+}
+
+fn create_db(image: &str, source: Option<&str>) -> ServiceSpec {
+    modify(replicated(image, 1), |spec| {
+        spec.template.container.ports = vec![host_port(5432)];
+        spec.allowed_sources = source.map(allow).unwrap_or_default();
+    })
+}
+
+fn deploy(world: &mut World, spec: ServiceSpec) {
+    world.apply("shop", vec![("db", spec)]).unwrap();
+    world.run_until_idle();
+}
+
+fn upgrade_agent(world: &mut World) {
+    let node = world.node(0);
+    let description = NodeDescription::clone(&world.state.node(node).unwrap().description);
+    let description = NodeDescription { limits_sources: true, ..description };
+    assert_eq!(description.lowered_to(Level::SIXTH).level().max(Level::SIXTH), Level::SIXTH);
+    world.propose(Command::DescribeNode { node, description }).unwrap();
+}
+
+#[test]
+fn old_agents_get_no_limited_port_of_their_own() {
+    let mut world = World::at_newest_level(1);
+    let limited = create_db("db:1", Some("10.0.0.0/8"));
+    assert_eq!(limited.level(), Level::SEVENTH);
+    deploy(&mut world, limited.clone());
+    let reasons = format!("{:?}", world.service("shop/db").unplaced);
+    assert!(reasons.contains("its agent is too old for x-wharf-allow"), "{reasons}");
+
+    // The agent would keep the port of a running task open.
+    deploy(&mut world, create_db("db:1", None));
+    let refusal = world.apply("shop", vec![("db", limited.clone())]).unwrap_err().to_string();
+    assert!(refusal.contains("whose agent is too old for x-wharf-allow"), "{refusal}");
+    upgrade_agent(&mut world);
+    deploy(&mut world, limited);
+    assert_eq!(world.service("shop/db").template_version, 1);
+}
+
+#[test]
+fn a_rollback_opens_no_port() {
+    let mut world = World::at_newest_level(1);
+    upgrade_agent(&mut world);
+    let undo = |world: &mut World| {
+        world.request(Command::UndoRollout { service: ServiceName::new("shop", "db"), to: Some(1) }).unwrap();
+        world.run_until_idle();
+        world.service("shop/db").spec.allowed_sources.clone()
+    };
+    deploy(&mut world, create_db("db:1", None));
+    deploy(&mut world, create_db("db:2", Some("10.0.0.0/8")));
+    assert_eq!(undo(&mut world), allow("10.0.0.0/8"));
+
+    // The port and its limit are removed together. The old task keeps both, and a rollback restores both.
+    deploy(&mut world, replicated("db:1", 1));
+    assert_eq!(*world.service("shop/db").find_allowed_sources(1), allow("10.0.0.0/8"));
+    assert_eq!(undo(&mut world), allow("10.0.0.0/8"));
+
+    deploy(&mut world, create_db("db:1", None));
+    assert!(world.service("shop/db").find_allowed_sources(1).is_empty());
+}
+
+#[test]
+fn users_are_told_which_ports_are_open() {
+    let ingress = |target, published| Port { target, published, mode: PortMode::Ingress, ..Port::default() };
+    let local = Port { target: 6379, host_ip: Some("127.0.0.1".to_owned()), ..host_port(6379) };
+    let ports = vec![ingress(80, Some(8080)), ingress(81, Some(8081)), ingress(5432, None), local];
+    let open = modify(replicated("a", 1), |spec| spec.template.container.ports.clone_from(&ports));
+    let describe = |found: Vec<Exposure>| Vec::from_iter(found.iter().map(ToString::to_string));
+    assert_eq!(
+        describe(list_exposures(&ports, &allow("10.0.0.0/8"))),
+        [
+            "port 8080-8081/tcp (to 80-81) of every node is open to 10.0.0.0/8",
+            "a free port (to 5432/tcp) of every node is open to 10.0.0.0/8",
+            "port 6379/tcp at 127.0.0.1 of each task's node is open to that node only",
+        ]
+    );
+    let name = ServiceName::new("shop", "db");
+    let opened = list_opened_ports(None, &open);
+    assert_eq!(Vec::from_iter(opened.iter().map(|port| port.write_warning(&name).is_some())), [false, true]);
+
+    let numbered = modify(open.clone(), |spec| spec.template.container.ports[2].published = Some(30_000));
+    let with_limit = |source| modify(open.clone(), |spec| spec.allowed_sources = allow(source));
+    assert_eq!(list_opened_ports(Some(&numbered), &open), []);
+    assert_eq!(list_opened_ports(None, &with_limit("10.0.0.0/8")), []);
+    assert_eq!(list_opened_ports(Some(&with_limit("10.0.0.0/8")), &open), opened);
+    assert_eq!(list_opened_ports(None, &with_limit("::/0")).len(), 2);
+}

@@ -1,0 +1,38 @@
+//! Conversion of the limits of published ports to source addresses.
+
+use super::Invalid;
+use crate::v1;
+use wharf_cluster::{
+    error::InvalidValue,
+    model::{AddressRange, AllowedSources, PortRange, SourceRule},
+};
+
+/// Converts the rules for the published ports of a service.
+///
+/// # Errors
+/// If a port or an address range is invalid, or there are too many.
+pub fn parse_allowed_sources(messages: &[v1::SourceRule]) -> Result<AllowedSources, Invalid> {
+    let rules: Result<Vec<SourceRule>, InvalidValue> = messages.iter().map(parse_rule).collect();
+    rules.and_then(AllowedSources::new).map_err(|reason| Invalid::new("allowed_sources", reason.0))
+}
+
+fn parse_rule(message: &v1::SourceRule) -> Result<SourceRule, InvalidValue> {
+    let (first, last) = (message.first_target, message.last_target);
+    let targets = match (u16::try_from(first), u16::try_from(last)) {
+        (Ok(first), Ok(last)) if (1..=last).contains(&first) => PortRange { first, last },
+        _ => return Err(InvalidValue(format!("{first}-{last} is not a range of ports"))),
+    };
+    let sources = message.sources.iter().map(|source| source.parse()).collect::<Result<_, _>>()?;
+    Ok(SourceRule { targets, sources })
+}
+
+/// Returns the messages for the rules of a service's published ports.
+#[must_use]
+pub fn encode_allowed_sources(allowed: &AllowedSources) -> Vec<v1::SourceRule> {
+    let encode = |rule: &SourceRule| v1::SourceRule {
+        first_target: rule.targets.first.into(),
+        last_target: rule.targets.last.into(),
+        sources: rule.sources.iter().map(AddressRange::to_string).collect(),
+    };
+    allowed.rules().iter().map(encode).collect()
+}
