@@ -13,6 +13,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "metrics",
         "history",
         "console",
+        "gateway",
         "proxy",
         "source_api",
         "problems",

@@ -78,6 +78,8 @@ pub struct CoreFields {
     pub stopping: CancellationToken,
     /// Key that encrypts secrets.
     pub vault: Vault,
+    /// Certificate of this controller.
+    pub(crate) own_certificate: crate::keys::renew::OwnCertificate,
     /// Replacement of this cluster with one from a backup.
     pub replacement: ClusterReplacement,
     /// Collector for the traces of deployments.

@@ -1,6 +1,6 @@
 //! The Docker Engine API for the whole cluster, so that Docker's clients can manage it. Every controller serves it:
 //!
-//! * on a TCP port, to clients with a certificate of the cluster
+//! * on a TCP port of its own, and on the port of gRPC, to clients with a certificate of the cluster
 //! * on the socket `docker.sock` in its data directory, which only the controller's own user can enter
 //! * to containers that have mounted the endpoint's socket, through the agents of their nodes ([`tunnel`])
 
@@ -15,7 +15,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{gate::Caller, program::data_dir::DataDir};
 use wharf_engine::{bind_socket, serve_socket};
-use wharf_identity::{CredentialsCell, Protocols, TlsError, server_config, tls_incoming_of_member};
+use wharf_identity::{
+    CredentialsCell, Protocols, TlsError, TlsIncoming, server_config, tls_incoming_of_member,
+};
 
 pub(crate) use endpoint::{ADMIN_ID, Endpoint};
 pub(crate) use tunnel::EngineService;
@@ -27,6 +29,8 @@ const SOCKET_NAME: &str = "docker.sock";
 pub(crate) struct Listeners {
     tcp: Option<TcpListener>,
     socket: Option<UnixListener>,
+    /// False if the operator has turned off the endpoint for the network.
+    pub(crate) uses_grpc_port: bool,
 }
 
 impl Listeners {
@@ -44,7 +48,11 @@ impl Listeners {
                 .ok(),
             None => None,
         };
-        Listeners { tcp, socket: open_socket(&data_dir.path().join(SOCKET_NAME)) }
+        Listeners {
+            tcp,
+            socket: open_socket(&data_dir.path().join(SOCKET_NAME)),
+            uses_grpc_port: address.is_some(),
+        }
     }
 }
 
@@ -56,20 +64,22 @@ fn open_socket(path: &Path) -> Option<UnixListener> {
     bind_socket(path, None).inspect_err(warn).ok()
 }
 
-/// Serves the listeners until the controller stops.
+/// Serves the listeners, and the connections to the port of gRPC that use HTTP/1.1, until the controller stops.
 ///
 /// # Errors
 /// When TLS cannot be configured.
 pub(crate) async fn serve(
     endpoint: Arc<Endpoint>,
     listeners: Listeners,
+    from_grpc_port: TlsIncoming,
     cell: &CredentialsCell,
     stopping: CancellationToken,
 ) -> Result<(), TlsError> {
     let (on_tcp, on_socket) = (endpoint.clone(), endpoint.clone());
     let tcp = async {
         if let Some(listener) = listeners.tcp {
-            serve_tcp(on_tcp, listener, cell, &stopping).await?;
+            let config = server_config(cell, Protocols::Http1)?;
+            serve_tcp(on_tcp, tls_incoming_of_member(listener, config, Some(cell.clone())), &stopping).await;
         }
         Ok::<(), TlsError>(())
     };
@@ -84,22 +94,15 @@ pub(crate) async fn serve(
             stopping.run_until_cancelled(served).await;
         }
     };
-    tokio::join!(tcp, socket, stopping.run_until_cancelled(endpoint.forget_idle_clients())).0
+    let shared = serve_tcp(endpoint.clone(), from_grpc_port, &stopping);
+    tokio::join!(tcp, shared, socket, stopping.run_until_cancelled(endpoint.forget_idle_clients())).0
 }
 
-async fn serve_tcp(
-    endpoint: Arc<Endpoint>,
-    listener: TcpListener,
-    cell: &CredentialsCell,
-    stopping: &CancellationToken,
-) -> Result<(), TlsError> {
-    let mut connections =
-        tls_incoming_of_member(listener, server_config(cell, Protocols::Http1)?, Some(cell.clone()));
+async fn serve_tcp(endpoint: Arc<Endpoint>, mut connections: TlsIncoming, stopping: &CancellationToken) {
     // Failed handshakes do not appear in `connections`, so the loop ends only when the controller stops.
     while let Some(Some(Ok(stream))) = stopping.run_until_cancelled(connections.next()).await {
         let (endpoint, stopping) = (endpoint.clone(), stopping.clone());
         let caller = Caller::from_peer(stream.peer().clone());
         tokio::spawn(async move { stopping.run_until_cancelled(endpoint.serve(caller, stream)).await });
     }
-    Ok(())
 }

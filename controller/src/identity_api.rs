@@ -80,8 +80,11 @@ impl IdentityService {
         }
         let state = self.core.published.state();
         if role == JoinRole::Registry {
-            let controllers: Vec<String> =
+            let mut controllers: Vec<String> =
                 state.controllers().map(|controller| controller.address.clone()).collect();
+            controllers.extend(
+                self.core.own_certificate.cell.get().leaf().names.iter().filter_map(to_remote_address),
+            );
             check_registry_names(&controllers, &member.names, remote).await?;
         }
         let authority = load_authority(&state)?;
@@ -203,6 +206,14 @@ async fn check_registry_names(
         }
     }
     Ok(())
+}
+
+/// Returns an address with a name by which clients know the controllers. Every machine may have the names of its loopback interface.
+fn to_remote_address(name: &SubjectName) -> Option<String> {
+    match name {
+        SubjectName::Ip(ip) => (!ip.is_loopback()).then(|| SocketAddr::new(*ip, 0).to_string()),
+        SubjectName::Dns(name) => (name != "localhost").then(|| format!("{name}:0")),
+    }
 }
 
 /// Validates the names of a registry, and chooses its id.

@@ -34,6 +34,7 @@ pub mod disaster;
 mod engine;
 mod forges;
 pub mod gate;
+mod gateway;
 pub mod history;
 mod identity_api;
 mod image_updates;

@@ -47,7 +47,8 @@ pub(crate) async fn serve(
     (collector, metrics_port): (Arc<Collector>, Option<TcpListener>),
     credentials: CredentialsCell,
 ) -> Result<()> {
-    let config = server_config(&credentials, Protocols::Http2AndRaft)?;
+    let protocols = if docker.uses_grpc_port { Protocols::All } else { Protocols::Http2AndRaft };
+    let config = server_config(&credentials, protocols)?;
     let own_api = open_own_api(&core, &credentials);
     let engine = engine::Endpoint::new(core.clone(), own_api.clone(), &credentials);
     let engine = Arc::new(engine.context("cannot create the endpoint of the Docker Engine API")?);
@@ -68,6 +69,7 @@ pub(crate) async fn serve(
         .add_service(RaftService::server(core.clone()))
         .add_service(RegistryApiServer::new(RegistryService { core: core.clone() }))
         .add_service(EngineApiServer::new(EngineService { core: core.clone(), endpoint: engine.clone() }))
+        .add_service(crate::gateway::GatewayService::server(core.clone()))
         .add_service(MetricsApiServer::new(MetricsService(collector.clone())))
         .add_service(ConsoleApiServer::new(ConsoleService::new(console.clone())))
         .prepare();
@@ -76,6 +78,10 @@ pub(crate) async fn serve(
     let incoming = tls_incoming_of_member(listener, config, Some(credentials.clone()));
     let (members, strangers) = incoming.split(|stream| stream.peer().leaf().is_some());
     let (peers, members) = members.split(ServerStream::is_for_raft);
+    // Clients of gRPC choose HTTP/2 in the handshake. Docker's clients choose HTTP/1.1 or nothing.
+    let is_for_docker: fn(&ServerStream) -> bool =
+        if docker.uses_grpc_port { |stream| !stream.is_http2() } else { |_| false };
+    let (docker_clients, members) = members.split(is_for_docker);
     let stopped = || core.stopping.clone().cancelled_owned();
     // The replica's thread reads its own messages. Behind the sessions of thousands of nodes they would wait for longer
     // than an election takes. This server ends with the replica at the latest.
@@ -84,7 +90,7 @@ pub(crate) async fn serve(
     let members = grpc_server().serve_with_incoming_shutdown(gate.clone(), members, stopped());
     let strangers = anonymous_grpc_server().serve_with_incoming_shutdown(gate, strangers, stopped());
     let grpc = async { tokio::try_join!(members, strangers).context("the server failed") };
-    let endpoint = engine::serve(engine, docker, &credentials, stopping).err_into();
+    let endpoint = engine::serve(engine, docker, docker_clients, &credentials, stopping).err_into();
     let metrics = metrics::serve(collector, console, metrics_port).err_into();
     tokio::try_join!(grpc, endpoint, metrics)?;
     Ok(())

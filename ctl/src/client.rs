@@ -6,6 +6,7 @@ use crate::{
     contexts::{Contexts, DEFAULT_CONTEXT},
     failure::{Failure, Result, format_error},
     login::{EnvironmentLogin, GlobalOptions, list_addresses},
+    registry_tunnel::create_tunnels,
 };
 use std::{
     ops::Deref,
@@ -17,6 +18,7 @@ use tonic::{Code, Response, Status};
 pub use wharf_client::{Api, is_transient, objects::*, request_id};
 use wharf_client::{Controllers, Transport, create_api};
 use wharf_identity::{ClientContext, CredentialsCell};
+use wharf_image::registry::Tunnels;
 use wharf_proto::v1::{
     GetRequest, Object, certificate_api_client::CertificateApiClient, proxy_api_client::ProxyApiClient,
 };
@@ -43,6 +45,8 @@ pub struct Client {
     pub timeout: Duration,
     /// Registry of the context.
     pub registry: Option<String>,
+    /// Tunnels through a controller to the cluster's registry.
+    pub tunnels: Arc<Tunnels>,
 }
 
 impl Deref for Client {
@@ -115,7 +119,8 @@ impl Client {
         let mut controllers = Controllers::new(addresses, credentials.clone());
         (controllers.timeout, controllers.hooks) = (timeout, updates.clone());
         let controllers = Arc::new(controllers);
-        let client = controllers.clone().into();
+        let client = wharf_client::Client::from(controllers.clone());
+        let tunnels = Arc::new(create_tunnels(client.clone()));
         Client {
             client,
             controllers,
@@ -125,16 +130,18 @@ impl Client {
             credentials,
             timeout,
             registry,
+            tunnels,
         }
+    }
+
+    /// Returns whether the client comes from a context, and not from a login through the environment.
+    pub fn has_stored_context(&self) -> bool {
+        !matches!(self.updates.origin, Origin::Environment(_))
     }
 
     /// Returns the addresses and credentials of this client as a context.
     pub fn to_context(&self) -> ClientContext {
-        let name = if matches!(self.updates.origin, Origin::Environment(_)) {
-            DEFAULT_CONTEXT
-        } else {
-            &self.context
-        };
+        let name = if self.has_stored_context() { self.context.as_str() } else { DEFAULT_CONTEXT };
         ClientContext::new(name, self.addresses(), &self.credentials.get())
     }
 

@@ -8,7 +8,10 @@ use std::{
 };
 use tokio::{sync::Mutex, task::JoinSet};
 use tonic::metadata::MetadataMap;
-use wharf_client::{Error, ErrorKind, Hooks, Result, addresses::fetch_addresses};
+use wharf_client::{
+    Error, ErrorKind, Hooks, Result,
+    addresses::{fetch_addresses, merge_addresses},
+};
 use wharf_identity::{Connected, CredentialsCell, Dialer, Role};
 
 /// Set once this process has sent a write. The message after Ctrl+C then says that the cluster continues.
@@ -111,8 +114,16 @@ impl AddressUpdate {
     /// Fetches the addresses of all controllers, and stores them in `dialer` and in the context. Errors are ignored,
     /// since the known addresses were sufficient to connect.
     async fn run(self, connection: Connected, dialer: Dialer) {
-        let fetched = fetch_addresses(connection, &self.addresses).await;
-        let Some(addresses) = fetched.filter(|addresses| *addresses != self.addresses) else { return };
+        let Some(reported) = fetch_addresses(&connection).await else { return };
+        let previous = self.contexts.load_reported_addresses(&self.context);
+        let addresses = merge_addresses(&self.addresses, &connection.address, previous.as_deref(), &reported);
+        if previous.as_ref() != Some(&reported) {
+            // Without this list, the next command has less knowledge, and still works.
+            let _ = self.contexts.save_reported_addresses(&self.context, &reported);
+        }
+        if addresses == self.addresses {
+            return;
+        }
         dialer.set_addresses(addresses.clone());
         // Another command may have changed the context in the meantime.
         if let Ok(mut context) = self.contexts.load(&self.context)

@@ -19,6 +19,7 @@ mod browser;
 mod certificate_renewal;
 mod cli;
 mod client;
+mod client_addresses;
 mod commands;
 mod completion;
 mod context_updates;
@@ -30,9 +31,11 @@ mod login;
 mod names;
 mod output;
 mod registries;
+mod registry_tunnel;
 mod stored_files;
 mod suggestions;
 mod trace;
+mod tunnel;
 
 use clap::{
     CommandFactory, FromArgMatches,

@@ -44,6 +44,8 @@ pub const NEEDS_LEADER_HEADER: &str = "wharf-needs-leader";
 pub const SEEN_ADDRESS_HEADER: &str = "wharf-seen-address";
 /// Header in which `wharf console` names the registry of its context, so that image names mean the same as in `wharf apply`.
 pub const CONTEXT_REGISTRY_HEADER: &str = "wharf-context-registry";
+/// Header in which a client names the registry to which a controller carries its connection.
+pub const REGISTRY_HEADER: &str = "wharf-registry";
 
 /// Generated messages and services.
 #[allow(missing_docs, clippy::all, clippy::pedantic, rustdoc::all)]

@@ -114,6 +114,12 @@ pub fn find_access_rule(path: &str) -> AccessRule {
         ("wharf.v1.ConsoleApi", "CreateLink") => {
             AccessRule { callers: Callers::Users, handler: Handler::Leader }
         }
+        ("wharf.v1.GatewayApi", "TunnelRegistry") => {
+            AccessRule { callers: Callers::Users, handler: Handler::ThisController }
+        }
+        ("wharf.v1.GatewayApi", "AddControllerNames") => {
+            AccessRule { callers: Callers::Admins, handler: Handler::ThisController }
+        }
         ("wharf.v1.NodeApi", _) => {
             AccessRule { callers: Callers::Certificates(&[Role::Agent]), handler: Handler::Leader }
         }

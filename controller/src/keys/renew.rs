@@ -9,6 +9,7 @@ use std::{
 };
 
 use anyhow::{Result, anyhow};
+use parking_lot::Mutex;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
@@ -35,8 +36,21 @@ use wharf_identity::{
 
 /// Interval at which the controller checks whether the admin's context has to be renewed.
 const CONTEXT_CHECK_INTERVAL: Duration = Duration::from_secs(24 * 3600);
-/// Largest number of addresses in the certificate of a controller whose address has changed.
-const MAX_NAMES: usize = 4;
+/// Largest number of names in a controller's certificate: its current and earlier addresses, and those that clients use.
+pub(crate) const MAX_NAMES: usize = 32;
+
+/// Certificate of this controller, and the place where it is stored.
+pub(crate) struct OwnCertificate {
+    pub(crate) cell: CredentialsCell,
+    /// Locked during a change, so that one change does not undo another.
+    directory: Mutex<IdentityDirectory>,
+}
+
+impl OwnCertificate {
+    pub(crate) fn new(cell: CredentialsCell, directory: IdentityDirectory) -> Self {
+        OwnCertificate { cell, directory: Mutex::new(directory) }
+    }
+}
 
 /// Renews the certificates whenever necessary, for ever. `name` is that of this controller.
 pub(crate) async fn run(core: Arc<Core>, credentials: CredentialsCell, data_dir: DataDir, name: String) {
@@ -47,7 +61,7 @@ pub(crate) async fn run(core: Arc<Core>, credentials: CredentialsCell, data_dir:
             return;
         }
     }
-    update_own_certificate(&core, &credentials, &data_dir.identity());
+    update_own_certificate(&core, &[]);
     let dialer = Dialer::new(list_controller_addresses(&core), credentials.clone());
     let _renewal =
         AbortOnDropHandle::new(spawn_renewal(credentials.clone(), data_dir.identity(), dialer.clone()));
@@ -63,7 +77,7 @@ pub(crate) async fn run(core: Arc<Core>, credentials: CredentialsCell, data_dir:
             // The response to a renewal can be older than the latest step of a rotation.
             _ = renewals.changed() => {}
         }
-        update_own_certificate(&core, &credentials, &data_dir.identity());
+        update_own_certificate(&core, &[]);
         let path = data_dir.admin_context();
         if let Err(error) = update_admin_context(&core, &credentials.get(), &path, &name) {
             tracing::warn!(%error, path = %path.display(), "cannot write the admin's context");
@@ -95,20 +109,17 @@ fn list_controller_addresses(core: &Core) -> Vec<String> {
         .collect()
 }
 
-/// Signs a new certificate for this controller if a rotation has begun or ended, or its own has expired or lacks its address.
-/// Other members reject an expired one, and this controller has the certificate authority's key.
-fn update_own_certificate(core: &Core, credentials: &CredentialsCell, directory: &IdentityDirectory) {
+/// Signs a new certificate for this controller if a rotation has begun or ended, or its own has expired or lacks its address
+/// or one of `added_names`. Other members reject an expired one, and this controller has the certificate authority's key.
+pub(crate) fn update_own_certificate(core: &Core, added_names: &[SubjectName]) {
+    let (credentials, directory) = (&core.own_certificate.cell, core.own_certificate.directory.lock());
     let (current, state) = (credentials.get(), core.published.state());
     // `load_authority` has logged the cause.
     let Ok(authorities) = load_authority(&state).map(|authority| authority.hashes()) else { return };
     let mut leaf = current.leaf().clone();
     // Clients of Docker and Prometheus compare the address with the certificate. Some may still use an earlier address.
-    if let Some(name) =
-        SubjectName::from_address(&core.advertise).ok().filter(|name| !leaf.names.contains(name))
-    {
-        leaf.names.insert(0, name);
-        leaf.names.truncate(MAX_NAMES);
-    }
+    let advertised = SubjectName::from_address(&core.advertise).ok();
+    add_names(&mut leaf.names, &[advertised.as_slice(), added_names].concat());
     let is_outdated = !current.is_issued_by(&authorities)
         || current.is_expired(SystemTime::now())
         || leaf != *current.leaf();
@@ -125,6 +136,18 @@ fn update_own_certificate(core: &Core, credentials: &CredentialsCell, directory:
         }
         Err(error) => tracing::error!(%error, "this controller needs a new certificate, and cannot sign it"),
     }
+}
+
+/// Adds the `wanted` names if any is missing. The oldest other names make room for them.
+fn add_names(names: &mut Vec<SubjectName>, wanted: &[SubjectName]) {
+    if wanted.iter().all(|name| names.contains(name)) {
+        return;
+    }
+    for name in wanted.iter().rev() {
+        names.retain(|other| other != name);
+        names.insert(0, name.clone());
+    }
+    names.truncate(MAX_NAMES);
 }
 
 /// Returns whether the state's authorities are older than those of the credentials. That is so while a controller applies its log

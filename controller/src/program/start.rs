@@ -112,7 +112,8 @@ impl Controller {
         let replacement = ClusterReplacement::new(data_dir.clone());
         let vault = Vault::open(&data_dir).context("cannot read the key that encrypts secrets")?;
         let (core, raft) =
-            start_replica(&settings, id, store, credentials.clone(), vault, replacement).await?;
+            start_replica(&settings, id, store, credentials.clone(), data_dir.identity(), vault, replacement)
+                .await?;
 
         let stopping = core.stopping.clone();
         let docker = engine::Listeners::open(settings.docker_listen, &data_dir).await;
@@ -300,10 +301,12 @@ async fn start_replica(
     id: ControllerId,
     store: LogStore,
     credentials: CredentialsCell,
+    identity: wharf_identity::IdentityDirectory,
     vault: Vault,
     replacement: ClusterReplacement,
 ) -> Result<(Arc<Core>, RaftThread)> {
     let (replica, published) = Replica::new(settings.max_feature_level);
+    let own_certificate = renew::OwnCertificate::new(credentials.clone(), identity);
     let peers = Peers::new(&settings.advertise, settings.max_feature_level, credentials, published.clone());
     let transport = Arc::new(GrpcTransport::new(peers.clone()));
     let start = move || raft::start(RaftConfig::new(id.0), Arc::new(store), replica, transport);
@@ -327,6 +330,7 @@ async fn start_replica(
         timings: settings.timings,
         stopping: CancellationToken::new(),
         vault,
+        own_certificate,
         replacement,
         traces: settings.traces.clone(),
         forges: Default::default(),

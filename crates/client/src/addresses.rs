@@ -14,43 +14,56 @@ const UPDATE_INTERVAL: Duration = Duration::from_secs(30);
 impl Controllers {
     /// Learns of the controllers that are added or removed, for ever. Programs that run for long poll this beside their work.
     pub async fn follow_addresses(&self) -> Infallible {
+        let mut previous = Vec::new();
         loop {
             tokio::time::sleep(UPDATE_INTERVAL).await;
             // The next call reports a failure to connect.
             if let Ok(connection) = self.connect().await
-                && let Some(addresses) = fetch_addresses(connection, &self.dialer.addresses()).await
+                && let Some(reported) = fetch_addresses(&connection).await
             {
-                self.dialer.set_addresses(addresses);
+                let known = self.dialer.addresses();
+                self.dialer.set_addresses(merge_addresses(
+                    &known,
+                    &connection.address,
+                    Some(&previous),
+                    &reported,
+                ));
+                previous = reported;
             }
         }
     }
 }
 
-/// Returns the addresses that replace the `known` ones, or `None` if the controller does not report any.
-pub async fn fetch_addresses(connection: Connected, known: &[String]) -> Option<Vec<String>> {
+/// Returns the addresses that the controllers advertise, or `None` if the controller does not report any.
+pub async fn fetch_addresses(connection: &Connected) -> Option<Vec<String>> {
     // Do not use a stale read: a controller that is disconnected from the others may report controllers that were
     // replaced.
     let response =
-        ControlApiClient::new(connection.channel).get(list_request(Kind::Controller)).await.ok()?;
+        ControlApiClient::new(connection.channel.clone()).get(list_request(Kind::Controller)).await.ok()?;
     let addresses =
         into_controllers(response.into_inner().objects).into_iter().map(|controller| controller.address);
-    Some(merge_addresses(
-        known,
-        &connection.address,
-        addresses.filter(|address| !address.is_empty()).collect(),
-    ))
+    let addresses: Vec<String> = addresses.filter(|address| !address.is_empty()).collect();
+    (!addresses.is_empty()).then_some(addresses)
 }
 
-/// Returns the addresses to store: the known ones in their current order, then new ones. Known addresses that the
-/// cluster does not report are dropped, unless this client is connected to such an address. In this case, the
-/// controllers are behind a tunnel or proxy, and the known addresses are the correct ones for this client.
-fn merge_addresses(known: &[String], connected: &str, reported: Vec<String>) -> Vec<String> {
+/// Returns the addresses to use: the known ones in their current order, then new ones.
+///
+/// An address is dropped if the cluster has reported it in the `previous` list, and no longer does. Other addresses are the user's:
+/// DNS names, or the outer addresses of NAT gateways and tunnels. Without a previous list, all unreported addresses are dropped if
+/// the connection uses a reported address.
+pub fn merge_addresses(
+    known: &[String],
+    connected: &str,
+    previous: Option<&[String]>,
+    reported: &[String],
+) -> Vec<String> {
     let is_direct = reported.iter().any(|address| address == connected);
-    let is_kept = |address: &&String| !is_direct || reported.contains(address);
+    let was_reported = |address: &String| previous.map_or(is_direct, |previous| previous.contains(address));
+    let is_kept = |address: &&String| reported.contains(address) || !was_reported(address);
     let mut merged: Vec<String> = known.iter().filter(is_kept).cloned().collect();
     for address in reported {
-        if !merged.contains(&address) {
-            merged.push(address);
+        if !merged.contains(address) {
+            merged.push(address.clone());
         }
     }
     merged
@@ -60,20 +73,22 @@ fn merge_addresses(known: &[String], connected: &str, reported: Vec<String>) -> 
 mod tests {
     use super::*;
 
-    fn merged(known: &[&str], connected: &str, reported: &[&str]) -> Vec<String> {
-        let owned = |list: &[&str]| list.iter().map(ToString::to_string).collect::<Vec<_>>();
-        merge_addresses(&owned(known), connected, owned(reported))
+    /// Each list has its addresses separated by spaces.
+    fn merge(known: &str, connected: &str, previous: Option<&str>, reported: &str) -> String {
+        let split = |list: &str| list.split(' ').map(str::to_owned).collect::<Vec<_>>();
+        merge_addresses(&split(known), connected, previous.map(split).as_deref(), &split(reported)).join(" ")
     }
 
     #[test]
     fn new_controllers_are_added_and_removed_ones_dropped() {
-        assert_eq!(merged(&["a"], "a", &["c", "a", "b"]), ["a", "c", "b"]);
-        assert_eq!(merged(&["b", "removed", "a"], "a", &["a", "b"]), ["b", "a"]);
+        assert_eq!(merge("a", "a", None, "c a b"), "a c b");
+        assert_eq!(merge("b removed a", "a", None, "a b"), "b a");
+        assert_eq!(merge("outer removed a", "outer", Some("a removed"), "a"), "outer a");
     }
 
     #[test]
-    fn unreported_addresses_are_kept_if_the_connection_uses_one() {
-        assert_eq!(merged(&["tunnel", "tunnel2"], "tunnel", &["a", "b"]), ["tunnel", "tunnel2", "a", "b"]);
-        assert_eq!(merged(&["a"], "a", &[]), ["a"]);
+    fn addresses_that_the_cluster_never_reported_are_kept() {
+        assert_eq!(merge("outer outer2", "outer", None, "a b"), "outer outer2 a b");
+        assert_eq!(merge("outer a b", "b", Some("a b"), "a b"), "outer a b");
     }
 }

@@ -1,5 +1,6 @@
 //! Contexts: the clusters that the user can connect to. The configuration directory has a file for each context in
-//! `contexts/`, and `settings.json` with the current context, and the registry and the login of each context.
+//! `contexts/`, and `settings.json` with the current context, and the registry and the login of each context. `addresses/` has
+//! the addresses that each cluster has last reported. Any command may write them, so they are not part of the settings.
 
 use crate::{Error, ErrorKind, Result};
 use serde::{Deserialize, Serialize};
@@ -152,6 +153,31 @@ impl Contexts {
         context.save(&path).map_err(|error| Error::failed(format_error(&error)))
     }
 
+    fn reported_path(&self, name: &str) -> Result<PathBuf> {
+        // This checks the name.
+        self.path(name)?;
+        Ok(self.directory.join("addresses").join(format!("{name}.json")))
+    }
+
+    /// Returns the addresses that the controllers of a context have last reported, if they are known.
+    pub fn load_reported_addresses(&self, name: &str) -> Option<Vec<String>> {
+        serde_json::from_slice(&fs::read(self.reported_path(name).ok()?).ok()?).ok()
+    }
+
+    /// Saves the addresses that the controllers of a context report.
+    ///
+    /// # Errors
+    /// If the file cannot be written.
+    pub fn save_reported_addresses(&self, name: &str, addresses: &[String]) -> Result<()> {
+        let path = self.reported_path(name)?;
+        if let Some(directory) = path.parent() {
+            fs::create_dir_all(directory)?;
+        }
+        let text = serde_json::to_vec(addresses).map_err(io::Error::from)?;
+        write_atomically(&path, &text, 0o600, Durability::None)?;
+        Ok(())
+    }
+
     /// Removes a context and its settings.
     ///
     /// # Errors
@@ -163,6 +189,7 @@ impl Contexts {
             }
             other => {
                 other?;
+                if_exists(fs::remove_file(self.reported_path(name)?))?;
                 self.update_settings(|settings| {
                     settings.registries.remove(name);
                     settings.logins.remove(name);

@@ -29,6 +29,11 @@ impl ClientStream {
     pub(crate) fn new(inner: TlsStream<TcpStream>, address: Arc<str>) -> Self {
         Self { inner, address }
     }
+
+    /// Returns the server's certificate in DER form.
+    pub(crate) fn server_certificate(&self) -> Option<&[u8]> {
+        Some(self.inner.get_ref().1.peer_certificates()?.first()?.as_ref())
+    }
 }
 
 /// Returns the text that a [`ClientStream`] created for a TLS error, if `error` was caused by one.

@@ -11,9 +11,9 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Endpoint, Uri};
 
-use crate::certificate::format_time;
+use crate::certificate::{Leaf, format_time};
 use crate::client_stream::ClientStream;
-use crate::credentials::CredentialsCell;
+use crate::credentials::{Credentials, CredentialsCell};
 use crate::explain::{describe_tls_error, find_cause};
 use crate::pin::{PinError, find_pin_error};
 use crate::role::Role;
@@ -52,6 +52,29 @@ pub fn raft_channel(address: &str, cell: &CredentialsCell) -> Result<Channel, Di
     Ok(create_endpoint(address)?.connect_with_connector_lazy(create_connector(target)))
 }
 
+/// Makes a handshake with the member of the cluster that has this role at `address`, and returns its certificate.
+pub async fn fetch_certificate(address: &str, role: Role, own: &Credentials) -> Result<Leaf, DialError> {
+    shake_hands(address, role, own, Protocols::Http2AndHttp1).await
+}
+
+/// Returns the certificate of the controller at `address`, if it accepts HTTP/1.1 there, as Docker's clients need.
+pub async fn fetch_docker_certificate(address: &str, own: &Credentials) -> Result<Leaf, DialError> {
+    shake_hands(address, Role::Controller, own, Protocols::Http1).await
+}
+
+async fn shake_hands(
+    address: &str,
+    role: Role,
+    own: &Credentials,
+    protocols: Protocols,
+) -> Result<Leaf, DialError> {
+    // A separate cell keeps a server that is behind in a rotation from causing a renewal.
+    let stream =
+        Target::new(address, &CredentialsCell::new(own.clone()), protocols)?.open_in_time(role).await?;
+    Leaf::from_der(stream.server_certificate().unwrap_or_default())
+        .map_err(|error| DialError::Tls { address: address.to_owned(), reason: error.to_string() })
+}
+
 /// Connects with custom TLS settings.
 pub(crate) async fn connect_with(address: &str, target: Target) -> Result<Channel, DialError> {
     create_endpoint(address)?.connect_with_connector(create_connector(target)).await.map_err(|error| {
@@ -84,8 +107,15 @@ impl Target {
         Self { address: address.into(), config, cell: None }
     }
 
-    /// Opens a connection and performs the TLS handshake.
-    async fn open(&self) -> Result<ClientStream, DialError> {
+    async fn open_in_time(&self, role: Role) -> Result<ClientStream, DialError> {
+        tokio::time::timeout(CONNECT_TIMEOUT, self.open(role)).await.map_err(|_| DialError::Unreachable {
+            address: self.address.to_string(),
+            reason: format!("no response within {} s", CONNECT_TIMEOUT.as_secs()),
+        })?
+    }
+
+    /// Opens a connection and performs the TLS handshake with a server of this role.
+    async fn open(&self, role: Role) -> Result<ClientStream, DialError> {
         let address = || self.address.to_string();
         if let Some(credentials) = self.cell.as_ref().map(CredentialsCell::get)
             && let now = SystemTime::now()
@@ -101,7 +131,7 @@ impl Target {
             .and_then(|tcp| reduce_delays(&tcp).map(|()| tcp))
             .map_err(|error| DialError::Unreachable { address: address(), reason: error.to_string() })?;
         TlsConnector::from(Arc::clone(&self.config))
-            .connect(build_controller_name(), tcp)
+            .connect(build_server_name(role)?, tcp)
             .await
             .map(|tls| ClientStream::new(tls, Arc::clone(&self.address)))
             .map_err(|error| to_dial_error(address(), &error))
@@ -119,11 +149,10 @@ fn to_dial_error(address: String, error: &std::io::Error) -> DialError {
     }
 }
 
-/// Returns the name that every controller's certificate contains. It is the same for all controllers, so it replaces
-/// the check of their addresses.
-fn build_controller_name() -> ServerName<'static> {
-    let name = Role::Controller.server_name().expect("controllers serve");
-    ServerName::try_from(name).expect("a constant that is a DNS name")
+/// Returns the name that the certificate of every server with this role contains. It replaces the check of their addresses.
+fn build_server_name(role: Role) -> Result<ServerName<'static>, DialError> {
+    let name = role.server_name().and_then(|name| ServerName::try_from(name).ok());
+    name.ok_or_else(|| DialError::Setup { reason: format!("the role {role} has no servers") })
 }
 
 /// Returns the service with which tonic opens connections to `target`, also when it reconnects.
@@ -138,15 +167,7 @@ fn create_connector(
 + 'static {
     tower::service_fn(move |_: Uri| {
         let target = target.clone();
-        async move {
-            match tokio::time::timeout(CONNECT_TIMEOUT, target.open()).await {
-                Ok(opened) => opened.map(TokioIo::new),
-                Err(_) => Err(DialError::Unreachable {
-                    address: target.address.to_string(),
-                    reason: format!("no response within {} s", CONNECT_TIMEOUT.as_secs()),
-                }),
-            }
-        }
+        async move { target.open_in_time(Role::Controller).await.map(TokioIo::new) }
     })
 }
 

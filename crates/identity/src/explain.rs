@@ -57,7 +57,7 @@ pub(crate) fn describe_tls_error(error: &Error) -> String {
             | AlertDescription::CertificateUnknown
             | AlertDescription::UnsupportedCertificate
             | AlertDescription::AccessDenied => "it rejects this machine's certificate".to_owned(),
-            AlertDescription::NoApplicationProtocol => "it does not support gRPC".to_owned(),
+            AlertDescription::NoApplicationProtocol => "it serves another protocol at this port".to_owned(),
             other => format!("it ended the handshake ({other:?})"),
         },
         Error::NoApplicationProtocol => "it supports neither gRPC nor a known version of HTTP".to_owned(),

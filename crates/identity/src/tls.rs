@@ -28,6 +28,8 @@ pub enum Protocols {
     Http2AndHttp1,
     /// HTTP/2 only, also under the name with which controllers mark their connections for Raft messages.
     Http2AndRaft,
+    /// As [`Protocols::Http2AndRaft`], and HTTP/1.1 for clients that offer nothing else.
+    All,
 }
 
 impl Protocols {
@@ -38,6 +40,7 @@ impl Protocols {
             Self::Http2 => vec![b"h2".to_vec()],
             Self::Http2AndHttp1 => vec![b"h2".to_vec(), b"http/1.1".to_vec()],
             Self::Http2AndRaft => vec![RAFT_PROTOCOL.to_vec(), b"h2".to_vec()],
+            Self::All => vec![RAFT_PROTOCOL.to_vec(), b"h2".to_vec(), b"http/1.1".to_vec()],
         }
     }
 }

@@ -15,6 +15,7 @@ mod node_rights;
 mod settings;
 mod stream;
 mod tls;
+mod tunnels;
 mod upload;
 mod upload_session;
 
@@ -36,6 +37,7 @@ pub use crate::registry::node_rights::{LOGIN_PROOF_HEADER, NODE_USER_HEADER};
 pub use crate::registry::settings::RegistrySettings;
 pub use crate::registry::stream::BlobStream;
 pub use crate::registry::tls::ClientIdentity;
+pub use crate::registry::tunnels::Tunnels;
 pub use crate::registry::upload::BlobSource;
 
 use crate::formats::digest::Digest;
@@ -58,6 +60,8 @@ pub struct RegistryOptions {
     /// Registries (`HOST` or `HOST:PORT`) that are accessed over plain HTTP. Loopback registries need not be listed:
     /// they are accessed over plain HTTP if they do not support TLS.
     pub plain_http: HashSet<String>,
+    /// Tunnels for registries with TLS that this machine does not reach itself.
+    pub tunnels: Option<Arc<Tunnels>>,
     /// Timeout for connecting.
     pub connect_timeout: Duration,
     /// Maximum time between two reads from a registry.
@@ -74,6 +78,7 @@ impl Default for RegistryOptions {
             extra_roots: Vec::new(),
             identity: None,
             plain_http: HashSet::new(),
+            tunnels: None,
             connect_timeout: Duration::from_secs(5),
             read_timeout: Duration::from_secs(30),
             // On slow connections, the kernel accepts new data only after it has sent a large part of its buffer.

@@ -257,7 +257,7 @@ Examples:
         /// Name of the Docker context [default: the same name, but wharf instead of default]
         #[arg(long = "as", value_name = "NAME")]
         docker_name: Option<String>,
-        /// Address of the Docker Engine API [default: port 2376 of the first controller that responds]
+        /// Address of the Docker Engine API [default: port 2376 or 7400 of the first controller that responds]
         #[arg(long, value_name = "HOST:PORT")]
         host: Option<String>,
     },

@@ -31,6 +31,20 @@ fn a_context_gets_the_addresses_of_all_controllers() {
 }
 
 #[test]
+fn a_context_keeps_the_addresses_that_only_its_user_knows() {
+    let (mut cluster, addresses) = start_three_controllers();
+    let own = addresses[0].replace("127.0.0.1", "localhost");
+    assert_ne!(own, addresses[0]);
+    cluster.run(&["context", "set", "test", "--addresses", &own]).expect_success();
+    cluster.run(&["get", "nodes"]).expect_success();
+    // The next connection uses an address that the cluster reports, and one controller has been removed.
+    cluster.kill(0);
+    cluster.script.set_objects(vec![controller_at("c0", &addresses[0]), controller_at("c1", &addresses[1])]);
+    cluster.run(&["get", "nodes"]).expect_success();
+    assert_eq!(stored_addresses(&cluster), [own, addresses[0].clone(), addresses[1].clone()]);
+}
+
+#[test]
 fn the_controller_option_does_not_change_the_context() {
     let (cluster, addresses) = start_three_controllers();
     cluster.run(&["get", "nodes", "--controller", &addresses[1]]).expect_success();

@@ -65,6 +65,10 @@ fn tags_are_resolved_when_a_stack_is_applied() {
     let (out, err) = (String::from_utf8_lossy(&plan.stdout), String::from_utf8_lossy(&plan.stderr));
     assert!(plan.status.success() && out.contains("Nothing changes"), "{out}{err}");
     assert!(err.contains("cannot resolve the tag"), "{err}");
+    assert!(
+        out.contains(&format!("Note on pinned/main: {image} was not checked for a newer image")),
+        "{out}"
+    );
 }
 
 #[test]

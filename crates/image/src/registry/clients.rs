@@ -54,8 +54,10 @@ fn create_client_builder(options: &RegistryOptions, tls: rustls::ClientConfig) -
     });
     // Without `no_proxy`, the client would also use the environment's proxies for loopback addresses.
     let builder = wharf_tls::http::prepare_client(tls).no_proxy();
-    find_environment_proxies()
+    let tunnels = options.tunnels.clone().map(|tunnels| Proxy::custom(move |url| tunnels.find_proxy(url)));
+    tunnels
         .into_iter()
+        .chain(find_environment_proxies())
         .fold(builder, ClientBuilder::proxy)
         .user_agent(concat!("wharf/", env!("CARGO_PKG_VERSION")))
         .connect_timeout(options.connect_timeout)

@@ -111,13 +111,19 @@ impl Http {
         format!("{}/v2/{rest}", self.base_url(registry).await)
     }
 
-    /// Returns `https://HOST`, or the same with `http`.
+    /// Returns `https://HOST`, or the same with `http`. The first call also finds out whether the registry needs a tunnel.
     pub(super) async fn base_url(&self, registry: &str) -> String {
         // Docker Hub's registry has another host name than in image names.
         let host = if registry == "docker.io" { "registry-1.docker.io" } else { registry };
         let uses_plain_http = self.options.plain_http.contains(registry)
             || self.settings.read().plain_http.contains(registry)
             || (is_loopback(registry) && !self.loopback_has_tls(registry).await);
+        let may_need_tunnel = !uses_plain_http && !is_loopback(registry) && registry != "docker.io";
+        if let Some(tunnels) = self.options.tunnels.as_ref().filter(|_| may_need_tunnel)
+            && let Ok(client) = self.client().await
+        {
+            tunnels.choose_route(client, registry).boxed().await;
+        }
         format!("{}://{host}", if uses_plain_http { "http" } else { "https" })
     }
 
@@ -202,7 +208,14 @@ impl Http {
         };
         let is_permanent = matches!(failure, Failure::Permanent(_)) || requested_delay > MAX_REQUESTED_DELAY;
         if is_permanent || failed >= self.options.attempts.max(1) {
-            return Some(failure.into_error(name, failed));
+            let mut error = failure.into_error(name, failed);
+            if let (RegistryError::Unreachable { registry, cause, .. }, Some(tunnels)) =
+                (&mut error, &self.options.tunnels)
+                && let Some(obstacle) = tunnels.find_obstacle(registry)
+            {
+                *cause = format!("{cause}; no tunnel leads there either: {obstacle}");
+            }
+            return Some(error);
         }
         tracing::debug!(registry = name.registry(), failed, ?failure, "retrying");
         let delays =

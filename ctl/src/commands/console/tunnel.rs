@@ -1,30 +1,23 @@
 //! Sends a request of the browser to a controller, through a gRPC call of its own.
 
-use futures::{StreamExt, future::ready};
 use http::{Request, Response, StatusCode};
 use hyper::{body::Incoming, client::conn::http1, upgrade};
 use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncWriteExt, DuplexStream, copy_bidirectional, duplex, split};
-use tokio_util::io::ReaderStream;
+use tokio::io::{DuplexStream, copy_bidirectional};
 use tonic::{Code, Status, body::Body};
-use wharf_proto::v1::{EngineData, console_api_client::ConsoleApiClient};
+use wharf_proto::v1::console_api_client::ConsoleApiClient;
 
 use crate::{
     client::Client,
     failure::{Failure, Result},
+    tunnel::create_tunnel,
 };
-
-/// Bytes that can wait in each direction of a connection.
-const BUFFER_BYTES: usize = 64 << 10;
 
 /// Opens a connection to the console of a controller.
 pub(super) async fn open(client: &Client) -> Result<DuplexStream> {
     let attempts = std::cell::Cell::new(0);
     let call = async |channel| {
-        let (connection, tunnel) = duplex(BUFFER_BYTES);
-        let (reader, mut writer) = split(tunnel);
-        let requests = ReaderStream::with_capacity(reader, BUFFER_BYTES)
-            .filter_map(|chunk| ready(chunk.ok().map(|data| EngineData { data })));
+        let (tunnel, requests) = create_tunnel();
         let mut request = tonic::Request::new(requests);
         // A controller that is cut off from the others only knows what was. It is used if none has a leader.
         if attempts.replace(attempts.get() + 1) < client.addresses().len() {
@@ -40,17 +33,7 @@ pub(super) async fn open(client: &Client) -> Result<DuplexStream> {
                 }
                 _ => status,
             })?;
-        let mut responses = response.into_inner();
-        tokio::spawn(async move {
-            while let Ok(Some(EngineData { data })) = responses.message().await {
-                if writer.write_all(&data).await.is_err() {
-                    return;
-                }
-            }
-            // Fails if the browser has left.
-            let _ = writer.shutdown().await;
-        });
-        Ok(tonic::Response::new(connection))
+        Ok(response.map(|responses| tunnel.connect(responses)))
     };
     client.call_service(call).await
 }

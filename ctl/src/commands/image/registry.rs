@@ -27,6 +27,7 @@ pub fn registry_options(client: Option<&Client>, plain_http: Option<&str>) -> Re
     if let Some(client) = client {
         let own = client.credentials.get();
         options.extra_roots.push(own.ca_pem().as_bytes().to_vec());
+        options.tunnels = Some(client.tunnels.clone());
         options.identity = Some(ClientIdentity {
             authority: own.ca_pem().as_bytes().to_vec(),
             chain: own.cert_pem().as_bytes().to_vec(),

@@ -1,5 +1,6 @@
 //! `wharf machine add`: checks machines, installs Wharf on them, and joins them. The first one creates the cluster.
 
+pub(super) mod addresses;
 mod controllers;
 mod first;
 

@@ -88,6 +88,7 @@ pub(super) async fn remove(client: &Client, args: &RemoveMachine, wait_timeout: 
                 .write(request, |mut api, request| async move { api.remove_controller(request).await })
                 .await?;
             print_line(&sanitize(&format!("controller {} removed", controller.name)))?;
+            super::add::addresses::forget_controller(client, controller, &members.nodes)?;
         }
         if let Some(node) = node {
             shell.call(&["stop_programs", AGENT]).await?;

@@ -40,6 +40,7 @@ pub(crate) async fn update(client: &Client, args: Update, wait_timeout: Duration
     }
     let services = [(short_name.to_owned(), spec)].into();
     let mut changed = StackSpec { name: stack.to_owned(), services, ..StackSpec::default() };
+    let mut notes = Vec::new();
     if let Some(image) = &args.image {
         let registries = Registries::fetch(client).await?;
         let full_name = registries.resolve_image(client, image).await?;
@@ -47,12 +48,14 @@ pub(crate) async fn update(client: &Client, args: Update, wait_timeout: Duration
             image.container.image.clone_from(&full_name);
         }
         // Adds the digest of the tag, so that all tasks run the same image.
-        let missing = pin::pin_images(client, &registries, &mut changed, args.resolve_image).await?;
-        if let Some(missing) = missing.first() {
+        let unpinned = pin::pin_images(client, &registries, &mut changed, args.resolve_image).await?;
+        if let Some(missing) = unpinned.missing.first() {
             return Err(Failure::not_found(format!("{}; nothing was changed", missing.cause)));
         }
+        notes = unpinned.notes;
     }
-    let planned = request_update_plan(client, &changed).await?;
+    let mut planned = request_update_plan(client, &changed).await?;
+    planned.notes.extend(notes);
     if planned.version != version {
         return Err(Failure::conflict(format!(
             "stack {stack} was changed in the meantime; run the command again"

@@ -30,10 +30,11 @@ pub(crate) async fn apply<'a>(
     if args.build {
         builds::build_images(client, &registries, &mut spec, &project).await?;
     }
-    // Images are pinned after the builds, which push new images under the same names.
-    let missing = pin::pin_images(client, &registries, &mut spec, args.resolve_image).await?;
+    let pin::Unpinned { missing, notes } =
+        pin::pin_images(client, &registries, &mut spec, args.resolve_image).await?;
     pin::reject_missing(&missing, &project)?;
-    let planned = plan::request_plan(client, &spec, &completing_services).await?;
+    let mut planned = plan::request_plan(client, &spec, &completing_services).await?;
+    planned.notes.extend(notes);
     plan::print_plan(&spec.name, &planned)?;
     if args.plan {
         return Ok(());

@@ -20,13 +20,14 @@ use wharf_build::{
     dockerfile::RunNetwork,
     settings::{CacheMode, CommandSettings},
 };
-use wharf_client::images::list_images;
+use wharf_client::images::{Image, list_images, list_unpinned};
 use wharf_cluster::model::{FileKind, Ulimit};
 use wharf_compose::{Build, BuildContext, BuildNetwork, Project, convert};
-use wharf_image::Platform;
+use wharf_image::{ImageName, Platform};
 use wharf_proto::v1::StackSpec;
 
-/// Builds and pushes the images of a stack, one after another. Images that other builds depend on come first.
+/// Builds and pushes the images of a stack, one after another. Images that other builds depend on come first. Services
+/// whose image was built get its digest, so that no registry has to be asked for it.
 ///
 /// # Errors
 /// If a build fails.
@@ -41,6 +42,8 @@ pub(crate) async fn build_images(
         .iter()
         .map(|image| (image.service.to_owned(), image.container.image.clone()))
         .collect();
+    // Names that were pushed, with their digests.
+    let mut pushed: Vec<(ImageName, String)> = Vec::new();
     for (service, build) in project.sort_builds().map_err(|error| Failure::usage(error.to_string()))? {
         // The spec has every service of the project, so none is left out.
         let Some(image) = images.get(service).cloned() else { continue };
@@ -50,10 +53,19 @@ pub(crate) async fn build_images(
         for (id, content) in &mut job.secrets {
             *content = decrypt_file(client, &project.name, id, std::mem::take(content)).await?;
         }
+        let names: Vec<ImageName> = job.names.iter().filter_map(|name| name.parse().ok()).collect();
         let built = image::build::run_job(client, job).await?;
         eprintln!("{image} {}", built.digest);
         // The digest ensures that the following builds do not use an older image of this name.
         images.insert(service.to_owned(), format!("{image}@{}", built.digest));
+        pushed.extend(names.into_iter().map(|name| (name, built.digest.to_string())));
+    }
+    for Image { container, .. } in list_unpinned(spec) {
+        let name = container.image.parse::<ImageName>().ok();
+        // If several builds push the same name, its tag refers to the last image.
+        if let Some((_, digest)) = pushed.iter().rfind(|(pushed, _)| Some(pushed) == name.as_ref()) {
+            container.image = format!("{}@{digest}", container.image);
+        }
     }
     Ok(())
 }

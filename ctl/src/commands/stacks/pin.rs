@@ -7,11 +7,22 @@ use crate::{
     failure::{Failure, Result, format_error},
     registries::Registries,
 };
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 use wharf_client::images::{self, CurrentImages, Image, ImageProblem, Reason, Resolver, Unresolved};
 use wharf_compose::Project;
 use wharf_image::{ImageName, PullError, registry::RegistryError};
-use wharf_proto::v1::StackSpec;
+use wharf_proto::v1::{PlannedNote, StackSpec};
+
+/// Time after which a node is asked too. A firewall that drops the packets of this machine gives no error.
+const NODE_DELAY: Duration = Duration::from_secs(2);
+
+/// Images that have not got the digest of their tag.
+#[derive(Default)]
+pub struct Unpinned {
+    pub missing: Vec<MissingImage>,
+    /// Notes for the plan, which shows no change for services that keep their image.
+    pub notes: Vec<PlannedNote>,
+}
 
 /// Image that does not exist in its registry or that the cluster may not access.
 #[derive(Debug, PartialEq, Eq)]
@@ -40,7 +51,7 @@ pub fn reject_missing(missing: &[MissingImage], project: &Project) -> Result<()>
     Err(Failure::failed(format!("{}\nnothing was changed", lines.join("\n"))))
 }
 
-/// Pins the images of a stack's services, and returns the missing images. If an image cannot be resolved, its services
+/// Pins the images of a stack's services, and returns those that have no digest. If an image cannot be resolved, its services
 /// keep their current digest, or stay unpinned. `resolve_image` selects the images to resolve: all, those whose name
 /// has changed, or none.
 ///
@@ -51,9 +62,9 @@ pub(crate) async fn pin_images(
     registries: &Registries,
     spec: &mut StackSpec,
     resolve_image: ResolveImage,
-) -> Result<Vec<MissingImage>> {
+) -> Result<Unpinned> {
     if resolve_image == ResolveImage::Never {
-        return Ok(Vec::new());
+        return Ok(Unpinned::default());
     }
     let current = CurrentImages::fetch(client, &spec.name).await?;
     let mut images = images::list_unpinned(spec);
@@ -69,15 +80,22 @@ pub(crate) async fn pin_images(
     for problem in images::pin_images(images, &current, &LocalResolver { client, registries }).await {
         problems_by_image.entry(problem.image.clone()).or_default().push(problem);
     }
-    let mut missing = Vec::new();
+    let (mut missing, mut notes) = (Vec::new(), Vec::new());
     for (image, problems) in problems_by_image {
         let Some(ImageProblem { cause, .. }) = problems.first() else { continue };
         let errors = problems.iter().filter(|problem| problem.is_error);
         let services: Vec<String> = errors.map(|problem| problem.service.clone()).collect();
+        notes.extend(problems.iter().filter(|problem| problem.keeps_current).map(|problem| PlannedNote {
+            service: format!("{}/{}", spec.name, problem.service),
+            text: format!("{image} was not checked for a newer image, because its tag cannot be resolved"),
+        }));
         if !cause.is_final() {
-            eprintln!(
-                "warning: cannot resolve the tag of {image}, so nodes may run different images: {cause}"
-            );
+            let effect = if problems.iter().all(|problem| problem.keeps_current) {
+                "services keep their current image"
+            } else {
+                "nodes may run different images"
+            };
+            eprintln!("warning: cannot resolve the tag of {image}, so {effect}: {cause}");
         } else if services.is_empty() {
             eprintln!("warning: {cause}; services keep their current image");
         } else {
@@ -85,7 +103,7 @@ pub(crate) async fn pin_images(
         }
     }
     missing.sort_by(|one, other| one.services.cmp(&other.services));
-    Ok(missing)
+    Ok(Unpinned { missing, notes })
 }
 
 /// Asks registries from this machine, and through a node if that does not suffice.
@@ -107,10 +125,22 @@ impl Resolver for LocalResolver<'_> {
         }
         connection.client.update_settings(self.registries.settings());
         let describe = |error: RegistryError| format_error(&PullError::from(error));
-        match connection.client.resolve_digest(&name, connection.credentials.as_ref()).await {
+        let ask_node_later = async {
+            tokio::time::sleep(NODE_DELAY).await;
+            nodes::resolve_digest(self.client, &name).await
+        };
+        let resolved = tokio::select! {
+            resolved = connection.client.resolve_digest(&name, connection.credentials.as_ref()) => resolved,
+            Ok(digest) = ask_node_later => return Ok(digest),
+        };
+        match resolved {
             Ok(digest) => Ok(digest.to_string()),
-            // Nodes may have other credentials than this client, and trust other certificates.
-            Err(error @ (RegistryError::Unauthorized { .. } | RegistryError::Tls { .. })) => {
+            // Nodes may have other credentials than this client, trust other certificates, and reach other networks.
+            Err(
+                error @ (RegistryError::Unauthorized { .. }
+                | RegistryError::Tls { .. }
+                | RegistryError::Unreachable { .. }),
+            ) => {
                 let resolved = nodes::resolve_digest(self.client, &name).await;
                 resolved.map_err(|cause| if cause.is_final() { cause } else { unanswered(describe(error)) })
             }

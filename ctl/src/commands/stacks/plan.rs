@@ -37,11 +37,13 @@ pub(crate) async fn plan<'a>(open_client: impl Fn() -> Result<&'a Client>, args:
     let registries = Registries::fetch(client).await?;
     image_names::resolve_image_names(client, &registries, &mut spec, &project).await?;
     // Like `wharf apply`, sends the digests to which the tags of the images refer now.
-    let missing = pin::pin_images(client, &registries, &mut spec, args.resolve_image).await?;
+    let pin::Unpinned { missing, notes } =
+        pin::pin_images(client, &registries, &mut spec, args.resolve_image).await?;
     if let Err(failure) = pin::reject_missing(&missing, &project) {
         eprintln!("warning: wharf apply would reject this stack:\n{}", failure.message);
     }
-    let planned = request_plan(client, &spec, &completing_services).await?;
+    let mut planned = request_plan(client, &spec, &completing_services).await?;
+    planned.notes.extend(notes);
     match args.output {
         Format::Table | Format::Wide => print_plan(&spec.name, &planned),
         Format::Json | Format::Yaml => output::print_value(&planned, args.output),

@@ -3,6 +3,7 @@
 use super::follow::list_stack_services;
 use crate::{
     client::{Client, into_nodes, into_tasks, list_request},
+    client_addresses::{HOST_LABEL, format_address, label_connected_node, parse_remote_host},
     failure::{Failure, Result},
     output::print_line,
 };
@@ -28,8 +29,9 @@ pub(crate) async fn print_published_ports(client: &Client, stack: &str) -> Resul
     if !services.iter().any(|service| published_ports(service).next().is_some()) {
         return Ok(());
     }
-    let nodes = into_nodes(client.get(&list_request(Kind::Node)).await?);
+    let mut nodes = into_nodes(client.get(&list_request(Kind::Node)).await?);
     reject_taken_ports(&services, &nodes)?;
+    label_connected_node(client, &mut nodes).await;
     let request = GetRequest { stack: stack.to_owned(), ..list_request(Kind::Task) };
     let tasks = into_tasks(client.get(&request).await?);
     let lines = format_ports(&services, &tasks, &nodes);
@@ -113,7 +115,8 @@ fn format_ports(services: &[Service], tasks: &[Task], nodes: &[Node]) -> Vec<Str
             if endpoints.is_empty() {
                 continue;
             }
-            endpoints.sort_by(|(one, _), (other, _)| one.name.cmp(&other.name));
+            // If some nodes have an address for clients, the addresses of the others are probably private.
+            endpoints.sort_by_key(|&(node, _)| (!node.labels.contains_key(HOST_LABEL), &node.name));
             // A port that is bound to one address of its node is not reachable at the others.
             let host_ip =
                 port.host_ip.as_deref().filter(|ip| ip.parse().is_ok_and(|ip: IpAddr| !ip.is_unspecified()));
@@ -126,7 +129,7 @@ fn format_ports(services: &[Service], tasks: &[Task], nodes: &[Node]) -> Vec<Str
                         format!("{} on {}", format_address(ip, *published), node.name)
                     }
                     Some(ip) => format_address(ip, *published),
-                    None => format_address(node_address(node), *published),
+                    None => format_address(&node_address(node), *published),
                 })
                 .collect();
             let more = match endpoints.len() - addresses.len() {
@@ -164,14 +167,11 @@ fn is_loopback(address: &str) -> bool {
     address.parse().is_ok_and(|address: IpAddr| address.is_loopback())
 }
 
-/// Returns the address of a node, or its name if it has not reported an address.
-fn node_address(node: &Node) -> &str {
-    let reported = node.description.as_ref().map(|description| description.address.as_str());
-    reported.filter(|address| !address.is_empty()).unwrap_or(&node.name)
-}
-
-fn format_address(host: &str, port: u32) -> String {
-    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+/// Returns the address at which clients reach a node, or its name if it has not reported an address.
+fn node_address(node: &Node) -> String {
+    let reported = node.description.as_ref().map(|description| &description.address);
+    let own = reported.filter(|address| !address.is_empty()).unwrap_or(&node.name);
+    node.labels.get(HOST_LABEL).and_then(|host| parse_remote_host(host)).unwrap_or_else(|| own.clone())
 }
 
 #[cfg(test)]

@@ -1,15 +1,17 @@
 //! `wharf context docker`: writes a Docker context with the address and the credentials of a cluster.
 
 use crate::{
+    client_addresses::{add_controller_names, format_address},
     docker_contexts::{certificate_directory, contexts_directory, hash_name, write_certificates},
     failure::{Failure, Result, format_error},
     output::print_line,
 };
+use futures::{StreamExt, stream::FuturesUnordered};
 use serde_json::json;
 use std::{fs, time::Duration};
-use tokio::{net::TcpStream, time::timeout};
+use tokio::time::sleep;
 use wharf_files::{Durability, write_atomically};
-use wharf_identity::ClientContext;
+use wharf_identity::{ClientContext, Credentials, SubjectName, fetch_docker_certificate};
 
 /// Port at which controllers serve the Docker Engine API, by default.
 const DOCKER_API_PORT: u16 = 2376;
@@ -17,8 +19,8 @@ const DOCKER_API_PORT: u16 = 2376;
 const RESERVED_NAME: &str = "default";
 /// Name that the Docker context gets in place of the reserved one.
 const REPLACEMENT_NAME: &str = "wharf";
-/// Longest time to wait for a controller.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time after which the next address is tried too. A firewall that drops packets gives no error.
+const NEXT_ATTEMPT_DELAY: Duration = Duration::from_secs(1);
 
 /// Creates or replaces a Docker context. `name` is its name, and `address` that of the endpoint, `HOST:PORT`.
 ///
@@ -34,9 +36,16 @@ pub(super) async fn create(
         name => name.to_owned(),
     });
     check_name(&name)?;
+    let credentials = context.credentials().map_err(|error| Failure::failed(format_error(&error)))?;
     let address = match address {
-        Some(address) => address,
-        None => find_endpoint(&context.addresses).await?,
+        Some(address) => {
+            // The user may know that the address will work later, or from another place.
+            if let Err(reason) = prepare_endpoint(context, &credentials, &address).await {
+                eprintln!("warning: docker cannot use this address now: {reason}");
+            }
+            address
+        }
+        None => find_endpoint(context, &credentials).await?,
     };
     let directory = contexts_directory()?;
     let id = hash_name(&name);
@@ -74,24 +83,62 @@ fn check_name(name: &str) -> Result<()> {
     )))
 }
 
-/// Returns the address of the endpoint at the first controller that accepts connections.
-async fn find_endpoint(controllers: &[String]) -> Result<String> {
-    let mut reasons = Vec::new();
-    for controller in controllers {
-        // The certificates of controllers are valid for these hosts.
-        let host = controller.rsplit_once(':').map_or(controller.as_str(), |(host, _)| host);
-        let address = format!("{host}:{DOCKER_API_PORT}");
-        match timeout(CONNECT_TIMEOUT, TcpStream::connect(&address)).await {
-            Ok(Ok(_)) => return Ok(address),
-            Ok(Err(error)) => reasons.push(format!("{address}: {}", format_error(&error))),
-            Err(_) => reasons.push(format!("{address}: no response")),
+/// Returns the first address at which `docker` will accept a controller. Each controller has two: the port of Docker's API, and its
+/// own port, which is often the only open one.
+async fn find_endpoint(context: &ClientContext, credentials: &Credentials) -> Result<String> {
+    let (mut attempts, mut delay) = (FuturesUnordered::new(), Duration::ZERO);
+    for controller in &context.addresses {
+        let host = SubjectName::from_address(controller).ok();
+        let usual = host.map(|host| format_address(&host.to_string(), DOCKER_API_PORT));
+        for address in usual.into_iter().chain([controller.clone()]) {
+            attempts.push(async move {
+                sleep(delay).await;
+                prepare_endpoint(context, credentials, &address).await.map(|()| address)
+            });
+            delay += NEXT_ATTEMPT_DELAY;
+        }
+    }
+    let mut reasons = String::new();
+    while let Some(result) = attempts.next().await {
+        match result {
+            Ok(address) => return Ok(address),
+            Err(reason) => reasons = format!("{reasons}\n  {reason}"),
         }
     }
     Err(Failure::unreachable(format!(
-        "no controller serves the Docker Engine API ({}); if they use another port (wharf-controller --docker-listen), give \
-         --host HOST:PORT",
-        reasons.join(", ")
+        "no controller serves the Docker Engine API at an address that docker accepts:{reasons}\nIf they use another port \
+         (wharf-controller --docker-listen), give --host HOST:PORT"
     )))
+}
+
+/// Checks that a controller serves Docker's API at an address, and has its certificate extended by that host if necessary. Returns
+/// the reason why `docker` would fail there.
+async fn prepare_endpoint(
+    context: &ClientContext,
+    credentials: &Credentials,
+    address: &str,
+) -> std::result::Result<(), String> {
+    let host = SubjectName::from_address(address).map_err(|error| error.to_string())?;
+    let is_valid = async || match fetch_docker_certificate(address, credentials).await {
+        Ok(leaf) => Ok(leaf.names.contains(&host)),
+        Err(error) => Err(error.to_string()),
+    };
+    if is_valid().await? {
+        return Ok(());
+    }
+    let problem = format!("the certificate at {address} is not valid for {host}");
+    let client = wharf_client::Client::new(context.addresses.clone(), credentials.clone());
+    add_controller_names(&client, vec![host.to_string()]).await.map_err(|failure| {
+        format!(
+            "{problem}, and {}; an admin adds the name with: wharf context docker --host {address}",
+            failure.message
+        )
+    })?;
+    if is_valid().await? {
+        Ok(())
+    } else {
+        Err(format!("{problem}, and its controller has not added the name; see its log"))
+    }
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Starts more controllers on nodes, once there are enough machines.
 
-use super::{Addition, reject_problems};
+use super::{Addition, addresses, reject_problems};
 use crate::{
     cli::AddMachines,
     client::Client,
@@ -46,8 +46,15 @@ pub(super) fn describe_plan(
     }
 }
 
-/// Starts controllers on the machines of this command, or else on other nodes that SSH reaches.
+/// Starts the missing controllers, and stores the addresses at which this computer reaches the machines.
 pub(super) async fn add_controllers(client: &Client, args: &AddMachines, added: Vec<Machine>) -> Result<()> {
+    addresses::label_nodes(client, &added).await?;
+    start_controllers(client, args, added).await?;
+    addresses::save_controllers(client).await
+}
+
+/// Starts controllers on the machines of this command, or else on other nodes that SSH reaches.
+async fn start_controllers(client: &Client, args: &AddMachines, added: Vec<Machine>) -> Result<()> {
     let (wanted, members) = (args.controllers.unwrap_or(OFFERED), Members::fetch(client).await?);
     // An earlier attempt may have stopped while a controller was joining.
     for machine in added.iter().filter(|machine| {
@@ -75,6 +82,7 @@ pub(super) async fn add_controllers(client: &Client, args: &AddMachines, added: 
         return print_line(&format!("to add them later, repeat this command with --controllers {wanted}"));
     }
     reject_problems(&checks::check_controllers(&Members::fetch(client).await?, None))?;
+    addresses::label_nodes(client, &chosen).await?;
     for machine in &chosen {
         join(client, machine).await.map_err(|failure| {
             advise(failure, "Do not keep an even number of controllers: see wharf get controllers, and wharf controller rm")

@@ -2,6 +2,7 @@
 
 use super::{Addition, advise};
 use crate::{
+    client_addresses::format_address,
     commands::machine::facts::{CONTROLLER, Machine},
     contexts::{Contexts, DEFAULT_CONTEXT},
     failure::{Failure, Result, UNREACHABLE},
@@ -47,11 +48,9 @@ pub(super) async fn create_cluster(first: &Addition, name: &str) -> Result<()> {
     name.clone_into(&mut context.name);
     let host = context.addresses.first().and_then(|address| address.rsplit_once(':')).map(|(host, _)| host);
     let registry = host.filter(|_| is_founder).map(|host| format!("{host}:{REGISTRY_PORT}"));
+    let reported = context.addresses.clone();
     // In a cloud, this computer often reaches only the public address, which the machine does not know.
-    let public = shell.find_host().await.map(|host| match host.contains(':') {
-        true => format!("[{host}]:{CONTROLLER_PORT}"),
-        false => format!("{host}:{CONTROLLER_PORT}"),
-    });
+    let public = shell.find_host().await.map(|host| format_address(&host, CONTROLLER_PORT));
     if let Some(public) = public.filter(|address| !context.addresses.contains(address)) {
         context.addresses.insert(0, public);
     }
@@ -60,6 +59,7 @@ pub(super) async fn create_cluster(first: &Addition, name: &str) -> Result<()> {
     // Commands without --context must not begin to use another cluster.
     let current = contexts.select(None).ok().filter(|current| contexts.contains(current).unwrap_or(false));
     contexts.save(&context)?;
+    contexts.save_reported_addresses(name, &reported)?;
     contexts.update_settings(|settings| {
         settings.current = current.or_else(|| Some(name.to_owned()));
         settings.registries.extend(registry.map(|registry| (name.to_owned(), registry)));

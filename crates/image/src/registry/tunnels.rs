@@ -1,0 +1,96 @@
+//! Tunnels to registries that this machine does not reach itself. Each tunnel is an HTTP proxy for one registry, so TLS and the
+//! client certificate stay between this machine and the registry.
+
+use std::collections::HashMap;
+use std::fmt;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use reqwest::{Client, Url};
+use tokio::sync::OnceCell;
+
+/// Time after which a tunnel is tried beside the direct connection. A firewall that drops packets gives no error.
+const TUNNEL_DELAY: Duration = Duration::from_millis(500);
+
+/// Opens a tunnel to a registry. Returns the URL of its proxy, or the reason why there is none.
+type Opener = dyn Fn(String) -> BoxFuture<'static, Result<String, String>> + Send + Sync;
+
+/// Way to each registry, which its first request chooses. Clients that share this value share the choices.
+pub struct Tunnels {
+    open: Box<Opener>,
+    /// Routes by the origin of the registry's URL.
+    routes: Mutex<HashMap<String, Arc<OnceCell<Route>>>>,
+}
+
+#[derive(Clone)]
+enum Route {
+    Direct,
+    /// URL of the proxy, with its password.
+    Tunnel(String),
+    /// The registry did not respond in time, and there is no tunnel for this reason. Requests are sent directly.
+    NoTunnel(String),
+}
+
+impl fmt::Debug for Tunnels {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Tunnels").finish_non_exhaustive()
+    }
+}
+
+impl Tunnels {
+    /// `open` gets a registry that does not respond, and returns the URL of a proxy for it, or the reason why there is none.
+    pub fn new(
+        open: impl Fn(String) -> BoxFuture<'static, Result<String, String>> + Send + Sync + 'static,
+    ) -> Self {
+        Tunnels { open: Box::new(open), routes: Mutex::default() }
+    }
+
+    /// Chooses the way to a registry with TLS, unless it is chosen already.
+    pub(super) async fn choose_route(&self, client: &Client, registry: &str) {
+        let Some(url) = create_url(registry) else { return };
+        let route = self.routes.lock().entry(url.origin().ascii_serialization()).or_default().clone();
+        route.get_or_init(|| self.find_route(client, registry, url)).await;
+    }
+
+    async fn find_route(&self, client: &Client, registry: &str, url: Url) -> Route {
+        // A TCP connection would prove nothing: a private address can belong to another machine here, and some VPNs accept every
+        // connection. Any response over TLS comes from the registry.
+        let mut direct = pin!(client.get(url).send());
+        let opened = match tokio::time::timeout(TUNNEL_DELAY, &mut direct).await {
+            Ok(Ok(_)) => return Route::Direct,
+            Ok(Err(_)) => (self.open)(registry.to_owned()).await,
+            Err(_) => tokio::select! {
+                Ok(_) = direct => return Route::Direct,
+                opened = (self.open)(registry.to_owned()) => opened,
+            },
+        };
+        opened.map_or_else(Route::NoTunnel, Route::Tunnel)
+    }
+
+    /// Returns the proxy for a request. Other servers, to which a registry redirects, have none.
+    pub(super) fn find_proxy(&self, url: &Url) -> Option<String> {
+        match self.get_route(url)? {
+            Route::Tunnel(proxy) => Some(proxy),
+            Route::Direct | Route::NoTunnel(_) => None,
+        }
+    }
+
+    /// Returns why a registry has no tunnel, if one was tried.
+    pub(super) fn find_obstacle(&self, registry: &str) -> Option<String> {
+        match self.get_route(&create_url(registry)?)? {
+            Route::NoTunnel(reason) => Some(reason),
+            Route::Direct | Route::Tunnel(_) => None,
+        }
+    }
+
+    fn get_route(&self, url: &Url) -> Option<Route> {
+        self.routes.lock().get(&url.origin().ascii_serialization())?.get().cloned()
+    }
+}
+
+fn create_url(registry: &str) -> Option<Url> {
+    Url::parse(&format!("https://{registry}/v2/")).ok()
+}

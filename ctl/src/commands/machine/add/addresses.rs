@@ -1,0 +1,119 @@
+//! Records the addresses at which this computer reaches the machines. In a cloud, they often differ from the machines' own.
+
+use crate::{
+    client::{Client, request_id},
+    client_addresses::{HOST_LABEL, add_controller_names, format_address, parse_remote_host, shares_machine},
+    commands::machine::{facts::Machine, members::Members},
+    contexts::Contexts,
+    failure::Result,
+    output::sanitize,
+};
+use futures::{
+    FutureExt,
+    future::{join_all, select_ok},
+};
+use wharf_identity::{Role, fetch_certificate};
+use wharf_proto::v1::{Controller, Node, SetNodeLabelsRequest};
+
+/// Stores the host to which `ssh` connects in a label of each machine's node, unless that host is the node's own address.
+pub(super) async fn label_nodes(client: &Client, machines: &[Machine]) -> Result<()> {
+    let members = Members::fetch(client).await?;
+    for Machine { shell, facts, .. } in machines {
+        let Some(node) = members.find_node(facts) else { continue };
+        let Some(host) = shell.find_host().await.and_then(|host| parse_remote_host(&host)) else { continue };
+        let own = node.description.as_ref().map(|description| &description.address);
+        if node.labels.get(HOST_LABEL).or(own) == Some(&host) {
+            continue;
+        }
+        let set = [(HOST_LABEL.to_owned(), host)].into();
+        let request =
+            SetNodeLabelsRequest { request_id: request_id(), node: node.id.clone(), set, remove: Vec::new() };
+        client.write(request, |mut api, request| async move { api.set_node_labels(request).await }).await?;
+    }
+    Ok(())
+}
+
+/// Returns the address of a controller by the label of its machine's node.
+fn find_outer_address(controller: &Controller, nodes: &[Node]) -> Option<String> {
+    let host = nodes.iter().find(|node| shares_machine(node, controller))?.labels.get(HOST_LABEL)?;
+    let (_, port) = controller.address.rsplit_once(':')?;
+    Some(format_address(&parse_remote_host(host)?, port)).filter(|address| *address != controller.address)
+}
+
+/// Stores all addresses of the controllers in the context, beginning with those that work. Also adds them to the controllers'
+/// certificates, which users who are not admins could not do for `docker`.
+pub(super) async fn save_controllers(client: &Client) -> Result<()> {
+    let members = Members::fetch(client).await?;
+    let find_outer = |controller| find_outer_address(controller, &members.nodes);
+    let checks = members.controllers.iter().map(|controller| {
+        let addresses = find_outer(controller).into_iter().chain([controller.address.clone()]).collect();
+        find_working_address(client, controller, addresses)
+    });
+    let working: Vec<String> = join_all(checks).await.into_iter().flatten().collect();
+    let outer: Vec<String> = members.controllers.iter().filter_map(find_outer).collect();
+    if !outer.is_empty()
+        && let Err(failure) = add_controller_names(client, outer.clone()).await
+    {
+        eprintln!("warning: docker may refuse the addresses of the controllers: {}", failure.message);
+    }
+    update_context(client, |contexts, name| {
+        let reported = members.list_addresses();
+        // Otherwise, the next command could take the other addresses for those of removed controllers.
+        contexts.save_reported_addresses(name, &reported)?;
+        let mut context = contexts.load(name)?;
+        let known = std::mem::take(&mut context.addresses);
+        for address in [working, outer, known, reported].concat() {
+            if !context.addresses.contains(&address) {
+                context.addresses.push(address);
+            }
+        }
+        contexts.save(&context)
+    })
+}
+
+/// Removes the outer address of a removed controller from the context. The cluster never reports that address, so it would stay.
+pub(in crate::commands::machine) fn forget_controller(
+    client: &Client,
+    controller: &Controller,
+    nodes: &[Node],
+) -> Result<()> {
+    let Some(outer) = find_outer_address(controller, nodes) else { return Ok(()) };
+    update_context(client, |contexts, name| {
+        let mut context = contexts.load(name)?;
+        context.addresses.retain(|address| *address != outer);
+        contexts.save(&context)
+    })
+}
+
+/// Changes the client's context. A login through the environment has none.
+fn update_context(
+    client: &Client,
+    update: impl FnOnce(&Contexts, &str) -> wharf_client::Result<()>,
+) -> Result<()> {
+    if client.has_stored_context() {
+        update(&Contexts::open()?, &client.context)?;
+    }
+    Ok(())
+}
+
+/// Returns the address at which a controller responds first, or prints a warning. `addresses` is not empty.
+async fn find_working_address(
+    client: &Client,
+    controller: &Controller,
+    addresses: Vec<String>,
+) -> Option<String> {
+    let credentials = &client.credentials.get();
+    let attempts = addresses.iter().map(|address| {
+        async move { fetch_certificate(address, Role::Controller, credentials).await.map(|_| address.clone()) }
+            .boxed_local()
+    });
+    let found = select_ok(attempts).await.ok().map(|(address, _)| address);
+    if found.is_none() {
+        let (name, addresses) = (sanitize(&controller.name), sanitize(&addresses.join(" or ")));
+        eprintln!(
+            "warning: this computer does not reach controller {name}, and cannot use it when the others fail; open {addresses} \
+             in the firewalls"
+        );
+    }
+    found
+}

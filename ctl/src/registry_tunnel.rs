@@ -1,0 +1,121 @@
+//! Reaches the cluster's registry through a controller, if this machine does not reach it directly.
+//!
+//! The HTTP client for registries can use a proxy, but no other kind of connection. So the command serves a proxy on a loopback
+//! port while it runs. That proxy leads only to one registry, and has a password because other users can connect to the port.
+
+use crate::{
+    client::explain_unknown_call,
+    failure::{Failure, Result},
+    tunnel::create_tunnel,
+};
+use base64::{Engine, engine::general_purpose::STANDARD};
+use futures::FutureExt;
+use http::{Method, Request, Response, StatusCode, header::PROXY_AUTHORIZATION};
+use hyper::{body::Incoming, server::conn::http1, service::service_fn, upgrade};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use std::{convert::Infallible, net::Ipv4Addr, sync::Arc, time::Duration};
+use subtle::ConstantTimeEq;
+use tokio::{
+    io::{DuplexStream, copy_bidirectional},
+    net::TcpListener,
+    time::{sleep, timeout},
+};
+use tonic::metadata::AsciiMetadataValue;
+use wharf_client::{Client, Transport};
+use wharf_image::registry::Tunnels;
+use wharf_proto::{REGISTRY_HEADER, v1::gateway_api_client::GatewayApiClient};
+
+/// Longest wait for the first tunnel. Commands for images also work without controllers, and then wait for nothing.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
+/// Delay after a failure to accept a connection.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+
+/// Returns the tunnels through the controllers of a client. None is opened before a registry fails to respond.
+pub fn create_tunnels(client: Client) -> Tunnels {
+    Tunnels::new(move |registry| {
+        start_proxy(client.clone(), registry)
+            .map(|started| started.map_err(|failure| failure.message))
+            .boxed()
+    })
+}
+
+/// Proxy for one registry.
+struct Proxy {
+    client: Client,
+    registry: AsciiMetadataValue,
+    /// Expected value of the header `Proxy-Authorization`.
+    authorization: String,
+}
+
+/// Starts a proxy if a controller carries connections to the registry. Returns its URL.
+async fn start_proxy(client: Client, registry: String) -> Result<String> {
+    let registry = registry.parse().map_err(|_| Failure::usage(format!("{registry:?} is not a host")))?;
+    let login = format!("wharf:{}", uuid::Uuid::new_v4().simple());
+    let proxy = Proxy { client, registry, authorization: format!("Basic {}", STANDARD.encode(&login)) };
+    // The HTTP client would not report why a proxy refuses a connection.
+    let trial = timeout(OPEN_TIMEOUT, proxy.open_tunnel()).await;
+    trial.map_err(|_| Failure::unreachable("no controller responds"))??;
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
+    let url = format!("http://{login}@{}", listener.local_addr()?);
+    tokio::spawn(Arc::new(proxy).serve(listener));
+    Ok(url)
+}
+
+impl Proxy {
+    async fn open_tunnel(&self) -> Result<DuplexStream> {
+        let call = |transport: Transport| {
+            let (tunnel, requests) = create_tunnel();
+            let mut request = tonic::Request::new(requests);
+            request.metadata_mut().insert(REGISTRY_HEADER, self.registry.clone());
+            async move {
+                match GatewayApiClient::new(transport).tunnel_registry(request).await {
+                    Ok(response) => Ok(response.map(|responses| tunnel.connect(responses))),
+                    Err(status) => {
+                        Err(explain_unknown_call(status, "carries no connections to its registry yet"))
+                    }
+                }
+            }
+        };
+        Ok(self.client.call_service(call).await?)
+    }
+
+    async fn serve(self: Arc<Self>, listener: TcpListener) {
+        loop {
+            let Ok((stream, _)) = listener.accept().await else {
+                // There are too many open files, until some connections end.
+                sleep(RETRY_DELAY).await;
+                continue;
+            };
+            // Without this option, small requests are only slower.
+            let _ = stream.set_nodelay(true);
+            let proxy = self.clone();
+            let service = service_fn(move |request| proxy.clone().answer(request).boxed());
+            let connection = http1::Builder::new()
+                .timer(TokioTimer::new())
+                .serve_connection(TokioIo::new(stream), service);
+            tokio::spawn(connection.with_upgrades());
+        }
+    }
+
+    async fn answer(
+        self: Arc<Self>,
+        request: Request<Incoming>,
+    ) -> std::result::Result<Response<String>, Infallible> {
+        let mut response = Response::default();
+        let sent = request.headers().get(PROXY_AUTHORIZATION).map(http::HeaderValue::as_bytes);
+        let is_allowed: bool = sent.unwrap_or_default().ct_eq(self.authorization.as_bytes()).into();
+        if !is_allowed || request.method() != Method::CONNECT {
+            *response.status_mut() = StatusCode::FORBIDDEN;
+        } else if let Ok(mut tunnel) = self.open_tunnel().await {
+            tokio::spawn(async move {
+                if let Ok(connection) = upgrade::on(request).await {
+                    // The registry client sees a broken connection, and repeats its request.
+                    let _ = copy_bidirectional(&mut TokioIo::new(connection), &mut tunnel).await;
+                }
+            });
+        } else {
+            *response.status_mut() = StatusCode::BAD_GATEWAY;
+        }
+        Ok(response)
+    }
+}
