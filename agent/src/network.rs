@@ -7,6 +7,7 @@ mod canaries;
 pub mod cni;
 mod conntrack;
 pub(crate) mod dns_supervisor;
+mod expected;
 mod filter;
 mod firewalls;
 pub mod floating;

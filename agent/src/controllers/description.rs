@@ -73,7 +73,7 @@ pub(crate) fn spawn_updates(
     floating_address: &FloatingAddress,
     description: &watch::Sender<NodeDescription>,
 ) {
-    tokio::spawn(update_trouble(data_dir, store, router.cloned(), worker.clone(), description.clone()));
+    tokio::spawn(update_trouble(data_dir, store, worker.clone(), router.cloned(), description.clone()));
     tokio::spawn(update_volume_plugins(PluginList::new(settings.plugin_dirs.clone()), description.clone()));
     tokio::spawn(update_csi_plugins(worker.clone(), description.clone()));
     tokio::spawn(retry_plugin_unmounts(worker.clone()));

@@ -28,6 +28,7 @@ pub(crate) async fn update_trouble(
     store: Store,
     router: Option<Arc<Router>>,
     worker: Arc<Worker>,
+    router: Option<Arc<Router>>,
     description: watch::Sender<NodeDescription>,
 ) {
     let mut disk = DiskState::default();
@@ -38,9 +39,10 @@ pub(crate) async fn update_trouble(
             _ if shutting_down => SHUTTING_DOWN.to_owned(),
             _ if is_full => describe_full_disk(&directory),
             Some(reason) => reason.to_string(),
-            None => {
-                router.as_ref().and_then(|router| router.find_firewall_or_dns_trouble()).unwrap_or_default()
-            }
+            None => router
+                .as_ref()
+                .and_then(|router| router.find_damage().or_else(|| router.find_firewall_or_dns_trouble()))
+                .unwrap_or_default(),
         };
         let trouble: String = trouble.chars().take(MAX_REASON_CHARS).collect();
         description.send_if_modified(|description| {

@@ -2,8 +2,10 @@
 //! decides what to change.
 
 mod containers;
+mod entries;
 mod leases;
 mod machine_routes;
+mod notifications;
 mod reply_routes;
 mod routes;
 mod tunnels;
@@ -15,8 +17,8 @@ use std::sync::Arc;
 
 use futures::{TryStream, TryStreamExt};
 use rtnetlink::packet_route::AddressFamily;
-use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressScope};
-use rtnetlink::packet_route::link::{InfoData, InfoVxlan, LinkAttribute, LinkFlags, LinkInfo};
+use rtnetlink::packet_route::address::{AddressHeaderFlags, AddressScope};
+use rtnetlink::packet_route::link::{InfoData, InfoVxlan, LinkAttribute, LinkFlags, LinkInfo, LinkMessage};
 use rtnetlink::packet_route::route::RouteMessage;
 use rtnetlink::{AddressMessageBuilder, Handle, LinkBridge, LinkUnspec, RouteMessageBuilder};
 use tokio::sync::Mutex;
@@ -24,8 +26,12 @@ use tokio::sync::Mutex;
 use super::address::{Cidr, Subnet};
 use super::{NetworkError, netns};
 pub(super) use containers::{CONTAINER_INTERFACE, ContainerLink};
-pub(super) use reply_routes::{REPLY_RULE_PRIORITY, calculate_reply_table};
-use routes::{build_route_on_any_link, find_route_subnet, link_route, with_preferred_source};
+use entries::find_local_address;
+pub(super) use entries::{Entry, KernelConfig};
+pub(super) use notifications::{NotificationFilter, Notifications};
+pub(super) use reply_routes::{FormerRules, REPLY_MARK, ReplyRule, RuleKind, calculate_reply_table};
+pub(super) use routes::Route;
+use routes::{build_route_on_any_link, find_route_subnet};
 pub(super) use tunnels::{Vxlan, VxlanTransport};
 
 /// Largest number of attempts to list objects while the kernel still sends a list whose reader was cancelled.
@@ -39,17 +45,31 @@ pub(super) struct Netlink {
     listing: Arc<Mutex<()>>,
 }
 
-/// Link of the agent, as the kernel has it.
-#[derive(Debug, Default)]
+/// Link, as the kernel has it.
+#[derive(Debug, Clone, Default)]
 pub(super) struct Link {
+    pub(super) index: u32,
     pub(super) name: String,
     pub(super) mtu: u32,
+    pub(super) group: u32,
+    pub(super) mac_address: Option<[u8; 6]>,
+    pub(super) is_up: bool,
+    /// Set if it is a port of a bridge, or part of another link.
+    pub(super) has_master: bool,
     /// Address from which it sends, if it is a tunnel without encryption.
     pub(super) source: Option<Ipv4Addr>,
 }
 
+/// Settings that a link should have. `None` stands for any value.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct LinkSettings {
+    pub(super) mac_address: Option<[u8; 6]>,
+    pub(super) mtu: Option<u32>,
+    pub(super) group: Option<u32>,
+}
+
 impl Link {
-    fn from_attributes(attributes: Vec<LinkAttribute>) -> Self {
+    fn from_message(message: LinkMessage) -> Self {
         let find_source = |info: &LinkInfo| match info {
             LinkInfo::Data(InfoData::Vxlan(settings)) => settings.iter().find_map(|setting| match setting {
                 InfoVxlan::Local(address) => Some(*address),
@@ -57,11 +77,15 @@ impl Link {
             }),
             _ => None,
         };
-        let mut link = Link::default();
-        for attribute in attributes {
+        let (index, is_up) = (message.header.index, message.header.flags.contains(LinkFlags::Up));
+        let mut link = Link { index, is_up, ..Link::default() };
+        for attribute in message.attributes {
             match attribute {
                 LinkAttribute::IfName(name) => link.name = name,
                 LinkAttribute::Mtu(mtu) => link.mtu = mtu,
+                LinkAttribute::Group(group) => link.group = group,
+                LinkAttribute::Address(bytes) => link.mac_address = bytes.try_into().ok(),
+                LinkAttribute::Controller(_) => link.has_master = true,
                 LinkAttribute::LinkInfo(infos) => link.source = infos.iter().find_map(find_source),
                 _ => {}
             }
@@ -105,6 +129,13 @@ impl Netlink {
         Ok(Netlink { handle, listing: Arc::default() })
     }
 
+    /// Opens a connection on which the kernel lists only the objects that match a request.
+    pub(super) fn open_filtering() -> std::io::Result<Self> {
+        let (connection, handle, _) = rtnetlink::new_connection_with_strict_check()?;
+        tokio::spawn(connection);
+        Ok(Netlink { handle, listing: Arc::default() })
+    }
+
     /// Opens a netlink connection to another namespace.
     fn open_in(namespace: &Path) -> Result<Self, NetworkError> {
         let runtime = tokio::runtime::Handle::current();
@@ -131,9 +162,12 @@ impl Netlink {
 
     /// Returns the links in a group. The agent assigns group numbers to its own links, to find them again.
     pub(super) async fn links_in_group(&self, group: u32) -> Result<Vec<Link>, NetworkError> {
+        Ok(self.list_links().await?.into_iter().filter(|link| link.group == group).collect())
+    }
+
+    pub(super) async fn list_links(&self) -> Result<Vec<Link>, NetworkError> {
         let all = self.list("links", || self.handle.link().get().execute()).await?;
-        let in_group = all.into_iter().filter(|link| link.attributes.contains(&LinkAttribute::Group(group)));
-        Ok(in_group.map(|link| Link::from_attributes(link.attributes)).collect())
+        Ok(all.into_iter().map(Link::from_message).collect())
     }
 
     /// Returns the whole answer to a request for a list of `objects`.
@@ -161,7 +195,7 @@ impl Netlink {
         // A node can have its address on the loopback interface, and announce it to routers. Packets to other nodes use another
         // interface, whose MTU is lower.
         let link = link.filter(|link| !link.header.flags.contains(LinkFlags::Loopback));
-        Ok(link.map(|link| Link::from_attributes(link.attributes).mtu))
+        Ok(link.map(|link| Link::from_message(link).mtu))
     }
 
     pub(super) async fn set_mtu(&self, name: &str, mtu: u32) -> Result<(), NetworkError> {
@@ -171,7 +205,7 @@ impl Netlink {
 
     /// Creates a bridge, or updates an existing one. Its hardware address is fixed: otherwise the kernel would change
     /// it with every interface that is added.
-    pub(super) async fn add_bridge(&self, name: &str, subnet: Subnet) -> Result<u32, NetworkError> {
+    pub(super) async fn add_bridge(&self, name: &str, subnet: Subnet) -> Result<(), NetworkError> {
         let action = format!("create bridge {name}");
         let message = LinkBridge::new(name).address(derive_mac_address(subnet.gateway()).to_vec()).build();
         match self.handle.link().add(message).execute().await {
@@ -180,11 +214,20 @@ impl Netlink {
         }
         let deleted = || NetworkError::Other(format!("cannot {action}: it was deleted immediately"));
         let index = self.find_link(name).await?.ok_or_else(deleted)?;
-        let address = self.handle.address().add(index, subnet.gateway().into(), subnet.prefix());
-        let action = format!("add address {} to {name}", subnet.gateway());
-        address.replace().execute().await.map_err(failed(action))?;
-        self.enable_link(index, name).await?;
-        Ok(index)
+        let (address, prefix_length) = (subnet.gateway().into(), subnet.prefix());
+        self.add_entry(Entry::Address { link: index, address, prefix_length }).await?;
+        self.enable_link(index, name).await
+    }
+
+    /// Sets a link up, with these settings and without a master.
+    pub(super) async fn restore_link(&self, link: &Link, settings: LinkSettings) -> Result<(), NetworkError> {
+        let mut message = LinkUnspec::new_with_index(link.index).nocontroller().up().build();
+        message
+            .attributes
+            .extend(settings.mac_address.map(|address| LinkAttribute::Address(address.to_vec())));
+        message.attributes.extend(settings.mtu.map(LinkAttribute::Mtu));
+        message.attributes.extend(settings.group.map(LinkAttribute::Group));
+        self.handle.link().set(message).execute().await.map_err(failed(format!("set {} up", link.name)))
     }
 
     async fn enable_link(&self, index: u32, name: &str) -> Result<(), NetworkError> {
@@ -218,20 +261,14 @@ impl Netlink {
             let is_temporary = message.header.family == AddressFamily::Inet6
                 && message.header.flags.contains(AddressHeaderFlags::Secondary);
             if message.header.scope == AddressScope::Universe && !is_temporary {
-                // `Address` can be the other end of a point-to-point link. Most IPv6 addresses have no `Local`.
-                let address = message.attributes.iter().find_map(|attribute| match attribute {
-                    AddressAttribute::Local(address) => Some(*address),
-                    AddressAttribute::Address(address @ IpAddr::V6(_)) => Some(*address),
-                    _ => None,
-                });
-                by_link.entry(message.header.index).or_default().extend(address);
+                by_link.entry(message.header.index).or_default().extend(find_local_address(&message));
             }
         }
         let mut sources = BTreeSet::new();
         for (index, addresses) in by_link {
             let link = self.handle.link().get().match_index(index).execute().try_next().await;
             // A link that was deleted meanwhile is skipped.
-            let name = link.ok().flatten().map(|link| Link::from_attributes(link.attributes).name);
+            let name = link.ok().flatten().map(|link| Link::from_message(link).name);
             if name.is_some_and(|name| !excluded.iter().any(|prefix| name.starts_with(prefix))) {
                 sources.extend(addresses);
             }
@@ -243,21 +280,6 @@ impl Netlink {
     pub(super) async fn routed_subnets(&self) -> Result<Vec<Subnet>, NetworkError> {
         let request = || self.handle.route().get(RouteMessageBuilder::<Ipv4Addr>::new().build()).execute();
         Ok(self.list("routes", request).await?.iter().filter_map(find_route_subnet).collect())
-    }
-
-    /// Adds a single address, without its subnet, to a link of this node.
-    pub(super) async fn add_address(
-        &self,
-        index: u32,
-        name: &str,
-        address: IpAddr,
-    ) -> Result<(), NetworkError> {
-        let mut add = self.handle.address().add(index, address, Cidr::host(address).prefix_length).replace();
-        if address.is_ipv6() {
-            // No other node can have this address, so duplicate address detection would only cause a delay.
-            add.message_mut().header.flags |= AddressHeaderFlags::Nodad;
-        }
-        add.execute().await.map_err(failed(format!("add address {address} to {name}")))
     }
 
     /// Removes an address from a link of this node.
@@ -274,17 +296,7 @@ impl Netlink {
         ignore_missing(removed, &format!("remove address {address}"))
     }
 
-    /// Adds a route for `range` through a link of this node. More specific routes take precedence. Connections of the
-    /// node itself use `source` as their source address.
-    pub(super) async fn add_route(&self, range: Cidr, link: u32, source: IpAddr) -> Result<(), NetworkError> {
-        self.replace_route(
-            with_preferred_source(link_route(range, link), source),
-            &format!("the route to {range}"),
-        )
-        .await
-    }
-
-    /// Removes a route that [`Netlink::add_route`] added.
+    /// Removes the route to addresses that are directly on a link.
     pub(super) async fn remove_route(&self, range: Cidr) -> Result<(), NetworkError> {
         self.delete_route(build_route_on_any_link(range), range).await
     }
@@ -297,17 +309,6 @@ impl Netlink {
     async fn delete_route(&self, route: RouteMessage, range: Cidr) -> Result<(), NetworkError> {
         let deleted = self.handle.route().del(route).execute().await;
         ignore_missing(deleted, &format!("remove the route to {range}"))
-    }
-
-    /// Adds a permanent neighbour entry, which maps an address on a link to a hardware address.
-    async fn add_neighbour(
-        &self,
-        link: u32,
-        address: IpAddr,
-        mac_address: [u8; 6],
-    ) -> Result<(), NetworkError> {
-        let entry = self.handle.neighbours().add(link, address).link_layer_address(&mac_address).replace();
-        entry.execute().await.map_err(failed(format!("add a neighbour entry for {address}")))
     }
 }
 

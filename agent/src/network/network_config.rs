@@ -16,14 +16,19 @@ use super::paths::PathFault;
 use super::view::{ClusterView, NodeNetwork, PeerNode, ViewChange};
 use super::wireguard;
 
-/// Bits of a packet mark that identify the node that accepted a connection. Other programs may use the remaining bits.
+/// Bits of a connection's mark that identify the node that accepted it. Open connections keep their marks during an upgrade,
+/// so these bits must stay. Packets get [another mark](super::netlink::REPLY_MARK), because VPNs route by these bits.
 pub(super) const ORIGIN_MASK: u32 = 0xffff_0000;
 
-/// Returns the mark for connections that another node accepted. It contains the position of that node's subnet
-/// (`node_subnet`) in the ingress network (`network`).
-pub(super) fn calculate_origin_mark(network: Subnet, node_subnet: Subnet) -> u32 {
+/// Returns the position of a node's subnet (`node_subnet`) in the ingress network (`network`).
+pub(super) fn calculate_position(network: Subnet, node_subnet: Subnet) -> u16 {
     let offset = node_subnet.network_address().to_bits() - network.network_address().to_bits();
-    (offset >> (32 - u32::from(node_subnet.prefix()))) << ORIGIN_MASK.trailing_zeros()
+    (offset >> (32 - u32::from(node_subnet.prefix()))) as u16
+}
+
+/// Returns the mark for connections that another node accepted. It contains the position of that node.
+pub(super) fn calculate_origin_mark(network: Subnet, node_subnet: Subnet) -> u32 {
+    u32::from(calculate_position(network, node_subnet)) << ORIGIN_MASK.trailing_zeros()
 }
 
 /// Configuration of a network on this node.
@@ -58,12 +63,12 @@ impl NetworkConfig {
     }
 
     /// Returns the configuration of the device that reaches a peer. Addresses on the WireGuard device are those of IPv6.
-    fn find_tunnel_to(&self, peer: &PeerNode) -> NetworkConfig {
+    pub(super) fn find_tunnel_to(&self, peer: &PeerNode) -> NetworkConfig {
         self.select_tunnel(peer.address.is_ipv6())
     }
 
     /// Returns whether the network needs a second device, for nodes of other sites.
-    fn needs_second_tunnel(&self) -> bool {
+    pub(super) fn needs_second_tunnel(&self) -> bool {
         !self.encrypted && self.peers.values().any(|peer| peer.address.is_ipv6())
     }
 

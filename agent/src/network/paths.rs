@@ -1,6 +1,7 @@
-//! Paths to other nodes: which ones there are, when each is checked, and what follows from a broken one. `paths/ping.rs` does
-//! the checks. This module does no I/O.
+//! Paths to other nodes: which ones there are, when each is checked, and what follows from a broken one. `paths/ping.rs` and
+//! `paths/forwarding.rs` do the checks. This module does no I/O.
 
+mod forwarding;
 pub(super) mod ping;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,7 +35,7 @@ pub struct Path {
 /// Fault of a path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PathFault {
-    /// No packet arrives.
+    /// No packet arrives, or the other node forwards none.
     Broken,
     /// Packets of containers arrive up to this size, which is less than the node's own link allows.
     Narrow(u32),
@@ -45,6 +46,8 @@ pub enum PathFault {
 pub(super) struct Target {
     /// The other node's own address in a network that uses the path.
     address: Ipv4Addr,
+    /// Address in the other node's subnet of this network that it gives to no container.
+    unused_address: Ipv4Addr,
     /// Address to which the tunnel sends, if the agent knows it.
     endpoint: Option<SocketAddr>,
     /// MTU of this node's link.
@@ -64,6 +67,7 @@ pub(super) fn list_targets(view: &ClusterView, link_mtu: u32) -> BTreeMap<Path, 
             let port = if path.encrypted { WIREGUARD_PORT } else { VXLAN_PORT };
             targets.entry(path).or_insert_with(|| Target {
                 address: peer.subnet.network_address(),
+                unused_address: peer.subnet.last_address(),
                 endpoint: peer.way.has_fixed_endpoint().then(|| SocketAddr::new(peer.address, port)),
                 link_mtu,
                 max_size: calculate_network_mtu(link_mtu, path.encrypted, false),
@@ -80,6 +84,8 @@ pub(super) fn list_targets(view: &ClusterView, link_mtu: u32) -> BTreeMap<Path, 
 pub(super) struct Detours {
     /// Nodes that a network does not reach, each after its VNI.
     broken: BTreeSet<(u32, NodeId)>,
+    /// This node, while its network is damaged.
+    pub(super) damaged_node: Option<NodeId>,
     /// Tasks that the following fields describe.
     tasks: OrdMap<TaskId, TaskEndpoint>,
     cut_off: BTreeSet<TaskId>,
@@ -88,8 +94,8 @@ pub(super) struct Detours {
 }
 
 impl Detours {
-    /// Returns the view in which tasks behind a broken path count as not healthy yet, so that they get no new connections. A
-    /// service with no other tasks keeps them: a firewall may drop only the packets of the check.
+    /// Returns the view in which tasks behind a broken path or on a damaged node count as not healthy yet, so that they get
+    /// no new connections. A service with no other tasks keeps them: a firewall may drop only the packets of the check.
     pub(super) fn avoid_broken_paths(&mut self, view: &ClusterView) -> ClusterView {
         let mut broken = BTreeSet::new();
         for (vni, network) in &view.networks {
@@ -99,16 +105,22 @@ impl Detours {
             );
         }
         if broken != self.broken {
-            *self = Detours { broken, ..Detours::default() };
+            *self = Detours { broken, damaged_node: self.damaged_node, ..Detours::default() };
         }
         let mut usable = view.clone();
-        if self.broken.is_empty() {
+        if self.broken.is_empty() && self.damaged_node.is_none() {
             return usable;
         }
         self.follow_tasks(&view.tasks);
-        for (id, task) in self.cut_off.iter().filter_map(|id| view.tasks.get_key_value(id)) {
+        let cut_off = self.cut_off.iter().filter_map(|id| view.tasks.get_key_value(id));
+        let own = self
+            .damaged_node
+            .iter()
+            .flat_map(|own| view.tasks.iter().filter(move |(_, task)| task.node == *own));
+        for (id, task) in cut_off.chain(own) {
+            // The tasks of a damaged node are better than those that it does not reach.
             let mut others = self.reached.range((task.service, TaskId(0))..=(task.service, TaskId(u64::MAX)));
-            if others.next().is_some() {
+            if others.any(|(_, other)| view.tasks.get(other).is_some_and(|other| other.node != task.node)) {
                 usable.tasks.remove(id);
                 usable.starting_tasks.insert(*id, task.clone());
             }

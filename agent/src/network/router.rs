@@ -4,10 +4,12 @@
 
 mod attach;
 mod change_networks;
+mod damage;
 mod firewalls;
 mod moving;
 mod paths;
 mod reconcile;
+mod repair;
 mod script;
 mod state;
 mod taken_ports;
@@ -19,6 +21,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::PathBuf;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -27,7 +30,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 use wharf_cluster::ids::{NodeId, TaskId};
-use wharf_cluster::model::{AddressRange, AllowedSources, Protocol};
+use wharf_cluster::model::{AddressRange, AllowedSources, INGRESS_NETWORK, Protocol};
 use wharf_proto::v1::NetworkNews;
 
 use super::address::{Subnet, subnet_candidates};
@@ -38,16 +41,18 @@ use super::dns_supervisor::{self, Supervisor};
 use super::filter::{Nftables, PacketFilter};
 use super::firewalls::Firewalls;
 use super::mtu::DEFAULT_MTU;
-use super::netlink::Netlink;
+use super::netlink::{FormerRules, Netlink, derive_mac_address};
 use super::netns::{NetworkNamespaces, is_network_namespace};
 use super::network_config::NetworkConfigs;
 use super::ports::NodePort;
 use super::rules::{BridgeConfig, UdpTargets, list_ingress_ports};
-use super::sysctl::set_sysctl;
+use super::sysctl::Sysctl;
 use super::view::{ClusterView, DnsData};
 use super::wireguard::{self, Encryption, EncryptionOptions, KEY_LIFETIME, Keys, derive_tunnel_address};
 use super::{AttachOptions, Attachment, Network, NetworkError, RequestedNetwork};
 use crate::error::format_error;
+use damage::Damage;
+use repair::KernelWatch;
 pub use script::create_network_script;
 use state::State;
 use underlay::Underlay;
@@ -86,8 +91,10 @@ pub struct RouterOptions {
 /// Routes packets between the node's containers, other nodes and the outside.
 pub struct Router {
     bridge: BridgeConfig,
-    /// Index of the bridge.
-    bridge_index: u32,
+    /// Set while the bridge has an IPv6 address, and the node forwards IPv6.
+    has_ipv6: AtomicBool,
+    kernel_watch: KernelWatch,
+    damage: Damage,
     node: Option<NodeId>,
     underlay: Mutex<Underlay>,
     /// Set if the MTU for packets to other nodes does not follow that of a link.
@@ -153,8 +160,11 @@ impl Router {
         if is_changed {
             netlink.delete_link(&name).await?;
         }
-        let bridge_index = netlink.add_bridge(&name, subnet).await?;
-        enable_forwarding(&name)?;
+        netlink.add_bridge(&name, subnet).await?;
+        [Sysctl::forward_ipv4(), Sysctl::route_localnet(&name)].iter().try_for_each(Sysctl::set)?;
+        let kernel_watch = KernelWatch::open(&attached).await;
+        let kernel_watch =
+            kernel_watch.map_err(NetworkError::io("open a netlink socket for", &options.run_dir))?;
         let dns_port = dns_supervisor::choose_port(&options.run_dir, &name, subnet.gateway()).await;
         let bridge = BridgeConfig {
             group: link_group(&name),
@@ -191,6 +201,11 @@ impl Router {
             // because it was only started to remove the node's networks.
             wireguard::stop(&netlink, &keys).await?;
         }
+        // Without the ingress network, such rules belong to another agent of the machine.
+        let former_rules = match state.view().find_network(INGRESS_NETWORK) {
+            Some(_) => netlink.renew_former_rules().await?,
+            None => FormerRules::default(),
+        };
         let router = Router {
             packet_filter: PacketFilter::open(bridge.clone(), nftables.clone(), inputs).await?,
             dns_data: watch::Sender::new(Arc::new(state.dns_data())),
@@ -201,7 +216,9 @@ impl Router {
             cni,
             conntrack,
             bridge,
-            bridge_index,
+            has_ipv6: AtomicBool::default(),
+            kernel_watch,
+            damage: Damage::default(),
             node: options.node,
             underlay: Mutex::new(Underlay { address: options.node_address, mtu }),
             has_fixed_mtu: options.mtu.is_some(),
@@ -219,6 +236,7 @@ impl Router {
             view_file: Mutex::new(view_file),
             _reservation: reservation,
         };
+        router.netlink.remove_former_rules(former_rules).await?;
         router.restore_networks().await?;
         router.remove_leftovers().await?;
         router.add_missing_dns_routes().await;
@@ -289,6 +307,7 @@ impl Router {
             encryption.stop(&self.netlink).await?;
         }
         self.packet_filter.delete_table().await?;
+        self.set_fence(false).await?;
         self.firewalls.remove().await.map_err(|error| NetworkError::Other(format_error(&error)))?;
         self.netlink.delete_link(&self.bridge.name).await?;
         Ok(())
@@ -460,6 +479,14 @@ async fn choose_subnet(
         (_, Some(current)) => (current, false),
         (Some(requested), None) => (requested, false),
         (None, None) => {
+            // The bridge may have been deleted while containers use its address. Their links tell which address that is.
+            let links = netlink.links_in_group(link_group(name)).await?;
+            let is_used = |candidate: &Subnet| {
+                links.iter().any(|link| link.mac_address == Some(derive_mac_address(candidate.gateway())))
+            };
+            if let Some(used) = subnet_candidates().find(is_used) {
+                return Ok((used, false));
+            }
             let routed = netlink.routed_subnets().await?;
             let is_free = |candidate: &Subnet| !routed.iter().any(|other| other.overlaps(*candidate));
             let in_use = "every subnet that the agent could choose is in use on this node; choose one with --bridge-subnet";
@@ -506,11 +533,4 @@ async fn reserve_bridge(bridge: &str) -> Result<UnixDatagram, NetworkError> {
 fn link_group(bridge: &str) -> u32 {
     let sum = bridge.bytes().fold(0u32, |sum, byte| sum.wrapping_mul(31).wrapping_add(u32::from(byte)));
     0x5700_0000 | (sum & 0xff_fffe)
-}
-
-/// Enables forwarding, and connections from the node's loopback addresses to published ports. The packet filter
-/// prevents containers from reaching these addresses.
-fn enable_forwarding(link: &str) -> Result<(), NetworkError> {
-    set_sysctl("ipv4/ip_forward", "1")?;
-    set_sysctl(&format!("ipv4/conf/{link}/route_localnet"), "1")
 }

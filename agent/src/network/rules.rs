@@ -42,7 +42,7 @@ pub(super) const REACHED_SET: &str = "reached";
 const TARGETS_MAP: &str = "targets";
 
 /// Packet mark for connections of a container to itself through a service: "wh" in ASCII. It shares no bits with
-/// [`ORIGIN_MASK`](super::network_config::ORIGIN_MASK).
+/// [`REPLY_MARK`](super::netlink::REPLY_MARK).
 const HAIRPIN_MARK: u32 = 0x7768;
 
 /// Properties of the node that the table depends on.

@@ -1,10 +1,66 @@
 //! Reads and sets the kernel's network parameters below `/proc/sys/net`.
 
+use std::fmt;
 use std::path::Path;
 
 use super::NetworkError;
 
 const DIRECTORY: &str = "/proc/sys/net";
+const IPV6_FORWARDING: &str = "ipv6/conf/all/forwarding";
+
+/// Kernel parameter below `net`, with the value that the node's networks need.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Sysctl {
+    name: String,
+    pub(super) value: &'static str,
+}
+
+impl Sysctl {
+    pub(super) fn forward_ipv4() -> Self {
+        Sysctl { name: "ipv4/ip_forward".to_owned(), value: "1" }
+    }
+
+    pub(super) fn forward_ipv6() -> Self {
+        Sysctl { name: IPV6_FORWARDING.to_owned(), value: "1" }
+    }
+
+    /// Forwards the IPv4 packets that arrive on a link. [`Sysctl::forward_ipv4`] sets this for all links.
+    pub(super) fn forward_from(link: &str) -> Self {
+        Sysctl { name: format!("ipv4/conf/{link}/forwarding"), value: "1" }
+    }
+
+    /// Makes the check of source addresses loose. Connections that other nodes accepted have arbitrary source addresses.
+    pub(super) fn accept_any_source(link: &str) -> Self {
+        Sysctl { name: format!("ipv4/conf/{link}/rp_filter"), value: "2" }
+    }
+
+    /// Lets connections from the node's loopback addresses to published ports use a link. The packet filter prevents
+    /// containers from reaching these addresses.
+    pub(super) fn route_localnet(link: &str) -> Self {
+        Sysctl { name: format!("ipv4/conf/{link}/route_localnet"), value: "1" }
+    }
+
+    pub(super) fn enable_ipv6(link: &str) -> Self {
+        Sysctl { name: format!("ipv6/conf/{link}/disable_ipv6"), value: "0" }
+    }
+
+    pub(super) fn is_set(&self) -> bool {
+        has_sysctl(&self.name, self.value)
+    }
+
+    pub(super) fn set(&self) -> Result<(), NetworkError> {
+        if self.name == IPV6_FORWARDING && !self.is_set() {
+            keep_router_advertisements()?;
+        }
+        set_sysctl(&self.name, self.value)
+    }
+}
+
+impl fmt::Display for Sysctl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "net.{}", self.name.replace('/', "."))
+    }
+}
 
 /// Sets a kernel parameter below `net` unless it already has this value.
 pub(super) fn set_sysctl(name: &str, value: &str) -> Result<(), NetworkError> {
@@ -16,7 +72,7 @@ pub(super) fn set_sysctl(name: &str, value: &str) -> Result<(), NetworkError> {
 }
 
 /// Returns whether a kernel parameter below `net` has this value.
-pub(super) fn has_sysctl(name: &str, value: &str) -> bool {
+fn has_sysctl(name: &str, value: &str) -> bool {
     has_value(&Path::new(DIRECTORY).join(name), value)
 }
 
@@ -39,16 +95,12 @@ pub(super) fn disable_ipv6(link: &str) -> Result<(), NetworkError> {
 
 /// Enables IPv6 on a link.
 pub(super) fn enable_ipv6(link: &str) -> Result<(), NetworkError> {
-    set_sysctl(&format!("ipv6/conf/{link}/disable_ipv6"), "0")
+    Sysctl::enable_ipv6(link).set()
 }
 
-/// Enables IPv6 forwarding. By default, a host that forwards ignores router advertisements, and would lose its own
+/// Prepares for IPv6 forwarding. By default, a host that forwards ignores router advertisements, and would lose its own
 /// routes; `accept_ra=2` makes it accept them anyway.
-pub(super) fn enable_ipv6_forwarding() -> Result<(), NetworkError> {
-    const FORWARDING: &str = "ipv6/conf/all/forwarding";
-    if has_sysctl(FORWARDING, "1") {
-        return Ok(());
-    }
+fn keep_router_advertisements() -> Result<(), NetworkError> {
     let links = Path::new(DIRECTORY).join("ipv6/conf");
     for link in std::fs::read_dir(&links).map_err(NetworkError::io("read", &links))?.flatten() {
         let accept_ra = link.path().join("accept_ra");
@@ -57,5 +109,5 @@ pub(super) fn enable_ipv6_forwarding() -> Result<(), NetworkError> {
             let _ = std::fs::write(&accept_ra, "2");
         }
     }
-    set_sysctl(FORWARDING, "1")
+    Ok(())
 }

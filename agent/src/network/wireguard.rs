@@ -28,7 +28,7 @@ use wharf_cluster::ids::NodeId;
 use wharf_cluster::ways::Way;
 
 use super::address::Cidr;
-pub(super) use encryption::{Encryption, EncryptionOptions, stop};
+pub(super) use encryption::{Encryption, EncryptionOptions, WireguardDevice, stop};
 
 /// UDP port for WireGuard.
 pub(crate) const WIREGUARD_PORT: u16 = 7482;

@@ -5,6 +5,7 @@ mod encrypted;
 mod ipv6;
 mod moving;
 mod refusals;
+mod routing_rules;
 mod sites;
 mod udp;
 
@@ -221,8 +222,8 @@ async fn remove_all(nodes: [(&Host, Arc<Router>, &'static [u64]); 2]) {
         wait_until("only eth0 and lo are left", || left() == 2).await;
         let left = |kind| run("ip", &[kind, "rule"]) + &run("ip", &[kind, "route"]);
         let text = host.inside(move || left("-4") + &left("-6") + &run("nft", &["list", "tables"]));
-        // Parts of the agent's addresses, rule priorities and names.
-        assert!(!["10.7", "fd77:", "7481", "wharf"].iter().any(|one| text.contains(one)), "{text}");
+        // Parts of the agent's addresses, rules and names.
+        assert!(!["10.7", "fd77:", "fwmark", "nop", "wharf"].iter().any(|one| text.contains(one)), "{text}");
     }
 }
 

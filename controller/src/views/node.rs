@@ -77,12 +77,23 @@ fn explain_node(state: &State, node: &model::Node) -> String {
 fn explain_unreached_nodes(state: &State, node: &model::Node) -> String {
     let own = &node.description.unreached_nodes;
     let unreached = own.iter().filter_map(|id| state.node(*id)).filter(|other| {
-        other.status.state == model::NodeState::Ready && other.description.unreached_nodes.len() <= own.len()
+        // A node whose network is damaged answers no checks, and reports the true cause itself.
+        other.status.state == model::NodeState::Ready
+            && other.description.trouble.is_empty()
+            && other.description.unreached_nodes.len() <= own.len()
     });
     let mut unreached: Vec<_> = unreached.collect();
     unreached.sort_by_key(|other| other.name.as_str());
     let Some(first) = unreached.first() else { return String::new() };
     let names: Vec<&str> = unreached.iter().take(NAMED_NODES).map(|other| other.name.as_str()).collect();
     let others = if unreached.len() > NAMED_NODES { " and others" } else { "" };
-    format!("its containers do not reach those on {}{others}: {}", names.join(", "), find_remedy(node, first))
+    // A closed port breaks the checks of both ends.
+    let remedy = match first.description.unreached_nodes.is_empty() {
+        true => format!(
+            "the firewall of {} must accept forwarded packets and pings from the interfaces vx*",
+            first.name
+        ),
+        false => find_remedy(node, first).to_owned(),
+    };
+    format!("its containers do not reach those on {}{others}: {remedy}", names.join(", "))
 }

@@ -11,9 +11,10 @@ use rtnetlink::packet_route::route::RouteAttribute;
 use rtnetlink::{LinkMessageBuilder, LinkUnspec, LinkVeth};
 
 use super::routes::{build_gateway_route, link_route, with_preferred_source};
-use super::{Netlink, derive_mac_address, failed, has_errno};
+use super::{Entry, Netlink, derive_mac_address, failed, has_errno};
 use crate::network::address::{Cidr, DOCKER_DNS_ADDRESS, both_addresses, dual_stack_addresses};
 use crate::network::attachment::SourceRoute;
+use crate::network::expected::list_container_entries;
 use crate::network::sysctl::{disable_ipv6, enable_ipv6, set_sysctl, supports_ipv6};
 use crate::network::{NetworkError, netns};
 
@@ -103,15 +104,14 @@ impl Netlink {
         })?;
         // Permanent neighbour entries on both ends: no ARP request is needed, and no reply can be forged.
         for gateway in dual_stack_addresses(link.gateway, has_ipv6) {
-            container.add_neighbour(interface, gateway, derive_mac_address(link.gateway)).await?;
+            let mac_address = derive_mac_address(link.gateway);
+            container.add_entry(Entry::Neighbour { link: interface, address: gateway, mac_address }).await?;
             let route = link_route(Cidr::host(gateway), interface);
             container.replace_route(route, "the route to the node").await?;
         }
         for SourceRoute { source, destination } in routes {
-            self.add_neighbour(node_end, *source, link.mac_address).await?;
-            let route = link_route(Cidr::host(*source), node_end);
-            self.replace_route(route, &format!("the route to {source}")).await?;
-            container.add_address(interface, CONTAINER_INTERFACE, *source).await?;
+            self.add_entries(list_container_entries(node_end, *source, link.mac_address)).await?;
+            container.add_entry(Entry::host_address(interface, *source)).await?;
             // The gateway must have the same address family as the source address.
             let gateways = both_addresses(link.gateway);
             for gateway in gateways.filter(|gateway| gateway.is_ipv6() == source.is_ipv6()) {
@@ -144,7 +144,7 @@ impl Netlink {
         let container = Self::open_in(namespace)?;
         for address in addresses {
             match is_added {
-                true => container.add_address(1, "lo", *address).await?,
+                true => container.add_entry(Entry::host_address(1, *address)).await?,
                 false => container.remove_address(1, *address).await?,
             }
         }

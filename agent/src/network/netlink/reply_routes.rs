@@ -2,117 +2,196 @@
 //! without changing the client's address. A direct reply would come from an address that the client does not know, so
 //! each such node has its own packet mark, and replies with this mark go back through that node.
 
-use std::net::IpAddr;
+use std::fmt;
 
+use rtnetlink::IpVersion;
 use rtnetlink::packet_route::AddressFamily;
-use rtnetlink::packet_route::route::RouteAttribute;
+use rtnetlink::packet_route::route::RouteProtocol;
 use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
 
-use super::routes::build_gateway_route;
-use super::{Netlink, failed, has_errno, ignore_missing};
+use super::{Entry, Netlink, has_errno, ignore_missing};
 use crate::network::NetworkError;
-use crate::network::address::Cidr;
+use crate::network::sysctl::supports_ipv6;
 
-/// Number of the first routing table for replies, "WH" in ASCII. The upper 16 bits of a packet mark are added to it.
+/// Number of the first routing table for replies, "WH" in ASCII. The position of a node is added to it.
 const FIRST_TABLE: u32 = 0x5748_0000;
-/// Priority of the rules for replies, which come before the rule for the main table. One more rule before and one after
-/// the rules for replies let all unmarked packets skip them.
-pub(in crate::network) const REPLY_RULE_PRIORITY: u32 = 7481;
+/// Packet mark of replies, "W" in ASCII. The position of a node is added to it.
+pub(in crate::network) const REPLY_MARK: u32 = 0x5700_0000;
+/// Bits of a packet mark that the rules compare. Tailscale uses bits 16 to 23.
+const REPLY_MASK: u32 = 0xff00_ffff;
+/// Bits of a packet mark of which a reply has some, and nearly all other packets have none.
+const SKIP_MASK: u32 = 0xff00_0000;
+/// Priority of the rules for replies. They come before the rules with which VPNs take all packets to their peers, such as
+/// those of Tailscale, which begin at 5210.
+const PRIORITY: u32 = 748;
+/// Priorities of the rules that agents added up to feature level 6. These rules expect other marks.
+const FORMER_PRIORITIES: [u32; 3] = [7480, 7481, 7482];
+/// Mask of the marks in those rules.
+const FORMER_MASK: u32 = 0xffff_0000;
+
+/// Routing rule for IPv4 or IPv6.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::network) struct ReplyRule {
+    pub(in crate::network) kind: RuleKind,
+    pub(in crate::network) ipv6: bool,
+}
+
+/// Purpose of a [`ReplyRule`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::network) enum RuleKind {
+    /// Follows the rules for replies, and does nothing.
+    End,
+    /// Makes other packets jump to `End`. Otherwise the kernel would compare each packet with one rule per node.
+    Skip,
+    /// Sends replies to the routing table of the node with this position in the ingress network.
+    Node(u16),
+}
+
+impl ReplyRule {
+    /// Returns the rules that surround the rules for nodes.
+    pub(in crate::network) fn list_skip_rules(ipv6: bool) -> [ReplyRule; 2] {
+        [RuleKind::End, RuleKind::Skip].map(|kind| ReplyRule { kind, ipv6 })
+    }
+
+    fn priority(self) -> u32 {
+        match self.kind {
+            RuleKind::Skip => PRIORITY - 1,
+            RuleKind::Node(_) => PRIORITY,
+            RuleKind::End => PRIORITY + 1,
+        }
+    }
+
+    /// Returns the command of `ip` that adds the rule.
+    pub(in crate::network) fn format_command(self) -> String {
+        let effect = match self.kind {
+            RuleKind::End => "nop".to_owned(),
+            RuleKind::Skip => format!("fwmark 0/{SKIP_MASK:#x} goto {}", PRIORITY + 1),
+            RuleKind::Node(position) => {
+                let (mark, table) = (REPLY_MARK + u32::from(position), calculate_reply_table(position));
+                format!("fwmark {mark:#x}/{REPLY_MASK:#x} table {table}")
+            }
+        };
+        let family = if self.ipv6 { "-6" } else { "-4" };
+        format!("ip {family} rule add {effect} priority {} protocol kernel", self.priority())
+    }
+
+    fn build_message(self) -> RuleMessage {
+        use RuleAttribute::{FwMark, FwMask, Goto, Priority, Protocol, Table};
+        let mut rule = RuleMessage::default();
+        rule.header.family = if self.ipv6 { AddressFamily::Inet6 } else { AddressFamily::Inet };
+        (rule.header.action, rule.attributes) = match self.kind {
+            RuleKind::End => (RuleAction::Nop, Vec::new()),
+            // Without a mark, the masked bits must be 0.
+            RuleKind::Skip => (RuleAction::Goto, vec![FwMask(SKIP_MASK), Goto(PRIORITY + 1)]),
+            RuleKind::Node(position) => {
+                let (mark, table) = (REPLY_MARK + u32::from(position), calculate_reply_table(position));
+                (RuleAction::ToTable, vec![FwMark(mark), FwMask(REPLY_MASK), Table(table)])
+            }
+        };
+        // systemd-networkd deletes all rules of other programs, except those with this protocol.
+        rule.attributes.extend([Priority(self.priority()), Protocol(RouteProtocol::Kernel)]);
+        rule
+    }
+
+    /// Returns the rule that the kernel has listed, if it is one of the agent's.
+    pub(super) fn from_message(listed: &RuleMessage) -> Option<Self> {
+        let rule = Self::guess_from_action(listed)?;
+        let built = rule.build_message();
+        built.attributes.iter().all(|attribute| listed.attributes.contains(attribute)).then_some(rule)
+    }
+
+    /// Returns the agent's rule that has the same action as a listed rule, whatever its priority and mark are.
+    fn guess_from_action(listed: &RuleMessage) -> Option<Self> {
+        let find_position = |attribute: &RuleAttribute| match attribute {
+            RuleAttribute::Table(table) => u16::try_from(table.checked_sub(FIRST_TABLE)?).ok(),
+            _ => None,
+        };
+        let kind = match listed.header.action {
+            RuleAction::Nop => RuleKind::End,
+            RuleAction::Goto => RuleKind::Skip,
+            RuleAction::ToTable => RuleKind::Node(listed.attributes.iter().find_map(find_position)?),
+            _ => return None,
+        };
+        Some(ReplyRule { kind, ipv6: listed.header.family == AddressFamily::Inet6 })
+    }
+}
+
+impl fmt::Display for ReplyRule {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "the IPv{} routing rule {}", if self.ipv6 { 6 } else { 4 }, self.priority())?;
+        match self.kind {
+            RuleKind::Node(position) => write!(f, " for table {}", calculate_reply_table(position)),
+            RuleKind::End | RuleKind::Skip => Ok(()),
+        }
+    }
+}
+
+/// Rules of an agent of an earlier version.
+#[derive(Debug, Default)]
+pub(in crate::network) struct FormerRules(Vec<RuleMessage>);
 
 impl Netlink {
-    /// Routes replies with this mark to another node. `mask` selects the bits of a packet mark that are compared with
-    /// `mark`. `node` is the other node's address in the ingress network, which carries connections to published ports.
-    /// `device_index` belongs to this network's VXLAN device.
-    pub(in crate::network) async fn add_reply_route(
-        &self,
-        mark: u32,
-        mask: u32,
-        device_index: u32,
-        node: IpAddr,
-    ) -> Result<(), NetworkError> {
-        let mut route = build_gateway_route(Cidr::default_route(node), node, device_index);
-        route.attributes.push(RouteAttribute::Table(calculate_reply_table(mark)));
-        self.replace_route(route, "the route of replies").await?;
-        self.add_rule(build_reply_rule(mark, mask, node), "add a rule for replies").await
+    /// Adds a rule, unless it exists.
+    pub(super) async fn add_rule(&self, rule: ReplyRule) -> Result<(), rtnetlink::Error> {
+        let mut add = self.handle.rule().add();
+        *add.message_mut() = rule.build_message();
+        add.execute().await.or_else(|error| if has_errno(&error, libc::EEXIST) { Ok(()) } else { Err(error) })
     }
 
-    /// Adds a rule, unless an earlier agent has added it.
-    async fn add_rule(&self, message: RuleMessage, action: &str) -> Result<(), NetworkError> {
-        let mut rule = self.handle.rule().add();
-        *rule.message_mut() = message;
-        match rule.execute().await {
-            Err(error) if !has_errno(&error, libc::EEXIST) => Err(failed(action)(error)),
-            _ => Ok(()),
+    /// Removes a rule. The route in the table of a node is deleted with the VXLAN device, or replaced.
+    pub(in crate::network) async fn remove_rule(&self, rule: ReplyRule) -> Result<(), NetworkError> {
+        ignore_missing(
+            self.handle.rule().del(rule.build_message()).execute().await,
+            &format!("remove {rule}"),
+        )
+    }
+
+    pub(super) async fn list_rules(&self) -> Result<Vec<RuleMessage>, NetworkError> {
+        let mut rules =
+            self.list("routing rules", || self.handle.rule().get(IpVersion::V4).execute()).await?;
+        if supports_ipv6() {
+            rules.extend(
+                self.list("routing rules", || self.handle.rule().get(IpVersion::V6).execute()).await?,
+            );
         }
+        Ok(rules)
     }
 
-    /// Removes the rule that [`Netlink::add_reply_route`] added. Its route is deleted with the VXLAN device, or
-    /// replaced.
-    pub(in crate::network) async fn remove_reply_rule(
+    /// Adds the current rule for each rule of an earlier version, and returns the earlier rules. Both use the same routing
+    /// tables. So no reply is lost if the packet filter changes its marks before [`Netlink::remove_former_rules`].
+    pub(in crate::network) async fn renew_former_rules(&self) -> Result<FormerRules, NetworkError> {
+        let [skip, node, end] = FORMER_PRIORITIES.map(RuleAttribute::Priority);
+        let mut former = Vec::new();
+        for listed in self.list_rules().await? {
+            let Some(rule) = ReplyRule::guess_from_action(&listed) else { continue };
+            let has = |attribute: &RuleAttribute| listed.attributes.contains(attribute);
+            let is_former = match rule.kind {
+                RuleKind::End => has(&end),
+                RuleKind::Skip => has(&skip) && has(&RuleAttribute::FwMask(FORMER_MASK)),
+                RuleKind::Node(_) => has(&node),
+            };
+            if is_former {
+                self.add_entry(Entry::Rule(rule)).await?;
+                former.push(listed);
+            }
+        }
+        Ok(FormerRules(former))
+    }
+
+    /// Removes the rules that [`Netlink::renew_former_rules`] has found.
+    pub(in crate::network) async fn remove_former_rules(
         &self,
-        mark: u32,
-        mask: u32,
-        node: IpAddr,
+        rules: FormerRules,
     ) -> Result<(), NetworkError> {
-        let removed = self.handle.rule().del(build_reply_rule(mark, mask, node)).execute().await;
-        ignore_missing(removed, "remove a rule for replies")
-    }
-
-    /// Adds the rules that let packets without a mark skip the rules for replies. Otherwise the kernel would compare
-    /// each packet with one rule per node.
-    pub(in crate::network) async fn add_skip_rules(&self, mask: u32, ipv6: bool) -> Result<(), NetworkError> {
-        for message in build_skip_rules(mask, ipv6) {
-            self.add_rule(message, "add a rule that skips those for replies").await?;
+        for rule in rules.0 {
+            let removed = self.handle.rule().del(rule).execute().await;
+            ignore_missing(removed, "remove a routing rule of an earlier version")?;
         }
         Ok(())
     }
-
-    /// Removes the rules that [`Netlink::add_skip_rules`] added.
-    pub(in crate::network) async fn remove_skip_rules(
-        &self,
-        mask: u32,
-        ipv6: bool,
-    ) -> Result<(), NetworkError> {
-        for message in build_skip_rules(mask, ipv6) {
-            let removed = self.handle.rule().del(message).execute().await;
-            ignore_missing(removed, "remove a rule that skips those for replies")?;
-        }
-        Ok(())
-    }
 }
 
-/// Builds the rule that sends marked replies to the routing table of a node.
-fn build_reply_rule(mark: u32, mask: u32, node: IpAddr) -> RuleMessage {
-    let marked = [RuleAttribute::FwMark(mark), RuleAttribute::FwMask(mask)];
-    let mut rule = build_rule(node.is_ipv6(), REPLY_RULE_PRIORITY, RuleAction::ToTable, marked);
-    rule.attributes.push(RuleAttribute::Table(calculate_reply_table(mark)));
-    rule
-}
-
-/// Builds two rules: the rule after the rules for replies, and the rule before them that makes unmarked packets jump to
-/// it.
-fn build_skip_rules(mask: u32, ipv6: bool) -> [RuleMessage; 2] {
-    const BEFORE: u32 = REPLY_RULE_PRIORITY - 1;
-    const AFTER: u32 = REPLY_RULE_PRIORITY + 1;
-    let unmarked = [RuleAttribute::FwMark(0), RuleAttribute::FwMask(mask), RuleAttribute::Goto(AFTER)];
-    [build_rule(ipv6, AFTER, RuleAction::Nop, []), build_rule(ipv6, BEFORE, RuleAction::Goto, unmarked)]
-}
-
-fn build_rule(
-    ipv6: bool,
-    priority: u32,
-    action: RuleAction,
-    attributes: impl IntoIterator<Item = RuleAttribute>,
-) -> RuleMessage {
-    let mut rule = RuleMessage::default();
-    rule.header.family = if ipv6 { AddressFamily::Inet6 } else { AddressFamily::Inet };
-    rule.header.action = action;
-    rule.attributes.push(RuleAttribute::Priority(priority));
-    rule.attributes.extend(attributes);
-    rule
-}
-
-/// Returns the routing table for replies with a mark.
-pub(in crate::network) fn calculate_reply_table(mark: u32) -> u32 {
-    FIRST_TABLE + (mark >> 16)
+/// Returns the routing table for replies through the node with this position in the ingress network.
+pub(in crate::network) fn calculate_reply_table(position: u16) -> u32 {
+    FIRST_TABLE + u32::from(position)
 }

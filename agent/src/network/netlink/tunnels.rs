@@ -8,13 +8,12 @@ use rtnetlink::packet_route::link::{InfoKind, LinkAttribute, LinkInfo, LinkMessa
 use rtnetlink::packet_route::neighbour::{
     NeighbourAddress, NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState,
 };
-use rtnetlink::packet_route::route::{RouteAttribute, RouteMetric};
 use rtnetlink::{LinkUnspec, LinkVxlan, LinkWireguard};
 
-use super::routes::{build_gateway_route, link_route};
+use super::routes::build_gateway_route;
 use super::{Netlink, derive_mac_address, failed, has_errno, ignore_missing};
-use crate::network::address::{Cidr, Subnet, both_addresses, dual_stack_addresses};
-use crate::network::mtu::fit_route_mtu;
+use crate::network::address::{Cidr, Subnet, both_addresses};
+use crate::network::expected::list_wireguard_entries;
 use crate::network::sysctl::enable_ipv6;
 use crate::network::{NetworkError, wireguard};
 
@@ -71,47 +70,7 @@ impl Netlink {
         self.link_index(name).await
     }
 
-    /// Adds the route through a tunnel to another node's subnet of a network. `device_index` belongs to the network's
-    /// VXLAN device. The other node receives the tunnel's packets at `endpoint`, and has the first address of the
-    /// subnet itself.
-    ///
-    /// Three entries lead to a container there: a route to the node's address in the subnet, a neighbour entry with the
-    /// hardware address of the node, and a forwarding entry of the VXLAN device with the endpoint for this hardware
-    /// address.
-    pub(in crate::network) async fn add_peer_route(
-        &self,
-        device_index: u32,
-        endpoint: IpAddr,
-        peer_subnet: Subnet,
-        ipv6: bool,
-        mtu: Option<u32>,
-    ) -> Result<(), NetworkError> {
-        let mac_address = derive_mac_address(peer_subnet.network_address());
-        let neighbours = self.handle.neighbours();
-        // `Own` puts the entry into the table of the VXLAN device itself, not into that of a bridge.
-        let entry = neighbours
-            .add_bridge(device_index, &mac_address)
-            .destination(endpoint)
-            .flags(NeighbourFlags::Own);
-        entry.replace().execute().await.map_err(failed(format!("add the tunnel endpoint {endpoint}")))?;
-        for gateway in dual_stack_addresses(peer_subnet.network_address(), ipv6) {
-            self.add_neighbour(device_index, gateway, mac_address).await?;
-            if gateway.is_ipv6() {
-                // Unlike IPv4, IPv6 rejects a gateway that has a better route by another link, even with the onlink
-                // flag.
-                let route = link_route(Cidr::host(gateway), device_index);
-                self.replace_route(route, &format!("the route to {gateway}")).await?;
-            }
-            let range = Cidr::of_subnet(peer_subnet, gateway);
-            let mut route = build_gateway_route(range, gateway, device_index);
-            let metric = mtu.map(|mtu| RouteMetric::Mtu(fit_route_mtu(mtu, gateway)));
-            route.attributes.extend(metric.map(|metric| RouteAttribute::Metrics(vec![metric])));
-            self.replace_route(route, &format!("the route to {range}")).await?;
-        }
-        Ok(())
-    }
-
-    /// Removes what [`Netlink::add_peer_route`] added.
+    /// Removes the route through the VXLAN device `device_index` to another node's subnet, and the node's `endpoint`.
     pub(in crate::network) async fn remove_peer_route(
         &self,
         device_index: u32,
@@ -141,24 +100,7 @@ impl Netlink {
         ignore_missing(removed, &format!("remove the tunnel endpoint {endpoint}"))
     }
 
-    /// Adds the route to an address of another node's container that is not in `peer_subnet`, the node's subnet.
-    /// [`Netlink::add_peer_route`] has added the node itself.
-    pub(in crate::network) async fn add_address_route(
-        &self,
-        device_index: u32,
-        peer_subnet: Subnet,
-        address: Ipv4Addr,
-        ipv6: bool,
-    ) -> Result<(), NetworkError> {
-        let gateways = dual_stack_addresses(peer_subnet.network_address(), ipv6);
-        for (gateway, address) in gateways.zip(both_addresses(address)) {
-            let route = build_gateway_route(Cidr::host(address), gateway, device_index);
-            self.replace_route(route, &format!("the route to {address}")).await?;
-        }
-        Ok(())
-    }
-
-    /// Removes what [`Netlink::add_address_route`] added.
+    /// Removes the route to an address of another node's container that is not in `peer_subnet`, the node's subnet.
     pub(in crate::network) async fn remove_address_route(
         &self,
         device_index: u32,
@@ -201,22 +143,16 @@ impl Netlink {
         }
     }
 
-    /// Adds this node's address on the WireGuard device, and the route to the addresses of other nodes. Packets on this
-    /// route have the source address `source`. If the kernel encrypts, this address belongs to the node's current key;
-    /// otherwise it is the same as `address`.
+    /// Sets the WireGuard device up, with this node's addresses and the route to those of other nodes.
     pub(in crate::network) async fn configure_wireguard(
         &self,
         name: &str,
-        address: Ipv6Addr,
-        source: Ipv6Addr,
-        mtu: u32,
+        device: wireguard::WireguardDevice,
     ) -> Result<(), NetworkError> {
         let index = self.link_index(name).await?;
         enable_ipv6(name)?;
-        let message = LinkUnspec::new_with_index(index).mtu(mtu).up().build();
+        let message = LinkUnspec::new_with_index(index).mtu(device.mtu).up().build();
         self.handle.link().set(message).execute().await.map_err(failed(format!("set {name} up")))?;
-        self.add_address(index, name, address.into()).await?;
-        self.add_address(index, name, source.into()).await?;
-        self.add_route(wireguard::node_addresses(), index, source.into()).await
+        self.add_entries(list_wireguard_entries(device, index)).await
     }
 }

@@ -12,14 +12,15 @@ use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, getsocko
 use tokio::net::UdpSocket;
 use tokio::time::{Instant, timeout_at};
 
+use super::forwarding::is_forwarded;
 use super::{PathFault, Target};
 
 /// Size of packets that every IPv4 host accepts (RFC 791). A path that carries less counts as broken.
 const MIN_SIZE: u32 = 576;
 /// Time after which requests are sent again. Later replies still count.
-const INTERVAL: Duration = Duration::from_millis(500);
+pub(super) const INTERVAL: Duration = Duration::from_millis(500);
 /// Number of attempts without any reply after which a path is broken.
-const ATTEMPTS: u32 = 6;
+pub(super) const ATTEMPTS: u32 = 6;
 /// Number of attempts in which only smaller packets get replies, after which a size is too large.
 const ATTEMPTS_PER_SIZE: u32 = 3;
 /// Number of sizes that a step of the search tries together.
@@ -31,15 +32,16 @@ const ECHO_REPLY: u8 = 0;
 /// Identifier of the requests. Their sequence number is their size.
 const IDENTIFIER: [u8; 2] = *b"wh";
 
-/// Returns the fault of a path, if it has one. A working path costs one request.
+/// Returns the fault of a path, if it has one. A working path costs one request and one refused connection.
 ///
 /// # Errors
 /// If the node cannot open a socket.
 pub(in crate::network) async fn check_path(target: Target) -> io::Result<Option<PathFault>> {
     let outside = ask_routers(&target);
-    let Some(size) = find_largest_size(&open_socket()?, &target).await else {
-        return Ok(Some(PathFault::Broken));
-    };
+    let socket = open_socket()?;
+    let (size, forwards) =
+        tokio::join!(find_largest_size(&socket, &target), is_forwarded(target.unused_address));
+    let (Some(size), true) = (size, forwards?) else { return Ok(Some(PathFault::Broken)) };
     // Routers split the larger packets of a tunnel. They arrive, but at a cost, and some firewalls drop the parts.
     let route_mtu = outside.and_then(|socket| u32::try_from(getsockopt(&socket, IpMtu).ok()?).ok());
     let excess = route_mtu.map_or(0, |mtu| target.link_mtu.saturating_sub(mtu));

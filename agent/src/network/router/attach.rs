@@ -10,7 +10,7 @@ use wharf_cluster::ids::TaskId;
 use super::{LINK_PREFIX, Router};
 use crate::network::mtu::calculate_container_mtu;
 use crate::network::netlink::{ContainerLink, derive_mac_address};
-use crate::network::sysctl::set_sysctl;
+use crate::network::sysctl::Sysctl;
 use crate::network::view::CniNetwork;
 use crate::network::{AttachOptions, Attachment, Network, NetworkError, RequestedNetwork};
 
@@ -72,7 +72,10 @@ impl Router {
     /// Detaches a task, even if it was only partly attached. After a failure, its addresses and ports stay allocated,
     /// because they may still be in use, and the next call tries again.
     pub(super) async fn detach_task(&self, task: TaskId) -> Result<(), NetworkError> {
+        let containers = self.kernel_watch.containers.read().await;
         let Some(attached) = self.state.lock().begin_removal(task, self.node) else { return Ok(()) };
+        drop(containers);
+        self.kernel_watch.mac_addresses.lock().remove(&task);
         // This comes first, so that packets to a task on another node are never rejected for lack of a route.
         self.restore_peer_routes(&attached).await;
         if self.state.lock().view().tasks.contains_key(&task) {
@@ -137,7 +140,9 @@ impl Router {
         self.netlink.connect_container(&link, &routes).await?;
         allow_ports_on_localhost(&name, attached)?;
         self.set_cni_networks(task, attached, cni_networks).await?;
+        self.kernel_watch.mac_addresses.lock().insert(task, mac_address);
         self.state.lock().insert(task, attached.clone());
+        self.kernel_watch.requested.notify_one();
         self.apply_firewall_rules().await?;
         self.publish_dns_data().await;
         self.save_attachment(task)
@@ -209,5 +214,5 @@ pub(super) fn allow_ports_on_localhost(link: &str, attached: &Attachment) -> Res
     if !attached.accepts_connections() {
         return Ok(());
     }
-    set_sysctl(&format!("ipv4/conf/{link}/route_localnet"), "1")
+    Sysctl::route_localnet(link).set()
 }

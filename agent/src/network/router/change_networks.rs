@@ -91,6 +91,7 @@ impl Router {
         task: TaskId,
         networks: &[RequestedNetwork<'_>],
     ) -> Result<Attachment, NetworkError> {
+        let _containers = self.kernel_watch.containers.read().await;
         let change = {
             let mut state = self.state.lock();
             match state.begin_change(task, networks)? {
@@ -122,6 +123,7 @@ impl Router {
     ) -> Result<(), NetworkError> {
         let name = format!("{LINK_PREFIX}{task}");
         let mac_address = self.netlink.read_container_mac_address(&attached.netns).await?;
+        self.kernel_watch.mac_addresses.lock().insert(task, mac_address);
         let link = self.container_link(&name, attached, mac_address);
         let routes = attached.routes_with_source(self.state.lock().view());
         self.netlink.update_container(&link, &routes, removed).await?;

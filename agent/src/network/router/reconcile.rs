@@ -1,6 +1,7 @@
-//! Applies updates from the controllers to the kernel, and repairs what other programs changed.
+//! Applies updates from the controllers to the kernel, and retries what has failed.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -8,21 +9,25 @@ use tokio::sync::OnceCell;
 use tokio::time::sleep;
 use wharf_proto::v1::NetworkNews;
 
+use super::damage::Part;
 use super::{Router, Underlay};
 use crate::network::address::{Cidr, dual_stack_addresses, ipv6_of};
+use crate::network::expected::{
+    list_fixed_address_routes, list_network_entries, list_peer_entries, list_tunnel_sysctls,
+};
 use crate::network::mtu::calculate_network_mtu;
-use crate::network::netlink::{Vxlan, VxlanTransport};
+use crate::network::netlink::{Entry, ReplyRule, RuleKind, Vxlan, VxlanTransport};
 use crate::network::network_config::{
-    NetworkConfig, NetworkConfigs, ORIGIN_MASK, Step, calculate_origin_mark, choose_networks,
-    find_changed_routes, find_nodes_without_keys, list_steps, list_wireguard_peers,
+    NetworkConfig, NetworkConfigs, Step, calculate_position, choose_networks, find_changed_routes,
+    find_nodes_without_keys, list_steps, list_wireguard_peers,
 };
 use crate::network::rules::{UdpTargets, VXLAN_PORT};
-use crate::network::sysctl::{enable_ipv6, enable_ipv6_forwarding, set_sysctl, supports_ipv6};
+use crate::network::sysctl::{Sysctl, enable_ipv6, supports_ipv6};
 use crate::network::view::{ClusterView, PeerNode, TaskEndpoint};
 use crate::network::{Attachment, NetworkError};
 
-/// Interval between checks of the kernel's configuration.
-const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// Interval between checks of what the kernel reports no changes of. With the repair, it takes less than 5 seconds.
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(4);
 /// Interval between comparisons of the packet filter's whole table with what it should be.
 const COMPARISON_INTERVAL: Duration = Duration::from_secs(600);
 /// Number of peers whose routes are added at once. The kernel's answers must fit into the buffer of the socket.
@@ -36,11 +41,15 @@ impl Router {
     /// If the kernel refuses an operation. The rest of the update is applied nevertheless, and
     /// [`Router::run_maintenance`] tries again soon.
     pub(super) async fn apply_network_update(&self, update: NetworkNews) -> Result<(), NetworkError> {
+        let may_change_mtus = update.full || !update.networks.is_empty() || !update.peer_changes.is_empty();
         let former = self.state.lock().apply_update(update);
         let local = former.tasks.iter().filter(|task| self.node.is_none_or(|node| node == task.node));
         self.packet_filter.mark_unrecorded(local.flat_map(TaskEndpoint::list_addresses));
         self.publish_taken_ports();
         let applied = self.apply_view().await;
+        if may_change_mtus {
+            self.kernel_watch.requested.notify_one();
+        }
         let stopped = self.packet_filter.take_reached_tasks(&former.unreachable);
         self.delete_outdated_connections(UdpTargets::new(), stopped).await;
         applied
@@ -58,6 +67,7 @@ impl Router {
     pub async fn run_maintenance(&self) {
         // Plugins may take long, so they run independently of everything else.
         tokio::join!(
+            self.follow_kernel(),
             self.maintain_networks(),
             self.maintain_ports(),
             self.maintain_firewalls(),
@@ -84,15 +94,13 @@ impl Router {
 
     async fn maintain_networks(&self) {
         loop {
-            if let Err(error) = self.update_mtus().await {
-                tracing::warn!(%error, "cannot change the MTU of the node's networks");
-            }
             sleep(CHECK_INTERVAL).await;
             self.log_missing_keys();
-            if let Err(error) = self.restore_filters().await {
-                tracing::warn!(%error, "cannot restore the packet filter");
-            }
-            if let Err(error) = self.repair_networks().await {
+            let restored = self.restore_filters().await;
+            self.record_repair(Part::PacketFilter, restored.as_ref().err()).await;
+            let reconciled = self.reconcile_encryption(&mut *self.configured_networks.lock().await).await;
+            // This is no damage. A network that no node can set up must not keep all nodes from running the other stacks.
+            if let Err(error) = reconciled {
                 tracing::warn!(%error, "cannot configure the node's networks");
             }
             // Tries again if an earlier update has failed.
@@ -100,23 +108,15 @@ impl Router {
         }
     }
 
-    /// Restores devices that other programs removed, and replaces those with a former address of the node.
-    pub(super) async fn repair_networks(&self) -> Result<(), NetworkError> {
-        self.read_underlay_mtu().await?;
+    /// Like [`Router::reconcile_networks`], but also checks the WireGuard device with its keys and peers.
+    pub(super) async fn reconcile_encryption(
+        &self,
+        current: &mut NetworkConfigs,
+    ) -> Result<(), NetworkError> {
         if let Some(encryption) = &self.encryption {
             encryption.schedule_check().await;
         }
-        let mut configured = self.configured_networks.lock().await;
-        let devices = self.list_usable_tunnels().await?;
-        // Networks whose device is missing are forgotten here, so that they are created again.
-        configured.retain(|vni, network| network.is_local || devices.contains(&network.device_name(*vni)));
-        for (vni, network) in configured.iter_mut() {
-            if !devices.contains(&network.select_tunnel(true).device_name(*vni)) {
-                network.forget_encrypted_peers();
-            }
-        }
-        drop(configured);
-        self.reconcile_networks().await
+        self.reconcile_with(current).await
     }
 
     pub(super) fn save_view(&self) -> Result<(), NetworkError> {
@@ -140,6 +140,8 @@ impl Router {
         networks.retain(|vni, network| network.is_local || devices.contains(&network.device_name(*vni)));
         networks.values_mut().for_each(|network| network.peers.clear());
         *self.configured_networks.lock().await = networks;
+        // Routes need links that are up. The maintenance reports what cannot be repaired.
+        let _ = self.repair_networks().await;
         self.reconcile_networks().await
     }
 
@@ -188,10 +190,13 @@ impl Router {
 
     /// Changes the kernel's configuration to match the controllers' latest update.
     async fn reconcile_networks(&self) -> Result<(), NetworkError> {
-        let mut current = self.configured_networks.lock().await;
+        self.reconcile_with(&mut *self.configured_networks.lock().await).await
+    }
+
+    async fn reconcile_with(&self, current: &mut NetworkConfigs) -> Result<(), NetworkError> {
         *self.configured_view.lock() = None;
         let view = self.state.lock().view().clone();
-        self.configure_networks(&mut current, &view).await?;
+        self.configure_networks(current, &view).await?;
         *self.configured_view.lock() = Some(view);
         Ok(())
     }
@@ -283,13 +288,22 @@ impl Router {
 
     /// Enables IPv6 on the node if any container has an IPv6 address.
     async fn configure_ipv6(&self) -> Result<(), NetworkError> {
-        if !self.state.lock().view().has_ipv6() {
-            return Ok(());
+        let has_ipv6 = self.state.lock().view().has_ipv6();
+        if has_ipv6 && !self.forwards_ipv6() {
+            enable_ipv6(&self.bridge.name)?;
+            let bridge = self.netlink.link_index(&self.bridge.name).await?;
+            self.netlink
+                .add_entry(Entry::host_address(bridge, ipv6_of(self.bridge.subnet.gateway()).into()))
+                .await?;
+            Sysctl::forward_ipv6().set()?;
         }
-        enable_ipv6(&self.bridge.name)?;
-        let address = ipv6_of(self.bridge.subnet.gateway()).into();
-        self.netlink.add_address(self.bridge_index, &self.bridge.name, address).await?;
-        enable_ipv6_forwarding()
+        self.has_ipv6.store(has_ipv6, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Returns whether [`Router::configure_ipv6`] has enabled IPv6.
+    pub(super) fn forwards_ipv6(&self) -> bool {
+        self.has_ipv6.load(Ordering::Relaxed)
     }
 
     /// Runs a step. The route to a peer is skipped if the network has no VXLAN device. Steps that add routes
@@ -311,24 +325,14 @@ impl Router {
                 {
                     return Ok(());
                 }
-                self.add_tunnel(*vni, tunnel, VxlanTransport::Wireguard).await
+                self.add_network(*vni, tunnel).await
             }
             Step::AddRoute(vni, network, peer) => {
                 let name = network.device_name(*vni);
                 let Some(index) = *device.get_or_try_init(|| self.netlink.find_link(&name)).await? else {
                     return Ok(());
                 };
-                self.netlink
-                    .add_peer_route(index, peer.address, peer.subnet, network.ipv6, peer.route_mtu)
-                    .await?;
-                // Connections to published ports that the peer accepted are marked, and the replies return through the peer.
-                if network.is_ingress {
-                    let mark = calculate_origin_mark(network.subnet, peer.subnet);
-                    for node in dual_stack_addresses(peer.subnet.network_address(), network.ipv6) {
-                        self.netlink.add_reply_route(mark, ORIGIN_MASK, index, node).await?;
-                    }
-                }
-                Ok(())
+                self.netlink.add_entries(list_peer_entries(network, index, peer)).await
             }
             Step::RemoveRoute(vni, network, peer) => {
                 self.remove_reply_rules(network, peer).await?;
@@ -340,7 +344,9 @@ impl Router {
             Step::AddAddress(vni, network, peer, address) => {
                 match self.netlink.find_link(&network.device_name(*vni)).await? {
                     Some(index) => {
-                        self.netlink.add_address_route(index, peer.subnet, *address, network.ipv6).await
+                        self.netlink
+                            .add_entries(list_fixed_address_routes(network, index, peer.subnet, *address))
+                            .await
                     }
                     None => Ok(()),
                 }
@@ -356,28 +362,19 @@ impl Router {
 
     /// Configures a network in the kernel, without the routes to its peers.
     async fn add_network(&self, vni: u32, network: &NetworkConfig) -> Result<(), NetworkError> {
-        let address = network.node_subnet.network_address();
-        match self.choose_transport(network) {
-            Some(transport) => self.add_tunnel(vni, network, transport).await?,
-            // The network only has containers of this node.
-            None => {
-                for address in dual_stack_addresses(address, network.ipv6) {
-                    self.netlink.add_address(self.bridge_index, &self.bridge.name, address).await?;
-                }
-            }
+        let tunnel = match self.choose_transport(network) {
+            Some(transport) => Some(self.create_tunnel(vni, network, transport).await?),
+            None => None,
+        };
+        if network.ipv6 {
+            enable_ipv6(&self.bridge.name)?;
         }
-        // Virtual IPs have no routes of their own. The packet filter translates packets that the node itself sends to
-        // them.
-        for address in dual_stack_addresses(address, network.ipv6) {
-            self.netlink
-                .add_route(Cidr::of_subnet(network.subnet, address), self.bridge_index, address)
-                .await?;
-        }
-        Ok(())
+        let bridge = self.netlink.link_index(&self.bridge.name).await?;
+        self.netlink.add_entries(list_network_entries(network, bridge, tunnel)).await
     }
 
     /// Returns how a network's packets reach other nodes, or `None` if they cannot or must not reach any.
-    fn choose_transport(&self, network: &NetworkConfig) -> Option<VxlanTransport> {
+    pub(super) fn choose_transport(&self, network: &NetworkConfig) -> Option<VxlanTransport> {
         match (network.is_local, network.encrypted) {
             (true, _) => None,
             (false, true) => self.encryption.as_ref().map(|_| VxlanTransport::Wireguard),
@@ -385,13 +382,13 @@ impl Router {
         }
     }
 
-    /// Creates the VXLAN device of a network, with this node's addresses in the network.
-    async fn add_tunnel(
+    /// Creates the VXLAN device of a network, and returns its index.
+    pub(super) async fn create_tunnel(
         &self,
         vni: u32,
         network: &NetworkConfig,
         transport: VxlanTransport,
-    ) -> Result<(), NetworkError> {
+    ) -> Result<u32, NetworkError> {
         let (name, address) = (network.device_name(vni), network.node_subnet.network_address());
         let mtu = calculate_network_mtu(self.underlay.lock().mtu, network.encrypted, network.ipv6);
         let device = Vxlan {
@@ -404,33 +401,24 @@ impl Router {
             address,
         };
         let index = self.netlink.create_vxlan(device).await?;
-        // Connections that other nodes accepted have arbitrary source addresses, so the check of source addresses must
-        // not be strict (2 stands for loose).
-        set_sysctl(&format!("ipv4/conf/{name}/rp_filter"), "2")?;
-        // Connections from the node's loopback addresses to published ports may lead to tasks on other nodes.
-        set_sysctl(&format!("ipv4/conf/{name}/route_localnet"), "1")?;
-        if network.ipv6 {
-            enable_ipv6(&name)?;
-        }
-        for address in dual_stack_addresses(address, network.ipv6) {
-            self.netlink.add_address(index, &name, address).await?;
-            // Packets without a mark skip the rules for replies to other nodes.
-            if network.is_ingress {
-                self.netlink.add_skip_rules(ORIGIN_MASK, address.is_ipv6()).await?;
-            }
-        }
-        Ok(())
+        list_tunnel_sysctls(&name, network).iter().try_for_each(Sysctl::set)?;
+        Ok(index)
     }
 
     async fn remove_network(&self, vni: u32, network: &NetworkConfig) -> Result<(), NetworkError> {
         for peer in network.peers.values() {
             self.remove_reply_rules(network, peer).await?;
         }
+        let bridge = self.netlink.find_link(&self.bridge.name).await?;
         for address in dual_stack_addresses(network.node_subnet.network_address(), network.ipv6) {
             self.netlink.remove_route(Cidr::of_subnet(network.subnet, address)).await?;
-            self.netlink.remove_address(self.bridge_index, address).await?;
+            if let Some(bridge) = bridge {
+                self.netlink.remove_address(bridge, address).await?;
+            }
             if network.is_ingress {
-                self.netlink.remove_skip_rules(ORIGIN_MASK, address.is_ipv6()).await?;
+                for rule in ReplyRule::list_skip_rules(address.is_ipv6()) {
+                    self.netlink.remove_rule(rule).await?;
+                }
             }
         }
         for name in list_device_names(vni, network) {
@@ -443,9 +431,8 @@ impl Router {
         for node in
             dual_stack_addresses(peer.subnet.network_address(), network.ipv6).filter(|_| network.is_ingress)
         {
-            self.netlink
-                .remove_reply_rule(calculate_origin_mark(network.subnet, peer.subnet), ORIGIN_MASK, node)
-                .await?;
+            let kind = RuleKind::Node(calculate_position(network.subnet, peer.subnet));
+            self.netlink.remove_rule(ReplyRule { kind, ipv6: node.is_ipv6() }).await?;
         }
         Ok(())
     }

@@ -15,12 +15,12 @@ use crate::network::attachment::{AttachmentStore, SourceRoute};
 use crate::network::dns_supervisor;
 use crate::network::mtu::{calculate_container_mtu, calculate_network_mtu, fit_route_mtu};
 use crate::network::netlink::{
-    CONTAINER_INTERFACE, Netlink, REPLY_RULE_PRIORITY, calculate_reply_table, derive_mac_address,
+    CONTAINER_INTERFACE, Netlink, ReplyRule, RuleKind, calculate_reply_table, derive_mac_address,
     format_mac_address,
 };
 use crate::network::netns::is_network_namespace;
 use crate::network::network_config::{
-    NetworkConfig, NetworkConfigs, ORIGIN_MASK, Step, calculate_origin_mark, choose_networks, list_steps,
+    NetworkConfig, NetworkConfigs, Step, calculate_position, choose_networks, list_steps,
 };
 use crate::network::paths::Detours;
 use crate::network::rules::{BridgeConfig, ByteOrder, Inputs, Rules, VXLAN_PORT};
@@ -195,7 +195,9 @@ impl Script {
                 for address in
                     dual_stack_addresses(address, network.ipv6).filter(|_| network.is_ingress && is_first)
                 {
-                    write_skip_rules(output, address)?;
+                    for rule in ReplyRule::list_skip_rules(address.is_ipv6()) {
+                        writeln!(output, "{}", rule.format_command())?;
+                    }
                 }
             }
         }
@@ -282,27 +284,17 @@ fn write_peer_route(output: &mut String, vni: u32, network: &NetworkConfig, peer
         let mtu = peer.route_mtu.map(|mtu| format!(" mtu {}", fit_route_mtu(mtu, node))).unwrap_or_default();
         writeln!(output, "ip route replace {range} via {node} dev {device} onlink proto static{mtu}")?;
         if network.is_ingress {
-            let mark = calculate_origin_mark(network.subnet, peer_subnet);
-            let (family, table) = (ip_family(node), calculate_reply_table(mark));
+            let position = calculate_position(network.subnet, peer_subnet);
+            let (family, table) = (ip_family(node), calculate_reply_table(position));
             writeln!(
                 output,
                 "ip {family} route replace default via {node} dev {device} onlink table {table} proto static"
             )?;
-            writeln!(
-                output,
-                "ip {family} rule add fwmark {mark:#x}/{ORIGIN_MASK:#x} table {table} priority {REPLY_RULE_PRIORITY}"
-            )?;
+            let rule = ReplyRule { kind: RuleKind::Node(position), ipv6: node.is_ipv6() };
+            writeln!(output, "{}", rule.format_command())?;
         }
     }
     Ok(())
-}
-
-/// Writes the rules that let packets without a mark skip the rules for replies.
-fn write_skip_rules(output: &mut String, address: IpAddr) -> fmt::Result {
-    let family = ip_family(address);
-    let (before, after) = (REPLY_RULE_PRIORITY - 1, REPLY_RULE_PRIORITY + 1);
-    writeln!(output, "ip {family} rule add nop priority {after}")?;
-    writeln!(output, "ip {family} rule add fwmark 0/{ORIGIN_MASK:#x} goto {after} priority {before}")
 }
 
 /// Returns the option of `ip` for the address family.

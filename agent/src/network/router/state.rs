@@ -186,6 +186,11 @@ impl State {
         has_changed
     }
 
+    /// Sets the node whose tasks get no connections because it is damaged. Returns whether it has changed.
+    pub(super) fn avoid_tasks_of(&mut self, node: Option<NodeId>) -> bool {
+        std::mem::replace(&mut self.detours.damaged_node, node) != node
+    }
+
     fn update_pools(&mut self) {
         let (attached, incomplete) = (&self.attached, &self.incomplete);
         self.network_pools.retain(|vni, pool| {

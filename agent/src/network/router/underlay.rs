@@ -19,15 +19,17 @@ impl Router {
     /// Makes the tunnels to other nodes use this local address.
     pub async fn set_node_address(&self, address: Ipv4Addr) {
         let previous = self.underlay.lock().address.replace(address);
-        if previous != Some(address)
-            && let Err(error) = self.repair_networks().await
-        {
+        if previous == Some(address) {
+            return;
+        }
+        let reconciled = self.reconcile_encryption(&mut *self.configured_networks.lock().await).await;
+        if let Err(error) = self.repair_networks().await.and(reconciled) {
             tracing::warn!(%error, "cannot move the tunnels to the node's new address; retrying soon");
         }
     }
 
     /// Reads the MTU of the link that has the node's address, unless the options have set one.
-    pub(super) async fn read_underlay_mtu(&self) -> Result<(), NetworkError> {
+    async fn read_underlay_mtu(&self) -> Result<(), NetworkError> {
         let address = self.underlay.lock().address.filter(|_| !self.has_fixed_mtu);
         if let Some(address) = address
             && let Some(mtu) = self.netlink.link_mtu(address).await?
@@ -47,25 +49,28 @@ impl Router {
 
     /// Corrects the MTU of tunnels and of running containers.
     pub(super) async fn update_mtus(&self) -> Result<(), NetworkError> {
+        self.read_underlay_mtu().await?;
         let (mtu, mut result) = (self.underlay.lock().mtu, Ok(()));
         let networks = self.configured_networks.lock().await;
-        let tunnels = self.netlink.links_in_group(self.bridge.tunnel_group()).await?;
+        let links = self.netlink.list_links().await?;
         for ((vni, network), encrypted) in
             networks.iter().flat_map(|network| [(network, false), (network, true)])
         {
             let name = network.select_tunnel(encrypted).device_name(*vni);
             let wanted = calculate_network_mtu(mtu, encrypted, network.ipv6);
-            if tunnels.iter().any(|tunnel| tunnel.name == name && tunnel.mtu != wanted) {
+            if let Some(tunnel) = links.iter().find(|tunnel| tunnel.name == name && tunnel.mtu != wanted) {
+                tracing::info!(link = name, found = tunnel.mtu, wanted, "changing the MTU of a link");
                 result = result.and(self.netlink.set_mtu(&name, wanted).await);
             }
         }
         drop(networks);
         let attachments = self.attachments();
-        for link in self.netlink.links_in_group(self.bridge.group).await? {
+        for link in &links {
             let task = link.name.strip_prefix(LINK_PREFIX).and_then(|id| id.parse().ok());
             let Some(attached) = task.and_then(|task| attachments.get(&task)) else { continue };
             let wanted = calculate_container_mtu(attached, mtu, self.state.lock().view());
             if link.mtu != wanted {
+                tracing::info!(link = link.name, found = link.mtu, wanted, "changing the MTU of a link");
                 result =
                     result.and(self.netlink.set_container_mtu(&link.name, &attached.netns, wanted).await);
             }

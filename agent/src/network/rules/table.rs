@@ -3,6 +3,7 @@
 
 use super::{BridgeConfig, GUARD_CHAIN, HAIRPIN_MARK, REACHED_SET, TARGETS_MAP, VXLAN_PORT};
 use crate::network::address::{DOCKER_DNS_ADDRESS, IPV6_NETWORK, ipv6_of};
+use crate::network::netlink::REPLY_MARK;
 use crate::network::network_config::ORIGIN_MASK;
 use crate::network::wireguard::{NODE_NETWORK, WIREGUARD_DEVICE, WIREGUARD_PORT};
 
@@ -29,7 +30,7 @@ const METADATA_ADDRESSES6: &str = "fd00:ec2::254, fd20:ce::254";
 /// * `services`, `ingress`: chain that selects a task, by virtual IP or by port that every node publishes
 /// * `targets`: addresses of the tasks that these chains select (see [`targets`](super::targets))
 /// * `reached`: tasks on other nodes to which connections were led, with their protocol. The kernel adds them
-/// * `origin_marks`, `origin_zones`: packet mark and conntrack zone of another node, by its hardware address in the
+/// * `origin_marks`, `origin_zones`: connection mark and conntrack zone of another node, by its hardware address in the
 ///   ingress network. Replies to connections that the other node accepted get its mark, which routes them back to it
 /// * `published`, `published6`, `published_on`: address and port of the container for each port that is published on
 ///   this node only; `published_on` is for ports on a single address of the node
@@ -44,6 +45,8 @@ pub(super) fn render_table(bridge: &BridgeConfig) -> String {
     // Interface groups: `group` contains the links to containers, and `tunnels` the tunnels to other nodes.
     let (gateway, tunnels) = (subnet.gateway(), bridge.tunnel_group());
     let gateway6 = ipv6_of(gateway);
+    let shift = ORIGIN_MASK.trailing_zeros();
+    let mark_reply = format!("meta mark set ct mark >> {shift} meta mark set meta mark or {REPLY_MARK:#x}");
     // Containers must not reach these ports of the node.
     let guarded_ports: Vec<String> = guarded_ports.iter().map(u16::to_string).collect();
     let drop_guarded = match guarded_ports.as_slice() {
@@ -148,7 +151,7 @@ table inet {name} {{
   chain from_container {{
     meta nfproto ipv4 fib saddr . iif oif 0 drop
     ip6 saddr != fe80::/10 fib saddr . iif oif 0 drop
-    ct mark and {ORIGIN_MASK:#x} != 0 ct direction reply meta mark set ct mark
+    ct mark and {ORIGIN_MASK:#x} != 0 ct direction reply {mark_reply}
     ct state established return
     ip daddr {DOCKER_DNS_ADDRESS} meta l4proto {{ tcp, udp }} th dport 53 return
     ip daddr 127.0.0.0/8 drop
@@ -173,9 +176,10 @@ table inet {name} {{
   }}
   # Clears packet marks, which would otherwise also route the tunnel's own packets. Rejects connections to services
   # without tasks and to unused addresses. Marks connections of a container to itself: if it saw its own address as the
-  # source, it would reply directly instead of through the node.
+  # source, it would reply directly instead of through the node. Other firewalls come first, so that a rejection
+  # shows the checks of paths that these let packets pass.
   chain forward {{
-    type filter hook forward priority filter; policy accept;
+    type filter hook forward priority filter + 20; policy accept;
     meta mark != 0 oifgroup {tunnels} meta mark set 0
     ct state != new accept
     oifname \"{name}\" goto reject_connection
@@ -201,7 +205,7 @@ table inet {name} {{
   # The node's own answers to connections that another node accepted, such as a rejection, return through that node.
   chain mark_output {{
     type route hook output priority mangle; policy accept;
-    ct mark and {ORIGIN_MASK:#x} != 0 ct direction reply meta mark set ct mark
+    ct mark and {ORIGIN_MASK:#x} != 0 ct direction reply {mark_reply}
   }}
   chain published_ports {{
     meta nfproto ipv6 goto published_ports6

@@ -36,12 +36,25 @@ pub(in crate::network) struct EncryptionOptions {
     pub(in crate::network) key_lifetime: Duration,
 }
 
+/// Settings of the WireGuard device as a link.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::network) struct WireguardDevice {
+    /// This node's address on the device.
+    pub(in crate::network) address: Ipv6Addr,
+    /// Source address of its packets. If the kernel encrypts, it belongs to the node's current key; otherwise it is the same
+    /// as `address`.
+    pub(in crate::network) source: Ipv6Addr,
+    pub(in crate::network) mtu: u32,
+}
+
 /// Encrypts traffic to other nodes.
 #[derive(Debug)]
 pub(in crate::network) struct Encryption {
     options: EncryptionOptions,
     /// Peers that were configured last by this agent process.
     configured_peers: Mutex<Option<Peers>>,
+    /// Settings that this agent process has given the device.
+    device: parking_lot::Mutex<Option<WireguardDevice>>,
     keys: watch::Sender<Option<Keys>>,
     /// Time since which the agent is connected to the controllers, or `None` if it isn't.
     connected_since: parking_lot::Mutex<Option<Instant>>,
@@ -49,8 +62,13 @@ pub(in crate::network) struct Encryption {
 
 impl Encryption {
     pub(in crate::network) fn new(options: EncryptionOptions) -> Self {
-        let (configured_peers, connected_since) = (Mutex::default(), parking_lot::Mutex::default());
-        Encryption { options, configured_peers, keys: watch::Sender::default(), connected_since }
+        let (configured_peers, device, keys, connected_since) = Default::default();
+        Encryption { options, configured_peers, device, keys, connected_since }
+    }
+
+    /// Returns the settings of the device, if it was set up.
+    pub(in crate::network) fn device(&self) -> Option<WireguardDevice> {
+        *self.device.lock()
     }
 
     /// Returns this node's public keys. There are none until a peer needs encryption.
@@ -109,14 +127,13 @@ impl Encryption {
                 (client.start_and_send(node_address, &request).await?.into(), tunnel_address, true)
             }
         };
-        netlink
-            .configure_wireguard(
-                WIREGUARD_DEVICE,
-                tunnel_address,
-                source,
-                calculate_wireguard_mtu(underlay_mtu),
-            )
-            .await?;
+        let device =
+            WireguardDevice { address: tunnel_address, source, mtu: calculate_wireguard_mtu(underlay_mtu) };
+        // The kernel also reports settings that stay the same, and each report causes a comparison of all networks.
+        if is_created || self.device() != Some(device) {
+            netlink.configure_wireguard(WIREGUARD_DEVICE, device).await?;
+            *self.device.lock() = Some(device);
+        }
         // The route now has the address of the new key as its source, so nothing uses the previous address any more.
         if let Some(key) = previous_key {
             netlink
@@ -148,6 +165,7 @@ impl Encryption {
     /// If the kernel refuses an operation.
     pub(in crate::network) async fn stop(&self, netlink: &Netlink) -> Result<(), NetworkError> {
         let mut configured_peers = self.configured_peers.lock().await;
+        *self.device.lock() = None;
         stop(netlink, &self.options.directory).await?;
         *configured_peers = None;
         self.keys.send_if_modified(|current| current.take().is_some());

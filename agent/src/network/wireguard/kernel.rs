@@ -60,7 +60,12 @@ impl<'a> KernelDevice<'a> {
         peers: &[Peer],
         lifetime: Option<Duration>,
     ) -> Result<(Keys, Option<Key>), NetworkError> {
-        let (previous_key, current) = self.read_device().await?;
+        let (previous_key, port, current) = self.read_device().await?;
+        if previous_key.is_some() && port != WIREGUARD_PORT {
+            tracing::warn!(port, "another program has changed the port of {WIREGUARD_DEVICE}: repairing it");
+            let name = WireguardAttribute::IfName(WIREGUARD_DEVICE.to_owned());
+            self.update_device(vec![name, WireguardAttribute::ListenPort(WIREGUARD_PORT)]).await?;
+        }
         let next = self.read_next_key(previous_key).map_err(failed)?;
         let is_due = |age: Duration| lifetime.is_some_and(|lifetime| age >= lifetime);
         let (key, next) = match (previous_key, next) {
@@ -140,14 +145,15 @@ impl<'a> KernelDevice<'a> {
         self.send(message, NLM_F_REQUEST | NLM_F_ACK).await.map(drop)
     }
 
-    /// Reads the device's public key, if it has one, and its peers.
-    async fn read_device(&mut self) -> Result<(Option<Key>, KernelPeers), NetworkError> {
+    /// Reads the device's public key, if it has one, its port and its peers.
+    async fn read_device(&mut self) -> Result<(Option<Key>, u16, KernelPeers), NetworkError> {
         let attributes = vec![WireguardAttribute::IfName(WIREGUARD_DEVICE.to_owned())];
         let message = WireguardMessage { cmd: WireguardCmd::GetDevice, attributes };
-        let (mut key, mut found) = (None, KernelPeers::new());
+        let (mut key, mut port, mut found) = (None, 0, KernelPeers::new());
         for attribute in self.send(message, NLM_F_REQUEST | NLM_F_DUMP).await? {
             match attribute {
                 WireguardAttribute::PublicKey(public) => key = Some(Key(public)),
+                WireguardAttribute::ListenPort(number) => port = number,
                 WireguardAttribute::Peers(peers) => {
                     for (key, peer) in peers.into_iter().filter_map(read_peer) {
                         // A peer that doesn't fit into one message continues in the next one.
@@ -158,7 +164,7 @@ impl<'a> KernelDevice<'a> {
                 _ => {}
             }
         }
-        Ok((key, found))
+        Ok((key, port, found))
     }
 
     /// Sends a message to the kernel, and returns the attributes of all responses.

@@ -1,0 +1,225 @@
+//! Compares the node's networks with the kernel, and repairs what other programs have changed. An idle node only reads some
+//! sysctls: the comparison runs after the kernel has reported a change.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::{Notify, RwLock};
+use tokio::time::{Instant, sleep};
+use wharf_cluster::ids::TaskId;
+
+use super::damage::Part;
+use super::reconcile::CHECK_INTERVAL;
+use super::{LINK_PREFIX, Router};
+use crate::network::expected::{Comparison, ContainerEnd, Difference, Findings, LinkRole};
+use crate::network::netlink::{KernelConfig, Netlink, Notifications, derive_mac_address};
+use crate::network::network_config::NetworkConfigs;
+use crate::network::sysctl::Sysctl;
+use crate::network::{Attachment, Network, NetworkError};
+
+/// Time from a notification to the comparison. Most changes consist of several steps.
+const SETTLE_TIME: Duration = Duration::from_millis(100);
+/// Pause after a comparison, as a multiple of its duration. It limits the cost on a large node that changes all the time.
+const PAUSE_FACTOR: u32 = 20;
+/// Limits of this pause. The longest one also follows a failed repair.
+const MIN_PAUSE: Duration = Duration::from_millis(250);
+const MAX_PAUSE: Duration = Duration::from_secs(2);
+/// Number of checks of the sysctls after which everything is compared, in case the kernel has not reported a change.
+const CHECKS_PER_COMPARISON: u32 = 75;
+/// Number of rounds of a repair. The entries of a link are compared only after the link exists, and a tunnel may need
+/// another link.
+const ROUNDS: u32 = 4;
+/// Number of differences that a line of the log names.
+const LOGGED_DIFFERENCES: usize = 5;
+
+/// State of the comparisons with the kernel.
+pub(super) struct KernelWatch {
+    /// Connection that reads the kernel's tables.
+    netlink: Netlink,
+    notifications: Notifications,
+    /// Notified after a change of the agent's own state that needs a comparison.
+    pub(super) requested: Notify,
+    /// Locked for reading while a container loses addresses or its link, and for writing by a repair, which must not bring
+    /// them back.
+    pub(super) containers: RwLock<()>,
+    /// Hardware addresses of the containers' interfaces.
+    pub(super) mac_addresses: Mutex<BTreeMap<TaskId, [u8; 6]>>,
+}
+
+impl KernelWatch {
+    /// Subscribes to the kernel's notifications, and reads the hardware addresses of a previous agent's containers.
+    pub(super) async fn open(attached: &BTreeMap<TaskId, Attachment>) -> io::Result<Self> {
+        let (netlink, mut mac_addresses) = (Netlink::open_filtering()?, BTreeMap::new());
+        for (task, attached) in attached {
+            // A container whose link was deleted gets the default address.
+            let read = netlink.read_container_mac_address(&attached.netns).await;
+            mac_addresses.extend(read.ok().map(|mac_address| (*task, mac_address)));
+        }
+        Ok(KernelWatch {
+            netlink,
+            notifications: Notifications::open()?,
+            requested: Notify::new(),
+            containers: RwLock::default(),
+            mac_addresses: Mutex::new(mac_addresses),
+        })
+    }
+
+    fn find_mac_address(&self, task: TaskId, attached: &Attachment) -> [u8; 6] {
+        self.mac_addresses.lock().get(&task).copied().unwrap_or_else(|| derive_mac_address(attached.address))
+    }
+
+    /// Waits until a comparison may have another result than `last`.
+    async fn wait_for_change(&self, last: &Findings) {
+        let poll_sysctls = async {
+            for _ in 0..CHECKS_PER_COMPARISON {
+                sleep(CHECK_INTERVAL).await;
+                if !last.sysctls.iter().all(Sysctl::is_set) {
+                    break;
+                }
+            }
+        };
+        tokio::select! {
+            () = self.notifications.wait_for_change(&last.filter) => {}
+            () = self.requested.notified() => {}
+            () = poll_sysctls => {}
+        }
+        sleep(SETTLE_TIME).await;
+    }
+}
+
+impl Router {
+    /// Repairs the networks after each change in the kernel. Never returns.
+    pub(super) async fn follow_kernel(&self) {
+        loop {
+            let start = Instant::now();
+            self.kernel_watch.notifications.discard();
+            let repaired = self.repair_networks().await;
+            let pause = (start.elapsed() * PAUSE_FACTOR).clamp(MIN_PAUSE, MAX_PAUSE);
+            self.record_repair(Part::Routing, repaired.as_ref().err()).await;
+            match repaired {
+                Ok(findings) => {
+                    tokio::join!(sleep(pause), self.kernel_watch.wait_for_change(&findings));
+                }
+                Err(_) => sleep(MAX_PAUSE).await,
+            }
+        }
+    }
+
+    /// Makes the kernel have everything that the agent has set up. Returns the last comparison, which has no differences.
+    pub(super) async fn repair_networks(&self) -> Result<Findings, NetworkError> {
+        // This comes first, because a link with a small MTU has no IPv6.
+        if let Err(error) = self.update_mtus().await {
+            tracing::warn!(%error, "cannot change the MTU of the node's networks");
+        }
+        let kernel = self.kernel_watch.netlink.read_config().await?;
+        let findings = self.compare(&kernel, &*self.configured_networks.lock().await);
+        if findings.differences.is_empty() {
+            return Ok(findings);
+        }
+        // The agent itself may have changed something meanwhile. Only a comparison that keeps it from that is certain.
+        let _containers = self.kernel_watch.containers.write().await;
+        let mut networks = self.configured_networks.lock().await;
+        let (mut round, mut failure) = (0, None);
+        loop {
+            let kernel = self.kernel_watch.netlink.read_config().await?;
+            let findings = self.compare(&kernel, &networks);
+            let Some(first) = findings.differences.first() else { return Ok(findings) };
+            if round == ROUNDS {
+                let returns = || format!("{}, also after each repair", first.describe(&kernel));
+                return Err(failure.unwrap_or_else(|| NetworkError::Other(returns())));
+            }
+            if round == 0 && !self.damage.has_failed(Part::Routing) {
+                log_differences(&findings.differences, &kernel);
+            }
+            (round, failure) = (round + 1, None);
+            for difference in &findings.differences {
+                if let Err(error) = self.repair_difference(difference, &mut networks).await {
+                    let describe =
+                        || NetworkError::Other(format!("{}: {error}", difference.describe(&kernel)));
+                    failure = failure.or_else(|| Some(describe()));
+                }
+            }
+        }
+    }
+
+    fn compare(&self, kernel: &KernelConfig, networks: &NetworkConfigs) -> Findings {
+        let mut comparison = Comparison::new(kernel, &self.bridge, self.forwards_ipv6());
+        let node_address = self.underlay.lock().address;
+        if let Some(address) = node_address {
+            comparison.add_uplink(address.into());
+        }
+        if let Some(device) = self.encryption.as_ref().and_then(|encryption| encryption.device()) {
+            comparison.add_wireguard(device);
+        }
+        for (vni, network) in networks {
+            comparison.add_network(*vni, network, |tunnel| self.choose_transport(tunnel));
+        }
+        let (attachments, view) = {
+            let state = self.state.lock();
+            (state.attached().clone(), state.view().clone())
+        };
+        for (task, attached) in &attachments {
+            comparison.add_container(&ContainerEnd {
+                task: *task,
+                name: format!("{LINK_PREFIX}{task}"),
+                addresses: attached.routes_with_source(&view).iter().map(|route| route.source).collect(),
+                mac_address: self.kernel_watch.find_mac_address(*task, attached),
+                accepts_connections: attached.accepts_connections(),
+            });
+        }
+        comparison.finish(Sysctl::is_set)
+    }
+
+    async fn repair_difference(
+        &self,
+        difference: &Difference,
+        networks: &mut NetworkConfigs,
+    ) -> Result<(), NetworkError> {
+        match difference {
+            // The kernel's list may skip a link while others change, and a working link must not be replaced.
+            Difference::MissingLink(name, _) if self.netlink.find_link(name).await?.is_some() => Ok(()),
+            Difference::MissingLink(_, role) | Difference::OutdatedTunnel(_, role) => {
+                self.create_link(role, networks).await
+            }
+            Difference::ChangedLink(link, settings) => self.netlink.restore_link(link, *settings).await,
+            Difference::ChangedSysctl(sysctl) => sysctl.set(),
+            Difference::MissingEntry(entry) => self.netlink.add_entry(*entry).await,
+        }
+    }
+
+    /// Creates a link again. The next round adds its entries.
+    async fn create_link(&self, role: &LinkRole, networks: &mut NetworkConfigs) -> Result<(), NetworkError> {
+        match role {
+            LinkRole::Bridge => self.netlink.add_bridge(&self.bridge.name, self.bridge.subnet).await,
+            LinkRole::Wireguard => self.reconcile_encryption(networks).await,
+            LinkRole::Tunnel(vni, network, transport) => {
+                self.create_tunnel(*vni, network, *transport).await.map(drop)
+            }
+            LinkRole::Container(task) => self.reconnect_container(*task).await,
+        }
+    }
+
+    async fn reconnect_container(&self, task: TaskId) -> Result<(), NetworkError> {
+        let Some(attached) = self.attachments().remove(&task) else { return Ok(()) };
+        let name = format!("{LINK_PREFIX}{task}");
+        let link = self.container_link(&name, &attached, self.kernel_watch.find_mac_address(task, &attached));
+        let routes = attached.routes_with_source(self.state.lock().view());
+        let connected = self.netlink.connect_container(&link, &routes).await;
+        if connected.is_err() {
+            // No comparison would find what the container's end lacks.
+            self.netlink.delete_link(&name).await?;
+        }
+        connected
+    }
+}
+
+fn log_differences(differences: &[Difference], kernel: &KernelConfig) {
+    let named = differences.iter().take(LOGGED_DIFFERENCES).map(|difference| difference.describe(kernel));
+    tracing::warn!(
+        found = named.collect::<Vec<_>>().join("; "),
+        count = differences.len(),
+        "the node's network has changed: repairing it"
+    );
+}
