@@ -138,6 +138,14 @@ impl Credentials {
         self.is_consistent && self.ca_hashes.len() > 1
     }
 
+    /// Returns the public key in a certificate, if a trusted authority has signed it. An expired certificate is accepted.
+    pub fn find_member_key(&self, certificate: &[u8]) -> Option<Vec<u8>> {
+        let certificate = parse_certificate(certificate).ok()?;
+        let mut authorities = self.authorities.iter().filter_map(|der| parse_certificate(der).ok());
+        let is_signed = authorities.any(|ca| certificate.verify_signature(Some(ca.public_key())).is_ok());
+        is_signed.then(|| certificate.public_key().subject_public_key.data.to_vec())
+    }
+
     /// Returns the certificates of the trusted authorities.
     pub fn ca_pem(&self) -> &str {
         &self.ca_pem

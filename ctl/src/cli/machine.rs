@@ -10,8 +10,8 @@ use std::{net::Ipv4Addr, path::PathBuf};
 pub enum MachineCommand {
     /// Install Wharf on machines, and add them to the cluster
     ///
-    /// Logs in with the program ssh, as root or as a user whose sudo needs no password. Checks the machines, shows a plan,
-    /// installs, joins, and tests that their containers reach those of other nodes. Running it again is safe.
+    /// Logs in with the program ssh, as root or as a user with sudo. Checks the machines, shows a plan, opens ports in
+    /// their firewalls, installs, joins, and tests containers, names, ports, routes and builds. Running it again is safe.
     ///
     /// If you have no context, or --context names a new one, the first machine creates the cluster and the context.
     #[command(after_help = "\
@@ -47,7 +47,7 @@ pub struct AddMachines {
     /// Address at which other machines reach a new one; once for each machine, in their order [default: detected]
     #[arg(long, value_name = "IP")]
     pub address: Vec<Ipv4Addr>,
-    /// Start controllers until the cluster has this many [default: offer 3 if there are three machines]
+    /// Start controllers on these machines until the cluster has this many [default: offer 3 if there are three machines]
     #[arg(long, value_name = "NUMBER",
           value_parser = PossibleValuesParser::new(["1", "3", "5"]).try_map(|number| number.parse::<usize>()))]
     pub controllers: Option<usize>,

@@ -7,13 +7,16 @@ mod add;
 mod checks;
 pub(super) mod doctor;
 mod facts;
+mod firewall;
 mod join_command;
 mod members;
 mod open_ports;
 mod probe;
+mod proof;
 mod release;
 mod remove;
 mod shell;
+mod sudo;
 pub(super) mod upgrade;
 
 use crate::{

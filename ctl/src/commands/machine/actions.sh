@@ -51,8 +51,6 @@ print_facts() {
     { grep -qw overlay /proc/filesystems || modprobe --dry-run overlay; } && echo feature=overlay
     grep -qw 'cgroup2\?' /proc/mounts && echo feature=cgroups
     { grep -qw memory /sys/fs/cgroup/cgroup.controllers || [ -d /sys/fs/cgroup/memory ]; } && echo feature=memory
-    systemctl is-active --quiet firewalld && echo firewall=firewalld
-    grep -q '^ENABLED=yes' /etc/ufw/ufw.conf && echo firewall=ufw
     [ -d "$directory" ] || directory=/var/lib
     echo "free_kib=$(df -Pk "$directory" | { read -r _ && read -r _ _ _ free _ && echo "$free"; })"
     list_ports tcp 0A
@@ -104,6 +102,17 @@ join_cluster() {
     local options=(${4:+--address "$4"})
     [ "$1" = agent ] || options+=(--controller)
     WHARF_TOKEN=$2 wharf-setup join "$3" "${options[@]}" </dev/null
+}
+
+# sign_text ROLE TEXT: prints a signature with the key of a program. Unlike openssl, ssh-keygen is on each machine that has sshd.
+sign_text() {
+    local directory status=0
+    directory=$(mktemp -d)
+    ln -s "$data/$1/identity/key.pem" "$directory/key"
+    { ssh-keygen -y -P '' -f "$directory/key" >"$directory/key.pub" &&
+        printf %s "$2" | ssh-keygen -q -Y sign -n wharf-machine -f "$directory/key"; } </dev/null || status=$?
+    rm -r "$directory"
+    [ "$status" = 0 ] || die "ssh-keygen cannot sign with the key of its $1; see the cause above"
 }
 
 # stop_programs ROLE...: containers continue.

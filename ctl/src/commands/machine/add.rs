@@ -3,12 +3,13 @@
 pub(super) mod addresses;
 mod controllers;
 mod first;
+mod ports;
 
 use super::{
     POLL_INTERVAL, START_TIMEOUT, advise,
     checks::{self, Finding},
     facts::{AGENT, CONTROLLER, Facts, Machine, REGISTRY},
-    members::{Members, SSH_LABEL, fetch_token},
+    members::{Members, SSH_LABEL, fetch_proxy, fetch_token},
     probe,
     release::{Package, Release},
     run_all,
@@ -21,6 +22,7 @@ use crate::{
     login::GlobalOptions,
     output::{print_line, sanitize},
 };
+use ports::PortPlan;
 use tokio::time::{Instant, sleep};
 use wharf_cluster::model::NodeState;
 use wharf_proto::v1::{Node, SetNodeLabelsRequest};
@@ -53,20 +55,31 @@ pub(super) async fn add<'a>(
         None => Some(Members::fetch(open_client()?).await?),
     };
     let mut additions = inspect(args, members.as_ref()).await?;
-    reject_problems(&check(&additions, members.as_ref()))
-        .map_err(|failure| advise(failure, "Nothing was changed"))?;
+    let refuse = |failure| advise(failure, "Nothing was changed");
+    reject_problems(&check(&additions, members.as_ref())).map_err(refuse)?;
     let release = args.from.as_deref().map(Release::new);
     run_all(additions.iter_mut().map(|addition| addition.choose_package(release.as_ref()))).await?;
+    let controllers = controllers::describe_plan(args, &additions, members.as_ref())?;
+
+    let existing = ports::inspect_members(&additions, members.as_ref()).await;
+    let proxy = if members.is_some() { fetch_proxy(open_client()?).await } else { None };
+    let ports = PortPlan::create(&additions, &existing, members.as_ref(), proxy.as_ref()).await;
+    reject_problems(&ports.check().await?).map_err(refuse)?;
     for (position, addition) in additions.iter().enumerate() {
         print_line(&addition.describe(new_context.as_deref().filter(|_| position == 0)))?;
+        if let Some(line) = addition.describe_other_addresses().filter(|_| args.address.is_empty()) {
+            print_line(&line)?;
+        }
     }
-    if let Some(line) = controllers::describe_plan(args, &additions, members.as_ref())? {
-        print_line(&line)?;
-    }
+    ports.describe().into_iter().chain(controllers).try_for_each(|line| print_line(&line))?;
     if args.dry_run {
         return Ok(());
     }
     confirm("Continue?", args.yes).await?;
+    ports
+        .apply()
+        .await
+        .map_err(|failure| advise(failure, &format!("Nothing was installed. {REPEAT_ADVICE}")))?;
 
     let steps = async {
         run_all(additions.iter().map(|addition| addition.install(release.as_ref()))).await?;
@@ -118,16 +131,14 @@ fn check(additions: &[Addition], members: Option<&Members>) -> Vec<Finding> {
         .map(|first| &first.machine.facts)
         .filter(|facts| facts.find_id(CONTROLLER).is_some());
     let mut findings = Vec::new();
-    for (position, Addition { machine, .. }) in additions.iter().enumerate() {
+    for (position, Addition { machine, address, .. }) in additions.iter().enumerate() {
         let (name, facts) = (&machine.shell.name, &machine.facts);
         let creates_cluster = members.is_none() && position == 0;
         let roles: &[&str] = if creates_cluster { &[CONTROLLER, AGENT, REGISTRY] } else { &[AGENT] };
         findings.extend(checks::check_system(name, facts, roles));
+        findings.extend(checks::check_address(name, facts, address));
         match members {
-            Some(members) => {
-                findings.extend(checks::check_membership(name, facts, members));
-                findings.extend(checks::check_connections(name, facts, &members.list_addresses()));
-            }
+            Some(members) => findings.extend(checks::check_membership(name, facts, members)),
             None => findings.extend(checks::check_cluster_id(
                 name,
                 facts,
@@ -192,6 +203,20 @@ impl Addition {
         format!("{} ({}): {install}{step}", shell.name, facts.get("hostname"))
     }
 
+    /// The default route of a cloud machine usually leads to the internet, and not to the private network.
+    fn describe_other_addresses(&self) -> Option<String> {
+        let Machine { shell, facts } = &self.machine;
+        let others = facts.list_addresses().filter(|(_, address)| address.to_string() != self.address);
+        let others: Vec<String> = others.map(|(link, address)| format!("{address} ({link})")).collect();
+        (!others.is_empty() && !facts.is_member()).then(|| {
+            format!(
+                "{}: it also has {}; to use another address, give --address",
+                shell.name,
+                others.join(", ")
+            )
+        })
+    }
+
     async fn install(&self, release: Option<&Release>) -> Result<()> {
         let (Some(release), Some(package), shell) = (release, &self.package, &self.machine.shell) else {
             return Ok(());
@@ -204,10 +229,11 @@ impl Addition {
     /// Joins as a node, and returns the node when it is ready.
     async fn join(&mut self, client: &Client, controllers: &[String]) -> Result<Node> {
         let Machine { shell, facts } = &mut self.machine;
-        // A new cluster could not be tried before.
-        *facts = Facts::read(shell, controllers).await?;
+        // A new cluster could not be tried before, and neither could nftables without its program.
+        *facts = Facts::read_all(shell, controllers).await?;
+        let findings = checks::check_connections(&shell.name, facts, controllers).into_iter();
         if let Some(finding) =
-            checks::check_connections(&shell.name, facts, controllers).filter(|found| found.is_problem)
+            findings.chain(checks::check_kernel(&shell.name, facts)).find(|found| found.is_problem)
         {
             return Err(Failure::failed(finding.text));
         }
@@ -239,12 +265,17 @@ async fn test_network(client: &Client, added: &[Node]) -> Result<()> {
         members.nodes.iter().partition(|node| added.iter().any(|new| new.id == node.id));
     let (mut nodes, untested): (Vec<&Node>, Vec<&Node>) =
         new.into_iter().partition(|node| probe::can_test(node));
-    for Node { name, .. } in untested {
-        eprintln!(
-            "warning: node {} was not tested, because it accepts no tasks; see: wharf get nodes",
-            sanitize(name)
-        );
-    }
+    let describe = |node: &Node| {
+        let place = format!("node {}", node.name);
+        match node.description.as_ref().filter(|machine| !machine.trouble.is_empty()) {
+            Some(machine) => Finding::problem(&place, &machine.trouble),
+            None => Finding::warning(
+                &place,
+                "it was not tested, because it accepts no tasks; see: wharf get nodes",
+            ),
+        }
+    };
+    reject_problems(&untested.into_iter().map(describe).collect::<Vec<_>>())?;
     nodes.extend(old.into_iter().filter(|node| probe::can_test(node)).take(TESTED_OLD_NODES));
     let outcome = probe::test_network(client, &nodes).await?;
     reject_problems(&outcome.findings)?;

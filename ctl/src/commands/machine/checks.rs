@@ -32,6 +32,14 @@ const FEATURES: [(&str, &str); 3] = [
     ("cgroups", "it has no cgroups; remove the kernel's options that disable them, and restart"),
 ];
 
+/// What `try_kernel` can find missing, with the modules that provide it.
+const KERNEL_PARTS: [(&str, &str); 4] = [
+    ("bridge", "bridge"),
+    ("veth", "veth"),
+    ("vxlan", "vxlan"),
+    ("nftables", "nf_tables nft_chain_nat nft_ct nft_fib_inet nft_masq nft_nat nft_numgen nft_reject_inet"),
+];
+
 /// Result of a check that needs a person.
 #[derive(Debug)]
 pub(super) struct Finding {
@@ -84,9 +92,10 @@ pub(super) fn check_system(name: &str, facts: &Facts, roles: &[&str]) -> Vec<Fin
         .filter(|(feature, _)| !facts.has("feature", feature))
         .for_each(|(_, text)| add(true, text));
     if !facts.has("feature", "memory") {
+        let place = facts.find("boot_options").unwrap_or("the kernel's options");
         add(
             false,
-            "memory limits have no effect; add cgroup_enable=memory to the kernel's options, and restart",
+            &format!("memory limits have no effect; add cgroup_enable=memory to {place}, and restart"),
         );
     }
     if let Some(free) =
@@ -114,15 +123,52 @@ pub(super) fn check_system(name: &str, facts: &Facts, roles: &[&str]) -> Vec<Fin
             );
         }
     }
-    if let Some(firewall) = facts.find("firewall") {
-        add(
-            false,
-            &format!(
-                "{firewall} is active; if you have not, open the ports in \"Firewalls\" of docs/install.md"
-            ),
-        );
-    }
+    findings.extend(check_kernel(name, facts).filter(|_| roles.contains(&AGENT)));
     findings
+}
+
+/// Checks that the kernel has what containers and their network need.
+pub(super) fn check_kernel(name: &str, facts: &Facts) -> Option<Finding> {
+    let is_lxc = facts.get("container").starts_with("lxc");
+    if facts.has("lacks", "namespaces") {
+        let remedy = match is_lxc {
+            true => {
+                "it is an LXC container: turn on nesting (nesting=1 in Proxmox), or use a virtual machine"
+            }
+            false => "use a virtual or physical machine, on which root has all rights",
+        };
+        return Some(Finding::problem(
+            name,
+            &format!("it cannot create namespaces for containers; {remedy}"),
+        ));
+    }
+    let (parts, modules): (Vec<&str>, Vec<&str>) =
+        KERNEL_PARTS.into_iter().filter(|(part, _)| facts.has("lacks", part)).unzip();
+    let remedy = match is_lxc {
+        true => "it is an LXC container, which cannot load modules; run on its host: modprobe -a",
+        false => {
+            "restart after an upgrade of the kernel, or install the package (on Ubuntu, linux-modules-extra) with the modules"
+        }
+    };
+    let text = format!(
+        "its kernel lacks {} for the network of containers; {remedy} {}",
+        parts.join(", "),
+        modules.join(" ")
+    );
+    (!parts.is_empty()).then(|| Finding::problem(name, &text))
+}
+
+/// Checks that a new machine has an address for its node. `address` is the one that was given or detected.
+pub(super) fn check_address(name: &str, facts: &Facts, address: &str) -> Option<Finding> {
+    if !address.is_empty() || facts.is_member() || !facts.has("feature", "ip") {
+        return None;
+    }
+    let text = match facts.list_addresses().next() {
+        Some((_, address)) => format!("it has no default route; name its address, as in --address {address}"),
+        None => "it has no IPv4 address, which nodes need among each other; give it one, also a private one"
+            .to_owned(),
+    };
+    Some(Finding::problem(name, &text))
 }
 
 /// Checks that a machine has reached the controllers that it was asked to try.
@@ -211,7 +257,7 @@ pub(super) fn check_cluster(members: &Members) -> Vec<Finding> {
     let mut findings = check_controllers(members, None);
     let voters = members.count_voters();
     if voters == 2 || (voters == 1 && members.nodes.len() >= 3) {
-        let text = "it accepts no changes after the loss of one controller; to have three, use: wharf machine add --controllers 3";
+        let text = "it accepts no changes after the loss of one controller; to have three, use: wharf machine add --controllers 3 MACHINE...";
         findings.push(Finding::warning("the cluster", text));
     }
     let mut versions: BTreeSet<&str> =
@@ -263,7 +309,19 @@ mod tests {
             ("time=880", "warning: m: its clock differs from this computer's by 2m"),
             ("time=100000", "problem: m: its clock differs"),
             ("port=7481/udp", "problem: m: another program uses port 7481/udp"),
-            ("firewall=ufw", "warning: m: ufw is active"),
+            ("firewall=ufw", ""),
+            (
+                "lacks=vxlan\nlacks=veth",
+                "problem: m: its kernel lacks veth, vxlan for the network of containers; restart",
+            ),
+            (
+                "lacks=vxlan\ncontainer=lxc",
+                "problem: m: its kernel lacks vxlan for the network of containers; it is an LXC",
+            ),
+            (
+                "lacks=namespaces\ncontainer=lxc",
+                "problem: m: it cannot create namespaces for containers; it is an LXC",
+            ),
         ] {
             let found = show(check_system("m", &Facts::example(changes, &[]), &[AGENT]));
             assert!(
@@ -271,11 +329,26 @@ mod tests {
                 "{changes}: {found}"
             );
         }
-        let bare = show(check_system("m", &Facts::parse("system=Linux\nkernel=6.1", &(0..=0)).unwrap(), &[]));
+        let bare = show(check_system(
+            "m",
+            &Facts::parse("system=Linux\nkernel=6.1\nboot_options=/boot/firmware/cmdline.txt", &(0..=0))
+                .unwrap(),
+            &[],
+        ));
         assert!(
-            ["systemd", "overlayfs", "no cgroups", "memory limits"].iter().all(|word| bare.contains(word)),
+            ["systemd", "overlayfs", "no cgroups", "memory limits", "firmware/cmdline.txt"]
+                .iter()
+                .all(|word| bare.contains(word)),
             "{bare}"
         );
+    }
+
+    #[test]
+    fn a_new_machine_needs_an_ipv4_address() {
+        let check = |changes, address| show(check_address("m", &Facts::example(changes, &[]), address));
+        assert_eq!(check("feature=ip", "192.0.2.1"), "");
+        assert!(check("feature=ip\nlink=docker0 172.17.0.1", "").contains("no IPv4 address"));
+        assert!(check("feature=ip\nlink=eth1 10.0.0.2", "").ends_with("--address 10.0.0.2"));
     }
 
     #[test]

@@ -3,7 +3,8 @@
 use super::{
     checks::{self, Finding},
     facts::{AGENT, Facts},
-    members::{Members, SSH_LABEL},
+    firewall,
+    members::{Members, SSH_LABEL, fetch_proxy},
     probe,
     shell::Shell,
 };
@@ -15,7 +16,7 @@ use crate::{
     output::{print_line, sanitize, time::now_millis},
 };
 use std::{cmp::Reverse, fs::OpenOptions, os::unix::fs::OpenOptionsExt, path::Path};
-use wharf_proto::v1::Node;
+use wharf_proto::v1::{Node, ProxyDescription};
 
 /// Largest number of nodes whose network is tested.
 const MAX_TESTED_NODES: usize = 50;
@@ -29,6 +30,8 @@ struct Report {
     problems: usize,
     /// Names and contents of the archive's files.
     files: Vec<(String, String)>,
+    /// Tells which ports the proxies need in the firewalls.
+    proxy: Option<ProxyDescription>,
 }
 
 pub(crate) async fn diagnose<'a>(
@@ -43,7 +46,12 @@ pub(crate) async fn diagnose<'a>(
         if checks_cluster || options.context.is_some() { Some(open_client()?) } else { open_client().ok() };
     let mut members = None;
     if let Some(client) = client {
-        members = match Members::fetch(client).await {
+        let fetched = Members::fetch(client).await;
+        if fetched.is_ok() {
+            // The test of the network starts proxies, so this comes first.
+            report.proxy = fetch_proxy(client).await;
+        }
+        members = match fetched {
             Ok(members) if checks_cluster => Some(report.check_cluster(client, members).await?),
             Ok(members) => Some(members),
             Err(failure) => {
@@ -144,16 +152,16 @@ impl Report {
         args: &Doctor,
     ) -> Result<()> {
         let name = &shell.name;
-        let facts = match Facts::read(shell, controllers).await {
+        let facts = match Facts::read_all(shell, controllers).await {
             Ok(facts) => facts,
             Err(failure) => return self.add(vec![Finding { is_problem: true, text: failure.message }], None),
         };
-        let joined =
-            facts.programs.iter().filter(|program| program.identity.is_some()).map(|program| program.role);
-        let roles: Vec<&str> = if facts.is_member() { joined.collect() } else { vec![AGENT] };
+        let roles = if facts.is_member() { facts.list_roles() } else { vec![AGENT] };
         let mut findings = checks::check_system(name, &facts, &roles);
         findings.extend(checks::check_connections(name, &facts, controllers));
         findings.extend(members.and_then(|members| checks::check_membership(name, &facts, members)));
+        findings.extend(checks::check_address(name, &facts, facts.get("address")));
+        findings.extend(firewall::check_machine(name, &facts, controllers, members, self.proxy.as_ref()));
         findings.extend(checks::check_programs(name, &facts));
         let success = match facts.is_member() {
             true => format!("{name} runs its {}", roles.join(", ")),

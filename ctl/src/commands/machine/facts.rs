@@ -1,13 +1,15 @@
 //! Reads the facts that a machine reports about itself.
 
-use super::{run_all, shell::Shell};
+use super::{PARALLEL_MACHINES, run_all, shell::Shell};
 use crate::{
     failure::{Failure, Result},
     output::{sanitize, time::now_millis},
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
+use futures::{StreamExt, stream};
 use std::{
     io::{IsTerminal, stdin},
+    net::Ipv4Addr,
     ops::RangeInclusive,
 };
 use wharf_identity::{Identity, Leaf};
@@ -36,7 +38,7 @@ pub(super) struct Facts {
 #[derive(Debug)]
 pub(super) struct Program {
     pub(super) role: &'static str,
-    /// Present if it has joined a cluster.
+    /// Present if it has joined a cluster. This is the machine's claim; `proof` verifies it.
     pub(super) identity: Option<Identity>,
     /// `ActiveState` of its unit.
     pub(super) state: String,
@@ -61,8 +63,16 @@ impl Program {
 impl Facts {
     /// Asks a machine, which also tries to connect to `controllers`.
     pub(super) async fn read(shell: &Shell, controllers: &[String]) -> Result<Self> {
-        let words: Vec<&str> =
-            ["print_facts"].into_iter().chain(controllers.iter().map(String::as_str)).collect();
+        Self::call("print_facts", shell, controllers).await
+    }
+
+    /// Also asks for the abilities of the kernel, the addresses and the firewall, which takes longer.
+    pub(super) async fn read_all(shell: &Shell, controllers: &[String]) -> Result<Self> {
+        Self::call("print_all_facts", shell, controllers).await
+    }
+
+    async fn call(function: &str, shell: &Shell, controllers: &[String]) -> Result<Self> {
+        let words: Vec<&str> = [function].into_iter().chain(controllers.iter().map(String::as_str)).collect();
         let start = now_millis() / 1000;
         let text = shell.call(&words).await?;
         Facts::parse(&text, &(start..=now_millis() / 1000))
@@ -113,6 +123,21 @@ impl Facts {
         self.values.iter().any(|pair| pair.0 == name && pair.1 == value)
     }
 
+    /// Returns all values of a fact.
+    pub(super) fn list<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
+        self.values.iter().filter(move |pair| pair.0 == name).map(|pair| pair.1.as_str())
+    }
+
+    /// Returns the machine's IPv4 addresses, each with its link. Links to containers and virtual machines are left out.
+    pub(super) fn list_addresses(&self) -> impl Iterator<Item = (&str, Ipv4Addr)> {
+        let is_inner =
+            |link: &str| ["wh", "vx", "docker", "br-", "virbr"].iter().any(|name| link.starts_with(name));
+        let links = self.list("link").filter_map(|line| line.split_once(' '));
+        links
+            .filter(move |(link, _)| !is_inner(link))
+            .filter_map(|(link, address)| Some((link, address.parse().ok()?)))
+    }
+
     /// Returns the id that a program of this machine has in its cluster.
     pub(super) fn find_id(&self, role: &str) -> Option<&str> {
         let program = self.programs.iter().find(|program| program.role == role)?;
@@ -122,6 +147,15 @@ impl Facts {
     /// Returns the cluster of each program that has joined one.
     pub(super) fn list_clusters(&self) -> impl Iterator<Item = &str> {
         self.programs.iter().filter_map(|program| Some(program.identity.as_ref()?.cluster.as_str()))
+    }
+
+    /// Returns the roles of the programs that have joined a cluster.
+    pub(super) fn list_roles(&self) -> Vec<&'static str> {
+        self.programs
+            .iter()
+            .filter(|program| program.identity.is_some())
+            .map(|program| program.role)
+            .collect()
     }
 
     pub(super) fn is_member(&self) -> bool {
@@ -144,21 +178,19 @@ fn parse_identity(certificate: &str) -> Option<Identity> {
 impl Machine {
     pub(super) async fn inspect(destination: &str, controllers: &[String]) -> Result<Self> {
         let shell = Shell::remote(destination)?;
-        let facts = Facts::read(&shell, controllers).await?;
+        let facts = Facts::read_all(&shell, controllers).await?;
         Ok(Machine { shell, facts })
     }
 
-    /// Logs in to several machines. On a terminal, that is one after the other, because `ssh` may ask questions.
+    /// Logs in to several machines, and fails unless that works for all.
     pub(super) async fn inspect_all(destinations: &[String], controllers: &[String]) -> Result<Vec<Self>> {
-        let turn = stdin().is_terminal().then(|| tokio::sync::Mutex::new(()));
-        run_all(destinations.iter().map(async |destination| {
-            let _turn = match &turn {
-                Some(turn) => Some(turn.lock().await),
-                None => None,
-            };
-            Machine::inspect(destination, controllers).await
-        }))
-        .await
+        run_all(Self::inspect_each(destinations, controllers).await.into_iter().map(std::future::ready)).await
+    }
+
+    /// Logs in to several machines. On a terminal, that is one after the other, because `ssh` and `sudo` may ask questions.
+    pub(super) async fn inspect_each(destinations: &[String], controllers: &[String]) -> Vec<Result<Self>> {
+        let logins = stream::iter(destinations).map(|destination| Machine::inspect(destination, controllers));
+        logins.buffered(if stdin().is_terminal() { 1 } else { PARALLEL_MACHINES }).collect().await
     }
 
     pub(super) async fn refresh(&mut self) -> Result<()> {

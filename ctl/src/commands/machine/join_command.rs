@@ -37,6 +37,7 @@ pub(super) async fn print(client: &Client, args: &JoinCommand) -> Result<()> {
         // A string of JSON is also one of YAML.
         return print_line(&format!("#cloud-config\nruncmd:\n  - {}", serde_json::Value::from(command)));
     }
+    eprintln!("Firewalls must admit the new machine: see \"Firewalls\" in docs/machines.md");
     eprintln!("Run this on the new machine, in a shell of root. Anybody who has it can add nodes:");
     print_line(&command)
 }

@@ -7,7 +7,7 @@ use crate::{
     failure::{Failure, Result},
     output::time::now_millis,
 };
-use wharf_proto::v1::{Controller, GetRequest, Kind, Node};
+use wharf_proto::v1::{Controller, GetProxyRequest, GetRequest, Kind, Node, ProxyDescription};
 
 /// Label of a node with the destination at which `ssh` has reached its machine. It is only a hint: the machine's certificates say
 /// which node it is.
@@ -64,6 +64,11 @@ impl Members {
     fn owns(&self, facts: &Facts) -> bool {
         facts.list_clusters().all(|cluster| cluster == self.cluster)
     }
+}
+
+/// Returns the settings and the ports of the proxies. Controllers of version 0.1 have none.
+pub(super) async fn fetch_proxy(client: &Client) -> Option<ProxyDescription> {
+    client.call_proxy(async |mut api| api.get_proxy(GetProxyRequest {}).await).await.ok()
 }
 
 /// Returns the join token of a role, if it is still valid.

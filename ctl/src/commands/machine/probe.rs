@@ -1,11 +1,15 @@
-//! Tests that containers on different nodes reach each other, with a temporary stack.
+//! Tries what users do, with a temporary stack: connections between containers, names, published ports, routes and builds.
 //!
 //! The test needs no registry, and works for every processor: its image has only data and links, and the containers run the
-//! busybox of their node.
+//! busybox of their node. Each step runs only if the steps that it builds on have passed, so a fault is reported with its cause.
 
-use super::{POLL_INTERVAL, START_TIMEOUT, checks::Finding, run_all};
+mod connections;
+mod names;
+mod session;
+
+use super::{POLL_INTERVAL, START_TIMEOUT, checks::Finding, members::fetch_proxy, run_all};
 use crate::{
-    client::{Client, into_stacks, into_tasks, list_request, request_id},
+    client::{Client, into_services, into_stacks, into_tasks, list_request, request_id},
     failure::{Failure, Result},
     output::time::now_millis,
 };
@@ -14,12 +18,11 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 use wharf_client::{apply::Stack, rollout::is_final};
 use wharf_cluster::model::{Availability, NodeState, TaskState};
 use wharf_proto::v1::{
-    EndOfInput, Exec, GetRequest, ImageAction, ImportImage, Kind, Node, RemoveStackRequest, Task,
-    client_frame, image_action, interaction::What, server_frame::Frame,
+    GetRequest, Kind, ListRoutesRequest, Node, ProxyDescription, ProxyNode, RemoveStackRequest, Service, Task,
 };
 
 /// Stacks of the test have this prefix, and then `RANDOM_DIGITS` hexadecimal digits.
@@ -31,8 +34,10 @@ const IMAGE: &str = "localhost/wharf-probe:1";
 const LIFETIME: Duration = Duration::from_secs(900);
 /// Time in which a connection must succeed. Nodes first have to learn their routes.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
-/// Longest time of one request to a node.
-const NODE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Port of the web server in each container.
+const SERVER_PORT: u16 = 8080;
+const OBSERVER_PREFIX: &str = "beside-";
+const PATH: &str = "/usr/local/bin:/usr/bin:/usr/sbin";
 /// Size of the file that needs packets of the full size.
 const LARGE_BYTES: usize = 32 << 10;
 /// Each node connects to this many others on both sides in a ring. With up to five nodes, these are all.
@@ -46,16 +51,22 @@ pub(super) struct Outcome {
     pub(super) findings: Vec<Finding>,
     /// Names of the nodes on which a container has run.
     tested: Vec<String>,
+    /// True if a proxy has served a route.
+    has_routes: bool,
 }
 
 impl Outcome {
     /// Describes what the test has proven, if anything.
     pub(super) fn describe_success(&self) -> Option<String> {
+        let rest = format!(
+            "names, published ports{} and builds work",
+            if self.has_routes { ", routes" } else { "" }
+        );
         match &self.tested[..] {
             _ if self.findings.iter().any(|finding| finding.is_problem) => None,
             [] => None,
-            [node] => Some(format!("containers run on {node}, and have a network")),
-            nodes => Some(format!("containers on {} reach each other", nodes.join(", "))),
+            [node] => Some(format!("containers run on {node}, and have a network; {rest}")),
+            nodes => Some(format!("containers on {} reach each other; {rest}", nodes.join(", "))),
         }
     }
 }
@@ -99,58 +110,185 @@ struct Probe<'a> {
     stack: &'a str,
 }
 
+/// The two containers of the test on one node.
+struct Station<'a> {
+    client: &'a Client,
+    stack: &'a str,
+    node: &'a Node,
+    /// Has a web server, a published port and a route.
+    server: &'a Task,
+    /// Has the network of the node, and so sees what the node's programs see.
+    observer: &'a Task,
+    /// Published port.
+    port: u32,
+}
+
+impl Station<'_> {
+    fn report(&self, text: &str) -> Finding {
+        Finding::problem(&format!("node {}", self.node.name), text)
+    }
+
+    fn get_address(&self) -> &str {
+        self.node.description.as_ref().map_or("", |machine| &machine.address)
+    }
+
+    fn name_service(&self) -> String {
+        name_server(self.node)
+    }
+
+    fn name_route(&self) -> String {
+        name_route(self.node, self.stack)
+    }
+}
+
 impl Probe<'_> {
     async fn run(&self) -> Result<Outcome> {
-        run_all(self.nodes.iter().map(|node| self.provide_image(node))).await?;
+        let create_image = async || Ok(create_root_file_system()?);
+        run_all(self.nodes.iter().map(|node| session::provide_image(self.client, node, IMAGE, create_image)))
+            .await?;
         let stack = Stack::parse(self.stack, &self.create_compose_file(), BTreeMap::new())
             .map_err(Failure::failed)?;
         let plan = self.client.plan_stack(&stack.spec, &[]).await?;
         self.client.apply_stack(stack.spec, plan.version).await?;
 
         let tasks = self.wait_for_tasks().await?;
-        let (mut outcome, mut running) = (Outcome::default(), Vec::new());
+        let request = GetRequest { stack: self.stack.to_owned(), ..list_request(Kind::Service) };
+        let services = into_services(self.client.get(&request).await?);
+        let (mut outcome, mut stations) = (Outcome::default(), Vec::new());
         for node in self.nodes {
-            let (place, service) =
-                (format!("node {}", node.name), format!("{}/{}", self.stack, name_service(node)));
-            match tasks.iter().find(|task| task.service == service) {
-                Some(task) if is_connected(task) => running.push(task),
-                Some(task) if task.exit_code == Some(NO_BUSYBOX) => {
-                    outcome
-                        .findings
-                        .push(Finding::warning(&place, "its network was not tested; install busybox there"));
-                }
-                task => {
-                    let cause =
-                        task.map_or_else(String::new, |task| format!(" ({}: {})", task.state, task.message));
-                    let text =
-                        format!("a container does not start{cause}; see there: journalctl -u wharf-agent");
-                    outcome.findings.push(Finding::problem(&place, &text));
-                }
+            match self.find_station(node, &tasks, &services) {
+                Ok(station) => stations.push(station),
+                Err(finding) => outcome.findings.push(finding),
             }
         }
-        let tests = list_pairs(running.len())
-            .into_iter()
-            .map(|(from, to)| self.test_path(running[from], running[to]));
-        outcome.findings.extend(run_all(tests).await?.into_iter().flatten());
-        outcome.tested = running.iter().map(|task| task.node.clone()).collect();
-        Ok(outcome)
+        outcome.tested = stations.iter().map(|station| station.node.name.clone()).collect();
+
+        // The steps run at the same time, because each failure takes a while.
+        let pairs = list_pairs(stations.len());
+        let (forwarding, paths, names) = tokio::try_join!(
+            run_all(stations.iter().map(Station::test_forwarding)),
+            run_all(pairs.iter().map(|(from, to)| stations[*from].test_path(&stations[*to]))),
+            run_all(stations.iter().map(Station::test_service_name)),
+        )?;
+        let is_connected = forwarding.iter().chain(&paths).all(Option::is_none);
+        let paths = pairs
+            .iter()
+            .zip(paths)
+            .filter(|((from, to), _)| forwarding[*from].is_none() && forwarding[*to].is_none());
+        outcome.findings.extend(paths.filter_map(|(_, finding)| finding));
+        let resolving: Vec<usize> =
+            (0..stations.len()).filter(|position| names[*position].is_none()).collect();
+        outcome.findings.extend(forwarding.into_iter().chain(names).flatten());
+
+        let connected = if is_connected { &stations[..] } else { &[] };
+        let find_next = |position: usize, step: usize| &stations[(position + step) % stations.len()];
+        let test_service = |position: &usize| stations[*position].test_service(find_next(*position, 1));
+        let test_port = |position: usize| {
+            let third = Some(find_next(position, 2)).filter(|_| stations.len() > 2);
+            stations[position].test_port(find_next(position, 1), third)
+        };
+        let (names, services, ports, (routes, has_routes)) = tokio::try_join!(
+            run_all(resolving.iter().map(|position| stations[*position].test_other_names())),
+            run_all(resolving.iter().filter(|_| is_connected).map(test_service)),
+            run_all((0..connected.len()).map(test_port)),
+            self.test_routes(connected),
+        )?;
+        outcome.findings.extend(
+            names.into_iter().flatten().chain(services.into_iter().chain(ports).flatten()).chain(routes),
+        );
+        Ok(Outcome { has_routes, ..outcome })
+    }
+
+    fn find_station<'a>(
+        &'a self,
+        node: &'a Node,
+        tasks: &'a [Task],
+        services: &[Service],
+    ) -> std::result::Result<Station<'a>, Finding> {
+        let place = format!("node {}", node.name);
+        let find_task = |service: &str| match tasks
+            .iter()
+            .find(|task| task.service == format!("{}/{service}", self.stack))
+        {
+            Some(task) if is_started(task) => Ok(task),
+            Some(task) if task.exit_code == Some(NO_BUSYBOX) => {
+                Err(Finding::warning(&place, "its network was not tested; install busybox there"))
+            }
+            task => {
+                let cause =
+                    task.map_or_else(String::new, |task| format!(" ({}: {})", task.state, task.message));
+                Err(Finding::problem(
+                    &place,
+                    &format!("a container does not start{cause}; see there: journalctl -u wharf-agent"),
+                ))
+            }
+        };
+        let (server, observer) = (find_task(&name_server(node))?, find_task(&name_observer(node))?);
+        let service = services.iter().find(|service| service.name == server.service);
+        let container =
+            service.and_then(|service| service.spec.as_ref()?.template.as_ref()?.container.as_ref());
+        let port = container.and_then(|container| container.ports.first()?.published);
+        let port = port.ok_or_else(|| {
+            Finding::problem(&place, "its service has got no published port; see: wharf get events")
+        })?;
+        Ok(Station { client: self.client, stack: self.stack, node, server, observer, port })
+    }
+
+    /// Tests the proxies that the cluster's settings provide for. Also returns whether there were any.
+    async fn test_routes(&self, stations: &[Station<'_>]) -> Result<(Vec<Finding>, bool)> {
+        let Some(proxy) = fetch_proxy(self.client).await else { return Ok((Vec::new(), false)) };
+        let request = ListRoutesRequest { stack: self.stack.to_owned() };
+        let routes = self.client.call_proxy(async |mut api| api.list_routes(request.clone()).await).await?;
+        // A route has no URL if a service has taken the port of the proxies.
+        let is_served = routes.routes.iter().any(|route| !route.urls.is_empty());
+        let port = proxy.settings.get("http-port").and_then(|port| port.parse().ok()).unwrap_or_default();
+        let tested = (0..stations.len())
+            .filter(|position| is_served && accepts_plain_http(&proxy, stations[*position].node));
+        let results = run_all(tested.map(async |position| {
+            let station = &stations[position];
+            let find_proxy = async || {
+                let nodes = fetch_proxy(self.client).await.unwrap_or_default().nodes;
+                Ok(nodes.into_iter().find(|found| found.name == station.node.name).unwrap_or_default())
+            };
+            let ProxyNode { ports, problem, .. } =
+                retry(find_proxy, |found| found.ports.contains(&port)).await?;
+            if ports.contains(&port) {
+                return station.test_route(&stations[(position + 1) % stations.len()], port).await;
+            }
+            // That does no harm to a cluster without routes, and `wharf status` reports it for others.
+            let text = format!(
+                "it cannot serve routes, because its proxy does not listen at port {port}: {problem}"
+            );
+            Ok(Some(Finding { is_problem: false, ..station.report(&text) }))
+        }))
+        .await?;
+        let has_routes = !results.is_empty() && results.iter().all(Option::is_none);
+        Ok((results.into_iter().flatten().collect(), has_routes))
     }
 
     fn create_compose_file(&self) -> String {
-        let seconds = LIFETIME.as_secs();
-        let script = format!(
-            "command -v busybox || exit {NO_BUSYBOX}; busybox httpd -p 8080 -h /www && exec busybox sleep {seconds}"
-        );
-        let create_service = |node: &&Node| {
-            let service = json!({
+        let create_service = |node: &Node, first_step: &str| {
+            let script = format!(
+                "command -v busybox || exit {NO_BUSYBOX}; {first_step} && exec busybox sleep {}",
+                LIFETIME.as_secs()
+            );
+            json!({
                 "image": IMAGE, "pull_policy": "never", "command": ["/bin/sh", "-c", script],
                 "user": "65534:65534", "cap_drop": ["ALL"], "stop_signal": "SIGKILL", "restart": "no",
-                "environment": {"PATH": "/usr/local/bin:/usr/bin:/usr/sbin"}, "volumes": ["/usr:/usr:ro"],
+                "environment": {"PATH": PATH}, "volumes": ["/usr:/usr:ro"],
                 "deploy": {"placement": {"constraints": [format!("node.id == {}", node.id)]}},
-            });
-            (name_service(node), service)
+            })
         };
-        let services: serde_json::Map<_, _> = self.nodes.iter().map(create_service).collect();
+        let mut services = serde_json::Map::new();
+        for node in self.nodes {
+            let mut server = create_service(node, &format!("busybox httpd -p {SERVER_PORT} -h /www"));
+            server["ports"] = json!([SERVER_PORT.to_string()]);
+            // Without TLS, no certificate is ordered.
+            server["x-wharf-route"] = json!(format!("http://{}:{SERVER_PORT}", name_route(node, self.stack)));
+            let mut observer = create_service(node, "true");
+            observer["network_mode"] = json!("host");
+            services.extend([(name_server(node), server), (name_observer(node), observer)]);
+        }
         json!({"services": services}).to_string()
     }
 
@@ -160,91 +298,55 @@ impl Probe<'_> {
         let request = GetRequest { stack: self.stack.to_owned(), all: true, ..list_request(Kind::Task) };
         loop {
             let tasks = into_tasks(self.client.get(&request).await?);
-            let settled = tasks.iter().filter(|task| is_connected(task) || is_final(task)).count();
-            if settled >= self.nodes.len() || Instant::now() > deadline {
+            let settled = tasks.iter().filter(|task| is_started(task) || is_final(task)).count();
+            if settled >= 2 * self.nodes.len() || Instant::now() > deadline {
                 return Ok(tasks);
             }
             sleep(POLL_INTERVAL).await;
         }
     }
+}
 
-    async fn test_path(&self, from: &Task, to: &Task) -> Result<Option<Finding>> {
-        let deadline = Instant::now() + CONNECT_TIMEOUT;
-        while Instant::now() < deadline {
-            if self.can_fetch(from, to, "large").await? {
-                return Ok(None);
-            }
-            sleep(POLL_INTERVAL).await;
+/// Repeats an attempt until its result is good, or for `CONNECT_TIMEOUT`. Returns the last result.
+async fn retry<T>(attempt: impl AsyncFn() -> Result<T>, is_good: impl Fn(&T) -> bool) -> Result<T> {
+    let deadline = Instant::now() + CONNECT_TIMEOUT;
+    loop {
+        let result = attempt().await?;
+        if is_good(&result) || Instant::now() > deadline {
+            return Ok(result);
         }
-        let node = self.nodes.iter().find(|node| node.id == to.node_id);
-        let address = node.and_then(|node| node.description.as_ref()).map_or("", |machine| &machine.address);
-        let text = match self.can_fetch(from, to, "small").await? {
-            true => format!(
-                "its containers get only small packets from those of {}; set the MTU (\"Packet size\" in docs/networks.md)",
-                to.node
-            ),
-            false => format!(
-                "its containers do not reach those of {} at {address}; open 7481/udp and 7482/udp between them, and check that each \
-                 machine reaches the other's address (--advertise in /etc/wharf/agent.env)",
-                to.node
-            ),
-        };
-        Ok(Some(Finding::problem(&format!("node {}", from.node), &text)))
-    }
-
-    async fn can_fetch(&self, from: &Task, to: &Task, file: &str) -> Result<bool> {
-        let address =
-            to.addresses.first().and_then(|found| found.address.split('/').next()).unwrap_or_default();
-        let command = format!("busybox timeout 4 busybox wget -q -O /dev/null http://{address}:8080/{file}");
-        let exec = Exec { command: command.split(' ').map(str::to_owned).collect(), ..Exec::default() };
-        Ok(self.interact(&from.id, &from.node, What::Exec(exec), None).await? == 0)
-    }
-
-    async fn provide_image(&self, node: &Node) -> Result<()> {
-        let to_action = |what| What::Image(ImageAction { what: Some(what), store: String::new() });
-        let inspect = to_action(image_action::What::Inspect(IMAGE.to_owned()));
-        if self.interact(&node.id, &node.name, inspect, None).await.is_ok() {
-            return Ok(());
-        }
-        let import = ImportImage { name: IMAGE.to_owned(), ..ImportImage::default() };
-        let import = to_action(image_action::What::Import(import));
-        self.interact(&node.id, &node.name, import, Some(&create_root_file_system()?)).await.map(drop)
-    }
-
-    /// Runs an interaction with a task or a node, and returns its exit code.
-    async fn interact(&self, target: &str, node: &str, what: What, input: Option<&[u8]>) -> Result<i32> {
-        let run = async {
-            let mut session = self.client.interact(target, what).await?;
-            if let Some(input) = input {
-                for frame in [
-                    client_frame::Frame::Input(input.to_vec().into()),
-                    client_frame::Frame::EndOfInput(EndOfInput {}),
-                ] {
-                    // If the session has ended, its frames have the cause.
-                    let _ = session.sender.send(frame.into()).await;
-                }
-            }
-            while let Some(frame) = session.frames.next().await? {
-                if let Frame::Ended(ended) = frame {
-                    return Ok(ended.code);
-                }
-            }
-            Err(Failure::failed("the connection has ended"))
-        };
-        let result =
-            timeout(NODE_TIMEOUT, run).await.unwrap_or_else(|_| Err(Failure::failed("it does not respond")));
-        result.map_err(|failure| {
-            Failure::failed(format!("cannot test the network of node {node}: {}", failure.message))
-        })
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-fn name_service(node: &Node) -> String {
+/// Returns whether a node runs a proxy while there are routes, and this proxy needs no header of the PROXY protocol.
+fn accepts_plain_http(proxy: &ProxyDescription, node: &Node) -> bool {
+    let read = |name: &str| proxy.settings.get(name).map_or("", String::as_str);
+    let has_label = match read("node-label").split_once('=') {
+        Some((key, value)) => node.labels.get(key).is_some_and(|found| found == value),
+        None => read("node-label").is_empty() || node.labels.contains_key(read("node-label")),
+    };
+    let is_rootless =
+        node.description.as_ref().is_some_and(|machine| machine.labels.contains_key("rootless"));
+    has_label && !is_rootless && read("proxy-protocol").is_empty()
+}
+
+fn name_server(node: &Node) -> String {
     format!("on-{}", node.id)
 }
 
-fn is_connected(task: &Task) -> bool {
-    task.state() == Some(TaskState::Running) && !task.addresses.is_empty()
+fn name_observer(node: &Node) -> String {
+    format!("{OBSERVER_PREFIX}{}", node.id)
+}
+
+fn name_route(node: &Node, stack: &str) -> String {
+    format!("{}.{stack}.internal", name_server(node))
+}
+
+/// A server also needs its address.
+fn is_started(task: &Task) -> bool {
+    task.state() == Some(TaskState::Running)
+        && (!task.addresses.is_empty() || task.service.contains(OBSERVER_PREFIX))
 }
 
 async fn remove_stack(client: &Client, stack: &str) -> Result<()> {

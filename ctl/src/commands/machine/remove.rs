@@ -4,8 +4,9 @@
 
 use super::{
     POLL_INTERVAL, advise, checks,
-    facts::{AGENT, Facts, Machine, REGISTRY},
+    facts::{AGENT, CONTROLLER, Facts, Machine, REGISTRY},
     members::Members,
+    proof,
 };
 use crate::{
     cli::{NodeCommand, RemoveMachine},
@@ -25,6 +26,8 @@ use wharf_proto::v1::{GetRequest, Kind, Node, RemoveControllerRequest, Volume, d
 
 const LOST_ADVICE: &str = "If ssh has another name for the machine, give that one. If the machine is lost, use wharf node rm and \
                            wharf controller rm --force";
+const DISTRUST_ADVICE: &str =
+    "To remove a member without asking its machine, use wharf node rm and wharf controller rm";
 
 pub(super) async fn remove(client: &Client, args: &RemoveMachine, wait_timeout: Duration) -> Result<()> {
     let members = Members::fetch(client).await?;
@@ -35,6 +38,12 @@ pub(super) async fn remove(client: &Client, args: &RemoveMachine, wait_timeout: 
         return Err(refuse(reason));
     }
     let (node, controller) = (members.find_node(facts), members.find_controller(facts));
+    for (role, _) in
+        [(AGENT, node.is_some()), (CONTROLLER, controller.is_some())].iter().filter(|role| role.1)
+    {
+        let proven = proof::verify(shell, facts, role, &client.credentials.get()).await;
+        proven.map_err(|failure| refuse(format!("{}\n{DISTRUST_ADVICE}", failure.message)))?;
+    }
 
     let mut losses = Vec::new();
     if let Some(node) = node {
@@ -124,7 +133,7 @@ fn find_refusal(word: &str, name: &str, facts: &Facts, members: &Members) -> Opt
     let controller = members.find_controller(facts)?;
     if controller.role != "learner" && members.count_voters() == 1 {
         return Some(format!(
-            "{name} has the only voting controller, and the cluster would end with it; first run: wharf machine add --controllers 3"
+            "{name} has the only voting controller, and the cluster would end with it; first run: wharf machine add --controllers 3 MACHINE..."
         ));
     }
     let problem = checks::check_controllers(members, Some(&controller.id)).into_iter().next()?;
@@ -253,7 +262,6 @@ async fn wait_for_csi_volumes(client: &Client, node: &Node, wait_timeout: Durati
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::machine::facts::CONTROLLER;
 
     #[test]
     fn a_removal_never_risks_the_majority_or_hits_another_machine() {

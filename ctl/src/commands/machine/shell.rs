@@ -3,23 +3,39 @@
 //! The script and the arguments of the function go to standard input. So they pass no login shell, and no process has a token in
 //! its arguments.
 
+use super::sudo;
 use crate::{
     failure::{Failure, Result},
     output::sanitize,
 };
-use std::process::{Output, Stdio};
+use std::{
+    cell::{Cell, OnceCell},
+    os::unix::net::UnixStream,
+    process::{Output, Stdio},
+};
 use tempfile::TempDir;
 use tokio::{
-    io::{AsyncBufReadExt, AsyncRead, AsyncWriteExt, BufReader},
-    process::{Child, ChildStdin, Command},
+    io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWriteExt, BufReader},
+    process::{Child, ChildStdin, ChildStdout, Command},
 };
 
-const SCRIPT: &str =
-    concat!("only_functions=1\n", include_str!("../../../../deploy/install.sh"), include_str!("actions.sh"));
-/// Starts a shell of root. It has no single quotes, so that every login shell can quote it.
-const ROOT_SHELL: &str = r#"if [ "$(id -u)" = 0 ]; then exec bash --norc -s; fi; sudo -n true || exit 77; exec sudo -n bash --norc -s"#;
-/// Exit code of `ROOT_SHELL` without the rights of root.
-const NO_ROOT: i32 = 77;
+const SCRIPT: &str = concat!(
+    "only_functions=1\n",
+    include_str!("../../../../deploy/install.sh"),
+    include_str!("actions.sh"),
+    include_str!("network.sh")
+);
+/// The user's settings for interactive logins would not fit, and a machine must not be able to use the user's keys or display.
+const SSH_OPTIONS: [&str; 8] = [
+    "ControlMaster=auto",
+    "ControlPersist=5",
+    "ConnectTimeout=15",
+    "ServerAliveInterval=15",
+    "RemoteCommand=none",
+    "ClearAllForwardings=yes",
+    "ForwardAgent=no",
+    "ForwardX11=no",
+];
 const SSH_FAILED: i32 = 255;
 /// Line before the output of a function. Login scripts may print other text first.
 const OUTPUT_MARK: &str = "--wharf-output--\n";
@@ -32,17 +48,39 @@ pub(super) struct Shell {
     pub(super) name: String,
     /// Directory with the socket through which all calls share one login; `None` for this machine.
     sockets: Option<TempDir>,
+    /// Idle connection to that socket. ssh keeps the login while it has a client, so the login lasts as long as this value, also
+    /// if the user takes long to read a plan. It cannot outlive a process that is killed.
+    login: Cell<Option<UnixStream>>,
+    /// Password that sudo has accepted.
+    password: OnceCell<String>,
 }
 
 /// Function that runs until this value is dropped, or this process ends.
 pub(super) struct RunningAction {
-    _input: ChildStdin,
+    pub(super) first_line: String,
+    input: ChildStdin,
+    output: BufReader<ChildStdout>,
     _child: Child,
+}
+
+impl RunningAction {
+    /// Ends the function's input, and returns the rest of its output.
+    pub(super) async fn finish(mut self) -> Result<String> {
+        drop(self.input);
+        let mut rest = Vec::new();
+        self.output.read_to_end(&mut rest).await?;
+        Ok(String::from_utf8_lossy(&rest).into_owned())
+    }
 }
 
 impl Shell {
     pub(super) fn local() -> Self {
-        Shell { name: "this machine".to_owned(), sockets: None }
+        Shell {
+            name: "this machine".to_owned(),
+            sockets: None,
+            login: Cell::default(),
+            password: OnceCell::new(),
+        }
     }
 
     pub(super) fn remote(destination: &str) -> Result<Self> {
@@ -57,12 +95,19 @@ impl Shell {
         // The usual temporary directory of macOS is too long for the path of a socket.
         let sockets = TempDir::with_prefix_in("wharf-ssh", "/tmp")
             .map_err(|error| Failure::failed(format!("cannot create a directory in /tmp: {error}")))?;
-        Ok(Shell { name: destination.to_owned(), sockets: Some(sockets) })
+        Ok(Shell { name: destination.to_owned(), sockets: Some(sockets), ..Shell::local() })
     }
 
     /// Calls a function, and returns its output. The first word is its name.
+    /// Asks for the password of sudo if that is necessary.
     pub(super) async fn call(&self, words: &[&str]) -> Result<String> {
-        self.call_with_input(words, tokio::io::empty()).await
+        let script = create_script(words)?;
+        let mut output = self.run_as_root(&script, tokio::io::empty()).await?;
+        if self.lacks_password(&output) && sudo::can_ask() {
+            self.find_password().await?;
+            output = self.run_as_root(&script, tokio::io::empty()).await?;
+        }
+        self.read_output(&output)
     }
 
     /// Calls a function that reads a file from standard input.
@@ -71,28 +116,24 @@ impl Shell {
         words: &[&str],
         file: impl AsyncRead + Unpin,
     ) -> Result<String> {
-        let script = create_script(words)?;
-        let (child, mut input) = self.spawn()?;
-        let send = async move {
-            input.write_all(script.as_bytes()).await?;
-            tokio::io::copy_buf(&mut BufReader::with_capacity(1 << 20, file), &mut input).await
-        };
-        let (sent, output) = tokio::join!(send, child.wait_with_output());
-        // If the other side has ended early, its messages have the cause.
-        let output = self.read_output(&output?)?;
-        sent.map_err(|error| Failure::failed(format!("cannot send data to {}: {error}", self.name)))?;
-        Ok(output)
+        self.read_output(&self.run_as_root(&create_script(words)?, file).await?)
     }
 
     /// Calls a function, and returns when it has printed a line.
     pub(super) async fn start(&self, words: &[&str]) -> Result<RunningAction> {
-        let script = create_script(words)?;
-        let (mut child, mut input) = self.spawn()?;
-        if let (Ok(()), Some(output)) = (input.write_all(script.as_bytes()).await, child.stdout.as_mut()) {
+        let (command, prefix) = sudo::start_shell(self.password.get());
+        let script = prefix + &create_script(words)?;
+        let (mut child, mut input) = self.spawn(command)?;
+        if let (Ok(()), Some(output)) = (input.write_all(script.as_bytes()).await, child.stdout.take()) {
             let (mut lines, mut is_marked) = (BufReader::new(output).lines(), false);
             while let Some(line) = lines.next_line().await? {
                 if is_marked {
-                    return Ok(RunningAction { _input: input, _child: child });
+                    return Ok(RunningAction {
+                        first_line: line,
+                        input,
+                        output: lines.into_inner(),
+                        _child: child,
+                    });
                 }
                 is_marked = line.ends_with(OUTPUT_MARK.trim_end());
             }
@@ -119,24 +160,72 @@ impl Shell {
         ))
     }
 
-    fn spawn(&self) -> Result<(Child, ChildStdin)> {
+    fn lacks_password(&self, output: &Output) -> bool {
+        let has_started = String::from_utf8_lossy(&output.stdout).contains(OUTPUT_MARK);
+        output.status.code() == Some(sudo::REFUSED) && !has_started && self.password.get().is_none()
+    }
+
+    /// Asks for passwords until sudo accepts one.
+    async fn find_password(&self) -> Result<()> {
+        let mut dialog = sudo::Dialog::begin().await;
+        for _ in 0..sudo::MAX_ATTEMPTS {
+            let password = dialog.ask(&self.name).await?;
+            let output = self.run(sudo::TRY_PASSWORD, &format!("{password}\n"), tokio::io::empty()).await?;
+            match output.status.code() {
+                Some(0) => {
+                    dialog.remember(&self.name, self.password.get_or_init(|| password));
+                    return Ok(());
+                }
+                Some(sudo::REFUSED) => {
+                    let messages = String::from_utf8_lossy(&output.stderr);
+                    eprintln!("{}: sudo refuses{}", self.name, indent(messages.lines()));
+                }
+                _ => return Err(self.describe_failure(&output)),
+            }
+        }
+        Err(Failure::failed(format!(
+            "{}: sudo has refused {} passwords; check that the user may run all commands (sudo -l), or log in as root",
+            self.name,
+            sudo::MAX_ATTEMPTS
+        )))
+    }
+
+    async fn run_as_root(&self, script: &str, file: impl AsyncRead + Unpin) -> Result<Output> {
+        let (command, prefix) = sudo::start_shell(self.password.get());
+        self.run(command, &(prefix + script), file).await
+    }
+
+    /// Runs a command of `sh`, whose input is the text and then the file.
+    async fn run(&self, command: &str, text: &str, file: impl AsyncRead + Unpin) -> Result<Output> {
+        let (child, mut input) = self.spawn(command)?;
+        let send = async move {
+            input.write_all(text.as_bytes()).await?;
+            tokio::io::copy_buf(&mut BufReader::with_capacity(1 << 20, file), &mut input).await
+        };
+        let (sent, output) = tokio::join!(send, child.wait_with_output());
+        let output = output?;
+        if let Some(sockets) = &self.sockets {
+            self.login.set(UnixStream::connect(sockets.path().join("socket")).ok());
+        }
+        match sent {
+            // If the other side has ended early, its messages have the cause.
+            Err(error) if output.status.success() => {
+                Err(Failure::failed(format!("cannot send data to {}: {error}", self.name)))
+            }
+            _ => Ok(output),
+        }
+    }
+
+    fn spawn(&self, line: &str) -> Result<(Child, ChildStdin)> {
         let program = if self.sockets.is_some() { "ssh" } else { "sh" };
         let mut command = Command::new(program);
         match &self.sockets {
             Some(sockets) => {
                 let socket = format!("ControlPath={}/socket", sockets.path().display());
-                let sharing = ["ControlMaster=auto", "ControlPersist=30", &socket];
-                // The user's settings for interactive logins would not fit.
-                let others = [
-                    "ConnectTimeout=15",
-                    "ServerAliveInterval=15",
-                    "RemoteCommand=none",
-                    "ClearAllForwardings=yes",
-                ];
-                command.args(sharing.into_iter().chain(others).flat_map(|option| ["-o", option]));
-                command.args(["-T", "--", &self.name, &format!("sh -c '{ROOT_SHELL}'")])
+                command.args(SSH_OPTIONS.into_iter().chain([&*socket]).flat_map(|option| ["-o", option]));
+                command.args(["-T", "--", &self.name, &format!("sh -c '{line}'")])
             }
-            None => command.args(["-c", ROOT_SHELL]),
+            None => command.args(["-c", line]),
         };
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
         let mut child = command.spawn().map_err(|error| {
@@ -154,19 +243,26 @@ impl Shell {
     }
 
     fn describe_failure(&self, output: &Output) -> Failure {
-        let messages = String::from_utf8_lossy(&output.stderr);
-        let mut lines: Vec<&str> = messages.lines().collect();
+        let (text, messages) =
+            (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+        // The login may have run another command. That of cloud-init for root prints which user to take.
+        let has_started = text.contains(OUTPUT_MARK);
+        let mut lines: Vec<&str> = text.lines().filter(|_| !has_started).chain(messages.lines()).collect();
         let summary = match output.status.code() {
             Some(SSH_FAILED) => {
                 format!("ssh cannot log in, or has lost its connection; try: ssh {}", self.name)
             }
-            Some(NO_ROOT) => "this needs root; log in as root, or let sudo work without a password \
-                              (\"USER ALL=(ALL) NOPASSWD: ALL\" in /etc/sudoers.d/wharf)"
+            Some(sudo::REFUSED) if !has_started => "this needs root; run the command on a terminal, where it asks for the \
+                                                    password of sudo, or log in as root, or let sudo work without a password"
                 .to_owned(),
+            Some(sudo::MISSING) if !has_started => {
+                "this needs root, and sudo is not installed; log in as root".to_owned()
+            }
             // The scripts end with a line that has the cause and the next step.
             _ => match lines.pop_if(|line| line.starts_with("error: ")) {
                 Some(line) => sanitize(line.trim_start_matches("error: ")).replace(" above", " below"),
-                None => format!("a command has failed ({})", output.status),
+                None if has_started => format!("a command has failed ({})", output.status),
+                None => format!("the login does not run the commands of Wharf ({})", output.status),
             },
         };
         let shown = lines.iter().skip(lines.len().saturating_sub(MAX_SHOWN_LINES));

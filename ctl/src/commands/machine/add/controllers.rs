@@ -9,15 +9,15 @@ use crate::{
         machine::{
             POLL_INTERVAL, START_TIMEOUT, advise, checks,
             facts::{AGENT, CONTROLLER, Facts, Machine},
-            members::{Members, SSH_LABEL, fetch_token},
+            firewall::{self, Gaps, needs::Host},
+            members::{Members, fetch_token},
+            run_all,
         },
     },
     failure::{Failure, Result},
     output::{print_line, sanitize},
 };
 use tokio::time::{Instant, sleep};
-use wharf_cluster::model::NodeState;
-use wharf_proto::v1::Node;
 
 /// Smallest number of controllers that survives the loss of one.
 const OFFERED: usize = 3;
@@ -33,20 +33,27 @@ pub(super) fn describe_plan(
         members.map_or((0, 1), |members| (members.nodes.len(), members.controllers.len()));
     let is_new = |addition: &&Addition| members.is_none() || addition.machine.facts.find_id(AGENT).is_none();
     let nodes = nodes + additions.iter().filter(is_new).count();
+    // The first machine of a new cluster gets its controller in any case.
+    let machines = additions.iter().skip(usize::from(members.is_none())).map(|addition| &addition.machine);
+    let candidates = machines.filter(|machine| machine.facts.find_id(CONTROLLER).is_none());
+    let candidates: Vec<&str> = candidates.map(|machine| machine.shell.name.as_str()).collect();
+    let (missing, names) = (wanted.saturating_sub(controllers), candidates.join(", "));
+    let place = if candidates.len() == missing { names } else { format!("{missing} of {names}") };
     match args.controllers {
-        _ if controllers >= wanted => Ok(None),
-        Some(_) if nodes + controllers <= wanted => {
-            Err(Failure::usage(format!("{wanted} controllers need {wanted} machines; add more")))
-        }
-        Some(_) => Ok(Some(format!("then: start controllers until there are {wanted}"))),
-        None if nodes < wanted => Ok(None),
+        _ if missing == 0 => Ok(None),
+        Some(_) if candidates.len() < missing => Err(Failure::usage(format!(
+            "{wanted} controllers need {missing} more machines; name them in this command, also those that have joined already"
+        ))),
+        Some(_) => Ok(Some(format!("then: start controllers on {place}, so that there are {wanted}"))),
+        None if nodes < wanted || candidates.len() < missing => Ok(None),
         None => Ok(Some(format!(
-            "then: offer to run {wanted} controllers (--yes accepts that, --controllers 1 declines it)"
+            "then: offer to run {wanted} controllers, the new ones on {place} (--yes accepts that, --controllers 1 declines it)"
         ))),
     }
 }
 
-/// Starts the missing controllers, and stores the addresses at which this computer reaches the machines.
+/// Starts controllers on the machines of this command. A controller gets the keys of the cluster, so no other node gets one.
+/// Also stores the addresses at which this computer reaches the machines.
 pub(super) async fn add_controllers(client: &Client, args: &AddMachines, added: Vec<Machine>) -> Result<()> {
     addresses::label_nodes(client, &added).await?;
     start_controllers(client, args, added).await?;
@@ -66,11 +73,12 @@ async fn start_controllers(client: &Client, args: &AddMachines, added: Vec<Machi
     if missing == 0 || (args.controllers.is_none() && members.nodes.len() < wanted) {
         return Ok(());
     }
-    let chosen = choose(&members, added, missing).await;
+    let chosen = choose(&members, added, missing).await?;
     // Two controllers are worse than one: the loss of either stops the cluster.
     if chosen.len() < missing {
         let text = format!(
-            "no controller was added: too few suitable machines for {wanted}; name more of them in wharf machine add"
+            "no controller was added; for {wanted} of them, name {missing} suitable machines: wharf machine add --controllers \
+             {wanted} MACHINE..."
         );
         return if args.controllers.is_some() { Err(Failure::failed(text)) } else { print_line(&text) };
     }
@@ -78,9 +86,15 @@ async fn start_controllers(client: &Client, args: &AddMachines, added: Vec<Machi
     let question = format!(
         "With {wanted} controllers, the cluster survives the loss of a machine. Start a controller on {names}?"
     );
-    if confirm(&question, args.yes || args.controllers.is_some()).await.is_err() {
+    let gaps: Vec<(&Machine, Gaps<'_>)> =
+        chosen.iter().filter_map(|machine| Some((machine, find_gaps(machine, &members)?))).collect();
+    let rules: Vec<String> = gaps.iter().flat_map(|(_, gaps)| gaps.describe_plan()).collect();
+    rules.iter().try_for_each(|line| print_line(line))?;
+    if confirm(&question, args.yes || (args.controllers.is_some() && rules.is_empty())).await.is_err() {
         return print_line(&format!("to add them later, repeat this command with --controllers {wanted}"));
     }
+    let warnings = run_all(gaps.iter().map(|(machine, gaps)| gaps.close(machine))).await?;
+    reject_problems(&warnings.into_iter().flatten().collect::<Vec<_>>())?;
     reject_problems(&checks::check_controllers(&Members::fetch(client).await?, None))?;
     addresses::label_nodes(client, &chosen).await?;
     for machine in &chosen {
@@ -92,32 +106,29 @@ async fn start_controllers(client: &Client, args: &AddMachines, added: Vec<Machi
 }
 
 /// Returns up to `count` machines that can run a controller.
-async fn choose(members: &Members, added: Vec<Machine>, count: usize) -> Vec<Machine> {
-    let is_added = |node: &&Node| added.iter().any(|machine| machine.facts.find_id(AGENT) == Some(&node.id));
-    let others =
-        members.nodes.iter().filter(|node| !is_added(node) && node.state() == Some(NodeState::Ready));
-    let mut others = others.filter_map(|node| node.labels.get(SSH_LABEL)).collect::<Vec<_>>().into_iter();
-    let (mut added, mut chosen) = (added.into_iter(), Vec::<Machine>::new());
-    while chosen.len() < count {
-        let machine = match added.next() {
-            Some(machine) => Ok(machine),
-            None => match others.next() {
-                Some(destination) => Machine::inspect(destination, &members.list_addresses()).await,
-                None => break,
-            },
-        };
-        match machine {
-            Ok(machine)
-                if machine.facts.find_id(CONTROLLER).is_some()
-                    || chosen.iter().any(|other| other.is_same(&machine)) => {}
-            Ok(machine) => match find_obstacle(&machine.shell.name, &machine.facts, members) {
-                Some(obstacle) => eprintln!("warning: no controller for {obstacle}"),
-                None => chosen.push(machine),
-            },
-            Err(failure) => eprintln!("warning: no controller for {}", failure.message),
+async fn choose(members: &Members, added: Vec<Machine>, count: usize) -> Result<Vec<Machine>> {
+    let mut chosen = Vec::new();
+    for mut machine in added.into_iter().filter(|machine| machine.facts.find_id(CONTROLLER).is_none()) {
+        if chosen.len() == count {
+            break;
+        }
+        machine.facts = Facts::read_all(&machine.shell, &members.list_addresses()).await?;
+        match find_obstacle(&machine.shell.name, &machine.facts, members) {
+            Some(obstacle) => eprintln!("warning: no controller for {obstacle}"),
+            None => chosen.push(machine),
         }
     }
-    chosen
+    Ok(chosen)
+}
+
+/// Returns the rules that the firewall of a node lacks for a controller.
+fn find_gaps<'a>(Machine { shell, facts }: &'a Machine, members: &Members) -> Option<Gaps<'a>> {
+    let host = Host { roles: vec![CONTROLLER], ..firewall::find_host(facts, members, None)? };
+    let needs = [
+        firewall::list_needs(facts, &host, &Host::list_members(members)),
+        firewall::list_client_needs(facts, &host),
+    ];
+    Some(Gaps::find(&shell.name, facts, host.address, needs.concat()))
 }
 
 fn find_obstacle(name: &str, facts: &Facts, members: &Members) -> Option<String> {

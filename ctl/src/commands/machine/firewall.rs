@@ -1,0 +1,409 @@
+//! Finds the rules that the firewall of a machine lacks, and adds them: for ufw, firewalld, and plain iptables.
+
+mod firewalld;
+mod iptables;
+pub(super) mod needs;
+
+use super::{
+    checks::Finding,
+    facts::{AGENT, Facts, Machine},
+    members::Members,
+    shell::quote,
+};
+use crate::{failure::Result, output::sanitize};
+use firewalld::{CONTAINER_LINKS, Zones};
+use ipnet::IpNet;
+use iptables::Rules;
+use needs::{Host, Need, Port, Source, TUNNEL_PORT, is_private};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::{IpAddr, Ipv4Addr},
+};
+use wharf_proto::v1::ProxyDescription;
+
+/// Stands for any visitor when rules are evaluated. No packet is sent to it.
+const VISITOR: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 99);
+
+/// First packet of a connection to the machine.
+struct Packet<'a> {
+    source: IpAddr,
+    /// All addresses of the machine.
+    destinations: Vec<Ipv4Addr>,
+    link: &'a str,
+    port: Port,
+}
+
+/// Rules that the firewall of one machine lacks.
+pub(super) struct Gaps<'a> {
+    name: &'a str,
+    facts: &'a Facts,
+    /// Address at which other machines reach the machine.
+    address: Ipv4Addr,
+    pub(super) needs: BTreeSet<Need>,
+}
+
+/// Returns the host of a machine that has joined the cluster.
+pub(super) fn find_host(facts: &Facts, members: &Members, proxy: Option<&ProxyDescription>) -> Option<Host> {
+    let host = match (members.find_node(facts), members.find_controller(facts)) {
+        (Some(node), _) => Host::of_node(node)?,
+        (None, Some(controller)) => {
+            Host::new(&controller.name, controller.address.rsplit_once(':')?.0.parse().ok()?, &[])
+        }
+        (None, None) => return None,
+    };
+    let listening = proxy.iter().flat_map(|proxy| &proxy.nodes).filter(|node| node.name == host.name);
+    let web_ports =
+        listening.flat_map(|node| &node.ports).filter_map(|port| u16::try_from(*port).ok()).collect();
+    Some(Host { roles: facts.list_roles(), web_ports, ..host })
+}
+
+/// Returns what the hosts of `others` and visitors need at a machine. `others` may include the machine.
+pub(super) fn list_needs(facts: &Facts, host: &Host, others: &[Host]) -> Vec<Need> {
+    let others = others.iter().filter(|other| (&other.name, other.address) != (&host.name, host.address));
+    let mut needs: Vec<Need> = others.flat_map(|other| other.list_needs(host, find_client(facts))).collect();
+    if host.roles.contains(&AGENT) && facts.has("firewall", "firewalld") {
+        needs.push(Need { source: Source::Containers, port: TUNNEL_PORT });
+    }
+    needs
+        .extend(host.web_ports.iter().map(|port| Need { source: Source::Everybody, port: Port::tcp(*port) }));
+    needs
+}
+
+/// Returns what this computer needs at a machine.
+pub(super) fn list_client_needs(facts: &Facts, host: &Host) -> Vec<Need> {
+    find_client(facts).map(|client| host.list_client_needs(client)).unwrap_or_default()
+}
+
+fn find_client(facts: &Facts) -> Option<IpAddr> {
+    facts.get("client").parse().ok().map(|client: IpAddr| client.to_canonical())
+}
+
+/// Warns if the firewall of a machine lacks rules for the cluster's members. `members` is `None` if this computer does not reach
+/// the cluster, which may also be for lack of a rule.
+pub(super) fn check_machine(
+    name: &str,
+    facts: &Facts,
+    controllers: &[String],
+    members: Option<&Members>,
+    proxy: Option<&ProxyDescription>,
+) -> Option<Finding> {
+    let create_host = || {
+        let roles = if facts.is_member() { facts.list_roles() } else { vec![AGENT] };
+        Some(Host { has_joined: false, ..Host::new(name, facts.get("address").parse().ok()?, &roles) })
+    };
+    let host = members.and_then(|members| find_host(facts, members, proxy)).or_else(create_host)?;
+    let needs = match members {
+        Some(members) => list_needs(facts, &host, &Host::list_members(members)),
+        None if facts.is_member() => list_client_needs(facts, &host).into_iter().take(1).collect(),
+        None => {
+            let addresses = controllers.iter().filter_map(|address| address.rsplit_once(':')?.0.parse().ok());
+            list_needs(
+                facts,
+                &host,
+                &addresses.map(|address| Host::new("a controller", address, &[AGENT])).collect::<Vec<_>>(),
+            )
+        }
+    };
+    Gaps::find(name, facts, host.address, needs).to_finding()
+}
+
+impl<'a> Gaps<'a> {
+    /// Keeps the needs that the machine's firewall does not meet.
+    pub(super) fn find(name: &'a str, facts: &'a Facts, address: Ipv4Addr, needs: Vec<Need>) -> Self {
+        let mut gaps = Gaps { name, facts, address, needs: BTreeSet::new() };
+        let (rules4, rules6) = (Rules::parse(facts.list("rule4")), Rules::parse(facts.list("rule6")));
+        let is_met = |need: &Need| match (facts.get("firewall"), gaps.create_packet(need)) {
+            ("firewalld", _) if need.source == Source::Containers => Zones(facts).trusts_containers(),
+            ("firewalld", packet) => Zones(facts).accepts(&packet),
+            (_, packet) => if packet.source.is_ipv4() { &rules4 } else { &rules6 }.accepts(&packet),
+        };
+        gaps.needs = needs.into_iter().filter(|need| !is_met(need)).collect();
+        gaps
+    }
+
+    /// Returns whether the firewall lacks a rule for a port, for the named machine.
+    pub(super) fn blocks(&self, name: &str, port: Port) -> bool {
+        let is_sender = |source: &Source| {
+            *source == Source::Everybody || matches!(source, Source::Machine(_, sender) if sender == name)
+        };
+        self.needs.iter().any(|need| need.port == port && is_sender(&need.source))
+    }
+
+    /// Returns the lines of the plan.
+    pub(super) fn describe_plan(&self) -> Vec<String> {
+        let line = |rule| sanitize(&format!("{}: in {}, allow {rule}", self.name, self.describe_firewall()));
+        self.describe_rules().into_iter().map(line).collect()
+    }
+
+    /// Returns a warning with the commands that add the rules.
+    fn to_finding(&self) -> Option<Finding> {
+        let commands = self.list_commands().into_iter().filter(|words| words[0] != "save_rule");
+        let commands: Vec<String> = commands.filter_map(|words| quote_words(&words).ok()).collect();
+        let text = format!(
+            "{} does not allow {}; run there: {}",
+            self.describe_firewall(),
+            self.describe_rules().join("; "),
+            commands.join(" && ")
+        );
+        let saving = self.facts.find("rule4_file").filter(|_| self.facts.has("firewall", "iptables"));
+        let saving = saving.map_or_else(String::new, |file| format!(", and add the rules to {file}"));
+        (!commands.is_empty()).then(|| Finding::warning(self.name, &(text + &saving)))
+    }
+
+    /// Adds the rules, and returns warnings for those that have no effect or will be lost.
+    pub(super) async fn close(&self, machine: &Machine) -> Result<Vec<Finding>> {
+        if self.needs.is_empty() {
+            return Ok(Vec::new());
+        }
+        let lines =
+            self.list_commands().iter().map(|words| quote_words(words)).collect::<Result<Vec<_>>>()?;
+        let words: Vec<&str> = ["run_commands"].into_iter().chain(lines.iter().map(String::as_str)).collect();
+        machine.shell.call(&words).await?;
+        let facts = Facts::read_all(&machine.shell, &[]).await?;
+        let rest = Gaps::find(self.name, &facts, self.address, self.needs.iter().cloned().collect());
+        let firewall = self.describe_firewall();
+        let describe =
+            |rule| format!("{firewall} still does not allow {rule}; remove the rule that denies it");
+        let mut texts: Vec<String> = rest.describe_rules().into_iter().map(describe).collect();
+        if facts.has("firewall", "iptables") && facts.find("rule4_file").is_none() {
+            texts.push(
+                "its new rules of iptables are lost at a restart; add them to what loads its rules"
+                    .to_owned(),
+            );
+        }
+        Ok(texts.iter().map(|text| Finding::warning(self.name, text)).collect())
+    }
+
+    fn describe_firewall(&self) -> String {
+        match (self.facts.get("firewall"), self.facts.find("rule4_file")) {
+            ("iptables", Some(file)) => format!("iptables ({file})"),
+            (name, _) => name.to_owned(),
+        }
+    }
+
+    /// Returns a text for each group of senders that need the same ports.
+    fn describe_rules(&self) -> Vec<String> {
+        let mut groups: Vec<(Vec<Port>, Vec<String>)> = Vec::new();
+        let mut texts = Vec::new();
+        for (source, ports) in self.group_by_source() {
+            let sender = match source {
+                Source::Machine(address, name) => format!("{address} ({name})"),
+                Source::Client(address) => format!("{address} (this computer)"),
+                Source::Everybody => "everybody".to_owned(),
+                Source::Containers => {
+                    texts.push(format!("the links of containers ({})", CONTAINER_LINKS.join(", ")));
+                    continue;
+                }
+            };
+            match groups.iter_mut().find(|(known, _)| *known == ports) {
+                Some((_, senders)) => senders.push(sender),
+                None => groups.push((ports, vec![sender])),
+            }
+        }
+        let describe = |(ports, senders): (Vec<Port>, Vec<String>)| {
+            let ports: Vec<String> = ports.iter().map(Port::to_string).collect();
+            format!("{} from {}", ports.join(", "), senders.join(", "))
+        };
+        groups.into_iter().map(describe).chain(texts).collect()
+    }
+
+    fn group_by_source(&self) -> BTreeMap<&Source, Vec<Port>> {
+        let mut groups: BTreeMap<&Source, Vec<Port>> = BTreeMap::new();
+        self.needs.iter().for_each(|need| groups.entry(&need.source).or_default().push(need.port));
+        groups
+    }
+
+    fn create_packet(&self, need: &Need) -> Packet<'a> {
+        let default = self.facts.get("default_link");
+        let own = self.facts.list_addresses().find(|(_, address)| *address == self.address);
+        let (source, link) = match need.source {
+            Source::Machine(address, _) | Source::Client(IpAddr::V4(address)) if is_private(address) => {
+                (address.into(), own.map_or(default, |(link, _)| link))
+            }
+            Source::Machine(address, _) => (address.into(), default),
+            Source::Client(address) => (address, default),
+            Source::Everybody | Source::Containers => (VISITOR.into(), default),
+        };
+        let destinations = self.facts.list_addresses().map(|(_, address)| address).collect();
+        Packet { source, destinations, link, port: need.port }
+    }
+
+    /// Returns the words of the commands that add the rules, both now and for the next start.
+    fn list_commands(&self) -> Vec<Vec<String>> {
+        let split = |line: &str| line.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
+        let (mut commands, mut zones) = (Vec::new(), BTreeMap::<&str, Vec<String>>::new());
+        for (source, ports) in self.group_by_source() {
+            // ufw is slow, so a rule has all ports of one protocol.
+            for ports in ports.chunk_by(|first, second| first.protocol == second.protocol) {
+                let packet = self.create_packet(&Need { source: source.clone(), port: ports[0] });
+                let (address, protocol) = (packet.source, packet.port.protocol);
+                let numbers = ports.iter().map(|port| port.number.to_string()).collect::<Vec<_>>().join(",");
+                let (ufw_sender, iptables_sender) = match source {
+                    Source::Everybody => ("from any".to_owned(), String::new()),
+                    _ => (format!("from {address}"), format!("-s {address} ")),
+                };
+                match self.facts.get("firewall") {
+                    "ufw" => commands.push(split(&format!(
+                        "ufw allow {ufw_sender} to any port {numbers} proto {protocol} comment wharf"
+                    ))),
+                    "firewalld" => {
+                        let zone = if *source == Source::Containers {
+                            "trusted"
+                        } else {
+                            Zones(self.facts).find_zone(&packet)
+                        };
+                        zones.entry(zone).or_default().extend(list_zone_options(source, address, ports));
+                    }
+                    _ => {
+                        let (program, family) =
+                            if address.is_ipv4() { ("iptables", "rule4") } else { ("ip6tables", "rule6") };
+                        let rule = format!(
+                            "{iptables_sender}-p {protocol} -m multiport --dports {numbers} -m comment --comment wharf -j ACCEPT"
+                        );
+                        let end = Rules::parse(self.facts.list(family)).find_end();
+                        let place =
+                            end.map_or_else(|| "-A INPUT".to_owned(), |number| format!("-I INPUT {number}"));
+                        commands.push(split(&format!("{program} -w {place} {rule}")));
+                        let file = self.facts.find(&format!("{family}_file"));
+                        commands.extend(file.map(|file| {
+                            vec!["save_rule".to_owned(), file.to_owned(), format!("-A INPUT {rule}")]
+                        }));
+                    }
+                }
+            }
+        }
+        // A reload would lose the rules that others have added for the time being.
+        for (zone, options) in zones {
+            let (links, rules): (Vec<_>, Vec<_>) =
+                options.into_iter().partition(|option| option.starts_with("--add-interface"));
+            for options in [links, rules].into_iter().filter(|options| !options.is_empty()) {
+                for program in ["firewall-cmd", "firewall-cmd --permanent"] {
+                    commands.push([split(program), vec![format!("--zone={zone}")], options.clone()].concat());
+                }
+            }
+        }
+        commands
+    }
+}
+
+/// Returns the options of `firewall-cmd` that open ports for a sender with this address.
+fn list_zone_options(source: &Source, address: IpAddr, ports: &[Port]) -> Vec<String> {
+    let family = if address.is_ipv4() { "ipv4" } else { "ipv6" };
+    let sender = match source {
+        Source::Containers => return CONTAINER_LINKS.map(|link| format!("--add-interface={link}")).into(),
+        Source::Everybody => String::new(),
+        _ => format!("family={family} source address={address} "),
+    };
+    let create = |Port { protocol, number }: &Port| {
+        format!("--add-rich-rule=rule {sender}port port={number} protocol={protocol} accept")
+    };
+    ports.iter().map(create).collect()
+}
+
+fn quote_words(words: &[String]) -> Result<String> {
+    quote(&words.iter().map(String::as_str).collect::<Vec<_>>())
+}
+
+/// `range` is an address, or a subnet with the length of its prefix.
+fn covers_address(range: &str, address: IpAddr) -> bool {
+    range.parse() == Ok(address) || range.parse::<IpNet>().is_ok_and(|subnet| subnet.contains(&address))
+}
+
+/// `range` is a number, or two numbers with `-` or `:` between them.
+fn covers_port(range: &str, port: u16) -> bool {
+    let (first, last) = range.split_once([':', '-']).unwrap_or((range, range));
+    first.parse().is_ok_and(|first: u16| first <= port) && last.parse().is_ok_and(|last: u16| port <= last)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use needs::{CONTROLLER_PORT, WIREGUARD_PORT};
+
+    /// Returns what `show` makes of the gaps for the machine at 10.0.0.2, which needs 7400/tcp, 7481/udp and 7482/udp.
+    fn examine<T>(lines: &str, show: impl Fn(&Gaps<'_>) -> T) -> T {
+        let facts = Facts::example(
+            &format!("{lines}\nlink=eth0 192.0.2.1\nlink=eth1 10.0.0.1\ndefault_link=eth0"),
+            &[],
+        );
+        let source = Source::Machine([10, 0, 0, 2].into(), "b".to_owned());
+        let needs =
+            [CONTROLLER_PORT, TUNNEL_PORT, WIREGUARD_PORT].map(|port| Need { source: source.clone(), port });
+        show(&Gaps::find("a", &facts, [10, 0, 0, 1].into(), needs.into()))
+    }
+
+    fn list_closed(lines: &str) -> Vec<u16> {
+        examine(lines, |gaps| gaps.needs.iter().map(|need| need.port.number).collect())
+    }
+
+    #[test]
+    fn the_rules_of_iptables_decide_in_their_order() {
+        for (rules, closed) in [
+            ("-P INPUT ACCEPT", &[][..]),
+            ("-P INPUT DROP", &[7400, 7481, 7482]),
+            ("-P INPUT DROP;-A INPUT -i eth1 -j ACCEPT", &[]),
+            (
+                "-P INPUT DROP;-A INPUT ! -i eth+ -j ACCEPT;-A INPUT -s 10.0.1.0/24 -j ACCEPT",
+                &[7400, 7481, 7482],
+            ),
+            (
+                "-A INPUT -m state --state NEW -j ACCEPT;-A INPUT -j REJECT --reject-with icmp-host-prohibited",
+                &[7481, 7482],
+            ),
+            (
+                "-A INPUT -j a;-A INPUT -j DROP;-A a -p udp -m multiport --dports 1,7482:7490 -j ACCEPT",
+                &[7400, 7481],
+            ),
+            ("-A INPUT -j a;-A a -m addrtype --dst-type LOCAL -j RETURN;-A a -j DROP", &[]),
+            (
+                "-A INPUT -d 10.0.0.1/32 -p tcp -m comment --comment \"a b\" -j DROP;-A INPUT -j ACCEPT",
+                &[7400],
+            ),
+            (
+                "-A INPUT -m set --match-set banned src -j DROP;-A INPUT -j INPUT;-A INPUT -j INPUT;-A;-A INPUT !",
+                &[],
+            ),
+        ] {
+            assert_eq!(list_closed(&format!("rule4={}", rules.replace(';', "\nrule4="))), closed, "{rules}");
+        }
+    }
+
+    #[test]
+    fn the_zone_of_the_source_or_of_the_link_decides() {
+        let rule =
+            "public rule family=\"ipv4\" source address=\"10.0.0.0/24\" port port=\"7481\" protocol=\"udp\"";
+        for (zones, closed) in [
+            ("public target: default", &[7400, 7481, 7482][..]),
+            ("public ports: 7400/udp 7481-7482/udp", &[7400]),
+            ("public services: ssh own", &[7481, 7482]),
+            ("public ports: 7400/tcp;work interfaces: eth1", &[7400, 7481, 7482]),
+            ("work interfaces: eth1;trusted sources: 10.0.0.2;trusted target: ACCEPT", &[]),
+            (&format!("{rule} accept"), &[7400, 7482]),
+            (&format!("{rule} drop;public target: ACCEPT"), &[7481]),
+        ] {
+            let zones = zones.replace(';', "\nzone=");
+            let lines =
+                format!("firewall=firewalld\ndefault_zone=public\nservice=own 7400/tcp\nzone={zones}");
+            assert_eq!(list_closed(&lines), closed, "{zones}");
+        }
+    }
+
+    #[test]
+    fn new_rules_precede_the_last_one_and_are_saved() {
+        let lines =
+            "firewall=iptables\nrule4_file=/rules\nrule4=-A INPUT -p tcp -j ACCEPT\nrule4=-A INPUT -j REJECT";
+        let rule = "-s 10.0.0.2 -p udp -m multiport --dports 7481,7482 -m comment --comment wharf -j ACCEPT";
+        assert_eq!(
+            examine(lines, |gaps| gaps
+                .list_commands()
+                .iter()
+                .map(|words| words.join(" "))
+                .collect::<Vec<_>>()),
+            [format!("iptables -w -I INPUT 2 {rule}"), format!("save_rule /rules -A INPUT {rule}")]
+        );
+        assert_eq!(
+            examine(lines, |gaps| gaps.describe_plan().concat()),
+            "a: in iptables (/rules), allow 7481/udp, 7482/udp from 10.0.0.2 (b)"
+        );
+    }
+}

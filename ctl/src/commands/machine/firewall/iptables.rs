@@ -1,0 +1,93 @@
+//! Finds out what the rules of `iptables -S` do with the first packet of a connection. ufw also works through such rules. Pure.
+
+use super::{Packet, covers_address, covers_port};
+use std::net::IpAddr;
+
+/// Largest number of jumps that are followed. The rules come from another machine, and may have loops.
+const MAX_JUMPS: usize = 500;
+/// Extensions whose options `find_target` knows.
+const KNOWN_MATCHES: [&str; 7] = ["tcp", "udp", "multiport", "comment", "state", "conntrack", "addrtype"];
+
+/// The table `filter` of one address family.
+pub(super) struct Rules {
+    /// Words of each line.
+    lines: Vec<Vec<String>>,
+}
+
+impl Rules {
+    pub(super) fn parse<'a>(lines: impl Iterator<Item = &'a str>) -> Self {
+        Rules { lines: lines.filter_map(shlex::split).collect() }
+    }
+
+    pub(super) fn accepts(&self, packet: &Packet) -> bool {
+        let mut jumps = MAX_JUMPS;
+        let drops = || self.lines.iter().any(|words| *words == ["-P", "INPUT", "DROP"]);
+        self.walk("INPUT", packet, &mut jumps).unwrap_or_else(|| !drops())
+    }
+
+    /// Returns the number of the rule that ends `INPUT` for all packets, counted from 1.
+    pub(super) fn find_end(&self) -> Option<usize> {
+        let is_end =
+            |words: &[String]| matches!(words, [jump, target, ..] if jump == "-j" && is_refusal(target));
+        self.list("INPUT").position(is_end).map(|position| position + 1)
+    }
+
+    fn list<'a>(&'a self, chain: &'a str) -> impl Iterator<Item = &'a [String]> {
+        self.lines.iter().filter_map(move |words| match &words[..] {
+            [action, name, rest @ ..] if action == "-A" && name == chain => Some(rest),
+            _ => None,
+        })
+    }
+
+    /// Returns whether a chain accepts the packet, or `None` if it leaves that to its caller.
+    fn walk(&self, chain: &str, packet: &Packet, jumps: &mut usize) -> Option<bool> {
+        *jumps = jumps.checked_sub(1)?;
+        for (option, target) in self.list(chain).filter_map(|words| find_target(words, packet)) {
+            let verdict = match target {
+                "ACCEPT" => Some(true),
+                "RETURN" => return None,
+                _ if is_refusal(target) => Some(false),
+                _ => self.walk(target, packet, jumps),
+            };
+            if verdict.is_some() || option == "-g" {
+                return verdict;
+            }
+        }
+        None
+    }
+}
+
+fn is_refusal(target: &str) -> bool {
+    matches!(target, "DROP" | "REJECT")
+}
+
+/// Returns `-j` or `-g`, and the target, if a rule matches. Rules with other conditions, such as rate limits and block lists, are meant
+/// for exceptions, and do not match.
+fn find_target<'a>(words: &'a [String], packet: &Packet) -> Option<(&'a str, &'a str)> {
+    let mut words = words.iter().map(String::as_str).peekable();
+    loop {
+        let is_negated = words.next_if_eq(&"!").is_some();
+        let (option, value) = (words.next()?, words.next()?);
+        let has = |wanted: &str| value.split(',').any(|found| found == wanted);
+        let matches = match option {
+            "-j" | "-g" => return Some((option, value)),
+            "-m" => KNOWN_MATCHES.contains(&value),
+            "--comment" => true,
+            "-p" => value == packet.port.protocol,
+            "-s" => covers_address(value, packet.source),
+            "-d" => packet.destinations.iter().any(|address| covers_address(value, IpAddr::V4(*address))),
+            "-i" => {
+                value.strip_suffix('+').map_or(value == packet.link, |prefix| packet.link.starts_with(prefix))
+            }
+            "--dport" | "--dports" => value.split(',').any(|range| covers_port(range, packet.port.number)),
+            // The agent turns off connection tracking for the packets of its tunnels.
+            "--state" | "--ctstate" => has(if packet.port.is_udp() { "UNTRACKED" } else { "NEW" }),
+            "--dst-type" => has("LOCAL"),
+            "--tcp-flags" => words.next()? == if has("SYN") { "SYN" } else { "NONE" },
+            _ => return None,
+        };
+        if matches == is_negated {
+            return None;
+        }
+    }
+}

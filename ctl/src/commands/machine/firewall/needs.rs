@@ -1,0 +1,210 @@
+//! Decides who needs which port of a machine. Pure.
+
+use crate::commands::machine::{
+    facts::{AGENT, CONTROLLER, REGISTRY},
+    members::Members,
+};
+use std::{
+    fmt,
+    net::{IpAddr, Ipv4Addr, SocketAddrV4},
+};
+use wharf_cluster::ways::SITE_LABEL;
+use wharf_proto::v1::Node;
+
+pub const CONTROLLER_PORT: Port = Port::tcp(7400);
+pub const DOCKER_PORT: Port = Port::tcp(2376);
+pub const REGISTRY_PORT: Port = Port::tcp(5000);
+pub const TUNNEL_PORT: Port = Port { protocol: "udp", number: 7481 };
+pub const WIREGUARD_PORT: Port = Port { protocol: "udp", number: 7482 };
+pub const IMAGE_PORT: Port = Port::tcp(7483);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Port {
+    pub protocol: &'static str,
+    pub number: u16,
+}
+
+impl Port {
+    pub const fn tcp(number: u16) -> Self {
+        Port { protocol: "tcp", number }
+    }
+
+    pub fn is_udp(self) -> bool {
+        self.protocol == "udp"
+    }
+}
+
+impl fmt::Display for Port {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.number, self.protocol)
+    }
+}
+
+/// Sender of packets.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Source {
+    /// Address from which the packets of the named machine arrive.
+    Machine(Ipv4Addr, String),
+    /// The computer on which this command runs.
+    Client(IpAddr),
+    /// Links of containers and tunnels, for all ports. In iptables, the agent opens them itself.
+    Containers,
+    Everybody,
+}
+
+/// Port that a firewall must open for a sender.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Need {
+    pub source: Source,
+    pub port: Port,
+}
+
+/// What the network needs to know about a member, or about a machine that is to become one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Host {
+    pub name: String,
+    pub address: Ipv4Addr,
+    /// Other addresses from which its packets may arrive, such as that of a NAT gateway.
+    pub outer: Vec<Ipv4Addr>,
+    /// False if `outer` is a guess, because no controller has seen its packets yet.
+    pub has_joined: bool,
+    /// Value of its label `wharf.site`.
+    pub site: Option<String>,
+    pub roles: Vec<&'static str>,
+    /// Ports of its proxy that visitors need.
+    pub web_ports: Vec<u16>,
+}
+
+impl Host {
+    pub fn new(name: &str, address: Ipv4Addr, roles: &[&'static str]) -> Self {
+        let (name, roles) = (name.to_owned(), roles.to_vec());
+        Host { name, address, outer: Vec::new(), has_joined: true, site: None, roles, web_ports: Vec::new() }
+    }
+
+    pub fn of_node(node: &Node) -> Option<Self> {
+        let description = node.description.as_ref()?;
+        Some(Host {
+            outer: description.translated_address.parse().into_iter().collect(),
+            site: node.labels.get(SITE_LABEL).cloned(),
+            ..Host::new(&node.name, description.address.parse().ok()?, &[AGENT])
+        })
+    }
+
+    /// Returns the nodes, and the controllers that have a machine of their own.
+    pub fn list_members(members: &Members) -> Vec<Self> {
+        let mut hosts: Vec<Host> = members.nodes.iter().filter_map(Host::of_node).collect();
+        for controller in &members.controllers {
+            let address = controller.address.parse().ok().map(|socket: SocketAddrV4| *socket.ip());
+            if let Some(address) = address.filter(|address| hosts.iter().all(|host| host.address != *address))
+            {
+                hosts.push(Host::new(&controller.name, address, &[CONTROLLER]));
+            }
+        }
+        hosts
+    }
+
+    /// Returns whether both are surely in one private network.
+    pub fn is_next_to(&self, other: &Host) -> bool {
+        let is_near = self.address.octets()[..2] == other.address.octets()[..2];
+        self.may_be_next_to(other) && (is_near || (self.has_joined && other.has_joined))
+    }
+
+    fn may_be_next_to(&self, other: &Host) -> bool {
+        if let (Some(site), Some(other)) = (&self.site, &other.site) {
+            return site == other;
+        }
+        let has_same_gateway = self.outer == other.outer || !self.has_joined || !other.has_joined;
+        is_private(self.address) && is_private(other.address) && has_same_gateway
+    }
+
+    /// Returns the ports of `target` that this host uses.
+    pub fn list_used_ports(&self, target: &Host) -> Vec<Port> {
+        let is_local = self.may_be_next_to(target);
+        // A node with a private address opens the way to other sites itself, unless it is in the network of the controllers.
+        let is_reached =
+            is_local || !is_private(target.address) || (is_private(self.address) && target.outer.is_empty());
+        let are_nodes = self.roles.contains(&AGENT) && target.roles.contains(&AGENT);
+        let ports = [
+            (CONTROLLER_PORT, target.roles.contains(&CONTROLLER)),
+            (REGISTRY_PORT, target.roles.contains(&REGISTRY)),
+            (TUNNEL_PORT, are_nodes && is_local),
+            (WIREGUARD_PORT, are_nodes && is_reached),
+            (IMAGE_PORT, are_nodes && is_reached),
+        ];
+        ports.into_iter().filter(|(_, is_used)| *is_used).map(|(port, _)| port).collect()
+    }
+
+    /// Returns what this host needs at `target`, which sees this computer at the address `client`.
+    pub fn list_needs(&self, target: &Host, client: Option<IpAddr>) -> Vec<Need> {
+        let own = Some(self.address).filter(|address| !is_private(*address) || self.may_be_next_to(target));
+        let mut outer = if self.is_next_to(target) { Vec::new() } else { self.outer.clone() };
+        if own.is_none() && outer.is_empty() && !self.has_joined {
+            // ssh has reached it at its private address, so it is behind the same gateway as this computer.
+            outer.extend(
+                client.and_then(|client| if let IpAddr::V4(client) = client { Some(client) } else { None }),
+            );
+        }
+        let mut needs = Vec::new();
+        for port in self.list_used_ports(target) {
+            let addresses = own.iter().chain(outer.iter().filter(|_| port != TUNNEL_PORT));
+            needs.extend(
+                addresses.map(|address| Need { source: Source::Machine(*address, self.name.clone()), port }),
+            );
+            // Nothing tells the address of its gateway. WireGuard answers nobody who lacks the key of a node.
+            if port == WIREGUARD_PORT && own.is_none() && outer.is_empty() {
+                needs.push(Need { source: Source::Everybody, port });
+            }
+        }
+        needs
+    }
+
+    /// Returns what the user of this computer needs at this host.
+    pub fn list_client_needs(&self, client: IpAddr) -> Vec<Need> {
+        let ports = [(CONTROLLER, CONTROLLER_PORT), (CONTROLLER, DOCKER_PORT), (REGISTRY, REGISTRY_PORT)];
+        let ports = ports.into_iter().filter(|(role, _)| self.roles.contains(role) && !client.is_loopback());
+        ports.map(|(_, port)| Need { source: Source::Client(client), port }).collect()
+    }
+}
+
+/// As the controllers decide it. Carriers and VPNs use 100.64.0.0/10, and laboratories 198.18.0.0/15.
+pub fn is_private(address: Ipv4Addr) -> bool {
+    let is_reserved = matches!(address.octets(), [100, 64..=127, ..] | [198, 18..=19, ..]);
+    address.is_private() || address.is_loopback() || address.is_link_local() || is_reserved
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `text` has the address, and perhaps that of a gateway. With `?`, the host has not joined.
+    fn create_host(text: &str, roles: &[&'static str]) -> Host {
+        let mut addresses = text.split([' ', '?']).filter_map(|word| word.parse().ok());
+        let host = Host::new("m", addresses.next().unwrap(), roles);
+        Host { outer: addresses.collect(), has_joined: !text.contains('?'), ..host }
+    }
+
+    #[test]
+    fn each_port_opens_only_for_the_addresses_from_which_it_is_used() {
+        for (source, target, expected) in [
+            ("10.0.0.2", "10.1.0.1", "10.0.0.2:7400 10.0.0.2:7481 10.0.0.2:7482 10.0.0.2:7483"),
+            ("10.0.0.2 192.0.2.2?", "10.0.0.1", "10.0.0.2:7400 10.0.0.2:7481 10.0.0.2:7482 10.0.0.2:7483"),
+            ("192.0.2.2?", "192.0.2.1", "192.0.2.2:7400 192.0.2.2:7482 192.0.2.2:7483"),
+            ("10.0.0.2 192.0.2.2", "192.0.2.1", "192.0.2.2:7400 192.0.2.2:7482 192.0.2.2:7483"),
+            ("10.0.0.2?", "192.0.2.1", "192.0.2.9:7400 192.0.2.9:7482 192.0.2.9:7483"),
+            ("10.0.0.2", "192.0.2.1", "Everybody:7482"),
+            ("192.0.2.2", "10.0.0.1 192.0.2.1", "192.0.2.2:7400"),
+        ] {
+            let needs = create_host(source, &[AGENT])
+                .list_needs(&create_host(target, &[CONTROLLER, AGENT]), "192.0.2.9".parse().ok());
+            let show = |need: &Need| match &need.source {
+                Source::Machine(address, _) => format!("{address}:{}", need.port.number),
+                other => format!("{other:?}:{}", need.port.number),
+            };
+            assert_eq!(
+                needs.iter().map(show).collect::<Vec<_>>().join(" "),
+                expected,
+                "{source} to {target}"
+            );
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! Tests that containers and builds resolve names: those of services, and those that the node resolves.
+
+use super::{
+    Station, retry,
+    session::{provide_image, run_build, run_script},
+};
+use crate::{commands::machine::checks::Finding, failure::Result};
+use wharf_proto::v1::Task;
+
+/// The node's busybox with its libraries. A build cannot mount them.
+const BUILD_IMAGE: &str = "localhost/wharf-probe-build:1";
+const PACK_BUSYBOX: &str = r#"program=$(busybox which busybox) && busybox tar -chf - "$program" $(ldd "$program" | busybox grep -o '/[^ ]*')"#;
+/// The dot keeps the search domains out.
+const LOOK_UP: &str = r#"busybox nslookup -type=a -timeout=3 "$1.""#;
+
+/// Result of a lookup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Answer {
+    Address,
+    NoSuchName,
+    /// A server has answered with an error.
+    Error,
+    Silence,
+}
+
+impl Answer {
+    /// Reads the output of busybox's `nslookup`.
+    fn parse(text: &str) -> Self {
+        let has = |words: &[&str]| words.iter().any(|word| text.contains(word));
+        if has(&["Name:"]) {
+            Answer::Address
+        } else if has(&["SERVFAIL", "REFUSED"]) {
+            Answer::Error
+        } else if has(&["Server:"]) && !has(&["timed out"]) {
+            Answer::NoSuchName
+        } else {
+            Answer::Silence
+        }
+    }
+
+    /// Returns whether a name server has done its work. Not each one knows the name of its machine.
+    fn is_valid(self) -> bool {
+        matches!(self, Answer::Address | Answer::NoSuchName)
+    }
+}
+
+impl Station<'_> {
+    pub(super) async fn test_service_name(&self) -> Result<Option<Finding>> {
+        let look_up = async || self.look_up(self.server, &self.name_service()).await;
+        let answer = retry(look_up, |answer| *answer == Answer::Address).await?;
+        if answer == Answer::Address {
+            return Ok(None);
+        }
+        let script = "busybox cat /proc/net/udp /proc/net/udp6 | busybox grep -qE '^ *[0-9]+: 0+:0035 '";
+        let has_other_server = run_script(self.client, self.observer, script, &[]).await?.code == 0;
+        let cause = match (answer, has_other_server) {
+            (Answer::Silence, false) => {
+                "the node's name server does not answer; let the node's firewall accept DNS from the links wh* (INPUT)"
+            }
+            (Answer::Silence, true) => {
+                "the node's name server does not answer; let the node's firewall accept DNS from the links wh* (INPUT), and \
+                 check in the agent's log whether the other program on port 53 is in the way"
+            }
+            (_, true) => {
+                "another program on port 53 answers them (ss -ulpn names it); upgrade the node, or bind that program to single \
+                 addresses"
+            }
+            (_, false) => "the node's name server lacks them; see there: journalctl -u wharf-agent",
+        };
+        Ok(Some(self.report(&format!("its containers do not resolve the names of services: {cause}"))))
+    }
+
+    /// Asks for the machine's own name, so that only its name server is involved. The answer on the node is the yardstick.
+    pub(super) async fn test_other_names(&self) -> Result<Vec<Finding>> {
+        let name = self.node.description.as_ref().map_or("", |machine| &machine.hostname);
+        let has_resolver = self.look_up(self.observer, name).await?.is_valid();
+        let look_up = async || self.look_up(self.server, name).await;
+        if has_resolver && !retry(look_up, |answer| answer.is_valid()).await?.is_valid() {
+            return Ok(vec![self.report(
+                "its containers resolve only the names of services, although the node resolves others; check that the agent \
+                 may reach the servers in its --resolv-conf, and see there: journalctl -u wharf-agent",
+            )]);
+        }
+        let text = "its own name server does not answer, so containers and builds resolve no outside names; check \
+                    /etc/resolv.conf there";
+        let warning = (!has_resolver).then(|| Finding { is_problem: false, ..self.report(text) });
+        let cause = match self.build(name).await {
+            Err(failure) => Some(format!("a build fails there: {}", failure.message)),
+            Ok(log) if !has_resolver || Answer::parse(&log).is_valid() => None,
+            Ok(log) => Some(match log.lines().find_map(|line| line.strip_prefix("nameserver ")) {
+                Some(server) => format!(
+                    "its builds get no answer from the name server {server}; let the firewalls accept DNS from the links wh*"
+                ),
+                None => "its builds have no name server, because the node's is on a loopback address; upgrade the node, or \
+                         give its agent --resolv-conf /run/systemd/resolve/resolv.conf"
+                    .to_owned(),
+            }),
+        };
+        Ok(warning.into_iter().chain(cause.map(|text| self.report(&text))).collect())
+    }
+
+    async fn look_up(&self, task: &Task, name: &str) -> Result<Answer> {
+        Ok(Answer::parse(&run_script(self.client, task, LOOK_UP, &[name]).await?.to_text()))
+    }
+
+    /// Looks a name up in a step of a build, and returns its output after the step's `resolv.conf`.
+    async fn build(&self, name: &str) -> Result<String> {
+        let pack = async || Ok(run_script(self.client, self.server, PACK_BUSYBOX, &[]).await?.output);
+        provide_image(self.client, self.node, BUILD_IMAGE, pack).await?;
+        let script = format!("busybox grep ^nameserver /etc/resolv.conf && {LOOK_UP}; : >/done");
+        let command = serde_json::json!(["busybox", "sh", "-c", script, "sh", name]);
+        // The last stage keeps the result small, which the node sends back.
+        let dockerfile = format!(
+            "FROM {BUILD_IMAGE} AS step\nENV PATH={}\nRUN {command}\nFROM scratch\nCOPY --from=step /done /\n",
+            super::PATH
+        );
+        run_build(self.client, self.node, BUILD_IMAGE, dockerfile).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_name_is_an_answer_and_an_error_is_none() {
+        let server = "Server:\t\t10.0.0.1\nAddress:\t10.0.0.1:53\n\n";
+        for (text, expected) in [
+            (format!("{server}Name:\tweb\nAddress: 10.0.0.2\n"), Answer::Address),
+            (format!("{server}** server can't find web.: NXDOMAIN\n"), Answer::NoSuchName),
+            (format!("{server}** server can't find web.: SERVFAIL\n"), Answer::Error),
+            (";; connection timed out; no servers could be reached\n".to_owned(), Answer::Silence),
+            (String::new(), Answer::Silence),
+        ] {
+            assert_eq!(Answer::parse(&text), expected, "{text}");
+        }
+    }
+}

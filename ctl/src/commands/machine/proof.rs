@@ -1,0 +1,66 @@
+//! Verifies that a machine is the member that it claims to be. Ids and certificates are no secret, so it has to sign a random text.
+//!
+//! The signature has the format of `ssh-keygen -Y sign`, which `PROTOCOL.sshsig` of OpenSSH describes.
+
+use super::{facts::Facts, shell::Shell};
+use crate::failure::{Failure, Result};
+use base64::{Engine, engine::general_purpose::STANDARD};
+use ring::{
+    digest::{SHA512, digest},
+    signature::{ECDSA_P256_SHA256_FIXED, UnparsedPublicKey},
+};
+use wharf_identity::Credentials;
+
+const MAGIC: &[u8] = b"SSHSIG";
+/// As in `sign_text` of `actions.sh`.
+const NAMESPACE: &[u8] = b"wharf-machine";
+/// Size of each of the two numbers of a signature.
+const NUMBER_BYTES: usize = 32;
+
+/// Fails unless the cluster has issued the certificate of a program, and the machine has its key.
+pub(super) async fn verify(shell: &Shell, facts: &Facts, role: &str, trusted: &Credentials) -> Result<()> {
+    let fail = |text: &str| Failure::failed(format!("{}: {text} its {role}", shell.name));
+    let certificate = STANDARD.decode(facts.get(&format!("{role}.certificate"))).unwrap_or_default();
+    let key = trusted.find_member_key(&certificate);
+    let key = key.ok_or_else(|| fail("the CA of the cluster has not signed the certificate of"))?;
+    let text = uuid::Uuid::new_v4().to_string();
+    let signature = shell.call(&["sign_text", role, &text]).await?;
+    if is_signed(&text, &signature, &key) {
+        Ok(())
+    } else {
+        Err(fail("it lacks the key for the certificate of"))
+    }
+}
+
+fn is_signed(text: &str, signature: &str, key: &[u8]) -> bool {
+    let mut signed = MAGIC.to_vec();
+    for field in [NAMESPACE, b"", b"sha512", digest(&SHA512, text.as_bytes()).as_ref()] {
+        signed.extend((field.len() as u32).to_be_bytes().iter().chain(field));
+    }
+    let key = UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, key);
+    parse_signature(signature).is_some_and(|numbers| key.verify(&signed, &numbers).is_ok())
+}
+
+/// Returns the two numbers of a signature, each with its full size.
+fn parse_signature(text: &str) -> Option<Vec<u8>> {
+    let encoded: String = text.lines().filter(|line| !line.starts_with("-----")).collect();
+    let blob = STANDARD.decode(encoded).ok()?;
+    // A version of four bytes precedes the key, the namespace, a reserved field, the hash's name and the signature.
+    let signature = split_fields(blob.strip_prefix(MAGIC)?.get(4..)?).nth(4)?;
+    let mut numbers = Vec::new();
+    for number in split_fields(split_fields(signature).nth(1)?) {
+        let number = number.strip_prefix(&[0]).unwrap_or(number);
+        numbers.extend(std::iter::repeat_n(&0, NUMBER_BYTES.checked_sub(number.len())?).chain(number));
+    }
+    Some(numbers)
+}
+
+/// Splits bytes into fields, each of which follows its length.
+fn split_fields(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || {
+        let (length, rest) = bytes.split_first_chunk()?;
+        let (field, rest) = rest.split_at_checked(u32::from_be_bytes(*length) as usize)?;
+        bytes = rest;
+        Some(field)
+    })
+}

@@ -1,0 +1,86 @@
+//! Becomes root with sudo, and asks for its password.
+//!
+//! The commands have no single quote, backslash or exclamation mark, so that every login shell can quote them. The password goes to
+//! standard input.
+
+use crate::{
+    commands::login::{Echo, prompt},
+    failure::Result,
+};
+use std::io::{IsTerminal, stdin};
+use tokio::sync::{Mutex, MutexGuard};
+
+/// Exit code of the commands if sudo needs a password, or does not accept it.
+pub(super) const REFUSED: i32 = 77;
+/// Exit code of the commands without the program sudo.
+pub(super) const MISSING: i32 = 78;
+pub(super) const MAX_ATTEMPTS: usize = 3;
+/// Tries the password alone. After a wrong one, sudo would take the lines of a script for further attempts.
+pub(super) const TRY_PASSWORD: &str = r#"sudo -k -S -p "" true || exit 77"#;
+const WITHOUT_PASSWORD: &str = r#"if [ "$(id -u)" = 0 ]; then exec bash --norc -s; fi; command -v sudo >/dev/null || exit 78; sudo -n true || exit 77; exec sudo -n bash --norc -s"#;
+/// Skips the input up to an empty line. If sudo does not read the password, for example because a hardware key suffices, the shell
+/// must not run it as a command.
+const WITH_PASSWORD: &str = r#"exec sudo -k -S -p "" bash --norc -c "while read -ra words && [[ -v words ]]; do :; done; exec bash --norc -s""#;
+
+/// The last machine that has accepted a password, and this password.
+static PREVIOUS: Mutex<Option<(String, String)>> = Mutex::const_new(None);
+
+/// Returns the command that starts a shell of root, and the input that must precede the shell's script.
+pub(super) fn start_shell(password: Option<&String>) -> (&'static str, String) {
+    password.map_or((WITHOUT_PASSWORD, String::new()), |password| (WITH_PASSWORD, format!("{password}\n\n")))
+}
+
+pub(super) fn can_ask() -> bool {
+    stdin().is_terminal()
+}
+
+/// Questions for the password of one machine. Other machines wait until it is dropped.
+pub(super) struct Dialog(MutexGuard<'static, Option<(String, String)>>);
+
+impl Dialog {
+    pub(super) async fn begin() -> Self {
+        Dialog(PREVIOUS.lock().await)
+    }
+
+    /// A machine learns the password that it gets, so it gets that of another machine only if the user says so.
+    pub(super) async fn ask(&self, name: &str) -> Result<String> {
+        let hint = self.0.as_ref().map_or_else(String::new, |(other, _)| format!(" (Enter: as for {other})"));
+        let answer = prompt(&format!("Password of sudo for {name}{hint}: "), Echo::Hidden).await?;
+        Ok(self.0.as_ref().filter(|_| answer.is_empty()).map_or(answer, |(_, password)| password.clone()))
+    }
+
+    pub(super) fn remember(&mut self, name: &str, password: &str) {
+        *self.0 = Some((name.to_owned(), password.to_owned()));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::{io::Write, os::unix::fs::PermissionsExt, process::Stdio};
+
+    #[test]
+    fn a_password_that_sudo_does_not_read_is_no_command() {
+        let directory = tempfile::tempdir().unwrap();
+        let (command, prefix) = start_shell(Some(&"echo secret".to_owned()));
+        for reads in ["read -r _", ":"] {
+            let sudo = directory.path().join("sudo");
+            std::fs::write(&sudo, format!("#!/bin/sh\n{reads}\nshift 4\nexec \"$@\"\n")).unwrap();
+            std::fs::set_permissions(&sudo, PermissionsExt::from_mode(0o755)).unwrap();
+            let mut sh = std::process::Command::new("sh");
+            sh.args(["-c", command]).env("PATH", format!("{}:/usr/bin:/bin", directory.path().display()));
+            let mut child = sh.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+            child.stdin.take().unwrap().write_all(format!("{prefix}echo script\n").as_bytes()).unwrap();
+            assert_eq!(child.wait_with_output().unwrap().stdout, b"script\n");
+        }
+    }
+
+    #[test]
+    fn every_login_shell_can_quote_the_commands() {
+        assert!(
+            [TRY_PASSWORD, WITHOUT_PASSWORD, WITH_PASSWORD]
+                .iter()
+                .all(|line| !line.contains(['\'', '\\', '!']))
+        );
+    }
+}
