@@ -10,12 +10,12 @@ downloads=/var/cache/wharf
 die() { printf 'error: %s\n' "$*" >&2; exit 1; }
 has_program() { command -v "$1" >/dev/null; }
 
-# Prints how Wharf is installed: deb, archive, or nothing.
+# Prints how Wharf is installed: deb, rpm, archive, or nothing.
 find_installation() {
     if [ -e /usr/local/bin/wharf-agent ]; then
         echo archive
     elif [ -e /usr/bin/wharf-agent ]; then
-        echo deb
+        if has_program rpm && rpm --query --quiet wharf; then echo rpm; else echo deb; fi
     fi
 }
 
@@ -36,13 +36,16 @@ read_file() {
 # select_package: reads SHA256SUMS, and prints the checksum and the name of the package for this machine. A machine keeps the
 # kind of its installation.
 select_package() {
-    local sums patterns=() pattern sum name
+    local sums installation patterns=() pattern sum name
     sums=$(cat)
     [ "$(getconf LONG_BIT)" = 64 ] || die "this machine has a 32-bit system; install a 64-bit one"
-    if [ "$(find_installation)" != archive ] && has_program apt-get; then
+    installation=$(find_installation)
+    if [ "${installation:-deb}" = deb ] && has_program apt-get; then
         patterns+=("wharf_*_$(dpkg --print-architecture).deb")
+    elif [ "${installation:-rpm}" = rpm ] && has_program dnf; then
+        patterns+=("wharf-*.$(uname -m).rpm")
     fi
-    [ "$(find_installation)" = deb ] || patterns+=("wharf-*-$(uname -m).tar.gz")
+    [ "${installation:-archive}" != archive ] || patterns+=("wharf-*-$(uname -m).tar.gz")
     for pattern in "${patterns[@]}"; do
         # shellcheck disable=SC2053 # This is a pattern.
         while read -r sum name; do
@@ -87,28 +90,41 @@ install_with_apt() {
     "${install[@]}"
 }
 
+# install_rpm FILE: dnf is only asked for missing dependencies, because it first fetches the lists of all repositories.
+install_rpm() { rpm --upgrade --oldpackage --replacepkgs "$1" || dnf install --assumeyes --quiet "$1"; }
+
 unpack_archive() {
-    local needed=(nftables iproute2 conntrack)
-    if ! { has_program nft && has_program ip && has_program conntrack; }; then
+    local service needed=(tar gzip nftables iproute2 conntrack)
+    if ! { has_program tar && has_program gzip && has_program nft && has_program ip && has_program conntrack; }; then
         if has_program apt-get; then
             # The other package of busybox conflicts with this one.
             has_program busybox || needed+=(busybox-static)
             install_with_apt "${needed[@]}"
         elif has_program dnf; then
-            dnf install --assumeyes --quiet nftables iproute conntrack-tools
+            dnf install --assumeyes --quiet tar gzip nftables iproute conntrack-tools
         else
-            echo "the programs nft, ip and conntrack are needed; install them" && false
+            echo "the programs tar, gzip, nft, ip and conntrack are needed; install them" && false
         fi || return
     fi
     # The archive has this file last. Without it, an installation counts as incomplete.
     rm -f /usr/local/share/wharf/version
-    tar -C /usr/local --strip-components=1 --no-overwrite-dir -xzf "$1" && systemctl daemon-reload
+    # Archives up to version 0.2.0 had the script here, where it would hide the new script.
+    rm -f /usr/local/sbin/wharf-setup
+    tar -C /usr/local --strip-components=1 --no-overwrite-dir -xzf "$1" || return
+    # firewalld does not read /usr/local. The admin may have changed the copies.
+    if [ -d /etc/firewalld/services ]; then
+        for service in /usr/local/lib/firewalld/services/wharf-*.xml; do
+            [ ! -e "$service" ] || [ -e "/etc/firewalld/services/${service##*/}" ] || cp "$service" /etc/firewalld/services
+        done
+    fi
+    systemctl daemon-reload
 }
 
 # install_package NAME: installs a package of the downloads.
 install_package() {
     local log=$downloads/install.log installer=unpack_archive
     [[ $1 != *.deb ]] || installer=install_with_apt
+    [[ $1 != *.rpm ]] || installer=install_rpm
     # With its output in a file, the installation also completes if the connection to this machine is lost.
     "$installer" "$downloads/$1" >"$log" 2>&1 </dev/null || {
         tail -n 15 "$log" >&2

@@ -49,3 +49,24 @@ jobs:
           name: wharf-release
           path: target/package
           if-no-files-found: error
+
+  # The other jobs run in Debian's containers. The runner itself is a real Ubuntu in a cloud, with systemd, AppArmor and Docker.
+  ubuntu:
+    needs: release
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [ubuntu-22.04, ubuntu-24.04]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/download-artifact@v4
+        with:
+          name: wharf-release
+          path: release
+      - run: sudo tests/package/this-machine.sh release
+      - if: failure()
+        run: sudo journalctl --no-pager --unit 'wharf-*'

@@ -1,7 +1,7 @@
 # Writes the files of a release. deploy/package and deploy/release source this file after common.sh.
 # shellcheck shell=bash disable=SC2154 # common.sh sets the variables.
 
-install_packages "${packages[@]}" help2man binutils xz-utils git
+install_packages "${packages[@]}" help2man binutils xz-utils git rpm
 need_cargo
 cd "$root_dir" || exit
 programs=(wharf wharf-agent wharf-controller wharf-proxy wharf-registry wharf-shim)
@@ -76,11 +76,13 @@ install_files() {
     local unit
     install -D -m 755 -t "$2/bin" "${programs[@]/#/$1/}"
     "${STRIP:-strip}" --strip-unneeded "$2"/bin/*
-    install -D -m 755 -t "$2/sbin" deploy/wharf-setup
+    install -m 755 -t "$2/bin" deploy/wharf-setup
     cp -r "$work/share" "$2"
     install -D -m 644 -t "$2/share/wharf" deploy/lib/common.sh deploy/examples/*.yaml
     echo "$version" >"$2/share/wharf/version"
     install -D -m 644 -t "$2/share/wharf/monitoring" deploy/examples/monitoring/*
+    install -D -m 644 -t "$2/lib/sysctl.d" deploy/sysctl.d/*
+    install -D -m 644 -t "$2/lib/firewalld/services" deploy/firewalld/*
     for unit in deploy/systemd/*.service; do
         install -D -m 644 -t "$2/lib/systemd/system" "$unit"
         sed -i "s|/usr/local/bin/|$3/bin/|" "$2/lib/systemd/system/$(basename "$unit")"
@@ -92,6 +94,9 @@ write_debian_package() {
     local tree=$work/$2 compression=xz libraries
     print_step "Building the Debian package for $2"
     install_files "$1" "$tree/usr" /usr
+    # An archive must not have this directory: on Fedora it is a link, which tar would replace.
+    mkdir "$tree/usr/sbin"
+    mv "$tree"/usr/{bin,sbin}/wharf-setup
     install -D -m 755 -t "$tree/DEBIAN" deploy/debian/{postinst,prerm,postrm}
     install -m 644 -t "$tree/DEBIAN" deploy/debian/templates
     libraries="libc6 (>= $(find_newest_version GLIBC "$tree"/usr/bin/*)), libgcc-s1, libseccomp2 (>= 2.5.0)"
@@ -99,6 +104,12 @@ write_debian_package() {
         deploy/debian/control >"$tree/DEBIAN/control"
     [ -z "${WHARF_PACKAGE_QUICK:-}" ] || compression=none
     dpkg-deb --root-owner-group "-Z$compression" --build "$tree" "$out/wharf_${version}_$2.deb" >/dev/null
+}
+
+# write_rpm ARCHITECTURE PROCESSOR: packs the files of the Debian package for this architecture.
+write_rpm() {
+    print_step "Building the RPM for $2"
+    deploy/rpm/build "$work/$1" "$2" "$out"
 }
 
 # pack_files NAME: writes the files that standard input lists, which are in $work, to the archive NAME.tar.gz.
@@ -119,7 +130,7 @@ write_archive() {
 write_checksums() (
     install -m 755 deploy/install.sh "$out"
     cd "$out" || exit
-    files=("wharf_${version}"_*.deb "wharf-$version"-*.tar.gz)
+    files=("wharf_${version}"_*.deb "wharf-$version"-1.*.rpm "wharf-$version"-*.tar.gz)
     sha256sum install.sh "${files[@]}" >SHA256SUMS
     du --apparent-size -h "${files[@]}"
 )

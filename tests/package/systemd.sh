@@ -27,7 +27,7 @@ apply_on_two() {
 
 # Starts the second machine with its disk, and with a network that has nothing of its previous run.
 boot_two_again() {
-    ip link del wpk-two
+    "${on_router[@]}" ip link del to-two
     ip netns del "$bridge-two"
     umount "$work/two/root"
     boot_machine two 12
@@ -35,7 +35,12 @@ boot_two_again() {
 
 run_on one sh -c 'useradd --create-home ann && echo "# of the admin" >>/etc/wharf/agent.env'
 settings=$(run_on one sh -c 'cat /etc/wharf/*.env')
-run_on one env SUDO_USER=ann wharf-setup --no-example >"$work/output" 2>&1 || die "wharf-setup fails the second time: $(cat "$work/output")"
+# As on RHEL with the archive, there is no busybox, and the programs are not in the path of sudo.
+run_on one sh -ec 'mkdir -p /opt/bin && ln -s /usr/share /opt && cp /usr/sbin/wharf-setup /opt/bin
+    mv /usr/bin/wharf /opt/bin && mv /usr/bin/busybox /root
+    SUDO_USER=ann /opt/bin/wharf-setup
+    mv /opt/bin/wharf /root/busybox /usr/bin' >"$work/output" 2>&1 || die "wharf-setup fails the second time: $(cat "$work/output")"
+check "wharf-setup leaves out the example without busybox" output_contains "Leaving out the example"
 check "a second wharf-setup keeps the settings" test "$(run_on one sh -c 'cat /etc/wharf/*.env')" = "$settings"
 check "the user of sudo gets a context" run_on one runuser -u ann -- wharf get nodes
 

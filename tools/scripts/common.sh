@@ -3,10 +3,12 @@
 
 # shellcheck source=../../deploy/lib/common.sh
 . "$(dirname "${BASH_SOURCE[0]}")/../../deploy/lib/common.sh"
+# shellcheck source=systems.sh
+. "$root_dir/tools/scripts/systems.sh"
 
 test_packages=(git openssh-client python3-venv runc skopeo procps strace util-linux iptables containernetworking-plugins ceph-mon ceph-osd radosgw
     "${rootless_packages[@]}" mmdebstrap systemd-container restic rclone fuse3 e2fsprogs btrfs-progs xfsprogs chromium fonts-dejavu-core openssl zsh fish
-    help2man binutils xz-utils)
+    help2man binutils xz-utils rpm createrepo-c dnsmasq-base)
 
 # Cargo options for tests and fuzz targets. They are the same everywhere, because cargo builds the libraries again for other
 # packages or features. The feature adds the bugs that the simulation must find; all of them are off by default.
@@ -296,5 +298,5 @@ copy_with_libraries() (
 install_test_tools() {
     install_forge_tools || return
     install_docker_clients && install_login_provider && install_python_tools && install_prometheus && install_test_servers &&
-        install_ssh_server && install_route_tools && install_acme_tools && install_message_tools
+        install_ssh_server && install_route_tools && install_acme_tools && install_message_tools && install_container_system
 }

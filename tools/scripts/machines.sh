@@ -1,32 +1,23 @@
-# Minimal Debian 12 machines with systemd and sshd (systemd-nspawn), and releases to install on them. A test sets `bridge`, `subnet` and
-# `machines` to names that no other test has, and then sources this file.
+# Debian 12 machines with systemd and sshd (systemd-nspawn), and releases to install on them. A test sets the variables of cloud.sh, and
+# `machines` to names that no other test has. Then it sources this file.
 # shellcheck shell=bash disable=SC2154 # The test sets the variables.
 
-need_root "$0"
-install_packages mmdebstrap systemd-container iproute2 nftables
-work=$(mktemp -d /var/tmp/wharf-package.XXXXXX)
+# shellcheck source=cloud.sh
+. "$root_dir/tools/scripts/cloud.sh"
+# shellcheck source=releases.sh
+. "$root_dir/tools/scripts/releases.sh"
+install_packages systemd-container
 
 # Hierarchies of cgroups in which systemd keeps track of its units.
 if [ -e /sys/fs/cgroup/cgroup.controllers ]; then hierarchies=(/sys/fs/cgroup); else hierarchies=(/sys/fs/cgroup/{systemd,unified}); fi
 
-has_no_jobs() { [ -z "$(jobs -pr)" ]; }
-
 clean_up() {
-    local name hierarchy job
-    # The jobs are the machines and the test's other processes. Saved ids could belong to strangers by now.
-    jobs -pr | xargs -r kill 2>/dev/null || true
-    if ! wait_until 10 has_no_jobs; then
-        # The child of systemd-nspawn is the first process of its machine, whose end kills all others.
-        for job in $(jobs -pr); do pgrep -P "$job" || echo "$job"; done | xargs -r kill -KILL 2>/dev/null || true
-        wait_until 30 has_no_jobs || true
-    fi
+    local name hierarchy
+    remove_cloud
     for name in "${machines[@]}"; do
         ip netns del "$bridge-$name" || true
         for hierarchy in "${hierarchies[@]}"; do find "$hierarchy/$bridge-$name" -depth -type d -delete || true; done
     done 2>/dev/null
-    ip link del "$bridge" 2>/dev/null || true
-    umount "$work"/*/root 2>/dev/null || true
-    rm -rf --one-file-system "$work"
 }
 trap clean_up EXIT
 
@@ -39,19 +30,14 @@ run_on() {
         env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin HOME=/root LANG=C.UTF-8 DEBIAN_FRONTEND=noninteractive "$@")
 }
 
-# boot_machine NAME NUMBER: starts a machine with the address SUBNET.NUMBER.
-boot_machine() {
+# start_machine NAME NUMBER: starts a machine with the address SUBNET.NUMBER, and does not wait for it.
+start_machine() {
     local name=$1 root=$work/$1/root ns=$bridge-$1
     mkdir -p "$root" "$work/$name"/{upper,work}
     mount -t overlay overlay -o "lowerdir=$work/base,upperdir=$work/$name/upper,workdir=$work/$name/work" "$root"
-    echo "$name" >"$root/etc/hostname"
+    configure_machine "$root" "$name" "$2"
     ip netns add "$ns"
-    ip link add "wpk-$name" type veth peer name eth0 netns "$ns"
-    ip link set "wpk-$name" master "$bridge" up
-    ip -n "$ns" addr add "$subnet.$2/24" dev eth0
-    ip -n "$ns" link set eth0 up
-    ip -n "$ns" link set lo up
-    ip -n "$ns" route add default via "$subnet.1"
+    "${on_router[@]}" ip link add "to-$name" up master cloud type veth peer name eth0 netns "$ns"
     (
         # Otherwise the units of all machines would share their cgroups.
         for hierarchy in "${hierarchies[@]}"; do
@@ -65,8 +51,19 @@ boot_machine() {
             --keep-unit --capability=all --network-namespace-path="/run/netns/$ns" --resolv-conf=off
     ) >"$work/$name.log" 2>&1 </dev/null &
     echo $! >"$work/$name.pid"
-    wait_until 60 run_on "$name" systemctl is-active multi-user.target || die "$name did not boot: $(tail -n 5 "$work/$name.log")"
-    run_on "$name" bash -c 'for directory in /sys/fs/cgroup/*/; do mount -o remount,bind,rw "$directory"; done'
+}
+
+has_booted() { run_on "$1" sh -c 'systemctl is-active multi-user.target && ip route | grep ^default'; }
+
+wait_for_machine() {
+    wait_until 120 has_booted "$1" || die "$1 did not boot: $(tail -n 5 "$work/$1.log")"
+    run_on "$1" bash -c 'for directory in /sys/fs/cgroup/*/; do mount -o remount,bind,rw "$directory"; done'
+}
+
+# boot_machine NAME NUMBER
+boot_machine() {
+    start_machine "$@"
+    wait_for_machine "$1"
 }
 
 # check DESCRIPTION COMMAND...: fails and prints the output if the command does not succeed within a minute.
@@ -79,51 +76,9 @@ check() {
 
 output_contains() { grep -q -e "$1" "$work/output"; }
 
-# Creates the files that all machines begin with, in $work/base. The machines reach no mirror, so apt has already downloaded what Wharf
-# depends on.
+# Creates the files that all machines begin with, in $work/base.
 create_base() {
-    local cache=$root_dir/target/machine-base
-    mkdir -p "$cache"
-    (
-        # Two tests may start at once.
-        flock 9
-        [ ! -e "$cache/complete" ] || exit 0
-        print_step "Creating a minimal Debian 12 in $cache"
-        rm -rf "$cache/root"
-        # mmdebstrap needs less than half of the time of debootstrap.
-        mmdebstrap --quiet --skip=cleanup/apt/lists --skip=cleanup/apt/cache --variant=minbase --dpkgopt=force-unsafe-io \
-            --include=systemd,systemd-sysv,dbus,procps,curl,openssh-server,sudo,iproute2 \
-            --customize-hook='chroot "$1" apt-get install -qq -y --download-only --no-install-recommends nftables conntrack busybox-static' \
-            bookworm "$cache/root" 2>"$cache/log" || die "mmdebstrap failed: $(tail -n 3 "$cache/log")"
-        touch "$cache/complete"
-    ) 9>"$cache/lock"
-    cp -a "$cache/root" "$work/base"
-    # The machines have no name server, and need no daily chores.
-    : >"$work/base/etc/resolv.conf"
-    rm -r "$work/base/etc/systemd/system/timers.target.wants"
-}
-
-# Connects this machine to the others, with the address SUBNET.1. It passes none of their packets on.
-create_bridge() {
-    ip link add "$bridge" type bridge
-    echo 0 >"/proc/sys/net/ipv4/conf/$bridge/forwarding"
-    ip addr add "$subnet.1/24" dev "$bridge"
-    ip link set "$bridge" up
-}
-
-# build_release VERSION deb|all: builds a release in $work/VERSION, from optimised programs or from those in WHARF_BIN_DIR.
-build_release() { WHARF_PACKAGE_DIR=$work/$1 WHARF_PACKAGE_VERSION=$1 WHARF_PACKAGE_QUICK=$2 "$root_dir/deploy/package" >/dev/null; }
-
-# derive_release FROM VERSION [COMMAND...]: copies the Debian package of a release to a release with another version. The command can
-# change its files, which are in its working directory.
-derive_release() {
-    local from=$1 version=$2
-    shift 2
-    dpkg-deb --raw-extract "$work/$from"/*.deb "$work/derived"
-    sed -i "s/^Version: .*/Version: $version/" "$work/derived/DEBIAN/control"
-    echo "$version" >"$work/derived/usr/share/wharf/version"
-    (cd "$work/derived" && "$@")
-    mkdir "$work/$version"
-    dpkg-deb --root-owner-group -Znone --build "$work/derived" "$work/$version" >/dev/null
-    rm -r "$work/derived"
+    install_container_system
+    cp -a "$container_system/root" "$work/base"
+    configure_image "$work/base"
 }

@@ -19,7 +19,7 @@ enum Work {
 }
 
 /// Name, description and work of each chore.
-const CHORES: [(&str, &str, Work); 13] = [
+const CHORES: [(&str, &str, Work); 14] = [
     (
         "check",
         "check the format, all lints, the libraries and the manual",
@@ -48,6 +48,7 @@ const CHORES: [(&str, &str, Work); 13] = [
         "test the Debian package with systemd (root)",
         Work::Script("tools/scripts/test-package"),
     ),
+    ("test-vm", "test two emulated machines: [linked] (root)", Work::Script("tools/scripts/test-vm")),
     ("licences", "print the licences of all libraries", Work::Function(print_licences)),
 ];
 

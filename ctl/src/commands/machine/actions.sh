@@ -20,6 +20,7 @@ find_version() {
     case $(find_installation) in
         # The files of a package that is not configured may be of two versions.
         deb) dpkg-query -W -f '${db:Status-Status} ${Version}\n' wharf | sed -n 's/^installed //p' ;;
+        rpm) rpm --query --queryformat '%{VERSION}\n' wharf | tr '~' - ;;
         archive) cat /usr/local/share/wharf/version ;;
     esac 2>/dev/null || true
 }
@@ -152,8 +153,13 @@ lock_cluster() {
 try_package() {
     local trial=$downloads/trial
     rm -rf "$trial" && mkdir "$trial"
-    if [[ $1 == *.deb ]]; then dpkg-deb --fsys-tarfile "$downloads/$1"; else gzip -dc "$downloads/$1"; fi |
-        tar -C "$trial" --strip-components=2 --wildcards -xf - '*/bin/wharf-controller' '*/bin/wharf-agent'
+    if [[ $1 == *.rpm ]]; then
+        # A minimal system has neither tar nor cpio.
+        rpm --install --root "$trial" --nodeps --noscripts --noplugins "$downloads/$1"
+    else
+        if [[ $1 == *.deb ]]; then dpkg-deb --fsys-tarfile "$downloads/$1"; else gzip -dc "$downloads/$1"; fi |
+            tar -C "$trial" --strip-components=2 --wildcards -xf - '*/bin/wharf-controller' '*/bin/wharf-agent'
+    fi
     local status=0 program
     program=$(find "$trial" -name wharf-controller)
     { "$program" --max-level "$2" --version && "${program%controller}agent" --version; } >/dev/null || status=$?

@@ -84,7 +84,8 @@ impl Package {
         let (checksum, name) = line.trim().split_once(' ')?;
         let debian = || name.strip_prefix("wharf_")?.strip_suffix(".deb")?.rsplit_once('_');
         let archive = || name.strip_prefix("wharf-")?.strip_suffix(".tar.gz")?.rsplit_once('-');
-        let (version, _) = debian().or_else(archive)?;
+        let rpm = || name.strip_prefix("wharf-")?.strip_suffix(".rpm")?.rsplit_once('-');
+        let (version, _) = debian().or_else(rpm).or_else(archive)?;
         name.chars().all(|c| c.is_ascii_alphanumeric() || "._+~-".contains(c)).then(|| Package {
             checksum: checksum.to_owned(),
             name: name.to_owned(),
@@ -111,6 +112,7 @@ mod tests {
             |name: &str| Package::parse(&format!("00 {name}\n")).map(|package| package.version);
         assert_eq!(read_version("wharf_0.1.0+99_arm64.deb").unwrap(), "0.1.0+99");
         assert_eq!(read_version("wharf-0.2.0-x86_64.tar.gz").unwrap(), "0.2.0");
+        assert_eq!(read_version("wharf-0.3.0+7-1.aarch64.rpm").unwrap(), "0.3.0+7");
         for bad in ["", "install.sh", "wharf_/../../1_x.deb", "wharf_.deb"] {
             assert_eq!(read_version(bad), None, "{bad}");
         }

@@ -31,7 +31,7 @@ pub(super) fn find_work(facts: &Facts, version: &str) -> Result<Work> {
         }
     }
     let directory = match facts.get("installation") {
-        "deb" => "/usr/bin/",
+        "deb" | "rpm" => "/usr/bin/",
         "archive" => "/usr/local/bin/",
         _ => bail!("no package of Wharf is installed there; upgrade it by hand (docs/upgrading.md)"),
     };
