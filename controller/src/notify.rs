@@ -11,7 +11,10 @@ pub(crate) use api::NotifyService;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use tokio::task::{AbortHandle, JoinSet};
+use tokio::{
+    sync::Mutex,
+    task::{AbortHandle, JoinSet},
+};
 
 use crate::{core::Core, propose::WriteError};
 use wharf_cluster::{
@@ -19,7 +22,7 @@ use wharf_cluster::{
     command::Command,
     model::{NotifyChange, TargetSpec},
 };
-use wharf_notify::{Reporter, Situation};
+use wharf_notify::{DeliveryState, Reporter, Situation};
 
 /// Interval of the decisions.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -28,7 +31,14 @@ const INTERVAL: Duration = Duration::from_millis(500);
 #[derive(Default)]
 struct Deliveries {
     tasks: JoinSet<Result<(), WriteError>>,
-    running: BTreeMap<Arc<str>, (Arc<TargetSpec>, AbortHandle)>,
+    targets: BTreeMap<Arc<str>, Delivery>,
+}
+
+/// Task of a target with these settings. It ends when no message waits, and the next one gets its memory.
+struct Delivery {
+    spec: Arc<TargetSpec>,
+    memory: Arc<Mutex<DeliveryState>>,
+    task: AbortHandle,
 }
 
 /// Sends messages while this controller leads.
@@ -68,18 +78,21 @@ impl Deliveries {
             ended.unwrap_or(Ok(()))?;
         }
         let state = core.published.state();
-        self.running.retain(|name, (spec, task)| {
-            let is_current = state.target(name).is_some_and(|target| target.spec == *spec);
+        self.targets.retain(|name, delivery| {
+            let is_current = state.target(name).is_some_and(|target| target.spec == delivery.spec);
             if !is_current {
-                task.abort();
+                delivery.task.abort();
             }
-            is_current && !task.is_finished()
+            is_current
         });
         for target in state.targets().filter(|target| target.spec.interval != 0 || !target.waiting.is_empty())
         {
-            let (spec, tasks) = (&target.spec, &mut self.tasks);
-            let start = || (spec.clone(), tasks.spawn(delivery::run(core.clone(), spec.clone())));
-            self.running.entry(spec.name.clone()).or_insert_with(start);
+            let (spec, known) = (target.spec.clone(), self.targets.get(&target.spec.name));
+            if known.is_none_or(|known| known.task.is_finished()) {
+                let memory = known.map(|known| known.memory.clone()).unwrap_or_default();
+                let task = self.tasks.spawn(delivery::run(core.clone(), spec.clone(), memory.clone()));
+                self.targets.insert(spec.name.clone(), Delivery { spec, memory, task });
+            }
         }
         Ok(())
     }

@@ -113,3 +113,15 @@ pub(crate) async fn prepare_request(
         Err(error) => Err(OutgoingError::Failed(error.to_string())),
     }
 }
+
+/// Returns the body of a response, as far as it arrives, and stops reading at about `limit` bytes.
+pub(crate) async fn read_body(mut response: reqwest::Response, limit: usize) -> Vec<u8> {
+    let mut body = Vec::new();
+    // The status counts also if the rest does not arrive.
+    while body.len() < limit
+        && let Ok(Some(chunk)) = response.chunk().await
+    {
+        body.extend_from_slice(&chunk);
+    }
+    body
+}

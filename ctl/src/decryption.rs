@@ -7,25 +7,23 @@ use crate::{
     stored_files::read_text,
 };
 use std::{
+    collections::BTreeSet,
     env,
     path::PathBuf,
     process::{Command, Stdio},
 };
-use wharf_client::{
-    apply::Stack,
-    decryption::{Keys, is_encrypted},
-};
-use wharf_sops::Identity;
+use wharf_client::{apply::Stack, decryption::Keys};
+use wharf_sops::{EncryptedFile, Identity, unlock};
 
 /// Decrypts the variables and secrets of a stack, and prints warnings.
 ///
 /// # Errors
 /// If a file is damaged, or no key fits.
 pub(crate) async fn decrypt_stack(client: &Client, mut stack: Stack) -> Result<Stack> {
-    // The user's command for keys may ask for a password.
-    let identities = if stack.needs_key() { find_identities()? } else { Vec::new() };
+    let UserKeys { identities, failures } = find_user_keys(&stack.list_encrypted_files());
     let keys = Keys { identities, ..Keys::of_stack(&stack.spec.name) };
-    for warning in client.decrypt_stack(&mut stack, &keys).await? {
+    let decrypted = client.decrypt_stack(&mut stack, &keys).await;
+    for warning in decrypted.inspect_err(|_| print_failures(&failures))? {
         eprintln!("warning: {}", sanitize(&warning));
     }
     Ok(stack)
@@ -41,39 +39,81 @@ pub(crate) async fn decrypt_file(
     name: &str,
     content: Vec<u8>,
 ) -> Result<Vec<u8>> {
-    if !is_encrypted(&content) {
-        return Ok(content);
-    }
-    let keys = Keys { identities: find_identities()?, ..Keys::of_stack(stack) };
-    Ok(client.decrypt_file(name, content, &keys).await?)
+    // The client reports a damaged file.
+    let file = EncryptedFile::parse(name, &content).unwrap_or_default();
+    let UserKeys { identities, failures } = find_user_keys(file.as_slice());
+    let keys = Keys { identities, ..Keys::of_stack(stack) };
+    Ok(client.decrypt_file(name, content, &keys).await.inspect_err(|_| print_failures(&failures))?)
 }
 
-/// Returns the keys in the places where `sops` looks for them.
-fn find_identities() -> Result<Vec<Identity>> {
-    let variable = |name: &str| env::var(name).ok().filter(|value| !value.is_empty());
-    let mut texts: Vec<String> = variable("SOPS_AGE_KEY").into_iter().collect();
-    if let Some(path) = variable("SOPS_AGE_KEY_FILE") {
-        texts.push(read_text(path.as_ref())?);
+/// Keys of the user.
+#[derive(Default)]
+struct UserKeys {
+    identities: Vec<Identity>,
+    /// Reasons why places have given no keys. They only matter if no other key fits.
+    failures: BTreeSet<String>,
+}
+
+impl UserKeys {
+    fn add(&mut self, place: &str, text: Result<String>) {
+        match text {
+            Ok(text) => self.identities.extend(Identity::parse_all(&text)),
+            Err(failure) => drop(self.failures.insert(format!("{place}: {}", failure.message))),
+        }
     }
-    if let Some(command) = variable("SOPS_AGE_KEY_CMD") {
-        texts.push(run_key_command(&command)?);
+
+    fn can_open(&self, file: &EncryptedFile) -> bool {
+        matches!(unlock(&self.identities, file.encrypted_keys()), Ok(Some(_)))
+    }
+}
+
+fn print_failures(failures: &BTreeSet<String>) {
+    for failure in failures {
+        eprintln!("warning: {}", sanitize(failure));
+    }
+}
+
+/// Returns the keys for some files, from the places where `sops` looks for them.
+fn find_user_keys(files: &[EncryptedFile]) -> UserKeys {
+    let mut keys = UserKeys::default();
+    if files.is_empty() {
+        return keys;
+    }
+    let variable = |name: &str| env::var(name).ok().filter(|value| !value.is_empty());
+    keys.identities.extend(Identity::parse_all(&variable("SOPS_AGE_KEY").unwrap_or_default()));
+    if let Some(path) = variable("SOPS_AGE_KEY_FILE") {
+        keys.add("SOPS_AGE_KEY_FILE", read_text(path.as_ref()));
     }
     let in_home = if cfg!(target_os = "macos") { "Library/Application Support" } else { ".config" };
     let directory = variable("XDG_CONFIG_HOME").or_else(|| Some(format!("{}/{in_home}", variable("HOME")?)));
     let file = directory.map(|directory| PathBuf::from(directory).join("sops/age/keys.txt"));
     // A file with a passphrase is no text. The cluster's key may still fit.
-    texts.extend(file.and_then(|file| read_text(&file).ok()));
-    Ok(Identity::parse_all(&texts.join("\n")))
+    let text = file.and_then(|file| read_text(&file).ok());
+    keys.identities.extend(Identity::parse_all(&text.unwrap_or_default()));
+    let Some(command) = variable("SOPS_AGE_KEY_CMD") else { return keys };
+    // The command may ask for a password, so it runs only while a file lacks its key.
+    let mut asked = BTreeSet::new();
+    for file in files {
+        // The command may be a script, and anybody can have written the file.
+        let is_plain = |recipient: &&String| recipient.bytes().all(|byte| byte.is_ascii_alphanumeric());
+        for recipient in file.encrypted_keys().keys().filter(is_plain) {
+            if !keys.can_open(file) && asked.insert(recipient) {
+                keys.add("SOPS_AGE_KEY_CMD", run_key_command(&command, recipient));
+            }
+        }
+    }
+    keys
 }
 
-fn run_key_command(command: &str) -> Result<String> {
-    let failed = |cause: &dyn std::fmt::Display| Failure::failed(format!("SOPS_AGE_KEY_CMD: {cause}"));
+fn run_key_command(command: &str, recipient: &str) -> Result<String> {
     let words = shlex::split(command).unwrap_or_default();
-    let (program, arguments) = words.split_first().ok_or_else(|| failed(&"expected a command"))?;
-    let output = Command::new(program).args(arguments).stderr(Stdio::inherit()).output();
-    let output = output.map_err(|error| failed(&error))?;
+    let (program, arguments) = words.split_first().ok_or_else(|| Failure::failed("expected a command"))?;
+    let mut command = Command::new(program);
+    let output =
+        command.args(arguments).env("SOPS_AGE_RECIPIENT", recipient).stderr(Stdio::inherit()).output();
+    let output = output.map_err(|error| Failure::failed(error.to_string()))?;
     if !output.status.success() {
-        return Err(failed(&output.status));
+        return Err(Failure::failed(output.status.to_string()));
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

@@ -73,6 +73,14 @@ pub fn join_paths(directory: &str, path: &str) -> String {
     }
 }
 
+/// Returns whether a file system can take a name for `.git`. Git runs the commands that the settings in this directory name.
+#[must_use]
+pub fn is_git_directory(name: &str) -> bool {
+    // HFS+ ignores these characters.
+    let is_ignored = |c: &char| matches!(c, '\u{200c}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{206a}'..='\u{206f}' | '\u{feff}');
+    name.chars().filter(|c| !is_ignored(c)).map(|c| c.to_ascii_lowercase()).eq(".git".chars())
+}
+
 fn find_parent(path: &str) -> &str {
     path.rsplit_once('/').map_or("", |(parent, _)| parent)
 }
@@ -96,6 +104,8 @@ impl ProjectEntry {
         let size = if self.kind() == Kind::File { self.size } else { 0 };
         if !self.path.is_empty() && !self.path.split('/').all(is_name) {
             Err("is no relative path without ..")
+        } else if self.path.split('/').any(is_git_directory) {
+            Err("belongs to Git's own directory, which a project cannot contain")
         } else if Kind::try_from(self.kind).is_err() || self.mode > MODE_MASK {
             Err("has an unknown kind or mode")
         } else if self.size != size

@@ -26,7 +26,6 @@ const SHUTTING_DOWN: &str = "its machine shuts down";
 pub(crate) async fn update_trouble(
     directory: PathBuf,
     store: Store,
-    router: Option<Arc<Router>>,
     worker: Arc<Worker>,
     router: Option<Arc<Router>>,
     description: watch::Sender<NodeDescription>,

@@ -1,4 +1,4 @@
-//! Builds the request that sets the status of a commit at a forge. It has no I/O.
+//! Builds the requests that set the status of a commit at a forge, and reads their responses. It has no I/O.
 
 use anyhow::{Context, Result};
 use reqwest::{StatusCode, Url};
@@ -9,6 +9,9 @@ use wharf_cluster::{
     model::{DeploymentState, SourceSpec},
     sources::{Remote, Scheme},
 };
+
+/// Longest reason of a forge that users see, in characters.
+const MAX_REASON_LENGTH: usize = 200;
 
 /// Kind of an API.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,9 +46,17 @@ pub(super) struct Repository {
 pub(super) struct CommitStatus<'a> {
     pub(super) stack: &'a str,
     pub(super) commit: &'a str,
+    /// Full name of the branch or tag.
+    pub(super) reference: &'a str,
     pub(super) state: DeploymentState,
     /// Page with details.
     pub(super) link: Option<String>,
+}
+
+impl CommitStatus<'_> {
+    fn name_context(&self) -> String {
+        format!("wharf/{}", self.stack)
+    }
 }
 
 impl Repository {
@@ -102,11 +113,32 @@ impl Repository {
         Ok(Repository { forge, path: path.trim_start_matches('/').to_owned(), site })
     }
 
-    /// Returns the address and the body of the POST request that sets a status.
+    /// Returns the address that lists the earlier statuses of a stack at a commit, if the next status depends on them.
     ///
     /// # Errors
     /// If the address is invalid.
-    pub(super) fn build_request(&self, status: &CommitStatus<'_>) -> Result<(Url, Value)> {
+    pub(super) fn locate_earlier_statuses(&self, status: &CommitStatus<'_>) -> Result<Option<Url>> {
+        if self.forge != Forge::GitLab {
+            return Ok(None);
+        }
+        let mut url = parse_url(&format!(
+            "{}/repository/commits/{}/statuses",
+            self.locate_gitlab_project(),
+            status.commit
+        ))?;
+        url.query_pairs_mut().append_pair("name", &status.name_context()).append_pair("per_page", "100");
+        Ok(Some(url))
+    }
+
+    fn locate_gitlab_project(&self) -> String {
+        format!("{}/api/v4/projects/{}", self.site, self.path.replace('/', "%2F"))
+    }
+
+    /// Returns the address and the body of the POST request that sets a status. `earlier` is the list of earlier statuses, or null.
+    ///
+    /// # Errors
+    /// If the address is invalid.
+    pub(super) fn build_request(&self, status: &CommitStatus<'_>, earlier: &Value) -> Result<(Url, Value)> {
         let (Repository { forge, site, path }, commit) = (self, status.commit);
         let url = match forge {
             Forge::GitHub => match site.as_str() {
@@ -115,7 +147,7 @@ impl Repository {
                 }
                 _ => format!("{site}/api/v3/repos/{path}/statuses/{commit}"),
             },
-            Forge::GitLab => format!("{site}/api/v4/projects/{}/statuses/{commit}", path.replace('/', "%2F")),
+            Forge::GitLab => format!("{}/statuses/{commit}", self.locate_gitlab_project()),
             Forge::Gitea => format!("{site}/api/v1/repos/{path}/statuses/{commit}"),
             Forge::BitbucketCloud => {
                 let api = site.replace("//bitbucket.org", "//api.bitbucket.org");
@@ -129,7 +161,7 @@ impl Repository {
             }
         };
         let (outcome, description) = describe(status.state);
-        let (state, context) = (name_outcome(*forge, outcome), format!("wharf/{}", status.stack));
+        let (state, context) = (name_outcome(*forge, outcome), status.name_context());
         let mut body = json!({ "state": state, "description": description });
         if matches!(forge, Forge::BitbucketCloud | Forge::BitbucketDataCenter) {
             // A key has at most 40 characters, and a link is required.
@@ -142,16 +174,51 @@ impl Repository {
                 body["target_url"] = link.as_str().into();
             }
         }
-        Ok((Url::parse(&url).context("the forge's address is invalid; correct --forge-url")?, body))
+        if *forge == Forge::GitLab {
+            choose_pipeline(&mut body, status.reference, earlier);
+        }
+        Ok((parse_url(&url)?, body))
     }
 
-    /// Returns whether a response means that the commit has the status.
-    pub(super) fn has_accepted(&self, state: DeploymentState, response: StatusCode) -> bool {
-        // GitLab refuses to repeat `running`.
-        let is_repeated =
-            self.forge == Forge::GitLab && !state.is_final() && response == StatusCode::BAD_REQUEST;
-        response.is_success() || is_repeated
+    /// Returns whether a refusal with this reason means that the commit has the status already.
+    pub(super) fn is_repetition(&self, response: StatusCode, reason: &str) -> bool {
+        // GitLab has no code for this, and answers invalid statuses with 400, too.
+        self.forge == Forge::GitLab
+            && response == StatusCode::BAD_REQUEST
+            && reason.contains("Cannot transition status via :run from :running")
     }
+}
+
+fn parse_url(text: &str) -> Result<Url> {
+    Url::parse(text).context("the forge's address is invalid; correct --forge-url")
+}
+
+/// Names the pipeline of a status at GitLab, which would otherwise take the newest pipeline of the commit. A running status ends only in
+/// its own pipeline, and that of a merge request must not fail with a preview.
+fn choose_pipeline(body: &mut Value, reference: &str, earlier: &Value) {
+    let is_running = |known: &&Value| known["status"] == "running" && known["pipeline_id"].is_u64();
+    match earlier.as_array().into_iter().flatten().find(is_running) {
+        Some(running) => {
+            body["ref"] = running["ref"].clone();
+            body["pipeline_id"] = running["pipeline_id"].clone();
+        }
+        None => body["ref"] = reference.splitn(3, '/').last().into(),
+    }
+}
+
+/// Returns the reason in the body of a refusal as one line without the token; empty if there is none.
+pub(super) fn read_reason(body: &Value, token: &str) -> String {
+    // The last two are those of Bitbucket Cloud and Data Center.
+    let places = [&body["message"], &body["error"]["message"], &body["errors"][0]["message"]];
+    let reason = match places.into_iter().find(|place| !place.is_null()) {
+        Some(Value::String(text)) => text.clone(),
+        // GitLab lists the invalid fields.
+        Some(fields) => fields.to_string(),
+        None => String::new(),
+    };
+    let secret = token.rsplit(':').next().unwrap_or(token);
+    let reason = if secret.is_empty() { reason } else { reason.replace(secret, "TOKEN") };
+    reason.replace(char::is_control, " ").chars().take(MAX_REASON_LENGTH).collect()
 }
 
 /// Returns what the forge shows. The reason of a failure is left out, because a repository can be public.
@@ -197,8 +264,13 @@ mod tests {
 
     #[test]
     fn each_forge_gets_its_own_address_and_words() {
-        let status =
-            CommitStatus { stack: "shop", commit: "1a", state: DeploymentState::RolledBack, link: None };
+        let status = CommitStatus {
+            stack: "shop",
+            commit: "1a",
+            reference: "refs/heads/main",
+            state: DeploymentState::RolledBack,
+            link: None,
+        };
         for (settings, expected) in [
             ("git@github.com:a/b.git", "https://api.github.com/repos/a/b/statuses/1a failure"),
             ("ssh://git@ssh.github.com:443/a/b", "https://api.github.com/repos/a/b/statuses/1a failure"),
@@ -226,7 +298,8 @@ mod tests {
             ),
         ] {
             let word = |index: usize| settings.split(' ').nth(index).unwrap_or_default();
-            let (url, body) = find(word(0), word(1), word(2)).unwrap().build_request(&status).unwrap();
+            let (url, body) =
+                find(word(0), word(1), word(2)).unwrap().build_request(&status, &Value::Null).unwrap();
             assert_eq!(format!("{url} {}", body["state"].as_str().unwrap()), expected);
             match body["key"].as_str() {
                 Some(key) => {
@@ -236,8 +309,5 @@ mod tests {
             }
         }
         assert!(find("git@x.test:a/b", "", "").unwrap_err().to_string().contains("--forge"));
-        let gitlab = find("git@x.test:a/b", "gitlab", "").unwrap();
-        assert!(gitlab.has_accepted(DeploymentState::Deploying, StatusCode::BAD_REQUEST));
-        assert!(!gitlab.has_accepted(DeploymentState::Deployed, StatusCode::BAD_REQUEST));
     }
 }

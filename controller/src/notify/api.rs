@@ -1,6 +1,6 @@
 //! gRPC service for targets of messages and for silences.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use tonic::{Request, Response, Status};
 
@@ -15,11 +15,10 @@ use crate::{
 use wharf_cluster::{
     access::{Action, Rights, check_connection},
     command::Command,
-    level::Level,
     model::{NotifyChange, Silence, StackPattern, Target, TargetSpec},
     state::{State, derive_events},
 };
-use wharf_notify::write_test;
+use wharf_notify::{DeliveryState, write_test};
 use wharf_problems::Kind;
 use wharf_proto::{
     convert::check_name,
@@ -112,8 +111,9 @@ fn create_spec(
     let stacks = check_settings(request)?;
     let endpoint = parse_url(&request.url, request.interval)
         .map_err(|error| Status::invalid_argument(format!("url: {error:#}")))?;
-    if state.level() < Level::SIXTH {
-        return Err(WriteError::Level { needed: Level::SIXTH, cluster: state.level() }.into());
+    let needed = endpoint.find_level();
+    if state.level() < needed {
+        return Err(WriteError::Level { needed, cluster: state.level() }.into());
     }
     let (host, port) = endpoint.find_server();
     check_connection(state, call.rights(), None, host, port).map_err(refuse)?;
@@ -153,10 +153,10 @@ async fn add_target(call: &Call, request: &AddTargetRequest) -> Result<WriteResp
 /// Sends a test message, or makes one call. `advice` ends the error.
 async fn send_test(call: &Call, spec: &TargetSpec, advice: &str) -> Result<(), Status> {
     call.record_decision(audit::describe("target.test", &*spec.name), Ok(())).await?;
-    let (message, mut done) =
-        (write_test(&spec.name, &call.actor.name, call.proposer.now()), BTreeSet::new());
-    let reason = match tokio::time::timeout(TEST_TIMEOUT, send(call, spec, &message, &mut done)).await {
-        Ok(Ok(())) => return Ok(()),
+    let (message, mut memory) =
+        (write_test(&spec.name, &call.actor.name, call.proposer.now()), DeliveryState::default());
+    let reason = match tokio::time::timeout(TEST_TIMEOUT, send(call, spec, &message, &mut memory)).await {
+        Ok(Ok(_)) => return Ok(()),
         Ok(Err(failure)) => failure.reason,
         Err(_) => "the server does not answer in time".to_owned(),
     };
@@ -258,6 +258,11 @@ impl NotifyApi for NotifyService {
             .filter(|target| may_manage(&call, target))
             .ok_or_else(|| missing_error("target", &name))?;
         send_test(&call, &target.spec, "").await?;
+        if !target.failure.is_empty() {
+            // This ends the problem, and the delay of the waiting messages.
+            let change = NotifyChange::Attempt { name, result: Ok(0) };
+            call.proposer.propose_all(vec![Command::Notify { change }]).await?;
+        }
         Ok(Response::new(WriteResponse::default()))
     }
 

@@ -1,37 +1,36 @@
 //! Sends the waiting messages of a target in their order, or calls its URL at intervals. A message leaves the state only after the
 //! target has accepted it, so it arrives at least once.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
-use backon::{BackoffBuilder, ExponentialBuilder};
 use reqwest::{Method, header};
 use rustls::ClientConfig;
 use tokio::{
     net::TcpStream,
+    sync::Mutex,
     time::{Instant, sleep, timeout},
 };
 
 use crate::{
     clock,
     core::Core,
-    outgoing::{Destination, REQUEST_TIMEOUT, admit, prepare_request},
+    outgoing::{Destination, REQUEST_TIMEOUT, admit, prepare_request, read_body},
     propose::WriteError,
 };
 use wharf_cluster::{
     access::Rights,
     command::Command,
-    model::{Message, NotifyChange, TargetSpec},
+    level::Level,
+    model::{Message, NotifyChange, Target, TargetSpec},
 };
 use wharf_notify::{
-    Endpoint, Failure, Hook, Request, Transport, add_dropped_note, check_response, send_mail,
-    write_replacement, write_test,
+    Delivered, DeliveryState, Endpoint, Failure, FailureKind, HttpClient, Request, Response, RetryDelays,
+    Transport, add_dropped_note, send_mail, write_replacement, write_test,
 };
 use wharf_tls::{add_system_roots, configure_anonymous_client, http::HttpError, parse_authorities};
 
-/// Pause between two messages, which is Slack's limit, and first delay after a failure.
+/// Pause between two messages, which is Slack's limit.
 const PAUSE: Duration = Duration::from_secs(1);
-/// Longest delay after failures, unless the server asks for more.
-const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
 /// Longest duration of a mail. Some servers greet late on purpose.
 const MAIL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Size at which the rest of a response is ignored.
@@ -48,12 +47,13 @@ pub(super) fn parse_url(url: &str, interval: u64) -> anyhow::Result<Endpoint> {
 }
 
 /// Serves a target until it has no more work.
-pub(super) async fn run(core: Arc<Core>, spec: Arc<TargetSpec>) -> Result<(), WriteError> {
-    let backoff =
-        ExponentialBuilder::new().with_min_delay(PAUSE).with_max_delay(MAX_RETRY_DELAY).without_max_times();
-    let (mut delays, interval) = (backoff.build(), Duration::from_millis(spec.interval));
-    // Number of the current message, and its requests that have succeeded.
-    let mut progress = (0, BTreeSet::new());
+pub(super) async fn run(
+    core: Arc<Core>,
+    spec: Arc<TargetSpec>,
+    memory: Arc<Mutex<DeliveryState>>,
+) -> Result<(), WriteError> {
+    let (mut delays, interval) = (RetryDelays::default(), Duration::from_millis(spec.interval));
+    let mut memory = memory.lock().await;
     loop {
         let Some(target) = core.published.state().target(&spec.name).cloned() else { return Ok(()) };
         let message = if interval.is_zero() {
@@ -69,49 +69,68 @@ pub(super) async fn run(core: Arc<Core>, spec: Arc<TargetSpec>) -> Result<(), Wr
             sleep(PAUSE).await;
             continue;
         };
-        if progress.0 != message.number || !interval.is_zero() {
-            progress = (message.number, BTreeSet::new());
-        }
         let started = Instant::now();
-        let mut result = send(&core, &spec, &message, &mut progress.1).await;
-        if interval.is_zero() && result.as_ref().is_err_and(|failure| failure.is_about_content) {
-            result = send(&core, &spec, &write_replacement(&message), &mut progress.1).await;
+        let mut result = send(&core, &spec, &message, &mut memory).await;
+        if interval.is_zero() && result.as_ref().is_err_and(|failure| failure.kind == FailureKind::Content) {
+            result = send(&core, &spec, &write_replacement(&message), &mut memory).await;
         }
-        let delay = match &result {
-            Ok(()) => {
-                delays = backoff.build();
-                interval.saturating_sub(started.elapsed()).max(PAUSE)
+        record(&core, &target, message.number, &result).await?;
+        match result {
+            Ok(_) => {
+                delays = RetryDelays::default();
+                sleep(interval.saturating_sub(started.elapsed()).max(PAUSE)).await;
             }
             Err(failure) => {
-                let delay = delays.next().unwrap_or(MAX_RETRY_DELAY);
-                let delay = if interval.is_zero() { delay } else { delay.min(interval) };
-                delay.max(failure.retry_after.unwrap_or_default())
+                // Either the delay ends, or a test shows that the target works again.
+                let _ = timeout(delays.choose(&failure, interval), wait_for_repair(&core, &spec.name)).await;
             }
-        };
-        let result = result.map(|()| message.number).map_err(|failure| failure.reason);
-        let is_news = match &result {
-            Ok(number) => *number != 0 || !target.failure.is_empty(),
-            Err(reason) => *reason != target.failure,
-        };
-        if is_news {
-            if let Err(reason) = &result {
-                tracing::warn!(name = &*spec.name, reason, "cannot reach a target of messages; retrying");
-            }
-            let change = NotifyChange::Attempt { name: spec.name.to_string(), result };
-            core.proposer.propose_all(vec![Command::Notify { change }]).await?;
         }
-        sleep(delay).await;
     }
 }
 
-/// Sends a message with the rights that the target's owner has now. A message can need several requests; `done` has the numbers of
-/// those that need no repetition.
+/// Stores the result of an attempt to send the message with this number, unless the state has it already.
+async fn record(
+    core: &Core,
+    target: &Target,
+    number: u64,
+    result: &Result<Delivered, Failure>,
+) -> Result<(), WriteError> {
+    let reason = match result {
+        Ok(Delivered::Completely) => "",
+        Ok(Delivered::Partly(reason)) | Err(Failure { reason, .. }) => reason.as_str(),
+    };
+    let (name, is_new) = (target.spec.name.to_string(), reason != target.failure);
+    if is_new && !reason.is_empty() {
+        tracing::warn!(name, reason, "cannot reach a target of messages");
+    }
+    let change = match result {
+        _ if !is_new && (result.is_err() || number == 0) => return Ok(()),
+        Ok(Delivered::Partly(_)) if core.published.state().level() >= Level::SEVENTH => {
+            NotifyChange::PartialDelivery { name, number, reason: reason.to_owned() }
+        }
+        Ok(_) => NotifyChange::Attempt { name, result: Ok(number) },
+        Err(_) => NotifyChange::Attempt { name, result: Err(reason.to_owned()) },
+    };
+    core.proposer.propose_all(vec![Command::Notify { change }]).await
+}
+
+/// Returns when a successful test has removed the failure of a target.
+async fn wait_for_repair(core: &Core, name: &str) {
+    loop {
+        sleep(PAUSE).await;
+        if core.published.state().target(name).is_none_or(|target| target.failure.is_empty()) {
+            return;
+        }
+    }
+}
+
+/// Sends a message with the rights that the target's owner has now.
 pub(super) async fn send(
     core: &Core,
     spec: &TargetSpec,
     message: &Message,
-    done: &mut BTreeSet<usize>,
-) -> Result<(), Failure> {
+    memory: &mut DeliveryState,
+) -> Result<Delivered, Failure> {
     let state = core.published.state();
     let key = core.vault.key_for_stored_data(&state).map_err(|status| Failure::new(status.message()))?;
     let url = key.decrypt(&name_secret(&spec.name), spec.url.bytes()).map_err(Failure::new)?;
@@ -121,22 +140,10 @@ pub(super) async fn send(
     // An old state must not be kept during a slow request.
     drop(state);
     let message = endpoint.add_prefix(message);
+    let client = CheckedClient { core, rights: &rights, ca_pem: &spec.ca_pem };
     match &endpoint.transport {
-        Transport::Http(hook) => {
-            let mut result = Ok(());
-            for (number, request) in
-                hook.create_requests(&message, &cluster, clock::now()).into_iter().enumerate()
-            {
-                if done.contains(&number) {
-                    continue;
-                }
-                match send_request(core, &rights, &spec.ca_pem, hook, request).await {
-                    Ok(()) => drop(done.insert(number)),
-                    Err(failure) => result = Err(failure),
-                }
-            }
-            result
-        }
+        Transport::Http(hook) => hook.deliver(&client, memory, &message, &cluster, clock::now()).await,
+        Transport::Matrix(matrix) => matrix.deliver(&client, memory, &message, &cluster, clock::now()).await,
         Transport::Smtp(mail) => {
             let (host, port) = endpoint.find_server();
             let destination =
@@ -147,42 +154,40 @@ pub(super) async fn send(
             let tls = tls.map_err(Failure::new)?;
             let sending =
                 async { send_mail(connect(&destination).await?, tls, mail, &message, &cluster).await };
-            timeout(MAIL_TIMEOUT, sending)
-                .await
-                .map_err(|_| Failure::new("the mail server does not answer in time"))?
+            let sent = timeout(MAIL_TIMEOUT, sending).await;
+            sent.map_err(|_| Failure::new("the mail server does not answer in time"))??;
+            Ok(Delivered::Completely)
         }
     }
 }
 
-async fn send_request(
-    core: &Core,
-    rights: &Rights,
-    ca_pem: &str,
-    hook: &Hook,
-    request: Request,
-) -> Result<(), Failure> {
-    let Request { method, url, headers, body } = request;
-    let method = Method::from_bytes(method.as_bytes()).map_err(Failure::new)?;
-    let builder = prepare_request(&core.published.state(), rights, None, method, url, ca_pem).await;
-    let mut builder = builder.map_err(Failure::new)?;
-    // Some services refuse requests without this header.
-    if headers.iter().all(|(name, _)| name != "user-agent") {
-        builder = builder.header(header::USER_AGENT, concat!("wharf/", env!("CARGO_PKG_VERSION")));
+/// Client that checks the server of each request against the rights of a target's owner.
+struct CheckedClient<'a> {
+    core: &'a Core,
+    rights: &'a Rights,
+    ca_pem: &'a str,
+}
+
+impl HttpClient for CheckedClient<'_> {
+    async fn send(&self, request: Request) -> Result<Response, Failure> {
+        let Request { method, url, headers, body } = request;
+        let method = Method::from_bytes(method.as_bytes()).map_err(Failure::new)?;
+        let builder =
+            prepare_request(&self.core.published.state(), self.rights, None, method, url, self.ca_pem).await;
+        let mut builder = builder.map_err(Failure::new)?;
+        // Some services refuse requests without this header.
+        if headers.iter().all(|(name, _)| name != "user-agent") {
+            builder = builder.header(header::USER_AGENT, concat!("wharf/", env!("CARGO_PKG_VERSION")));
+        }
+        for (name, value) in headers {
+            builder = builder.header(name, value);
+        }
+        let response = builder.body(body).send().await.map_err(describe_request_error)?;
+        let retry_after = response.headers().get(header::RETRY_AFTER);
+        let retry_after = retry_after.and_then(|value| value.to_str().ok()).map(str::to_owned);
+        let status = response.status().as_u16();
+        Ok(Response { status, retry_after, body: read_body(response, MAX_RESPONSE_BYTES).await })
     }
-    for (name, value) in headers {
-        builder = builder.header(name, value);
-    }
-    let mut response = builder.body(body).send().await.map_err(describe_request_error)?;
-    let retry_after = response.headers().get(header::RETRY_AFTER).cloned();
-    let mut body = Vec::new();
-    // The status counts also if the rest does not arrive.
-    while body.len() < MAX_RESPONSE_BYTES
-        && let Ok(Some(chunk)) = response.chunk().await
-    {
-        body.extend_from_slice(&chunk);
-    }
-    let retry_after = retry_after.as_ref().and_then(|value| value.to_str().ok());
-    check_response(hook, response.status().as_u16(), retry_after, &body, clock::now())
 }
 
 fn describe_request_error(error: reqwest::Error) -> Failure {

@@ -17,7 +17,10 @@ use super::{
     git::{Git, Repository, Server},
     run_blocking,
 };
-use wharf_cluster::{model::Commit, sources::Remote};
+use wharf_cluster::{
+    model::{Commit, SourceSecret},
+    sources::Remote,
+};
 
 /// Longest time of one command.
 const TIMEOUT: Duration = Duration::from_secs(10 * 60);
@@ -165,11 +168,37 @@ async fn download_submodules(
                 path.display()
             ))
         };
-        let server = git.connect(&remote).await.map_err(add_place)?;
-        download(git, &server, &repository, &commit, "").await.map_err(add_place)?;
+        let (server, remote) =
+            download_submodule(git, &repository, remote, &commit).await.map_err(add_place)?;
         waiting.extend(list_submodules(git, &server, &repository, &remote).await?);
     }
     Ok(())
+}
+
+/// Downloads one submodule, and returns the server and the address that have worked. For an SSH address at the host of the source,
+/// the token comes first, because GitHub allows a deploy key for only one repository.
+async fn download_submodule(
+    git: &Git,
+    repository: &Repository,
+    remote: Remote,
+    commit: &str,
+) -> Result<(Server, Remote), Trouble> {
+    let download_from = |remote: Remote| async move {
+        let server = git.connect(&remote).await?;
+        download(git, &server, repository, commit, "").await?;
+        Ok::<_, Trouble>((server, remote))
+    };
+    let has_token = git.source.secrets.contains_key(&SourceSecret::Token);
+    let Some(over_http) = git.remote.convert_ssh_address(&remote).filter(|_| has_token) else {
+        return download_from(remote).await;
+    };
+    match download_from(over_http).await {
+        // The token may be limited to the source's own repository.
+        Err(first) => {
+            download_from(remote).await.map_err(|second| Trouble::Passing(format!("{first}; {second}")))
+        }
+        downloaded => downloaded,
+    }
 }
 
 async fn list_submodules(

@@ -13,7 +13,7 @@ use crate::{core::Core, propose::WriteError};
 use wharf_cluster::{
     command::{Look, SourceChange},
     model::Source,
-    sources::{Listing, plan_look},
+    sources::{Listing, list_look_arguments, plan_look},
 };
 
 /// Shortest time between the beginnings of two looks, however many webhooks arrive.
@@ -94,14 +94,8 @@ async fn list_references(core: &Arc<Core>, source: &Arc<Source>) -> Result<Listi
     let _turn = core.sources.looks.acquire().await;
     let git = Git::new(core, source, rights)?;
     let server = git.connect(&git.remote).await?;
-    let mut arguments = vec!["ls-remote", "--symref", "origin", "HEAD"];
-    let branch = format!("refs/heads/{}", source.spec.branch);
-    arguments.push(if source.spec.previews.is_empty() && !source.spec.branch.is_empty() {
-        &branch
-    } else {
-        "refs/heads/*"
-    });
-    arguments.extend((!source.spec.tags.is_empty()).then_some("refs/tags/*"));
+    let arguments = list_look_arguments(&source.spec);
+    let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
     Ok(Listing::parse(&git.run(&server, None, &arguments, LOOK_TIMEOUT).await?))
 }
 

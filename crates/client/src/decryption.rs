@@ -2,8 +2,12 @@
 //! stack's secrets, and nowhere else.
 
 use crate::{Client, Error, ErrorKind, Result, apply::Stack};
+use std::collections::BTreeSet;
 use wharf_compose::{Origin, convert};
-use wharf_proto::v1::{FileSpec, SopsKey, UnlockFileRequest};
+use wharf_proto::{
+    project::join_paths,
+    v1::{FileSpec, Project, ProjectEntry, SopsKey, UnlockFileRequest, offered_mount::Meaning},
+};
 use wharf_sops::{DataKey, EncryptedFile, Identity};
 
 /// Keys with which files are decrypted.
@@ -41,6 +45,32 @@ fn has_encrypted_content(file: &FileSpec) -> bool {
     file.data.as_deref().is_some_and(is_encrypted)
 }
 
+/// Returns a warning for each encrypted file that containers get through a mount.
+fn describe_encrypted_mounts(project: &Project) -> BTreeSet<String> {
+    let has_encrypted_chunks = |entry: &ProjectEntry| {
+        let chunks = entry.chunks.iter().filter_map(|digest| project.chunks.get(digest));
+        is_encrypted(&chunks.map(|chunk| &chunk[..]).collect::<Vec<_>>().concat())
+    };
+    let loaded = project.listing.iter().flat_map(|listing| &listing.entries);
+    let loaded: BTreeSet<&str> = loaded.map(|entry| entry.path.as_str()).collect();
+    let mut warnings = BTreeSet::new();
+    for mount in project.mounts.iter().filter(|mount| mount.meaning() != Meaning::Node) {
+        let Some(tree) = mount.path.as_ref().and_then(|path| project.trees.get(path)) else { continue };
+        for entry in &tree.entries {
+            // A mounted directory can contain the stack's own `.env`, which is decrypted for its real use.
+            let is_decrypted =
+                !entry.path.is_empty() && loaded.contains(join_paths(mount.path(), &entry.path).as_str());
+            if !is_decrypted && has_encrypted_chunks(entry) {
+                warnings.insert(format!(
+                    "{} stays encrypted, because it is mounted; to decrypt it, declare it in secrets, and give it a target",
+                    join_paths(&mount.source, &entry.path)
+                ));
+            }
+        }
+    }
+    warnings
+}
+
 fn create_error(name: &str, cause: impl std::fmt::Display) -> Error {
     Error::new(ErrorKind::Invalid, format!("cannot decrypt {name}: {cause}"))
 }
@@ -51,6 +81,18 @@ impl Stack {
     pub fn needs_key(&self) -> bool {
         convert::uses_encrypted_variables(&self.project)
             || self.spec.secrets.values().any(has_encrypted_content)
+    }
+
+    /// Returns the intact files that [`Client::decrypt_stack`] needs a key for.
+    #[must_use]
+    pub fn list_encrypted_files(&self) -> Vec<EncryptedFile> {
+        let secrets = self.spec.secrets.values();
+        let mut files: Vec<EncryptedFile> =
+            secrets.filter_map(|file| EncryptedFile::parse("", file.data.as_deref()?).ok()?).collect();
+        if convert::uses_encrypted_variables(&self.project) {
+            files.extend(self.project.encrypted.files().into_iter().map(|(_, file)| file.clone()));
+        }
+        files
     }
 }
 
@@ -68,7 +110,7 @@ impl Client {
                 *data = self.decrypt_file(path, data.to_vec(), keys).await?.into();
             }
         }
-        let mut warnings = Vec::new();
+        let mut warnings: Vec<String> = spec.project.iter().flat_map(describe_encrypted_mounts).collect();
         for (name, config) in &spec.configs {
             if has_encrypted_content(config) {
                 warnings.push(format!(

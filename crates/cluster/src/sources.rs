@@ -14,7 +14,7 @@ mod verdict;
 
 pub use drift::list_changes_by_hand;
 pub use previews::{adapt_for_preview, find_preview_label};
-pub use references::{Listing, plan_look};
+pub use references::{Listing, list_look_arguments, plan_look};
 pub use remote::{Remote, Scheme};
 pub use settings::{FORGES, check_source};
 pub use verdict::judge_trial;

@@ -9,6 +9,11 @@ use std::{cmp::Reverse, str::FromStr};
 const MAX_PARTS: usize = 4;
 /// Largest length of a range in bytes.
 const MAX_RANGE_BYTES: usize = 256;
+/// Texts before the numbers of builds at the end of a tag, in their order: the revision of a package, as Bitnami and Alpine write it,
+/// and the build of linuxserver.io.
+const BUILD_MARKERS: [&str; 2] = ["-r", "-ls"];
+/// Length of Git's short id of a commit.
+const MIN_COMMIT_DIGITS: usize = 7;
 
 /// Parts of a version. Missing ones are 0.
 type Numbers = [u64; MAX_PARTS];
@@ -16,12 +21,22 @@ type Numbers = [u64; MAX_PARTS];
 const LOWEST: Numbers = [0; MAX_PARTS];
 const HIGHEST: Numbers = [u64::MAX; MAX_PARTS];
 
-/// Tag that names a version, such as `v1.2.3-alpine`.
+/// Tag that names a version, such as `v1.2.3-alpine`, `4.0.9-ls210` or `2026-01-30`.
 #[derive(Clone, Copy, Debug)]
 pub struct Version<'a> {
     numbers: Numbers,
+    /// Numbers of the builds in [`BUILD_MARKERS`]. They order equal versions.
+    builds: [Option<u64>; 2],
+    form: Form<'a>,
+}
+
+/// What a tag has in common with its successors.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Form<'a> {
     parts: usize,
     has_prefix: bool,
+    is_date: bool,
+    /// Text between the version and the numbers of builds.
     suffix: &'a str,
 }
 
@@ -30,25 +45,67 @@ impl<'a> Version<'a> {
     #[must_use]
     pub fn parse(tag: &'a str) -> Option<Self> {
         let rest = tag.strip_prefix('v').unwrap_or(tag);
+        let date = find_date(rest);
         let end = rest.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(rest.len());
-        let (digits, suffix) = rest.split_at(end);
-        let (numbers, parts) = parse_numbers(digits)?;
-        Some(Version { numbers, parts, has_prefix: rest.len() < tag.len(), suffix })
+        let (digits, mut suffix) = rest.split_at(date.map_or(end, str::len));
+        let (numbers, parts) = parse_numbers(digits, if date.is_some() { '-' } else { '.' })?;
+        let mut builds = [None; 2];
+        for (build, marker) in builds.iter_mut().zip(BUILD_MARKERS).rev() {
+            if let Some((before, digits)) = suffix.rsplit_once(marker)
+                && let Some(number) = parse_number(digits)
+            {
+                (suffix, *build) = (before, Some(number));
+            }
+        }
+        let form = Form { parts, has_prefix: rest.len() < tag.len(), is_date: date.is_some(), suffix };
+        Some(Version { numbers, builds, form })
     }
 
-    /// Returns whether this is a higher version than `other`, and is written in the same way.
+    /// Returns whether a part of the suffix looks like a commit or a time. No later release has it, so the tag has no successors.
+    #[must_use]
+    pub fn has_unique_suffix(&self) -> bool {
+        self.form.suffix.split(['-', '_', '.']).any(|word| {
+            // `git describe` puts a g before the commit.
+            let digits = word.strip_prefix('g').unwrap_or(word);
+            digits.len() >= MIN_COMMIT_DIGITS && digits.bytes().all(|byte| byte.is_ascii_hexdigit())
+        })
+    }
+
+    /// Returns whether this is a higher version or a later build than `other`, and is written in the same way.
     fn succeeds(&self, other: &Version<'_>) -> bool {
-        (self.parts, self.has_prefix, self.suffix) == (other.parts, other.has_prefix, other.suffix)
-            && self.numbers > other.numbers
+        self.form == other.form
+            && self.builds.map(|build| build.is_some()) == other.builds.map(|build| build.is_some())
+            && self.rank() > other.rank()
+    }
+
+    fn rank(&self) -> (Numbers, [Option<u64>; 2]) {
+        (self.numbers, self.builds)
+    }
+
+    /// Returns whether the tag is only a version, or has the build metadata of semantic versions.
+    fn is_release(&self) -> bool {
+        let Form { suffix, is_date, .. } = self.form;
+        !is_date && (suffix.starts_with('+') || suffix.is_empty() && self.builds == [None; 2])
     }
 }
 
-/// Parses numbers with dots between them. Also returns how many there are.
-fn parse_numbers(text: &str) -> Option<(Numbers, usize)> {
+/// Returns the date at the start of a text, such as `2026-01-30`.
+fn find_date(text: &str) -> Option<&str> {
+    const PATTERN: &str = "0000-00-00";
+    let (date, rest) = text.split_at_checked(PATTERN.len())?;
+    let shape = date.bytes().map(|byte| if byte.is_ascii_digit() { b'0' } else { byte });
+    (shape.eq(PATTERN.bytes()) && !rest.starts_with(|c: char| c.is_ascii_digit())).then_some(date)
+}
+
+fn parse_number(text: &str) -> Option<u64> {
+    text.parse().ok().filter(|_| text.bytes().all(|byte| byte.is_ascii_digit()))
+}
+
+/// Parses numbers with a separator between them. Also returns how many there are.
+fn parse_numbers(text: &str, separator: char) -> Option<(Numbers, usize)> {
     let (mut numbers, mut parts) = (LOWEST, 0);
-    for part in text.split('.') {
-        let digits = Some(part).filter(|part| part.bytes().all(|byte| byte.is_ascii_digit()))?;
-        *numbers.get_mut(parts)? = digits.parse().ok()?;
+    for part in text.split(separator) {
+        *numbers.get_mut(parts)? = parse_number(part)?;
         parts += 1;
     }
     Some((numbers, parts))
@@ -63,15 +120,19 @@ impl VersionRange {
         self.0.iter().any(|interval| interval.contains(&version.numbers))
     }
 
-    /// Returns the tag with the highest version in the range. Tags with a suffix, such as `-rc1`, are left out.
+    /// Returns the tag with the highest version in the range. Dates, and tags with a suffix such as `-rc1`, are left out.
     pub fn find_highest<'a>(&self, tags: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
         let versions = tags.into_iter().filter_map(|tag| Some((Version::parse(tag)?, tag)));
-        let matching = versions.filter(|(version, _)| version.suffix.is_empty() && self.contains(version));
-        matching.max_by_key(|(version, tag)| (version.numbers, version.parts, *tag)).map(|(_, tag)| tag)
+        let matching = versions.filter(|(version, _)| version.is_release() && self.contains(version));
+        let highest = matching.max_by_key(|(Version { numbers, form, .. }, tag)| {
+            (*numbers, form.parts, form.suffix.is_empty(), *tag)
+        });
+        highest.map(|(_, tag)| tag)
     }
 
     /// Returns whether `tag` is in the range, is higher than `current`, and has the same form: as many numbers, and the same
     /// text before and after them. So `1.3-alpine` follows `1.2-alpine`, but `1.3`, `1.3.0-alpine` and `1.3-rc1` do not.
+    /// The numbers of builds may differ.
     #[must_use]
     pub fn is_successor(&self, current: &str, tag: &str) -> bool {
         let versions = Version::parse(current).zip(Version::parse(tag));
@@ -85,7 +146,7 @@ impl VersionRange {
         tags: impl IntoIterator<Item = &'a str>,
     ) -> Vec<&'a str> {
         let mut found: Vec<&str> = tags.into_iter().filter(|tag| self.is_successor(current, tag)).collect();
-        found.sort_by_key(|tag| (Reverse(Version::parse(tag).map(|version| version.numbers)), *tag));
+        found.sort_by_key(|tag| (Reverse(Version::parse(tag).map(|version| version.rank())), *tag));
         found.dedup();
         found
     }
@@ -130,7 +191,7 @@ fn parse_condition(operator: &str, version: &str) -> Option<std::ops::Range<Numb
     if matches!(version, "x" | "X" | "*") {
         return operator.is_empty().then_some(LOWEST..HIGHEST);
     }
-    let (start, parts) = parse_numbers(version)?;
+    let (start, parts) = parse_numbers(version, '.')?;
     // Returns the first version whose first parts differ from those of `start`.
     let find_end = |fixed_parts: usize| {
         let mut end = start;

@@ -8,7 +8,7 @@ use std::fmt;
 
 use anyhow::{Context, anyhow, ensure};
 use wharf_cluster::model::{format_mark, insert_marked_values, replace_marks};
-use wharf_sops::{DataKey, EncryptedFile};
+use wharf_sops::{DataKey, EncryptedFile, is_encrypted_value};
 
 use crate::env_file::{self, EnvFile, Format, LineError, Variable};
 use crate::interpolate::Variables;
@@ -17,6 +17,9 @@ use crate::tree::{Map, Node, Scalar, Style, Value};
 
 /// Largest size in bytes of the variables that are kept for the encrypted files of a project, and of their values.
 pub(crate) const MAX_BYTES: usize = 16 << 20;
+
+const CIPHERTEXT: &str = "the value is encrypted by SOPS, and cannot be decrypted here";
+const CIPHERTEXT_HINT: &str = "use the whole file as sops has written it, without added quotes or other line breaks; change it only with: sops edit FILE";
 
 /// Encrypted env files of a project, in the order in which they were read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -76,6 +79,32 @@ impl fmt::Debug for MarkedFile {
 /// Returns an error about a whole env file.
 pub(crate) fn create_file_error(cause: impl fmt::Display) -> LineError {
     LineError { line: 0, message: format!("cannot use this file of SOPS: {cause}"), hint: None }
+}
+
+/// Fails if a variable of an env file is still encrypted, because a container would take this text for its password.
+pub(crate) fn reject_ciphertext(file: EnvFile) -> Result<EnvFile, LineError> {
+    match file.variables.iter().find(|variable| is_encrypted_value(&variable.value)) {
+        Some(Variable { name, line, .. }) => Err(LineError {
+            line: *line,
+            message: format!("{name}: {CIPHERTEXT}"),
+            hint: Some(CIPHERTEXT_HINT),
+        }),
+        None => Ok(file),
+    }
+}
+
+/// Reports the values of a service's environment that are still encrypted.
+pub(crate) fn reject_ciphertext_in_services(root: &Map, report: &mut Report) {
+    let services = root.get("services").and_then(|entry| entry.value.as_map());
+    for (service, entry) in services.into_iter().flatten() {
+        let environment = entry.value.as_map().and_then(|keys| keys.get("environment")?.value.as_map());
+        for (name, entry) in environment.into_iter().flatten() {
+            if matches!(&entry.value.value, Value::Scalar(scalar) if is_encrypted_value(&scalar.text)) {
+                let message = format!("services.{service}.environment.{name}: {CIPHERTEXT}");
+                report.error_hint(entry.value.pos, message, CIPHERTEXT_HINT);
+            }
+        }
+    }
 }
 
 impl EncryptedVariables {

@@ -67,7 +67,8 @@ impl LoadInput {
 
     /// Returns the env files that the caller or the environment sets explicitly: an empty list if the environment disables
     /// them, and `None` if the default applies.
-    pub(crate) fn named_env_files(&self) -> Option<Vec<PathBuf>> {
+    #[must_use]
+    pub fn named_env_files(&self) -> Option<Vec<PathBuf>> {
         if self.env_files.is_some() {
             return self.env_files.clone();
         }
@@ -140,6 +141,7 @@ fn load_project(session: &mut Session<'_>, input: &LoadInput) -> Option<ParsedPr
     merge::remove_reset_values(&mut root);
     // Extended files and entries without a value can have added marks.
     session.encrypted.reject_visible_marks(&mut root, &mut session.report);
+    crate::encrypted::reject_ciphertext_in_services(&root, &mut session.report);
     // A reference such as `network_mode: container:NAME` becomes one to the service with this `container_name`, so that it
     // implies a dependency too.
     implied_dependencies::resolve_container_names(&mut root);

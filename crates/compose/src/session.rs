@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use wharf_sops::EncryptedFile;
 
 use crate::encoding::{DecodeError, decode};
-use crate::encrypted::{EncryptedVariables, create_file_error};
+use crate::encrypted::{EncryptedVariables, create_file_error, reject_ciphertext};
 use crate::env_file::{self, EnvFile, Format};
 use crate::interpolate::Variables;
 use crate::load::FileSource;
@@ -100,7 +100,7 @@ impl<'a> Session<'a> {
             Ok(Some(encrypted)) => self.encrypted.add_file(name, encrypted, format, outer),
             Err(error) => Err(create_file_error(error)),
         };
-        match parsed {
+        match parsed.and_then(reject_ciphertext) {
             Ok(parsed) => {
                 for (line, name) in &parsed.unset_variables {
                     self.report.warn_unset(line_pos(*line), name);

@@ -1,17 +1,20 @@
 //! Reads the URL of a target. The forms are those of shoutrrr. No error quotes the URL, because it is a secret.
 
+use std::ops::RangeInclusive;
+
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use serde_json::json;
 use url::{Position, Url, form_urlencoded};
 
 use crate::{
-    hook::{Format, Hook, Webhook},
+    hook::{Format, Hook, Webhook, WebhookBody},
     mail::Mail,
-    options::{Options, decode, read_login},
+    matrix::Matrix,
+    options::{Options, decode, locate_server, read_login},
     texts::clean,
 };
-use wharf_cluster::model::Message;
+use wharf_cluster::{level::Level, model::Message};
 
 /// Longest URL in bytes.
 const MAX_URL_BYTES: usize = 4096;
@@ -35,6 +38,8 @@ pub struct Endpoint {
 pub enum Transport {
     /// Requests to a service.
     Http(Box<Hook>),
+    /// Calls to a homeserver of Matrix.
+    Matrix(Box<Matrix>),
     /// Mails.
     Smtp(Box<Mail>),
 }
@@ -56,12 +61,17 @@ impl Endpoint {
             "telegram" => use_http(parse_telegram(&url, options)?),
             "teams" => use_http(parse_teams(options)?),
             "ntfy" => use_http(parse_ntfy(&url, options)?),
+            "gotify" => use_http(parse_gotify(&url, options)?),
+            "pushover" => use_http(parse_pushover(&url, options)?),
+            "mattermost" => use_http(parse_mattermost(&url, options)?),
+            "matrix" => Transport::Matrix(Box::new(Matrix::parse(&url, options)?)),
             "generic" | "generic+https" | "generic+http" => use_http(parse_webhook(&url, options)?),
             "https" | "http" => bail!(
                 "it does not tell the service; write generic+https:// for a webhook, or add --every for a call at intervals"
             ),
             _ => bail!(
-                "it must begin with smtp://, slack://, discord://, telegram://, teams://, ntfy:// or generic://"
+                "it must begin with smtp://, slack://, discord://, telegram://, teams://, mattermost://, matrix://, ntfy://, \
+                 gotify://, pushover:// or generic://"
             ),
         };
         Ok(Endpoint { prefix: clean(&prefix.unwrap_or_default(), 80), transport })
@@ -86,28 +96,49 @@ impl Endpoint {
     /// Returns the name of the service.
     #[must_use]
     pub fn name_service(&self) -> &'static str {
-        let Transport::Http(hook) = &self.transport else { return "mail" };
+        let hook = match &self.transport {
+            Transport::Http(hook) => hook,
+            Transport::Matrix(_) => return "matrix",
+            Transport::Smtp(_) => return "mail",
+        };
         match hook.format {
             Format::Slack => "slack",
             Format::Discord => "discord",
             Format::Telegram { .. } => "telegram",
             Format::Teams => "teams",
             Format::Ntfy => "ntfy",
+            Format::Gotify => "gotify",
+            Format::Pushover => "pushover",
+            Format::Mattermost => "mattermost",
             Format::Webhook(_) => "webhook",
             Format::Call => "call",
+        }
+    }
+
+    /// Returns the feature level from which every leader can read the URL. Under an older leader, its messages would wait.
+    #[must_use]
+    pub fn find_level(&self) -> Level {
+        match &self.transport {
+            Transport::Http(hook) => match hook.format {
+                Format::Gotify | Format::Pushover | Format::Mattermost => Level::SEVENTH,
+                // The query has the option `actions`.
+                Format::Ntfy if hook.url.query().is_some() => Level::SEVENTH,
+                _ => Level::SIXTH,
+            },
+            Transport::Matrix(_) => Level::SEVENTH,
+            Transport::Smtp(_) => Level::SIXTH,
         }
     }
 
     /// Returns the host and the port of the server.
     #[must_use]
     pub fn find_server(&self) -> (&str, u16) {
-        match &self.transport {
-            Transport::Http(hook) => (
-                hook.url.host_str().unwrap_or_default(),
-                hook.url.port_or_known_default().unwrap_or_default(),
-            ),
-            Transport::Smtp(mail) => (&mail.host, mail.port),
-        }
+        let url = match &self.transport {
+            Transport::Http(hook) => &hook.url,
+            Transport::Matrix(matrix) => &matrix.server,
+            Transport::Smtp(mail) => return (&mail.host, mail.port),
+        };
+        (url.host_str().unwrap_or_default(), url.port_or_known_default().unwrap_or_default())
     }
 
     /// Returns a message with the text that the URL puts before each title.
@@ -161,19 +192,39 @@ fn parse_slack(url: &Url, mut options: Options) -> Result<Hook> {
     };
     let name = options.take(&["botname", "username"]);
     hook.add_field("username", name.or((is_old_form && !user.is_empty()).then_some(user)));
+    add_icon(&mut hook, &mut options);
+    hook.add_field("thread_ts", options.take(&["thread_ts"]));
+    options.finish(&["color"])?;
+    Ok(hook)
+}
+
+/// Moves the option `icon` to the field that Slack and Mattermost have for it.
+fn add_icon(hook: &mut Hook, options: &mut Options) {
     let icon = options.take(&["icon", "icon_emoji", "icon_url"]);
     let is_picture = icon.as_ref().is_some_and(|icon| icon.starts_with("http"));
     hook.add_field(if is_picture { "icon_url" } else { "icon_emoji" }, icon);
-    hook.add_field("thread_ts", options.take(&["thread_ts"]));
-    options.finish(&["color"])?;
+}
+
+fn parse_mattermost(url: &Url, mut options: Options) -> Result<Hook> {
+    const FORM: &str =
+        "write mattermost://HOST/TOKEN or mattermost://USER@HOST/TOKEN/CHANNEL, without /hooks";
+    let path = url.path().trim_matches('/');
+    let (token, channel) = path.split_once('/').unwrap_or((path, ""));
+    ensure!(is_word(token) && token != "hooks" && !channel.contains('/'), "{FORM}");
+    let address = locate_server(url, &mut options, &format!("/hooks/{token}"), FORM)?;
+    let mut hook = Hook::new(Format::Mattermost, address);
+    hook.add_field("username", Some(read_login(url).0).filter(|user| !user.is_empty()));
+    hook.add_field("channel", Some(decode(channel)).filter(|channel| !channel.is_empty()));
+    add_icon(&mut hook, &mut options);
+    options.finish(&[])?;
     Ok(hook)
 }
 
 fn parse_discord(url: &Url, mut options: Options) -> Result<Hook> {
     let (token, id) = (read_login(url).0, url.host_str().unwrap_or_default());
     ensure!(is_word(&token) && is_word(id) && url.path().len() <= 1, "write discord://TOKEN@ID");
-    // Without `wait`, Discord does not tell whether it has stored the message.
-    let mut address = Url::parse(&format!("https://discord.com/api/webhooks/{id}/{token}?wait=true"))?;
+    // Without `wait`, Discord does not tell whether it has stored the message. Without a version, `Retry-After` may be in milliseconds.
+    let mut address = Url::parse(&format!("https://discord.com/api/v10/webhooks/{id}/{token}?wait=true"))?;
     if let Some(thread) = options.take(&["thread_id"]) {
         address.query_pairs_mut().append_pair("thread_id", &thread);
     }
@@ -224,7 +275,11 @@ fn parse_ntfy(url: &Url, mut options: Options) -> Result<Hook> {
     let server = Some(&url[Position::BeforeHost..Position::AfterPort]).filter(|server| !server.is_empty());
     let scheme = if is_plain { "http" } else { scheme.as_str() };
     // ntfy reads JSON only at its root.
-    let address = Url::parse(&format!("{scheme}://{}{directory}/", server.unwrap_or("ntfy.sh")))?;
+    let mut address = Url::parse(&format!("{scheme}://{}{directory}/", server.unwrap_or("ntfy.sh")))?;
+    // In JSON, ntfy does not accept the short form of actions.
+    if let Some(actions) = options.take(&["actions"]) {
+        address.query_pairs_mut().append_pair("actions", &actions);
+    }
     let mut hook = Hook::new(Format::Ntfy, address);
     let (user, password) = read_login(url);
     if !user.is_empty() || !password.is_empty() {
@@ -259,6 +314,45 @@ fn parse_priority(text: &str) -> Result<u8> {
     })
 }
 
+fn parse_gotify(url: &Url, mut options: Options) -> Result<Hook> {
+    const FORM: &str = "write gotify://HOST/TOKEN, with the token of an application";
+    let (directory, token) = url.path().trim_end_matches('/').rsplit_once('/').unwrap_or_default();
+    ensure!(is_word(&token.replace('.', "-")), "{FORM}");
+    let address = locate_server(url, &mut options, &format!("{directory}/message"), FORM)?;
+    let mut hook = Hook::new(Format::Gotify, address);
+    // In the query, the token would reach the logs of proxies.
+    hook.add_header("x-gotify-key", token)?;
+    hook.add_field("priority", take_priority(&mut options, -2..=10)?);
+    options.finish(&["useheader"])?;
+    Ok(hook)
+}
+
+fn parse_pushover(url: &Url, mut options: Options) -> Result<Hook> {
+    let (token, user) = (read_login(url).1, url.host_str().unwrap_or_default());
+    ensure!(is_word(&token) && is_word(user), "write pushover://:TOKEN@USER_KEY");
+    let mut hook = Hook::new(Format::Pushover, Url::parse("https://api.pushover.net/1/messages.json")?);
+    hook.add_header("content-type", "application/x-www-form-urlencoded")?;
+    hook.add_field("token", Some(token));
+    hook.add_field("user", Some(user));
+    hook.add_field("device", Some(options.take_list(&["devices"]).join(",")).filter(|list| !list.is_empty()));
+    // The priority 2 would need settings for its repetitions.
+    hook.add_field("priority", take_priority(&mut options, -2..=1)?);
+    options.finish(&[])?;
+    Ok(hook)
+}
+
+fn take_priority(options: &mut Options, allowed: RangeInclusive<i8>) -> Result<Option<i8>> {
+    let Some(text) = options.take(&["priority"]) else { return Ok(None) };
+    let priority = text.parse::<i8>().ok().filter(|priority| allowed.contains(priority));
+    ensure!(
+        priority.is_some(),
+        "the option priority must be a number from {} to {}",
+        allowed.start(),
+        allowed.end()
+    );
+    Ok(priority)
+}
+
 fn parse_webhook(url: &Url, mut options: Options) -> Result<Hook> {
     ensure!(url.host_str().is_some_and(|host| !host.is_empty()), "write generic://HOST/PATH");
     let is_plain = options.take_flag(&["disabletls"], false)? || url.scheme() == "generic+http";
@@ -270,13 +364,22 @@ fn parse_webhook(url: &Url, mut options: Options) -> Result<Hook> {
         "the option method must be POST, PUT or PATCH"
     );
     let template = options.take(&["template"]);
-    ensure!(template.is_none_or(|name| name.eq_ignore_ascii_case("json")), "the only template is json");
+    ensure!(
+        template.as_ref().is_none_or(|name| name.eq_ignore_ascii_case("json")),
+        "the only template is json"
+    );
     let content_type = options.take(&["contenttype"]).unwrap_or_else(|| "application/json".to_owned());
+    let (title_key, message_key) = (options.take(&["titlekey"]), options.take(&["messagekey"]));
+    let body = match (content_type.contains("json"), template) {
+        (false, _) => WebhookBody::Text,
+        (true, None) => WebhookBody::Full,
+        (true, Some(_)) => WebhookBody::Short { repeats_title: title_key.is_none() && message_key.is_some() },
+    };
     let webhook = Webhook {
         method,
-        is_json: content_type.contains("json"),
-        title_key: options.take(&["titlekey"]).unwrap_or_else(|| "title".to_owned()),
-        message_key: options.take(&["messagekey"]).unwrap_or_else(|| "message".to_owned()),
+        body,
+        title_key: title_key.unwrap_or_else(|| "title".to_owned()),
+        message_key: message_key.unwrap_or_else(|| "message".to_owned()),
         signing_key: options.take(&["signingkey"]).map(|text| parse_signing_key(&text)).transpose()?,
     };
     let mut hook = Hook::new(Format::Webhook(webhook), address);

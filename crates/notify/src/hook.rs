@@ -1,24 +1,23 @@
-//! Requests to services that use HTTP, and the meaning of their responses. Each format shows the text of users as it is: it can
-//! neither mention anybody nor disguise a link.
-
-use std::time::{Duration, UNIX_EPOCH};
+//! Requests to services that use HTTP. Each format shows the text of users as it is: it can neither mention anybody nor disguise a
+//! link.
 
 use anyhow::{Result, ensure};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use ring::hmac;
 use serde_json::{Map, Value, json};
-use url::Url;
+use url::{Url, form_urlencoded};
 
-use crate::{Failure, texts::format_time};
+use crate::texts::format_time;
 use wharf_cluster::{
     ids::Timestamp,
     model::{Message, MessageKind},
 };
 
-/// Longest time that a server can make a message wait.
-const MAX_RETRY_AFTER: Duration = Duration::from_secs(3600);
-/// Largest number of characters in a block of a message in Discord, less those around the text.
-const DISCORD_CHARS: usize = 4080;
+/// Largest number of characters in a block of code. With the characters around them, they fit into a message of Discord.
+const CODE_BLOCK_CHARS: usize = 4080;
+/// Largest numbers of characters in the text and the title of a message in Pushover.
+const PUSHOVER_CHARS: usize = 1024;
+const PUSHOVER_TITLE_CHARS: usize = 250;
 
 /// Target that uses HTTP.
 pub struct Hook {
@@ -38,6 +37,9 @@ pub(crate) enum Format {
     },
     Teams,
     Ntfy,
+    Gotify,
+    Pushover,
+    Mattermost,
     Webhook(Webhook),
     /// A request without a message.
     Call,
@@ -45,13 +47,26 @@ pub(crate) enum Format {
 
 pub(crate) struct Webhook {
     pub(crate) method: String,
-    pub(crate) is_json: bool,
+    pub(crate) body: WebhookBody,
     pub(crate) title_key: String,
     pub(crate) message_key: String,
     pub(crate) signing_key: Option<Vec<u8>>,
 }
 
-/// HTTP request. Its URL and headers are secret.
+#[derive(Clone, Copy)]
+pub(crate) enum WebhookBody {
+    Text,
+    /// JSON with all that is known about a message.
+    Full,
+    /// JSON with only the title and the text, as shoutrrr sends it. Some servers give `type` a meaning of their own.
+    Short {
+        /// True if the server probably shows only the text.
+        repeats_title: bool,
+    },
+}
+
+/// HTTP request. Its URL, headers and body are secret.
+#[derive(Clone)]
 pub struct Request {
     /// Method.
     pub method: String,
@@ -121,6 +136,17 @@ impl Hook {
                 };
                 vec![json!({"title": title, "message": text, "priority": priority, "tags": [tag]})]
             }
+            Format::Gotify => {
+                // Its app makes a sound from 4 on, and shows a banner from 8 on.
+                let priority = match kind {
+                    MessageKind::Critical => 8,
+                    MessageKind::Warning | MessageKind::Resolved | MessageKind::Test => 5,
+                    MessageKind::Deployment => 2,
+                };
+                vec![json!({"title": title, "message": text, "priority": priority})]
+            }
+            Format::Pushover => vec![write_for_pushover(message)],
+            Format::Mattermost => vec![write_for_mattermost(message)],
             Format::Webhook(webhook) => {
                 return vec![self.create_webhook_request(webhook, message, cluster, now)];
             }
@@ -136,6 +162,9 @@ impl Hook {
     fn complete_body(&self, mut body: Value) -> String {
         if let Some(fields) = body.as_object_mut() {
             fields.extend(self.fields.clone());
+            if matches!(self.format, Format::Pushover) {
+                return encode_form(fields);
+            }
         }
         body.to_string()
     }
@@ -149,18 +178,25 @@ impl Hook {
         now: Timestamp,
     ) -> Request {
         let id = format!("{cluster}-{}", message.number);
-        let body = if webhook.is_json {
-            let mut body = json!({
-                "type": message.kind.to_string(),
-                "timestamp": format_time(message.at),
-                "cluster": cluster,
-                "problems": message.problems,
-            });
+        let with_title = format!("{}\n{}", message.title, message.text);
+        let write_json = |mut body: Value, text: &str| {
             body[&webhook.title_key] = json!(message.title);
-            body[&webhook.message_key] = json!(message.text);
+            body[&webhook.message_key] = json!(text);
             self.complete_body(body)
-        } else {
-            format!("{}\n{}", message.title, message.text)
+        };
+        let body = match webhook.body {
+            WebhookBody::Text => with_title,
+            WebhookBody::Full => {
+                let details = json!({
+                    "type": message.kind.to_string(),
+                    "timestamp": format_time(message.at),
+                    "cluster": cluster,
+                    "problems": message.problems,
+                });
+                write_json(details, &message.text)
+            }
+            WebhookBody::Short { repeats_title: true } => write_json(json!({}), &with_title),
+            WebhookBody::Short { repeats_title: false } => write_json(json!({}), &message.text),
         };
         let seconds = (now.0 / 1000).to_string();
         let signature = webhook.signing_key.as_ref().map(|key| {
@@ -177,6 +213,18 @@ impl Hook {
     }
 }
 
+fn encode_form(fields: &Map<String, Value>) -> String {
+    let format_value = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    let pairs = fields.iter().map(|(name, value)| (name, format_value(value)));
+    form_urlencoded::Serializer::new(String::new()).extend_pairs(pairs).finish()
+}
+
+/// A block of code has no escapes. An invisible space keeps backticks from ending it.
+fn write_code_block(text: &str) -> String {
+    let text: String = text.replace('`', "`\u{200b}").chars().take(CODE_BLOCK_CHARS).collect();
+    format!("```\n{text}\n```")
+}
+
 /// Escapes the characters that begin markup in Slack, and in Telegram's HTML.
 fn escape_markup(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
@@ -188,8 +236,6 @@ fn write_for_discord(message: &Message) -> Value {
         title.extend("\\*_~`|<>#[]@".contains(letter).then_some('\\'));
         title.push(letter);
     }
-    // A block of code has no escapes. An invisible space keeps backticks from ending it.
-    let text: String = message.text.replace('`', "`\u{200b}").chars().take(DISCORD_CHARS).collect();
     let colour = match message.kind {
         MessageKind::Critical => 0x00d6_0510,
         MessageKind::Warning => 0x00ff_c441,
@@ -197,7 +243,7 @@ fn write_for_discord(message: &Message) -> Value {
     };
     json!({
         "content": format!("**{title}**"),
-        "embeds": [{"description": format!("```\n{text}\n```"), "color": colour}],
+        "embeds": [{"description": write_code_block(&message.text), "color": colour}],
         "allowed_mentions": {"parse": []},
     })
 }
@@ -217,46 +263,23 @@ fn write_for_teams(message: &Message) -> Value {
     json!({"type": "message", "attachments": [attachment]})
 }
 
-/// Checks that a response confirms a message. `retry_after` is the value of that header. The reason of a failure quotes nothing of the
-/// body but Slack's word for an error, because servers repeat URLs there.
-///
-/// # Errors
-/// When the server has not accepted the message.
-pub fn check_response(
-    hook: &Hook,
-    status: u16,
-    retry_after: Option<&str>,
-    body: &[u8],
-    now: Timestamp,
-) -> Result<(), Failure> {
-    let body: Value = serde_json::from_slice(body).unwrap_or_default();
-    let advice = match status {
-        // Slack's API reports errors with the status 200.
-        200..=299 if matches!(hook.format, Format::Slack) && body["ok"] == false => {
-            let is_word = |word: &&str| word.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_');
-            let word = body["error"].as_str().filter(is_word).unwrap_or("an error");
-            return Err(Failure::new(format!("Slack responds with {word}")));
-        }
-        200..=299 => return Ok(()),
-        300..=399 => "; redirects are not followed, so use the URL to which it leads",
-        401 | 403 => "; check the token or password in the URL",
-        400 | 404 | 410 => "; check the URL",
-        429 => "; it gets too many messages",
-        _ => "",
+/// Mattermost finds no mentions and no links in code.
+fn write_for_mattermost(message: &Message) -> Value {
+    json!({"text": format!("**`{}`**\n{}", message.title.replace('`', "'"), write_code_block(&message.text))})
+}
+
+fn write_for_pushover(message: &Message) -> Value {
+    let title: String = message.title.chars().take(PUSHOVER_TITLE_CHARS).collect();
+    let mut text = message.text.clone();
+    if let Some((end, _)) = text.char_indices().nth(PUSHOVER_CHARS - 2) {
+        // A command that is cut could do something else.
+        text.truncate(text[..end].rfind('\n').unwrap_or(end));
+        text.push_str("\n…");
+    }
+    let priority = match message.kind {
+        MessageKind::Critical => 1,
+        MessageKind::Warning | MessageKind::Resolved | MessageKind::Test => 0,
+        MessageKind::Deployment => -1,
     };
-    let parse_header = |text: &str| {
-        let date = || httpdate::parse_http_date(text).ok()?.duration_since(UNIX_EPOCH).ok();
-        text.parse::<f64>()
-            .ok()
-            .or_else(|| Some(date()?.saturating_sub(Duration::from_millis(now.0)).as_secs_f64()))
-    };
-    // Telegram and Discord also have it in the body.
-    let in_body = body["parameters"]["retry_after"].as_f64().or(body["retry_after"].as_f64());
-    let seconds = retry_after.and_then(parse_header).or(in_body);
-    let limit = |seconds: f64| Duration::try_from_secs_f64(seconds.min(MAX_RETRY_AFTER.as_secs_f64())).ok();
-    Err(Failure {
-        retry_after: seconds.and_then(limit),
-        is_about_content: matches!(status, 400 | 413 | 422),
-        ..Failure::new(format!("the server responds with the status {status}{advice}"))
-    })
+    json!({"title": title, "message": text, "priority": priority})
 }

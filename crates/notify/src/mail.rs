@@ -24,8 +24,8 @@ pub struct Mail {
     pub(crate) encryption: Encryption,
     /// User and password.
     pub(crate) login: Option<(String, String)>,
-    /// Name with which the client greets the server.
-    pub(crate) client_host: String,
+    /// Name with which the client greets the server; `None` for that of the machine.
+    pub(crate) client_host: Option<String>,
     pub(crate) from: String,
     from_name: String,
     pub(crate) to: Vec<String>,
@@ -72,12 +72,12 @@ impl Mail {
             },
             _ => bail!("the option encryption must be auto, explicittls, implicittls or none"),
         };
-        let client_host = options.take(&["clienthost"]).filter(|name| name != "auto");
-        let client_host = client_host.unwrap_or_else(|| "localhost".to_owned());
+        let client_host = options.take(&["clienthost"]).unwrap_or_else(|| "localhost".to_owned());
         ensure!(
             client_host.bytes().all(|byte| byte.is_ascii_graphic()),
             "the option clienthost must be a host name"
         );
+        let client_host = Some(client_host).filter(|name| name != "auto");
         let from_name = options.take(&["fromname"]).unwrap_or_else(|| "Wharf".to_owned());
         options.finish(&["usehtml", "timeout"])?;
         let to = to.iter().map(|address| parse_address(address)).collect::<Result<_>>()?;

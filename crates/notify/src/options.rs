@@ -1,8 +1,8 @@
 //! Options in the query of a target's URL. Their names ignore case, as in shoutrrr.
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, anyhow, bail, ensure};
 use percent_encoding::percent_decode_str;
-use url::Url;
+use url::{Position, Url};
 
 /// Options that have not been read yet.
 pub(crate) struct Options(Vec<(String, String)>);
@@ -37,7 +37,7 @@ impl Options {
     /// Checks that no option is left but those that only change the look of shoutrrr's messages.
     pub(crate) fn finish(mut self, ignored: &[&str]) -> Result<()> {
         ensure!(
-            !self.take_flag(&["skiptlsverify", "disabletlsverification"], false)?,
+            !self.take_flag(&["skiptlsverify", "disabletlsverification", "insecureskipverify"], false)?,
             "certificates are always checked; for an authority of your own, use --ca-file"
         );
         match self.0.iter().map(|(name, _)| name.as_str()).find(|name| !ignored.contains(name)) {
@@ -49,6 +49,14 @@ impl Options {
             Some(_) => bail!("an option is not supported; within a value, write & as %26"),
         }
     }
+}
+
+/// Returns the address of a path at the server of a URL. It uses TLS unless the option `disabletls` is set. `form` is the error.
+pub(crate) fn locate_server(url: &Url, options: &mut Options, path: &str, form: &str) -> Result<Url> {
+    let scheme = if options.take_flag(&["disabletls"], false)? { "http" } else { "https" };
+    let server = &url[Position::BeforeHost..Position::AfterPort];
+    ensure!(!server.is_empty(), "{form}");
+    Url::parse(&format!("{scheme}://{server}{path}")).map_err(|_| anyhow!("{form}"))
 }
 
 /// Returns the user and the password of a URL.

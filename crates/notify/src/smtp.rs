@@ -8,7 +8,7 @@ use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWrite
 use tokio_rustls::TlsConnector;
 
 use crate::{
-    Failure,
+    Failure, FailureKind,
     mail::{Encryption, Mail},
 };
 use wharf_cluster::model::{Message, MessageKind};
@@ -58,7 +58,7 @@ pub async fn send_mail(
     let reply = session.ask(&format!("{}.", mail.format(message, cluster))).await?;
     reply
         .check(2, "the mail")
-        .map_err(|failure| Failure { is_about_content: reply.code >= 500, ..failure })?;
+        .map_err(|failure| Failure { kind: failure.kind.min(FailureKind::Content), ..failure })?;
     // The server has the mail, whatever happens now.
     let _ = session.write("QUIT").await;
     Ok(())
@@ -94,7 +94,8 @@ impl Session {
 
     /// Returns the server's extensions, in capitals.
     async fn greet(&mut self, mail: &Mail) -> Result<Vec<String>, Failure> {
-        let reply = self.ask(&format!("EHLO {}", mail.client_host)).await?;
+        let name = mail.client_host.clone().unwrap_or_else(read_machine_name);
+        let reply = self.ask(&format!("EHLO {name}")).await?;
         reply.check(2, "the option clienthost")?;
         Ok(reply.lines.iter().skip(1).map(|line| line.to_uppercase()).collect())
     }
@@ -125,9 +126,7 @@ impl Session {
             let code = self.ask(step).await?.code;
             // The text of the reply could repeat the password.
             if code != if number == steps.len() { 235 } else { 334 } {
-                return Err(Failure::new(format!(
-                    "the mail server refuses the user or the password ({code})"
-                )));
+                return Err(describe_refusal(code, &format!("the user or the password ({code})")));
             }
         }
         Ok(())
@@ -172,8 +171,20 @@ impl Reply {
         }
         let words = self.lines.iter().flat_map(|line| line.split(' ')).filter(|word| !word.contains('@'));
         let text = words.collect::<Vec<_>>().join(" ");
-        Err(Failure::new(format!("the mail server refuses {subject}: {} {text}", self.code)))
+        Err(describe_refusal(self.code, &format!("{subject}: {} {text}", self.code)))
     }
+}
+
+fn describe_refusal(code: u16, subject: &str) -> Failure {
+    let kind = if code >= 500 { FailureKind::Permanent } else { FailureKind::Temporary };
+    Failure { kind, ..Failure::new(format!("the mail server refuses {subject}")) }
+}
+
+/// Returns the name of this machine, or `localhost` if it has none that a greeting can contain.
+fn read_machine_name() -> String {
+    let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    let is_usable = |name: &&str| !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_graphic());
+    Some(name.trim()).filter(is_usable).unwrap_or("localhost").to_owned()
 }
 
 fn describe_break(error: &std::io::Error) -> Failure {

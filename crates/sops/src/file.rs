@@ -73,6 +73,11 @@ impl EncryptedFile {
     pub fn parse(name: &str, content: &[u8]) -> Result<Option<Self>, Error> {
         let Ok(text) = std::str::from_utf8(content) else { return Ok(None) };
         let text = text.trim_start_matches('\u{feff}');
+        if is_encrypted_value(text) {
+            return Err(Error::new(
+                "it is one value of an encrypted file; encrypt its plain content with: sops encrypt",
+            ));
+        }
         let is_mac =
             |at: usize| text[..at].trim_end_matches([' ', '\t', '"', '\'', ':', '=']).ends_with("mac");
         if !text.match_indices(ENCRYPTED).any(|(at, _)| is_mac(at)) {
@@ -91,9 +96,15 @@ impl EncryptedFile {
             (Format::Yaml, read::parse_yaml(text)?)
         };
         let Some(Parsed { documents, metadata, keys }) = parsed else { return Ok(None) };
+        // The names of dotenv continue with the path of each key.
+        if keys.is_empty() && metadata.iter().any(|(key, _)| key.text.starts_with("key_groups")) {
+            return Err(Error::new(
+                "several key groups are not supported; list all recipients in one group in .sops.yaml, and run: sops updatekeys FILE",
+            ));
+        }
         if keys.is_empty() {
             return Err(Error::new(
-                "it has no recipient of age, or several key groups; add one with: sops rotate -i --add-age RECIPIENT FILE",
+                "it has no recipient of age; add one with: sops rotate -i --add-age RECIPIENT FILE",
             ));
         }
         let has_only_data = documents.iter().flatten().map(|(key, _)| key.text.as_str()).eq(["data"]);
@@ -133,7 +144,17 @@ impl EncryptedFile {
     /// # Errors
     /// If the file was changed, or has nested values.
     pub fn decrypt_variables(&self, key: &DataKey) -> Result<Vec<Variable>, Error> {
-        list_variables(&self.decrypt_documents(key)?)
+        let mut variables = list_variables(&self.decrypt_documents(key)?)?;
+        // SOPS stores 1.0 as 1, and adds the decimal again in variables. In JSON, it takes integers for floats, too.
+        for (variable, (_, stored)) in variables.iter_mut().zip(self.documents.iter().flatten()) {
+            if self.format == Format::Yaml
+                && matches!(stored, Value::Encrypted(text) if text.ends_with(",type:float]"))
+                && let Some(value) = variable.value.as_mut().filter(|value| value.parse::<i64>().is_ok())
+            {
+                value.push_str(".0");
+            }
+        }
+        Ok(variables)
     }
 
     /// Returns the content of the decrypted file, without comments.
@@ -174,6 +195,12 @@ impl EncryptedFile {
         }
         Ok(documents)
     }
+}
+
+/// Returns whether a text is a value that SOPS has encrypted. It cannot be decrypted without the rest of its file.
+#[must_use]
+pub fn is_encrypted_value(text: &str) -> bool {
+    text.starts_with(ENCRYPTED)
 }
 
 fn list_variables(documents: &[Map]) -> Result<Vec<Variable>, Error> {

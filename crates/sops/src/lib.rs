@@ -10,7 +10,7 @@ mod tree;
 mod write;
 
 pub use age::{Identity, unlock};
-pub use file::{DataKey, EncryptedFile, Format, Variable};
+pub use file::{DataKey, EncryptedFile, Format, Variable, is_encrypted_value};
 
 /// Reason why a file cannot be read or decrypted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

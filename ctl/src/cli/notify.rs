@@ -17,7 +17,11 @@ URLs:
   discord://TOKEN@ID
   telegram://TOKEN@telegram?chats=ID
   teams://?host=ENCODED_URL
+  mattermost://HOST/TOKEN
+  matrix://:TOKEN@HOST/?rooms=ROOM
   ntfy://USER:PASSWORD@HOST/TOPIC
+  gotify://HOST/TOKEN
+  pushover://:TOKEN@USER_KEY
   generic://HOST/PATH?signingkey=KEY
 
 Examples:

@@ -2,14 +2,14 @@
 
 use std::{
     fs,
-    os::unix::fs::symlink,
+    os::unix::fs::{MetadataExt, symlink},
     path::{Path, PathBuf},
 };
 use tempfile::TempDir;
 use wharf_client::{
     LoadInput,
     project::{Directory, Loader, StoredProject},
-    v1::{Project, offered_mount::Meaning},
+    v1::{Project, ProjectEntry, ProjectListing, offered_mount::Meaning},
 };
 
 /// Directory with the project `shop`, and with room for files beside it.
@@ -201,4 +201,60 @@ fn a_confined_tree_leads_to_nothing_outside() {
     assert_eq!(stored.loader().load_stack(&stored.input("shop")).unwrap().spec, stack.spec);
     stored.write_file("inner", b"A=2").unwrap();
     assert_eq!(stored.read_file("sub/own").unwrap(), b"A=2");
+}
+
+#[test]
+fn no_project_has_a_directory_of_git() {
+    let machine = Machine::with(&[("app/.GIT/config", "PRIVATE"), ("app/.gitignore", "a")]);
+    let project = machine.load(&mount("./app:/app:ro"), &[]).unwrap();
+    assert!(!contains(&project, "PRIVATE"));
+    for (path, is_valid) in
+        [(".git/config", false), ("a/.GIT", false), (".g\u{200c}it", false), (".github", true)]
+    {
+        let listing = ProjectListing::from_entries([ProjectEntry::directory(path.to_owned(), 0o755)]);
+        assert_eq!(listing.check().is_ok(), is_valid, "{path}");
+    }
+}
+
+#[test]
+fn a_download_has_its_variables_in_a_file_and_is_no_repository() {
+    let machine = Machine::with(&[
+        (".env", "TAG=1\nLEVEL=info\nUNUSED=${SHARED}"),
+        ("app/HEAD", "ref: refs/heads/main"),
+        ("app/objects/", ""),
+        ("app/docs/HEAD", "a"),
+        ("variables.env", "A=1"),
+    ]);
+    for (link, target) in
+        [("app/up", "../../key"), ("app/absolute", "/etc/hostname"), ("app/inner", "../.env")]
+    {
+        symlink(target, machine.path(link)).unwrap();
+    }
+    let compose = "services: {web: {image: 'a:$TAG', env_file: variables.env, volumes: ['./app:/app:ro'], \
+                   environment: [LD_PRELOAD, LEVEL, SHARED]}}";
+    let variables = [("LD_PRELOAD", "./x.so"), ("LEVEL", "a\\\" '$b' \\n\r\n# c\\"), ("SHARED", "1")];
+    let mut project = machine.load(compose, &variables).unwrap();
+    // The controllers add the files of mounts in this way.
+    let (listing, tree) = (project.listing.take().unwrap(), &project.trees["app"].entries);
+    let mounted = tree.iter().map(|entry| ProjectEntry {
+        path: format!("app/{}", entry.path).trim_end_matches('/').to_owned(),
+        ..entry.clone()
+    });
+    let entries = ProjectListing::from_entries(listing.entries.into_iter().chain(mounted)).entries;
+    project.listing = Some(ProjectListing { entries, layout: listing.layout });
+    let mut stored = StoredProject::try_from(project).unwrap();
+    let load =
+        |stored: &StoredProject| stored.loader().load_stack(&stored.input("shop")).unwrap().spec.services;
+    let services = load(&stored);
+
+    let warnings = stored.prepare_download(&[("LEVEL".to_owned(), "own".to_owned())].into());
+    let expected =
+        ["app/HEAD is left out", "link app/absolute", "link app/up", "another LEVEL", "uses SHARED"];
+    let is_expected = warnings.iter().zip(expected).all(|(warning, part)| warning.contains(part));
+    assert!(is_expected && warnings.len() == expected.len(), "{warnings:#?}");
+    assert!(stored.variables().is_empty());
+    assert_eq!(load(&stored), services);
+    stored.save(&machine.path("../copy")).unwrap();
+    assert!(!machine.path("../copy/app/HEAD").exists() && machine.path("../copy/app/docs/HEAD").exists());
+    assert_eq!(fs::metadata(machine.path("../copy/variables.2.env")).unwrap().mode() & 0o777, 0o600);
 }

@@ -95,13 +95,20 @@ secrets: {{key: {{file: key.pem}}, settings: {{file: settings.json}}, token: {{e
     cluster.write_file("settings/sops/age/keys.txt", &key);
     for (name, value) in [
         ("SOPS_AGE_KEY", key),
-        ("SOPS_AGE_KEY_CMD", format!("cat '{user_key}'")),
+        ("SOPS_AGE_KEY_CMD", format!("sh -c 'test $SOPS_AGE_RECIPIENT = {user} && cat {user_key}'")),
         ("XDG_CONFIG_HOME", settings),
     ] {
-        assert!(
-            run(cluster.client_command(&["plan", "-f", &file]).env(name, value)).contains("Nothing changes")
-        );
+        // A place without keys matters only if no key fits.
+        let mut plan = cluster.client_command(&["plan", "-f", &file]);
+        plan.env("SOPS_AGE_KEY_FILE", path("missing.txt"));
+        let error = String::from_utf8(plan.output().unwrap().stderr).unwrap();
+        assert!(error.contains("SOPS_AGE_KEY_FILE: cannot read") && error.contains("no key fits"), "{error}");
+        assert!(run(plan.env(name, value)).contains("Nothing changes"));
     }
+    let mounting = format!("services: {{app: {{image: '{image}', volumes: ['./key.pem:/key.pem:ro']}}}}");
+    let planned = cluster.run(&["plan", "-f", &cluster.write_file("project/mounting.yaml", &mounting)]);
+    let warnings = String::from_utf8_lossy(&planned.stderr);
+    assert!(warnings.contains("./key.pem stays encrypted"), "{warnings}");
     cluster.expect_refusal(&format!("run --env-file {} {image} true", path(".env")), "needs a stack");
 
     // The same values restart nothing, also after a restart of the agent. Another value restarts only its service.
@@ -170,4 +177,36 @@ secrets: {{key: {{file: key.pem}}, token: {{environment: TOKEN}}}}",
     assert_eq!(cluster.run_line("secret recipient shop"), shop);
     cluster.run_line("secret rm shop/sops-key");
     assert_ne!(cluster.run_line("secret recipient shop"), shop);
+}
+
+/// Takes the manual's steps. Whoever has the old key gets the old data key from the history of the file.
+#[test]
+fn a_replaced_key_opens_no_later_version_of_a_file() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = |name: &str| directory.path().join(name).display().to_string();
+    let [old, own, new] = ["old", "own", "new"].map(|name| {
+        run(Command::new(find_tool("age-keygen")).args(["-o", &path(name)]));
+        run(Command::new(find_tool("age-keygen")).args(["-y", &path(name)]))
+    });
+    let sops = |key: &str, arguments: &str| {
+        let mut command = Command::new(find_tool("sops"));
+        command.args(arguments.split(' ')).current_dir(directory.path()).env("SOPS_AGE_KEY_FILE", path(key));
+        command.output().unwrap().status.success()
+    };
+    encrypt(&path("a.env"), "PASSWORD=xyzzy\n", &format!("{old},{own}"));
+    let before = fs::read_to_string(path("a.env")).unwrap();
+    fs::write(path(".sops.yaml"), format!("creation_rules: [{{age: '{new},{own}'}}]")).unwrap();
+    let manual = include_str!("../../../docs/sops.md");
+    let steps = manual.lines().filter_map(|line| line.strip_prefix("    sops ")?.split_once(" FILE"));
+    let mut is_readable = Vec::new();
+    for (step, _) in steps.filter(|(step, _)| *step != "edit") {
+        assert!(sops("own", &format!("{step} a.env")), "{step}");
+        let (after, is_key) =
+            (fs::read_to_string(path("a.env")).unwrap(), |line: &&str| line.starts_with("sops_age"));
+        let lines = after.lines().filter(|line| !is_key(line)).chain(before.lines().filter(is_key));
+        fs::write(path("old.env"), lines.collect::<Vec<_>>().join("\n")).unwrap();
+        is_readable.push(sops("old", "decrypt old.env"));
+    }
+    assert_eq!(is_readable, [true, false]);
+    assert!(sops("new", "decrypt a.env"));
 }

@@ -21,7 +21,7 @@ services:
     deploy: {{rollback_config: {{monitor: 1s}}}}
   db:
     <<: *program
-    image: {registry}/db:1.0
+    image: {registry}/db:1.0-ls9
     x-wharf-update: {{follow: "^1", interval: 1s}}
     deploy: {{update_config: {{monitor: 1s}}}}
     volumes: ["data:/data"]
@@ -82,7 +82,7 @@ fn services_follow_new_images() {
     for content in ["one", "two", "bad"] {
         import_busybox(&cluster, content);
     }
-    for name in ["web:stable", "db:1.0", "old:1"] {
+    for name in ["web:stable", "db:1.0-ls9", "old:1"] {
         publish(&cluster, "one", name);
     }
     cluster.apply(&create_stack(&cluster));
@@ -143,8 +143,8 @@ fn labels_count_after_an_admin_has_chosen_them(cluster: &Cluster) {
 }
 
 fn an_update_follows_a_backup(cluster: &Cluster) {
-    publish(cluster, "bad", "db:2.0");
-    publish(cluster, "two", "db:1.1");
+    publish(cluster, "bad", "db:2.0-ls11");
+    publish(cluster, "two", "db:1.1-ls10");
     let blocked = wait_for_stage(cluster, "shop/db", "blocked", None);
     let reason = blocked["image_update"]["message"].as_str().unwrap_or_default();
     assert!(reason.contains("no backup of volume shop_data"), "{reason}");

@@ -149,11 +149,16 @@ fn messages_arrive_once_although_the_leader_and_the_target_fail() {
     let (_, error) = cluster.run_err(&["notify", "add", &ntfy.url(PASSWORD), "ops"]);
     assert!(error.contains("looks like a URL") && !error.contains(PASSWORD), "{error}");
     add_mail_targets(&cluster, &servers);
-    for name in ["busy", "picky"] {
+    for name in ["busy", "picky", "paused"] {
         let url = create_webhook_url(SERVER, &format!("/{name}"));
         cluster.run_line(&format!("notify add {name} {url} --deployments --stack shop"));
     }
     expect_failure(&cluster, &format!("http://{SERVER}:81/{PASSWORD} --every 5s"), "cannot reach the server");
+    expect_failure(&cluster, &format!("http://{SERVER}/{PASSWORD} --every 1m"), "no such check");
+    // The user has left the second room.
+    let rooms = format!("matrix://wharf:{PASSWORD}@{SERVER}/?rooms=!ops,!left&disabletls=yes");
+    cluster.run_line(&format!("notify add rooms {rooms} --deployments --stack shop --no-test"));
+    cluster.run_line("notify silence target-failing");
     cluster.run_line(&format!("notify add alive http://{SERVER}/alive --every 5s"));
     check_permits(&cluster, &servers);
 
@@ -173,6 +178,10 @@ fn messages_arrive_once_although_the_leader_and_the_target_fail() {
         "{attempts:?}"
     );
     assert_eq!(servers.wait_for("/picky", 3)[2]["title"], "Message from Wharf (deployment)");
+    // A successful test ends a long delay.
+    wait_until("the message waits", 60, || read_target(&cluster, "paused"), |target| target["failure"] != "");
+    cluster.run_line("notify test paused");
+    assert_eq!(servers.wait_for("/paused", 4)[3]["title"], "Deployed: stack shop");
 
     let lost = Instant::now();
     cluster.cut_power(1);
@@ -192,6 +201,9 @@ fn messages_arrive_once_although_the_leader_and_the_target_fail() {
     assert_eq!(mail["message"].as_str().unwrap().replace('\r', "").trim_end(), message.message);
     // The target of the stack gets the consequences instead.
     assert!(servers.wait_for("/busy", 4)[3]["problems"][0].as_str().unwrap().contains(":shop/"));
+    assert!(servers.wait_for("!ops", 2)[1]["body"].as_str().unwrap().contains(":shop/"));
+    assert_eq!(servers.list("login").len(), 1);
+    assert!(read_target(&cluster, "rooms")["failure"].as_str().unwrap().starts_with("room 2 of 2"));
     let is_refused = |target: &Value| target["failure"].as_str().unwrap().contains("no permit");
     wait_until("the user's message is held back", 60, || read_target(&cluster, "ann"), is_refused);
 

@@ -189,6 +189,18 @@ fn check_download(shop: &Project<'_>) {
     shop.apply(&[]);
     let file = copy.join("compose.yaml").display().to_string();
     assert_contains(&cluster.run_ok(&["plan", "-p", "shop", "-f", &file]), &["Nothing changes."]);
+
+    // The printed command sets no variable, because a variable can start a program.
+    let text = format!("services: {{web: {{{IDLE}, environment: [SOPS_AGE_KEY_CMD]}}}}");
+    shop.write("other.yaml", &text.replace("deploy: {", "deploy: {replicas: 0, "));
+    let file = shop.directory.join("other.yaml").display().to_string();
+    let mut apply = cluster.client_command(&["apply", "--yes", "-p", "other", "-f", &file]);
+    crate::encrypted_files::run(apply.env("SOPS_AGE_KEY_CMD", "./program"));
+    let printed = cluster.run_ok(&["download", "other", &cluster.path("projects/other")]);
+    let arguments = printed.lines().find_map(|line| line.strip_prefix("  wharf apply "));
+    let arguments = arguments.unwrap_or_else(|| panic!("{printed}"));
+    assert_contains(&cluster.run_line(&format!("plan {arguments}")), &["Nothing changes."]);
+    cluster.run_line("down --yes other");
 }
 
 /// Directories to which a service writes belong to its node, whatever the project has there later.

@@ -4,7 +4,7 @@ use std::{os::unix::fs::symlink, path::Path};
 
 use serde_json::Value;
 use wharf_tests::{
-    Cluster, GitRepository, GitServer, Options, directory_contains, import_busybox, wait_until,
+    Cluster, GitRepository, GitServer, Options, Process, directory_contains, import_busybox, wait_until,
 };
 
 /// Returns a project whose service serves the directory `site`, unless `command` replaces that.
@@ -62,6 +62,36 @@ fn read_file(cluster: &Cluster, path: &str) -> String {
     cluster.run_ok(&["exec", "shop/web", "--", "cat", path])
 }
 
+/// Starts a stand-in for GitLab's API beside the Git server, and returns it with the options of its source.
+fn start_gitlab(cluster: &Cluster, server: &GitServer) -> (Process, String) {
+    let mut python = server.host().command("python3");
+    python.args(["-B", "-u", concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clusters/sources/gitlab.py")]);
+    let gitlab = Process::spawn(python, Path::new(&cluster.path("gitlab.log")));
+    wait_until("GitLab listens", 60, || gitlab.output(), |output| output.contains("ready"));
+    let (address, token) = (&server.host().address, server.token_file());
+    (gitlab, format!("--forge gitlab --forge-url http://{address}:8001 --forge-token-file {token}"))
+}
+
+/// Checks that the status of a commit is a success, and that no pipeline is left running.
+fn check_gitlab(cluster: &Cluster, gitlab: &Process, commit: &str) {
+    let read = || {
+        let output = gitlab.output();
+        output
+            .lines()
+            .rev()
+            .find_map(|line| serde_json::from_str::<Vec<Value>>(line).ok())
+            .unwrap_or_default()
+    };
+    let statuses = wait_until("all statuses have ended", 60, read, |statuses| {
+        statuses.iter().any(|status| status["sha"] == commit && status["status"] == "success")
+            && statuses.iter().all(|status| status["status"] != "running")
+    });
+    assert!(statuses.iter().all(|status| status["ref"] == "main"), "{statuses:?}");
+    assert!(!gitlab.output().contains("too early"));
+    let logs = ["c1", "c2", "c3"].map(|name| cluster.read_log(name)).concat();
+    assert!(logs.contains("is blocked") && !logs.contains("Cannot transition"));
+}
+
 #[test]
 fn a_stack_follows_its_directory_over_ssh_through_failures_and_a_lost_leader() {
     let mut cluster = Cluster::start_with(Options { agents: 1, ..Options::default() });
@@ -81,8 +111,9 @@ fn a_stack_follows_its_directory_over_ssh_through_failures_and_a_lost_leader() {
         (".gitmodules", "[submodule \"library\"]\npath = apps/shop/site/library\nurl = ../library\n"),
     ]);
 
-    let added = cluster
-        .run_line(&format!("source add shop {} --directory apps/shop --interval 2s", server.ssh_url("shop")));
+    let ((gitlab, forge), url) = (start_gitlab(&cluster, &server), server.ssh_url("shop"));
+    let added =
+        cluster.run_line(&format!("source add shop {url} --directory apps/shop --interval 2s {forge}"));
     let is_refused = |source: &Value| source["error"].as_str().unwrap().contains("refuses the deploy key");
     wait_until("the key is refused", 60, || read_source(&cluster), is_refused);
     server.authorize(
@@ -120,6 +151,7 @@ fn a_stack_follows_its_directory_over_ssh_through_failures_and_a_lost_leader() {
     cluster.kill_controller(leader);
     expect_result(&cluster, &forced, "deployed");
     assert_eq!(cluster.run_line("exec shop/web -- cat /site/index.html /data/file"), "threekept\n");
+    check_gitlab(&cluster, &gitlab, &forced);
     let events = cluster.run_line("events");
     for commit in [&broken, &forced] {
         let described = format!("commit {} by Ann", &commit[..7]);
@@ -164,7 +196,16 @@ fn a_source_over_http_builds_and_previews_within_the_rights_of_its_user() {
     let shop = server.create("shop");
     let routed = "    labels: {wharf.route: 'http://shop.test:8080'}\n    environment: [GREETING, HOME, RUST_BACKTRACE]\n";
     let project = write_project("build: .", "true", routed);
+    // Both submodules need the token. SSH does not know the deploy key, and has no permit.
+    let (pinned, mut modules) = (server.create("library").commit(&[("logo.txt", "logo")]), String::new());
+    let with_user = server.http_url("library").replace("://", "://ann@");
+    for (name, url) in [("a", "git@10.88.0.61:cgi-bin/git/library"), ("b", with_user.as_str())] {
+        std::fs::create_dir(shop.0.join(name)).unwrap();
+        shop.git(&["update-index", "--add", "--cacheinfo", &format!("160000,{pinned},{name}")]);
+        modules += &format!("[submodule \"{name}\"]\npath = {name}\nurl = {url}\n");
+    }
     let first = shop.commit(&[
+        (".gitmodules", &modules),
         ("compose.yaml", &project),
         ("Dockerfile", &format!("FROM {base}\nCOPY index.html /site/\n")),
         ("index.html", "one"),

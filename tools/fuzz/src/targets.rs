@@ -1,6 +1,6 @@
 //! Fuzz target for the URLs of targets of messages, and for the responses of their servers.
 
-use wharf_notify::{Endpoint, Transport, check_response, write_test};
+use wharf_notify::{Endpoint, Response, Transport, check_response, write_test};
 use wharf_proto::cluster::ids::Timestamp;
 
 /// Parses the text as a URL. Its requests must go to the server that permits are checked for, and no header may have a second line.
@@ -17,8 +17,11 @@ pub fn check(data: &[u8]) {
                         request.headers.iter().all(|(name, value)| name != "host" && !value.contains('\n'))
                     );
                 }
-                assert!(check_response(hook, 429, Some(&text), data, now).is_err());
+                let response =
+                    Response { status: 429, retry_after: Some(text.to_string()), body: data.to_vec() };
+                assert!(check_response(hook, &response, now).is_err());
             }
+            Transport::Matrix(_) => assert!(!endpoint.find_server().0.is_empty()),
             Transport::Smtp(mail) => {
                 let mail = mail.format(&message, "c");
                 assert!(mail.is_ascii() && !mail.contains("\n."), "{mail}");
@@ -38,6 +41,10 @@ pub fn seeds() -> Vec<Vec<u8>> {
         "telegram://1:token@telegram?chats=-1:2,@name",
         "teams://?host=https%3A%2F%2Fflow.example%2Fworkflows%3Fsig%3Dx",
         "ntfy://ann:secret@[::1]:8080/ops?scheme=http&priority=5&tags=a,b",
+        "gotify://push.example:8080/gotify/Aa.b-c?priority=8&disabletls=yes",
+        "pushover://shoutrrr:token@user/?devices=a,b&priority=1",
+        "mattermost://wharf@chat.example/token/ops?icon=bell",
+        "matrix://ann:secret@matrix.example/?rooms=!a:b,ops:matrix.example",
         "generic://hook.example/a?signingkey=0123456789abcdef&@xKey=1&$site=a&_method=b&c=d",
         "https://ping.example/1234",
     ]

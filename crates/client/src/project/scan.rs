@@ -1,13 +1,13 @@
 //! Lists and reads the files of one mount.
 
-use super::tree::{FileTree, GIT_DIRECTORY, TreeEntry};
+use super::tree::{FileTree, TreeEntry};
 use bytes::Bytes;
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
 };
 use wharf_proto::{
-    project::{CHUNK_BYTES, MODE_MASK, digest_chunk, join_paths},
+    project::{CHUNK_BYTES, MODE_MASK, digest_chunk, is_git_directory, join_paths},
     v1::{ProjectEntry, ProjectListing, project_entry::Kind},
 };
 
@@ -36,7 +36,7 @@ pub(super) fn list_entries(
             TreeEntry::Directory { mode } => {
                 for name in tree.list(&location).map_err(|error| explain_failure(&path, &error))? {
                     let inner = location.join(&name);
-                    if name != GIT_DIRECTORY && !excluded.contains(&inner) {
+                    if !name.to_str().is_some_and(is_git_directory) && !excluded.contains(&inner) {
                         let name = name.to_str().ok_or("it contains a name that is not UTF-8")?;
                         waiting.push((inner, join_paths(&path, name)));
                     }

@@ -1,5 +1,7 @@
 //! Project in memory, as the cluster stores it.
 
+mod download;
+
 use super::{
     FileTree, Loader, TreeEntry, default_root,
     scan::{self, Chunks},

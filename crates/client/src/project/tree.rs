@@ -7,6 +7,7 @@ use std::{
     os::unix::fs::PermissionsExt,
     path::{Component, Path, PathBuf},
 };
+use wharf_proto::project::is_git_directory;
 
 /// Largest number of links in one path, as in Linux.
 const MAX_LINKS: usize = 40;
@@ -114,7 +115,7 @@ pub(super) fn resolve(tree: &dyn FileTree, root: &Path, path: &Path) -> io::Resu
             }
             continue;
         }
-        if name == GIT_DIRECTORY {
+        if name.to_str().is_some_and(is_git_directory) {
             return Err(outside());
         }
         found.path.push(name);

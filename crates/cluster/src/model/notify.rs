@@ -51,7 +51,7 @@ pub struct Target {
     pub dropped: u64,
     /// Reason why the last attempt has failed; empty after a success.
     pub failure: String,
-    /// Time since which all attempts have failed.
+    /// Time since which all attempts have failed, for at least one recipient.
     pub failing_since: Option<Timestamp>,
 }
 
@@ -164,8 +164,17 @@ pub enum NotifyChange {
     Attempt {
         /// Name of the target.
         name: String,
-        /// Number of the message, or reason of the failure. A call without a message has the number 0.
+        /// Number of the message, or reason of the failure. A call and a test have the number 0.
         result: Result<u64, String>,
+    },
+    /// Records that a message needs no repetition, although some recipients of a target refuse it. (Since feature level 7.)
+    PartialDelivery {
+        /// Name of the target.
+        name: String,
+        /// Number of the message.
+        number: u64,
+        /// Reason of the refusal.
+        reason: String,
     },
     /// Sets the silence of some problems. An end in the past removes it.
     Silence(Silence),

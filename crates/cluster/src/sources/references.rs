@@ -3,7 +3,7 @@
 use super::{previews::name_preview, settings::is_reference};
 use crate::{
     command::{Look, SourceChange},
-    model::{Revision, Source},
+    model::{Revision, Source, SourceSpec},
     state::State,
     versions::VersionRange,
 };
@@ -53,6 +53,22 @@ impl Listing {
     fn find(&self, reference: String) -> Option<Revision> {
         Some(Revision { commit: self.commits.get(&reference)?.clone(), reference })
     }
+}
+
+/// Returns the arguments of `git` that list the references which a source needs. Only `--heads` and `--tags` keep the server from
+/// sending those of all pull requests, because `git` applies patterns itself. But these options also hide `HEAD`.
+#[must_use]
+pub fn list_look_arguments(spec: &SourceSpec) -> Vec<String> {
+    let (needs_tags, needs_previews) = (!spec.tags.is_empty(), !spec.previews.is_empty());
+    let arguments = match (needs_tags, needs_previews) {
+        (true, true) => "--heads --tags origin".to_owned(),
+        (true, false) => "--tags origin".to_owned(),
+        _ if spec.branch.is_empty() => format!("--symref origin HEAD {BRANCHES}*"),
+        (false, true) => "--heads origin".to_owned(),
+        (false, false) => format!("--heads origin {BRANCHES}{}", spec.branch),
+    };
+    // The name of a branch has no spaces.
+    ["ls-remote"].into_iter().chain(arguments.split(' ')).map(str::to_owned).collect()
 }
 
 /// Returns the change that records a look at a repository, or `None` if it has shown nothing new.

@@ -62,6 +62,17 @@ fn parse_server(text: &str, default_port: u16) -> Option<(String, u16)> {
     Some((host.to_ascii_lowercase(), port))
 }
 
+/// Removes the user from `https://USER@HOST/PATH`. It is the name of whoever has added the submodule; a source has its own login.
+fn remove_http_user(address: &str) -> String {
+    let remove = || {
+        let (scheme, rest) =
+            address.split_once("://").filter(|(scheme, _)| matches!(*scheme, "http" | "https"))?;
+        let (_, rest) = rest.split_once('@').filter(|(user, _)| !user.contains([':', '/']))?;
+        Some(format!("{scheme}://{rest}"))
+    };
+    remove().unwrap_or_else(|| address.to_owned())
+}
+
 impl Remote {
     /// Parses `https://HOST/PATH`, `http://HOST/PATH`, `ssh://USER@HOST/PATH` or `USER@HOST:PATH`. Errors do not repeat the text,
     /// which may contain a password.
@@ -114,7 +125,7 @@ impl Remote {
     /// If the result is no valid address.
     pub fn join(&self, submodule: &str) -> Result<Self, InvalidValue> {
         if !submodule.starts_with("./") && !submodule.starts_with("../") {
-            return Remote::parse(submodule);
+            return Remote::parse(&remove_http_user(submodule));
         }
         let mut parts: Vec<&str> = self.path.split('/').filter(|part| !part.is_empty()).collect();
         for part in submodule.split('/') {
@@ -130,6 +141,14 @@ impl Remote {
         }
         let root = if self.path.starts_with('/') { "/" } else { "" };
         Remote::parse(&Remote { path: format!("{root}{}", parts.join("/")), ..self.clone() }.to_string())
+    }
+
+    /// Returns the address of an SSH repository at this HTTP server, if both have the same host. Forges use the same path for both.
+    #[must_use]
+    pub fn convert_ssh_address(&self, other: &Remote) -> Option<Remote> {
+        let path = format!("/{}", other.path.trim_start_matches('/'));
+        (self.scheme != Scheme::Ssh && other.scheme == Scheme::Ssh && self.host == other.host)
+            .then(|| Remote { path, ..self.clone() })
     }
 
     /// Returns whether both addresses have the same protocol, host and port, so that credentials for one may go to the other.

@@ -49,8 +49,18 @@ pub(crate) fn change(change: &NotifyChange) -> Handler<'_> {
         NotifyChange::Remove { name, owner } => remove(name, owner.as_deref()),
         NotifyChange::Update { name, revision, update } => Rules::for_controllers(Level::SIXTH)
             .with_effects(move |state| record_update(state, name, *revision, update)),
-        NotifyChange::Attempt { name, result } => Rules::for_controllers(Level::SIXTH)
-            .with_effects(move |state| record_attempt(state, name, result)),
+        NotifyChange::Attempt { name, result } => {
+            Rules::for_controllers(Level::SIXTH).with_effects(move |state| {
+                record_attempt(
+                    state,
+                    name,
+                    result.as_ref().ok().copied(),
+                    result.as_ref().err().map(String::as_str),
+                )
+            })
+        }
+        NotifyChange::PartialDelivery { name, number, reason } => Rules::for_controllers(Level::SEVENTH)
+            .with_effects(move |state| record_attempt(state, name, Some(*number), Some(reason.as_str()))),
         NotifyChange::Silence(silence) => set_silence(silence),
     }
 }
@@ -159,21 +169,15 @@ fn change_entries<T: Clone>(entries: &mut OrdMap<String, T>, changes: &[(String,
     }
 }
 
-fn record_attempt(state: &State, name: &str, result: &Result<u64, String>) -> EventsResult {
+/// `done` is the number of the message that needs no repetition.
+fn record_attempt(state: &State, name: &str, done: Option<u64>, failure: Option<&str>) -> EventsResult {
     let mut target = copy_target(state, name)?;
-    match result {
-        Ok(number) => {
-            if target.waiting.front().is_some_and(|oldest| oldest.number == *number) {
-                target.waiting.pop_front();
-                target.dropped = 0;
-            }
-            (target.failure, target.failing_since) = (String::new(), None);
-        }
-        Err(reason) => {
-            target.failure.clone_from(reason);
-            target.failing_since = target.failing_since.or(Some(state.now));
-        }
+    if target.waiting.front().is_some_and(|oldest| Some(oldest.number) == done) {
+        target.waiting.pop_front();
+        target.dropped = 0;
     }
+    failure.unwrap_or_default().clone_into(&mut target.failure);
+    target.failing_since = failure.map(|_| target.failing_since.unwrap_or(state.now));
     Ok(record(target))
 }
 

@@ -80,6 +80,36 @@ fn a_successor_has_the_form_of_the_present_tag() {
     assert!(range.list_successors("latest", tags).is_empty());
 }
 
+#[test]
+fn builds_and_dates_have_successors() {
+    // The tags that do not follow are behind the bar.
+    for (range, current, tags) in [
+        (
+            "4.x",
+            "4.0.9-ls210",
+            "4.0.10-ls214 4.0.9-ls1000 4.0.9-ls211 | 4.0.9-ls99 4.0.8-ls300 4.1.0 5.0.0-ls300",
+        ),
+        ("4.x", "4.0.5-r1-ls233", "4.0.6-r0-ls240 4.0.5-r2-ls234 | 4.0.7-ls241 4.0.7-r0"),
+        ("17.x", "17.2.0-debian-12-r3", "17.3.0-debian-12-r0 17.2.0-debian-12-r10 | 17.4.0-debian-13-r0"),
+        ("*", "2026-01-30", "2027-01-02 2026-09-01 | 2025-12-31 2026.10.1 2027 2026-10-01-rc1 2026-10-011"),
+        ("<2026.9", "2026-01-30-slim", "2026-08-31-slim | 2026-09-01-slim 2026-02-01"),
+        ("*", "1.2-rc1", "1.3-rc1 | 1.2-rc2 1.3-r1"),
+    ] {
+        let (successors, others) = tags.split_once(" | ").unwrap();
+        let tags = others.split(' ').chain(successors.rsplit(' '));
+        let found = range.parse::<VersionRange>().unwrap().list_successors(current, tags);
+        assert_eq!(found.join(" "), successors);
+    }
+}
+
+#[test]
+fn a_release_may_have_build_metadata() {
+    let all: VersionRange = "*".parse().unwrap();
+    let tags = ["v1.2.2", "v1.2.3+build-r5", "v1.3.0-rc1+a", "v1.4.0-r1", "2026-01-30", "app-v2.0.0"];
+    assert_eq!(all.find_highest(tags), Some("v1.2.3+build-r5"));
+    assert_eq!(all.find_highest(["v1.2.3", "v1.2.3+a"]), Some("v1.2.3"));
+}
+
 fn follow(image: &str, settings: &[(&str, &str)]) -> ServiceSpec {
     let mut policy = ImagePolicy::default();
     settings.iter().for_each(|(name, value)| policy.set(name, value).unwrap());

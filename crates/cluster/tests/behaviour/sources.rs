@@ -15,7 +15,8 @@ use wharf_cluster::{
         StackSpec,
     },
     sources::{
-        Listing, Remote, adapt_for_preview, check_source, judge_trial, list_changes_by_hand, plan_look,
+        Listing, Remote, adapt_for_preview, check_source, judge_trial, list_changes_by_hand,
+        list_look_arguments, plan_look,
     },
     state::{Outcome, SnapshotItem},
 };
@@ -383,6 +384,21 @@ fn a_preview_gets_no_requests_ports_or_data_of_the_main_stack() {
 }
 
 #[test]
+fn a_look_asks_for_all_references_only_to_find_the_default_branch() {
+    for (branch, tags, previews, expected) in [
+        ("", "", "", "--symref origin HEAD refs/heads/*"),
+        ("main", "", "", "--heads origin refs/heads/main"),
+        ("main", "", "try-*", "--heads origin"),
+        ("", "^1", "", "--tags origin"),
+        ("", "^1", "try-*", "--heads --tags origin"),
+    ] {
+        let [branch, tags, previews] = [branch, tags, previews].map(str::to_owned);
+        let spec = SourceSpec { branch, tags, previews, ..SourceSpec::default() };
+        assert_eq!(list_look_arguments(&spec)[1..].join(" "), expected);
+    }
+}
+
+#[test]
 fn only_addresses_of_servers_are_accepted() {
     for (text, host, port) in [
         (URL, "forge.test", 22),
@@ -410,6 +426,13 @@ fn only_addresses_of_servers_are_accepted() {
     let remote = Remote::parse(URL).unwrap();
     assert_eq!(remote.join("../lib.git").unwrap().to_string(), "git@forge.test:team/lib.git");
     assert!(remote.join("../../../etc").is_err() && remote.join("/etc").is_err());
+    let https = remote.join("https://ann@forge.test:8443/a").unwrap();
+    assert_eq!(
+        https.convert_ssh_address(&remote).unwrap().to_string(),
+        "https://forge.test:8443/team/shop.git"
+    );
+    assert_eq!(https.convert_ssh_address(&Remote::parse("git@other.test:a").unwrap()), None);
+    assert!(remote.join("https://ann:secret@forge.test/a").is_err());
     let valid = SourceSpec { url: URL.to_owned(), ..SourceSpec::default() };
     assert!(check_source("shop", &valid).is_ok() && check_source("Shop", &valid).is_err());
     for invalid in [

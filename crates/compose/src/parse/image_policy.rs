@@ -29,6 +29,15 @@ pub(super) fn parse_image_policy(field: &Field<'_>, image: &str, report: &mut Re
             hint,
         );
     }
+    if policy.find_range().is_some() && Version::parse(tag).is_some_and(|version| version.has_unique_suffix())
+    {
+        let message = "will find no higher versions, because they need the same commit or time in their tags";
+        field.warn(
+            report,
+            message,
+            "give the image a tag without it, or follow the digest of a tag such as latest",
+        );
+    }
     Some(policy)
 }
 

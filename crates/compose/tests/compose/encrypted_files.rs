@@ -119,10 +119,41 @@ fn changed_files_are_refused() {
         (text.replace("HASH=", "OTHER="), "\"OTHER\" is damaged"),
         (format!("<<<<<<< HEAD\n{text}"), "line 1 is not NAME=VALUE"),
         (text.replace("sops_age", "sops_pgp"), "no recipient of age"),
+        (text.replace("sops_age", "sops_key_groups__list_0__map_age"), "in one group"),
     ] {
         let error = decrypt("a.env", &changed).unwrap_err();
         assert!(error.contains(expected), "{expected}: {error}");
     }
+}
+
+#[test]
+fn a_value_that_stays_encrypted_is_an_error() {
+    let text = read("web.env");
+    let line = text.lines().find(|line| line.starts_with("PASSWORD=")).unwrap();
+    let quoted: String = text.lines().map(|line| line.replacen('=', "=\"", 1) + "\"\n").collect();
+    for env in [line.to_owned(), quoted, text.replace('\n', "\r")] {
+        let files = Files::new([
+            ("compose.yaml", "services: {web: {image: a, env_file: a.env}}"),
+            ("a.env", env.as_str()),
+        ]);
+        let error = load_all(&files, &["compose.yaml"]).unwrap_err();
+        assert!(error.contains("PASSWORD: the value is encrypted by SOPS"), "{error}");
+    }
+    let error = load(&format!("services: {{web: {{image: a, environment: ['{line}']}}}}")).unwrap_err();
+    assert!(error.contains("environment.PASSWORD: the value is encrypted by SOPS"), "{error}");
+    let error = decrypt("password.txt", line.trim_start_matches("PASSWORD=")).unwrap_err();
+    assert!(error.contains("one value of an encrypted file"), "{error}");
+}
+
+#[test]
+fn a_float_of_yaml_keeps_its_decimal_in_a_variable() {
+    let list_values = |name: &str| {
+        let file = EncryptedFile::parse(name, read(name).as_bytes()).unwrap().unwrap();
+        let variables = file.decrypt_variables(&find_key(&file)).unwrap();
+        variables.into_iter().map(|variable| variable.value.unwrap()).collect::<Vec<_>>()
+    };
+    assert_eq!(list_values("numbers.yaml"), ["1.0", "1.5", "1"]);
+    assert_eq!(list_values("numbers.json"), ["5432"]);
 }
 
 #[test]

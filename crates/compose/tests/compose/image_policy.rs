@@ -32,3 +32,16 @@ fn errors_name_their_key() {
         assert!(error.contains(expected), "{value}: {error}");
     }
 }
+
+#[test]
+fn a_range_warns_about_a_tag_that_can_have_no_successor() {
+    for (tag, count) in
+        [("2026.1.30-4f9c1d7", 1), ("1.2-20260130", 1), ("4.0.9-ls210", 0), ("1.2-alpine3.20", 0)]
+    {
+        let text = format!("services: {{web: {{image: 'web:{tag}', x-wharf-update: '*'}}}}");
+        let loaded = load_all(&Files::new([("compose.yaml", text.as_str())]), &["compose.yaml"]).unwrap();
+        let warnings =
+            loaded.warnings.iter().filter(|warning| warning.to_string().contains("no higher versions"));
+        assert_eq!(warnings.count(), count, "{tag}");
+    }
+}

@@ -83,17 +83,19 @@ impl ContentStore {
     /// it is corrupt.
     fn verify_unsynced_blob(&self, name: &str) -> Result<(), ContentError> {
         if let Ok(digest) = name.replacen('-', ":", 1).parse::<Digest>()
-            && let Ok(mut blob) = self.open_blob(&digest)
+            && self.remove_if_corrupt(&digest)?
         {
-            let mut hashing = Hashing::new(std::io::sink(), digest.hasher());
-            let read = std::io::copy(&mut blob, &mut hashing);
-            read.context("read", &self.path(&digest))?;
-            if digest.expect(hashing.finish().1).is_err() {
-                tracing::info!(%digest, "removing a blob that was incomplete when the machine went down");
-                self.remove(&digest)?;
-            }
+            tracing::info!(%digest, "removed a blob that was incomplete when the machine went down");
         }
         Ok(self.unsynced.remove(name)?)
+    }
+
+    /// Removes a blob whose bytes do not have its digest. Returns whether it has done so.
+    pub(crate) fn remove_if_corrupt(&self, digest: &Digest) -> Result<bool, ContentError> {
+        let Ok(mut blob) = self.open_blob(digest) else { return Ok(false) };
+        let mut hashing = Hashing::new(std::io::sink(), digest.hasher());
+        std::io::copy(&mut blob, &mut hashing).context("read", &self.path(digest))?;
+        Ok(digest.expect(hashing.finish().1).is_err() && self.remove(digest)?)
     }
 
     /// Syncs all blobs to disk, so that they need no verification after a power failure.

@@ -43,6 +43,34 @@ async fn rejects_wrong_data_and_removes_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_wrong_size_removes_only_a_corrupt_blob() {
+    let (registry, directory) = (Registry::start().await, TestDirectory::new());
+    let images = open_images(&directory);
+    let publish = |repository: &str| {
+        let image = TestImage::new().config(json!({"Cmd": [repository]}));
+        image.layer(Archive::new().file("a", &random_bytes(7, 9000))).publish(&registry, repository, "latest")
+    };
+    let layer = publish("app").layers[0];
+    images.pull(&registry.name("app"), &amd64(), &PullOptions::default()).await.unwrap();
+    let size = images.content().size(&layer).unwrap();
+
+    publish("wrong");
+    let (_, bytes) = registry.state.manifests.lock()["wrong:latest"].clone();
+    let mut manifest: serde_json::Value = serde_json::from_slice(&bytes).unwrap();
+    manifest["layers"][0]["size"] = json!(100);
+    put_manifest(&registry, "wrong", "latest", media_type::OCI_MANIFEST, &manifest);
+    let error = pull_error(&images, &registry.name("wrong")).await;
+    assert_eq!(images.content().size(&layer).unwrap(), size, "{error}");
+    assert!(error.to_string().contains("expected 100 bytes"), "{error}");
+
+    std::fs::remove_file(images.content().path(&layer)).unwrap();
+    std::fs::write(images.content().path(&layer), "cut").unwrap();
+    publish("other");
+    images.pull(&registry.name("other"), &amd64(), &PullOptions::default()).await.unwrap();
+    assert_eq!(images.content().size(&layer).unwrap(), size);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn resumes_an_interrupted_download() {
     let (registry, directory) = (Registry::start().await, TestDirectory::new());
     let images = open_images(&directory);

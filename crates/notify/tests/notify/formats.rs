@@ -1,17 +1,18 @@
 //! URLs of targets, the requests and mails for them, and the meaning of responses. Nothing is sent.
 
 use serde_json::{Value, json};
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 use wharf_cluster::{
     ids::Timestamp,
+    level::Level,
     model::{Message, MessageKind},
 };
-use wharf_notify::{Endpoint, Failure, Request, Transport, check_response};
+use wharf_notify::{Endpoint, Failure, FailureKind, Request, Response, Transport, check_response};
 
-const NOW: Timestamp = Timestamp(1_800_000_000_000);
+pub const NOW: Timestamp = Timestamp(1_800_000_000_000);
 
 /// Returns a message that would mention everybody and disguise a link, in one service or another.
-fn create_message() -> Message {
+pub fn create_message() -> Message {
     Message {
         number: 7,
         at: NOW,
@@ -62,7 +63,7 @@ fn slack_has_three_forms_and_gets_no_markup() {
 #[test]
 fn discord_mentions_nobody_and_the_text_cannot_leave_its_block() {
     let (address, body) = read_request("discord://to-ken@123?title=prod&splitLines=no&thread_id=4");
-    assert_eq!(address, "https://discord.com/api/webhooks/123/to-ken?wait=true&thread_id=4");
+    assert_eq!(address, "https://discord.com/api/v10/webhooks/123/to-ken?wait=true&thread_id=4");
     assert_eq!(body["content"], r"**prod: Critical: a\_b \<!channel\> \@everyone**");
     assert_eq!(body["allowed_mentions"], json!({"parse": []}));
     assert_eq!(body["embeds"][0]["description"].as_str().unwrap().matches("``").count(), 2);
@@ -104,6 +105,89 @@ fn ntfy_gets_json_with_the_options_of_its_url() {
     );
     assert_eq!(find_header(url, "authorization").unwrap(), "Basic OnRrXzE=");
     assert_eq!(Endpoint::parse("ntfy://Ntfy.Example/ops").unwrap().find_server(), ("ntfy.example", 443));
+}
+
+#[test]
+fn ntfy_gets_actions_in_its_query() {
+    let (address, _) = read_request("ntfy://ntfy.example/ops?actions=view,Open,https://a.example");
+    assert_eq!(address, "https://ntfy.example/?actions=view%2COpen%2Chttps%3A%2F%2Fa.example");
+}
+
+#[test]
+fn gotify_gets_its_token_in_a_header() {
+    let url = "gotify://push.example:8080/gotify/Aa.b-c_d/?DisableTLS=yes&useheader=no";
+    let (address, body) = read_request(url);
+    assert_eq!(address, "http://push.example:8080/gotify/message");
+    assert_eq!(
+        body,
+        json!({"title": create_message().title, "message": create_message().text, "priority": 8})
+    );
+    assert_eq!(find_header(url, "x-gotify-key").unwrap(), "Aa.b-c_d");
+    let (address, body) = read_request("gotify://push.example/Aa?priority=0");
+    assert_eq!((address.as_str(), &body["priority"]), ("https://push.example/message", &json!(0)));
+}
+
+#[test]
+fn pushover_gets_a_form_with_whole_lines_within_its_limits() {
+    let url = "pushover://shoutrrr:aToKen@uSeRkEy/?devices=a,b";
+    assert_eq!(find_header(url, "content-type").unwrap(), "application/x-www-form-urlencoded");
+    let Transport::Http(hook) = Endpoint::parse(url).unwrap().transport else { panic!("no hook") };
+    let message =
+        Message { title: "ä".repeat(300), text: "wharf node rm ä12\n".repeat(100), ..create_message() };
+    let request = hook.create_requests(&message, "c1", NOW).remove(0);
+    assert_eq!(request.url.as_str(), "https://api.pushover.net/1/messages.json");
+    let form: BTreeMap<_, _> = url::form_urlencoded::parse(request.body.as_bytes()).into_owned().collect();
+    assert_eq!(
+        ["token", "user", "device", "priority"].map(|name| &form[name]),
+        ["aToKen", "uSeRkEy", "a,b", "1"]
+    );
+    assert_eq!(form["title"], "ä".repeat(250));
+    assert_eq!(form["message"], "wharf node rm ä12\n".repeat(56) + "…");
+}
+
+#[test]
+fn mattermost_gets_all_text_as_code() {
+    let (address, body) = read_request("mattermost://wharf@chat.example:8065/t0ken/%40ann?icon=bell&title=`");
+    assert_eq!(address, "https://chat.example:8065/hooks/t0ken");
+    assert_eq!([&body["username"], &body["channel"], &body["icon_emoji"]], ["wharf", "@ann", "bell"]);
+    let text = body["text"].as_str().unwrap();
+    assert!(
+        text.starts_with("**`': Critical: a_b <!channel> @everyone`**\n```\n") && text.ends_with("\n```")
+    );
+    assert_eq!(text.matches("``").count(), 2);
+    assert_eq!(read_request("mattermost://chat.example/t0ken").1.as_object().unwrap().len(), 1);
+}
+
+#[test]
+fn urls_that_older_leaders_cannot_read_need_their_level() {
+    let find_level = |url| Endpoint::parse(url).unwrap().find_level();
+    for url in
+        ["gotify://a/b", "pushover://:a@b", "mattermost://a/b", "matrix://:a@b", "ntfy://a/b?actions=c"]
+    {
+        assert_eq!(find_level(url), Level::SEVENTH, "{url}");
+    }
+    assert_eq!(["ntfy://a/b?tags=c", "generic://a/?actions=c"].map(find_level), [Level::SIXTH; 2]);
+}
+
+#[test]
+fn the_template_of_shoutrrr_has_no_other_fields() {
+    let Message { title, text, .. } = create_message();
+    let body = read_request("generic://hook.example/?template=json&$site=east").1;
+    assert_eq!(body, json!({"title": title, "message": text, "site": "east"}));
+    let body = read_request("generic://hook.example/?template=json&messagekey=text").1;
+    assert_eq!(body, json!({"title": title, "text": format!("{title}\n{text}")}));
+}
+
+#[test]
+fn a_call_that_healthchecks_has_ignored_is_a_failure() {
+    let endpoint = Endpoint::parse_call("https://ping.example/1234").unwrap();
+    let Transport::Http(hook) = &endpoint.transport else { panic!("no hook") };
+    let check = |body: &str| {
+        check_response(hook, &Response { status: 200, retry_after: None, body: body.into() }, NOW)
+    };
+    assert_eq!(check("OK"), Ok(()));
+    assert!(check("OK (not found)\n").unwrap_err().reason.contains("no such check"));
+    assert_eq!(check("OK (rate limited)").unwrap_err().retry_after, Some(Duration::from_secs(12)));
 }
 
 #[test]
@@ -154,6 +238,16 @@ fn errors_say_what_is_wrong_without_quoting_the_url() {
         ("teams://?host=https://a.example/b?c=1&sig=hunter2", "encoded"),
         ("ntfy://a.example/ops?delay=hunter2", "the option delay is not supported"),
         ("ntfy://a.example/ops?hunter2", "an option is not supported"),
+        ("gotify://a.example/", "HOST/TOKEN"),
+        ("gotify:///hunter2", "HOST/TOKEN"),
+        ("gotify://a.example/hunter2?insecureskipverify=yes", "--ca-file"),
+        ("pushover://hunter2@user", ":TOKEN@USER_KEY"),
+        ("pushover://:hunter2@user?priority=2", "from -2 to 1"),
+        ("pushover://:token@user?encryptionkey=hunter2", "not supported"),
+        ("mattermost://a.example/hooks/hunter2", "without /hooks"),
+        ("matrix://hunter2@a.example/", "USER:PASSWORD"),
+        ("matrix://:hunter2%0A@a.example/", "USER:PASSWORD"),
+        ("matrix://:hunter2@a.example/?rooms=ops", "ALIAS:SERVER"),
         ("generic://a.example/?@Host=hunter2", "cannot be set"),
         ("generic://a.example/?@A=hunter2%0Ab", "header"),
         ("generic://a.example/?signingkey=hunter2", "16 bytes"),
@@ -166,22 +260,27 @@ fn errors_say_what_is_wrong_without_quoting_the_url() {
 
 #[test]
 fn responses_tell_when_to_try_again() {
-    let check = |status, header, body: &str| -> Result<(), Failure> {
+    let check = |status, header: Option<&str>, body: &str| -> Result<(), Failure> {
         let endpoint = Endpoint::parse("slack://xoxb:1-2-c3@C123").unwrap();
         let Transport::Http(hook) = &endpoint.transport else { panic!("no hook") };
-        check_response(hook, status, header, body.as_bytes(), NOW)
+        check_response(
+            hook,
+            &Response { status, retry_after: header.map(str::to_owned), body: body.into() },
+            NOW,
+        )
     };
     assert_eq!(check(200, None, "ok"), Ok(()));
     let refusal = check(200, None, r#"{"ok": false, "error": "channel_not_found"}"#).unwrap_err();
     assert_eq!(refusal.reason, "Slack responds with channel_not_found");
     assert!(!check(404, None, "no /hunter2 here").unwrap_err().reason.contains("hunter2"));
-    assert!(check(302, None, "").is_err() && check(413, None, "").unwrap_err().is_about_content);
+    assert!(check(302, None, "").is_err() && check(413, None, "").unwrap_err().kind == FailureKind::Content);
     for (header, body, seconds) in [
         (Some("7"), "", Some(7)),
         (Some("Fri, 15 Jan 2027 08:01:00 GMT"), "", Some(60)),
         (Some("1e99"), "", Some(3600)),
         (Some("-1"), "", None),
         (None, r#"{"parameters": {"retry_after": 9}}"#, Some(9)),
+        (None, r#"{"errcode": "M_LIMIT_EXCEEDED", "retry_after_ms": 2000}"#, Some(2)),
     ] {
         assert_eq!(
             check(429, header, body).unwrap_err().retry_after,

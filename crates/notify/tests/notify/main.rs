@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "the whole crate is a test; clippy only sees that of test functions")]
 
 mod decisions;
+mod deliveries;
 mod formats;
 mod leader;
 mod targets;

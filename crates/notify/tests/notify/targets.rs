@@ -41,6 +41,26 @@ fn a_full_queue_drops_the_oldest_messages_and_outlasts_a_new_url() {
 }
 
 #[test]
+fn a_message_that_some_recipients_refuse_leaves_the_queue_and_a_failure() {
+    let mut leader = Leader::new();
+    let first = leader.now;
+    for _ in 0..2 {
+        let (name, revision) = ("ops".to_owned(), leader.state.target("ops").unwrap().revision);
+        let message = Some(write_test("ops", "ann", leader.now));
+        let update = Box::new(TargetUpdate { message, ..TargetUpdate::default() });
+        leader.change(NotifyChange::Update { name: name.clone(), revision, update }).unwrap();
+        let number = leader.state.target("ops").unwrap().waiting[0].number;
+        leader.change(NotifyChange::PartialDelivery { name, number, reason: "chat 2".to_owned() }).unwrap();
+        let target = leader.state.target("ops").unwrap();
+        assert_eq!(
+            (target.waiting.len(), &*target.failure, target.failing_since),
+            (0, "chat 2", Some(first))
+        );
+        leader.now = leader.now.plus(60_000);
+    }
+}
+
+#[test]
 fn users_change_only_their_own_targets_within_a_limit() {
     let mut leader = Leader::new();
     for number in 0..10 {

@@ -16,7 +16,7 @@ use wharf_proto::v1::{self, Kind};
 /// If the stack has no stored project, or the directory exists or cannot be written.
 pub(crate) async fn download(client: &Client, args: &Download) -> Result<()> {
     let stack = &args.stack;
-    let Some(project) = client.read_project(stack).await? else {
+    let Some(mut project) = client.read_project(stack).await? else {
         let stacks: Vec<v1::Stack> = client.list(&list_request(Kind::Stack)).await?;
         return Err(match stacks.iter().any(|known| known.name == *stack) {
             true => Failure::not_found(format!(
@@ -32,7 +32,13 @@ pub(crate) async fn download(client: &Client, args: &Download) -> Result<()> {
             directory.display()
         )));
     }
+    let environment = std::env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
+    let warnings = project.prepare_download(&environment.collect());
     project.save(directory).map_err(Failure::of_file("write", directory))?;
+    for warning in warnings {
+        eprintln!("warning: {}", sanitize(&warning));
+    }
     let files = match project.files().count() {
         1 => "1 file".to_owned(),
         count => format!("{count} files"),
@@ -41,15 +47,13 @@ pub(crate) async fn download(client: &Client, args: &Download) -> Result<()> {
     print_line(&sanitize(&format!("  {}", format_command(&project, stack, directory))))
 }
 
-/// Returns the command that applies the project in `directory`. It has the values of variables, which exist nowhere else.
+/// Returns the command that applies the project in `directory`.
 fn format_command(project: &StoredProject, stack: &str, directory: &Path) -> String {
     let input = project.input(stack);
     let locate = |path: &Path| {
         quote(&directory.join(path.strip_prefix(project.root()).unwrap_or(path)).to_string_lossy())
     };
-    let mut words: Vec<String> =
-        project.variables().iter().map(|(name, value)| format!("{}={}", quote(name), quote(value))).collect();
-    words.push(format!("wharf apply -p {}", quote(stack)));
+    let mut words = vec![format!("wharf apply -p {}", quote(stack))];
     words.extend(input.files.iter().map(|file| format!("-f {}", locate(file))));
     words.extend(input.env_files.iter().flatten().map(|file| format!("--env-file {}", locate(file))));
     words.extend(input.profiles.iter().map(|profile| format!("--profile {}", quote(profile))));
@@ -57,6 +61,6 @@ fn format_command(project: &StoredProject, stack: &str, directory: &Path) -> Str
 }
 
 fn quote(word: &str) -> String {
-    // Only a word with a NUL byte cannot be quoted, and no argument or variable has one.
+    // Only a word with a NUL byte cannot be quoted, and no argument has one.
     shlex::try_quote(word).unwrap_or_default().into_owned()
 }

@@ -1,4 +1,4 @@
-"""Mail servers and a receiver of webhooks. Prints a line of JSON for all that they get.
+"""Mail servers, a receiver of webhooks, and stand-ins for Matrix and healthchecks.io. Prints a line of JSON for all that they get.
 
 Arguments: the certificate, its key, the password for mail, and the key of the webhooks.
 """
@@ -41,31 +41,45 @@ def check_login(server, session, envelope, mechanism, login):
 
 
 class Receiver(http.server.BaseHTTPRequestHandler):
-    busy_paths = {"/busy"}
+    pauses = {"/busy": "4", "/paused": "3600"}
 
     def do_GET(self):
         report(at=self.path)
-        self.answer(200)
+        self.answer(200, b"OK" if self.path == "/alive" else b"OK (not found)")
+
+    def do_PUT(self):
+        message = json.loads(self.rfile.read(int(self.headers["content-length"])))
+        if self.headers["authorization"] != "Bearer token":
+            self.answer(401, b'{"errcode": "M_UNKNOWN_TOKEN"}')
+        elif self.path.startswith("/_matrix/client/v3/rooms/!ops/send/m.room.message/"):
+            report(at="!ops", **message)
+            self.answer(200, b'{"event_id": "$1"}')
+        else:
+            self.answer(403, b'{"errcode": "M_FORBIDDEN"}')
 
     def do_POST(self):
         body = self.rfile.read(int(self.headers["content-length"]))
+        if self.path == "/_matrix/client/v3/login":
+            report(at="login")
+            is_valid = json.loads(body)["password"] == password
+            return self.answer(200, b'{"access_token": "token"}') if is_valid else self.answer(403)
         message = Webhook(signing_key).verify(body, dict(self.headers))
         report(at=self.path, id=self.headers["webhook-id"], **message)
         if self.path == "/moved":
             self.answer(307, Location="/elsewhere")
         elif self.path == "/picky" and "shop" in message["title"]:
             self.answer(400)
-        elif self.path in self.busy_paths and message["type"] != "test":
-            self.busy_paths.remove(self.path)
-            self.answer(429, **{"Retry-After": "4"})
+        elif self.path in self.pauses and message["type"] != "test":
+            self.answer(429, **{"Retry-After": self.pauses.pop(self.path)})
         else:
             self.answer(204)
 
-    def answer(self, status, **headers):
+    def answer(self, status, body=b"", **headers):
         self.send_response_only(status)
         for name, value in headers.items():
             self.send_header(name, value)
         self.end_headers()
+        self.wfile.write(body)
 
 
 async def main():

@@ -161,17 +161,23 @@ impl Download {
         PullError::Layer { layer: self.layer.digest, cause: Box::new(cause) }
     }
 
-    /// Returns whether the blob exists. Removes a file of a different size, which must be corrupt.
+    /// Returns whether the blob exists. If its size differs, either the file is corrupt and is removed, or the manifest is wrong.
     async fn is_present(&self) -> PullResult<bool> {
         let Descriptor { digest, size, .. } = self.layer;
-        let is_present = self.images.run_blocking(move |inner| {
-            let stored_size = inner.content.size(&digest)?;
-            if stored_size.is_some_and(|stored_size| stored_size != size) {
-                inner.content.remove(&digest)?;
-            }
-            Ok(stored_size == Some(size))
+        let stored_size = self.images.run_blocking(move |inner| match inner.content.size(&digest)? {
+            // Anybody can write a manifest with the digest of another image's layer.
+            Some(stored) if stored != size && inner.content.remove_if_corrupt(&digest)? => Ok(None),
+            stored => Ok(stored),
         });
-        Ok(is_present.await?)
+        match stored_size.await? {
+            Some(actual) if actual != size => Err(self.convert_error(ContentError::SizeMismatch {
+                digest,
+                expected: size,
+                actual,
+                at_least: false,
+            })),
+            stored => Ok(stored.is_some()),
+        }
     }
 
     async fn fetch(&self, ingest: Ingest) -> PullResult<()> {

@@ -1,0 +1,113 @@
+//! Prepares a stored project for the disk of a user. Whoever has applied it has chosen all its names and contents.
+
+use super::{StoredProject, scan, tree};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    path::{Path, PathBuf},
+};
+use wharf_proto::v1::{ProjectEntry, project_entry::Kind};
+
+/// Mode of the file with the variables, which can be secrets.
+const VARIABLES_MODE: u32 = 0o600;
+
+impl StoredProject {
+    /// Changes the project so that neither its directory nor the command that applies it starts a program. `environment` is that of
+    /// the user. Returns warnings.
+    pub fn prepare_download(&mut self, environment: &BTreeMap<String, String>) -> Vec<String> {
+        let mut warnings = self.disable_repositories();
+        let outer_links = self.listing.entries.iter().filter(|entry| self.leads_outside(entry));
+        warnings.extend(outer_links.map(|ProjectEntry { path, link, .. }| {
+            format!("the link {path} leads to {link}, outside of the project; wharf apply may upload what is there")
+        }));
+        warnings.extend(self.move_variables_to_file(environment));
+        warnings
+    }
+
+    /// Removes the file `HEAD` of bare repositories. Git obeys their settings whatever their directory is called.
+    fn disable_repositories(&mut self) -> Vec<String> {
+        let entries = &mut self.listing.entries;
+        // The user's file system may ignore case.
+        let paths: BTreeSet<PathBuf> = entries.iter().map(|entry| entry.path.to_lowercase().into()).collect();
+        let is_head = |entry: &mut ProjectEntry| {
+            let path = PathBuf::from(entry.path.to_lowercase());
+            entry.kind() != Kind::Directory
+                && path.ends_with("head")
+                && ["objects", "commondir"].iter().any(|name| paths.contains(&path.with_file_name(name)))
+        };
+        let describe = |entry: ProjectEntry| {
+            format!("{} is left out, because Git would take its directory for a repository", entry.path)
+        };
+        entries.extract_if(.., is_head).map(describe).collect()
+    }
+
+    fn leads_outside(&self, entry: &ProjectEntry) -> bool {
+        // The download is not at the project's former place, so each absolute target is outside.
+        let root = Path::new("/download");
+        entry.kind() == Kind::Link
+            && (entry.link.starts_with('/')
+                || tree::resolve(self, root, &root.join(&entry.path))
+                    .is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied))
+    }
+
+    /// Replaces the variables of the environment by another env file. In an environment, `LD_PRELOAD` or `PATH` could name a program of
+    /// the project. Returns a warning for each variable that has less effect there.
+    fn move_variables_to_file(&mut self, environment: &BTreeMap<String, String>) -> Vec<String> {
+        if self.layout.variables.is_empty() {
+            return Vec::new();
+        }
+        let mut env_files = self.list_env_files();
+        let contents = env_files.iter().filter_map(|path| self.read_file(path).ok());
+        let texts: String =
+            contents.map(|content| String::from_utf8_lossy(&content).replace("${", "$") + "\n").collect();
+        let is_name = |c: char| c.is_alphanumeric() || c == '_';
+        let used: BTreeSet<&str> =
+            texts.split('$').skip(1).filter_map(|rest| rest.split(|c| !is_name(c)).next()).collect();
+
+        let (mut path, mut number) = ("variables.env".to_owned(), 1);
+        while self.listing.entries.iter().any(|entry| entry.path.eq_ignore_ascii_case(&path)) {
+            number += 1;
+            path = format!("variables.{number}.env");
+        }
+        let (mut content, mut warnings) = (String::new(), Vec::new());
+        for (name, value) in std::mem::take(&mut self.layout.variables) {
+            content += &format!("{name}={}\n", quote(&value));
+            if environment.get(&name).is_some_and(|own| *own != value) {
+                warnings
+                    .push(format!("your environment has another {name}, which takes precedence over {path}"));
+            } else if used.contains(name.as_str()) && !environment.contains_key(&name) {
+                warnings.push(format!(
+                    "another env file uses {name}, and does not see {path}; copy its line to that file"
+                ));
+            }
+        }
+        let (Ok(index) | Err(index)) = self.find_position(&path);
+        let entry = scan::create_file(path.clone(), VARIABLES_MODE, content.as_bytes(), &mut self.chunks);
+        self.listing.entries.insert(index, entry);
+        env_files.push(path);
+        self.layout.env_files = env_files;
+        warnings
+    }
+
+    /// Returns the files from which the Compose files get variables, also if nobody has named them.
+    fn list_env_files(&self) -> Vec<String> {
+        let input = self.input("");
+        let shorten = |path: &Path| {
+            let path = input.resolve_path(path);
+            path.strip_prefix(self.root()).unwrap_or(&path).to_string_lossy().into_owned()
+        };
+        match input.named_env_files() {
+            Some(files) => files.iter().map(|path| shorten(path)).collect(),
+            None => Some(shorten(Path::new(".env")))
+                .into_iter()
+                .filter(|path| self.read_file(path).is_ok())
+                .collect(),
+        }
+    }
+}
+
+/// Returns a value as an env file has to write it.
+fn quote(value: &str) -> String {
+    let escaped = value.replace('\\', "\\\\").replace('"', "\\\"").replace('$', "\\$");
+    format!("\"{}\"", escaped.replace('\n', "\\n").replace('\r', "\\r"))
+}

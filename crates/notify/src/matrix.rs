@@ -1,0 +1,201 @@
+//! Sends messages to rooms of Matrix, with its client-server API. They are not encrypted end to end.
+
+use std::collections::BTreeMap;
+
+use anyhow::ensure;
+use serde_json::{Value, json};
+use url::Url;
+
+use crate::{
+    Failure,
+    delivery::{Delivered, DeliveryState, HttpClient, name_recipient},
+    hook::Request,
+    options::{Options, locate_server, read_login},
+    response::Response,
+};
+use wharf_cluster::{ids::Timestamp, model::Message};
+
+/// Largest number of rooms of one target.
+const MAX_ROOMS: usize = 10;
+
+/// Target for Matrix.
+pub struct Matrix {
+    pub(crate) server: Url,
+    /// Name of the user; empty if `secret` is an access token and no password.
+    user: String,
+    secret: String,
+    /// Ids and aliases of rooms. Empty for all rooms of the user.
+    rooms: Vec<String>,
+}
+
+/// Answers that are kept between messages. Synapse allows only five logins in a row, and ten joins.
+#[derive(Default)]
+pub(crate) struct Session {
+    access_token: Option<String>,
+    /// Ids of rooms by their aliases.
+    room_ids: BTreeMap<String, String>,
+}
+
+impl Matrix {
+    pub(crate) fn parse(url: &Url, mut options: Options) -> anyhow::Result<Self> {
+        const FORMS: &str =
+            "write matrix://USER:PASSWORD@HOST/?rooms=ROOM or matrix://:TOKEN@HOST/?rooms=ROOM";
+        let (user, secret) = read_login(url);
+        let is_usable = !user.is_empty() || secret.bytes().all(|byte| byte.is_ascii_graphic());
+        ensure!(!secret.is_empty() && is_usable && url.path().len() <= 1, "{FORMS}");
+        let complete = |room: String| if room.starts_with(['!', '#']) { room } else { format!("#{room}") };
+        let rooms: Vec<String> = options.take_list(&["rooms", "room"]).into_iter().map(complete).collect();
+        ensure!(rooms.len() <= MAX_ROOMS, "it has more than {MAX_ROOMS} rooms");
+        ensure!(
+            rooms.iter().all(|room| room.starts_with('!') || room.contains(':')),
+            "write a room as !ID or as ALIAS:SERVER"
+        );
+        let server = locate_server(url, &mut options, "/", FORMS)?;
+        options.finish(&[])?;
+        Ok(Matrix { server, user, secret, rooms })
+    }
+
+    /// Sends a message to the rooms that lack it. `cluster` is the id of the cluster.
+    ///
+    /// # Errors
+    /// When the message has to be sent again. Except in a test, rooms that refuse it do not count if another one has it.
+    pub async fn deliver(
+        &self,
+        client: &impl HttpClient,
+        state: &mut DeliveryState,
+        message: &Message,
+        cluster: &str,
+        now: Timestamp,
+    ) -> Result<Delivered, Failure> {
+        let mut api = Api { matrix: self, client, session: &mut state.matrix, cluster, now };
+        api.log_in().await?;
+        let rooms = if self.rooms.is_empty() { api.list_joined_rooms().await? } else { self.rooms.clone() };
+        let mut failures = Vec::new();
+        for (index, room) in rooms.iter().enumerate() {
+            if state.accepted.contains(message, room) {
+                continue;
+            }
+            match api.send_message(room, message).await {
+                Ok(()) => state.accepted.add(message, room),
+                Err(failure) => failures.push(name_recipient(failure, "room", index, rooms.len())),
+            }
+        }
+        state.accepted.conclude(message, failures)
+    }
+
+    fn create_request(&self, method: &str, path: &[&str], body: Option<&Value>) -> Request {
+        let mut url = self.server.clone();
+        // This fails only for a URL without a host.
+        if let Ok(mut segments) = url.path_segments_mut() {
+            segments.clear().extend(["_matrix", "client", "v3"]).extend(path);
+        }
+        let headers = vec![("content-type".to_owned(), "application/json".to_owned())];
+        Request {
+            method: method.to_owned(),
+            url,
+            headers,
+            body: body.map(Value::to_string).unwrap_or_default(),
+        }
+    }
+}
+
+/// Calls of one attempt.
+struct Api<'a, C> {
+    matrix: &'a Matrix,
+    client: &'a C,
+    session: &'a mut Session,
+    cluster: &'a str,
+    now: Timestamp,
+}
+
+impl<C: HttpClient> Api<'_, C> {
+    /// Returns the access token, for which it logs in if the session has none.
+    async fn log_in(&mut self) -> Result<String, Failure> {
+        let Matrix { user, secret, .. } = self.matrix;
+        if user.is_empty() {
+            return Ok(secret.clone());
+        }
+        if let Some(token) = &self.session.access_token {
+            return Ok(token.clone());
+        }
+        // Without an id, each login would add a device to the account.
+        let body = json!({
+            "type": "m.login.password",
+            "identifier": {"type": "m.id.user", "user": user},
+            "password": secret,
+            "device_id": format!("wharf-{}", self.cluster),
+        });
+        let response = self.client.send(self.matrix.create_request("POST", &["login"], Some(&body))).await?;
+        response.check_status(&[(429, "the user logs in too often; use an access token")], self.now)?;
+        let token = read_text(&response.parse_json(), "access_token")?;
+        Ok(self.session.access_token.insert(token).clone())
+    }
+
+    async fn call(&mut self, method: &str, path: &[&str], body: Option<&Value>) -> Result<Value, Failure> {
+        let request = self.matrix.create_request(method, path, body);
+        let mut response = self.send_with_token(request.clone()).await?;
+        // A later login of the same device can end the session.
+        if response.status == 401 && self.session.access_token.take().is_some() {
+            response = self.send_with_token(request).await?;
+        }
+        response.check_status(
+            &[(403, "the user may not write to the room; invite it, and let it join")],
+            self.now,
+        )?;
+        Ok(response.parse_json())
+    }
+
+    async fn send_with_token(&mut self, mut request: Request) -> Result<Response, Failure> {
+        let token = self.log_in().await?;
+        request.headers.push(("authorization".to_owned(), format!("Bearer {token}")));
+        self.client.send(request).await
+    }
+
+    async fn list_joined_rooms(&mut self) -> Result<Vec<String>, Failure> {
+        let answer = self.call("GET", &["joined_rooms"], None).await?;
+        let rooms = answer["joined_rooms"].as_array().into_iter().flatten().filter_map(Value::as_str);
+        let rooms: Vec<String> = rooms.map(str::to_owned).collect();
+        if rooms.is_empty() || rooms.len() > MAX_ROOMS {
+            return Err(Failure::permanent(format!(
+                "the user is in no room, or in more than {MAX_ROOMS}; add rooms=ROOM to the URL"
+            )));
+        }
+        Ok(rooms)
+    }
+
+    /// Returns the id of a room. The user joins a room that is named by an alias.
+    async fn find_room_id(&mut self, room: &str) -> Result<String, Failure> {
+        if !room.starts_with('#') {
+            return Ok(room.to_owned());
+        }
+        if let Some(id) = self.session.room_ids.get(room) {
+            return Ok(id.clone());
+        }
+        let id = read_text(&self.call("POST", &["join", room], Some(&json!({}))).await?, "room_id")?;
+        self.session.room_ids.insert(room.to_owned(), id.clone());
+        Ok(id)
+    }
+
+    async fn send_message(&mut self, room: &str, message: &Message) -> Result<(), Failure> {
+        let id = self.find_room_id(room).await?;
+        // The server drops a repetition with the same transaction id.
+        let transaction = format!("{}-{}", self.cluster, message.number);
+        // With `m.mentions`, names in the text notify nobody.
+        let text = format!("{}\n{}", message.title, message.text);
+        let body = json!({"msgtype": "m.text", "body": text, "m.mentions": {}});
+        let path = ["rooms", id.as_str(), "send", "m.room.message", transaction.as_str()];
+        let answer = self.call("PUT", &path, Some(&body)).await;
+        // The user may have been removed from the room, or the alias may name its successor.
+        if answer.is_err() {
+            self.session.room_ids.remove(room);
+        }
+        read_text(&answer?, "event_id").map(drop)
+    }
+}
+
+fn read_text(answer: &Value, field: &str) -> Result<String, Failure> {
+    let text = answer[field].as_str().map(str::to_owned);
+    text.ok_or_else(|| {
+        Failure::new("the server does not answer like Matrix; use the host of the homeserver's API")
+    })
+}
