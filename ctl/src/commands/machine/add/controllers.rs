@@ -60,7 +60,7 @@ pub(super) async fn add_controllers(client: &Client, args: &AddMachines, added: 
     addresses::save_controllers(client).await
 }
 
-/// Starts controllers on the machines of this command, or else on other nodes that SSH reaches.
+/// Starts the controllers that are missing.
 async fn start_controllers(client: &Client, args: &AddMachines, added: Vec<Machine>) -> Result<()> {
     let (wanted, members) = (args.controllers.unwrap_or(OFFERED), Members::fetch(client).await?);
     // An earlier attempt may have stopped while a controller was joining.
