@@ -87,6 +87,15 @@ mod tests {
     }
 
     #[test]
+    fn the_history_of_a_released_version_can_be_read() {
+        let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/formats/fixtures/level6/history");
+        let mut series = Vec::new();
+        Archive::new(&fixture).read(MINUTE, START..u64::MAX, &mut |sample| series.extend(sample.series));
+        let web = series.iter().filter(|series| series.subject.name == "shop/web");
+        assert!(web.map(|series| series.totals.get(Value::MemoryKibSeconds)).sum::<u64>() > 0);
+    }
+
+    #[test]
     fn each_minute_is_read_once_in_every_resolution_also_after_a_restart() {
         let directory = tempfile::tempdir().unwrap();
         let archive = Archive::new(directory.path());

@@ -1,15 +1,16 @@
-//! Compatibility with the versions whose highest feature level is 3, 4 or 5 (see ADR 6): their backups can be read, and the
+//! Compatibility with the versions whose highest feature level is 3 to 6 (see ADR 6): their backups can be read, and the
 //! current version encodes the state in the same way.
 
 use crate::{decompress, encode};
 use std::{collections::HashSet, io::Cursor, mem::discriminant};
-use wharf_cluster::level::Level;
+use wharf_cluster::{level::Level, model::MountKind, state::SnapshotItem};
 use wharf_codec::{backup::Backup, decode_snapshot};
 
-const BACKUPS: [(Level, &[u8]); 3] = [
+const BACKUPS: [(Level, &[u8]); 4] = [
     (Level::THIRD, include_bytes!("../fixtures/level3/backup")),
     (Level::FOURTH, include_bytes!("../fixtures/level4/backup")),
     (Level::FIFTH, include_bytes!("../fixtures/level5/backup")),
+    (Level::SIXTH, include_bytes!("../fixtures/level6/backup")),
 ];
 
 /// Returns the snapshot in a backup. Before it are 16 bytes (magic, format version and header length) and the header; after
@@ -49,4 +50,20 @@ fn the_backup_of_level_5_has_every_kind_of_item() {
     let state = decode_snapshot(get_snapshot(BACKUPS[2].1), Level::FIFTH).unwrap();
     let kinds: HashSet<_> = state.snapshot_items().map(|item| discriminant(&item)).collect();
     assert_eq!(kinds.len(), 21);
+}
+
+#[test]
+fn the_backup_of_level_6_keeps_its_projects_sources_targets_and_data_paths() {
+    let state = decode_snapshot(get_snapshot(BACKUPS[3].1), Level::SIXTH).unwrap();
+    let has_item = |is_wanted: fn(&SnapshotItem) -> bool| state.snapshot_items().any(|item| is_wanted(&item));
+    assert!(has_item(|item| matches!(item, SnapshotItem::ProjectContent(..))));
+    assert!(has_item(|item| matches!(item, SnapshotItem::Source(_))));
+    assert!(has_item(|item| matches!(item, SnapshotItem::Target(_))));
+    assert!(has_item(|item| matches!(item, SnapshotItem::Silence(_))));
+    for (name, path) in [("shop/db", "/tmp/shop/data"), ("blog/web", "/var/lib/wharf/projects/blog/data")] {
+        let service = state.services().find(|service| service.name.to_string() == name).unwrap();
+        let mounts = &service.spec.template.container.mounts;
+        let data = mounts.iter().find(|mount| mount.target == "/data").unwrap();
+        assert!(matches!(&data.kind, MountKind::Bind { source, .. } if source == path), "{data:?}");
+    }
 }

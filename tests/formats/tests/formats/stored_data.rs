@@ -1,4 +1,4 @@
-//! Checks that the programs can read data of released versions, whose clusters had feature level 3, 4 or 5: a log, an agent's
+//! Checks that the programs can read data of released versions, whose clusters had feature level 3 to 6: a log, an agent's
 //! database and a client's contexts.
 
 use std::{
@@ -22,7 +22,7 @@ struct StoredData {
     controller: &'static str,
 }
 
-const RELEASED: [StoredData; 3] = [
+const RELEASED: [StoredData; 4] = [
     StoredData {
         level: Level::THIRD,
         tasks: &["run/once.1", "shop/agent.a1", "shop/web.2"],
@@ -39,6 +39,12 @@ const RELEASED: [StoredData; 3] = [
         level: Level::FIFTH,
         tasks: &["run/box.1", "shop/agent.a1", "shop/web.2", "storage/driver.a1"],
         running: 7,
+        controller: "10.88.0.11:7400",
+    },
+    StoredData {
+        level: Level::SIXTH,
+        tasks: &["blog/web.1", "shop/db.1", "shop/web.1"],
+        running: 3,
         controller: "10.88.0.11:7400",
     },
 ];
