@@ -81,4 +81,7 @@ create_base() {
     install_container_system
     cp -a "$container_system/root" "$work/base"
     configure_image "$work/base"
+    # If networkd can write to /sys, it waits for udev, which containers do not have.
+    mkdir "$work/base/etc/systemd/system/systemd-networkd.service.d"
+    printf '[Service]\nReadOnlyPaths=/sys\n' >"$work/base/etc/systemd/system/systemd-networkd.service.d/no-udev.conf"
 }
