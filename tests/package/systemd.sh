@@ -33,7 +33,7 @@ boot_two_again() {
     boot_machine two 12
 }
 
-run_on one sh -c 'useradd --create-home ann && echo "# of the admin" >>/etc/wharf/agent.env'
+run_on one sh -c 'echo "# of the admin" >>/etc/wharf/agent.env'
 settings=$(run_on one sh -c 'cat /etc/wharf/*.env')
 # As on RHEL with the archive, there is no busybox, and the programs are not in the path of sudo.
 run_on one sh -ec 'mkdir -p /opt/bin && ln -s /usr/share /opt && cp /usr/sbin/wharf-setup /opt/bin

@@ -14,7 +14,8 @@ bootstrap_debian() {
 
 # Debian 12 for systemd-nspawn. The machines reach no mirror, so apt has already downloaded what Wharf depends on.
 create_container_system() {
-    bootstrap_debian bookworm "$1" --include=ufw,dnf --skip=cleanup/apt/lists --skip=cleanup/apt/cache \
+    bootstrap_debian bookworm "$1" --include=ufw,dnf,rpm --skip=cleanup/apt/lists --skip=cleanup/apt/cache \
+        --customize-hook='rm -f "$1"/var/cache/apt/archives/*.deb' \
         --customize-hook='APT_CONFIG=$MMDEBSTRAP_APT_CONFIG apt-get install -qq -y --download-only nftables conntrack busybox-static'
 }
 
