@@ -96,7 +96,6 @@ async fn start_controllers(client: &Client, args: &AddMachines, added: Vec<Machi
     let warnings = run_all(gaps.iter().map(|(machine, gaps)| gaps.close(machine))).await?;
     reject_problems(&warnings.into_iter().flatten().collect::<Vec<_>>())?;
     reject_problems(&checks::check_controllers(&Members::fetch(client).await?, None))?;
-    addresses::label_nodes(client, &chosen).await?;
     for machine in &chosen {
         join(client, machine).await.map_err(|failure| {
             advise(failure, "Do not keep an even number of controllers: see wharf get controllers, and wharf controller rm")
