@@ -78,7 +78,8 @@ impl Notifications {
         let socket = socket(AddressFamily::Netlink, SockType::Raw, flags, SockProtocol::NetlinkRoute)?;
         let groups = GROUPS.iter().fold(0, |mask, group| mask | (1 << (group - 1)));
         bind(socket.as_raw_fd(), &NetlinkAddr::new(0, groups))?;
-        AsyncFd::with_interest(socket, Interest::READABLE).map(Notifications)
+        // SAFETY: `OwnedFd` owns its descriptor and never changes it.
+        Ok(Notifications(unsafe { AsyncFd::register_with_interest(socket, Interest::READABLE) }?))
     }
 
     /// Drops the notifications that have arrived.
