@@ -29,7 +29,7 @@ apply_on_two() {
 boot_two_again() {
     "${on_router[@]}" ip link del to-two
     ip netns del "$bridge-two"
-    umount "$work/two/root"
+    umount --recursive "$work/two/root"
     boot_machine two 12
 }
 

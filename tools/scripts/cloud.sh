@@ -29,7 +29,7 @@ remove_cloud() {
     stop_jobs
     ip link del "$bridge" 2>/dev/null || true
     ip netns del "$bridge-router" 2>/dev/null || true
-    umount "$work"/*/root 2>/dev/null || true
+    umount --recursive "$work"/*/root 2>/dev/null || true
     rm -rf --one-file-system "$work"
 }
 

@@ -33,8 +33,11 @@ run_on() {
 # start_machine NAME NUMBER: starts a machine with the address SUBNET.NUMBER, and does not wait for it.
 start_machine() {
     local name=$1 root=$work/$1/root ns=$bridge-$1
-    mkdir -p "$root" "$work/$name"/{upper,work}
+    mkdir -p "$root" "$work/$name"/{upper,work,data}
     mount -t overlay overlay -o "lowerdir=$work/base,upperdir=$work/$name/upper,workdir=$work/$name/work" "$root"
+    # Builds need overlays, which cannot store their files in the machine's own overlay.
+    mkdir -p "$root/var/lib/wharf"
+    mount --bind "$work/$name/data" "$root/var/lib/wharf"
     configure_machine "$root" "$name" "$2"
     ip netns add "$ns"
     "${on_router[@]}" ip link add "to-$name" up master cloud type veth peer name eth0 netns "$ns"
