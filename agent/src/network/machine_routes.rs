@@ -141,5 +141,6 @@ fn subscribe() -> std::io::Result<AsyncFd<OwnedFd>> {
     // The kernel sends no notification for the routes that end with a link or an address.
     let groups = libc::RTMGRP_IPV4_ROUTE | libc::RTMGRP_IPV4_IFADDR | libc::RTMGRP_LINK;
     bind(socket.as_raw_fd(), &NetlinkAddr::new(0, groups.cast_unsigned()))?;
-    AsyncFd::new(socket)
+    // SAFETY: the socket owns its descriptor and never changes it.
+    Ok(unsafe { AsyncFd::register(socket) }?)
 }

@@ -12,8 +12,9 @@ use libcontainer::container::{Container, ContainerStatus};
 use libcontainer::syscall::syscall::SyscallType;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::sched::{CloneFlags, setns};
+use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::WaitStatus;
-use nix::unistd::pipe2;
+use nix::unistd::{Pid, pipe2};
 use wharf_files::if_exists;
 
 use super::executor::CommandExecutor;
@@ -82,7 +83,16 @@ fn create(config: &ShimConfig, stdio: &[OwnedFd; 3], report: &StatusReport) -> R
         .as_init(&bundle)
         .with_systemd(false)
         .build()?;
-    let pid = container.pid().context("libcontainer returned no pid")?;
+    let pid = Pid::from_raw(container.pid().context("libcontainer returned no pid")?.as_raw());
+    start_created(config, &mut container, pid).inspect_err(|_| {
+        // The waiting process keeps the report open, so the shim would never read the error. It may have ended already.
+        let _ = kill(pid, Signal::SIGKILL);
+    })?;
+    Ok(pid.as_raw())
+}
+
+/// Applies the settings that libcontainer has left to the shim, and starts the container unless it is to be restored.
+fn start_created(config: &ShimConfig, container: &mut Container, pid: Pid) -> Result<()> {
     // The cgroup exists already, and no program of the image has run yet.
     if let Some(cgroup) = &config.device_cgroup {
         devices::restrict(cgroup).context("cannot restrict the container's devices")?;
@@ -98,7 +108,7 @@ fn create(config: &ShimConfig, stdio: &[OwnedFd; 3], report: &StatusReport) -> R
     if config.restore.is_none() {
         container.start()?;
     }
-    Ok(pid.as_raw())
+    Ok(())
 }
 
 /// Makes `pid` the first process of a container that was created but not started, so that commands can join it.
