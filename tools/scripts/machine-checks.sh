@@ -105,12 +105,12 @@ test_causes() {
     add_fault mc output 'ip daddr 127.0.0.53 meta skuid != 65534'
     add_fault md output 'oifname lo tcp dport 80'
     run_on md mount -t tmpfs -o ro tmpfs "$build"
-    refuse "found 5 problems" wharf doctor
+    refuse "found 4 problems" wharf doctor
     expect "node ma: the published ports of its tasks do not answer through"
     expect "node mb: its containers do not resolve the names of services: the node's name server does not answer"
     expect "node mc: its containers resolve only the names of services"
     expect "node md: its proxy does not serve a route"
-    expect "node md: a build fails there"
+    expect "warning: node md: it cannot build images"
     run_on md umount "$build"
     for name in "${machines[@]}"; do run_on "$name" nft delete table inet fault; done
     print_step "ok: wharf doctor finds faults of ports, names, routes and builds"

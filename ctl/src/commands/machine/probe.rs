@@ -53,15 +53,16 @@ pub(super) struct Outcome {
     tested: Vec<String>,
     /// True if a proxy has served a route.
     has_routes: bool,
+    /// True if all nodes have built an image, and resolved a name in it.
+    has_builds: bool,
 }
 
 impl Outcome {
     /// Describes what the test has proven, if anything.
     pub(super) fn describe_success(&self) -> Option<String> {
-        let rest = format!(
-            "names, published ports{} and builds work",
-            if self.has_routes { ", routes" } else { "" }
-        );
+        let parts = [(", routes", self.has_routes), (", builds", self.has_builds)];
+        let parts: String = parts.into_iter().filter(|(_, works)| *works).map(|(name, _)| name).collect();
+        let rest = format!("these also work: names, published ports{parts}");
         match &self.tested[..] {
             _ if self.findings.iter().any(|finding| finding.is_problem) => None,
             [] => None,
@@ -193,10 +194,11 @@ impl Probe<'_> {
             run_all((0..connected.len()).map(test_port)),
             self.test_routes(connected),
         )?;
+        let has_builds = names.iter().all(Vec::is_empty);
         outcome.findings.extend(
             names.into_iter().flatten().chain(services.into_iter().chain(ports).flatten()).chain(routes),
         );
-        Ok(Outcome { has_routes, ..outcome })
+        Ok(Outcome { has_routes, has_builds, ..outcome })
     }
 
     fn find_station<'a>(

@@ -85,7 +85,11 @@ impl Station<'_> {
                     /etc/resolv.conf there";
         let warning = (!has_resolver).then(|| Finding { is_problem: false, ..self.report(text) });
         let cause = match self.build(name).await {
-            Err(failure) => Some(format!("a build fails there: {}", failure.message)),
+            // A node without overlayfs runs services, but builds nothing.
+            Err(failure) => {
+                let text = format!("it cannot build images: {}", failure.message);
+                return Ok(warning.into_iter().chain([Finding { is_problem: false, ..self.report(&text) }]).collect());
+            }
             Ok(log) if !has_resolver || Answer::parse(&log).is_valid() => None,
             Ok(log) => Some(match log.lines().find_map(|line| line.strip_prefix("nameserver ")) {
                 Some(server) => format!(
