@@ -18,10 +18,11 @@ has_no_jobs() { [ -z "$(jobs -pr)" ]; }
 # Ends the machines and the test's other processes, which are its jobs. Saved ids could belong to strangers by now.
 stop_jobs() {
     local job
-    jobs -pr | xargs -r kill 2>/dev/null || true
-    wait_until 10 has_no_jobs && return
-    # The child of systemd-nspawn is the first process of its machine, whose end kills all others.
-    for job in $(jobs -pr); do pgrep -P "$job" || echo "$job"; done | xargs -r kill -KILL 2>/dev/null || true
+    for job in $(jobs -pr); do
+        # The child of systemd-nspawn is the first process of its machine, whose end kills all others. A shutdown could take 90 seconds.
+        pgrep -P "$job" | xargs -r kill -KILL || true
+        kill "$job" || true
+    done 2>/dev/null
     wait_until 30 has_no_jobs || true
 }
 
