@@ -88,6 +88,7 @@ pub(crate) async fn pin_images(
         notes.extend(problems.iter().filter(|problem| problem.keeps_current).map(|problem| PlannedNote {
             service: format!("{}/{}", spec.name, problem.service),
             text: format!("{image} was not checked for a newer image, because its tag cannot be resolved"),
+            is_warning: true,
         }));
         if !cause.is_final() {
             let effect = if problems.iter().all(|problem| problem.keeps_current) {
