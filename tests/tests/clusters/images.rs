@@ -66,7 +66,7 @@ fn tags_are_resolved_when_a_stack_is_applied() {
     assert!(plan.status.success() && out.contains("Nothing changes"), "{out}{err}");
     assert!(err.contains("cannot resolve the tag"), "{err}");
     assert!(
-        out.contains(&format!("Note on pinned/main: {image} was not checked for a newer image")),
+        out.contains(&format!("Warning on pinned/main: {image} was not checked for a newer image")),
         "{out}"
     );
 }
