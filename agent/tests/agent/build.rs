@@ -131,6 +131,7 @@ fn unchanged_steps_are_taken_from_the_cache() {
             secrets: BTreeMap::new(),
             command_settings: CommandSettings::default(),
             epoch: None,
+            limits: None,
         };
         test.build(dockerfile).await.unwrap();
         assert_eq!(test.count_steps(), (5, 5));
