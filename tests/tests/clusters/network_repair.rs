@@ -185,10 +185,10 @@ impl Clients {
             for service in ["web", "db"] {
                 check(service, task, &|| ask_by_http((resolve(service)?, 80).into()))?;
             }
-            check("db by IPv6", task, &|| match resolve("db")? {
-                IpAddr::V4(address) => ask_by_http((wharf_cluster::model::ipv6_of(address), 80).into()),
-                IpAddr::V6(_) => unreachable!("the query asks for IPv4"),
-            })?;
+            // Each IPv6 address ends with the IPv4 address.
+            let ask_by_ipv6 =
+                || ask_by_http(format!("[fd77:6861:7266:1::{}]:80", resolve("db")?).parse().unwrap());
+            check("db by IPv6", task, &ask_by_ipv6)?;
             let connected = task.run(|| TcpStream::connect_timeout(&self.listener.local_addr()?, TIMEOUT));
             connected
                 .and_then(|_| self.listener.accept())
