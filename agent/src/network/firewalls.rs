@@ -303,15 +303,25 @@ async fn list_chains() -> Result<Ruleset> {
     read_ruleset("list chains").await
 }
 
+/// Lists the chains and rules of a table; none if the table is dormant.
 async fn list_table(table: &str) -> Result<Ruleset> {
-    read_ruleset(&format!("list table {table}")).await
+    let command = format!("list table {table}");
+    // nft 1.0.6 prints wrong flags of tables in JSON.
+    let text = run_listing(&command).await?;
+    let is_dormant = text.lines().any(|line| line.starts_with("\tflags ") && line.contains("dormant"));
+    if is_dormant { Ok(Ruleset::default()) } else { read_ruleset(&command).await }
 }
 
 async fn read_ruleset(command: &str) -> Result<Ruleset> {
+    Ruleset::parse(&run_listing(&format!("--json {command}")).await?)
+        .with_context(|| format!("nft {command}"))
+}
+
+async fn run_listing(command: &str) -> Result<String> {
     // `--terse` leaves out the elements of named sets, which lists of banned addresses make very large.
     let mut nft = Command::new("nft");
-    nft.args(["--json", "--terse"]).args(command.split(' '));
+    nft.arg("--terse").args(command.split(' '));
     let output = run_with_input(&mut nft, "").await.context("cannot run nft")?;
     ensure!(output.status.success(), "nft {command}: {}", String::from_utf8_lossy(&output.stderr).trim());
-    Ruleset::parse(&String::from_utf8_lossy(&output.stdout)).with_context(|| format!("nft {command}"))
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

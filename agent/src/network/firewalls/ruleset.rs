@@ -63,13 +63,9 @@ impl Ruleset {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let name_table =
             |object: &Value, field: &str| format!("{} {}", text(&object["family"]), text(&object[field]));
-        let (mut chains, mut dormant) = (BTreeMap::<_, Chain>::new(), Vec::new());
+        let mut chains = BTreeMap::<_, Chain>::new();
         for object in list_items(&listing["nftables"]) {
-            if let Some(table) = object.get("table") {
-                if list_items(&table["flags"]).iter().any(|flag| flag == "dormant") {
-                    dormant.push(name_table(table, "name"));
-                }
-            } else if let Some(chain) = object.get("chain") {
+            if let Some(chain) = object.get("chain") {
                 let entry = chains.entry((name_table(chain, "table"), text(&chain["name"]))).or_default();
                 (entry.hook, entry.drops_by_default) = (text(&chain["hook"]), chain["policy"] == "drop");
             } else if let Some(rule) = object.get("rule") {
@@ -77,7 +73,6 @@ impl Ruleset {
                 entry.rules.push(list_items(&rule["expr"]).to_vec());
             }
         }
-        chains.retain(|(table, _), _| !dormant.contains(table));
         Ok(Ruleset(chains))
     }
 

@@ -72,7 +72,7 @@ async fn change_rules(program: &'static str) {
     let restore = |rules: &str| {
         let file = dir.path().join("rules");
         std::fs::write(&file, rules).unwrap();
-        run(&format!("{program}-restore"), &["-w", file.to_str().unwrap()]);
+        run(&format!("{program}-restore"), &["-w", "5", file.to_str().unwrap()]);
     };
     let router = std::sync::Arc::new(open(dir.path()).await);
     let client = router.attach(TaskId(1), AttachOptions::default()).await.unwrap();
