@@ -111,6 +111,7 @@ test_causes() {
     expect "node mc: its containers resolve only the names of services"
     expect "node md: its proxy does not serve a route"
     expect "warning: node md: it cannot build images"
+    reject "node m[abc]: it cannot build"
     run_on md umount "$build"
     for name in "${machines[@]}"; do run_on "$name" nft delete table inet fault; done
     print_step "ok: wharf doctor finds faults of ports, names, routes and builds"

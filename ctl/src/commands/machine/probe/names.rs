@@ -9,6 +9,8 @@ use wharf_proto::v1::Task;
 
 /// The node's busybox with its libraries. A build cannot mount them.
 const BUILD_IMAGE: &str = "localhost/wharf-probe-build:1";
+/// The node stores the result of a build under its name, which must not replace that image.
+const RESULT_IMAGE: &str = "localhost/wharf-probe-result:1";
 const PACK_BUSYBOX: &str = r#"program=$(busybox which busybox) && busybox tar -chf - "$program" $(ldd "$program" | busybox grep -o '/[^ ]*')"#;
 /// The dot keeps the search domains out.
 const LOOK_UP: &str = r#"busybox nslookup -type=a -timeout=3 "$1.""#;
@@ -118,7 +120,7 @@ impl Station<'_> {
             "FROM {BUILD_IMAGE} AS step\nENV PATH={}\nRUN {command}\nFROM scratch\nCOPY --from=step /done /\n",
             super::PATH
         );
-        run_build(self.client, self.node, BUILD_IMAGE, dockerfile).await
+        run_build(self.client, self.node, RESULT_IMAGE, dockerfile).await
     }
 }
 

@@ -69,7 +69,7 @@ pub(super) async fn provide_image(
     interact(client, &node.id, import, input).await.map(drop).map_err(blame(&node.name))
 }
 
-/// Builds a Dockerfile without a context on a node, and returns the output of its steps. No image is kept or pushed.
+/// Builds a Dockerfile without a context on a node, and returns the output of its steps. No image is pushed.
 pub(super) async fn run_build(
     client: &Client,
     node: &Node,
