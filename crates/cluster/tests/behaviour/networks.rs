@@ -564,6 +564,8 @@ fn an_mtu_and_the_reports_of_a_nodes_network_need_the_sixth_level() {
 fn new_networks_come_from_the_pool_and_avoid_the_routes_of_nodes() {
     use wharf_cluster::level::Level;
     let mut world = World::at_newest_level(1);
+    let (id, ca_cert, ca_key) = Default::default();
+    world.propose(Command::InitCluster { id, ca_cert, ca_key, tokens: BTreeMap::new() }).unwrap();
     let allocate = |world: &mut World, name: &str| {
         world.request(create(name, NetworkSpec::default()))?;
         Ok::<_, Rejection>(world.state.network(name).unwrap().subnet.to_string())
