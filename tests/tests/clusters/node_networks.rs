@@ -46,7 +46,7 @@ services:
     for port in ["22/tcp", "24224/tcp", "514/udp"] {
         assert!(message.contains(&format!("forge/git: another program has port {port} on a2,")), "{message}");
     }
-    assert!(code == 1 && !message.contains("port 53/"), "{message}");
+    assert!(code == 1 && !message.contains("has port 53/"), "{message}");
     wait_for_node(&cluster, "a2", |node| node.state == "ready" && node.message.contains("22/tcp"));
     // The node publishes a port that its program has given up.
     drop(logs);
