@@ -98,13 +98,14 @@ add_fault() { run_on "$1" nft "add table inet fault; add chain inet fault $2 { t
 
 # When all four machines are healthy nodes. Each gets another fault.
 test_causes() {
-    local name build=/var/lib/wharf/agent/build
+    local name docker=(run_on md curl -sSf --unix-socket /run/wharf/docker.sock) images=http://docker/images/localhost
     add_fault ma prerouting "iifname \"vx*\" ip saddr $subnet.0/24 tcp dport 8080"
     add_fault mb postrouting 'oifname "wh*" meta l4proto udp'
     # The containers of the test have this user.
     add_fault mc output 'ip daddr 127.0.0.53 meta skuid != 65534'
     add_fault md output 'oifname lo tcp dport 80'
-    run_on md mount -t tmpfs -o ro tmpfs "$build"
+    # The step of the build finds no program in this image.
+    succeed "${docker[@]}" -X POST "$images/wharf-probe:1/tag?repo=localhost/wharf-probe-build&tag=1"
     refuse "found 4 problems" wharf doctor
     expect "node ma: the published ports of its tasks do not answer through"
     expect "node mb: its containers do not resolve the names of services: the node's name server does not answer"
@@ -112,7 +113,7 @@ test_causes() {
     expect "node md: its proxy does not serve a route"
     expect "warning: node md: it cannot build images"
     reject "node m[abc]: it cannot build"
-    run_on md umount "$build"
+    succeed "${docker[@]}" -X DELETE "$images/wharf-probe-build:1"
     for name in "${machines[@]}"; do run_on "$name" nft delete table inet fault; done
     print_step "ok: wharf doctor finds faults of ports, names, routes and builds"
 }
