@@ -47,17 +47,18 @@ async fn a_wrong_size_removes_only_a_corrupt_blob() {
     let (registry, directory) = (Registry::start().await, TestDirectory::new());
     let images = open_images(&directory);
     let publish = |repository: &str| {
-        let image = TestImage::new().config(json!({"Cmd": [repository]}));
+        // On another base, the shared layer is not unpacked yet, so the pull needs its blob.
+        let image = TestImage::new().layer(Archive::new().file(repository, b"base"));
         image.layer(Archive::new().file("a", &random_bytes(7, 9000))).publish(&registry, repository, "latest")
     };
-    let layer = publish("app").layers[0];
+    let layer = publish("app").layers[1];
     images.pull(&registry.name("app"), &amd64(), &PullOptions::default()).await.unwrap();
     let size = images.content().size(&layer).unwrap();
 
     publish("wrong");
     let (_, bytes) = registry.state.manifests.lock()["wrong:latest"].clone();
     let mut manifest: serde_json::Value = serde_json::from_slice(&bytes).unwrap();
-    manifest["layers"][0]["size"] = json!(100);
+    manifest["layers"][1]["size"] = json!(100);
     put_manifest(&registry, "wrong", "latest", media_type::OCI_MANIFEST, &manifest);
     let error = pull_error(&images, &registry.name("wrong")).await;
     assert_eq!(images.content().size(&layer).unwrap(), size, "{error}");
