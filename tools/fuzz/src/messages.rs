@@ -78,7 +78,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
         v1::ProjectEntry { path: "a/b".into(), size: 1, chunks: vec!["1f".into()], ..Default::default() };
     let listing = v1::ProjectListing::from_entries([file]);
     let mut seeds = vec![seed(8, &|buffer| listing.encode_raw(buffer))];
-    for entry in crate::wharf_codec::log_entries() {
+    for entry in crate::codec::log_entries() {
         let envelope = wharf_codec::decode_command(&entry, Level::NEWEST).expect("the entry is valid");
         match envelope.command {
             Command::ApplyStack { spec, .. } => {
