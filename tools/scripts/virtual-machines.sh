@@ -4,6 +4,9 @@
 
 install_packages qemu-system-x86 e2fsprogs binutils
 
+# In a chroot, systemctl warns that /proc is missing.
+export SYSTEMD_LOG_LEVEL=err
+
 # Files that all machines get in addition to their system.
 mkdir "$work/shared"
 
@@ -20,6 +23,8 @@ create_disk() {
     configure_image "$root"
     configure_machine "$root" "$1" "$2"
     chroot "$root" systemctl --quiet mask "${needless_units[@]}"
+    # Each reload of systemd would run all of these programs.
+    rm "$root"/usr/lib/systemd/system-generators/*
     tr -d - </proc/sys/kernel/random/uuid >"$root/etc/machine-id"
     # Debian has a hundred profiles for programs of desktops, and each would be compiled during the boot.
     find "$root/etc/apparmor.d" -maxdepth 1 -type f -delete
@@ -40,8 +45,9 @@ boot_machine() {
     options='mitigations=off init_on_alloc=0 norandmaps cryptomgr.notests no_timer_check tsc=reliable nowatchdog'
     "${on_router[@]}" ip tuntap add "tap$2" mode tap vnet_hdr
     "${on_router[@]}" ip link set "tap$2" master cloud up
-    # The kernel has the driver for NVMe built in, so it needs no initramfs.
-    "${on_router[@]}" qemu-system-x86_64 "${processor[@]}" -smp $(($(nproc) < 4 ? 1 : 2)) -m 2048 -nodefaults -no-user-config \
+    # The kernel has the driver for NVMe built in, so it needs no initramfs. With a session of its own, each machine gets a full share
+    # of a busy computer (autogroup, see sched(7)).
+    setsid "${on_router[@]}" qemu-system-x86_64 "${processor[@]}" -smp $(($(nproc) < 4 ? 1 : 2)) -m 2048 -nodefaults -no-user-config \
         -display none -serial stdio -drive "file=$work/$1/disk,format=raw,if=none,id=disk,cache=unsafe" \
         -device nvme,drive=disk,serial=disk -device virtio-rng-pci \
         -netdev "tap,id=net,ifname=tap$2,script=no,downscript=no" -device "virtio-net-pci,netdev=net,romfile=,mac=52:54:00:00:00:$2" \
