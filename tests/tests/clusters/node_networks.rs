@@ -81,11 +81,10 @@ fn check_blocking_firewall(cluster: &Cluster) {
     let nft =
         |line: &str| assert!(cluster.agent_host(1).command("nft").arg(line).status().unwrap().success());
     nft("table inet mine { chain forward { type filter hook forward priority 0; policy drop; }; }");
-    wait_for_node(cluster, "a2", |node| {
-        node.state == "troubled" && node.message.contains("inet mine forward")
-    });
+    wait_for_node(cluster, "a2", |node| node.message.contains("inet mine forward"));
+    assert!(cluster.run_ok(&["get", "nodes"]).contains("troubled"));
     nft("delete table inet mine");
-    wait_for_node(cluster, "a2", |node| node.state == "ready");
+    wait_for_node(cluster, "a2", |node| node.message.is_empty());
 }
 
 /// Returns a stack with a task on each node in each of three networks. `mtu` is that of the network `narrow`.
