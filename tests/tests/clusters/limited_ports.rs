@@ -157,7 +157,7 @@ fn only_allowed_addresses_reach_a_limited_port() {
     cluster.start_agent(0);
     expect_only(&home, &office, &PORTS);
     cluster.start_controller(0);
-    cluster.leader();
+    let _ = cluster.leader();
 
     let plan = cluster.apply(&create_stack(""));
     let warning = "Warning on shop/db: port 5432/tcp of every node is open to everybody";
