@@ -197,7 +197,7 @@ fn check_download(shop: &Project<'_>) {
     let mut apply = cluster.client_command(&["apply", "--yes", "-p", "other", "-f", &file]);
     crate::encrypted_files::run(apply.env("SOPS_AGE_KEY_CMD", "./program"));
     let printed = cluster.run_ok(&["download", "other", &cluster.path("projects/other")]);
-    let arguments = printed.lines().find_map(|line| line.strip_prefix("  wharf apply "));
+    let arguments = printed.lines().find_map(|line| line.trim_start().strip_prefix("wharf apply "));
     let arguments = arguments.unwrap_or_else(|| panic!("{printed}"));
     assert_contains(&cluster.run_line(&format!("plan {arguments}")), &["Nothing changes."]);
     cluster.run_line("down --yes other");
