@@ -326,8 +326,11 @@ services:
     // The image's own check is used with another interval. 0 stands for the image's timeout.
     let check = container.healthcheck.as_ref().unwrap();
     assert_eq!((&check.test, check.interval, check.timeout), (&cluster::HealthTest::Image, 5_000, 0));
-    // Settings such as `privileged` require the third feature level of a cluster.
-    assert_eq!(spec.level(), wharf_cluster::level::Level::THIRD);
+    // A profile of AppArmor requires the seventh feature level of a cluster, and settings such as `privileged` the third.
+    assert_eq!(spec.level(), wharf_cluster::level::Level::SEVENTH);
+    let mut without_profile = service.clone();
+    without_profile.template.container.isolation.apparmor = None;
+    assert_eq!(without_profile.level(), wharf_cluster::level::Level::THIRD);
 }
 
 #[test]

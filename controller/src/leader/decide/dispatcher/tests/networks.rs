@@ -310,12 +310,12 @@ fn limited_ports_are_only_in_fields_that_old_agents_ignore() {
         ..StackSpec::default()
     };
     cluster.execute(Command::ApplyStack { spec, expected_version: None });
-    cluster.place(nodes[0]);
+    let id = cluster.place(nodes[0]).to_string();
     let messages = cluster.take_messages(nodes[0]);
     let service = &find_network_update(&messages).unwrap().services[0];
     assert_eq!((service.ports.len(), service.limited_ports[0].published), (0, 8080));
     let Some(Message::Difference(difference)) = messages.last() else { panic!("{messages:?}") };
-    let task = &difference.tasks[0];
+    let task = difference.tasks.iter().find(|task| task.id == id).unwrap();
     let list_numbers = |ports: &[v1::Port]| Vec::from_iter(ports.iter().filter_map(|port| port.published));
     assert_eq!(list_numbers(&task.container.as_ref().unwrap().ports), [8080]);
     assert_eq!(list_numbers(&task.limited_ports), [8081]);
