@@ -293,20 +293,21 @@ fn ingress_ports_are_sent_to_all_nodes() {
 #[test]
 fn limited_ports_are_only_in_fields_that_old_agents_ignore() {
     use wharf_cluster::model::{AllowedSources, SourceRule};
-    let (mut cluster, nodes) = start_cluster(1);
+    let (mut cluster, nodes) = TestCluster::new(1);
+    cluster.execute(Command::RaiseLevel { to: Level::NEWEST });
     let description =
         wharf_cluster::model::NodeDescription::clone(&cluster.state.node(nodes[0]).unwrap().description);
     let description = wharf_cluster::model::NodeDescription { limits_sources: true, ..description };
     cluster.execute(Command::DescribeNode { node: nodes[0], description });
     let rule = SourceRule { targets: SourceRule::ALL_PORTS, sources: ["10.0.0.0/8".parse().unwrap()].into() };
-    let mut web = ServiceSpec::clone(&cluster.state.services().next().unwrap().spec);
-    web.allowed_sources = AllowedSources::new(vec![rule]).unwrap();
+    cluster.take_messages(nodes[0]);
+    let mut web =
+        ServiceSpec { allowed_sources: AllowedSources::new(vec![rule]).unwrap(), ..ServiceSpec::default() };
     let port = |published, mode| Port { target: 80, published: Some(published), mode, ..Port::default() };
     web.template.container.ports = vec![port(8080, PortMode::Ingress), port(8081, PortMode::Host)];
     let spec = StackSpec {
         name: "shop".to_owned(),
         services: [("web".to_owned(), web)].into(),
-        networks: [("shop_back".to_owned(), NetworkSpec::default())].into(),
         ..StackSpec::default()
     };
     cluster.execute(Command::ApplyStack { spec, expected_version: None });
