@@ -64,6 +64,6 @@ fn mistakes_are_errors() {
 #[test]
 fn the_key_changes_no_restart_policy() {
     let [with, without] = [create_file("[]"), "services: {git: {image: a}}".to_owned()]
-        .map(|text| load_project(&text).services["git"].deploy.restart_policy.clone());
+        .map(|text| load_project(&text).services["git"].deploy.restart_policy);
     assert!(with.is_some() && with == without);
 }
