@@ -48,7 +48,7 @@ pub fn add_notes(plan: &mut PlanStackResponse, spec: &StackSpec, completing_serv
                 service: change.service.clone(),
                 text: text.to_owned(),
                 is_warning: false,
-            })
+            });
         };
         if mounts_cluster_socket(service) && !has_role_label(service) {
             add_note(

@@ -17,6 +17,7 @@ use crate::network::expected::{Comparison, ContainerEnd, Difference, Findings, L
 use crate::network::netlink::{KernelConfig, Netlink, Notifications, derive_mac_address};
 use crate::network::network_config::NetworkConfigs;
 use crate::network::sysctl::Sysctl;
+use crate::network::wireguard::Encryption;
 use crate::network::{Attachment, Network, NetworkError};
 
 /// Time from a notification to the comparison. Most changes consist of several steps.
@@ -150,7 +151,7 @@ impl Router {
         if let Some(address) = node_address {
             comparison.add_uplink(address.into());
         }
-        if let Some(device) = self.encryption.as_ref().and_then(|encryption| encryption.device()) {
+        if let Some(device) = self.encryption.as_ref().and_then(Encryption::device) {
             comparison.add_wireguard(device);
         }
         for (vni, network) in networks {
