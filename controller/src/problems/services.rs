@@ -10,7 +10,9 @@ use wharf_cluster::{
     model::{Availability, Node, NodeState, Service, Task, TaskState},
     state::State,
 };
-use wharf_problems::{Kind, Work, find_image_problem, find_next_deadline, find_service_problem, is_settled};
+use wharf_problems::{
+    Kind, TypedProblem, Work, find_image_problem, find_next_deadline, find_service_problem, is_settled,
+};
 use wharf_proto::v1::Problem;
 
 /// Largest number of slots whose tasks are converted. One is enough to explain a problem.
@@ -62,7 +64,7 @@ pub(super) fn examine_service(state: &State, service: &Service, now: Timestamp) 
     let nodes = slots.iter().flat_map(|tasks| list_nodes_of_slot(state, tasks));
     let is_interrupted = || slots.iter().filter_map(|tasks| tasks.last()).any(|task| task.lost);
     if let Some(problem) = &mut problem
-        && (KINDS_OF_NODES.iter().any(|kind| kind.name() == problem.kind) || is_interrupted())
+        && (problem.kind().is_some_and(|kind| KINDS_OF_NODES.contains(&kind)) || is_interrupted())
         && let Some(absence) = find_absent_node(state, nodes)
     {
         absence.explain(problem);

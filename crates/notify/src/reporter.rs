@@ -13,7 +13,7 @@ use wharf_cluster::{
     model::{ReportedProblem, Target, TargetUpdate},
     state::State,
 };
-use wharf_problems::{CRITICAL, Subject, find_subject, may_read};
+use wharf_problems::{ProblemId, Severity, Subject, TypedProblem, find_subject, may_read};
 use wharf_proto::v1::Problem;
 
 const MINUTE: u64 = 60_000;
@@ -65,8 +65,11 @@ pub struct Reporter {
 #[must_use]
 pub fn find_silence(state: &State, problem: &Problem, now: Timestamp) -> Option<Timestamp> {
     let is_any_of = |wanted: &str, values: &[&str]| wanted.is_empty() || values.contains(&wanted);
-    let (cause_kind, cause_name) = problem.cause.split_once(':').unwrap_or_default();
-    let cause_node = if cause_kind.starts_with("node-") { cause_name } else { "" };
+    let cause_kind = problem.cause().map_or("", |cause| cause.kind.name());
+    let cause_node = match problem.cause().map(ProblemId::subject) {
+        Some(Subject::Node(name)) => name,
+        _ => "",
+    };
     let matching = state.silences().filter(|silence| {
         is_any_of(&silence.problem, &[&problem.id, &problem.kind, &problem.cause, cause_kind])
             && is_any_of(&silence.stack, &[&problem.stack])
@@ -76,7 +79,7 @@ pub fn find_silence(state: &State, problem: &Problem, now: Timestamp) -> Option<
 }
 
 fn is_critical(problem: &Problem) -> bool {
-    problem.severity == CRITICAL
+    problem.severity() == Severity::Critical
 }
 
 fn find_hold_time(record: &ReportedProblem) -> u64 {

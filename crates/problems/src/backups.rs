@@ -4,7 +4,7 @@ use wharf_cluster::{ids::Timestamp, model, timetable::Timetable};
 use wharf_proto::v1::{Problem, Volume};
 
 use crate::{
-    Kind, WARNING,
+    Kind, Severity,
     problem::{advise, create_problem},
 };
 
@@ -31,7 +31,7 @@ pub fn find_backup_problem(volume: &Volume, is_overdue: bool) -> Option<Problem>
         return None;
     }
     let create = |kind, title, reason: &str, remedies, since| {
-        let problem = create_problem(kind, name, WARNING, title, reason, remedies);
+        let problem = create_problem(kind, name, Severity::Warning, title, reason, remedies);
         Some(Problem { stack: volume.stack.clone(), since, ..problem })
     };
     if volume.backups_paused {

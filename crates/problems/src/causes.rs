@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use wharf_proto::v1::Problem;
 
-use crate::{Kind, Subject, find_subject};
+use crate::{Kind, Subject, TypedProblem, find_subject};
 
 /// Largest number of causes between a problem and the first one.
 const MAX_CHAIN: usize = 32;
@@ -55,7 +55,7 @@ impl<'a> CauseFinder<'a> {
             ];
             find(&kinds, name)
         };
-        match (Kind::parse(&problem.kind)?, find_subject(problem)?) {
+        match (problem.kind()?, find_subject(problem)?) {
             (Kind::NodeLost | Kind::NodeTroubled | Kind::RouteUnusable, _) => None,
             // A machine with a controller and an agent gives both its name.
             (Kind::ControllerUnreachable, Subject::Controller(name)) => find(&[Kind::NodeLost], name),

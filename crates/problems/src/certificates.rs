@@ -3,7 +3,7 @@
 use wharf_proto::v1::{Problem, SiteCertificate};
 
 use crate::{
-    CRITICAL, Kind, WARNING,
+    Kind, Severity,
     problem::{advise, create_problem},
 };
 
@@ -31,14 +31,14 @@ pub fn find_certificate_problems(certificate: &SiteCertificate) -> Vec<Problem> 
     certificate.stacks.iter().map(create).collect()
 }
 
-fn judge_certificate(certificate: &SiteCertificate) -> Option<(&'static str, String)> {
+fn judge_certificate(certificate: &SiteCertificate) -> Option<(Severity, String)> {
     let name = &certificate.name;
     Some(match certificate.state.as_str() {
-        "expired" => (CRITICAL, format!("The certificate for {name} has expired")),
-        "failed" => (WARNING, format!("{name} has no certificate")),
+        "expired" => (Severity::Critical, format!("The certificate for {name} has expired")),
+        "failed" => (Severity::Warning, format!("{name} has no certificate")),
         _ if certificate.expires_soon => {
             let end = jiff::Timestamp::from_millisecond(certificate.expires?.try_into().ok()?).ok()?;
-            (WARNING, format!("The certificate for {name} expires on {}", end.strftime("%F")))
+            (Severity::Warning, format!("The certificate for {name} expires on {}", end.strftime("%F")))
         }
         _ => return None,
     })

@@ -4,7 +4,7 @@ use wharf_cluster::model::{ContainerHealth, ContainerPhase};
 use wharf_proto::v1::{ContainerState, Problem, Service, Task};
 
 use crate::{
-    CRITICAL, Kind, WARNING,
+    Kind, Severity,
     problem::{advise, create_problem, offer_log},
     services::{REPEATED_RESTARTS, SETTLING_TIME},
 };
@@ -19,19 +19,19 @@ pub(crate) fn find_container_problem(service: &Service, task: &Task, now: u64) -
     let mut remedies = vec![offer_log(&task.id, &service.name)];
     let (severity, title, reason) = match container.phase()? {
         ContainerPhase::Running if container.health() == Some(ContainerHealth::Unhealthy) => {
-            (CRITICAL, "is unhealthy", "Its health check fails.".to_owned())
+            (Severity::Critical, "is unhealthy", "Its health check fails.".to_owned())
         }
         ContainerPhase::Restarting if container.restarts >= REPEATED_RESTARTS => {
-            (CRITICAL, "keeps failing", restarts())
+            (Severity::Critical, "keeps failing", restarts())
         }
         ContainerPhase::Running if container.restarts > REPEATED_RESTARTS && has_just_ended => {
-            (CRITICAL, "keeps failing", restarts())
+            (Severity::Critical, "keeps failing", restarts())
         }
         // People see the result of their own `docker run`, but expect a project to keep running.
         ContainerPhase::Exited | ContainerPhase::Created => {
             let project = find_project(service)?;
             remedies.push(advise("Start it again:", format!("docker compose -p {project} start")));
-            (WARNING, "has failed, and is not started again", describe_failure(task, container)?)
+            (Severity::Warning, "has failed, and is not started again", describe_failure(task, container)?)
         }
         ContainerPhase::Running | ContainerPhase::Restarting => return None,
     };

@@ -9,7 +9,7 @@ use wharf_cluster::{
 use wharf_proto::v1::Problem;
 
 use crate::{
-    Kind, WARNING,
+    Kind, Severity,
     problem::{advise, create_problem},
 };
 
@@ -23,7 +23,8 @@ pub fn find_source_problems(source: &Source) -> Vec<Problem> {
     let of_repository = source.error.as_ref().map(|error| {
         let remedies = vec![advise("See its address and its key:", format!("wharf source show {name}"))];
         let title = format!("The repository of {name} cannot be read");
-        let problem = create_problem(Kind::SourceFailing, name, WARNING, title, &error.message, remedies);
+        let problem =
+            create_problem(Kind::SourceFailing, name, Severity::Warning, title, &error.message, remedies);
         Problem { stack: name.to_owned(), since: error.since.0, ..problem }
     });
     let of_stacks = source
@@ -54,7 +55,7 @@ fn judge_deployment(source: &str, stack: &str, deployment: &Deployment) -> Optio
         _ => return None,
     };
     let title = format!("Commit {commit} of {stack} {title}");
-    let problem = create_problem(kind, stack, WARNING, title, reason, vec![remedy]);
+    let problem = create_problem(kind, stack, Severity::Warning, title, reason, vec![remedy]);
     Some(Problem { stack: stack.to_owned(), since: deployment.since.0, ..problem })
 }
 
@@ -73,7 +74,8 @@ pub fn find_image_problem(service: &Service, update: &Assessment, now: Timestamp
     let remedies = vec![advise("For details:", format!("wharf describe {name}"))];
     let parts = [&*update.image, &*update.message, &*update.remedy];
     let reason = Vec::from_iter(parts.into_iter().filter(|part| !part.is_empty())).join("; ");
-    let problem = create_problem(Kind::ImageUpdateFailing, &name, WARNING, title, &reason, remedies);
+    let problem =
+        create_problem(Kind::ImageUpdateFailing, &name, Severity::Warning, title, &reason, remedies);
     let stack = find_service_owner(&service.name, &service.spec).to_owned();
     Some(Problem { stack, service: name, since: update.since.0, ..problem })
 }
@@ -86,6 +88,6 @@ pub fn find_target_problem(target: &Target) -> Option<Problem> {
     let title = format!("Messages do not reach {name}");
     Some(Problem {
         since: since.0,
-        ..create_problem(Kind::TargetFailing, name, WARNING, title, &target.failure, remedies)
+        ..create_problem(Kind::TargetFailing, name, Severity::Warning, title, &target.failure, remedies)
     })
 }

@@ -1,4 +1,4 @@
-//! Kinds of problems. The id of a problem is its kind and the name of its object.
+//! Kinds, severities and ids of problems. The API carries them as text, so that older clients can show newer kinds.
 
 use wharf_proto::v1::Problem;
 
@@ -6,7 +6,7 @@ use wharf_proto::v1::Problem;
 macro_rules! define_kinds {
     ($($variant:ident: $name:literal, $subject:ident;)*) => {
         /// Kind of a problem. The manual explains each.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Kind {
             $(#[doc = concat!("`", $name, "`")] $variant,)*
         }
@@ -122,9 +122,76 @@ impl Kind {
     }
 }
 
+/// Weight of a problem. The worse one is greater.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Severity {
+    /// It still works, but needs a person.
+    Warning,
+    /// Something does not work.
+    Critical,
+}
+
+impl Severity {
+    /// Returns the word in JSON and metrics.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Severity::Warning => "warning",
+            Severity::Critical => "critical",
+        }
+    }
+}
+
+/// Id of a problem: `KIND:NAME`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ProblemId<'a> {
+    /// Kind.
+    pub kind: Kind,
+    /// Name of the object.
+    pub name: &'a str,
+}
+
+impl<'a> ProblemId<'a> {
+    /// Returns `None` if the text is no id, or if only a newer version knows its kind.
+    #[must_use]
+    pub fn parse(text: &'a str) -> Option<Self> {
+        let (kind, name) = text.split_once(':')?;
+        Some(ProblemId { kind: Kind::parse(kind)?, name })
+    }
+
+    /// Returns the object that has the problem.
+    #[must_use]
+    pub fn subject(self) -> Subject<'a> {
+        self.kind.name_subject(self.name)
+    }
+}
+
+/// Typed access to the fields of a problem that the API carries as text.
+pub trait TypedProblem {
+    /// Returns the kind, or `None` if only a newer version knows it.
+    fn kind(&self) -> Option<Kind>;
+    /// Returns the severity. An unknown word is a warning.
+    fn severity(&self) -> Severity;
+    /// Returns the id of the problem of which this problem is a consequence.
+    fn cause(&self) -> Option<ProblemId<'_>>;
+}
+
+impl TypedProblem for Problem {
+    fn kind(&self) -> Option<Kind> {
+        Kind::parse(&self.kind)
+    }
+
+    fn severity(&self) -> Severity {
+        if self.severity == Severity::Critical.name() { Severity::Critical } else { Severity::Warning }
+    }
+
+    fn cause(&self) -> Option<ProblemId<'_>> {
+        ProblemId::parse(&self.cause)
+    }
+}
+
 /// Returns the object of a problem, or `None` if only a newer version knows its kind.
 #[must_use]
 pub fn find_subject(problem: &Problem) -> Option<Subject<'_>> {
-    let (kind, name) = problem.id.split_once(':')?;
-    Some(Kind::parse(kind)?.name_subject(name))
+    ProblemId::parse(&problem.id).map(ProblemId::subject)
 }

@@ -1,11 +1,14 @@
 //! Joins the problems of all objects to one list. Its cost follows the number of problems, not that of the objects.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use wharf_proto::v1::Problem;
 
 use crate::{
-    CRITICAL, Kind,
+    Kind, ProblemId, Severity, TypedProblem,
     causes::{CauseFinder, ProblemsById},
 };
 
@@ -31,8 +34,7 @@ impl ProblemList {
     /// Returns whether it is certain that there is no problem with this id. A new leader may not have found it yet.
     #[must_use]
     pub fn has_ended(&self, id: &str) -> bool {
-        let is_measured =
-            id.split_once(':').and_then(|(kind, _)| Kind::parse(kind)).is_some_and(Kind::is_measured);
+        let is_measured = ProblemId::parse(id).is_some_and(|id| id.kind.is_measured());
         self.is_complete && (self.has_measurements || !is_measured) && !self.present.contains(id)
     }
 }
@@ -95,7 +97,7 @@ impl<Part: Ord> Ledger<Part> {
         for problem in self.found.values().flatten() {
             // A host name can have a certificate of each issuer.
             let known = by_id.entry(&problem.id).or_insert(problem);
-            if problem.severity == CRITICAL {
+            if problem.severity() == Severity::Critical {
                 *known = problem;
             }
         }
@@ -140,7 +142,7 @@ impl Memory {
     fn begin(problem: &Problem, now: u64) -> Self {
         Memory {
             since: if problem.since == 0 { now } else { problem.since.min(now) },
-            listed: now + Kind::parse(&problem.kind).map_or(0, Kind::delay),
+            listed: now + problem.kind().map_or(0, Kind::delay),
             cause: String::new(),
             cause_ended: None,
         }
@@ -172,15 +174,12 @@ fn sort_problems(problems: &[Problem]) -> Vec<Problem> {
     let mut groups: Vec<Vec<Problem>> = Vec::new();
     for (root, consequences) in crate::split_consequences(problems) {
         let mut first = root.clone();
-        if consequences.iter().any(|problem| problem.severity == CRITICAL) {
-            CRITICAL.clone_into(&mut first.severity);
+        if consequences.iter().any(|problem| problem.severity() == Severity::Critical) {
+            Severity::Critical.name().clone_into(&mut first.severity);
         }
         let inherit = |problem: &Problem| Problem { planned: root.planned.clone(), ..problem.clone() };
         groups.push([first].into_iter().chain(consequences.into_iter().map(inherit)).collect());
     }
-    groups.sort_by_cached_key(|group| {
-        let root = &group[0];
-        (root.severity != CRITICAL, Kind::ALL.iter().position(|kind| kind.name() == root.kind))
-    });
+    groups.sort_by_cached_key(|group| (Reverse(group[0].severity()), group[0].kind()));
     groups.into_iter().flatten().collect()
 }

@@ -1,7 +1,7 @@
 //! Decides what is wrong in a cluster, why, and what helps. All functions are pure. They read the messages of the API, so
 //! that a client can call them, too, if no leader does. Times are in milliseconds.
 //!
-//! * `kind`: the kinds, from which the ids of problems follow; `problem`: their common parts, and who may read them
+//! * `kind`: kinds, severities and ids; `problem`: their common parts, and who may read them
 //! * `machines`, `services`, `containers`, `routes`, `certificates`, `backups`, `delivery`: the problems of these objects
 //! * `causes`: finds the problem of which another one is a consequence
 //! * `ledger`: joins the problems of all objects to one list, and remembers when each began
@@ -23,12 +23,12 @@ mod tests;
 pub use backups::{find_backup_problem, find_overdue_time};
 pub use certificates::find_certificate_problems;
 pub use delivery::{find_image_problem, find_source_problems, find_target_problem};
-pub use kind::{Kind, Subject, find_subject};
+pub use kind::{Kind, ProblemId, Severity, Subject, TypedProblem, find_subject};
 pub use ledger::{Ledger, ProblemList, list_at_once};
 pub use machines::{
     Disk, describe_loss_risk, describe_lost_leader, describe_proxy_failure, find_controller_problems,
     find_disk_problem, find_node_problem,
 };
-pub use problem::{CRITICAL, WARNING, Work, may_read, select_problems, split_consequences};
+pub use problem::{Work, may_read, select_problems, split_consequences};
 pub use routes::{find_route_errors, find_route_problem};
 pub use services::{find_next_deadline, find_service_problem, is_settled, select_suspects};

@@ -9,7 +9,7 @@ use wharf_proto::{
 };
 
 use crate::{
-    CRITICAL, Kind, WARNING, Work,
+    Kind, Severity, Work,
     problem::{advise, create_problem},
 };
 
@@ -27,7 +27,7 @@ pub fn describe_lost_leader() -> Problem {
     create_problem(
         Kind::NoLeader,
         "cluster",
-        CRITICAL,
+        Severity::Critical,
         "The cluster has no leader".to_owned(),
         "Most controllers are down or cannot reach each other. Containers keep running, but nothing can be changed.",
         vec![advise("On each controller, check:", "systemctl status wharf-controller")],
@@ -47,8 +47,9 @@ fn find_controller_problem(controller: &Controller, is_upgrade: bool) -> Option<
     if controller.reachable {
         let remedies = vec![advise("On its machine, check:", "df -h; timedatectl")];
         let title = format!("Controller {name} has a problem");
-        return (!message.is_empty())
-            .then(|| create_problem(Kind::ControllerTroubled, name, WARNING, title, message, remedies));
+        return (!message.is_empty()).then(|| {
+            create_problem(Kind::ControllerTroubled, name, Severity::Warning, title, message, remedies)
+        });
     }
     let remedies = vec![
         advise("On its machine, check:", "systemctl status wharf-controller"),
@@ -61,7 +62,7 @@ fn find_controller_problem(controller: &Controller, is_upgrade: bool) -> Option<
     let title = format!("Controller {name} is unreachable");
     Some(Problem {
         planned: if is_upgrade { Work::Upgrade.name().to_owned() } else { String::new() },
-        ..create_problem(Kind::ControllerUnreachable, name, WARNING, title, &reason, remedies)
+        ..create_problem(Kind::ControllerUnreachable, name, Severity::Warning, title, &reason, remedies)
     })
 }
 
@@ -84,10 +85,10 @@ pub fn find_node_problem(node: &Node) -> Option<Problem> {
 fn describe_loss(node: &Node, state: NodeState) -> Problem {
     let name = &node.name;
     let (severity, title, remedy) = if state == NodeState::Down {
-        (CRITICAL, "is down", advise("If the machine is gone:", format!("wharf node rm {name}")))
+        (Severity::Critical, "is down", advise("If the machine is gone:", format!("wharf node rm {name}")))
     } else {
         let replace = advise("If it is off, replace its tasks now:", format!("wharf node down {name}"));
-        (WARNING, "does not answer", replace)
+        (Severity::Warning, "does not answer", replace)
     };
     let message = if node.message.is_empty() { "its agent is not connected" } else { &node.message };
     let reason = match node.tasks {
@@ -116,11 +117,18 @@ fn find_trouble(node: &Node) -> Option<Problem> {
         let accept =
             advise("To accept it for now:", format!("wharf notify silence node-limited:{name} --for 30d"));
         let title = format!("Node {name} has a limitation");
-        return Some(create_problem(Kind::NodeLimited, name, WARNING, title, &reason, vec![accept]));
+        return Some(create_problem(
+            Kind::NodeLimited,
+            name,
+            Severity::Warning,
+            title,
+            &reason,
+            vec![accept],
+        ));
     } else {
         return None;
     };
-    Some(create_problem(kind, name, WARNING, format!("Node {name} {title}"), reason, vec![remedy]))
+    Some(create_problem(kind, name, Severity::Warning, format!("Node {name} {title}"), reason, vec![remedy]))
 }
 
 /// Returns the problem of a node whose agent reports this about its proxy.
@@ -133,7 +141,7 @@ pub fn describe_proxy_failure(node: &str, reason: &str) -> Problem {
     let title = format!("The proxy of node {node} does not serve all routes");
     Problem {
         node: node.to_owned(),
-        ..create_problem(Kind::ProxyFailing, node, WARNING, title, reason, remedies)
+        ..create_problem(Kind::ProxyFailing, node, Severity::Warning, title, reason, remedies)
     }
 }
 
@@ -145,7 +153,7 @@ pub fn describe_loss_risk(node: &str, tasks: usize) -> Problem {
     let remedies = vec![advise("See which, and why:", format!("wharf plan --without-node {node}"))];
     Problem {
         node: node.to_owned(),
-        ..create_problem(Kind::NodeNeeded, node, WARNING, title, &reason, remedies)
+        ..create_problem(Kind::NodeNeeded, node, Severity::Warning, title, &reason, remedies)
     }
 }
 
@@ -182,6 +190,6 @@ pub fn find_disk_problem<'a>(node: &str, mut disks: impl Iterator<Item = Disk<'a
     let title = format!("The disk of node {node} will be full soon");
     Some(Problem {
         node: node.to_owned(),
-        ..create_problem(Kind::DiskFilling, node, WARNING, title, &reason, remedies)
+        ..create_problem(Kind::DiskFilling, node, Severity::Warning, title, &reason, remedies)
     })
 }

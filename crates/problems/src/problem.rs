@@ -5,12 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use wharf_cluster::access::{Action, Rights};
 use wharf_proto::v1::{Problem, Remedy};
 
-use crate::Kind;
+use crate::{Kind, Severity, TypedProblem};
 
-/// Severity if something does not work.
-pub const CRITICAL: &str = "critical";
-/// Severity if it still works.
-pub const WARNING: &str = "warning";
 /// Largest length of a reason in characters. It can contain the output of a program.
 const MAX_REASON_CHARS: usize = 1000;
 
@@ -44,7 +40,7 @@ impl Work {
 pub(crate) fn create_problem(
     kind: Kind,
     name: &str,
-    severity: &str,
+    severity: Severity,
     title: String,
     reason: &str,
     remedies: Vec<Remedy>,
@@ -52,7 +48,7 @@ pub(crate) fn create_problem(
     Problem {
         id: kind.create_id(name),
         kind: kind.name().to_owned(),
-        severity: severity.to_owned(),
+        severity: severity.name().to_owned(),
         title,
         reason: reason.chars().take(MAX_REASON_CHARS).collect(),
         remedies,
@@ -74,7 +70,7 @@ pub(crate) fn offer_log(task: &str, name: &str) -> Remedy {
 #[must_use]
 pub fn may_read(rights: &Rights, problem: &Problem) -> bool {
     match problem.stack.as_str() {
-        "" if problem.kind == Kind::TargetFailing.name() => rights.is_admin(),
+        "" if problem.kind() == Some(Kind::TargetFailing) => rights.is_admin(),
         "" => rights.check_anywhere(Action::Read).is_ok(),
         stack => rights.allows(Action::Read, stack),
     }

@@ -3,7 +3,7 @@
 use wharf_proto::v1::{Problem, Remedy, Route, RouteRequests};
 
 use crate::{
-    CRITICAL, Kind, WARNING,
+    Kind, Severity,
     problem::{advise, create_problem},
 };
 
@@ -16,11 +16,25 @@ const MIN_ERROR_PERCENT: u64 = 10;
 pub fn find_route_problem(route: &Route, needs_tasks: bool) -> Option<Problem> {
     if route.unusable {
         let remedy = advise("Correct the labels. To see all routes:", "wharf get routes -o wide");
-        return Some(describe(route, Kind::RouteUnusable, CRITICAL, "serves nobody", &route.problem, remedy));
+        return Some(describe(
+            route,
+            Kind::RouteUnusable,
+            Severity::Critical,
+            "serves nobody",
+            &route.problem,
+            remedy,
+        ));
     }
     (needs_tasks && route.tasks == 0).then(|| {
         let remedy = advise("See why:", format!("wharf describe {}", route.service));
-        describe(route, Kind::RouteDown, CRITICAL, "answers with 503", "No task is healthy.", remedy)
+        describe(
+            route,
+            Kind::RouteDown,
+            Severity::Critical,
+            "answers with 503",
+            "No task is healthy.",
+            remedy,
+        )
     })
 }
 
@@ -34,14 +48,21 @@ pub fn find_route_errors(route: &Route, counts: &RouteRequests) -> Option<Proble
         (errors >= MIN_ERRORS && percent >= MIN_ERROR_PERCENT).then_some((requests, errors, percent))
     })?;
     (!has_recovered).then(|| {
-        let severity = if percent >= 50 { CRITICAL } else { WARNING };
+        let severity = if percent >= 50 { Severity::Critical } else { Severity::Warning };
         let reason = format!("{errors} of its last {requests} requests got a status from 500 on.");
         let remedy = advise("Read the log of its tasks:", format!("wharf logs --since 5m {}", route.service));
         describe(route, Kind::RouteErrors, severity, "answers with errors", &reason, remedy)
     })
 }
 
-fn describe(route: &Route, kind: Kind, severity: &str, title: &str, reason: &str, remedy: Remedy) -> Problem {
+fn describe(
+    route: &Route,
+    kind: Kind,
+    severity: Severity,
+    title: &str,
+    reason: &str,
+    remedy: Remedy,
+) -> Problem {
     let Route { stack, name, service, .. } = route;
     let title = format!("Route {name} of {service} {title}");
     let problem = create_problem(kind, &format!("{stack}/{name}"), severity, title, reason, vec![remedy]);

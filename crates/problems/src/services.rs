@@ -6,7 +6,7 @@ use wharf_cluster::model::{self, DesiredState, ExecutionState, RUN_STACK, Rollou
 use wharf_proto::v1::{Event, Problem, Remedy, Service, Task};
 
 use crate::{
-    CRITICAL, Kind, WARNING, Work,
+    Kind, Severity, TypedProblem, Work,
     containers::find_container_problem,
     problem::{advise, create_problem, offer_log},
 };
@@ -96,7 +96,7 @@ fn find_problem(service: &Service, tasks: &[Task], now: u64) -> Option<Problem> 
             .insert(0, Remedy { action: "roll-back".to_owned(), version: rollout.from, ..advice });
     }
     // An update that leaves no task running is an outage, and nobody may be watching it.
-    let is_harmless = problem.kind == Kind::SlowStart.name() && service.running > 0;
+    let is_harmless = problem.kind() == Some(Kind::SlowStart) && service.running > 0;
     if is_harmless && rollout.state().is_some_and(RolloutState::is_active) {
         Work::Rollout.name().clone_into(&mut problem.planned);
     }
@@ -106,7 +106,14 @@ fn find_problem(service: &Service, tasks: &[Task], now: u64) -> Option<Problem> 
 /// Returns a problem that is critical if the service has too few tasks.
 fn describe(service: &Service, kind: Kind, title: String, reason: &str, remedies: Vec<Remedy>) -> Problem {
     let is_working = service.running > 0 && service.running + service.finished >= service.desired;
-    create_problem(kind, &service.name, if is_working { WARNING } else { CRITICAL }, title, reason, remedies)
+    create_problem(
+        kind,
+        &service.name,
+        if is_working { Severity::Warning } else { Severity::Critical },
+        title,
+        reason,
+        remedies,
+    )
 }
 
 fn offer_restart(text: &str, service: &Service) -> Remedy {
@@ -143,7 +150,10 @@ fn find_waiting_canary(service: &Service, now: u64) -> Option<Problem> {
     let remedies = vec![advise("Or let it continue:", format!("wharf rollout promote {name}"))];
     let (title, reason) =
         (format!("The update of {name} waits for a decision"), &service.rollout.as_ref()?.message);
-    Some(Problem { since, ..create_problem(Kind::UpdateStopped, name, WARNING, title, reason, remedies) })
+    Some(Problem {
+        since,
+        ..create_problem(Kind::UpdateStopped, name, Severity::Warning, title, reason, remedies)
+    })
 }
 
 fn find_missing_node(service: &Service) -> Option<Problem> {
@@ -173,7 +183,8 @@ fn find_failed_run(job: &Service) -> Option<Problem> {
     };
     let remedies = log.into_iter().chain([next_step]).collect();
     let title = format!("The last run of {} has failed", job.name);
-    let problem = create_problem(Kind::JobFailed, &job.name, CRITICAL, title, &run.message, remedies);
+    let problem =
+        create_problem(Kind::JobFailed, &job.name, Severity::Critical, title, &run.message, remedies);
     Some(Problem { since: run.since, ..problem })
 }
 
@@ -204,7 +215,8 @@ fn find_long_wait(service: &Service, now: u64) -> Option<Problem> {
         let title = format!("{name} is still waiting");
         let dependencies = service.spec.iter().flat_map(|spec| spec.depends_on.keys());
         let suspects = Vec::from_iter(dependencies.map(|other| format!("{}/{other}", service.stack)));
-        let problem = create_problem(Kind::ServiceWaiting, name, WARNING, title, &service.waiting, remedies);
+        let problem =
+            create_problem(Kind::ServiceWaiting, name, Severity::Warning, title, &service.waiting, remedies);
         Problem { cause: suspects.join(" "), ..problem }
     })
 }
@@ -215,8 +227,14 @@ fn find_interruption(service: &Service, tasks: &[Task]) -> Option<Problem> {
     let restart = advise("If it may run a second time:", format!("wharf restart {}", task.name));
     let remedies = offer_any_log(task).into_iter().chain([restart]).collect();
     let title = format!("{} was interrupted, and is not started again", task.name);
-    let problem =
-        create_problem(Kind::ServiceFailing, &service.name, CRITICAL, title, &task.message, remedies);
+    let problem = create_problem(
+        Kind::ServiceFailing,
+        &service.name,
+        Severity::Critical,
+        title,
+        &task.message,
+        remedies,
+    );
     Some(Problem { since: task.since, ..problem })
 }
 
@@ -234,7 +252,8 @@ fn find_failures(service: &Service, tasks: &[Task], now: u64) -> Option<Problem>
     remedies.push(advise("If the Compose file is the cause, correct it, and run:", "wharf apply"));
     let title = if has_given_up { "has failed, and has no restarts left" } else { "keeps failing" };
     let title = format!("{} {title}", service.name);
-    let problem = create_problem(Kind::ServiceFailing, &service.name, CRITICAL, title, &reason, remedies);
+    let problem =
+        create_problem(Kind::ServiceFailing, &service.name, Severity::Critical, title, &reason, remedies);
     Some(Problem { since: last.map_or(0, |task| task.since), ..problem })
 }
 
@@ -260,7 +279,7 @@ fn find_slow_start(service: &Service, tasks: &[Task], now: u64) -> Option<Proble
     let remedies = offer_any_log(task).into_iter().chain([details]).collect();
     let title = format!("{} needs over a minute to start", service.name);
     let reason = format!("{} is {} on {}{detail}", task.name, task.state, task.node);
-    let problem = create_problem(Kind::SlowStart, &service.name, WARNING, title, &reason, remedies);
+    let problem = create_problem(Kind::SlowStart, &service.name, Severity::Warning, title, &reason, remedies);
     Some(Problem { since: task.since, ..problem })
 }
 
@@ -359,7 +378,10 @@ mod tests {
             .is_none()
         );
         for problem in [judge(0, "ready", 2, 0).unwrap(), judge(1, "running", 2, 1000).unwrap()] {
-            assert_eq!((&*problem.severity, &*problem.reason), (CRITICAL, "shop/web.1 on a1: exit code 3"));
+            assert_eq!(
+                (problem.severity(), &*problem.reason),
+                (Severity::Critical, "shop/web.1 on a1: exit code 3")
+            );
             assert_eq!(problem.remedies[0], offer_log("1", "shop/web.1"));
         }
         assert!(judge(1, "running", 2, SETTLING_TIME + 1).is_none());
@@ -401,7 +423,7 @@ mod tests {
                 &[Task { container, ..create_task("running", 0, 0) }],
             )
         };
-        assert_eq!(judge("running").unwrap().severity, CRITICAL);
+        assert_eq!(judge("running").unwrap().severity(), Severity::Critical);
         assert!(judge("exited").is_none());
     }
 
@@ -480,8 +502,8 @@ mod tests {
         };
         let problem = find(&unplaced("3 of 3 nodes: not enough memory"), &[]).unwrap();
         assert_eq!(
-            (&*problem.severity, &*problem.remedies[0].command),
-            (WARNING, "wharf rollout undo shop/web --to 4")
+            (problem.severity(), &*problem.remedies[0].command),
+            (Severity::Warning, "wharf rollout undo shop/web --to 4")
         );
         assert!(find(&unplaced("waiting for db to be healthy"), &[]).is_none());
     }

@@ -12,9 +12,9 @@ use wharf_proto::v1::{
 };
 
 use crate::{
-    CRITICAL, Disk, Kind, Ledger, WARNING, find_backup_problem, find_certificate_problems,
-    find_controller_problems, find_disk_problem, find_node_problem, find_overdue_time, find_route_errors,
-    find_route_problem, list_at_once, problem::create_problem, select_problems,
+    Disk, Kind, Ledger, Severity, find_backup_problem, find_certificate_problems, find_controller_problems,
+    find_disk_problem, find_node_problem, find_overdue_time, find_route_errors, find_route_problem,
+    list_at_once, problem::create_problem, select_problems,
 };
 
 const HOUR: u64 = 3_600_000;
@@ -128,7 +128,7 @@ fn a_route_is_a_problem_without_tasks_or_with_many_errors() {
     let route = Route::default();
     assert!(find_route_problem(&route, true).is_some() && find_route_problem(&route, false).is_none());
     for (requests, errors, severity) in
-        [(0, 0, ""), (9, 9, ""), (101, 10, ""), (100, 10, WARNING), (20, 10, CRITICAL)]
+        [(0, 0, ""), (9, 9, ""), (101, 10, ""), (100, 10, "warning"), (20, 10, "critical")]
     {
         let counts = RouteRequests { requests, errors, ..RouteRequests::default() };
         assert_eq!(find_route_errors(&route, &counts).unwrap_or_default().severity, severity);
@@ -146,7 +146,12 @@ fn a_route_is_a_problem_without_tasks_or_with_many_errors() {
 fn create(kind: Kind, name: &str, node: &str) -> Problem {
     let stack = name.split_once('/').unwrap_or_default().0.to_owned();
     let (service, node) = (if stack.is_empty() { String::new() } else { name.to_owned() }, node.to_owned());
-    Problem { stack, service, node, ..create_problem(kind, name, WARNING, String::new(), "", Vec::new()) }
+    Problem {
+        stack,
+        service,
+        node,
+        ..create_problem(kind, name, Severity::Warning, String::new(), "", Vec::new())
+    }
 }
 
 fn list_causes(problems: &[Problem]) -> Vec<(&str, &str)> {
@@ -156,7 +161,7 @@ fn list_causes(problems: &[Problem]) -> Vec<(&str, &str)> {
 #[test]
 fn a_lost_node_is_one_problem_with_consequences_until_they_outlast_it() {
     let mut ledger = Ledger::default();
-    let service = Problem { severity: CRITICAL.to_owned(), ..create(Kind::NoNode, "shop/db", "a1") };
+    let service = Problem { severity: "critical".to_owned(), ..create(Kind::NoNode, "shop/db", "a1") };
     let others = [create(Kind::RouteDown, "shop/db", ""), create(Kind::ControllerUnreachable, "a1", "")];
     ledger.record("node", vec![create(Kind::NodeLost, "a1", "a1")]);
     ledger.record("others", [service].into_iter().chain(others).collect());
@@ -169,7 +174,7 @@ fn a_lost_node_is_one_problem_with_consequences_until_they_outlast_it() {
         ("route-down:shop/db", lost),
     ];
     assert_eq!(list_causes(&problems), expected);
-    assert_eq!(problems[0].severity, CRITICAL, "a cause is as bad as its consequences");
+    assert_eq!(problems[0].severity, "critical", "a cause is as bad as its consequences");
     assert_eq!(select_problems(&problems, &Rights::ADMIN, "shop").len(), 3);
     assert!(select_problems(&problems, &Rights::ADMIN, "blog").is_empty());
     assert!(select_problems(&problems, &Rights::default(), "").is_empty());

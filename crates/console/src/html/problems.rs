@@ -2,7 +2,7 @@
 
 use maud::{Markup, html};
 use wharf_cluster::access::{Action, Rights};
-use wharf_problems::{CRITICAL, Kind, Subject, find_subject, split_consequences};
+use wharf_problems::{Kind, Severity, Subject, TypedProblem, find_subject, split_consequences};
 use wharf_proto::v1::{Problem, Remedy};
 
 use super::{Tone, buttons, render_age, render_command, render_time};
@@ -13,7 +13,7 @@ const MAX_PROBLEMS: usize = 40;
 const MAX_CONSEQUENCES: usize = 10;
 
 pub(crate) fn find_tone(problem: &Problem) -> Tone {
-    if problem.severity == CRITICAL { Tone::Bad } else { Tone::Warning }
+    if problem.severity() == Severity::Critical { Tone::Bad } else { Tone::Warning }
 }
 
 pub(crate) fn render_problems(problems: &[Problem], rights: &Rights) -> Markup {
@@ -78,7 +78,7 @@ fn render_remedy(problem: &Problem, remedy: &Remedy, rights: &Rights) -> Markup 
     html! {
         @match remedy.action.as_str() {
             "logs" => a .button href=(link("logs", "of", &remedy.task)) { "Read its last log" },
-            "restart" if problem.kind == Kind::JobFailed.name() => @if allows(Action::Restart) { (buttons::render_run(service)) },
+            "restart" if problem.kind() == Some(Kind::JobFailed) => @if allows(Action::Restart) { (buttons::render_run(service)) },
             "restart" => @if allows(Action::Restart) { (buttons::render_restart(service)) },
             "roll-back" => @if allows(Action::Deploy) { (buttons::render_rollback(service, remedy.version)) },
             _ => p { (remedy.text) " " (render_command(&remedy.command)) },
