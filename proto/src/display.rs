@@ -3,7 +3,7 @@
 use crate::v1::{Node, Route, Service, Task, TemplateVersion};
 use std::collections::BTreeMap;
 use wharf_cluster::{
-    model::{DesiredState, NodeState, ServiceSpec, TaskState, TaskTemplate},
+    model::{Activity, DesiredState, NodeState, ServiceSpec, TaskState, TaskTemplate},
     preview::{Difference, diff_templates, list_settings},
 };
 pub use wharf_units::format_bytes;
@@ -53,16 +53,11 @@ pub fn format_running(service: &Service) -> String {
     let Service { running, desired, finished, .. } = service;
     match finished {
         _ if service.has_runs() && *desired == 0 => "idle".to_owned(),
-        _ if *desired == 0 && can_sleep(service) => "asleep".to_owned(),
+        _ if service.activity() == Some(Activity::Asleep) => "asleep".to_owned(),
         0 => format!("{running}/{desired}"),
         _ if *running == 0 && finished >= desired => "done".to_owned(),
         _ => format!("{running}/{desired}, {finished} done"),
     }
-}
-
-fn can_sleep(service: &Service) -> bool {
-    let policy = service.spec.as_ref().and_then(|spec| spec.scale);
-    !service.removing && policy.is_some_and(|policy| policy.min == 0 && !policy.suspended)
 }
 
 /// Describes how the number of a service's tasks follows its load now; empty if it does not.

@@ -6,8 +6,8 @@ use crate::v1;
 use wharf_cluster::{
     keywords::Keyword,
     model::{
-        Availability, ContainerHealth, ContainerPhase, DesiredState, ExecutionState, NodeState, RolloutState,
-        TaskState,
+        Activity, Availability, ContainerHealth, ContainerPhase, DesiredState, ExecutionState, NodeState,
+        RolloutState, TaskState,
     },
 };
 
@@ -66,6 +66,25 @@ impl v1::Rollout {
 }
 
 impl v1::Service {
+    /// Returns whether the service is stopped, asleep, waking or running. It is `None` in a state that only a newer controller
+    /// knows.
+    #[must_use]
+    pub fn activity(&self) -> Option<Activity> {
+        if !self.activity.is_empty() {
+            return Activity::from_keyword(&self.activity);
+        }
+        // Controllers below feature level 7 send only the numbers.
+        let policy = self.spec.as_ref().and_then(|spec| spec.scale);
+        let can_sleep = policy.is_some_and(|policy| policy.min == 0 && !policy.suspended);
+        Some(match self.desired {
+            _ if self.removing => Activity::Stopped,
+            0 if can_sleep => Activity::Asleep,
+            0 if self.mode == "replicated" => Activity::Stopped,
+            _ if can_sleep && self.running == 0 => Activity::Waking,
+            _ => Activity::Running,
+        })
+    }
+
     /// Returns whether the tasks of the service are to complete.
     #[must_use]
     pub fn is_job(&self) -> bool {

@@ -280,6 +280,7 @@ pub fn convert_service(state: &State, service: &model::Service) -> v1::Service {
         finished: counts.finished,
         unplaceable: is_unplaceable,
         scaling: service.spec.scale.is_some().then(|| Box::new(convert_scaling(&service.scaling))),
+        activity: state.activity(service).to_string(),
         awaits_dependency,
         image_update: describe_image_update(state, service).map(Box::new),
         next_run: find_next_run(service).map_or(0, |time| time.0),

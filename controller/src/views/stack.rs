@@ -48,6 +48,7 @@ fn convert_stack(state: &State, stack: &model::Stack) -> v1::Stack {
         view.running +=
             if service.spec.mode.is_job() { counts.completed } else { counts.running + counts.finished };
         view.desired += counts.desired;
+        view.asleep += u32::from(state.activity(service) == model::Activity::Asleep);
     }
     view
 }

@@ -2,11 +2,12 @@
 
 use crate::model::RebalanceGoal;
 use crate::model::{
-    AccessKind, AccessRole, AccountKind, AuditResult, Availability, CgroupMode, CgroupNamespace, Condition,
-    ContainerHealth, ContainerPhase, ContainerRestart, CopyMode, CsiRole, CsiScope, CsiSharing, DesiredState,
-    Distance, EndpointMode, ExecutionState, FailureAction, FileKind, HolderRole, IpcMode, JoinRole,
-    LogDriver, MessageKind, NetworkDriver, NetworkMode, NodeState, Order, Overlap, PluginScope, PortMode,
-    Propagation, Protocol, PullPolicy, RestartCondition, RolloutState, Strategy, Submounts, TaskState,
+    AccessKind, AccessRole, AccountKind, Activity, AuditResult, Availability, CgroupMode, CgroupNamespace,
+    Condition, ContainerHealth, ContainerPhase, ContainerRestart, CopyMode, CsiRole, CsiScope, CsiSharing,
+    DesiredState, Distance, EndpointMode, ExecutionState, FailureAction, FileKind, HolderRole, IpcMode,
+    JoinRole, LogDriver, MessageKind, NetworkDriver, NetworkMode, NodeState, Order, Overlap, PluginScope,
+    PortMode, Propagation, Protocol, PullPolicy, RestartCondition, RolloutState, Strategy, Submounts,
+    TaskState,
 };
 use crate::{model::DeploymentState, ways::Way};
 use std::fmt;
@@ -52,6 +53,11 @@ keywords!(
     AuditResult, None,
     AuditResult::Done => "done", AuditResult::Allowed => "allowed", AuditResult::Refused => "refused",
     AuditResult::NotFound => "not-found", AuditResult::Conflict => "conflict", AuditResult::Failed => "failed",
+);
+keywords!(
+    Activity, None,
+    Activity::Stopped => "stopped", Activity::Asleep => "asleep", Activity::Waking => "waking",
+    Activity::Running => "running",
 );
 keywords!(Distance, None, Distance::Near => "near", Distance::Far => "far");
 keywords!(

@@ -126,7 +126,7 @@ pub use registry::{
     DOCKER_HUB, Registry, RegistryLogin, explicit_registry, image_registry, qualify_image_name,
 };
 pub use rollout::{FailureAction, Order, Rollout, RolloutState, UpdateConfig};
-pub use scaling::{ScalePolicy, ScalingChange, ScalingHistory, ScalingObstacle};
+pub use scaling::{Activity, ScalePolicy, ScalingChange, ScalingHistory, ScalingObstacle};
 pub use schedule::{Execution, ExecutionState, KEPT_EXECUTIONS, Overlap, Schedule};
 pub use service::{
     EndpointMode, Mode, RUN_STACK, Run, Service, ServiceName, ServiceSpec, TemplateVersion, is_declared,

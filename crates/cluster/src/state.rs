@@ -19,6 +19,7 @@
 //! * `queries`, `dependencies`, `stack_specs`: queries
 
 pub(crate) mod access;
+mod activity;
 mod affinities;
 pub(crate) mod audit;
 pub(crate) mod balance;

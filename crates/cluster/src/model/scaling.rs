@@ -128,6 +128,27 @@ impl ServiceSpec {
     }
 }
 
+/// State of a service as a whole. `State::activity` returns it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Activity {
+    /// A user has chosen no tasks, or the service is being removed. Nothing starts it by itself.
+    Stopped,
+    /// The service is wanted, but has no task until something needs it.
+    Asleep,
+    /// The service can sleep and is needed, but none of its tasks runs yet.
+    Waking,
+    /// The service is to have its tasks. They may still be starting, fail, or have completed.
+    Running,
+}
+
+impl Activity {
+    /// Returns whether users expect the service to work.
+    #[must_use]
+    pub fn is_wanted(self) -> bool {
+        self != Activity::Stopped
+    }
+}
+
 /// Latest automatic changes of the number of a service's tasks, and the present obstacle.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

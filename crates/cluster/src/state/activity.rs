@@ -1,0 +1,24 @@
+//! Tells whether a service is stopped, asleep, waking or running.
+
+use super::State;
+use crate::model::{Activity, Mode, Service, TaskState};
+
+impl State {
+    /// Returns the activity of a service. The number of its replicas cannot tell, because it is 0 both for a stopped service and
+    /// for a sleeping one.
+    #[must_use]
+    pub fn activity(&self, service: &Service) -> Activity {
+        let has_running_task = || {
+            self.tasks_of(service.id).any(|task| task.is_wanted() && task.status.state == TaskState::Running)
+        };
+        match service.spec.mode {
+            _ if service.removing => Activity::Stopped,
+            _ if service.spec.is_asleep() => Activity::Asleep,
+            Mode::Replicated { replicas: 0 } | Mode::ReplicatedJob { completions: 0, .. } => {
+                Activity::Stopped
+            }
+            _ if service.spec.can_sleep() && !has_running_task() => Activity::Waking,
+            _ => Activity::Running,
+        }
+    }
+}
