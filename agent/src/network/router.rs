@@ -313,12 +313,6 @@ impl Router {
         Ok(())
     }
 
-    /// Restores the packet filter's table if other programs changed it, and applies rules that could not be applied before.
-    async fn restore_filters(&self) -> Result<(), NetworkError> {
-        self.packet_filter.check_guard_chain().await;
-        self.apply_firewall_rules().await
-    }
-
     /// Removes namespaces, records and links of tasks that a killed agent process hadn't finished attaching.
     async fn remove_leftovers(&self) -> Result<(), NetworkError> {
         let attached = self.attachments();

@@ -253,23 +253,25 @@ fn a_node_repairs_its_network_or_tells_why_it_cannot() {
     random.shuffle(&mut damages);
     let intact = [0, 1].map(|agent| read_lines(cluster.agent_host(agent), "everything"));
     for (list, command) in damages {
-        let agent = random.usize(..2);
-        let (host, node) = (cluster.agent_host(agent), format!("a{}", agent + 1));
-        let object = random.choice(read_lines(host, list)).unwrap_or_else(|| panic!("{list} lists nothing"));
-        let (damage, repairs) = (format!("set -- {object}; {command}"), count_repairs(&cluster, &node));
-        change(host, &damage);
-        let (what, start) = (format!("after `{damage}` on {node}"), Instant::now());
-        wait_until(
-            &format!("a line in the log {what}"),
-            30,
-            || count_repairs(&cluster, &node),
-            |now| *now > repairs,
-        );
-        let list_differences = || &read_lines(host, "everything") ^ &intact[agent];
-        wait_until(&format!("the kernel is as before {what}"), 30, list_differences, BTreeSet::is_empty);
-        durations.push(start.elapsed());
-        println!("repaired in {:.1?} {what}", start.elapsed());
-        clients.wait_for_paths(&what);
+        // An ordinary update, such as that after a broken path, can restore an object before the agent has missed it.
+        let is_logged = (0..3).any(|_| {
+            let agent = random.usize(..2);
+            let (host, node) = (cluster.agent_host(agent), format!("a{}", agent + 1));
+            let object =
+                random.choice(read_lines(host, list)).unwrap_or_else(|| panic!("{list} lists nothing"));
+            let damage = format!("set -- {object}; {command}");
+            let repairs = count_repairs(&cluster, &node);
+            change(host, &damage);
+            let start = Instant::now();
+            let what = format!("after `{damage}` on {node}");
+            let list_differences = || &read_lines(host, "everything") ^ &intact[agent];
+            wait_until(&format!("the kernel is as before {what}"), 60, list_differences, BTreeSet::is_empty);
+            durations.push(start.elapsed());
+            println!("repaired in {:.1?} {what}", start.elapsed());
+            clients.wait_for_paths(&what);
+            count_repairs(&cluster, &node) > repairs
+        });
+        assert!(is_logged, "the agents repair `{command}` on `{list}` without a line in their log");
     }
     // Other tests can delay single repairs.
     durations.sort();

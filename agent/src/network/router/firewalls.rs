@@ -1,13 +1,14 @@
-//! Keeps the packet filters of other programs open for containers.
+//! Restores the agent's packet filter, and keeps the packet filters of other programs open for containers.
 
 use std::time::Duration;
 
 use tokio::time::sleep;
 
 use super::Router;
+use super::damage::Part;
 
-/// Interval between checks. It leaves a second for a repair, which is then complete 5 s after a change.
-const CHECK_INTERVAL: Duration = Duration::from_secs(4);
+/// Interval between checks. A repair runs several programs, and should be complete 5 s after the change.
+const CHECK_INTERVAL: Duration = Duration::from_millis(3500);
 
 impl Router {
     /// Returns why containers lack their network or names: a firewall blocks them, or the DNS server cannot start.
@@ -15,10 +16,14 @@ impl Router {
         self.firewalls.trouble().or_else(|| self.dns_server.get()?.trouble())
     }
 
-    /// Repeats [`Router::update_firewalls`]. Never returns.
-    pub(super) async fn maintain_firewalls(&self) {
+    /// Repairs all packet filters periodically. This does not wait for changes of the networks, which can take long. Never
+    /// returns.
+    pub(super) async fn maintain_packet_filters(&self) {
         loop {
             sleep(CHECK_INTERVAL).await;
+            self.packet_filter.check_guard_chain().await;
+            let restored = self.apply_firewall_rules().await;
+            self.record_repair(Part::PacketFilter, restored.as_ref().err()).await;
             self.update_firewalls().await;
         }
     }

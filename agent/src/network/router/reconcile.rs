@@ -9,7 +9,6 @@ use tokio::sync::OnceCell;
 use tokio::time::sleep;
 use wharf_proto::v1::NetworkNews;
 
-use super::damage::Part;
 use super::{Router, Underlay};
 use crate::network::address::{Cidr, dual_stack_addresses, ipv6_of};
 use crate::network::expected::{
@@ -26,8 +25,8 @@ use crate::network::sysctl::{Sysctl, enable_ipv6, supports_ipv6};
 use crate::network::view::{ClusterView, PeerNode, TaskEndpoint};
 use crate::network::{Attachment, NetworkError};
 
-/// Interval between checks of what the kernel reports no changes of. With the repair, it takes less than 5 seconds.
-pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(4);
+/// Interval between retries of failed updates, and between checks of the keys.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval between comparisons of the packet filter's whole table with what it should be.
 const COMPARISON_INTERVAL: Duration = Duration::from_secs(600);
 /// Number of peers whose routes are added at once. The kernel's answers must fit into the buffer of the socket.
@@ -70,7 +69,7 @@ impl Router {
             self.follow_kernel(),
             self.maintain_networks(),
             self.maintain_ports(),
-            self.maintain_firewalls(),
+            self.maintain_packet_filters(),
             self.maintain_plugins(),
             self.maintain_table()
         );
@@ -88,16 +87,14 @@ impl Router {
     async fn maintain_plugins(&self) {
         loop {
             self.cni.remove_leftovers().await;
-            sleep(CHECK_INTERVAL).await;
+            sleep(RETRY_INTERVAL).await;
         }
     }
 
     async fn maintain_networks(&self) {
         loop {
-            sleep(CHECK_INTERVAL).await;
+            sleep(RETRY_INTERVAL).await;
             self.log_missing_keys();
-            let restored = self.restore_filters().await;
-            self.record_repair(Part::PacketFilter, restored.as_ref().err()).await;
             let reconciled = self.reconcile_encryption(&mut *self.configured_networks.lock().await).await;
             // This is no damage. A network that no node can set up must not keep all nodes from running the other stacks.
             if let Err(error) = reconciled {

@@ -11,7 +11,6 @@ use tokio::time::{Instant, sleep};
 use wharf_cluster::ids::TaskId;
 
 use super::damage::Part;
-use super::reconcile::CHECK_INTERVAL;
 use super::{LINK_PREFIX, Router};
 use crate::network::expected::{Comparison, ContainerEnd, Difference, Findings, LinkRole};
 use crate::network::netlink::{KernelConfig, Netlink, Notifications, derive_mac_address};
@@ -27,6 +26,9 @@ const PAUSE_FACTOR: u32 = 20;
 /// Limits of this pause. The longest one also follows a failed repair.
 const MIN_PAUSE: Duration = Duration::from_millis(250);
 const MAX_PAUSE: Duration = Duration::from_secs(2);
+/// Interval between checks of the sysctls, most of which change without a notification. It leaves a second for the repair,
+/// which is then complete 5 s after the change.
+const SYSCTL_INTERVAL: Duration = Duration::from_secs(4);
 /// Number of checks of the sysctls after which everything is compared, in case the kernel has not reported a change.
 const CHECKS_PER_COMPARISON: u32 = 75;
 /// Number of rounds of a repair. The entries of a link are compared only after the link exists, and a tunnel may need
@@ -75,7 +77,7 @@ impl KernelWatch {
     async fn wait_for_change(&self, last: &Findings) {
         let poll_sysctls = async {
             for _ in 0..CHECKS_PER_COMPARISON {
-                sleep(CHECK_INTERVAL).await;
+                sleep(SYSCTL_INTERVAL).await;
                 if !last.sysctls.iter().all(Sysctl::is_set) {
                     break;
                 }

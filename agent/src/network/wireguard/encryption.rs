@@ -112,6 +112,10 @@ impl Encryption {
         let (keys, source, is_created) = if let Some(key) = running {
             (Keys::from(key), tunnel_address, false)
         } else {
+            // The periodic check of the keys can find this before the comparison with the kernel does.
+            if self.device().is_some() && netlink.find_link(WIREGUARD_DEVICE).await?.is_none() {
+                tracing::warn!("the WireGuard device is missing: repairing it");
+            }
             create_directory(&self.options.directory).map_err(failed)?;
             // The result is `None` if the kernel's WireGuard is missing, or cannot do the work.
             let kernel_device = match peers.needs_process {
