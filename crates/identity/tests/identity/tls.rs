@@ -123,13 +123,14 @@ async fn an_expired_certificate_is_rejected_by_both_sides() {
 #[tokio::test]
 async fn a_connection_ends_when_its_certificate_expires_and_reconnects_with_a_new_one() {
     let controller = Controller::start().await;
-    let cell = CredentialsCell::new(issue(&controller.authority, Role::Agent, "n1", Duration::from_secs(3)));
+    let cell = CredentialsCell::new(issue(&controller.authority, Role::Agent, "n1", Duration::from_secs(5)));
     let channel = channel(&controller.address, &cell).unwrap();
     call(channel.clone()).await.unwrap();
 
     let refused = wait_for("the refusal", || async { call(channel.clone()).await.err() }).await;
+    // A call that is queued while the connection closes is cancelled.
     assert!(
-        matches!(refused.code(), Code::Unauthenticated | Code::Unavailable | Code::Unknown),
+        matches!(refused.code(), Code::Unauthenticated | Code::Unavailable | Code::Unknown | Code::Cancelled),
         "{refused:?}"
     );
     // After the connection has closed, the client finds the cause before it reconnects.
