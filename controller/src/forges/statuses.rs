@@ -39,7 +39,7 @@ const MAX_RESPONSE_BYTES: usize = 256 << 10;
 /// States of a source's deployments, by stack and commit.
 type States = BTreeMap<(Arc<str>, String), Progress>;
 
-/// What a status tells about a deployment.
+/// Content of a status about a deployment.
 #[derive(PartialEq, Eq)]
 struct Progress {
     /// Full name of the branch or tag.

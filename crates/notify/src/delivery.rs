@@ -33,7 +33,7 @@ pub enum Delivered {
     Partly(String),
 }
 
-/// What the attempts to reach one target keep in memory. It can contain a secret.
+/// State that is kept between the attempts to reach one target. It can contain a secret.
 #[derive(Default)]
 pub struct DeliveryState {
     pub(crate) accepted: AcceptedBy,

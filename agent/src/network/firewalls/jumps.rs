@@ -79,7 +79,7 @@ impl OwnChain {
 /// Change that makes iptables accept the packets of a chain of the agent.
 #[derive(Debug)]
 pub(super) struct Repair {
-    /// What is wrong, for the log.
+    /// Description of the fault, for the log.
     pub(super) found: &'static str,
     /// Input for `iptables-restore`.
     pub(super) commands: String,
@@ -87,7 +87,7 @@ pub(super) struct Repair {
     pub(super) is_blocked: bool,
 }
 
-/// What a rule does with new connections, in the order of growing consequences.
+/// Effect of a rule on new connections, in the order of growing consequences.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Effect {
     Nothing,

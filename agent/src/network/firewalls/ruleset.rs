@@ -22,7 +22,7 @@ pub(super) enum Probe {
     Dns { port: u16 },
 }
 
-/// Whether a condition holds. The conjunction of two is their minimum.
+/// Truth value of a condition. The conjunction of two values is their minimum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Truth {
     No,
@@ -36,7 +36,7 @@ impl From<bool> for Truth {
     }
 }
 
-/// What can happen to a packet besides being dropped.
+/// Possible outcomes for a packet, besides being dropped.
 #[derive(Debug, Clone, Copy, Default)]
 struct Outcomes {
     is_accepted: bool,

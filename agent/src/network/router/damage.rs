@@ -26,7 +26,7 @@ pub(super) enum Part {
 pub(super) struct Damage {
     /// Number of failures in a row, and the last cause.
     failures: Mutex<BTreeMap<Part, (u32, String)>>,
-    /// Whether the node ignores the checks of paths; `None` until this process has decided that.
+    /// Set if the node ignores the checks of paths; `None` until this process has decided that.
     is_fenced: tokio::sync::Mutex<Option<bool>>,
 }
 

@@ -32,7 +32,7 @@ const FEATURES: [(&str, &str); 3] = [
     ("cgroups", "it has no cgroups; remove the kernel's options that disable them, and restart"),
 ];
 
-/// What `try_kernel` can find missing, with the modules that provide it.
+/// Features that `try_kernel` can find missing, with the modules that provide them.
 const KERNEL_PARTS: [(&str, &str); 4] = [
     ("bridge", "bridge"),
     ("veth", "veth"),

@@ -59,7 +59,7 @@ pub struct Need {
     pub port: Port,
 }
 
-/// What the network needs to know about a member, or about a machine that is to become one.
+/// Network settings of a member, or of a machine that is about to join.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Host {
     pub name: String,
