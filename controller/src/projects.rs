@@ -1,13 +1,16 @@
 //! Files of Compose projects, and the gRPC service for their contents.
 //!
 //! * `contents`: encrypts and decrypts the chunks and listings of a stack
+//! * `limits`: limits the files that nodes keep in memory
 //! * `meaning`: decides whether a mount is a path of the node, or has files of the project
 //! * `staging`: prepares the project of a request for a plan, or for applying it
 
 mod contents;
+mod limits;
 mod meaning;
 mod staging;
 
+pub(crate) use limits::{check_service_files, check_stack_files};
 pub(crate) use staging::StagedProject;
 
 use std::{collections::BTreeMap, sync::Arc};

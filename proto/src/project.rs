@@ -24,6 +24,12 @@ pub const MAX_BATCH_BYTES: usize = 512 << 10;
 pub const MAX_BATCH_CHUNKS: usize = 1024;
 /// Largest size of all files of a project.
 pub const MAX_PROJECT_BYTES: u64 = 20 << 20;
+/// Largest number of files, directories and links in a project. A listing has room for the directories that lead to them.
+pub const MAX_PROJECT_ENTRIES: usize = 4000;
+/// Largest size of the files of a mount.
+pub const MAX_MOUNT_BYTES: u64 = 10 << 20;
+/// Largest number of files, directories and links in a mount.
+pub const MAX_MOUNT_ENTRIES: usize = 2000;
 /// Directory in which projects pretend to be that come from no directory of a client.
 pub const RELOCATED_ROOTS: &str = "/var/lib/wharf/projects";
 /// Permissions that are kept. Set-id bits would be those of another user on the node.

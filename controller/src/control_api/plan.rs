@@ -46,6 +46,7 @@ pub(super) async fn plan_stack(
     let state = project.simulate_upload(call, &state)?;
     // Users learn of a missing permit or a full quota before they confirm.
     call.check(&state, &Command::ApplyStack { spec: spec.clone(), expected_version })?;
+    crate::projects::check_stack_files(call, &state, &spec)?;
     // The time of the state is that of the last change.
     let now = call.proposer.now();
     let rights = call.rights().clone();

@@ -44,6 +44,7 @@ pub(super) async fn apply(call: &Call, request: ApplyServiceRequest) -> Result<A
             call.prepare_spec(&state, Some(&service), &mut spec, &BTreeMap::new(), SocketUpdate::Partial)?;
         }
     }
+    crate::projects::check_service_files(call, &state, &service, &spec)?;
     let command =
         Command::ApplyService { service, spec: spec.into(), expected_version: request.expected_version };
     let committed = call.propose(id, command).await?;

@@ -58,6 +58,9 @@ pub(super) async fn apply_stack(
         return Ok(WriteResponse { missing_chunks, ..WriteResponse::default() });
     }
     project.store_listings(call).await?;
+    if let Command::ApplyStack { spec, .. } = &command {
+        crate::projects::check_stack_files(call, &call.published.state(), spec)?;
+    }
     write(call, &request.request_id, command).await
 }
 

@@ -180,6 +180,7 @@ fn check_project(project: &v1::Project) -> Result<(), Status> {
         texts.into_iter().try_for_each(|text| check_text("project.mounts", text))?;
     }
     project.trees.values().try_for_each(ProjectListing::check)?;
+    super::limits::check_trees(&project.trees)?;
     match &project.listing {
         Some(listing) if listing.layout.is_some() => Ok(listing.check()?),
         _ => Err(Status::invalid_argument("project.listing: is missing, or has no layout")),

@@ -15,12 +15,10 @@ use std::{
 use wharf_cluster::{docker_socket::is_docker_socket, expand::has_placeholder};
 use wharf_compose::{LoadInput, Mount, MountFrom, MountKind};
 use wharf_proto::{
-    project::MAX_PROJECT_BYTES,
+    project::{MAX_PROJECT_BYTES, MAX_PROJECT_ENTRIES},
     v1::{OfferedMount, Project, ProjectEntry, ProjectLayout, ProjectListing, offered_mount::Meaning},
 };
 
-/// Largest number of entries of a project. A listing has room for the directories that lead to them.
-const MAX_PROJECT_ENTRIES: usize = 4000;
 /// Mode of a Compose file that came from a pipe.
 const PIPED_MODE: u32 = 0o644;
 

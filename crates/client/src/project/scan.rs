@@ -7,14 +7,12 @@ use std::{
     path::{Path, PathBuf},
 };
 use wharf_proto::{
-    project::{CHUNK_BYTES, MODE_MASK, digest_chunk, is_git_directory, join_paths},
+    project::{
+        CHUNK_BYTES, MAX_MOUNT_BYTES, MAX_MOUNT_ENTRIES, MODE_MASK, digest_chunk, is_git_directory,
+        join_paths,
+    },
     v1::{ProjectEntry, ProjectListing, project_entry::Kind},
 };
-
-/// Largest size of the files of a mount.
-const MAX_MOUNT_BYTES: u64 = 10 << 20;
-/// Largest number of files, directories and links in a mount.
-const MAX_MOUNT_ENTRIES: usize = 2000;
 
 /// Contents of files, by digest.
 pub(super) type Chunks = BTreeMap<String, Bytes>;

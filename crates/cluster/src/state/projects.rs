@@ -118,7 +118,9 @@ fn check_shared_limits(state: &State, stack: &str, added: u64) -> Result<(), Ref
     Ok(())
 }
 
-fn reject_missing_files(stack: &str) -> Rejection {
+/// Returns the error for a spec that names files which its stack lacks.
+#[must_use]
+pub fn reject_missing_files(stack: &str) -> Rejection {
     Rejection::Conflict(format!(
         "the files of stack {stack} have changed in the meantime: apply the stack again"
     ))
