@@ -51,8 +51,9 @@ const MAX_FORM_BYTES: usize = 256;
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// Largest number of connections of all nodes.
 const MAX_CONNECTIONS: usize = 1024;
-/// Largest number of open requests that need no login, and may be slow. The other connections of a node stay free for visitors.
-const MAX_STRANGERS: usize = 128;
+/// Largest number of open steps of logins, and also of open webhooks. Both need no login, and may be slow. An address gets at most
+/// 16 of each, and the other connections of a node stay free for visitors.
+const MAX_STRANGERS: usize = 96;
 /// Interval at which a connection checks that it may stay open.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -66,7 +67,8 @@ pub(super) struct PublicConsole {
     /// Steps of logins by address.
     attempts: Throttle,
     connections: Arc<Semaphore>,
-    strangers: Semaphore,
+    open_logins: Semaphore,
+    open_webhooks: Semaphore,
 }
 
 impl PublicConsole {
@@ -77,7 +79,8 @@ impl PublicConsole {
             providers: BrowserLogins::default(),
             attempts: Throttle::default(),
             connections: Arc::new(Semaphore::new(MAX_CONNECTIONS)),
-            strangers: Semaphore::new(MAX_STRANGERS),
+            open_logins: Semaphore::new(MAX_STRANGERS),
+            open_webhooks: Semaphore::new(MAX_STRANGERS),
         })
     }
 
@@ -148,35 +151,51 @@ impl PublicConsole {
         // Browsers send cookies with the requests of other hosts in the same domain, too, which may belong to any user.
         let is_foreign = !is_read && read_header(request.headers(), "origin") != origin;
         let query = parse_fields(uri.query().unwrap_or_default());
-        let needs_turn =
-            uri.path().starts_with(webhooks::PATH) || matches!(uri.path(), "/login" | CALLBACK_PATH);
-        let Ok(_turn) = needs_turn.then(|| self.strangers.try_acquire()).transpose() else {
-            return refuse_request(&Status::resource_exhausted(
-                "too many logins and webhooks are open; try again",
-            ));
-        };
-        let explain = |answer: Answer| answer.unwrap_or_else(|status| self.show_login(Some(&status), "/"));
         match (&method, uri.path()) {
             (&Method::POST, path) if path.starts_with(webhooks::PATH) => {
-                webhooks::answer(&self.core, ip, request).await
+                match self.open_webhooks.try_acquire() {
+                    Ok(_permit) => webhooks::answer(&self.core, ip, request).await,
+                    Err(_) => {
+                        refuse_request(&Status::resource_exhausted("too many webhooks are open; try again"))
+                    }
+                }
             }
             _ if is_foreign => refuse_request(&Status::permission_denied(
                 "only the pages of the console may send this request",
             )),
             (&Method::GET, "/login") if !query.contains_key("provider") => self.show_login(None, "/"),
-            (_, "/login" | CALLBACK_PATH) if !self.attempts.count_failure(ip) => {
-                explain(Err(Status::resource_exhausted("too many logins come from your address; try again")))
-            }
-            (&Method::GET, "/login") => explain(self.send_to_provider(origin, &query).await),
-            (&Method::GET, CALLBACK_PATH) => {
-                let attempt = find_cookie(request.headers(), ATTEMPT_COOKIE).to_owned();
-                let response = explain(self.return_from_provider(origin, address, &attempt, &query).await);
-                set_cookie(response, ATTEMPT_COOKIE, "", 0)
-            }
-            (&Method::POST, "/login") => {
-                explain(self.redeem_link(origin, address, request.into_body()).await)
+            (&Method::GET | &Method::POST, "/login") | (&Method::GET, CALLBACK_PATH) => {
+                self.answer_login(origin, address, &query, request).await
             }
             _ => self.answer_visitor(address, request).await,
+        }
+    }
+
+    /// Answers a step of a login. It keeps its turn until its end, so that slow requests of one address cannot take all permits.
+    async fn answer_login(
+        &self,
+        origin: &str,
+        address: SocketAddr,
+        query: &BTreeMap<String, String>,
+        request: Request<Incoming>,
+    ) -> Response<Body> {
+        let explain = |answer: Answer| answer.unwrap_or_else(|status| self.show_login(Some(&status), "/"));
+        let Some(_turn) = self.attempts.try_take_turn(address.ip()) else {
+            return explain(Err(Status::resource_exhausted(
+                "too many logins come from your address; try again",
+            )));
+        };
+        let Ok(_permit) = self.open_logins.try_acquire() else {
+            return explain(Err(Status::resource_exhausted("too many logins are open; try again")));
+        };
+        if request.method() == Method::POST {
+            explain(self.redeem_link(origin, address, request.into_body()).await)
+        } else if request.uri().path() == CALLBACK_PATH {
+            let attempt = find_cookie(request.headers(), ATTEMPT_COOKIE).to_owned();
+            let response = explain(self.return_from_provider(origin, address, &attempt, query).await);
+            set_cookie(response, ATTEMPT_COOKIE, "", 0)
+        } else {
+            explain(self.send_to_provider(origin, query).await)
         }
     }
 

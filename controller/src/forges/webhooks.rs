@@ -53,7 +53,10 @@ pub(crate) async fn answer(core: &Arc<Core>, sender: IpAddr, request: Request<In
 }
 
 async fn handle(core: &Arc<Core>, sender: IpAddr, request: Request<Incoming>) -> Answer {
-    let turn = core.forges.senders.wait_for_turn(sender).await;
+    // A call that waited for its turn would keep a connection that other addresses need.
+    let Some(turn) = core.forges.senders.try_take_turn(sender) else {
+        return (StatusCode::TOO_MANY_REQUESTS, "too many calls come from your address; try again\n");
+    };
     let (request, body) = request.into_parts();
     let name = request.uri.path().strip_prefix(PATH).unwrap_or_default().trim_end_matches('/');
     // The local state is enough, so a stranger causes no call to the leader.

@@ -39,9 +39,14 @@ impl Throttle {
         Turn(self.find_turns(address).acquire_owned().await.ok())
     }
 
+    /// Begins an attempt, unless the address has too many of them just now.
+    pub fn try_take_turn(&self, address: IpAddr) -> Option<Turn> {
+        self.find_turns(address).try_acquire_owned().ok().map(|permit| Turn(Some(permit)))
+    }
+
     /// Counts a failure. Returns false if the address has had too many of them just now.
     pub fn count_failure(&self, address: IpAddr) -> bool {
-        self.find_turns(address).try_acquire_owned().map(|permit| Turn(Some(permit))).is_ok()
+        self.try_take_turn(address).is_some()
     }
 
     fn find_turns(&self, address: IpAddr) -> Arc<Semaphore> {

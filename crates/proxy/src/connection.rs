@@ -9,8 +9,8 @@ mod proxy_protocol;
 mod repair;
 mod stream;
 
-pub(crate) use limits::Limits;
 pub use limits::compute_capacity;
+pub(crate) use limits::{Limits, group_address};
 pub(crate) use listener::{Listener, set_tcp_options};
 pub use proxy_protocol::parse_proxy_header;
 pub use repair::{repair_frame, repair_head};

@@ -6,7 +6,10 @@ use http::{HeaderValue, StatusCode};
 use parking_lot::Mutex;
 use wharf_routes::step::RequestGroup;
 
-use crate::request::{Exchange, Refusal};
+use crate::{
+    connection::group_address,
+    request::{Exchange, Refusal},
+};
 
 /// Number of current requests of each group that has any.
 type Counts = Arc<Mutex<HashMap<Vec<u8>, u32>>>;
@@ -32,7 +35,7 @@ impl InFlightLimit {
     pub(super) fn admit(&self, exchange: &mut Exchange<'_>) -> Result<(), Refusal> {
         let key = match &self.group {
             RequestGroup::Host => exchange.origin.host().as_bytes().to_vec(),
-            RequestGroup::Client => exchange.origin.address.to_string().into_bytes(),
+            RequestGroup::Client => group_address(exchange.origin.address).to_string().into_bytes(),
             RequestGroup::Header(name) => {
                 exchange.head.headers.get(name).map_or(&[][..], HeaderValue::as_bytes).to_vec()
             }

@@ -2,7 +2,7 @@
 
 use std::{
     collections::HashMap,
-    net::{IpAddr, Ipv6Addr},
+    net::IpAddr,
     time::{Duration, Instant},
 };
 
@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 
 use crate::{
     body::ResponseBody,
+    connection::group_address,
     request::{Exchange, Refusal},
 };
 
@@ -36,11 +37,7 @@ impl RateLimit {
 
     /// Returns the response for a client that has sent too many requests.
     pub(super) fn check(&self, exchange: &mut Exchange<'_>) -> Option<Response<ResponseBody>> {
-        let client = match exchange.origin.address {
-            // One machine usually has a whole /64.
-            IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
-            address @ IpAddr::V4(_) => address,
-        };
+        let client = group_address(exchange.origin.address);
         let (mut clients, now) = (self.used_until.lock(), Instant::now());
         if clients.len() >= MAX_CLIENTS {
             clients.retain(|_, end| *end > now);

@@ -94,7 +94,7 @@ pub fn compute_capacity(files: u64, memory: u64) -> u64 {
 }
 
 /// Returns the address under which a client is counted. With IPv6, it can choose any address of a /64.
-fn group_address(address: IpAddr) -> IpAddr {
+pub(crate) fn group_address(address: IpAddr) -> IpAddr {
     match address {
         IpAddr::V4(_) => address,
         IpAddr::V6(ipv6) => Ipv6Addr::from_bits(ipv6.to_bits() & (u128::MAX << 64)).into(),

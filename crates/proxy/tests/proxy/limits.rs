@@ -112,15 +112,39 @@ fn a_rate_limit_counts_each_client_behind_a_load_balancer() {
     assert_eq!(statuses, ["200", "429", "200"]);
 }
 
-#[test]
-fn requests_in_flight_are_counted_by_their_criterion() {
-    let bench = Bench::start(Scheme::Http, |mut stream| {
+/// Starts a proxy whose task never completes its response for `/endless`.
+fn start_with_endless_responses() -> Bench {
+    Bench::start(Scheme::Http, |mut stream| {
         let has_body = read_head(&mut stream).contains("/endless");
         let length = u8::from(has_body);
         let head = format!("HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n");
         stream.write_all(head.as_bytes()).unwrap();
         read_head(&mut stream);
+    })
+}
+
+#[test]
+fn requests_in_flight_of_one_ipv6_network_count_together() {
+    let bench = start_with_endless_responses();
+    bench.set_table(
+        Options { proxy_protocol: vec!["127.0.0.1/32".parse().unwrap()], ..Options::default() },
+        "~routers.a.rule=PathPrefix(`/`)
+        ~routers.a.middlewares=m
+        ~middlewares.m.inflightreq.amount=1
+        ~middlewares.m.inflightreq.sourcecriterion.ipstrategy.depth=0",
+    );
+    let opened = ["1::1", "1::2", "2::1"].map(|client| {
+        let mut stream = Bench::connect(bench.http_port);
+        let header = format!("PROXY TCP6 2001:db8:0:{client} 2001:db8::1 1 80\r\n");
+        stream.write_all(format!("{header}GET /endless HTTP/1.1\r\nHost: a\r\n\r\n").as_bytes()).unwrap();
+        (read_head(&mut stream)[9..12].to_owned(), stream)
     });
+    assert_eq!(opened.map(|(status, _)| status), ["200", "429", "200"]);
+}
+
+#[test]
+fn requests_in_flight_are_counted_by_their_criterion() {
+    let bench = start_with_endless_responses();
     bench.set_labels(
         "~routers.a.rule=PathPrefix(`/`)
         ~routers.a.middlewares=m
