@@ -15,6 +15,7 @@ use crate::{
 use wharf_cluster::{
     access::{Action, Rights, check_connection},
     command::Command,
+    level::Level,
     model::{NotifyChange, Silence, StackPattern, Target, TargetSpec},
     state::{State, derive_events},
 };
@@ -125,6 +126,10 @@ fn create_spec(
         url: url.map_err(|error| Status::internal(format!("cannot encrypt the URL: {error}")))?.into(),
         ca_pem: request.ca_pem.clone(),
         owner: find_owner(call),
+        added_by: match call.rights().is_admin() && state.level() >= Level::SEVENTH {
+            true => call.actor.name.to_string(),
+            false => String::new(),
+        },
         stacks,
         is_critical_only: request.critical_only,
         reports_deployments: request.deployments,
@@ -174,6 +179,7 @@ fn convert_target(state: &State, target: &Target) -> v1::Target {
         name: spec.name.to_string(),
         service: spec.service.clone(),
         owner: spec.owner.as_deref().map(name_owner).unwrap_or_default(),
+        added_by: spec.added_by.clone(),
         stacks: spec.stacks.iter().map(ToString::to_string).collect(),
         critical_only: spec.is_critical_only,
         deployments: spec.reports_deployments,

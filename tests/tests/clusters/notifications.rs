@@ -132,6 +132,8 @@ fn check_permits(cluster: &Cluster, servers: &Servers) {
     cluster.run_line(&format!("permit add shop connect:{SERVER}:80"));
     cluster.run_line(&add(SERVER, "/ann"));
     assert_eq!(cluster.run_line("--context ann notify ls -o name"), "ann\n");
+    let targets = cluster.run_line("notify ls");
+    assert!(targets.contains("admins (added by "), "{targets}");
     cluster.expect_refusal("--context ann notify test ops", "there is no target ops");
     cluster.expect_refusal("--context ann notify silence --all", "--stack");
     cluster.run_line("permit rm shop");

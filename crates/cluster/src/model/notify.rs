@@ -23,6 +23,9 @@ pub struct TargetSpec {
     pub ca_pem: String,
     /// Id of the account whose rights limit it; `None` if an admin has added it.
     pub owner: Option<Arc<str>>,
+    /// Name of the admin who has added it, because it stays when that admin is removed. (Since feature level 7.)
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub added_by: String,
     /// Stacks about which it gets messages. Empty for all, and for the cluster itself.
     pub stacks: Vec<StackPattern>,
     /// True if it gets no warnings.

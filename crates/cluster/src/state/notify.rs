@@ -85,7 +85,8 @@ fn store(spec: &Arc<TargetSpec>, replace: bool) -> Handler<'_> {
             redact_target(spec);
         }
     };
-    Rules::for_users(Level::SIXTH, check, audit).with_secrets(redact).with_effects(move |state| {
+    let level = if spec.added_by.is_empty() { Level::SIXTH } else { Level::SEVENTH };
+    Rules::for_users(level, check, audit).with_secrets(redact).with_effects(move |state| {
         let name = &spec.name;
         let known = state.target(name);
         match known {

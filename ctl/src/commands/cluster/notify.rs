@@ -140,15 +140,12 @@ fn describe_target(target: &Target) -> Vec<String> {
         (failure, 0) => failure.to_owned(),
         (failure, since) => format!("failing for {}: {failure}", format_age(since)),
     };
-    let owner = if target.owner.is_empty() { "admins" } else { &target.owner };
-    vec![
-        target.name.clone(),
-        target.service.clone(),
-        owner.to_owned(),
-        gets,
-        target.waiting.to_string(),
-        state,
-    ]
+    let owner = match (target.owner.as_str(), target.added_by.as_str()) {
+        ("", "") => "admins".to_owned(),
+        ("", admin) => format!("admins (added by {admin})"),
+        (owner, _) => owner.to_owned(),
+    };
+    vec![target.name.clone(), target.service.clone(), owner, gets, target.waiting.to_string(), state]
 }
 
 fn describe_silence(silence: &Silence) -> Vec<String> {
