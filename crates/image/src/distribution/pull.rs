@@ -223,7 +223,9 @@ impl Pull {
     async fn pull_from_source(&self, check_tag: bool) -> PullResult {
         let mut name = self.source.clone();
         if let Some(digest) = self.source.digest() {
-            if let Some(image) = self.store_existing(digest, digest).await? {
+            // Only the registry can tell that an image of another repository is in this one, too.
+            let is_related = |record: &ImageRecord| record.name.is_same_repository(&self.name);
+            if let Some(image) = self.store_existing_if(digest, digest, is_related).await? {
                 return Ok(image);
             }
         } else if check_tag && self.inner().records.get(&self.name).is_some() {
@@ -361,8 +363,19 @@ impl Pull {
         manifest: &Digest,
         target: &Digest,
     ) -> Result<Option<PulledImage>, PullError> {
+        self.store_existing_if(manifest, target, |_| true).await
+    }
+
+    /// Like [`Pull::store_existing`], but uses only the images for which `is_allowed` returns true.
+    async fn store_existing_if(
+        &self,
+        manifest: &Digest,
+        target: &Digest,
+        is_allowed: impl Fn(&ImageRecord) -> bool,
+    ) -> Result<Option<PulledImage>, PullError> {
         let inner = self.inner();
-        let Some(found) = inner.records.find_by_digest(manifest, |r| inner.is_usable(r, &self.platform))
+        let Some(found) =
+            inner.records.find_by_digest(manifest, |r| is_allowed(r) && inner.is_usable(r, &self.platform))
         else {
             return Ok(None);
         };

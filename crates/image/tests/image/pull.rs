@@ -118,6 +118,26 @@ async fn follows_the_pull_policy() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_digest_selects_the_image_of_another_repository_only_if_the_registry_agrees() {
+    let (registry, directory) = (Registry::start().await, TestDirectory::new());
+    let images = open_images(&directory);
+    let publish = |repository| {
+        TestImage::new().layer(Archive::new().file("a", b"1")).publish(&registry, repository, "1")
+    };
+    let digest = publish("other").manifest;
+    images.pull(&registry.name("other:1"), &amd64(), &PullOptions::default()).await.unwrap();
+    registry.state.manifests.lock().clear();
+    let pinned = registry.name("app").with_digest(digest);
+    let error = images.pull(&pinned, &amd64(), &PullOptions::default()).await.unwrap_err();
+    assert!(error.to_string().contains("does not exist"), "{error}");
+
+    assert_eq!(publish("app").manifest, digest);
+    registry.take_requests();
+    images.pull(&pinned, &amd64(), &PullOptions::default()).await.unwrap();
+    assert_eq!(registry.take_requests(), [format!("GET /v2/app/manifests/{digest}")]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn parallel_pulls_download_each_blob_once() {
     let (registry, directory) = (Registry::start().await, TestDirectory::new());
     let images = open_images(&directory);
