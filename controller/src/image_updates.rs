@@ -1,7 +1,7 @@
 //! Loop of the leader that looks for new images, and updates the services that follow them. [`wharf_cluster::image_updates`]
 //! decides. All results are in the state, so the next leader goes on where this one has stopped.
 //!
-//! * `check`: asks a registry through a node
+//! * `check`: asks a registry for new images
 //! * `settings`: the labels of other tools that count
 
 mod check;
@@ -14,7 +14,10 @@ use tokio::{
     task::{AbortHandle, JoinSet},
 };
 
-use crate::{audit, core::Core, leader::dispatcher::Sessions, propose::WriteError, volume_jobs};
+use crate::{
+    audit, core::Core, leader::dispatcher::Sessions, propose::WriteError, registry_lookup::choose_nodes,
+    volume_jobs,
+};
 use wharf_cluster::{
     command::Command,
     ids::NodeId,
@@ -50,10 +53,13 @@ pub(crate) async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), 
             }
             let Ok(turn) = turns.clone().try_acquire_owned() else { break };
             // Agents need a moment to connect to a new leader.
-            let nodes = check::choose_nodes(&state, &sessions, service);
-            if !nodes.is_empty() {
+            let is_connected = |node: &NodeId| sessions.is_responding(*node);
+            let trusted = choose_nodes(&state, None);
+            if trusted.iter().any(is_connected)
+                || trusted.is_empty() && state.nodes().any(|node| is_connected(&node.id))
+            {
                 let job = Job { core: core.clone(), sessions: sessions.clone(), service: service.clone() };
-                running.insert(service.name.stack.clone(), jobs.spawn(job.run(nodes, turn)));
+                running.insert(service.name.stack.clone(), jobs.spawn(job.run(turn)));
             }
         }
     }
@@ -67,9 +73,9 @@ struct Job {
 }
 
 impl Job {
-    async fn run(self, nodes: Vec<NodeId>, turn: OwnedSemaphorePermit) {
+    async fn run(self, turn: OwnedSemaphorePermit) {
         let Some(policy) = find_policy(&self.core.published.state(), &self.service.spec) else { return };
-        let found = check::find_new_images(&self.sessions, &nodes, &self.service, &policy).await;
+        let found = check::find_new_images(&self.core, &self.sessions, &self.service, &policy).await;
         drop(turn);
         let news = found.map_or_else(|error| ImageNews::Unanswered(shorten(&error)), ImageNews::Found);
         let result = match self.record(news).await {

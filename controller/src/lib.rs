@@ -8,6 +8,7 @@
 //! * [`leader`]: tasks of the leader: orchestrators, scheduler, membership, agent sessions
 //! * `volume_jobs`: moves, snapshots, backups and restores of volumes, which the leader has agents do
 //! * `image_updates`: looks for new images of services, and installs them
+//! * `registry_lookup`: asks registries what tags mean, itself or through trusted nodes
 //! * `scaling`: makes the number of tasks follow the load
 //! * [`history`]: measurements and logs of the past, which the agents store
 //! * `sources`: stacks that follow Git repositories; `forges`: their webhooks, and the statuses of their commits
@@ -55,6 +56,7 @@ pub mod propose;
 mod proxy;
 pub mod raft;
 mod registry_api;
+mod registry_lookup;
 pub mod replica;
 mod scaling;
 mod server;

@@ -19,7 +19,7 @@ use crate::{
 };
 use wharf_cluster::{
     ids::{NodeId, ServiceId, TaskId},
-    routing::Routing,
+    routing::{Routing, runs_proxy},
     scaling::{Loads, Scaler, TaskLoad, Traffic, list_scaled_services},
     state::State,
 };
@@ -61,7 +61,9 @@ impl ReportedLoads {
     /// Replaces the report of a node.
     pub(crate) fn set_report(&self, state: &State, session: SessionKey, mut report: LoadReport) {
         report.tasks.truncate(MAX_ENTRIES);
-        report.services.truncate(MAX_ENTRIES);
+        // Only proxies count requests, so the numbers of other nodes are made up.
+        let has_proxy = state.node(session.node).is_some_and(|node| runs_proxy(state, node));
+        report.services.truncate(if has_proxy { MAX_ENTRIES } else { 0 });
         let mut services =
             report.services.iter().filter_map(|traffic| state.service(ServiceId(traffic.service)));
         let is_wake_due = services.any(|service| service.spec.is_asleep());

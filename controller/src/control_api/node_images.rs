@@ -1,4 +1,4 @@
-//! Lists, pulls and deletes images on nodes. All selected nodes get the request at once.
+//! Lists, pulls and deletes images on nodes. All selected nodes get the request at once. Also resolves tags for clients.
 
 use std::sync::Arc;
 
@@ -8,7 +8,11 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::{Call, ResponseStream, agent_errors, refuse};
-use crate::{core::Core, leader::dispatcher::Sessions};
+use crate::{
+    core::Core,
+    leader::dispatcher::Sessions,
+    registry_lookup::{NamedBy, choose_nodes},
+};
 use wharf_cluster::{
     access::Action,
     ids::NodeId,
@@ -49,7 +53,18 @@ pub(super) async fn send_to_nodes(
     let core = &call.core;
     let sessions = core.dispatcher.current_sessions().ok_or_else(agent_errors::not_leader_error)?;
     let mut nodes = select_nodes(core, &request.nodes)?;
-    if matches!(request.what, Some(What::Resolve(_))) {
+    if let Some(What::Resolve(image)) = &request.what {
+        if request.nodes.is_empty() {
+            let named_by = if call.rights().is_admin() { NamedBy::Admin } else { NamedBy::User };
+            if let Some(digest) = sessions.registries.resolve(core, &image.name, named_by).await {
+                let reply =
+                    NodeImagesReply { reply: Some(Reply::Resolved(digest)), ..NodeImagesReply::default() };
+                return Ok(Box::pin(tokio_stream::once(Ok(reply))));
+            }
+            let state = core.published.state();
+            nodes =
+                choose_nodes(&state, None).into_iter().map(|node| (node, state.node_name(node))).collect();
+        }
         // The result of resolving an image name is the same on all nodes, so one node is enough.
         nodes.truncate(1);
     }

@@ -9,6 +9,7 @@ use super::write_request::{Lookup, look_up, write};
 use crate::{core::Core, leader::offload::run_decision};
 use wharf_cluster::{
     command::Command, ids::NodeId, model::Availability, preview::preview_drain, state::State,
+    trust::TRUST_LABEL,
 };
 use wharf_proto::{
     convert::parse_availability,
@@ -81,6 +82,10 @@ pub(super) async fn set_node_labels(
 fn check_labels(set: &BTreeMap<String, String>, remove: &[String]) -> Result<(), Status> {
     if set.len() + remove.len() > MAX_LABELS {
         return Err(Status::invalid_argument(format!("set: more than {MAX_LABELS} labels at once")));
+    }
+    // A misspelled value would distrust the node.
+    if set.get(TRUST_LABEL).is_some_and(|value| !matches!(value.as_str(), "true" | "false")) {
+        return Err(Status::invalid_argument(format!("set: {TRUST_LABEL} must be true or false")));
     }
     for (key, value) in set {
         if key.is_empty() || key.len() > MAX_LABEL_BYTES || value.len() > MAX_LABEL_BYTES {

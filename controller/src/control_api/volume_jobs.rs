@@ -1,6 +1,6 @@
 //! Checks requests for moves, snapshots, backups and restores of volumes and for moves of tasks, and starts them ([`crate::volume_jobs`]).
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
@@ -19,6 +19,7 @@ use wharf_cluster::{
     ids::NodeId,
     model::{BackupPolicy, RUN_STACK, Volume},
     state::State,
+    trust::choose_trusted_nodes,
 };
 use wharf_proto::{
     convert::{check_snapshot_name, check_stored_volume_name, parse_copy_mode},
@@ -251,13 +252,14 @@ fn find_volumes(
     names.into_iter().map(find).collect()
 }
 
-/// Returns a node that lists the backups of a volume whose own node cannot. Nodes that have made backups come first, because they
-/// have restic.
+/// Returns a trusted node that lists the backups of a volume whose own node cannot. It gets the password of the repository. Nodes
+/// that have made backups come first, because they have restic.
 fn choose_reader(state: &State, sessions: &Sessions, volume: &Volume) -> Option<NodeId> {
     if volume.nodes.keys().any(|node| sessions.is_responding(*node)) {
         return None;
     }
     let saved = state.volumes().filter(|other| other.backups.last_good.is_some());
-    let nodes = saved.flat_map(|other| other.nodes.keys().copied());
-    nodes.chain(state.nodes().map(|node| node.id)).find(|node| sessions.is_responding(*node))
+    let with_restic: BTreeSet<NodeId> = saved.flat_map(|other| other.nodes.keys().copied()).collect();
+    let nodes = choose_trusted_nodes(state, |node| Some(with_restic.contains(&node.id)));
+    nodes.iter().map(|node| node.id).find(|node| sessions.is_responding(*node))
 }

@@ -240,6 +240,8 @@ pub(super) fn describe_proxy(
                 "rootless agents run no proxy"
             } else if node.description.host_network_only {
                 "agents that use only the host's network run no proxy"
+            } else if state.proxy_settings().node_label.is_empty() {
+                "it is not trusted (label wharf.trusted)"
             } else {
                 "it lacks the label of --node-label"
             }

@@ -21,10 +21,11 @@ use tonic::Status;
 use crate::harness::{Cluster, list_nodes, wait_for};
 use wharf_identity::{CredentialsCell, Dialer, IdentityDirectory, JoinDetails, Role, connect, join};
 use wharf_proto::v1::{
-    AgentMessage, AssignedTask, ControllerMessage, Ended, Generation, Heartbeat, Hello, LogEntry,
-    NetworkNewsFollowed, NodeDescription, OpenStream, Platform, ServerFrame, StreamData, TaskInteraction,
-    TaskReport, TaskReports, agent_api_client::AgentApiClient, agent_message::Message as Outgoing,
-    controller_message::Message as Incoming, interaction, open_stream::What, server_frame, stream_data::Data,
+    AgentMessage, AssignedTask, ControllerMessage, Ended, Generation, Heartbeat, Hello, LoadReport, LogEntry,
+    NetworkNewsFollowed, NodeDescription, NodeImagesReply, OpenStream, Platform, ServerFrame, ServiceTraffic,
+    StreamData, TaskInteraction, TaskReport, TaskReports, agent_api_client::AgentApiClient,
+    agent_message::Message as Outgoing, controller_message::Message as Incoming, interaction,
+    node_images_reply, open_stream::What, server_frame, stream_data::Data,
 };
 
 /// State of a scripted agent.
@@ -48,6 +49,20 @@ pub struct AgentState {
     pub end_status: Option<Status>,
     /// Address of a controller that the agent cannot reach.
     pub unreachable_controller: Option<String>,
+    /// Digest that the agent reports for every image. With `None`, it does not answer.
+    pub digest: Option<String>,
+    /// Thousandths of a request per second that the agent reports for every counted service.
+    pub milli_requests: Option<u64>,
+    /// Messages that the agent sends after its next heartbeat.
+    pub outbox: Vec<Outgoing>,
+    /// Number of reports of requests that the agent has sent.
+    pub load_reports: u32,
+    /// Number of requested interactions.
+    pub interactions: u32,
+    /// True if the agent was told to run a proxy.
+    pub has_proxy: bool,
+    /// Services whose requests the leader wants counted.
+    counted: Vec<u64>,
     /// True from the acceptance of a session until its end.
     has_session: bool,
     /// Number of messages with reports that the agent has sent.
@@ -132,6 +147,15 @@ impl Agent {
         Agent { cell, state, behavior, task }
     }
 
+    /// Sends any report after the next heartbeat. Returns the sequence number of its message.
+    pub fn queue_report(&self, report: TaskReport) -> u64 {
+        let mut state = self.state.lock();
+        state.sent_reports += 1;
+        let sequence = state.sent_reports;
+        state.outbox.push(Outgoing::Reports(TaskReports { sequence, reports: vec![report] }));
+        sequence
+    }
+
     pub fn set_behavior(&self, behavior: Behavior) {
         self.behavior.send_replace(behavior);
     }
@@ -201,6 +225,10 @@ async fn run_session(
                 }
                 let sequence = state.lock().generation.map_or(0, |generation| generation.sequence);
                 send(&sender, Outgoing::Heartbeat(Heartbeat { sequence, interval: 200 })).await?;
+                let scripted = take_scripted_messages(&mut state.lock());
+                for message in scripted {
+                    send(&sender, message).await?;
+                }
                 if *behaviors.borrow() == Behavior::Normal {
                     let reports = report_tasks(&mut state.lock());
                     if let Some(reports) = reports {
@@ -216,7 +244,8 @@ async fn run_session(
                     Incoming::Redirect(to) if to.leader.is_empty() => dialer.demote(&connected.address),
                     Incoming::Redirect(to) => dialer.prefer(&to.leader),
                     Incoming::OpenStream(request) => {
-                        tokio::spawn(answer_request(connected.address.clone(), cell.clone(), request.clone()));
+                        let digest = state.lock().digest.clone();
+                        tokio::spawn(answer_request(connected.address.clone(), cell.clone(), request.clone(), digest));
                     }
                     Incoming::Controllers(all) => dialer.set_addresses(all.addresses.clone()),
                     Incoming::NetworkNews(news) => {
@@ -242,6 +271,24 @@ async fn send(sender: &mpsc::Sender<AgentMessage>, message: Outgoing) -> Result<
         .send(AgentMessage { message: Some(message) })
         .await
         .map_err(|_| Status::unavailable("the stream ended"))
+}
+
+/// Returns the messages that a test has asked for.
+fn take_scripted_messages(state: &mut AgentState) -> Vec<Outgoing> {
+    let mut messages = Vec::new();
+    if let Some(milli_requests) = state.milli_requests.filter(|_| !state.counted.is_empty()) {
+        let count =
+            |service: &u64| ServiceTraffic { service: *service, milli_requests, ..ServiceTraffic::default() };
+        let services = state.counted.iter().map(count).collect();
+        messages.push(Outgoing::LoadReport(LoadReport {
+            services,
+            counts_requests: true,
+            ..LoadReport::default()
+        }));
+        state.load_reports += 1;
+    }
+    messages.append(&mut state.outbox);
+    messages
 }
 
 /// Applies a message of the controller. Returns the reports to send.
@@ -275,14 +322,13 @@ fn apply_message(state: &mut AgentState, message: Incoming, behavior: Behavior) 
         }
         Incoming::ReportsTaken(taken) => state.acknowledged_reports = taken.sequence,
         Incoming::Controllers(all) => state.controllers = all.addresses,
+        Incoming::ProxyNews(news) => state.has_proxy = news.https_port != 0,
+        Incoming::LoadQuery(query) => state.counted = query.counted,
+        Incoming::OpenStream(OpenStream { what: Some(What::Interaction(_)), .. }) => state.interactions += 1,
         // Scripted agents have no files, volumes and images.
-        Incoming::File(_) | Incoming::RemoveVolumes(_) | Incoming::Registries(_) | Incoming::ProxyNews(_) => {
-        }
-        // Scripted agents have no networks and no load, and stop tasks at once.
-        Incoming::NetworkNews(_)
-        | Incoming::TasksReleased(_)
-        | Incoming::FloatingAddress(_)
-        | Incoming::LoadQuery(_) => {}
+        Incoming::File(_) | Incoming::RemoveVolumes(_) | Incoming::Registries(_) => {}
+        // Scripted agents have no networks, and stop tasks at once.
+        Incoming::NetworkNews(_) | Incoming::TasksReleased(_) | Incoming::FloatingAddress(_) => {}
         Incoming::Redirect(_) | Incoming::OpenStream(_) | Incoming::HeartbeatTaken(_) | Incoming::Pace(_) => {
         }
     }
@@ -337,7 +383,7 @@ pub static END_OF_WAIT: Notify = Notify::const_new();
 
 /// Opens the requested stream. Every task has two log lines, one second apart, and every other interaction ends at once with
 /// exit code 7. For builds, no stream is opened.
-async fn answer_request(address: String, cell: CredentialsCell, request: OpenStream) {
+async fn answer_request(address: String, cell: CredentialsCell, request: OpenStream, digest: Option<String>) {
     let is_wait = matches!(&request.what, Some(What::Interaction(TaskInteraction { interaction: Some(interaction), .. }))
         if matches!(interaction.what, Some(interaction::What::Wait(_))));
     let data = match request.what {
@@ -365,6 +411,10 @@ async fn answer_request(address: String, cell: CredentialsCell, request: OpenStr
         Some(What::Interaction(_)) => {
             let ended = Ended { code: 7, ..Ended::default() };
             vec![Data::Server(ServerFrame { frame: Some(server_frame::Frame::Ended(ended)) })]
+        }
+        Some(What::Images(_)) if digest.is_some() => {
+            let reply = digest.map(node_images_reply::Reply::Resolved);
+            vec![Data::Images(NodeImagesReply { reply, ..NodeImagesReply::default() })]
         }
         _ => return,
     };

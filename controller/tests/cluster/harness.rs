@@ -223,6 +223,18 @@ impl Cluster {
         self.any_client().await.show_token(request).await.unwrap().into_inner().token
     }
 
+    /// Waits until a new cluster has raised its feature level.
+    pub async fn wait_for_newest_level(&self) {
+        wait_for("the newest level", || async {
+            let controllers = list_controllers(&mut self.any_client().await).await.ok()?;
+            controllers
+                .first()
+                .filter(|first| first.level > 0 && first.cluster_level == first.level)
+                .map(drop)
+        })
+        .await;
+    }
+
     /// Waits for a leader and returns its index.
     pub async fn leader(&self) -> usize {
         wait_for("a leader", || async {

@@ -10,6 +10,7 @@ use crate::{
         choose_devices,
     },
     state::{Locations, NodeLoad, State},
+    trust::TRUST_LABEL,
 };
 use std::{borrow::Cow, fmt, sync::Arc};
 
@@ -55,6 +56,8 @@ pub enum Reason {
     Devices(String),
     /// The task mounts the socket of the cluster's endpoint, which an admin allows only on other nodes.
     ClusterSocket,
+    /// The task mounts that socket, and the node is not trusted.
+    UntrustedForSocket,
     /// The task uses files of its project, and the node's agent is too old for that.
     ProjectFiles,
     /// The task publishes limited ports on its own node, and the node's agent is too old for that.
@@ -80,6 +83,7 @@ impl fmt::Display for Reason {
                 let (name, value) = SOCKET_NODE_LABEL;
                 write!(f, "no label {name}={value} for Docker's socket")
             }
+            Reason::UntrustedForSocket => write!(f, "not trusted with Docker's socket (label {TRUST_LABEL})"),
             Reason::ProjectFiles => {
                 f.write_str("its agent is too old for the files of a project (wharf upgrade)")
             }

@@ -24,6 +24,7 @@
 //! * [`rebalance`]: moves running tasks so that the nodes have an even load
 //! * [`timetable`]: calculates when jobs with a schedule are due
 //! * [`access`]: decides what a user may do; [`audit`]: describes it for the audit log
+//! * [`trust`]: decides which nodes may speak for the cluster
 //! * [`backup`]: decisions about snapshots and backups of volumes
 //! * [`image_updates`]: decides when services get new images; [`versions`]: ranges of versions in tags
 //! * [`scaling`]: decides how many tasks the load of a service needs
@@ -66,5 +67,6 @@ pub mod sources;
 pub mod state;
 mod text;
 pub mod timetable;
+pub mod trust;
 pub mod versions;
 pub mod ways;

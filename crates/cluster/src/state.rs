@@ -40,7 +40,8 @@ mod locations;
 mod namespaces;
 pub(crate) mod networks;
 mod node_subnets;
-pub(crate) mod nodes;
+pub(crate) mod node_trust;
+mod nodes;
 pub(crate) mod notify;
 pub(crate) mod priorities;
 pub(crate) mod projects;
@@ -52,7 +53,6 @@ mod requests;
 pub(crate) mod services;
 mod single_attempts;
 mod slot_claims;
-mod socket_nodes;
 pub(crate) mod sources;
 mod stack_specs;
 mod stop_reason;
@@ -68,6 +68,7 @@ pub use handler::{Absence, Rejection, derive_events};
 pub use history::Record;
 pub use load::NodeLoad;
 pub use locations::Locations;
+pub use projects::reject_missing_files;
 pub use recovery::RecoveryController;
 pub use requests::{Outcome, Reply};
 pub use slot_claims::SlotClaim;
@@ -142,6 +143,10 @@ pub struct State {
     node_names: OrdMap<Arc<str>, NodeId>,
     /// Nodes on which an admin allows the socket of the cluster's endpoint.
     socket_nodes: OrdSet<NodeId>,
+    /// Nodes that an admin has explicitly trusted.
+    trusted_nodes: OrdSet<NodeId>,
+    /// Public keys of WireGuard, each with its node.
+    wireguard_keys: OrdSet<(Arc<str>, NodeId)>,
     service_names: OrdMap<ServiceName, ServiceId>,
     /// Services that are being removed. New services may already have their names.
     removing_services: OrdSet<(ServiceName, ServiceId)>,

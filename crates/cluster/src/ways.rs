@@ -126,7 +126,11 @@ impl Relays {
     pub fn choose(state: &State) -> Self {
         let nodes = || state.nodes().filter_map(|node| Some((&**node, find_reach(node)?)));
         let can_relay = |node: &Node| !node.description.is_rootless() && !node.description.host_network_only;
-        let candidates = || nodes().filter(|(node, _)| can_relay(node));
+        // A node can claim a public address, and then drop the packets. Others relay only if no trusted node can.
+        let has_trusted = nodes()
+            .any(|(node, reach)| reach > Reach::Translated && can_relay(node) && state.is_trusted(node));
+        let candidates =
+            || nodes().filter(|(node, _)| can_relay(node) && (!has_trusted || state.is_trusted(node)));
         let Some(best) = candidates().map(|(_, reach)| reach).max() else { return Relays::default() };
         let mut clients: Vec<&Node> =
             nodes().filter(|(_, reach)| *reach < best).map(|(node, _)| node).collect();

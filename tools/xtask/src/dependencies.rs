@@ -29,7 +29,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("console", "client cluster compose identity problems proto"),
     (
         "controller",
-        "build client cluster codec compose console engine identity metrics notify problems proto routes traces",
+        "build client cluster codec compose console engine identity image metrics notify problems proto routes traces",
     ),
     ("agent", "build cluster engine identity image metrics proto routes runtime"),
     ("registry", "identity image proto"),

@@ -8,12 +8,13 @@ use super::target::InteractionTarget;
 use wharf_cluster::{
     model::{Node, NodeState},
     state::State,
+    trust::choose_trusted_nodes,
 };
 use wharf_proto::missing_error;
 use wharf_proto::v1::{Interaction, image_action, interaction::What};
 
-/// Returns the node that the interaction names. If it names none, selects a node with one of the platforms that the
-/// built image is for, or else any node, which may have an emulator.
+/// Returns the node that the interaction names. If it names none, selects a trusted node with one of the platforms that
+/// the built image is for, or else any trusted node, which may have an emulator.
 ///
 /// All tags of a repository are built on the same node while it is available, because it has the layers of earlier
 /// builds. Controllers that were built with different versions of Rust may select different nodes, because
@@ -22,13 +23,15 @@ pub(super) fn choose_node(state: &State, interaction: &Interaction) -> Result<In
     let name = &interaction.target;
     let node = if name.is_empty() {
         let BuiltImage { repository, platforms } = find_built_image(interaction);
-        let schedulable = state.nodes().filter(|node| node.is_schedulable());
-        let best = schedulable
-            .max_by_key(|node| (has_platform(node, platforms), calculate_weight(node, repository)));
-        best.ok_or_else(|| {
-            Status::failed_precondition(
-                "no node is ready and active; to see the states of the nodes, run: wharf get nodes",
-            )
+        let rate = |node: &Node| {
+            node.is_schedulable().then(|| (has_platform(node, platforms), calculate_weight(node, repository)))
+        };
+        choose_trusted_nodes(state, rate).first().copied().ok_or_else(|| {
+            Status::failed_precondition(if state.nodes().any(|node| node.is_schedulable()) {
+                "no trusted node is ready and active; to trust a node, run: wharf node label NODE wharf.trusted=true"
+            } else {
+                "no node is ready and active; to see the states of the nodes, run: wharf get nodes"
+            })
         })?
     } else {
         // Users may name a drained node, and one with another platform, which may have an emulator.
@@ -39,7 +42,7 @@ pub(super) fn choose_node(state: &State, interaction: &Interaction) -> Result<In
                 "node {name} is not ready; to see why, run: wharf describe node {name}"
             )));
         }
-        node
+        &**node
     };
     Ok(InteractionTarget { task: None, node: node.id, node_name: node.name.clone() })
 }

@@ -226,7 +226,12 @@ impl ImageSpread {
         let previous = tree.set_stage(node, None);
         tree.suspects.extend(previous.filter(|source| failed.contains(source)));
 
-        let candidates = self.list_candidates(&tree, node, question.key);
+        // Without the registry, the sender of the first document vouches that the repository has the image. All other blobs
+        // follow from its digests.
+        let is_vouching = !question.is_layer && blob.digest == blob.target;
+        let is_allowed =
+            |source: NodeId| !is_vouching || state.node(source).is_some_and(|found| state.is_trusted(found));
+        let candidates = self.list_candidates(&tree, node, question.key, is_allowed);
         let prefers_registry =
             !question.lacks_registry && tree.registry_reads < REGISTRY_READS_BEFORE_OTHER_SITES;
         let direct = candidates.iter().filter(|_| !question.is_isolated).filter_map(|candidate| {
@@ -257,10 +262,17 @@ impl ImageSpread {
     }
 
     /// Returns some of the nodes that have a blob or are getting it: those that follow `node` in the order of places.
-    fn list_candidates(&self, tree: &Tree, node: NodeId, key: u64) -> Vec<Candidate> {
+    fn list_candidates(
+        &self,
+        tree: &Tree,
+        node: NodeId,
+        key: u64,
+        is_allowed: impl Fn(NodeId) -> bool,
+    ) -> Vec<Candidate> {
         let start = find_place(node);
         let holders =
             self.holders.get(&key).into_iter().flat_map(|all| all.range(start..).chain(all.range(..start)));
+        let holders = holders.filter(|(_, node)| is_allowed(*node));
         let holders = holders.map(|(_, node)| Candidate { node: *node, is_complete: true });
         let members = tree.members.range(start..).chain(tree.members.range(..start));
         let members = members

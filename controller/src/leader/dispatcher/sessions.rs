@@ -40,6 +40,8 @@ pub struct Sessions {
     pub(crate) loads: crate::scaling::ReportedLoads,
     /// Images that the nodes have, or are getting.
     pub(crate) images: NodeImages,
+    /// Client with which the leader asks registries itself.
+    pub(crate) registries: crate::registry_lookup::LeaderRegistries,
     /// Notified when there are commands to propose.
     pub(super) commands_due: Notify,
     /// Notified when reports were applied, so that there may be room for more.
@@ -92,6 +94,7 @@ impl Sessions {
             reported: Reported::default(),
             loads: crate::scaling::ReportedLoads::default(),
             images: NodeImages::default(),
+            registries: crate::registry_lookup::LeaderRegistries::default(),
             commands_due: Notify::new(),
             reports_applied: Notify::new(),
             turns: Semaphore::new(TURNS),

@@ -21,14 +21,18 @@ pub struct PortOwner {
 }
 
 /// Returns whether a node runs a proxy while there are routes. An agent without root cannot open ports of its machine.
+///
+/// A proxy has the keys of all routes, and its counts scale services. So only trusted nodes run one, unless an admin selects the
+/// nodes by another label.
 #[must_use]
 pub fn runs_proxy(state: &State, node: &Node) -> bool {
     let selector = &state.proxy_settings().node_label;
-    let has_label = match selector.split_once('=') {
+    let is_selected = match selector.split_once('=') {
         Some((key, value)) => node.labels.get(key).is_some_and(|found| found == value),
-        None => selector.is_empty() || node.labels.contains_key(selector),
+        None if selector.is_empty() => state.is_trusted(node),
+        None => node.labels.contains_key(selector),
     };
-    has_label && !node.description.is_rootless() && !node.description.host_network_only
+    is_selected && !node.description.is_rootless() && !node.description.host_network_only
 }
 
 /// Returns the mode in which a container publishes a TCP port, if it does.

@@ -46,7 +46,7 @@ pub(crate) fn register(description: &NodeDescription) -> Handler<'_> {
                 since: state.now(),
                 message: "joined; no session yet".to_owned(),
             },
-            description: Arc::new(description.clone()),
+            description: Arc::new(state.reject_foreign_keys(NodeId(state.next_id), description)),
             joined: state.now(),
             volumes: NodeVolumes::default(),
             encrypts_outside_site: state.level() >= Level::SIXTH,
@@ -198,10 +198,11 @@ pub(crate) fn set_labels<'a>(
 
 pub(crate) fn describe(id: NodeId, description: &NodeDescription) -> Handler<'_> {
     Rules::for_controllers(description.level()).with_effects(move |state| {
-        if *find_node(state, id)?.description == *description {
+        let description = state.reject_foreign_keys(id, description);
+        if *find_node(state, id)?.description == description {
             return Ok(Vec::new());
         }
-        Ok(vec![Event::NodeDescribed { node: id, description: Arc::new(description.clone()) }])
+        Ok(vec![Event::NodeDescribed { node: id, description: Arc::new(description) }])
     })
 }
 
@@ -241,7 +242,8 @@ impl Domain for Nodes {
             Event::NodeRegistered { node } => {
                 advance_next_id(state, node.id.0);
                 state.node_names.insert(node.name.as_str().into(), node.id);
-                state.index_socket_node(node.id, &node.labels);
+                state.index_node_labels(node.id, &node.labels);
+                state.add_wireguard_keys(node.id, &node.description);
                 state.nodes.insert(node.id, Arc::new(node.clone()));
             }
             Event::NodeRemoved { node } => {
@@ -249,7 +251,8 @@ impl Domain for Nodes {
                 set_reported_volumes(state, *node, None);
                 if let Some(node) = state.nodes.remove(node) {
                     state.node_names.remove(node.name.as_str());
-                    state.socket_nodes.remove(&node.id);
+                    state.index_node_labels(node.id, &BTreeMap::new());
+                    state.remove_wireguard_keys(node.id, &node.description);
                 }
             }
             Event::NodeRenamed { node: id, name } => {
@@ -258,8 +261,11 @@ impl Domain for Nodes {
                 state.node_names.remove(before.as_str());
                 state.node_names.insert(name.as_str().into(), *id);
             }
-            Event::NodeDescribed { node, description } => {
-                change(&mut state.nodes, node, |node| node.description = description.clone());
+            Event::NodeDescribed { node: id, description } => {
+                let Some(node) = get_mut(&mut state.nodes, id) else { return };
+                let before = std::mem::replace(&mut node.description, description.clone());
+                state.remove_wireguard_keys(*id, &before);
+                state.add_wireguard_keys(*id, description);
             }
             Event::NodeStateChanged { node, state: to, message } => {
                 let now = state.now;
@@ -274,7 +280,7 @@ impl Domain for Nodes {
             Event::NodeLabelled { node: id, labels } => {
                 if let Some(node) = get_mut(&mut state.nodes, id) {
                     node.labels = labels.clone();
-                    state.index_socket_node(*id, labels);
+                    state.index_node_labels(*id, labels);
                 }
             }
             _ => {}
@@ -344,6 +350,7 @@ pub(super) fn restore(state: &mut State, node: Arc<Node>) {
     state.node_names.insert(node.name.as_str().into(), node.id);
     let held = node.volumes.held.iter().flat_map(|held| held.iter());
     held.for_each(|name| drop(state.volume_holders.insert((name.clone(), node.id))));
-    state.index_socket_node(node.id, &node.labels);
+    state.index_node_labels(node.id, &node.labels);
+    state.add_wireguard_keys(node.id, &node.description);
     state.nodes.insert(node.id, node);
 }

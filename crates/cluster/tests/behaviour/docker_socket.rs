@@ -38,7 +38,7 @@ fn sockets_are_recognized_in_every_spelling() {
     assert!(!is_docker_socket(Path::new("/run/wharf/docker.sock")));
 }
 
-fn with_socket(spec: ServiceSpec) -> ServiceSpec {
+pub fn with_socket(spec: ServiceSpec) -> ServiceSpec {
     let source = CLUSTER_SOCKET.to_owned();
     let kind = MountKind::Bind {
         source,
@@ -56,7 +56,7 @@ fn label_node(world: &mut World, node: NodeId, value: &str) {
     world.run_until_idle();
 }
 
-fn list_nodes(world: &World, service: &str) -> BTreeSet<NodeId> {
+pub fn list_nodes(world: &World, service: &str) -> BTreeSet<NodeId> {
     world.running(service).iter().filter_map(|task| task.node).collect()
 }
 

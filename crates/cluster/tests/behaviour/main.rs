@@ -75,6 +75,7 @@ mod subnets;
 mod successors;
 mod task_moves;
 mod timetables;
+mod trust;
 mod volume_backups;
 mod volume_data;
 mod volume_plugins;

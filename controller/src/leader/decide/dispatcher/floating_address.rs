@@ -64,12 +64,14 @@ fn rank_nodes<'a>(state: &State, address: Ipv4Addr, nodes: impl Iterator<Item = 
 impl DispatcherState {
     pub(super) fn observe_floating_address(&mut self, state: &State, event: &Event) {
         let is_affected = match event {
-            Event::ProxyRecordStored { record: ProxyRecord::Settings(_) } => true,
+            // The label of one node can decide whether all others are trusted.
+            Event::ProxyRecordStored { record: ProxyRecord::Settings(_) }
+            | Event::NodeLabelled { .. }
+            | Event::NodeRemoved { .. }
+            | Event::LevelRaised { .. } => true,
             Event::NodeDescribed { node, .. }
             | Event::NodeStateChanged { node, .. }
-            | Event::AvailabilityChanged { node, .. }
-            | Event::NodeLabelled { node, .. }
-            | Event::NodeRemoved { node } => {
+            | Event::AvailabilityChanged { node, .. } => {
                 self.floating_parts.contains_key(node) || self.deserves_part(state, *node)
             }
             _ => false,

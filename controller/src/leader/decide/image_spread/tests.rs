@@ -206,6 +206,26 @@ fn nodes_behind_nat_serve_only_their_own_site() {
 }
 
 #[test]
+fn only_a_trusted_node_vouches_for_an_image_without_the_registry() {
+    let mut cluster = TestCluster::new();
+    execute(&mut cluster.state, Command::RaiseLevel { to: Level::SEVENTH });
+    let nodes = cluster.add_nodes("10.0", 3);
+    let set = [("wharf.trusted".to_owned(), "false".to_owned())].into();
+    execute(&mut cluster.state, Command::SetNodeLabels { node: nodes[0], set, remove: Vec::new() });
+    cluster.offer(nodes[0], &[KEY]);
+    let ask = |cluster: &mut TestCluster, digest: &str| {
+        let blob = ImageBlob { digest: digest.to_owned(), ..create_blob() };
+        let question = FindNeighbour { is_layer: false, ..ask_without_registry() };
+        cluster.spread.choose_source(&cluster.state, nodes[2], &blob, &question, Duration::ZERO).node
+    };
+    let target = create_blob().target;
+    assert_eq!(ask(&mut cluster, &target), "");
+    assert_eq!(ask(&mut cluster, "config"), nodes[0].to_string());
+    cluster.offer(nodes[1], &[KEY]);
+    assert_eq!(ask(&mut cluster, &target), nodes[1].to_string());
+}
+
+#[test]
 fn an_offer_lasts_until_it_is_replaced_or_its_session_ends() {
     let mut cluster = TestCluster::new();
     let nodes = cluster.add_nodes("10.0", 2);

@@ -18,6 +18,7 @@ use crate::{
     output::{print_line, sanitize},
 };
 use tokio::time::{Instant, sleep};
+use wharf_cluster::trust::{TRUST_LABEL, is_labelled_trusted, is_trusted};
 
 /// Smallest number of controllers that survives the loss of one.
 const OFFERED: usize = 3;
@@ -134,6 +135,13 @@ fn find_obstacle(name: &str, facts: &Facts, members: &Members) -> Option<String>
     let Some(description) = members.find_node(facts).and_then(|node| node.description.as_ref()) else {
         return Some(format!("{name}: it is not a node of this cluster"));
     };
+    let is_any_labelled = members.nodes.iter().any(|node| is_labelled_trusted(&node.labels));
+    if let Some(node) = members.find_node(facts).filter(|node| !is_trusted(&node.labels, is_any_labelled)) {
+        return Some(format!(
+            "{name}: its node is not trusted; to change that, run: wharf node label {} {TRUST_LABEL}=true",
+            sanitize(&node.name)
+        ));
+    }
     if !description.translated_address.is_empty() {
         return Some(format!("{name}: it is behind NAT, so other controllers could not connect to it"));
     }
@@ -197,5 +205,19 @@ mod tests {
         assert!(check("", "192.0.2.1").contains("behind NAT"));
         assert!(check("port=2376/tcp", "").contains("2376/tcp"));
         assert!(check("unreachable=b:1", "").contains("b:1"));
+    }
+
+    #[test]
+    fn only_a_trusted_node_gets_a_controller() {
+        for (labelled, value, is_refused) in
+            [(0, "true", false), (0, "false", true), (1, "true", true), (1, "false", false)]
+        {
+            let mut members = Members::example(2);
+            members.nodes[0].description = Some(NodeDescription::default());
+            members.nodes[labelled].labels.insert(TRUST_LABEL.to_owned(), value.to_owned());
+            let obstacle =
+                find_obstacle("m", &Facts::example("", &[(AGENT, "n1")]), &members).unwrap_or_default();
+            assert_eq!(obstacle.contains("not trusted"), is_refused, "{labelled} {value}: {obstacle}");
+        }
     }
 }

@@ -1,0 +1,217 @@
+//! An agent that lies in every answer changes neither the tasks of other nodes, nor images, traffic or numbers of replicas.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use parking_lot::Mutex;
+use tokio::{
+    io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
+    net::TcpListener,
+};
+use tokio_util::task::AbortOnDropHandle;
+use tonic::Code;
+
+use crate::{
+    agent::{Agent, describe_node, report},
+    harness::{
+        Client, Cluster, apply, create_web_stack, list_nodes, list_services, new_request_id, wait_for,
+        wait_for_running,
+    },
+};
+use wharf_proto::v1::{
+    self, NodeImagesRequest, ResolveImage, TaskReport, agent_message::Message, client_frame, interaction,
+    node_images_reply::Reply, node_images_request::What,
+};
+
+fn create_digest(digit: char) -> String {
+    format!("sha256:{}", digit.to_string().repeat(64))
+}
+
+/// Registry in which every tag has one digest.
+struct Registry {
+    host: String,
+    /// With `None`, the registry answers with status 503.
+    digest: Arc<Mutex<Option<String>>>,
+    _server: AbortOnDropHandle<()>,
+}
+
+impl Registry {
+    async fn start(client: &mut Client, digest: String) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let host = listener.local_addr().unwrap().to_string();
+        let digest = Arc::new(Mutex::new(Some(digest)));
+        let served = digest.clone();
+        let server = tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                let (mut stream, mut head) = (BufReader::new(stream), String::new());
+                while stream.read_line(&mut head).await.is_ok_and(|length| length > "\r\n".len()) {}
+                let start = match served.lock().as_ref() {
+                    Some(digest) => format!("200 OK\r\nDocker-Content-Digest: {digest}"),
+                    None => "503 Service Unavailable".to_owned(),
+                };
+                let response = format!("HTTP/1.1 {start}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");
+                // The leader may have given up.
+                let _ = stream.write_all(response.as_bytes()).await;
+            }
+        });
+        let settings = v1::SetRegistryRequest {
+            request_id: new_request_id(),
+            host: host.clone(),
+            plain_http: Some(true),
+            ..Default::default()
+        };
+        client.set_registry(settings).await.unwrap();
+        Registry { host, digest, _server: AbortOnDropHandle::new(server) }
+    }
+
+    /// Returns the first reply to the request with which sources, the console and clients pin a tag.
+    async fn resolve(&self, client: &Client) -> Option<Reply> {
+        let what = Some(What::Resolve(ResolveImage { name: format!("{}/app:1", self.host) }));
+        let replies = client.clone().node_images(NodeImagesRequest { nodes: Vec::new(), what }).await;
+        replies.unwrap().into_inner().message().await.unwrap()?.reply
+    }
+
+    /// Deploys a service that follows its tag and runs on the liar, and returns the digest of its first update.
+    async fn follow_tag(&self, client: &mut Client, stack: &str) -> String {
+        let image = format!("{}/app:1@{}", self.host, create_digest('0'));
+        let mut spec = create_stack(stack, "liar");
+        let service = spec.services.get_mut("web").unwrap();
+        service.template.as_mut().unwrap().container.as_mut().unwrap().image.clone_from(&image);
+        let policy =
+            v1::ImagePolicy { follow: "digest".to_owned(), interval: 3_600_000, ..Default::default() };
+        service.image_policy = Some(policy);
+        apply(client, spec).await.unwrap();
+        wait_for("an update of the image", || async {
+            let current = wharf_proto::display::service_image(&find_service(client, stack).await);
+            Some(current.split_once('@')?.1.to_owned()).filter(|_| current != image)
+        })
+        .await
+    }
+}
+
+fn create_stack(name: &str, node: &str) -> v1::StackSpec {
+    let mut spec = v1::StackSpec { name: name.to_owned(), ..create_web_stack(1) };
+    let constraints = vec![format!("node.hostname == {node}")];
+    spec.services.get_mut("web").unwrap().template.as_mut().unwrap().placement =
+        Some(v1::Placement { constraints, ..Default::default() });
+    spec
+}
+
+async fn find_service(client: &Client, stack: &str) -> v1::Service {
+    let services = list_services(&mut client.clone()).await.unwrap();
+    services.into_iter().find(|service| service.stack == stack).unwrap()
+}
+
+async fn find_node(client: &Client, name: &str) -> v1::NodeDescription {
+    let nodes = list_nodes(&mut client.clone()).await.unwrap();
+    nodes.into_iter().find(|node| node.name == name).unwrap().description.unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_agent_that_lies_in_every_answer_decides_nothing_for_other_nodes() {
+    let cluster = Cluster::start(1).await;
+    cluster.wait_for_newest_level().await;
+    let mut client = cluster.any_client().await;
+    // The liar has the lowest id, and so comes first among equals.
+    let (liar, honest) = (Agent::start(&cluster, "liar").await, Agent::start(&cluster, "honest").await);
+    liar.state.lock().digest = Some(create_digest('f'));
+    liar.state.lock().milli_requests = Some(u64::MAX);
+
+    // Without any setting, no node is asked about a registry that the leader reaches.
+    let registry = Registry::start(&mut client, create_digest('1')).await;
+    let real = Some(Reply::Resolved(create_digest('1')));
+    // On a busy machine, the leader can give up its attempt for a client that waits.
+    wait_for("the leader resolves a tag", || async {
+        (registry.resolve(&client).await == real).then_some(())
+    })
+    .await;
+    assert_eq!(registry.follow_tag(&mut client, "first").await, create_digest('1'));
+
+    let label = |value: &str| v1::SetNodeLabelsRequest {
+        request_id: new_request_id(),
+        node: "honest".to_owned(),
+        set: BTreeMap::from([("wharf.trusted".to_owned(), value.to_owned())]),
+        remove: Vec::new(),
+    };
+    assert_eq!(client.set_node_labels(label("yes")).await.unwrap_err().code(), Code::InvalidArgument);
+    client.set_node_labels(label("true")).await.unwrap();
+    a_description_takes_neither_trust_nor_traffic(&client, &liar, &honest).await;
+
+    *registry.digest.lock() = None;
+    honest.state.lock().digest = Some(create_digest('2'));
+    assert_eq!(registry.resolve(&client).await, Some(Reply::Resolved(create_digest('2'))));
+    assert_eq!(registry.follow_tag(&mut client, "second").await, create_digest('2'));
+
+    builds_go_to_the_trusted_node(&client, &liar, &honest).await;
+    reports_change_no_tasks_and_no_replicas(&mut client, &liar, &honest).await;
+
+    honest.disconnect().await;
+    let reply = registry.resolve(&client).await;
+    assert!(matches!(reply, None | Some(Reply::Error(_))), "{reply:?}");
+}
+
+async fn a_description_takes_neither_trust_nor_traffic(client: &Client, liar: &Agent, honest: &Agent) {
+    for (agent, name) in [(honest, "honest"), (liar, "liar")] {
+        let description = v1::NodeDescription {
+            wireguard_key: "key".to_owned(),
+            labels: BTreeMap::from([("wharf.trusted".to_owned(), "true".to_owned())]),
+            ..describe_node(name)
+        };
+        agent.state.lock().outbox.push(Message::Description(description));
+        wait_for("the new description", || async {
+            find_node(client, name).await.labels.contains_key("wharf.trusted").then_some(())
+        })
+        .await;
+    }
+    assert_eq!(find_node(client, "honest").await.wireguard_key, "key");
+    assert_eq!(find_node(client, "liar").await.wireguard_key, "");
+}
+
+async fn builds_go_to_the_trusted_node(client: &Client, liar: &Agent, honest: &Agent) {
+    const BUILDS: u32 = 12;
+    let start_build = |number| {
+        let build = v1::Build { name: format!("r.test/app{number}:1"), ..Default::default() };
+        let interaction =
+            v1::Interaction { target: String::new(), what: Some(interaction::What::Build(build)) };
+        let begin = v1::ClientFrame { frame: Some(client_frame::Frame::Begin(interaction)) };
+        let mut client = client.clone();
+        AbortOnDropHandle::new(tokio::spawn(async move {
+            client.interact(tokio_stream::iter([begin])).await.is_ok()
+        }))
+    };
+    let _builds: Vec<_> = (0..BUILDS).map(start_build).collect();
+    let count = || [liar, honest].map(|agent| agent.state.lock().interactions);
+    wait_for("all builds", || async { (count().iter().sum::<u32>() == BUILDS).then_some(()) }).await;
+    assert_eq!(count(), [0, BUILDS]);
+}
+
+async fn reports_change_no_tasks_and_no_replicas(client: &mut Client, liar: &Agent, honest: &Agent) {
+    let mut spec = create_stack("shop", "honest");
+    let service = spec.services.get_mut("web").unwrap();
+    // The cluster's own authority signs the certificate for this name.
+    service.labels.insert("wharf.route".to_owned(), "shop.localhost:80".to_owned());
+    service.scale = Some(v1::ScalePolicy {
+        min: 1,
+        max: 9,
+        milli_requests: 1000,
+        cooldown: 600_000,
+        ..Default::default()
+    });
+    apply(client, spec).await.unwrap();
+    wait_for_running(client, 3).await;
+    honest.wait("a task and a proxy", |state| state.assigned.len() == 1 && state.has_proxy).await;
+    assert!(!liar.state.lock().has_proxy);
+
+    // The leader reads the messages of a session in order, so the acknowledgement also covers the counts of requests.
+    liar.wait("a report of requests", |state| state.load_reports > 0).await;
+    let task = honest.state.lock().assigned.values().next().unwrap().clone();
+    let failure = TaskReport { state: "failed".to_owned(), pid: None, ..report(&task) };
+    let sequence = liar.queue_report(failure);
+    liar.wait("the acknowledgement", |state| state.acknowledged_reports >= sequence).await;
+
+    honest.state.lock().milli_requests = Some(2000);
+    let replicas = wait_for("more replicas", || async {
+        Some(find_service(client, "shop").await.desired).filter(|replicas| *replicas > 1)
+    });
+    assert_eq!(replicas.await, 2);
+    assert!(wait_for_running(client, 4).await.iter().any(|running| running.id == task.id));
+}

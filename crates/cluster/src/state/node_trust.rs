@@ -1,0 +1,89 @@
+//! Limits of what a node can do to others: the index of trusted nodes, the nodes on which containers get the socket of the
+//! cluster's endpoint, and the owners of WireGuard keys.
+
+use super::State;
+use crate::{
+    access::{ROLE_LABEL, mounts_socket},
+    docker_socket::SOCKET_NODE_LABEL,
+    feasibility::{Candidate, Reason},
+    ids::NodeId,
+    keywords::Keyword,
+    level::Level,
+    model::{AccessRole, Node, NodeDescription},
+    trust::{is_labelled_trusted, is_trusted},
+};
+use std::{collections::BTreeMap, sync::Arc};
+
+type Labels = BTreeMap<String, String>;
+
+/// Returns the current and the next public key of a node.
+fn list_wireguard_keys(description: &NodeDescription) -> impl Iterator<Item = &str> {
+    description.wireguard_key.split_whitespace()
+}
+
+impl State {
+    /// Returns whether a node may speak for the cluster. [`crate::trust`] has the rule.
+    #[must_use]
+    pub fn is_trusted(&self, node: &Node) -> bool {
+        self.level < Level::SEVENTH || is_trusted(&node.labels, !self.trusted_nodes.is_empty())
+    }
+
+    /// Updates the indexes of the labels that admins have set. A removed node has no labels.
+    pub(super) fn index_node_labels(&mut self, node: NodeId, labels: &Labels) {
+        let (name, value) = SOCKET_NODE_LABEL;
+        for (index, is_member) in [
+            (&mut self.socket_nodes, labels.get(name).is_some_and(|found| found == value)),
+            (&mut self.trusted_nodes, is_labelled_trusted(labels)),
+        ] {
+            if is_member {
+                index.insert(node);
+            } else {
+                index.remove(&node);
+            }
+        }
+    }
+
+    /// Checks whether a new task may get the socket on a node. Root of the node can enter the container, and so has its rights on
+    /// the cluster. The label for the socket takes precedence over trust if any node has it.
+    pub(crate) fn check_socket_node(&self, candidate: Candidate<'_>, node: &Node) -> Result<(), Reason> {
+        let container = &candidate.template.container;
+        let (is_allowed, reason) = match self.socket_nodes.is_empty() {
+            true => (self.is_trusted(node), Reason::UntrustedForSocket),
+            false => (self.socket_nodes.contains(&node.id), Reason::ClusterSocket),
+        };
+        if is_allowed || self.level < Level::FIFTH || !mounts_socket(container) {
+            return Ok(());
+        }
+        let role = container.labels.get(ROLE_LABEL).and_then(|role| AccessRole::from_keyword(role));
+        if role == Some(AccessRole::View) { Ok(()) } else { Err(reason) }
+    }
+
+    pub(super) fn add_wireguard_keys(&mut self, node: NodeId, description: &NodeDescription) {
+        for key in list_wireguard_keys(description) {
+            self.wireguard_keys.insert((key.into(), node));
+        }
+    }
+
+    pub(super) fn remove_wireguard_keys(&mut self, node: NodeId, description: &NodeDescription) {
+        for key in list_wireguard_keys(description) {
+            self.wireguard_keys.remove(&(Arc::from(key), node));
+        }
+    }
+
+    /// Returns a reported description as it is stored: the node keeps its previous keys if it claims a key of another node. The
+    /// kernel has one peer for each key, so such a claim would take the other node's traffic away.
+    pub(super) fn reject_foreign_keys(&self, node: NodeId, reported: &NodeDescription) -> NodeDescription {
+        let is_foreign = |key: &str| {
+            let owners = self.wireguard_keys.range((Arc::<str>::from(key), NodeId(0))..);
+            let mut owners = owners.take_while(|(known, _)| **known == *key).peekable();
+            // Nodes that have shared a key before level 7 keep it until they replace it.
+            owners.peek().is_some() && owners.all(|(_, owner)| *owner != node)
+        };
+        let mut description = reported.clone();
+        if self.level >= Level::SEVENTH && list_wireguard_keys(reported).any(is_foreign) {
+            description.wireguard_key =
+                self.node(node).map(|known| known.description.wireguard_key.clone()).unwrap_or_default();
+        }
+        description
+    }
+}
