@@ -34,6 +34,7 @@ use wharf_cluster::{
     command::{Command, DeploymentStep, Preparation, SourceChange},
     keywords::Keyword,
     model::{Commit, Deployment, PullPolicy, Source, SourceStack},
+    sources::plan_skip,
     state::State,
 };
 use wharf_proto::{
@@ -110,7 +111,8 @@ impl Attempt<'_> {
         let (mut stack, mut prepared) = self.load(&client, &checkout, commit).await?;
         drop(git);
         if self.stack.is_unchanged_by(deployment, &prepared.fingerprint) {
-            return self.take_step(DeploymentStep::Skip { prepared }).await;
+            let step = plan_skip(&core.published.state(), name, prepared, core.proposer.now());
+            return self.take_step(step).await;
         }
         self.pin_images(&client, &mut stack.spec).await?;
         let plan = client.plan_stack(&stack.spec, &stack.completing_services).await?;

@@ -13,6 +13,7 @@ use crate::{core::Core, leader::offload::map_in_parallel};
 use wharf_cluster::{
     access::{Action, Rights, find_service_owner},
     canary::awaits_promotion,
+    change::list_skipped_slots,
     current_tasks::CurrentTasks,
     dependency,
     event::Event,
@@ -162,7 +163,7 @@ pub(crate) struct TaskCounts {
 #[must_use]
 pub(crate) fn count_tasks(state: &State, service: &model::Service) -> TaskCounts {
     let mut counts = TaskCounts::default();
-    let mut completed: BTreeSet<Slot> = BTreeSet::new();
+    let mut completed: BTreeSet<Slot> = list_skipped_slots(state, service).into_iter().collect();
     let current = CurrentTasks::new(state, service);
     // A global service keeps its tasks on lost nodes, but nobody knows whether they run.
     let is_on_lost_node = |task: &model::Task| {
@@ -282,6 +283,7 @@ pub fn convert_service(state: &State, service: &model::Service) -> v1::Service {
         scaling: service.spec.scale.is_some().then(|| Box::new(convert_scaling(&service.scaling))),
         activity: state.activity(service).to_string(),
         awaits_dependency,
+        preempted: state.count_preempted_slots(service),
         image_update: describe_image_update(state, service).map(Box::new),
         next_run: find_next_run(service).map_or(0, |time| time.0),
         runs: convert_executions(state, service),
@@ -351,6 +353,10 @@ fn convert_executions(state: &State, service: &model::Service) -> Vec<v1::JobRun
             },
             last_task: Some(last_task.map(|task| task.id.to_string()).unwrap_or_default()),
             task: execution.first_task.map(|task| task.to_string()).unwrap_or_default(),
+            interrupted: execution.state == model::ExecutionState::Failed
+                && last_task.is_some_and(|task| {
+                    task.status.node_trouble || !matches!(task.status.state, TaskState::Failed | TaskState::Rejected)
+                }),
             values: (*execution.values).clone(),
         }
     };

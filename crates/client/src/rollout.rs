@@ -173,11 +173,18 @@ pub async fn wait_until_running(
         failed_services: Vec::new(),
     };
     let Ok(ended) = timeout(wait_timeout, follower.run(client, report)).await else {
-        let message = format!("not all tasks run after {}", humantime::format_duration(wait_timeout));
         let incomplete = follower.services.values().filter(|service| {
             count_reached(service) < service.desired
                 || service.rollout.as_ref().is_some_and(|rollout| rollout.canary)
         });
+        let awaits_verdict = |service: &Service| {
+            service.up_to_date > 0 && service.rollout.as_ref().is_some_and(|rollout| rollout.canary)
+        };
+        // Services that depend on one with a canary wait for it.
+        let is_undecided = incomplete.clone().any(awaits_verdict)
+            && incomplete.clone().all(|service| awaits_verdict(service) || !service.waiting.is_empty());
+        let subject = if is_undecided { "the canary has no verdict" } else { "not all tasks run" };
+        let message = format!("{subject} after {}", humantime::format_duration(wait_timeout));
         follower.failed_services = incomplete.map(|service| service.name.clone()).collect();
         return Err(follower.create_error(follower.add_task_reasons(&message), true));
     };
@@ -240,7 +247,9 @@ impl Follower<'_> {
             Update::Removed(Object { object: Some(object::Object::Service(service)) }) => {
                 self.services.remove(&service.name);
                 report(Progress::Removed(&service.name));
-                if self.scope.expected_services().contains(&service.name) {
+                // A rollback removes the new services that have waited for the failed one, and has the better reason.
+                let has_rollback = self.list_automatic_rollbacks().next().is_some();
+                if self.scope.expected_services().contains(&service.name) && !has_rollback {
                     let message = format!("service {} was removed in the meantime", service.name);
                     return Err(self.create_error(message, false));
                 }
@@ -301,10 +310,21 @@ impl Follower<'_> {
                 }
             }
         }
-        if failures.is_empty() {
-            return Ok(is_done);
+        // Services that were changed together return together. The error describes the result.
+        let is_rolling_back = self.list_automatic_rollbacks().any(|state| state == RolloutState::RollingBack);
+        if failures.is_empty() || is_rolling_back {
+            self.failed_services.clear();
+            return Ok(is_done && failures.is_empty());
         }
         Err(self.create_error(self.add_task_reasons(&failures.join("\n")), false))
+    }
+
+    /// Returns the states of the rollbacks that the cluster has begun since the change.
+    fn list_automatic_rollbacks(&self) -> impl Iterator<Item = RolloutState> {
+        self.services.values().filter_map(|service| {
+            let rollout = service.rollout.as_ref().filter(|rollout| rollout.automatic)?;
+            rollout.state().filter(|_| self.before.rollouts.get(&service.name) != Some(&rollout.since))
+        })
     }
 
     /// Returns the service, without its rollout if that had finished before the change. A requested rollback that has

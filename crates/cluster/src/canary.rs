@@ -1,7 +1,8 @@
 //! Judges the canary of an update: compares the answers of both versions, which the proxies have counted.
 //!
 //! A canary fails if its errors, or its slow answers, exceed a limit by more than chance explains. It passes if they are within
-//! the limit. In between it continues, because more requests settle the question.
+//! the limit. In between it continues, because more requests settle the question. A version that fails most requests is no
+//! measure: the canary does not pass by failing as often, nor fail by answering later.
 
 use crate::{
     access::check_automatic_rollback,
@@ -20,6 +21,8 @@ const TOLERATED_FACTOR: f64 = 1.25;
 /// Rates of errors and of slow answers that are tolerated on top. A new task is slow until its caches are filled.
 const TOLERATED_ERRORS: f64 = 0.002;
 const TOLERATED_SLOW_ANSWERS: f64 = 0.05;
+/// Rate of errors from which a version counts as not working.
+const OUTAGE_ERRORS: f64 = 0.5;
 /// Number of standard deviations within which a measured rate may differ from the true one.
 const DEVIATIONS: f64 = 3.0;
 
@@ -118,10 +121,11 @@ fn decide(
     let start = find_start(state, service);
     let has_lasted = start.is_some_and(|start| start.plus(settings.duration) <= now);
     let has_enough_requests = new.requests >= u64::from(settings.min_requests);
+    let are_times_comparable = errors.old.value() < OUTAGE_ERRORS;
     if errors.is_surely_worse() {
-        return (CanaryVerdict::Failed, format!("the canary has more errors: {figures}"));
+        return (CanaryVerdict::Failed, format!("the canary has more errors: {figures}{}", explain_refusals(new)));
     }
-    if has_lasted && has_enough_requests && times.is_surely_worse() {
+    if has_lasted && has_enough_requests && are_times_comparable && times.is_surely_worse() {
         return (CanaryVerdict::Failed, format!("the canary is slower: {figures}"));
     }
     let awaited = if start.is_none() && count_tasks(service) > 0 {
@@ -134,13 +138,25 @@ fn decide(
         "waits for the figures of nodes that do not answer".to_owned()
     } else if !has_enough_requests {
         format!("waits for {} requests", settings.min_requests)
-    } else if !(errors.is_within_limit() && times.is_within_limit()) {
+    } else if errors.new.value() >= OUTAGE_ERRORS && errors.is_within_limit() {
+        "waits for requests that succeed, because both versions fail".to_owned()
+    } else if !errors.is_within_limit() || are_times_comparable && !times.is_within_limit() {
         "waits for more requests, because it may be worse".to_owned()
     } else {
         return (CanaryVerdict::Passed, format!("the canary has passed: {figures}"));
     };
     let figures = if new.requests > 0 { format!("; {figures}") } else { String::new() };
     (CanaryVerdict::Open, format!("the canary {awaited}{figures}"))
+}
+
+/// Explains the errors that no client has seen, because an old task has answered instead.
+fn explain_refusals(new: &Answers) -> String {
+    match new.refused {
+        0 => String::new(),
+        count => format!(
+            "; it refused the connection for {count} of them; if it needs longer to listen, give it a health check"
+        ),
+    }
 }
 
 /// Returns the position in [`ANSWER_TIMES`] from which an answer is slow: the step after the time within which the old version

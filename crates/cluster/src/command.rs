@@ -175,8 +175,15 @@ pub enum Command {
     /// Proposed by the leader: the result of a check for new images, or of the backup before an update. The command is ignored
     /// unless the service has this version. (Since feature level 6.)
     RecordImageNews { service: ServiceId, version: u64, news: crate::model::ImageNews },
-    /// Proposed by the leader: a new image for a service that has this version. (Since feature level 6.)
-    UpdateImage { service: ServiceId, version: u64, image: String },
+    /// Proposed by the leader: a new image for a service that has this version. (Since feature level 6.) The `companions` get
+    /// it in the same change. (Since feature level 7.)
+    UpdateImage {
+        service: ServiceId,
+        version: u64,
+        image: String,
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        companions: Vec<(ServiceId, u64)>,
+    },
     /// Sets which labels of other tools make services follow new images. (Since feature level 6.)
     SetImageLabels { labels: crate::model::ImageLabels },
 

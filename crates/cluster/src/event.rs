@@ -96,6 +96,8 @@ pub enum Event {
     ServiceRemoved { id: ServiceId },
     /// The state of a rollout changed.
     RolloutChanged { id: ServiceId, rollout: Rollout },
+    /// A rollback has restored a job, which does not run again. An event before this one has created or updated it.
+    RunSkipped { id: ServiceId },
     /// An execution of a job has started, has ended or was skipped.
     ExecutionRecorded { id: ServiceId, execution: Execution },
     /// The reason why tasks of a template version have no node changed. `is_wait` is true if they only wait for a
@@ -290,6 +292,7 @@ impl Event {
             | Event::ServiceRemoving { .. }
             | Event::ServiceRemoved { .. }
             | Event::RolloutChanged { .. }
+            | Event::RunSkipped { .. }
             | Event::ExecutionRecorded { .. }
             | Event::UnplacedExplained { .. } => &Services,
             Event::ServiceScaled { .. } | Event::ScalingExplained { .. } => {

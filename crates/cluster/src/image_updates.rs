@@ -2,8 +2,10 @@
 //! (`controller/src/image_updates.rs`).
 //!
 //! * `policy`: the settings of a service, from its spec or from the labels of other tools
+//! * `companions`: the other services that get the same image in the same change
 //! * `kept_images`: keeps an unchanged file from undoing an update
 
+mod companions;
 mod kept_images;
 mod policy;
 
@@ -13,10 +15,12 @@ pub use policy::find_policy;
 use crate::{
     access::{Refusal, check_as_authors},
     command::Command,
+    dependency::is_one_shot,
     ids::Timestamp,
     model::{ImageCandidate, ImageParts, ImagePolicy, Service, TaskState, has_same_digest},
     state::State,
 };
+use companions::list_companions;
 use std::{collections::BTreeSet, fmt, sync::Arc};
 
 /// Longest time between a failed check and the next one, in milliseconds.
@@ -114,14 +118,25 @@ pub fn is_check_due(state: &State, service: &Service, now: Timestamp) -> bool {
         || !history.candidates.is_empty() && find_due_image(state, service, now).is_some()
 }
 
-/// Returns the command that gives a service a new image.
+/// Returns the command that gives a service and its companions a new image.
 ///
 /// # Errors
-/// If the user who has deployed the service could not make this change now.
+/// If a user who has deployed one of them could not make this change now.
 pub fn create_update(state: &State, service: &Service, image: &str) -> Result<Command, Refusal> {
-    let command =
-        Command::UpdateImage { service: service.id, version: service.version, image: image.to_owned() };
-    check_as_authors(state, service, &command).map(|()| command)
+    let policy = find_policy(state, &service.spec).unwrap_or_default();
+    let mut companions = list_companions(state, service);
+    companions.retain(|other| {
+        // The service must not run without its migration, also if a user has once taken this image from it.
+        is_new_image(other, &policy, image) && (is_one_shot(state, other) || !other.image_history.skips(image))
+    });
+    let command = Command::UpdateImage {
+        service: service.id,
+        version: service.version,
+        image: image.to_owned(),
+        companions: companions.iter().map(|other| (other.id, other.version)).collect(),
+    };
+    let mut all = [service].into_iter().chain(companions);
+    all.try_for_each(|changed| check_as_authors(state, changed, &command)).map(|()| command)
 }
 
 /// Returns the names whose digests a check asks for, the best first. `tags` are those of the repository.
@@ -155,10 +170,18 @@ pub fn is_new_image(service: &Service, policy: &ImagePolicy, image: &str) -> boo
             || policy.find_range().is_some_and(|range| range.is_successor(current.tag, next.tag)))
 }
 
-/// Returns the volumes that get a backup before a service gets a new image: those of its tasks whose stack backs them up.
+/// Returns the volumes that get a backup before a service gets a new image: those of its tasks and its companions whose stack
+/// backs them up.
 #[must_use]
 pub fn list_volumes_to_back_up(state: &State, service: &Service) -> Vec<Arc<str>> {
-    let names: BTreeSet<_> = state.tasks_of(service.id).flat_map(|task| state.volumes_of(task)).collect();
+    let mut names: BTreeSet<Arc<str>> = BTreeSet::new();
+    for changed in [service].into_iter().chain(list_companions(state, service)) {
+        let of_tasks = state.tasks_of(changed.id).flat_map(|task| state.volumes_of(task));
+        names.extend(of_tasks.map(|name| Arc::from(&*name)));
+        // A job has no task after a rollback, nor before its first run.
+        let declared = changed.spec.template.container.volume_names().filter_map(|name| state.volume(name));
+        names.extend(declared.filter(|volume| !volume.nodes.is_empty()).map(|volume| volume.name.clone()));
+    }
     let volumes = names.iter().filter_map(|name| state.volume(name));
     volumes
         .filter(|volume| state.active_backup_policy(volume).is_some())
@@ -242,6 +265,9 @@ fn find_obstacle(state: &State, service: &Service) -> Option<String> {
     };
     match state.services_of(&service.name.stack).find(is_changing) {
         Some(other) => Some(format!("the tasks of {} are being replaced", other.name)),
+        None if is_one_shot(state, service) => {
+            Some("it gets a new image together with the service that waits for it".to_owned())
+        }
         None if service.is_paused() => Some("the last update of the service has stopped".to_owned()),
         None => (!is_running()).then(|| "the service has no running task".to_owned()),
     }

@@ -11,7 +11,7 @@
 //! * [`level`]: feature levels, so that controllers of different versions work together
 //! * [`state`]: the state, [`state::derive_events`] (command to events, may reject) and [`state::apply`] (infallible)
 //! * [`current_tasks`]: tasks that match the current template of their service
-//! * [`dependency`]: conditions of `depends_on` that do not hold yet
+//! * [`dependency`]: conditions of `depends_on` that do not hold yet; [`change`]: services that are rolled back together
 //! * [`docker_socket`]: paths of Docker's sockets in bind mounts
 //! * [`local_name`]: names of objects that users create at the Docker socket of a node
 //! * [`expand`]: Swarm's template placeholders in specs
@@ -40,6 +40,7 @@ pub mod access;
 pub mod audit;
 pub mod backup;
 pub mod canary;
+pub mod change;
 pub mod command;
 pub mod csi;
 pub mod current_tasks;

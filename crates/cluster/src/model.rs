@@ -16,6 +16,7 @@ mod backup;
 mod balance;
 mod canary;
 mod certificate;
+mod change;
 mod console_session;
 mod container;
 mod controller;
@@ -70,6 +71,7 @@ pub use backup::{
 pub use balance::{BalanceSettings, RebalanceGoal, RebalanceMove};
 pub use canary::{Canary, CanaryVerdict};
 pub use certificate::{CertificateHolder, HolderRole, NewAuthority, Rotation};
+pub use change::{Baseline, ChangeRecord};
 pub use console_session::ConsoleSession;
 pub use container::{
     ContainerSpec, Dns, HealthCheck, HealthTest, LogConfig, Mount, MountKind, NetworkMode, Port, PortMode,
@@ -134,7 +136,7 @@ pub use service::{
 pub use shared_namespaces::SharedNamespaces;
 pub use source::{
     Commit, Deployment, DeploymentState, Revision, ServiceSpecs, Source, SourceError, SourceSecret,
-    SourceSpec, SourceStack, Trial,
+    SourceSpec, SourceStack, Trial, TrialPhase,
 };
 pub use stack::{Stack, StackSpec};
 pub use standalone_container::{

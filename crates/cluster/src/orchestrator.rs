@@ -8,7 +8,7 @@
 //! * `replicated`, `global`, `job`, `run`: one module for each kind of service; a run is a standalone container or a task
 //!   of `wharf run`
 //! * `scheduled_job`: starts and skips the executions of jobs with a schedule; `execution`: follows their tasks to the end
-//! * `queued_job`: starts the executions of jobs with parameters, in their order
+//! * `queued_job`: starts the executions of jobs with parameters, in their order; `job_rollback`: jobs in rollbacks
 //! * `restart`: replaces tasks that ended or cannot stay on their node; `backoff`: delays of restarts after failures
 //! * `rollout`: moves tasks to a new template; `canary`: runs only its first tasks, until it is promoted
 //! * `handover`: lets tasks continue on a drained node until their successors run
@@ -28,6 +28,7 @@ mod execution;
 mod global;
 mod handover;
 mod job;
+mod job_rollback;
 mod lost_tasks;
 mod node_trouble;
 mod queued_job;
@@ -45,6 +46,7 @@ mod unreplaced_tasks;
 
 pub use backoff::calculate_restart_delay;
 pub use reconcile_queue::{ReconcileQueue, Scope};
+pub(crate) use unreplaced_tasks::explain_lasting_failure;
 pub use unreplaced_tasks::find_unreplaced_tasks;
 
 use crate::{
@@ -129,7 +131,11 @@ fn reconcile_service(context: &Context<'_>, changes: &mut ReconciliationBuilder)
         reaper::delete_ended_tasks(context, changes);
         return;
     }
+    if job_rollback::roll_back_failed_image(context, changes) {
+        return;
+    }
     match context.service.spec.mode {
+        _ if context.service.skips_run() => job_rollback::reconcile_skipped(context, changes),
         _ if context.service.spec.schedule.is_some() => scheduled_job::reconcile(context, changes),
         _ if !context.service.spec.parameters.is_empty() => queued_job::reconcile(context, changes),
         Mode::Replicated { replicas } => replicated::reconcile(context, replicas, changes),

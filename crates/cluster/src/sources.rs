@@ -3,8 +3,9 @@
 //!
 //! * `remote`: addresses of repositories; `settings`: checks of a source's settings
 //! * `references`: which commit each stack should run; `previews`: what is different in the stack of a branch
-//! * `verdict`: whether an applied commit works; `drift`: changes by hand
+//! * `verdict`: whether an applied commit works; `availability`: whether a stack runs; `drift`: changes by hand
 
+mod availability;
 mod drift;
 mod previews;
 mod references;
@@ -12,6 +13,7 @@ mod remote;
 mod settings;
 mod verdict;
 
+pub use availability::plan_skip;
 pub use drift::list_changes_by_hand;
 pub use previews::{adapt_for_preview, find_preview_label};
 pub use references::{Listing, list_look_arguments, plan_look};

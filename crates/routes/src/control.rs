@@ -171,7 +171,10 @@ pub struct Answers {
     pub requests: u64,
     /// Number of those with a status of 500 or more.
     pub errors: u64,
-    /// Number of those whose answer began later than each of [`ANSWER_TIMES`].
+    /// Number of the errors that were refused connections. Older proxies do not count them.
+    #[serde(default)]
+    pub refused: u64,
+    /// Number of requests whose answer began later than each of [`ANSWER_TIMES`].
     pub slower: [u64; ANSWER_TIMES.len()],
 }
 
@@ -182,6 +185,7 @@ impl Answers {
         Answers {
             requests: 1,
             errors: is_error.into(),
+            refused: 0,
             slower: ANSWER_TIMES.map(|limit| u64::from(millis > limit)),
         }
     }
@@ -190,6 +194,7 @@ impl Answers {
     pub fn add(&mut self, other: &Answers) {
         self.requests = self.requests.saturating_add(other.requests);
         self.errors = self.errors.saturating_add(other.errors);
+        self.refused = self.refused.saturating_add(other.refused);
         self.slower.iter_mut().zip(other.slower).for_each(|(sum, count)| *sum = sum.saturating_add(count));
     }
 }

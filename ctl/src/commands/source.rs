@@ -269,6 +269,7 @@ async fn follow(client: &Client, name: &str, first_number: u64) -> Result<()> {
                 return queries::routes::print_stack_routes(client, name).await;
             }
             _ if message.is_empty() => format!("{} {commit}", wanted.state),
+            Some(DeploymentState::Deploying) => format!("rolling back {commit}"),
             _ => format!("{message}; trying again"),
         };
         if line != printed {

@@ -203,6 +203,8 @@ fn check_mode(state: &State, service: &Service, slots: &BTreeMap<Slot, Vec<&Task
     let is_filled =
         |tasks: &[&Task]| tasks.iter().any(|task| task.is_wanted()) || may_stay_empty(service, tasks);
     match service.spec.mode {
+        // A rollback does not run a job again.
+        _ if service.skips_run() => Ok(()),
         // Runs of all jobs may never pause at the same time, so a run only has to have a task.
         _ if service.spec.schedule.is_some() => {
             let has_task = slots.values().flatten().any(|task| task.is_wanted() || task.is_recoverable());

@@ -37,6 +37,8 @@ pub fn service_status(service: &Service, tasks: &[&Task], is_old: impl Fn(&Task)
         match status {
             ServiceStatus::Pending(_) if rollout.awaits_promotion => return ServiceStatus::Done,
             ServiceStatus::Pending(_) if rollout.canary => return status,
+            // An update stays open while a slot has no node.
+            ServiceStatus::Pending(_) if service.preempted > 0 => {}
             // The cluster decides whether an update has failed, unless the update continues after failures.
             ServiceStatus::Pending(_) if !continues_on_failure(service) => return status,
             ServiceStatus::Failed(_) => return status,
@@ -53,6 +55,8 @@ pub fn service_status(service: &Service, tasks: &[&Task], is_old: impl Fn(&Task)
         // Controllers of version 0.1.0 do not count completed tasks of services in `finished`.
         count_reached(service).max(service.up_to_date + count_completed(service, tasks))
     };
+    // The plan has named the tasks that make room for more important ones of their stack.
+    let reached = reached.saturating_add(service.preempted);
     let has_surplus = !service.is_job() && service.running > service.desired;
     // Without a suitable node, a global service has no desired tasks. This does not mean that it is done. `waiting` names
     // what a service waits for: a dependency or, for a global service, a node that may become suitable.
@@ -335,6 +339,14 @@ mod tests {
         assert!(matches!(status(&service("rolled back", 3), &[]), ServiceStatus::Failed(_)));
         assert!(matches!(status(&service("paused", 1), &[]), ServiceStatus::Failed(_)));
         assert!(matches!(status(&service("rollback paused", 1), &[]), ServiceStatus::Failed(_)));
+    }
+
+    #[test]
+    fn slots_that_their_own_stack_has_preempted_are_not_awaited() {
+        for rollout in ["", "updating"] {
+            assert_eq!(status(&Service { preempted: 1, ..service(rollout, 2) }, &[]), ServiceStatus::Done);
+            assert!(matches!(status(&Service { preempted: 1, ..service(rollout, 1) }, &[]), ServiceStatus::Pending(_)));
+        }
     }
 
     #[test]

@@ -157,7 +157,10 @@ impl<'a> User<'a> {
         self.check_service(Action::Deploy, name)?;
         let events = derive_events(self.state, &Command::UndoRollout { service: name.clone(), to });
         events.unwrap_or_default().iter().try_for_each(|event| match event {
-            Event::ServiceUpdated { spec, .. } => self.check_single_spec(name, spec),
+            // Other services of the stack can return with it.
+            Event::ServiceUpdated { id, spec, .. } => {
+                self.check_single_spec(self.state.service(*id).map_or(name, |service| &service.name), spec)
+            }
             _ => Ok(()),
         })
     }

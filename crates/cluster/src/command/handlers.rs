@@ -75,8 +75,8 @@ impl Command {
             Command::RecordImageNews { service, version, news } => {
                 services::image_updates::record(*service, *version, news)
             }
-            Command::UpdateImage { service, version, image } => {
-                services::image_updates::update(*service, *version, image)
+            Command::UpdateImage { service, version, image, companions } => {
+                services::image_updates::update((*service, *version), companions, image)
             }
             Command::SetImageLabels { labels } => services::image_updates::set_labels(labels),
 

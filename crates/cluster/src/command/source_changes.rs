@@ -68,6 +68,8 @@ pub enum DeploymentStep {
     Refuse { commit: Commit, message: String },
     /// The commit means the same as the running one.
     Skip { prepared: Preparation },
+    /// The commit means the same as the running one, but the stack does not run at the moment. (Since feature level 7.)
+    Recheck { prepared: Preparation },
     /// The plan has to be approved.
     Wait { prepared: Preparation, plan: Blob },
     /// Changes the stack with `command`, an `ApplyStack` that has passed the checks for the source's author.
@@ -76,4 +78,6 @@ pub enum DeploymentStep {
     Succeed,
     /// The new tasks do not work. With `returns_from`, the stack returns to what it was before, if it still has this version.
     Fail { message: String, returns_from: Option<u64> },
+    /// Ends a trial without changing the stack. `outage` is the reason if the stack does not run. (Since feature level 7.)
+    Conclude { outage: Option<String> },
 }

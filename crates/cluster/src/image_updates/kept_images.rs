@@ -3,16 +3,18 @@
 //! Clients pin each tag to its present digest. So the same file can name an older version than the service has, an image that has
 //! failed, or one that still waits for its age.
 
-use super::{find_policy, list_volumes_to_back_up};
+use super::{companions::list_preceding_jobs, find_policy, list_volumes_to_back_up};
 use crate::{
+    dependency::is_one_shot,
     model::{ImageParts, ImagePolicy, Rollout, RolloutState, Service, ServiceName, StackSpec},
     state::State,
 };
+use std::collections::BTreeMap;
 
 /// Gives the services of a whole stack that follow new images their present ones, where those of `spec` would be a step back or
 /// come too early. The names must have their registries. Returns notes for the plan.
 pub fn keep_followed_images(state: &State, spec: &mut StackSpec) -> Vec<(ServiceName, String)> {
-    let mut notes = Vec::new();
+    let (mut notes, jobs) = (Vec::new(), list_following_jobs(state, spec));
     for (name, wanted) in &mut spec.services {
         let Some(policy) = find_policy(state, wanted) else { continue };
         let unset =
@@ -20,7 +22,8 @@ pub fn keep_followed_images(state: &State, spec: &mut StackSpec) -> Vec<(Service
         if let Some(own) = unset {
             ImageParts::split(&wanted.template.container.image).tag.clone_into(&mut own.file_tag);
         }
-        let Some(service) = state.service_named(&ServiceName::new(&spec.name, name)) else { continue };
+        let found = state.service_named(&ServiceName::new(&spec.name, name));
+        let Some(service) = found.filter(|_| !jobs.contains_key(name)) else { continue };
         let (current, image) = (&service.spec.template.container.image, &mut wanted.template.container.image);
         let Some(reason) = find_reason(state, service, &policy, image) else { continue };
         let name = &service.name;
@@ -30,7 +33,32 @@ pub fn keep_followed_images(state: &State, spec: &mut StackSpec) -> Vec<(Service
         notes.push((name.clone(), note));
         image.clone_from(current);
     }
+    for (job, server) in jobs {
+        let image = spec.services.get(&server).map(|server| server.template.container.image.clone());
+        if let Some((wanted, image)) = spec.services.get_mut(&job).zip(image) {
+            wanted.template.container.image = image;
+        }
+    }
     notes
+}
+
+/// Returns the jobs that have to keep the image of a service that waits for them, each with this service. They have the same
+/// image now, and the same image in `spec`.
+fn list_following_jobs(state: &State, spec: &StackSpec) -> BTreeMap<String, String> {
+    let mut jobs = BTreeMap::new();
+    for (name, wanted) in spec.services.iter().filter(|(_, wanted)| find_policy(state, wanted).is_some()) {
+        let found = state.service_named(&ServiceName::new(&spec.name, name));
+        let Some(service) = found.filter(|service| !is_one_shot(state, service)) else { continue };
+        for job in list_preceding_jobs(state, service) {
+            let in_file = spec.services.get(&*job.name.service);
+            if job.spec.template.container.image == service.spec.template.container.image
+                && in_file.is_some_and(|job| job.template.container.image == wanted.template.container.image)
+            {
+                jobs.insert(job.name.service.to_string(), name.clone());
+            }
+        }
+    }
+    jobs
 }
 
 /// Returns why a service does not get the image of its file.

@@ -232,6 +232,9 @@ pub struct Service {
     pub templates: OrdMap<u64, TemplateVersion>,
     /// Current or last rollout.
     pub rollout: Option<Rollout>,
+    /// Last change of the template. (Since feature level 7.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub change: super::ChangeRecord,
     /// Reasons why tasks have no node, by template version.
     pub unplaced: OrdMap<u64, Arc<str>>,
     /// Versions in `unplaced` whose tasks only wait for a dependency. (Since feature level 6.)

@@ -160,6 +160,21 @@ pub struct Trial {
     pub fallback: Option<Arc<StackSpec>>,
     /// Value of [`SourceStack::services`] before.
     pub earlier_services: Option<ServiceSpecs>,
+    /// Question that the trial answers now. (Since feature level 7.)
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub phase: TrialPhase,
+}
+
+/// Phase of a [`Trial`]. Each ends when it is known whether the stack runs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TrialPhase {
+    /// The commit is applied.
+    #[default]
+    Applied,
+    /// The commit changes nothing, but the stack did not run when it came.
+    Unchanged,
+    /// The commit has failed, and the stack has its earlier spec again.
+    RollingBack,
 }
 
 /// Commit of a repository.

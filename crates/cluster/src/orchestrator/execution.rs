@@ -66,7 +66,8 @@ fn reconcile_slot(
         changes.set_desired(task, DesiredState::Shutdown);
         return Progress::Active;
     }
-    let has_never_started = slot.tasks.iter().all(|task| task.node.is_none());
+    // An agent starts a task without asking again, so only its final report proves that it has not.
+    let has_never_started = slot.tasks.iter().all(|task| task.node.is_none() || task.status.never_started);
     let may_repeat = has_never_started
         || service.spec.template.restart.condition != RestartCondition::None
         // Tests activate this bug to prove that the simulation detects it.
@@ -90,7 +91,13 @@ fn follow_last_attempt(
         return Progress::Active;
     }
     for task in slot.wanted().filter(|task| context.cannot_stay(task)) {
-        lost_tasks::release_slot(context, task, changes);
+        // The node may have started the program, and can still start it when it returns.
+        let is_node_down = task.node.is_some_and(|node| !context.is_reachable(node));
+        if is_node_down && !context.must_leave_node(task) {
+            changes.mark_lost(task);
+        } else {
+            lost_tasks::release_slot(context, task, changes);
+        }
     }
     restart::run_waiting_tasks(context, slot, changes);
     if slot.tasks.iter().any(|task| task.is_wanted() || context.is_live(task)) {

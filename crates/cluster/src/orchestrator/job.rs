@@ -3,7 +3,7 @@
 
 use super::{
     context::{Context, SlotTasks},
-    global,
+    global, job_rollback,
     reconciliation::ReconciliationBuilder,
     restart,
 };
@@ -72,6 +72,10 @@ pub(super) fn reconcile_global(context: &Context<'_>, changes: &mut Reconciliati
         let slot_id = Slot::Node(node.id);
         let can_get_task = global::can_get_task(context, node);
         let existing = slots.remove(&slot_id);
+        if context.service.skips_run_on(node) {
+            existing.iter().for_each(|slot| job_rollback::settle_slot(context, slot, changes));
+            continue;
+        }
         let slot_state = existing.as_ref().map_or(SlotState::NotStarted, |slot| SlotState::of(context, slot));
         match (&existing, slot_state) {
             (Some(slot), SlotState::Complete) => stop_remaining_tasks(slot, changes),
@@ -214,7 +218,10 @@ pub(super) fn finish_rollout(context: &Context<'_>, changes: &mut Reconciliation
         RolloutState::RollingBack => RolloutState::RolledBack,
         _ => return,
     };
-    let message = if context.service.spec.has_runs() {
+    let message = if state == RolloutState::RolledBack {
+        // An automatic rollback keeps its reason. The message is empty if a user requested the rollback.
+        &*rollout.message
+    } else if context.service.spec.has_runs() {
         "the next run uses this version"
     } else if has_only_new_rules(context.service) {
         "only placement rules changed, so completed tasks do not run again"

@@ -56,8 +56,13 @@ pub(super) fn continue_rollout(
     }
 
     // Dependencies are updated first. No running task is stopped for a new one that would only wait for its
-    // dependencies.
+    // dependencies. The rollback of an update that has not begun needs none of them.
+    let is_back = || {
+        let mut tasks = slots.iter().flat_map(|reconciled| reconciled.slot.wanted());
+        context.service.is_rolling_back() && tasks.all(|task| context.current.contains(task))
+    };
     if active.is_some()
+        && !is_back()
         && !progress::has_started(context, slots)
         && dependency::find_unmet(context.state, context.service).is_some()
     {

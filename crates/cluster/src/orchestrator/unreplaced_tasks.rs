@@ -1,19 +1,45 @@
 //! Finds the slots that stay empty because their tasks failed as often as the restart policy allows, so that users can
 //! be told.
 
-use super::{Limits, context::Context, global, restart::next_start_time};
+use super::{Limits, context::Context, global, restart::{ended_by_itself, next_start_time}};
 use crate::{
     ids::TaskId,
-    model::{RestartCondition, Service, Slot, TaskState},
+    model::{RestartCondition, Service, Slot, Task, TaskState},
     state::State,
 };
+
+/// Number of failures of one slot after which further attempts are expected to fail as well.
+const MAX_SLOT_FAILURES: usize = 3;
+
+/// Returns the reason if a slot of the current version has used up its attempts, or keeps failing.
+pub(crate) fn explain_lasting_failure(state: &State, service: &Service) -> Option<String> {
+    let started = service.rollout.as_ref().map(|rollout| rollout.started).unwrap_or_default();
+    let may_end =
+        service.spec.mode.is_job() || service.spec.template.restart.condition != RestartCondition::Any;
+    let is_attempt = |task: &Task| {
+        task.template_version == service.template_version
+            && task.created >= started
+            && ended_by_itself(task)
+            && !task.status.node_trouble
+    };
+    let given_up = find_unreplaced_tasks(state, service).first().and_then(|id| state.task(*id));
+    let task = given_up.or_else(|| {
+        state.slots_of(service.id).find_map(|(_, mut attempts)| {
+            attempts.retain(|task| is_attempt(task));
+            let last = *attempts.last().filter(|_| attempts.len() >= MAX_SLOT_FAILURES)?;
+            (!may_end || last.status.state != TaskState::Complete).then_some(last)
+        })
+    })?;
+    let reason = if task.status.message.is_empty() { "its program has ended" } else { &*task.status.message };
+    Some(format!("{} {}: {reason}", state.task_name(task), task.status.state))
+}
 
 /// Returns the failed and interrupted tasks that are not replaced although the service wants a task in their slot.
 #[must_use]
 pub fn find_unreplaced_tasks(state: &State, service: &Service) -> Vec<TaskId> {
     // A run (`wharf run`, `docker run`) has a single task, which never gets a successor. Failures of a job with a
     // schedule are the results of its executions.
-    if service.removing || service.is_run() || service.spec.has_runs() {
+    if service.removing || service.is_run() || service.spec.has_runs() || service.skips_run() {
         return Vec::new();
     }
     // The context requires limits, but the functions used here ignore them.

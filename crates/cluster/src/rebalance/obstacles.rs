@@ -5,8 +5,9 @@ use crate::{
     error::Obstacle,
     feasibility::{Candidate, compute_allocation},
     ids::NodeId,
+    level::Level,
     model::{
-        Allocation, Devices, Mode, Mount, MountKind, NetworkMode, PortMode, RebalanceMove, RestartCondition,
+        Allocation, Devices, Distance, Mode, Mount, MountKind, NetworkMode, PortMode, RebalanceMove, RestartCondition,
         Service, Task, TaskState,
     },
     state::{Locations, State},
@@ -74,6 +75,11 @@ pub(super) fn find_service_obstacle(locations: &Locations<'_>, service: &Service
         service.is_paused() || service.rollout.as_ref().is_some_and(|rollout| rollout.state.is_active());
     let shares_namespaces =
         !container.shared_namespaces.is_empty() || locations.has_namespace_users(service.id);
+    // Below this level, a service also stays if another one names it in an affinity.
+    let has_affinities = match state.level() >= Level::SEVENTH {
+        true => !template.placement.affinities.is_empty(),
+        false => state.has_affinities(service),
+    };
     let obstacles = [
         (!is_replicated(service), "it is no replicated service"),
         (has_data, LOCAL_DATA),
@@ -82,7 +88,7 @@ pub(super) fn find_service_obstacle(locations: &Locations<'_>, service: &Service
         (container.csi_driver.is_some(), "it is a CSI driver"),
         (has_node_address, "its clients use the address of its node"),
         (shares_namespaces, "it shares namespaces with another service"),
-        (state.has_affinities(service), "an affinity decides its nodes"),
+        (has_affinities, "an affinity decides its nodes"),
         (is_updating, "its update has not ended"),
     ];
     obstacles.into_iter().find(|(applies, _)| *applies).map(|(_, reason)| reason)
@@ -93,6 +99,19 @@ pub(super) fn list_claimed_nodes(state: &State) -> impl Iterator<Item = NodeId> 
     state.unplaced_tasks().take_while(|_| state.has_priorities()).filter_map(|task| task.claimed_node)
 }
 
+/// Returns the nodes with tasks of the services that want this distance from `service`.
+pub(super) fn list_neighbour_nodes<'a>(
+    state: &'a State,
+    service: &'a Service,
+    distance: Distance,
+) -> impl Iterator<Item = NodeId> + 'a {
+    let owners = state.list_affinity_owners(service).filter_map(move |id| state.service(id)).filter(move |owner| {
+        let mut rules = owner.spec.template.placement.affinities.iter();
+        rules.any(|rule| rule.distance == distance && rule.resolve(&owner.name) == service.name)
+    });
+    owners.flat_map(move |owner| state.tasks_of(owner.id)).filter(|task| task.is_wanted()).filter_map(|task| task.node)
+}
+
 /// Returns why a running task may not move, although others of its service may.
 pub(super) fn find_task_obstacle(state: &State, task: &Task) -> Option<&'static str> {
     let is_everywhere =
@@ -100,9 +119,13 @@ pub(super) fn find_task_obstacle(state: &State, task: &Task) -> Option<&'static 
     let is_current = state.service(task.service).is_some_and(|service| {
         service.has_equivalent_templates(task.template_version, service.template_version)
     });
+    let is_followed = state.service(task.service).zip(task.node).is_some_and(|(service, node)| {
+        list_neighbour_nodes(state, service, Distance::Near).any(|other| other == node)
+    });
     let obstacles = [
         (!state.volumes_of(task).iter().all(|name| is_everywhere(name)), LOCAL_DATA),
         (!is_current, "it has an older version"),
+        (is_followed, "another service has an affinity to be near it"),
         (task.status.paused, "it is paused"),
         (task.moving.is_some(), "it is being moved"),
         (!task.connections.is_empty(), "it has joined or left networks since its start"),

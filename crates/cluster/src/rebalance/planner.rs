@@ -5,14 +5,14 @@
 use super::{
     NodeReport,
     obstacles::{
-        find_service_obstacle, find_task_obstacle, find_volume_obstacle, is_replicated, list_claimed_nodes,
+        find_service_obstacle, find_task_obstacle, find_volume_obstacle, is_replicated, list_claimed_nodes, list_neighbour_nodes,
     },
 };
 use crate::{
     event::Event,
     feasibility::{Candidate, check_feasibility, get_property},
     ids::{NodeId, ServiceId, TaskId},
-    model::{Node, RebalanceGoal, RebalanceMove, Reservation, Service, Strategy, TaskState},
+    model::{Distance, Node, RebalanceGoal, RebalanceMove, Reservation, Service, Strategy, TaskState},
     planted_bugs::{self, Bug},
     state::{Locations, NodeLoad, State, apply},
 };
@@ -413,7 +413,7 @@ fn collect_tasks(
         tasks: BTreeMap::new(),
         memory: 0,
         has_moves: false,
-        avoided: BTreeSet::new(),
+        avoided: list_neighbour_nodes(state, service, Distance::Far).collect(),
         is_spread: template.placement.strategy == Strategy::Spread,
     };
     let mut obstacle = None;

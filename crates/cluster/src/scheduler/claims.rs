@@ -167,6 +167,6 @@ pub(super) fn keeps_room(group: &Group<'_>) -> bool {
     state.has_priorities()
         && group.has_replacements
         && !group.service.spec.mode.is_job()
-        && is_protected(group.service, group.template)
+        && is_protected(state, group.service, group.template)
         && group.tasks().take(MAX_PLACEMENTS).any(can_return)
 }

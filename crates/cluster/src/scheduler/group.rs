@@ -61,8 +61,8 @@ impl<'a> Group<'a> {
         let has_replacements = state.unplaced_tasks_of(id, version).take(MAX_PLACEMENTS).any(|task| {
             state.slot_tasks(task.service, task.slot).next().is_some_and(|first| first.id < task.id)
         });
-        let mut group =
-            Group { state, service, version, template, has_replacements, precedence: service.priority() };
+        let precedence = state.find_priority(service);
+        let mut group = Group { state, service, version, template, has_replacements, precedence };
         if claims::keeps_room(&group) {
             group.precedence = i32::MAX;
         }
@@ -326,7 +326,7 @@ impl<'a> Group<'a> {
         let mut others = self.state.tasks_of(self.service.id);
         let is_equivalent = |version| self.service.has_equivalent_templates(version, self.version);
         let has_started = others.any(|task| task.node.is_some() && is_equivalent(task.template_version));
-        if has_started { None } else { dependency::find_unmet(self.state, self.service) }
+        if has_started { None } else { dependency::find_unmet_for_version(self.state, self.service, self.version) }
     }
 
     /// Returns the group's task with the lowest id, as a candidate for a node.

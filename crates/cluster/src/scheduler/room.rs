@@ -109,14 +109,16 @@ pub(super) fn make_room(
 /// Returns the nodes that have stopping or less important tasks. Those with stopping tasks come first, then those with the
 /// lowest priorities.
 fn list_promising_nodes(group: &Group<'_>, view: &ClusterView<'_>) -> VecDeque<usize> {
+    let priority = group.state.find_priority(group.service);
     let mut nodes: Vec<(i32, usize)> = Vec::new();
     for (position, entry) in view.entries().iter().enumerate() {
         let services = entry.load.services().filter_map(|id| group.state.service(id));
+        // Inherited priorities can only be higher, so this misses no node.
         let lowest = services.map(|service| service.priority()).min();
         let has_stopping_tasks = entry.load.count_all_wanted_tasks() < entry.load.tasks.len();
         let promise = if has_stopping_tasks { Some(i32::MIN) } else { lowest };
         nodes.extend(
-            promise.filter(|promise| *promise < group.service.priority()).map(|promise| (promise, position)),
+            promise.filter(|promise| *promise < priority).map(|promise| (promise, position)),
         );
     }
     nodes.sort_unstable();
@@ -184,7 +186,7 @@ impl Value {
         let reserved =
             state.template_of(task).map(|template| template.resources.reservations).unwrap_or_default();
         Value {
-            priority: service.map_or(0, |service| service.priority()),
+            priority: service.map_or(0, |service| state.find_priority(service)),
             has_data: service.is_some_and(|service| service.writes_data(task.template_version)),
             has_started: task.status.state >= TaskState::Starting,
             size: Reverse((reserved.memory, reserved.nano_cpus)),
@@ -271,7 +273,7 @@ pub(super) fn add_to_reason(group: &Group<'_>, blocked: &[&Task], reason: Arc<st
     }
     match blocked.iter().take(MAX_PLACEMENTS).find_map(|task| state.find_displacer(task)) {
         Some(by) => format!("{reason}; displaced by {}", state.name_displacer(by)).into(),
-        None if group.service.priority() > 0 => {
+        None if state.find_priority(group.service) > 0 => {
             format!("{reason}; displacing other tasks would not help").into()
         }
         None => reason,

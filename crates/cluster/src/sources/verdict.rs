@@ -1,6 +1,6 @@
 //! Decides whether an applied commit works. Only the state counts, so every leader comes to the same verdict.
 
-use super::drift::list_changed_settings;
+use super::{availability::list_statuses, drift::list_changed_settings};
 use crate::{
     access::{check_command, check_quotas},
     canary,
@@ -9,7 +9,7 @@ use crate::{
     ids::Timestamp,
     model::{
         DeploymentState, DesiredState, FailureAction, Mode, NodeState, RestartCondition, RolloutState,
-        Service, ServiceName, ServiceSpec, Source, Task, TaskState, Trial,
+        Service, ServiceName, ServiceSpec, Source, SourceStack, Task, TaskState, Trial, TrialPhase,
     },
     state::State,
 };
@@ -17,8 +17,8 @@ use crate::{
 /// Number of failures of one slot after which further attempts are expected to fail as well.
 const MAX_SLOT_FAILURES: usize = 3;
 
-/// State of a service that a commit has changed.
-enum Status {
+/// State of a service during a trial.
+pub(super) enum Status {
     Works,
     /// It may still work. `progress` is the last time at which something has happened that gives it more time.
     Pending {
@@ -39,47 +39,92 @@ pub fn judge_trial(
 ) -> Option<SourceChange> {
     let stack = source.stacks.get(name)?;
     let (trial, deployment) = (stack.trial.as_ref()?, stack.find_in_state(DeploymentState::Deploying)?);
-    let (mut failure, mut pending) = (None, None);
-    let (mut last_progress, mut is_changed_by_hand) =
-        (deployment.since.max(leading_since), state.stack(name).is_none());
-    for (short, applied) in stack.services.iter().flatten() {
-        let is_as_applied = |service: &Service| {
-            list_changed_settings(service, &ServiceSpec { mode: service.spec.mode, ..(**applied).clone() })
-                .is_empty()
-        };
-        let found = state.service_named(&ServiceName::new(name, short));
-        let Some(service) = found.filter(|service| is_as_applied(service)) else {
-            is_changed_by_hand = true;
-            continue;
-        };
-        // A service that the commit has not changed may have had its trouble before.
-        let earlier = trial.fallback.as_ref().and_then(|fallback| fallback.services.get(short));
-        if earlier.is_some_and(|earlier| earlier.template == applied.template && earlier.mode == applied.mode)
-        {
-            continue;
+    let advance = |step: DeploymentStep| SourceChange::Advance {
+        stack: name.to_owned(),
+        number: deployment.number,
+        step: Box::new(step),
+    };
+    let limit = TimeLimit { start: deployment.since.max(trial.since).max(leading_since), timeout: source.spec.timeout, now };
+    if trial.phase == TrialPhase::Applied {
+        let (statuses, is_changed_by_hand) = judge_changes(state, name, stack, trial, now);
+        match summarize(statuses.into_iter(), limit) {
+            Status::Works => {}
+            Status::Pending { .. } => return None,
+            Status::Failed(message) => {
+                return Some(advance(plan_failure(state, source, name, trial, message, is_changed_by_hand)));
+            }
         }
-        match judge_service(state, service, trial.since, now) {
+    }
+    Some(advance(match summarize(list_statuses(state, name, trial.since, now), limit) {
+        Status::Works if trial.phase == TrialPhase::Applied => DeploymentStep::Succeed,
+        Status::Works => DeploymentStep::Conclude { outage: None },
+        Status::Pending { .. } => return None,
+        Status::Failed(reason) => DeploymentStep::Conclude { outage: Some(reason) },
+    }))
+}
+
+/// Time that services have without making progress.
+#[derive(Clone, Copy)]
+struct TimeLimit {
+    start: Timestamp,
+    timeout: u64,
+    now: Timestamp,
+}
+
+/// Returns the status of several services together.
+fn summarize<'a>(statuses: impl Iterator<Item = (&'a Service, Status)>, limit: TimeLimit) -> Status {
+    let (mut pending, mut last_progress) = (None, limit.start);
+    for (service, status) in statuses {
+        match status {
             Status::Works => {}
             Status::Pending { progress } => {
                 last_progress = last_progress.max(progress);
                 pending = pending.or(Some(service));
             }
-            Status::Failed(reason) => failure = failure.or(Some(format!("service {short}: {reason}"))),
+            Status::Failed(reason) => return Status::Failed(format!("service {}: {reason}", service.name.service)),
         }
     }
-    let step = match (failure, pending) {
-        (Some(message), _) => plan_failure(state, source, name, trial, message, is_changed_by_hand),
-        (None, None) => DeploymentStep::Succeed,
-        (None, Some(_)) if now < last_progress.plus(source.spec.timeout) => return None,
-        (None, Some(service)) => {
+    match pending {
+        None => Status::Works,
+        Some(_) if limit.now < last_progress.plus(limit.timeout) => Status::Pending { progress: last_progress },
+        Some(service) => {
             let reason = service.unplaced.get(&service.template_version).map(|reason| format!(": {reason}"));
-            let (short, seconds) = (&service.name.service, source.spec.timeout / 1000);
-            let message =
-                format!("service {short} has made no progress for {seconds}s{}", reason.unwrap_or_default());
-            plan_failure(state, source, name, trial, message, is_changed_by_hand)
+            let (short, seconds) = (&service.name.service, limit.timeout / 1000);
+            Status::Failed(format!("service {short} has made no progress for {seconds}s{}", reason.unwrap_or_default()))
         }
-    };
-    Some(SourceChange::Advance { stack: name.to_owned(), number: deployment.number, step: Box::new(step) })
+    }
+}
+
+/// Judges the services that the commits of a trial have changed. Also returns whether somebody has changed the stack since.
+fn judge_changes<'a>(
+    state: &'a State,
+    name: &str,
+    stack: &SourceStack,
+    trial: &Trial,
+    now: Timestamp,
+) -> (Vec<(&'a Service, Status)>, bool) {
+    let (mut statuses, mut is_changed_by_hand) = (Vec::new(), state.stack(name).is_none());
+    for (short, applied) in stack.services.iter().flatten() {
+        let earlier = trial.fallback.as_ref().and_then(|fallback| fallback.services.get(short));
+        let Some(service) = state.service_named(&ServiceName::new(name, short)).map(|service| &**service) else {
+            // The rollback of another service removes a new one that has waited for it.
+            is_changed_by_hand |= earlier.is_some();
+            continue;
+        };
+        let as_applied = ServiceSpec { mode: service.spec.mode, ..(**applied).clone() };
+        let is_as_applied = list_changed_settings(service, &as_applied).is_empty();
+        is_changed_by_hand |= !is_as_applied;
+        // A service that the commit has not changed may have had its trouble before.
+        if earlier.is_some_and(|earlier| earlier.template == applied.template && earlier.mode == applied.mode) {
+            continue;
+        }
+        if is_as_applied {
+            statuses.push((service, judge_service(state, service, trial.since, now)));
+        } else if earlier.is_some_and(|earlier| earlier.template == service.spec.template && earlier.template != applied.template) {
+            statuses.push((service, Status::Failed("its update was undone by hand".to_owned())));
+        }
+    }
+    (statuses, is_changed_by_hand)
 }
 
 /// Returns the step for a commit that does not work. The stack returns only if the source's author could do that by hand.
@@ -150,6 +195,7 @@ fn judge_service(state: &State, service: &Service, since: Timestamp, now: Timest
             && !task.status.node_trouble
     };
     let promoted = rollout.filter(|_| is_updating && spec.canary.is_some()).map(|rollout| rollout.since);
+    let preempted_slots = state.count_preempted_slots(service);
     let (mut working_slots, mut has_open_slots, mut progress) = (0, false, promoted.unwrap_or(since));
     for (_, tasks) in state.slots_of(service.id) {
         for task in &tasks {
@@ -169,15 +215,16 @@ fn judge_service(state: &State, service: &Service, since: Timestamp, now: Timest
     }
     let is_complete = match spec.mode {
         Mode::Replicated { replicas: wanted } | Mode::ReplicatedJob { completions: wanted, .. } => {
-            working_slots >= wanted
+            working_slots + preempted_slots >= wanted || service.skips_run()
         }
-        Mode::Global | Mode::GlobalJob => working_slots > 0 && !has_open_slots,
+        Mode::Global | Mode::GlobalJob => working_slots > 0 && !has_open_slots || service.skips_run(),
     };
-    if is_complete && !is_updating { Status::Works } else { Status::Pending { progress } }
+    // An update stays open while a slot has no node.
+    if is_complete && (!is_updating || preempted_slots > 0) { Status::Works } else { Status::Pending { progress } }
 }
 
 /// Returns the time from which a task gives its deployment more time.
-fn find_progress(state: &State, spec: &ServiceSpec, task: &Task, now: Timestamp) -> Timestamp {
+pub(super) fn find_progress(state: &State, spec: &ServiceSpec, task: &Task, now: Timestamp) -> Timestamp {
     let node = task.node.and_then(|node| state.node(node)).map(|node| &node.status);
     // A lost node says nothing about the commit. A job such as a migration must not be cut off.
     let is_held = !task.is_final() && node.is_some_and(|node| node.state != NodeState::Ready);

@@ -118,7 +118,7 @@ impl State {
     }
 
     /// Returns the services that a service depends on or wants to be near, directly or through others.
-    pub(super) fn list_needed_services(&self, service: &Service) -> BTreeSet<ServiceId> {
+    pub(crate) fn list_needed_services(&self, service: &Service) -> BTreeSet<ServiceId> {
         let (mut needed, mut unexamined) = (BTreeSet::new(), vec![service]);
         while let Some(next) = unexamined.pop() {
             let rules = next.spec.template.placement.affinities.iter();

@@ -4,6 +4,7 @@
 //! `single_services` creates and changes services without the rest of their stack.
 
 pub(crate) mod canaries;
+pub(crate) mod changes;
 pub(crate) mod containers;
 pub(crate) mod events;
 pub(crate) mod executions;
@@ -29,6 +30,7 @@ use crate::{
     },
     planted_bugs::{self, Bug},
 };
+use changes::{Cause, extend_rollback};
 use runs::check_not_a_run;
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -280,7 +282,7 @@ pub(crate) fn undo(name: &ServiceName, to: Option<u64>) -> Handler<'_> {
         }
         let mut events = update_stack_versions(state, [name.stack.clone()]);
         events.extend(restore_template(state, service, to)?);
-        Ok(events)
+        Ok(extend_rollback(state, service, Cause::Request, events))
     })
 }
 
@@ -351,28 +353,37 @@ fn derive_rollout_state(
     if next != RolloutState::RollingBack {
         return change(next, message.clone());
     }
-    let mut events = match restore_template(state, service, rollout.from) {
-        Ok(events) => events,
+    match derive_automatic_rollback(state, service, rollout, rollout.from, message.clone()) {
+        Ok(events) => extend_rollback(state, service, Cause::Failure(message), events),
         // The older template was deleted, so the rollout keeps its state.
-        Err(Rejection::NotFound(_)) => return Vec::new(),
+        Err(Rejection::NotFound(_)) => Vec::new(),
         // A port or network that the older template needs is not available any more: a user has to decide.
-        Err(reason) => {
-            return change(RolloutState::Paused, format!("{message}; it can't go back: {reason}").into());
-        }
-    };
+        Err(reason) => change(RolloutState::Paused, format!("{message}; it can't go back: {reason}").into()),
+    }
+}
+
+/// Returns the events that end `rollout` with a return to the template version `to`, for the reason `message`.
+fn derive_automatic_rollback(
+    state: &State,
+    service: &Service,
+    rollout: &Rollout,
+    to: u64,
+    message: Arc<str>,
+) -> EventsResult {
+    let mut events = restore_template(state, service, to)?;
     // The rollback is a rollout in the opposite direction.
     let rollout = Rollout {
-        state: next,
+        state: RolloutState::RollingBack,
         from: rollout.to,
-        to: rollout.from,
-        started: now,
-        since: now,
-        message: message.clone(),
+        to,
+        started: state.now(),
+        since: state.now(),
+        message,
         is_automatic: state.level() >= Level::FIFTH,
-        canary_versions: canaries::list_other_versions(service, rollout, rollout.from),
+        canary_versions: canaries::list_other_versions(service, rollout, to),
     };
-    events.push(Event::RolloutChanged { id, rollout });
-    events
+    events.push(Event::RolloutChanged { id: service.id, rollout });
+    Ok(events)
 }
 
 /// Deletes the record of a removed service that has no tasks left.

@@ -12,7 +12,7 @@ use wharf_cluster::{
 };
 
 /// Returns the spec with a dependency on service `other`.
-fn add_dependency(spec: ServiceSpec, other: &str, condition: Condition) -> ServiceSpec {
+pub fn add_dependency(spec: ServiceSpec, other: &str, condition: Condition) -> ServiceSpec {
     modify(spec, |spec| {
         let dependency = Dependency { condition, required: true, restart: false };
         spec.depends_on.insert(other.to_owned(), dependency);

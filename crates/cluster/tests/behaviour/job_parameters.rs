@@ -15,7 +15,7 @@ use wharf_cluster::{
     command::Command,
     level::Level,
     model::{
-        ExecutionState, KEPT_PARAMETER_RUNS, MAX_WAITING_RUNS, RestartCondition, ServiceName, ServiceSpec,
+        Availability, ExecutionState, KEPT_PARAMETER_RUNS, MAX_WAITING_RUNS, RestartCondition, ServiceName, ServiceSpec,
         Task, Values, check_values,
     },
     orchestrator::ReconcileQueue,
@@ -135,6 +135,28 @@ fn a_run_on_a_lost_node_keeps_its_slot_until_a_user_cancels_it() {
     assert_eq!(list_states(&world), [Running, Waiting]);
     assert_eq!(request(&mut world, cancel(1)), [Cancelled, Running]);
     assert_eq!(list_running_files(&world), ["b"]);
+}
+
+#[test]
+fn a_run_whose_node_was_lost_or_drained_before_its_start_still_runs_once() {
+    for is_drained in [false, true] {
+        let mut world = start_with(create_job("job:1", 1));
+        world.request(queue(&[("FILE", "a")])).unwrap();
+        world.run_leader();
+        let node = world.tasks(JOB)[0].node.unwrap();
+        if is_drained {
+            world.request(Command::SetAvailability { node, availability: Availability::Drained }).unwrap();
+        } else {
+            world.lose_node(node);
+            world.run_for(60_000);
+            assert_eq!(list_states(&world), [Running]);
+            world.return_node(node);
+        }
+        world.run_for(1_000);
+        let tasks = world.tasks(JOB);
+        let started = tasks.iter().filter(|task| task.status.has_started()).count();
+        assert_eq!((list_states(&world), started), (vec![Complete], 1), "{tasks:#?}");
+    }
 }
 
 #[test]

@@ -13,6 +13,7 @@ mod allowed_sources;
 mod audit;
 mod backup_safety;
 mod canaries;
+mod changes;
 mod console_host;
 mod containers;
 mod controllers;

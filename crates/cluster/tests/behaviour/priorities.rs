@@ -12,7 +12,7 @@ use wharf_cluster::{
     command::Command,
     level::Level,
     model::{
-        Condition, Dependency, Mode, Order, RestartCondition, Run, ServiceName, ServiceSpec, StackSpec,
+        Affinity, Availability, Condition, Dependency, Distance, Mode, Order, RestartCondition, Run, ServiceName, ServiceSpec, StackSpec,
         StopReason, TaskState, VolumeSpec,
     },
     orchestrator::Scope,
@@ -206,6 +206,58 @@ fn a_service_does_not_displace_what_it_needs() {
     world.apply("shop", vec![("app", dependent), ("cache", sized(1, 600, 0))]).unwrap();
     world.run_for(MINUTE);
     assert_eq!((list_victims(&world).len(), world.running("shop/cache").len()), (0, 1));
+}
+
+fn near_cache(spec: ServiceSpec) -> ServiceSpec {
+    modify(spec, |spec| spec.template.placement.affinities.push(Affinity::new(Distance::Near, "cache", true)))
+}
+
+#[test]
+fn a_service_inherits_the_priority_of_running_services_that_need_it() {
+    let needs: [fn(ServiceSpec) -> ServiceSpec; 2] =
+        [near_cache, |spec| crate::dependencies::add_dependency(spec, "cache", Condition::Started)];
+    for need in needs {
+        let create_stack = |replicas| vec![("app", need(sized(replicas, 350, 10))), ("cache", sized(1, 350, 0))];
+        let mut world = World::at_newest_level(1);
+        deploy(&mut world, "batch", sized(1, 900, 5));
+        world.apply("shop", create_stack(1)).unwrap();
+        world.run_for(MINUTE);
+        deploy(&mut world, "batch", sized(1, 550, 5));
+        assert_eq!((list_victims(&world), count_running(&world, "shop")), (vec!["batch/app.1".to_owned()], 1));
+        assert_eq!(world.running("shop/cache").len(), 1);
+
+        deploy(&mut world, "batch", sized(1, 900, 5));
+        world.apply("shop", create_stack(0)).unwrap();
+        world.run_for(MINUTE);
+        assert_eq!((count_running(&world, "batch"), world.running("shop/cache").len()), (1, 0));
+    }
+}
+
+#[test]
+fn a_task_displaces_others_to_follow_its_neighbour() {
+    let mut world = World::at_newest_level(2);
+    let create_stack = |cache| vec![("app", near_cache(sized(1, 350, 10))), ("cache", cache)];
+    world.apply("shop", create_stack(sized(1, 350, 0))).unwrap();
+    world.run_for(MINUTE);
+    deploy(&mut world, "batch", sized(1, 550, 5));
+    let node = world.running("shop/cache")[0].node.unwrap();
+    world.request(Command::SetAvailability { node, availability: Availability::Cordoned }).unwrap();
+    let updated = modify(sized(1, 350, 0), |spec| spec.template.container.image = "web:2".to_owned());
+    world.apply("shop", create_stack(updated)).unwrap();
+    world.run_for(MINUTE);
+    assert_eq!(world.running("shop/app")[0].node, world.running("shop/cache")[0].node);
+    assert_eq!(list_victims(&world), ["batch/app.1"]);
+}
+
+#[test]
+fn slots_count_as_preempted_only_for_their_own_stack() {
+    let mut world = World::at_newest_level(1);
+    deploy(&mut world, "batch", sized(1, 400, -5));
+    deploy(&mut world, "shop", sized(1, 500, 0));
+    world.apply("shop", vec![("app", sized(1, 500, 0)), ("top", sized(1, 900, 10))]).unwrap();
+    world.run_for(MINUTE);
+    let counts = ["shop/app", "batch/app"].map(|name| world.state.count_preempted_slots(world.service(name)));
+    assert_eq!(counts, [1, 0]);
 }
 
 #[test]

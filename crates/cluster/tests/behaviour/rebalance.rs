@@ -163,6 +163,17 @@ fn preferences_count_more_than_even_nodes() {
 }
 
 #[test]
+fn a_service_that_an_affinity_names_moves_unless_that_harms_the_rule() {
+    for (distance, moves) in [(Distance::Far, 1), (Distance::Near, 0)] {
+        let rule = Affinity::new(distance, "web", false);
+        let other = modify(replicated("other:1", 1), |spec| spec.template.placement.affinities = vec![rule]);
+        let world = start(2, 1, vec![("web", replicated("web:1", 2)), ("other", other)]);
+        let planned = plan(&world, &measure(&world, &[]));
+        assert_eq!(planned.moves.len(), moves, "{distance}: {planned:?}");
+    }
+}
+
+#[test]
 fn tasks_that_are_bound_to_their_node_stay_and_the_plan_says_why() {
     let change = |change: fn(&mut ServiceSpec)| modify(replicated("web:1", 2), change);
     let far = |spec: &mut ServiceSpec| {

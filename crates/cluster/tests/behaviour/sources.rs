@@ -1,8 +1,12 @@
 //! Sources: which commits are deployed, when they count as working, and what happens if they do not.
 
-use crate::world::{
-    World,
-    spec::{job, modify, replicated, update_config, volume_mount, with_volume},
+use crate::{
+    changes::{list_migrations, list_started_images},
+    dependencies::add_dependency,
+    world::{
+        World,
+        spec::{job, modify, replicated, update_config, volume_mount, with_volume},
+    },
 };
 use std::collections::BTreeMap;
 use wharf_cluster::{
@@ -10,13 +14,13 @@ use wharf_cluster::{
     command::{Command, DeploymentStep, Preparation, SourceChange},
     ids::Timestamp,
     model::{
-        Blob, Commit, Delegate, Deployment, DeploymentState, FailureAction, FileKind, FileSpec, FileUse,
+        Blob, Commit, Condition, Delegate, Deployment, DeploymentState, FailureAction, FileKind, FileSpec, FileUse,
         Grant, Order, Port, ServiceName, ServiceSpec, Source, SourceSecret, SourceSpec, SourceStack,
         StackSpec,
     },
     sources::{
         Listing, Remote, adapt_for_preview, check_source, judge_trial, list_changes_by_hand,
-        list_look_arguments, plan_look,
+        list_look_arguments, plan_look, plan_skip,
     },
     state::{Outcome, SnapshotItem},
 };
@@ -78,6 +82,8 @@ fn await_verdict(world: &mut World, seconds: u64) -> Deployment {
         let source = world.state.source("shop").unwrap();
         if let Some(change) = judge_trial(&world.state, source, "shop", world.now, Timestamp(0)) {
             world.propose(change.into()).unwrap();
+        }
+        if read_stack(world, "shop").trial.is_none() {
             break;
         }
     }
@@ -200,6 +206,76 @@ fn a_commit_waits_for_its_canary_for_any_time() {
     );
     world.run_for(60_000);
     assert_eq!(world.running_images("shop/web"), ["web:2"; 2]);
+}
+
+#[test]
+fn the_rollback_of_a_commit_runs_no_job_and_ends_when_the_stack_runs() {
+    for form in 0..2 {
+        let mut world = start(SourceSpec::default());
+        let create_stack = |migration: &str, api: &str| {
+            let api = add_dependency(watch(api, 1), "migrate", Condition::Completed);
+            vec![("migrate", list_migrations(migration)[form].clone()), ("api", api)]
+        };
+        let mut first = create_stack("job:1", "api:1");
+        first.push(("seed", job("job:1", 1, 1)));
+        assert_eq!(deploy(&mut world, '1', &first).state, DeploymentState::Deployed);
+        let failed = deploy(&mut world, '2', &create_stack("job:2", "failing:2"));
+        assert_eq!(failed.state, DeploymentState::RolledBack, "{failed:?}");
+        assert_eq!(world.running_images("shop/api"), ["api:1"], "the state means that the stack runs");
+        world.run_for(60_000);
+        assert_eq!(list_started_images(&world, "shop/migrate"), ["job:1", "job:2"]);
+        assert_eq!(list_started_images(&world, "shop/seed"), ["job:1"], "the commit had removed this job");
+        assert!(list_changes_by_hand(&world.state, "shop", &read_stack(&world, "shop")).is_empty());
+        assert_eq!(deploy(&mut world, '3', &create_stack("job:2", "api:3")).state, DeploymentState::Deployed);
+        assert_eq!(list_started_images(&world, "shop/migrate"), ["job:1", "job:2", "job:2"]);
+    }
+}
+
+#[test]
+fn no_commit_succeeds_while_the_stack_does_not_run() {
+    let mut world = start(SourceSpec::default());
+    // This image works until the test lets it fail.
+    world.failing = false;
+    let create_stack = |web: &str| [("api", watch("failing:1", 1)), ("web", watch(web, 1))];
+    assert_eq!(deploy(&mut world, '1', &create_stack("web:1")).state, DeploymentState::Deployed);
+    let push_same = |world: &mut World, commit: char| {
+        look(world, &[("heads/main", commit)]);
+        let (state, now) = (world.state.clone(), world.now);
+        let fingerprint = read_stack(world, "shop").running.unwrap().fingerprint.clone();
+        take_step(world, "shop", |prepared| plan_skip(&state, "shop", Preparation { fingerprint, ..prepared }, now))
+            .unwrap();
+        await_verdict(world, 700)
+    };
+    assert_eq!(push_same(&mut world, '2').state, DeploymentState::Unchanged);
+
+    world.failing = true;
+    let (task, now) = (world.running("shop/api").remove(0), world.now);
+    world.agents.get_mut(&task.node.unwrap()).unwrap().fail(task.id, now);
+    world.run_for(100);
+    let results = [
+        push_same(&mut world, '3'),
+        deploy(&mut world, '4', &create_stack("web:4")),
+        deploy(&mut world, '5', &create_stack("failing:5")),
+    ];
+    for result in results {
+        assert!(result.state == DeploymentState::Failed && result.message.contains("service api: "), "{result:?}");
+    }
+    assert_eq!(world.running_images("shop/web"), ["web:4"], "only the commit that has caused a failure goes");
+
+    world.failing = false;
+    assert_eq!(push_same(&mut world, '6').state, DeploymentState::Unchanged);
+    assert_eq!(world.running("shop/api").len(), 1);
+}
+
+#[test]
+fn a_commit_whose_canary_a_user_rejects_is_not_deployed() {
+    let mut world = start(SourceSpec::default());
+    let web = |image| ("web", modify(watch(image, 2), |spec| spec.canary = Some(Default::default())));
+    deploy(&mut world, '1', &[web("web:1")]);
+    deploy(&mut world, '2', &[web("web:2")]);
+    world.request(Command::UndoRollout { service: ServiceName::new("shop", "web"), to: None }).unwrap();
+    let result = await_verdict(&mut world, 60);
+    assert!(result.state == DeploymentState::Failed && result.message.contains("undone by hand"), "{result:?}");
 }
 
 #[test]

@@ -130,7 +130,7 @@ impl Sample {
             && ledger.opened.elapsed() > START_TIME
             && !server.is_removed()
         {
-            ledger.counters.lock().new.add(&Answers::of_request(true, 0));
+            ledger.counters.lock().new.add(&Answers { refused: 1, ..Answers::of_request(true, 0) });
         }
     }
 }

@@ -51,6 +51,7 @@ pub(crate) async fn run(client: &Client, command: RolloutCommand, wait_timeout: 
             let before = follow::record_state_of_services(client, std::slice::from_ref(&service)).await?;
             let request = UndoRolloutRequest { request_id: request_id(), service: service.clone(), to };
             client.write(request, async |mut api, request| api.undo_rollout(request).await).await?;
+            print_joint_rollbacks(client, &service).await?;
             if detach {
                 return Ok(());
             }
@@ -73,6 +74,25 @@ pub(crate) async fn run(client: &Client, command: RolloutCommand, wait_timeout: 
             follow::wait_until_running(client, &Scope::Services(vec![service]), &before, wait_timeout).await
         }
     }
+}
+
+/// Names the other services that the rollback of a service has taken along, because they were to change with it.
+async fn print_joint_rollbacks(client: &Client, name: &str) -> Result<()> {
+    let Some((stack, _)) = name.split_once('/') else { return Ok(()) };
+    let services = follow::list_stack_services(client, stack).await?;
+    let rollbacks: Vec<(&str, u64)> = services
+        .iter()
+        .filter_map(|service| {
+            let rollout = service.rollout.as_ref().filter(|rollout| is_requested_rollback(rollout))?;
+            Some((service.name.as_str(), rollout.started))
+        })
+        .collect();
+    for (other, started) in &rollbacks {
+        if *other != name && rollbacks.contains(&(name, *started)) {
+            eprintln!("{other} is rolled back too, because it was to change together with {name}");
+        }
+    }
+    Ok(())
 }
 
 /// Returns whether a user requested the rollback. Automatic rollbacks have a message with the reason.

@@ -56,9 +56,9 @@ impl Proposal<'_> {
             let victim =
                 state.task(*id).and_then(|task| state.service(task.service).zip(state.template_of(task)));
             let is_allowed = victim.zip(state.service(*by)).is_some_and(|((service, template), by)| {
-                service.priority() < by.priority()
+                state.find_priority(service) < state.find_priority(by)
                     && template.restart.condition != RestartCondition::None
-                    && (service.priority() < 0 || !template.container.writes_data())
+                    && (state.find_priority(service) < 0 || !template.container.writes_data())
             });
             expect(is_allowed, "a victim is protected")?;
             let mut load = self.find_fullest_load(node, &displacement.tasks);

@@ -1,12 +1,12 @@
 //! Applies the events about stacks, services and their rollouts.
 
-use super::find_run_owner;
+use super::{changes, find_run_owner};
 use crate::{
     event::{Event, NewRollout},
     ids::{ServiceId, Timestamp},
     level::Level,
     model::{
-        AllowedSources, Author, Execution, ExecutionState, KEPT_EXECUTIONS, KEPT_PARAMETER_RUNS, Rollout,
+        AllowedSources, Author, ChangeRecord, Execution, ExecutionState, KEPT_EXECUTIONS, KEPT_PARAMETER_RUNS, Rollout,
         RolloutState, Service, ServiceName, ServiceSpec, Stack, TemplateVersion, VolumeSpec,
     },
     orchestrator::ReconcileQueue,
@@ -44,7 +44,9 @@ impl Domain for Services {
                 state.add_dependencies(name, spec);
                 state.add_placement_rules(*id, name, spec);
                 state.add_declared_ports(*id, spec);
-                state.services.insert(*id, Arc::new(new_service(*id, name.clone(), spec, state.now)));
+                let mut service = new_service(*id, name.clone(), spec, state.now);
+                service.change = changes::record_creation(state, name, spec);
+                state.services.insert(*id, Arc::new(service));
             }
             Event::ServiceUpdated { id, spec, template_version, rollout } => {
                 if let Some(service) = state.services.get(id).cloned() {
@@ -89,6 +91,10 @@ impl Domain for Services {
             }
             Event::RolloutChanged { id, rollout } => {
                 change(&mut state.services, id, |service| service.rollout = Some(rollout.clone()));
+            }
+            Event::RunSkipped { id } => {
+                let now = state.now;
+                change(&mut state.services, id, |service| service.change.skipped_since = Some(now));
             }
             Event::ExecutionRecorded { id, execution } => {
                 change(&mut state.services, id, |service| record_execution(service, execution));
@@ -141,6 +147,9 @@ impl Domain for Services {
             }
             Event::RolloutChanged { id, rollout } => {
                 Content::new("service", service(*id), &format!("rollout {}", rollout.state), &rollout.message)
+            }
+            Event::RunSkipped { id } => {
+                Content::new("service", service(*id), "run skipped", "a rollback does not run a job again")
             }
             Event::ExecutionRecorded { id, execution } => {
                 let action = match execution.state {
@@ -221,7 +230,8 @@ fn find_template_author(
     rollout: Option<NewRollout>,
 ) -> Option<Author> {
     let of_version = |version| service.templates.get(&version).and_then(|template| template.author.clone());
-    if matches!(rollout, Some(NewRollout::Rollback)) {
+    // The rollback of a commit can lead to a template that the service does not have.
+    if matches!(rollout, Some(NewRollout::Rollback)) && service.templates.contains_key(&version) {
         of_version(version)
     } else if spec.author == service.spec.author && spec.template.container == service.spec.template.container
     {
@@ -246,6 +256,7 @@ fn new_service(id: ServiceId, name: ServiceName, spec: &Arc<ServiceSpec>, now: T
         template_version: 1,
         templates: OrdMap::unit(1, template),
         rollout: None,
+        change: ChangeRecord::default(),
         unplaced: OrdMap::new(),
         waits: Vec::new(),
         removing: false,
@@ -318,7 +329,10 @@ fn update_service(
 ) {
     let now = state.now;
     let versions_in_use: BTreeSet<u64> = state.tasks_of(id).map(|task| task.template_version).collect();
+    let Some(known) = state.service(id) else { return };
+    let record = changes::record_update(state, known, spec, template_version, rollout);
     let Some(service) = get_mut(&mut state.services, &id) else { return };
+    service.change = record;
     service.version += 1;
     service.updated = now;
     change_schedule(service, spec, now);
@@ -358,6 +372,7 @@ fn update_service(
         .filter(|(version, _)| {
             let is_needed = **version == template_version
                 || **version == previous_version
+                || Some(**version) == service.change.baseline.version()
                 || versions_in_use.contains(version);
             is_needed || **version >= oldest_kept
         })

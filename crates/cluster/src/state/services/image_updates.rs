@@ -70,46 +70,65 @@ pub(crate) fn record(id: ServiceId, version: u64, news: &ImageNews) -> Handler<'
     })
 }
 
-/// Gives a service a new image, unless the service has changed since the decision.
-pub(crate) fn update(id: ServiceId, version: u64, image: &str) -> Handler<'_> {
+/// Gives a service and its companions a new image, unless one of them has changed since the decision. Each is named by its id and
+/// its version.
+pub(crate) fn update<'a>(
+    follower: (ServiceId, u64),
+    companions: &'a [(ServiceId, u64)],
+    image: &'a str,
+) -> Handler<'a> {
+    let list_all = move || [follower].into_iter().chain(companions.iter().copied());
     let check = move |user: User| {
-        let Some(service) = user.state.service(id) else { return Ok(()) };
-        user.check_service(Action::Deploy, &service.name)?;
-        user.check_single_spec(&service.name, &replace_image(service, image))
+        list_all().filter_map(|(id, _)| user.state.service(id)).try_for_each(|service| {
+            user.check_service(Action::Deploy, &service.name)?;
+            user.check_single_spec(&service.name, &replace_image(service, image))
+        })
     };
-    let audit = move |state: &State| match state.service(id) {
+    let audit = move |state: &State| match state.service(follower.0) {
         Some(service) => {
-            AuditEntry::for_service(state, "service.update-image", &service.name).with_detail(image)
+            let others = companions.iter().filter_map(|(id, _)| state.service(*id));
+            AuditEntry::for_service(state, "service.update-image", &service.name)
+                .with_detail(image)
+                .with_names("also updates", others.map(|other| &*other.name.service))
         }
-        None => AuditEntry::new("service.update-image", id.to_string()),
+        None => AuditEntry::new("service.update-image", follower.0.to_string()),
     };
-    Rules::for_users(Level::SIXTH, check, audit).with_effects(move |state| {
-        let service = find_unchanged(state, id, version)?;
-        let Some(updated @ Event::ServiceUpdated { template_version, .. }) =
-            replace_spec(service, replace_image(service, image))?
-        else {
-            return Ok(Vec::new());
-        };
-        let mut events = update_stack_versions(state, [service.name.stack.clone()]);
-        events.push(updated);
-        restart_dependents(state, &service.name.stack, &mut events);
-        let (mut history, replaced) =
-            ((*service.image_history).clone(), &service.spec.template.container.image);
-        if history.declared.is_empty() {
-            history.declared.clone_from(replaced);
+    let level = if companions.is_empty() { Level::SIXTH } else { Level::SEVENTH };
+    Rules::for_users(level, check, audit).with_effects(move |state| {
+        let stack = &find_unchanged(state, follower.0, follower.1)?.name.stack;
+        let (mut events, mut records) = (update_stack_versions(state, [stack.clone()]), Vec::new());
+        for (id, version) in list_all() {
+            let service = find_unchanged(state, id, version)?;
+            if let Some(updated @ Event::ServiceUpdated { template_version, .. }) =
+                replace_spec(service, replace_image(service, image))?
+            {
+                events.push(updated);
+                records.push(record_installation(state, service, image, template_version));
+            }
         }
-        history.postponed = None;
-        history.installed = Some(InstalledImage {
-            image: image.to_owned(),
-            replaced: replaced.clone(),
-            service_version: version + 1,
-            template_version,
-            at: state.now,
-        });
-        // This replaces what `note_change` records for the update, which is no user's.
-        events.push(Event::ImageHistoryChanged { id, history: Arc::new(history) });
-        Ok(events)
+        if records.is_empty() {
+            return Ok(Vec::new());
+        }
+        restart_dependents(state, stack, &mut events);
+        Ok(events.into_iter().chain(records).collect())
     })
+}
+
+/// Returns the event that replaces what [`note_change`] records for an update, which is no user's.
+fn record_installation(state: &State, service: &Service, image: &str, template_version: u64) -> Event {
+    let (mut history, replaced) = ((*service.image_history).clone(), &service.spec.template.container.image);
+    if history.declared.is_empty() {
+        history.declared.clone_from(replaced);
+    }
+    history.postponed = None;
+    history.installed = Some(InstalledImage {
+        image: image.to_owned(),
+        replaced: replaced.clone(),
+        service_version: service.version + 1,
+        template_version,
+        at: state.now,
+    });
+    Event::ImageHistoryChanged { id: service.id, history: Arc::new(history) }
 }
 
 fn find_unchanged(state: &State, id: ServiceId, version: u64) -> Result<&Service, Rejection> {

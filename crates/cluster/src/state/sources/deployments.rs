@@ -7,12 +7,13 @@ use crate::{
     level::Level,
     model::{
         AuditEntry, Deployment, DeploymentState, FileKind, ServiceSpecs, Source, SourceStack, StackSpec,
-        Trial,
+        Trial, TrialPhase,
     },
     sources::list_changes_by_hand,
     state::{
         Rejection, State, apply, derive_events,
         handler::{EventsResult, Handler, Rules},
+        services::changes::convert_to_rollback,
     },
 };
 use std::sync::Arc;
@@ -89,13 +90,19 @@ pub(super) fn approve(name: &str, number: u64) -> Handler<'_> {
 
 /// Takes a step of the deployment with this number.
 pub(super) fn advance<'a>(name: &'a str, number: u64, step: &'a DeploymentStep) -> Handler<'a> {
-    Rules::for_controllers(Level::SIXTH).with_secrets(redact_command).with_effects(move |state| {
+    let level = match step {
+        DeploymentStep::Recheck { .. } | DeploymentStep::Conclude { .. } => Level::SEVENTH,
+        _ => Level::SIXTH,
+    };
+    Rules::for_controllers(level).with_secrets(redact_command).with_effects(move |state| {
         let (source, stack) = find_stack(state, name)?;
-        let is_verdict = matches!(step, DeploymentStep::Succeed | DeploymentStep::Fail { .. });
-        let found = if is_verdict {
-            stack.find_in_state(DeploymentState::Deploying)
-        } else {
-            stack.find_preparation()
+        let phase = stack.trial.as_ref().map(|trial| trial.phase).unwrap_or_default();
+        let found = match step {
+            DeploymentStep::Succeed | DeploymentStep::Fail { .. } if phase != TrialPhase::Applied => None,
+            DeploymentStep::Succeed | DeploymentStep::Fail { .. } | DeploymentStep::Conclude { .. } => {
+                stack.find_in_state(DeploymentState::Deploying)
+            }
+            _ => stack.find_preparation(),
         };
         let found =
             found.filter(|deployment| deployment.number == number).ok_or_else(|| refuse_late(name))?;
@@ -110,11 +117,17 @@ pub(super) fn advance<'a>(name: &'a str, number: u64, step: &'a DeploymentStep) 
                 (next.state, next.commit, next.message) =
                     (DeploymentState::Failed, commit.clone(), message.clone());
             }
+            DeploymentStep::Skip { prepared } | DeploymentStep::Recheck { prepared }
+                if !stack.is_unchanged_by(found, &prepared.fingerprint) =>
+            {
+                return Err(refuse_late(name));
+            }
             DeploymentStep::Skip { prepared } => {
-                if !stack.is_unchanged_by(found, &prepared.fingerprint) {
-                    return Err(refuse_late(name));
-                }
                 record_preparation(&mut next, prepared, DeploymentState::Unchanged);
+            }
+            DeploymentStep::Recheck { prepared } => {
+                record_preparation(&mut next, prepared, DeploymentState::Deploying);
+                draft.edit_stack(name).trial = Some(begin_watch(state, TrialPhase::Unchanged));
             }
             DeploymentStep::Wait { prepared, plan } => {
                 if next.plan.replace(plan.clone()).is_some() {
@@ -137,14 +150,41 @@ pub(super) fn advance<'a>(name: &'a str, number: u64, step: &'a DeploymentStep) 
                 next.message.clone_from(message);
                 events = end_failed_trial(&mut draft, name, &mut next, *returns_from)?;
             }
+            DeploymentStep::Conclude { outage } => {
+                (next.state, next.message) = conclude(name, phase, &found.message, outage.as_deref());
+                draft.edit_stack(name).trial = None;
+            }
         }
         let stored = draft.store(name, number, next);
-        if matches!(stored.state, DeploymentState::Deployed | DeploymentState::Unchanged) {
+        // After an outage that the commit has not caused, the stack keeps it, and the next commit can return to it.
+        let is_kept = matches!(step, DeploymentStep::Conclude { .. }) && phase != TrialPhase::RollingBack;
+        if is_kept || matches!(stored.state, DeploymentState::Deployed | DeploymentState::Unchanged) {
             draft.edit_stack(name).running = Some(stored);
         }
         // The source comes first, so that the other events delete no content that its fallback needs.
         Ok(draft.finish().into_iter().chain(events).collect())
     })
+}
+
+/// Returns a trial that only waits until the stack runs.
+fn begin_watch(state: &State, phase: TrialPhase) -> Trial {
+    Trial { since: state.now, fallback: None, earlier_services: None, phase }
+}
+
+/// Returns the last state of a deployment with its message. `failure` is the reason of its rollback, if it has one.
+fn conclude(name: &str, phase: TrialPhase, failure: &str, outage: Option<&str>) -> (DeploymentState, String) {
+    match (phase, outage) {
+        (TrialPhase::Applied, None) => (DeploymentState::Deployed, String::new()),
+        (TrialPhase::Unchanged, None) => (DeploymentState::Unchanged, String::new()),
+        (TrialPhase::RollingBack, None) => (DeploymentState::RolledBack, failure.to_owned()),
+        (TrialPhase::RollingBack, Some(outage)) => {
+            (DeploymentState::Failed, format!("{failure}; the stack does not run after its rollback: {outage}"))
+        }
+        (TrialPhase::Applied | TrialPhase::Unchanged, Some(outage)) => (
+            DeploymentState::Failed,
+            format!("{outage}; the commit has not changed this service; after a repair: wharf source deploy {name}"),
+        ),
+    }
 }
 
 fn record_preparation(deployment: &mut Deployment, prepared: &Preparation, state: DeploymentState) {
@@ -168,7 +208,7 @@ fn begin_trial(draft: &mut Draft<'_>, name: &str, stack: &SourceStack, command: 
             "somebody else has created a stack {name}; rename the branch"
         )));
     }
-    let trial = stack.trial.clone().unwrap_or_else(|| {
+    let trial = stack.trial.clone().filter(|trial| trial.phase == TrialPhase::Applied).unwrap_or_else(|| {
         // What a failed commit has left is no better than the next one.
         let is_broken = stack.running.is_none()
             && stack.services.is_some()
@@ -176,7 +216,7 @@ fn begin_trial(draft: &mut Draft<'_>, name: &str, stack: &SourceStack, command: 
         let current = state.stack(name).filter(|_| !is_broken);
         let fallback =
             current.map(|current| Arc::new(state.complete_spec(current, state.list_declared_specs(name))));
-        Trial { since: state.now, fallback, earlier_services: stack.services.clone() }
+        Trial { since: state.now, fallback, earlier_services: stack.services.clone(), phase: TrialPhase::Applied }
     });
     draft.supersede(name, &[DeploymentState::Deploying]);
     draft.edit_stack(name).trial = Some(trial);
@@ -195,7 +235,8 @@ fn begin_trial(draft: &mut Draft<'_>, name: &str, stack: &SourceStack, command: 
     Ok(events)
 }
 
-/// Returns the events with which a stack returns to what it was before its trial, and gives the deployment its last state.
+/// Returns the events with which a stack returns to what it was before its trial. From feature level 7 on, the deployment
+/// then lasts until the stack runs again.
 fn end_failed_trial(
     draft: &mut Draft<'_>,
     name: &str,
@@ -211,6 +252,11 @@ fn end_failed_trial(
         && returns_from.is_some()
     {
         match derive_events(state, &state.plan_return(&fallback)) {
+            Ok(events) if state.level() >= Level::SEVENTH => {
+                stack.services = earlier_services;
+                stack.trial = Some(begin_watch(state, TrialPhase::RollingBack));
+                return Ok(convert_to_rollback(state, events));
+            }
             Ok(events) => {
                 (deployment.state, stack.services) = (DeploymentState::RolledBack, earlier_services);
                 return Ok(events);

@@ -96,6 +96,8 @@ fn check_service(state: &State, service: &Service) {
         }
     }
     match service.spec.mode {
+        // A rollback does not run a job again.
+        _ if service.skips_run() => {}
         Mode::Replicated { replicas } => {
             assert_eq!(slots.len(), replicas as usize, "{slots:#?}");
             let is_filled =

@@ -88,7 +88,7 @@ impl Agent {
     }
 
     /// Changes the state of a task, and adds the report about it to the outbox.
-    fn set_state(&mut self, id: TaskId, state: TaskState, at: Timestamp) {
+    pub fn set_state(&mut self, id: TaskId, state: TaskState, at: Timestamp) {
         let previous = self.tasks.insert(id, state);
         let is_standalone = self.assignment.get(&id).is_some_and(|assigned| assigned.is_standalone);
         // The default state of a container is `Created`: its program has not started.

@@ -1,0 +1,118 @@
+//! Decides which services return together when an update is rolled back. These rules are the same for every origin of a
+//! change: `apply`, the console, a commit and a new image.
+
+use crate::{
+    dependency::{has_finished, is_one_shot},
+    feasibility::find_eligible_slots,
+    ids::ServiceId,
+    model::{Baseline, Mode, Service, Slot, Task},
+    state::State,
+};
+use std::collections::BTreeSet;
+
+/// Effects of a rollback on the other services of the stack.
+#[derive(Default)]
+pub(crate) struct JointRollback<'a> {
+    /// Services with the template versions to which they return.
+    pub(crate) restored: Vec<(&'a Service, u64)>,
+    /// New services that have been waiting for a version that now never comes.
+    pub(crate) removed: Vec<&'a Service>,
+}
+
+/// Returns the present state of a service as the baseline of its next change; `None` while its last change is unfinished.
+pub(crate) fn find_baseline(state: &State, service: &Service) -> Option<Baseline> {
+    let version = service.template_version;
+    if service.skips_run() || has_finished(state, service) {
+        Some(Baseline::Completed(version))
+    } else if service.spec.has_runs() {
+        Some(Baseline::Running(version))
+    } else if service.has_open_update() || is_one_shot(state, service) {
+        None
+    } else {
+        let has_never_started = service.change.baseline == Baseline::Absent && is_waiting(state, service);
+        (!has_never_started).then_some(Baseline::Running(version))
+    }
+}
+
+/// Returns what has to follow if `failed` gives up its unfinished change.
+pub(crate) fn plan_joint_rollback<'a>(state: &'a State, failed: &Service) -> JointRollback<'a> {
+    let numbers = &failed.change.numbers;
+    let is_unfinished = failed.has_open_update() || find_baseline(state, failed).is_none();
+    let Some(first) = numbers.first().filter(|_| is_unfinished) else { return JointRollback::default() };
+    let is_recent = |other: &&Service| other.id != failed.id && other.change.numbers.last() >= Some(first);
+    let recent = state.services_of(&failed.name.stack).map(|other| &**other).filter(is_recent);
+    let (mut returning, mut others): (Vec<&Service>, Vec<&Service>) = recent.partition(|other| {
+        other.rollout.is_some()
+            && other.change.numbers.iter().any(|number| numbers.contains(number))
+            && !may_have_converted_data(state, other, failed)
+    });
+    // A service that keeps its new version must not lose the versions that it was started with.
+    let staying = others.iter().filter(|other| !other.spec.mode.is_job() && !is_waiting(state, other));
+    let needed: BTreeSet<ServiceId> = staying.flat_map(|other| state.list_needed_services(other)).collect();
+    returning.retain(|other| !needed.contains(&other.id) || is_waiting(state, other));
+    // Later changes that still wait were declared for the versions that go away.
+    others.retain(|other| is_waiting(state, other));
+    loop {
+        let depends_on = |other: &Service, leaving: &Service| {
+            other.spec.depends_on.contains_key(&*leaving.name.service)
+        };
+        let position = others.iter().position(|other| {
+            depends_on(other, failed) || returning.iter().any(|leaving| depends_on(other, leaving))
+        });
+        let Some(position) = position else { break };
+        returning.push(others.remove(position));
+    }
+    let mut plan = JointRollback::default();
+    for service in returning {
+        match &service.rollout {
+            Some(rollout) => {
+                let to = service.change.baseline.version().unwrap_or(rollout.from);
+                plan.restored.extend((to != service.template_version).then_some((service, to)));
+            }
+            // A service that has slept has run before.
+            None if service.scaling.changes.is_empty() && service.executions.len() <= 1 => {
+                plan.removed.push(service);
+            }
+            None => {}
+        }
+    }
+    plan
+}
+
+/// Returns whether the new version of a server has had access to its data, which the old version may no longer read. That risk
+/// is taken only for a server with the image that has failed.
+fn may_have_converted_data(state: &State, service: &Service, failed: &Service) -> bool {
+    service.writes_data(service.template_version)
+        && service.spec.template.container.image != failed.spec.template.container.image
+        && !service.spec.has_runs()
+        && !is_one_shot(state, service)
+        && !is_waiting(state, service)
+}
+
+/// Returns whether a service is about to start its current version, but no task of this version has got a node yet.
+fn is_waiting(state: &State, service: &Service) -> bool {
+    let started = service.rollout.as_ref().map(|rollout| rollout.started).unwrap_or_default();
+    let is_current = |task: &Task| {
+        service.has_equivalent_templates(task.template_version, service.template_version)
+            && (task.is_wanted() || task.created >= started)
+    };
+    let tasks = || state.tasks_of(service.id).filter(|task| is_current(task));
+    (service.has_open_update() || tasks().any(|task| task.is_wanted())) && tasks().all(|task| task.node.is_none())
+}
+
+/// Returns the slots of a job that count as completed, because a rollback has skipped their run.
+#[must_use]
+pub fn list_skipped_slots(state: &State, service: &Service) -> Vec<Slot> {
+    match service.spec.mode {
+        _ if !service.skips_run() => Vec::new(),
+        Mode::Replicated { replicas: count } | Mode::ReplicatedJob { completions: count, .. } => {
+            (1..=count).map(Slot::Replica).collect()
+        }
+        Mode::Global | Mode::GlobalJob => {
+            let is_skipped = |slot: &Slot| {
+                matches!(slot, Slot::Node(id) if state.node(*id).is_some_and(|node| service.skips_run_on(node)))
+            };
+            find_eligible_slots(state, service).filter(is_skipped).collect()
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! Finds the services that get a new image in the same change as the service that follows it, as they would with `apply`.
+
+use super::find_policy;
+use crate::{
+    dependency::is_one_shot,
+    level::Level,
+    model::{ImageParts, ImagePolicy, Service},
+    state::State,
+};
+
+/// Returns the services that change together with `service`: those with the same image and the same conditions for new
+/// images, and the jobs that have to run first.
+pub(super) fn list_companions<'a>(state: &'a State, service: &'a Service) -> Vec<&'a Service> {
+    let Some(policy) = find_policy(state, &service.spec).filter(|_| state.level() >= Level::SEVENTH) else {
+        return Vec::new();
+    };
+    let others = state.services_of(&service.name.stack).map(|other| &**other);
+    let mut companions: Vec<&Service> = others
+        .filter(|other| {
+            other.id != service.id
+                && other.spec.template.container.image == service.spec.template.container.image
+                && !other.is_paused()
+                && !is_one_shot(state, other)
+                && has_same_conditions(state, other, &policy)
+        })
+        .collect();
+    let servers = [service].into_iter().chain(companions.iter().copied());
+    let jobs: Vec<&Service> = servers.flat_map(|server| list_preceding_jobs(state, server)).collect();
+    companions.extend(jobs);
+    companions.sort_by_key(|other| other.id);
+    companions.dedup_by_key(|other| other.id);
+    companions
+}
+
+/// Returns the jobs that a service depends on, also through others, and that run the same program, such as its migration.
+pub(super) fn list_preceding_jobs<'a>(state: &'a State, service: &Service) -> Vec<&'a Service> {
+    let own = ImageParts::split(&service.spec.template.container.image);
+    let needed = state.list_needed_services(service).into_iter().filter_map(|id| state.service(id));
+    let is_preceding = |job: &&Service| {
+        let image = ImageParts::split(&job.spec.template.container.image);
+        job.id != service.id
+            && job.name.stack == service.name.stack
+            && is_one_shot(state, job)
+            && image.repository == own.repository
+            && (image.tag == own.tag || job.spec.image_policy.is_some())
+    };
+    needed.map(|job| &**job).filter(is_preceding).collect()
+}
+
+fn has_same_conditions(state: &State, service: &Service, policy: &ImagePolicy) -> bool {
+    // By itself, a job with a schedule only gets reports, because nothing would check its image.
+    let own = match service.spec.has_runs() {
+        true => service.spec.image_policy.as_deref().cloned(),
+        false => find_policy(state, &service.spec),
+    };
+    own.is_some_and(|own| {
+        ImagePolicy { interval: policy.interval, file_tag: policy.file_tag.clone(), ..own } == *policy
+    })
+}

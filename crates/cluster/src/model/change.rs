@@ -1,0 +1,70 @@
+//! Record of the last change of a service's template. A change is one command, such as an `apply` or a new image, and can
+//! update several services of a stack. (Since feature level 7.)
+
+use super::{Node, RolloutState, Service};
+use crate::ids::Timestamp;
+use serde::{Deserialize, Serialize};
+
+/// Last change of a service's template.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ChangeRecord {
+    /// Numbers of the changes since the baseline, oldest first. The number of a change is the version that it gave the stack.
+    /// Empty after a rollback.
+    pub numbers: Vec<u64>,
+    /// State of the service before these changes.
+    pub baseline: Baseline,
+    /// Time at which a rollback has restored the template of a job without running it.
+    pub skipped_since: Option<Timestamp>,
+}
+
+/// Last state in which a service was not being changed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Baseline {
+    /// The last change was made below feature level 7.
+    #[default]
+    Unknown,
+    /// The service did not exist.
+    Absent,
+    /// The service had this template version.
+    Running(u64),
+    /// The tasks of this template version had completed.
+    Completed(u64),
+}
+
+impl Baseline {
+    /// Returns the template version to which a rollback leads.
+    #[must_use]
+    pub fn version(self) -> Option<u64> {
+        match self {
+            Baseline::Unknown | Baseline::Absent => None,
+            Baseline::Running(version) | Baseline::Completed(version) => Some(version),
+        }
+    }
+}
+
+impl Service {
+    /// Returns whether this is a job that a rollback has restored. It counts as completed, and does not run.
+    #[must_use]
+    pub fn skips_run(&self) -> bool {
+        self.change.skipped_since.is_some()
+    }
+
+    /// Returns whether a global job skips its run on a node. It still runs on nodes that join after the rollback.
+    pub(crate) fn skips_run_on(&self, node: &Node) -> bool {
+        self.change.skipped_since.is_some_and(|since| node.joined <= since)
+    }
+
+    /// Returns whether the service has an update that has neither completed nor been rolled back.
+    #[must_use]
+    pub fn has_open_update(&self) -> bool {
+        let state = self.rollout.as_ref().map(|rollout| rollout.state);
+        matches!(state, Some(RolloutState::Updating | RolloutState::Paused))
+    }
+
+    /// Returns whether the tasks are being replaced by those of an earlier template.
+    #[must_use]
+    pub fn is_rolling_back(&self) -> bool {
+        self.rollout.as_ref().is_some_and(|rollout| rollout.state == RolloutState::RollingBack)
+    }
+}

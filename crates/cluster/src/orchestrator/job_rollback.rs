@@ -1,0 +1,67 @@
+//! Jobs in rollbacks. A job whose template a rollback has restored does not run again, and a job that fails with a new image
+//! starts the rollback of that image. These jobs include services whose completion others wait for.
+
+use super::{
+    context::{Context, SlotTasks},
+    job,
+    reconciliation::ReconciliationBuilder,
+    unreplaced_tasks::explain_lasting_failure,
+};
+use crate::{
+    access::check_automatic_rollback,
+    dependency::is_one_shot,
+    model::{DesiredState, RestartCondition, RolloutState, TaskState},
+};
+
+/// Reconciles a job that skips its run.
+pub(super) fn reconcile_skipped(context: &Context<'_>, changes: &mut ReconciliationBuilder) {
+    if context.service.spec.mode.is_global() {
+        return job::reconcile_global(context, changes);
+    }
+    context.slots().for_each(|slot| settle_slot(context, &slot, changes));
+    job::finish_rollout(context, changes);
+}
+
+/// Ends a slot whose run is skipped. A program that may have started finishes its work, because half a migration is the worst
+/// result.
+pub(super) fn settle_slot(context: &Context<'_>, slot: &SlotTasks<'_>, changes: &mut ReconciliationBuilder) {
+    let is_job_mode = context.service.spec.mode.is_job();
+    for task in &slot.tasks {
+        let is_server = !is_job_mode
+            && context
+                .template(task.template_version)
+                .is_none_or(|template| template.restart.condition == RestartCondition::Any);
+        let may_finish = task.is_wanted()
+            && task.desired == DesiredState::Running
+            && task.node.is_some()
+            && !context.cannot_stay(task)
+            && !is_server;
+        match task.status.state {
+            _ if may_finish => {}
+            // In other modes, the next update would first restart the version of the last task.
+            _ if !is_job_mode => changes.set_desired(task, DesiredState::Remove),
+            TaskState::Complete => {}
+            _ => changes.set_desired(task, DesiredState::Shutdown),
+        }
+    }
+}
+
+/// Rolls back a job that has failed with an image that the cluster has chosen, while other services wait to get this image.
+/// Nobody watches such an update. Returns whether the rollback begins.
+pub(super) fn roll_back_failed_image(context: &Context<'_>, changes: &mut ReconciliationBuilder) -> bool {
+    let (state, job) = (context.state, context.service);
+    let (Some(rollout), Some(installed)) = (&job.rollout, &job.image_history.installed) else { return false };
+    let is_awaited = rollout.state == RolloutState::Completed
+        && (rollout.to, rollout.started) == (installed.template_version, installed.at)
+        && is_one_shot(state, job)
+        && state.services_of(&job.name.stack).any(|other| {
+            other.is_installing_image()
+                && other.change.numbers.iter().any(|number| job.change.numbers.contains(number))
+        });
+    let failure = is_awaited.then(|| explain_lasting_failure(state, job)).flatten();
+    let Some(message) = failure.filter(|_| check_automatic_rollback(state, job, rollout.from).is_ok()) else {
+        return false;
+    };
+    changes.set_rollout(job.id, rollout.to, RolloutState::RollingBack, &message);
+    true
+}

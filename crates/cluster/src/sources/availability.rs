@@ -1,0 +1,72 @@
+//! Decides whether a stack runs, whichever commit has brought its services. No commit counts as deployed, unchanged or rolled
+//! back otherwise.
+
+use super::verdict::{Status, find_progress};
+use crate::{
+    command::{DeploymentStep, Preparation},
+    dependency::is_one_shot,
+    ids::Timestamp,
+    level::Level,
+    model::{Activity, DesiredState, RestartCondition, RolloutState, Service, Task, TaskState},
+    orchestrator::explain_lasting_failure,
+    state::State,
+};
+
+/// Longest time for which a task must have run, in milliseconds. A service that keeps failing runs for moments.
+const MAX_PROOF_TIME: u64 = 5_000;
+
+/// Returns the step for a commit that means the same as the running one.
+#[must_use]
+pub fn plan_skip(state: &State, stack: &str, prepared: Preparation, now: Timestamp) -> DeploymentStep {
+    let runs = list_statuses(state, stack, now, now).all(|(_, status)| matches!(status, Status::Works));
+    if runs { DeploymentStep::Skip { prepared } } else { DeploymentStep::Recheck { prepared } }
+}
+
+/// Returns the services of a stack with their availability. A rollback that has stopped counts from the time `since`.
+pub(super) fn list_statuses<'a>(
+    state: &'a State,
+    stack: &str,
+    since: Timestamp,
+    now: Timestamp,
+) -> impl Iterator<Item = (&'a Service, Status)> + use<'a> {
+    // Older controllers do not know the steps that would follow.
+    let services = state.services_of(stack).take_while(move |_| state.level() >= Level::SEVENTH);
+    services.map(move |service| (&**service, judge_availability(state, service, since, now)))
+}
+
+/// Judges a service less strictly than a new version: one task is enough, and jobs do not count.
+fn judge_availability(state: &State, service: &Service, since: Timestamp, now: Timestamp) -> Status {
+    let spec = &service.spec;
+    let tasks = || state.tasks_of(service.id);
+    let needs_no_task = spec.has_runs()
+        || service.skips_run()
+        || is_one_shot(state, service)
+        || matches!(state.activity(service), Activity::Stopped | Activity::Asleep)
+        || spec.mode.is_global() && !tasks().any(|task| task.desired <= DesiredState::Running)
+        || state.count_preempted_slots(service) > 0;
+    if needs_no_task {
+        return Status::Works;
+    }
+    let rollout = service.rollout.as_ref();
+    if let Some(stopped) =
+        rollout.filter(|rollout| rollout.state == RolloutState::RollbackPaused && rollout.since >= since)
+    {
+        return Status::Failed(stopped.message.to_string());
+    }
+    let works = |task: &Task| match task.status.state {
+        TaskState::Complete => spec.template.restart.condition != RestartCondition::Any,
+        TaskState::Running if task.is_wanted() => {
+            let proof_time = spec.update.monitor.min(MAX_PROOF_TIME);
+            task.status.running.is_some_and(|running| running.plus(proof_time) <= now)
+        }
+        _ => false,
+    };
+    if !service.is_rolling_back() && tasks().any(|task| works(task)) {
+        return Status::Works;
+    }
+    if let Some(reason) = explain_lasting_failure(state, service) {
+        return Status::Failed(reason);
+    }
+    let times = tasks().map(|task| find_progress(state, spec, task, now).max(task.created));
+    Status::Pending { progress: times.max().unwrap_or_default() }
+}
