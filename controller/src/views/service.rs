@@ -355,7 +355,8 @@ fn convert_executions(state: &State, service: &model::Service) -> Vec<v1::JobRun
             task: execution.first_task.map(|task| task.to_string()).unwrap_or_default(),
             interrupted: execution.state == model::ExecutionState::Failed
                 && last_task.is_some_and(|task| {
-                    task.status.node_trouble || !matches!(task.status.state, TaskState::Failed | TaskState::Rejected)
+                    task.status.node_trouble
+                        || !matches!(task.status.state, TaskState::Failed | TaskState::Rejected)
                 }),
             values: (*execution.values).clone(),
         }

@@ -123,7 +123,10 @@ fn decide(
     let has_enough_requests = new.requests >= u64::from(settings.min_requests);
     let are_times_comparable = errors.old.value() < OUTAGE_ERRORS;
     if errors.is_surely_worse() {
-        return (CanaryVerdict::Failed, format!("the canary has more errors: {figures}{}", explain_refusals(new)));
+        return (
+            CanaryVerdict::Failed,
+            format!("the canary has more errors: {figures}{}", explain_refusals(new)),
+        );
     }
     if has_lasted && has_enough_requests && are_times_comparable && times.is_surely_worse() {
         return (CanaryVerdict::Failed, format!("the canary is slower: {figures}"));

@@ -53,9 +53,8 @@ pub(crate) fn plan_joint_rollback<'a>(state: &'a State, failed: &Service) -> Joi
     // Later changes that still wait were declared for the versions that go away.
     others.retain(|other| is_waiting(state, other));
     loop {
-        let depends_on = |other: &Service, leaving: &Service| {
-            other.spec.depends_on.contains_key(&*leaving.name.service)
-        };
+        let depends_on =
+            |other: &Service, leaving: &Service| other.spec.depends_on.contains_key(&*leaving.name.service);
         let position = others.iter().position(|other| {
             depends_on(other, failed) || returning.iter().any(|leaving| depends_on(other, leaving))
         });
@@ -97,7 +96,8 @@ fn is_waiting(state: &State, service: &Service) -> bool {
             && (task.is_wanted() || task.created >= started)
     };
     let tasks = || state.tasks_of(service.id).filter(|task| is_current(task));
-    (service.has_open_update() || tasks().any(|task| task.is_wanted())) && tasks().all(|task| task.node.is_none())
+    (service.has_open_update() || tasks().any(|task| task.is_wanted()))
+        && tasks().all(|task| task.node.is_none())
 }
 
 /// Returns the slots of a job that count as completed, because a rollback has skipped their run.
@@ -109,9 +109,7 @@ pub fn list_skipped_slots(state: &State, service: &Service) -> Vec<Slot> {
             (1..=count).map(Slot::Replica).collect()
         }
         Mode::Global | Mode::GlobalJob => {
-            let is_skipped = |slot: &Slot| {
-                matches!(slot, Slot::Node(id) if state.node(*id).is_some_and(|node| service.skips_run_on(node)))
-            };
+            let is_skipped = |slot: &Slot| matches!(slot, Slot::Node(id) if state.node(*id).is_some_and(|node| service.skips_run_on(node)));
             find_eligible_slots(state, service).filter(is_skipped).collect()
         }
     }

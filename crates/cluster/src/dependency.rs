@@ -100,7 +100,8 @@ fn list_completion_conditions<'a>(
     service: &'a Service,
 ) -> impl Iterator<Item = Dependency> + 'a {
     let dependents = state.dependents_of(&service.name);
-    let conditions = dependents.filter_map(move |other| other.spec.depends_on.get(&*service.name.service).copied());
+    let conditions =
+        dependents.filter_map(move |other| other.spec.depends_on.get(&*service.name.service).copied());
     conditions.filter(|dependency| dependency.condition == Condition::Completed)
 }
 
@@ -113,7 +114,9 @@ fn list_tasks<'a>(state: &'a State, service: &Service, versions: Versions) -> Ve
         })
         .collect();
     let tasks = state.tasks_of(service.id);
-    tasks.filter(|task| task.desired != DesiredState::Remove && accepted.contains(&task.template_version)).collect()
+    tasks
+        .filter(|task| task.desired != DesiredState::Remove && accepted.contains(&task.template_version))
+        .collect()
 }
 
 /// Returns the condition of `dependency` that `service`, on which another service depends, does not meet yet. An

@@ -127,7 +127,8 @@ pub fn create_update(state: &State, service: &Service, image: &str) -> Result<Co
     let mut companions = list_companions(state, service);
     companions.retain(|other| {
         // The service must not run without its migration, also if a user has once taken this image from it.
-        is_new_image(other, &policy, image) && (is_one_shot(state, other) || !other.image_history.skips(image))
+        is_new_image(other, &policy, image)
+            && (is_one_shot(state, other) || !other.image_history.skips(image))
     });
     let command = Command::UpdateImage {
         service: service.id,

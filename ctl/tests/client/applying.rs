@@ -115,6 +115,17 @@ fn only_a_new_rollback_is_a_failure() {
 }
 
 #[test]
+fn a_timeout_names_a_canary_that_runs_without_a_verdict() {
+    let cluster = start_cluster_with_plan(1);
+    cluster.script.set_objects(vec![change_service(service("shop/web", 3, 2), |service| {
+        service.up_to_date = 1;
+        service.rollout = Some(Rollout { state: "updating".to_owned(), canary: true, ..Rollout::default() });
+    })]);
+    let outcome = cluster.run(&["apply", "--yes", "-f", "stack.yaml", "--timeout", SHORT_TIMEOUT]);
+    outcome.expect_failure(1, &["the canary has no verdict after", "wharf rollout promote shop/web"]);
+}
+
+#[test]
 fn a_service_without_a_matching_node_fails_at_once_with_the_command_that_helps() {
     let cluster = start_cluster_with_plan(0);
     let reason = "3 of 3 nodes: constraint node.labels.disk==ssd";

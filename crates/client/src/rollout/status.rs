@@ -345,7 +345,10 @@ mod tests {
     fn slots_that_their_own_stack_has_preempted_are_not_awaited() {
         for rollout in ["", "updating"] {
             assert_eq!(status(&Service { preempted: 1, ..service(rollout, 2) }, &[]), ServiceStatus::Done);
-            assert!(matches!(status(&Service { preempted: 1, ..service(rollout, 1) }, &[]), ServiceStatus::Pending(_)));
+            assert!(matches!(
+                status(&Service { preempted: 1, ..service(rollout, 1) }, &[]),
+                ServiceStatus::Pending(_)
+            ));
         }
     }
 

@@ -1,7 +1,12 @@
 //! Finds the slots that stay empty because their tasks failed as often as the restart policy allows, so that users can
 //! be told.
 
-use super::{Limits, context::Context, global, restart::{ended_by_itself, next_start_time}};
+use super::{
+    Limits,
+    context::Context,
+    global,
+    restart::{ended_by_itself, next_start_time},
+};
 use crate::{
     ids::TaskId,
     model::{RestartCondition, Service, Slot, Task, TaskState},

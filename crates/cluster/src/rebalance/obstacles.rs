@@ -7,8 +7,8 @@ use crate::{
     ids::NodeId,
     level::Level,
     model::{
-        Allocation, Devices, Distance, Mode, Mount, MountKind, NetworkMode, PortMode, RebalanceMove, RestartCondition,
-        Service, Task, TaskState,
+        Allocation, Devices, Distance, Mode, Mount, MountKind, NetworkMode, PortMode, RebalanceMove,
+        RestartCondition, Service, Task, TaskState,
     },
     state::{Locations, State},
 };
@@ -105,11 +105,15 @@ pub(super) fn list_neighbour_nodes<'a>(
     service: &'a Service,
     distance: Distance,
 ) -> impl Iterator<Item = NodeId> + 'a {
-    let owners = state.list_affinity_owners(service).filter_map(move |id| state.service(id)).filter(move |owner| {
-        let mut rules = owner.spec.template.placement.affinities.iter();
-        rules.any(|rule| rule.distance == distance && rule.resolve(&owner.name) == service.name)
-    });
-    owners.flat_map(move |owner| state.tasks_of(owner.id)).filter(|task| task.is_wanted()).filter_map(|task| task.node)
+    let owners =
+        state.list_affinity_owners(service).filter_map(move |id| state.service(id)).filter(move |owner| {
+            let mut rules = owner.spec.template.placement.affinities.iter();
+            rules.any(|rule| rule.distance == distance && rule.resolve(&owner.name) == service.name)
+        });
+    owners
+        .flat_map(move |owner| state.tasks_of(owner.id))
+        .filter(|task| task.is_wanted())
+        .filter_map(|task| task.node)
 }
 
 /// Returns why a running task may not move, although others of its service may.

@@ -5,7 +5,8 @@
 use super::{
     NodeReport,
     obstacles::{
-        find_service_obstacle, find_task_obstacle, find_volume_obstacle, is_replicated, list_claimed_nodes, list_neighbour_nodes,
+        find_service_obstacle, find_task_obstacle, find_volume_obstacle, is_replicated, list_claimed_nodes,
+        list_neighbour_nodes,
     },
 };
 use crate::{

@@ -326,7 +326,11 @@ impl<'a> Group<'a> {
         let mut others = self.state.tasks_of(self.service.id);
         let is_equivalent = |version| self.service.has_equivalent_templates(version, self.version);
         let has_started = others.any(|task| task.node.is_some() && is_equivalent(task.template_version));
-        if has_started { None } else { dependency::find_unmet_for_version(self.state, self.service, self.version) }
+        if has_started {
+            None
+        } else {
+            dependency::find_unmet_for_version(self.state, self.service, self.version)
+        }
     }
 
     /// Returns the group's task with the lowest id, as a candidate for a node.

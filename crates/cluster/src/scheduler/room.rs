@@ -117,9 +117,7 @@ fn list_promising_nodes(group: &Group<'_>, view: &ClusterView<'_>) -> VecDeque<u
         let lowest = services.map(|service| service.priority()).min();
         let has_stopping_tasks = entry.load.count_all_wanted_tasks() < entry.load.tasks.len();
         let promise = if has_stopping_tasks { Some(i32::MIN) } else { lowest };
-        nodes.extend(
-            promise.filter(|promise| *promise < priority).map(|promise| (promise, position)),
-        );
+        nodes.extend(promise.filter(|promise| *promise < priority).map(|promise| (promise, position)));
     }
     nodes.sort_unstable();
     nodes.into_iter().map(|(_, position)| position).collect()

@@ -44,7 +44,11 @@ pub fn judge_trial(
         number: deployment.number,
         step: Box::new(step),
     };
-    let limit = TimeLimit { start: deployment.since.max(trial.since).max(leading_since), timeout: source.spec.timeout, now };
+    let limit = TimeLimit {
+        start: deployment.since.max(trial.since).max(leading_since),
+        timeout: source.spec.timeout,
+        now,
+    };
     if trial.phase == TrialPhase::Applied {
         let (statuses, is_changed_by_hand) = judge_changes(state, name, stack, trial, now);
         match summarize(statuses.into_iter(), limit) {
@@ -81,16 +85,23 @@ fn summarize<'a>(statuses: impl Iterator<Item = (&'a Service, Status)>, limit: T
                 last_progress = last_progress.max(progress);
                 pending = pending.or(Some(service));
             }
-            Status::Failed(reason) => return Status::Failed(format!("service {}: {reason}", service.name.service)),
+            Status::Failed(reason) => {
+                return Status::Failed(format!("service {}: {reason}", service.name.service));
+            }
         }
     }
     match pending {
         None => Status::Works,
-        Some(_) if limit.now < last_progress.plus(limit.timeout) => Status::Pending { progress: last_progress },
+        Some(_) if limit.now < last_progress.plus(limit.timeout) => {
+            Status::Pending { progress: last_progress }
+        }
         Some(service) => {
             let reason = service.unplaced.get(&service.template_version).map(|reason| format!(": {reason}"));
             let (short, seconds) = (&service.name.service, limit.timeout / 1000);
-            Status::Failed(format!("service {short} has made no progress for {seconds}s{}", reason.unwrap_or_default()))
+            Status::Failed(format!(
+                "service {short} has made no progress for {seconds}s{}",
+                reason.unwrap_or_default()
+            ))
         }
     }
 }
@@ -106,7 +117,8 @@ fn judge_changes<'a>(
     let (mut statuses, mut is_changed_by_hand) = (Vec::new(), state.stack(name).is_none());
     for (short, applied) in stack.services.iter().flatten() {
         let earlier = trial.fallback.as_ref().and_then(|fallback| fallback.services.get(short));
-        let Some(service) = state.service_named(&ServiceName::new(name, short)).map(|service| &**service) else {
+        let Some(service) = state.service_named(&ServiceName::new(name, short)).map(|service| &**service)
+        else {
             // The rollback of another service removes a new one that has waited for it.
             is_changed_by_hand |= earlier.is_some();
             continue;
@@ -115,12 +127,15 @@ fn judge_changes<'a>(
         let is_as_applied = list_changed_settings(service, &as_applied).is_empty();
         is_changed_by_hand |= !is_as_applied;
         // A service that the commit has not changed may have had its trouble before.
-        if earlier.is_some_and(|earlier| earlier.template == applied.template && earlier.mode == applied.mode) {
+        if earlier.is_some_and(|earlier| earlier.template == applied.template && earlier.mode == applied.mode)
+        {
             continue;
         }
         if is_as_applied {
             statuses.push((service, judge_service(state, service, trial.since, now)));
-        } else if earlier.is_some_and(|earlier| earlier.template == service.spec.template && earlier.template != applied.template) {
+        } else if earlier.is_some_and(|earlier| {
+            earlier.template == service.spec.template && earlier.template != applied.template
+        }) {
             statuses.push((service, Status::Failed("its update was undone by hand".to_owned())));
         }
     }
@@ -220,7 +235,11 @@ fn judge_service(state: &State, service: &Service, since: Timestamp, now: Timest
         Mode::Global | Mode::GlobalJob => working_slots > 0 && !has_open_slots || service.skips_run(),
     };
     // An update stays open while a slot has no node.
-    if is_complete && (!is_updating || preempted_slots > 0) { Status::Works } else { Status::Pending { progress } }
+    if is_complete && (!is_updating || preempted_slots > 0) {
+        Status::Works
+    } else {
+        Status::Pending { progress }
+    }
 }
 
 /// Returns the time from which a task gives its deployment more time.

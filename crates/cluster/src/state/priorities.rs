@@ -5,7 +5,10 @@ use crate::{
     feasibility::{Candidate, compute_allocation},
     ids::{NodeId, ServiceId, TaskId},
     level::Level,
-    model::{DesiredState, Distance, MountKind, Node, RestartCondition, Service, StopReason, Task, TaskState, TaskTemplate},
+    model::{
+        DesiredState, Distance, MountKind, Node, RestartCondition, Service, StopReason, Task, TaskState,
+        TaskTemplate,
+    },
 };
 use std::collections::BTreeSet;
 
@@ -29,7 +32,8 @@ impl State {
             let dependents = self.dependents_of(&next.name).map(|other| &**other).filter(|other| {
                 other.spec.depends_on.get(&*next.name.service).is_some_and(|dependency| dependency.required)
             });
-            let neighbours = self.list_affinities_about(next).filter(|(_, rule)| rule.requires(Distance::Near));
+            let neighbours =
+                self.list_affinities_about(next).filter(|(_, rule)| rule.requires(Distance::Near));
             for other in dependents.chain(neighbours.map(|(owner, _)| owner)) {
                 if !seen.insert(other.id) {
                     continue;

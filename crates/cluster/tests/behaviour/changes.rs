@@ -13,9 +13,7 @@ use wharf_cluster::{
     command::Command,
     dependency::find_unmet,
     event::Event,
-    image_updates::{
-        Stage, assess, create_update, keep_followed_images, list_volumes_to_back_up,
-    },
+    image_updates::{Stage, assess, create_update, keep_followed_images, list_volumes_to_back_up},
     model::{
         Canary, Condition, FailureAction, ImagePolicy, Mode, RestartCondition, RolloutState, ServiceSpec,
         StackSpec, TaskState,
@@ -97,7 +95,9 @@ fn dependents_return_with_a_rejected_canary() {
         },
     ];
     // The dependent is changed by the same command, or by a later one.
-    for (reject, first_front) in rejections.into_iter().flat_map(|reject| [(reject, "front:2"), (reject, "front:1")]) {
+    for (reject, first_front) in
+        rejections.into_iter().flat_map(|reject| [(reject, "front:2"), (reject, "front:1")])
+    {
         let mut world = World::at_newest_level(2);
         apply(&mut world, create_stack("api:1", "front:1"));
         apply(&mut world, create_stack("api:2", first_front));
@@ -141,7 +141,8 @@ fn a_change_returns_as_a_whole_except_for_servers_that_may_have_converted_data()
 
 #[test]
 fn the_undo_of_a_completed_update_changes_no_other_service() {
-    let create_stack = |api: &str, front: &str| vec![("api", replicated(api, 1)), ("front", after("api", front))];
+    let create_stack =
+        |api: &str, front: &str| vec![("api", replicated(api, 1)), ("front", after("api", front))];
     let mut world = World::at_newest_level(1);
     apply(&mut world, create_stack("api:1", "front:1"));
     apply(&mut world, create_stack("api:2", "front:2"));
@@ -204,7 +205,9 @@ fn a_global_job_that_was_rolled_back_runs_only_on_new_nodes_or_on_request() {
 #[test]
 fn an_unchanged_service_starts_during_a_canary_and_after_a_failed_migration() {
     let create_stack = |api: &str, migration: &str, replicas: u32| {
-        let front = modify(after_migration(after("api", "front:1")), |spec| spec.mode = Mode::Replicated { replicas });
+        let front = modify(after_migration(after("api", "front:1")), |spec| {
+            spec.mode = Mode::Replicated { replicas }
+        });
         vec![
             ("api", with_canary(replicated(api, 1))),
             ("front", front),
@@ -264,7 +267,8 @@ fn a_new_image_runs_its_migration_first_and_the_file_does_not_undo_that() {
         run_migrations(&mut world, TaskState::Complete);
         assert_eq!(list_images(&world), "app:1@a app:1@b app:1@b");
 
-        let services = create_followers(form).into_iter().map(|(name, spec)| (name.to_owned(), spec)).collect();
+        let services =
+            create_followers(form).into_iter().map(|(name, spec)| (name.to_owned(), spec)).collect();
         let mut spec = StackSpec { name: "shop".to_owned(), services, ..StackSpec::default() };
         keep_followed_images(&world.state, &mut spec);
         assert_eq!(spec.services["migrate"].template.container.image, "app:1@b");
@@ -273,7 +277,8 @@ fn a_new_image_runs_its_migration_first_and_the_file_does_not_undo_that() {
 
 #[test]
 fn a_new_image_returns_everywhere_if_its_migration_or_any_service_fails() {
-    for (form, failing) in [(0, "shop/migrate"), (1, "shop/migrate"), (0, "shop/worker"), (1, "shop/worker")] {
+    for (form, failing) in [(0, "shop/migrate"), (1, "shop/migrate"), (0, "shop/worker"), (1, "shop/worker")]
+    {
         let mut world = World::at_newest_level(1);
         let mut services = create_followers(form);
         services[3].1.update.monitor = 10 * MINUTE;

@@ -15,8 +15,8 @@ use wharf_cluster::{
     command::Command,
     level::Level,
     model::{
-        Availability, ExecutionState, KEPT_PARAMETER_RUNS, MAX_WAITING_RUNS, RestartCondition, ServiceName, ServiceSpec,
-        Task, Values, check_values,
+        Availability, ExecutionState, KEPT_PARAMETER_RUNS, MAX_WAITING_RUNS, RestartCondition, ServiceName,
+        ServiceSpec, Task, Values, check_values,
     },
     orchestrator::ReconcileQueue,
     state::Reply,

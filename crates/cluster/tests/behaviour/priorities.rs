@@ -12,8 +12,8 @@ use wharf_cluster::{
     command::Command,
     level::Level,
     model::{
-        Affinity, Availability, Condition, Dependency, Distance, Mode, Order, RestartCondition, Run, ServiceName, ServiceSpec, StackSpec,
-        StopReason, TaskState, VolumeSpec,
+        Affinity, Availability, Condition, Dependency, Distance, Mode, Order, RestartCondition, Run,
+        ServiceName, ServiceSpec, StackSpec, StopReason, TaskState, VolumeSpec,
     },
     orchestrator::Scope,
     preview::{preview, preview_drain},
@@ -217,13 +217,17 @@ fn a_service_inherits_the_priority_of_running_services_that_need_it() {
     let needs: [fn(ServiceSpec) -> ServiceSpec; 2] =
         [near_cache, |spec| crate::dependencies::add_dependency(spec, "cache", Condition::Started)];
     for need in needs {
-        let create_stack = |replicas| vec![("app", need(sized(replicas, 350, 10))), ("cache", sized(1, 350, 0))];
+        let create_stack =
+            |replicas| vec![("app", need(sized(replicas, 350, 10))), ("cache", sized(1, 350, 0))];
         let mut world = World::at_newest_level(1);
         deploy(&mut world, "batch", sized(1, 900, 5));
         world.apply("shop", create_stack(1)).unwrap();
         world.run_for(MINUTE);
         deploy(&mut world, "batch", sized(1, 550, 5));
-        assert_eq!((list_victims(&world), count_running(&world, "shop")), (vec!["batch/app.1".to_owned()], 1));
+        assert_eq!(
+            (list_victims(&world), count_running(&world, "shop")),
+            (vec!["batch/app.1".to_owned()], 1)
+        );
         assert_eq!(world.running("shop/cache").len(), 1);
 
         deploy(&mut world, "batch", sized(1, 900, 5));

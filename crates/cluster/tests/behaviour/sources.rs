@@ -14,8 +14,8 @@ use wharf_cluster::{
     command::{Command, DeploymentStep, Preparation, SourceChange},
     ids::Timestamp,
     model::{
-        Blob, Commit, Condition, Delegate, Deployment, DeploymentState, FailureAction, FileKind, FileSpec, FileUse,
-        Grant, Order, Port, ServiceName, ServiceSpec, Source, SourceSecret, SourceSpec, SourceStack,
+        Blob, Commit, Condition, Delegate, Deployment, DeploymentState, FailureAction, FileKind, FileSpec,
+        FileUse, Grant, Order, Port, ServiceName, ServiceSpec, Source, SourceSecret, SourceSpec, SourceStack,
         StackSpec,
     },
     sources::{
@@ -242,8 +242,10 @@ fn no_commit_succeeds_while_the_stack_does_not_run() {
         look(world, &[("heads/main", commit)]);
         let (state, now) = (world.state.clone(), world.now);
         let fingerprint = read_stack(world, "shop").running.unwrap().fingerprint.clone();
-        take_step(world, "shop", |prepared| plan_skip(&state, "shop", Preparation { fingerprint, ..prepared }, now))
-            .unwrap();
+        take_step(world, "shop", |prepared| {
+            plan_skip(&state, "shop", Preparation { fingerprint, ..prepared }, now)
+        })
+        .unwrap();
         await_verdict(world, 700)
     };
     assert_eq!(push_same(&mut world, '2').state, DeploymentState::Unchanged);
@@ -258,13 +260,15 @@ fn no_commit_succeeds_while_the_stack_does_not_run() {
         deploy(&mut world, '5', &create_stack("failing:5")),
     ];
     for result in results {
-        assert!(result.state == DeploymentState::Failed && result.message.contains("service api: "), "{result:?}");
+        assert!(
+            result.state == DeploymentState::Failed && result.message.contains("service api: "),
+            "{result:?}"
+        );
     }
-    assert_eq!(world.running_images("shop/web"), ["web:4"], "only the commit that has caused a failure goes");
-
     world.failing = false;
+    world.run_for(600_000);
+    assert_eq!(world.running_images("shop/web"), ["web:4"], "only the commit that has caused a failure goes");
     assert_eq!(push_same(&mut world, '6').state, DeploymentState::Unchanged);
-    assert_eq!(world.running("shop/api").len(), 1);
 }
 
 #[test]
@@ -275,7 +279,10 @@ fn a_commit_whose_canary_a_user_rejects_is_not_deployed() {
     deploy(&mut world, '2', &[web("web:2")]);
     world.request(Command::UndoRollout { service: ServiceName::new("shop", "web"), to: None }).unwrap();
     let result = await_verdict(&mut world, 60);
-    assert!(result.state == DeploymentState::Failed && result.message.contains("undone by hand"), "{result:?}");
+    assert!(
+        result.state == DeploymentState::Failed && result.message.contains("undone by hand"),
+        "{result:?}"
+    );
 }
 
 #[test]

@@ -112,7 +112,8 @@ fn restore_companion(
     let restored = match cause {
         Cause::Request => restore_template(state, service, to),
         Cause::Failure(reason) => {
-            let message = format!("it was to change together with {}, which has failed: {reason}", failed.name);
+            let message =
+                format!("it was to change together with {}, which has failed: {reason}", failed.name);
             derive_automatic_rollback(state, service, rollout, to, message.into())
         }
     };

@@ -6,8 +6,9 @@ use crate::{
     ids::{ServiceId, Timestamp},
     level::Level,
     model::{
-        AllowedSources, Author, ChangeRecord, Execution, ExecutionState, KEPT_EXECUTIONS, KEPT_PARAMETER_RUNS, Rollout,
-        RolloutState, Service, ServiceName, ServiceSpec, Stack, TemplateVersion, VolumeSpec,
+        AllowedSources, Author, ChangeRecord, Execution, ExecutionState, KEPT_EXECUTIONS,
+        KEPT_PARAMETER_RUNS, Rollout, RolloutState, Service, ServiceName, ServiceSpec, Stack,
+        TemplateVersion, VolumeSpec,
     },
     orchestrator::ReconcileQueue,
     state::{

@@ -177,12 +177,15 @@ fn conclude(name: &str, phase: TrialPhase, failure: &str, outage: Option<&str>) 
         (TrialPhase::Applied, None) => (DeploymentState::Deployed, String::new()),
         (TrialPhase::Unchanged, None) => (DeploymentState::Unchanged, String::new()),
         (TrialPhase::RollingBack, None) => (DeploymentState::RolledBack, failure.to_owned()),
-        (TrialPhase::RollingBack, Some(outage)) => {
-            (DeploymentState::Failed, format!("{failure}; the stack does not run after its rollback: {outage}"))
-        }
+        (TrialPhase::RollingBack, Some(outage)) => (
+            DeploymentState::Failed,
+            format!("{failure}; the stack does not run after its rollback: {outage}"),
+        ),
         (TrialPhase::Applied | TrialPhase::Unchanged, Some(outage)) => (
             DeploymentState::Failed,
-            format!("{outage}; the commit has not changed this service; after a repair: wharf source deploy {name}"),
+            format!(
+                "{outage}; the commit has not changed this service; after a repair: wharf source deploy {name}"
+            ),
         ),
     }
 }
@@ -216,7 +219,12 @@ fn begin_trial(draft: &mut Draft<'_>, name: &str, stack: &SourceStack, command: 
         let current = state.stack(name).filter(|_| !is_broken);
         let fallback =
             current.map(|current| Arc::new(state.complete_spec(current, state.list_declared_specs(name))));
-        Trial { since: state.now, fallback, earlier_services: stack.services.clone(), phase: TrialPhase::Applied }
+        Trial {
+            since: state.now,
+            fallback,
+            earlier_services: stack.services.clone(),
+            phase: TrialPhase::Applied,
+        }
     });
     draft.supersede(name, &[DeploymentState::Deploying]);
     draft.edit_stack(name).trial = Some(trial);

@@ -56,7 +56,10 @@ impl Display {
                 format!("the update waits for: wharf rollout promote {}", service.name)
             }
             ServiceStatus::Done if service.preempted > 0 => {
-                format!("({} displaced by a service with a higher priority, without a node)", service.preempted)
+                format!(
+                    "({} displaced by a service with a higher priority, without a node)",
+                    service.preempted
+                )
             }
             ServiceStatus::Done => String::new(),
             ServiceStatus::Pending(reason) => sanitize(reason),
