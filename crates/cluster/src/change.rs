@@ -36,14 +36,15 @@ pub(crate) fn find_baseline(state: &State, service: &Service) -> Option<Baseline
 
 /// Returns what has to follow if `failed` gives up its unfinished change.
 pub(crate) fn plan_joint_rollback<'a>(state: &'a State, failed: &Service) -> JointRollback<'a> {
-    let numbers = &failed.change.numbers;
     let is_unfinished = failed.has_open_update() || find_baseline(state, failed).is_none();
-    let Some(first) = numbers.first().filter(|_| is_unfinished) else { return JointRollback::default() };
+    let Some(first) = failed.change.numbers.first().filter(|_| is_unfinished) else {
+        return JointRollback::default();
+    };
     let is_recent = |other: &&Service| other.id != failed.id && other.change.numbers.last() >= Some(first);
     let recent = state.services_of(&failed.name.stack).map(|other| &**other).filter(is_recent);
     let (mut returning, mut others): (Vec<&Service>, Vec<&Service>) = recent.partition(|other| {
         other.rollout.is_some()
-            && other.change.numbers.iter().any(|number| numbers.contains(number))
+            && other.change.overlaps(&failed.change)
             && !may_have_converted_data(state, other, failed)
     });
     // A service that keeps its new version must not lose the versions that it was started with.

@@ -9,6 +9,7 @@ mod companions;
 mod kept_images;
 mod policy;
 
+pub(crate) use companions::list_preceding_jobs;
 pub use kept_images::keep_followed_images;
 pub use policy::find_policy;
 

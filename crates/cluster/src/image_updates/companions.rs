@@ -33,7 +33,7 @@ pub(super) fn list_companions<'a>(state: &'a State, service: &'a Service) -> Vec
 }
 
 /// Returns the jobs that a service depends on, also through others, and that run the same program, such as its migration.
-pub(super) fn list_preceding_jobs<'a>(state: &'a State, service: &Service) -> Vec<&'a Service> {
+pub(crate) fn list_preceding_jobs<'a>(state: &'a State, service: &Service) -> Vec<&'a Service> {
     let own = ImageParts::split(&service.spec.template.container.image);
     let needed = state.list_needed_services(service).into_iter().filter_map(|id| state.service(id));
     let is_preceding = |job: &&Service| {

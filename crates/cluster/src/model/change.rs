@@ -18,6 +18,13 @@ pub struct ChangeRecord {
     pub skipped_since: Option<Timestamp>,
 }
 
+impl ChangeRecord {
+    /// Returns whether one command has changed both services.
+    pub(crate) fn overlaps(&self, other: &ChangeRecord) -> bool {
+        self.numbers.iter().any(|number| other.numbers.contains(number))
+    }
+}
+
 /// Last state in which a service was not being changed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Baseline {

@@ -223,6 +223,8 @@ pub(super) fn finish_rollout(context: &Context<'_>, changes: &mut Reconciliation
         &*rollout.message
     } else if context.service.spec.has_runs() {
         "the next run uses this version"
+    } else if context.service.skips_run() {
+        "a rollback does not run the job again"
     } else if has_only_new_rules(context.service) {
         "only placement rules changed, so completed tasks do not run again"
     } else {

@@ -54,10 +54,9 @@ pub(super) fn roll_back_failed_image(context: &Context<'_>, changes: &mut Reconc
     let is_awaited = rollout.state == RolloutState::Completed
         && (rollout.to, rollout.started) == (installed.template_version, installed.at)
         && is_one_shot(state, job)
-        && state.services_of(&job.name.stack).any(|other| {
-            other.is_installing_image()
-                && other.change.numbers.iter().any(|number| job.change.numbers.contains(number))
-        });
+        && state
+            .services_of(&job.name.stack)
+            .any(|other| other.is_installing_image() && other.change.overlaps(&job.change));
     let failure = is_awaited.then(|| explain_lasting_failure(state, job)).flatten();
     let Some(message) = failure.filter(|_| check_automatic_rollback(state, job, rollout.from).is_ok()) else {
         return false;

@@ -3,6 +3,7 @@
 
 use crate::{
     canary,
+    image_updates::list_preceding_jobs,
     model::{ContainerSpec, Mode, MountKind, Order, Service, Slot, Task},
     scheduler::explain_shared_nodes,
     state::{State, services::canaries::list_versions_to_compare},
@@ -31,6 +32,7 @@ pub(super) fn write_notes(
         return vec![note.to_owned()];
     }
     let mut notes = Vec::from_iter(explain_canary(before, service));
+    notes.extend(explain_jobs(before, after, service));
     let has_node = |task: &&Arc<Task>| task.is_wanted() && task.node.is_some();
     // A task of an older template keeps running if its successor has no node, or if the templates differ only in the
     // placement rules and the node meets the new ones.
@@ -60,6 +62,21 @@ pub(super) fn write_notes(
         notes.extend(explain_shared_nodes(after, service));
     }
     notes
+}
+
+/// Returns a note if a job is restored without a run, or if a service gets another image than its migration.
+fn explain_jobs(before: &State, after: &State, service: &Service) -> Option<String> {
+    let known = before.service(service.id)?;
+    if service.skips_run() && !known.skips_run() {
+        return Some("it does not run again, because this takes an unfinished update back".to_owned());
+    }
+    let (old, new) = (&known.spec.template.container.image, &service.spec.template.container.image);
+    let mut jobs = list_preceding_jobs(before, known).into_iter().filter_map(|job| after.service(job.id));
+    let job = jobs.find(|job| old != new && job.spec.template.container.image == *old)?;
+    Some(format!(
+        "{0} keeps the old image, and does not run; to run it first: wharf update {0} --image {new}",
+        job.name
+    ))
 }
 
 /// Returns a note on how the update of a service with canaries begins.

@@ -18,6 +18,7 @@ use wharf_cluster::{
         Canary, Condition, FailureAction, ImagePolicy, Mode, RestartCondition, RolloutState, ServiceSpec,
         StackSpec, TaskState,
     },
+    preview::preview,
     state::State,
 };
 
@@ -184,6 +185,43 @@ fn a_rollback_neither_runs_a_job_nor_waits_for_one() {
         assert_eq!(world.service("shop/web").rollout.as_ref().unwrap().state, RolloutState::RolledBack);
         assert_eq!(list_started_images(&world, "shop/migrate"), ["job:1", "job:2", "job:2", "slow:3"]);
     }
+}
+
+#[test]
+fn the_previous_file_runs_no_job_again_while_the_update_is_unfinished() {
+    for form in 0..2 {
+        let create_stack = |migration: &str, web: &str| {
+            vec![
+                ("migrate", list_migrations(migration)[form].clone()),
+                ("web", after_migration(replicated(web, 1))),
+            ]
+        };
+        let mut world = World::at_newest_level(1);
+        apply(&mut world, create_stack("job:1", "web:1"));
+        apply(&mut world, create_stack("job:2", "web:2"));
+        world.agents.values_mut().for_each(|agent| agent.connected = false);
+        apply(&mut world, create_stack("job:3", "web:3"));
+        world.agents.values_mut().for_each(|agent| agent.connected = true);
+        apply(&mut world, create_stack("job:2", "web:2"));
+        assert_eq!(list_images(&world), "web:2");
+        assert_eq!(list_started_images(&world, "shop/migrate"), ["job:1", "job:2", "job:3"], "form {form}");
+        assert_eq!(world.service("shop/web").rollout.as_ref().unwrap().state, RolloutState::Completed);
+    }
+}
+
+#[test]
+fn a_plan_says_that_a_migration_stays_behind() {
+    let mut world = World::at_newest_level(1);
+    world.apply("shop", create_followers(0)).unwrap();
+    run_migrations(&mut world, TaskState::Complete);
+    let mut services = world.state.list_declared_specs("shop");
+    "app:1@b".clone_into(&mut services.get_mut("web").unwrap().template.container.image);
+    let spec = StackSpec { name: "shop".to_owned(), services, ..StackSpec::default() };
+    let notes = preview(&world.state, &spec).unwrap().notes;
+    assert!(
+        notes.iter().any(|(_, note)| note.ends_with("wharf update shop/migrate --image app:1@b")),
+        "{notes:?}"
+    );
 }
 
 #[test]

@@ -124,9 +124,31 @@ fn restore_companion(
     })
 }
 
+/// Returns the events that keep jobs from running if `events`, which apply a stack, take an unfinished change back. Users also
+/// roll back by applying the previous file.
+pub(super) fn skip_reverted_jobs(state: &State, events: &[Event]) -> Vec<Event> {
+    let reverted = events.iter().filter_map(|event| {
+        let Event::ServiceUpdated { id, spec, template_version, rollout: Some(_) } = event else {
+            return None;
+        };
+        state.service(*id).filter(|service| {
+            service.change.baseline.version() == Some(*template_version)
+                && spec.mode == service.spec.mode
+                && !spec.has_runs()
+        })
+    });
+    let (jobs, servers): (Vec<_>, Vec<_>) =
+        reverted.partition(|service| matches!(service.change.baseline, Baseline::Completed(_)));
+    let is_unfinished = |job: &Service| {
+        servers.iter().any(|server| server.has_open_update() && server.change.overlaps(&job.change))
+    };
+    jobs.into_iter().filter(|job| is_unfinished(job)).map(|job| Event::RunSkipped { id: job.id }).collect()
+}
+
 /// Turns the events that apply an earlier spec of a stack into a rollback.
 pub(in crate::state) fn convert_to_rollback(state: &State, mut events: Vec<Event>) -> Vec<Event> {
     let mut after = state.clone();
+    events.retain(|event| !matches!(event, Event::RunSkipped { .. }));
     for event in &mut events {
         if let Event::ServiceUpdated { rollout: Some(kind), .. } = event {
             *kind = NewRollout::Rollback;

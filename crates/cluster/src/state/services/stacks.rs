@@ -86,6 +86,7 @@ pub(crate) fn apply(spec: &StackSpec, expected_version: Option<u64>) -> Handler<
         events.extend(undeclared.map(derive_service_removal));
         // A service can request to be restarted when one that it depends on is updated.
         services::restart_dependents(state, &spec.name, &mut events);
+        events.extend(services::changes::skip_reverted_jobs(state, &events));
         let has_same_volumes = current.is_some_and(|stack| stack.volumes == spec.volumes);
         if !events.is_empty() || !has_same_volumes {
             events.insert(
