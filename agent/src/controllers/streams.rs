@@ -104,7 +104,7 @@ impl Streams {
             }
             Some(What::Images(request)) => {
                 tokio::select! {
-                    () = images::serve(self.worker.images(), request, &sender) => {}
+                    () = images::serve(self.worker.images(), self.builder.as_ref(), request, &sender) => {}
                     () = wait_until_closed(&mut stream) => return,
                 }
             }

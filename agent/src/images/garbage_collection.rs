@@ -1,16 +1,29 @@
-//! Deletes unused images when the disk fills up.
+//! Deletes unused images and the caches of builds when the disk fills up.
 
 use std::time::Duration;
 
-use wharf_image::{DiskThresholds, Images};
+use wharf_build::exec::Builder;
+use wharf_image::DiskThresholds;
 
 /// Interval at which the disk's usage is checked.
 const INTERVAL: Duration = Duration::from_secs(30);
+/// Time for which the files of a build context are kept, because their build may still run.
+pub(super) const CONTEXT_RETENTION: Duration = Duration::from_secs(3600);
 
-/// Deletes unused images whenever the disk's usage exceeds the upper threshold. Never returns.
-pub(crate) async fn collect_garbage(images: Images, thresholds: DiskThresholds) {
+/// Frees space whenever the disk's usage exceeds the upper threshold. Never returns.
+pub(crate) async fn collect_garbage(builder: Builder, thresholds: DiskThresholds) {
     loop {
-        match images.free_disk_space(thresholds).await {
+        let result = builder.images().free_disk_space(thresholds).await;
+        if !matches!(result, Ok(None)) {
+            match builder.delete_caches(CONTEXT_RETENTION).await {
+                Ok(0) => {}
+                Ok(bytes) => tracing::info!(bytes, "deleted the caches of builds to free disk space"),
+                Err(error) => {
+                    tracing::warn!(%error, "cannot free disk space by deleting the caches of builds")
+                }
+            }
+        }
+        match result {
             Ok(None) => {}
             Ok(Some(pruned)) if pruned.images.is_empty() && pruned.collected.bytes == 0 => {
                 tracing::warn!(

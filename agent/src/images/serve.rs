@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use tokio::sync::mpsc;
+use wharf_build::exec::Builder;
 use wharf_cluster::model::{ImageParts, PullPolicy};
 use wharf_cluster::versions::VersionRange;
 use wharf_image::StoredImage;
@@ -16,6 +17,7 @@ use wharf_proto::v1::{
     StreamData,
 };
 
+use super::garbage_collection::CONTEXT_RETENTION;
 use super::{ImageError, ImageSource, PullProgress};
 
 /// Interval at which the progress of a pull is sent.
@@ -26,13 +28,14 @@ const MAX_TAGS: usize = 1000;
 /// Handles a request and sends the replies.
 pub(crate) async fn serve(
     images: &Arc<dyn ImageSource>,
+    builder: Option<&Builder>,
     request: NodeImagesRequest,
     sender: &mpsc::Sender<StreamData>,
 ) {
     let result = match request.what {
         Some(What::List(_)) => list(images).await,
         Some(What::Prune(request)) => {
-            prune(images, request.all, Duration::from_secs(request.unused_for)).await
+            prune(images, builder, request.all, Duration::from_secs(request.unused_for)).await
         }
         Some(What::Pull(request)) => pull(images, &request.name, sender).await,
         Some(What::Resolve(request)) => {
@@ -90,12 +93,26 @@ fn describe(stored: &StoredImage) -> NodeImage {
     }
 }
 
-async fn prune(images: &Arc<dyn ImageSource>, all: bool, unused_for: Duration) -> Result<Reply, ImageError> {
+async fn prune(
+    images: &Arc<dyn ImageSource>,
+    builder: Option<&Builder>,
+    all: bool,
+    unused_for: Duration,
+) -> Result<Reply, ImageError> {
     let pruned = images.prune(all, unused_for).await?;
+    let mut build_bytes = 0;
+    // Nothing tells when a cache mount was last used.
+    if let Some(builder) = builder.filter(|_| all && unused_for.is_zero()) {
+        match builder.delete_caches(CONTEXT_RETENTION).await {
+            Ok(bytes) => build_bytes = bytes,
+            Err(error) => return Ok(Reply::Error(format!("cannot delete the caches of builds: {error}"))),
+        }
+    }
     Ok(Reply::Pruned(NodeImagesPruned {
         images: pruned.images,
         bytes: pruned.collected.bytes,
         layers: pruned.collected.layers as u64,
+        build_bytes,
     }))
 }
 

@@ -136,12 +136,10 @@ impl Action<'_> {
         Ok(())
     }
 
-    /// Deletes the build contexts and the results of build steps that no image contains.
+    /// Deletes the build contexts, the cache mounts and the results of build steps that no image contains.
     async fn prune_builds(&self) -> ImageResult<RemovedImages> {
-        let files = self.builder.files().clone();
-        // The limit of 0 bytes removes all files.
-        let removed = tokio::task::spawn_blocking(move || files.remove_least_recently_used(0)).await;
-        let mut freed = removed.map_err(UserImageError::internal)?.map_err(UserImageError::internal)?;
+        let deleted = self.builder.delete_caches(std::time::Duration::ZERO).await;
+        let mut freed = deleted.map_err(UserImageError::internal)?;
         freed += self.builder.images().gc(Vec::new()).await?.bytes;
         Ok(RemovedImages { freed, ..RemovedImages::default() })
     }

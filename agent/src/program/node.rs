@@ -131,9 +131,6 @@ impl Node {
             // Root filesystems are below the directory of the images.
             allow_traversal(user_namespace, &[&local.data_dir, &local.data_dir.join("images")])?;
         }
-        if let Some(thresholds) = settings.image_gc {
-            tokio::spawn(collect_garbage(images.clone(), thresholds));
-        }
         let (network, router) = start_network(settings, namespaces, &local.run_dir, credentials, address)
             .await
             .context("cannot set up the node's networks")?;
@@ -160,6 +157,9 @@ impl Node {
             plugin_dirs: settings.plugin_dirs.clone(),
         };
         let builder = start_builder(local, images.clone(), network.clone(), node_config.clone()).await?;
+        if let Some(thresholds) = settings.image_gc {
+            tokio::spawn(collect_garbage(builder.clone(), thresholds));
+        }
         // Other nodes do not reach a port in the namespaces of a rootless agent.
         let image_port = if namespaces.is_some() { 0 } else { settings.image_port };
         let neighbours = NodeNeighbours::start(images.clone(), cell, image_port)?;

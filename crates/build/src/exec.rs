@@ -2,6 +2,7 @@
 //! cache.
 
 mod cache;
+mod cache_mounts;
 mod copy_step;
 mod emulation;
 mod error;
@@ -23,6 +24,7 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::Result;
 use async_trait::async_trait;
@@ -39,6 +41,7 @@ pub use crate::settings::{CacheMode, CommandSettings};
 use crate::ssh::node::SshAgents;
 
 use cache::Cache;
+use cache_mounts::CacheLeases;
 pub use error::BuildError;
 pub use limits::UserLimits;
 pub use remote::CacheExport;
@@ -190,6 +193,7 @@ struct Inner {
     step_locks: KeyedLocks<String>,
     /// Locks by name of the cache in `--mount=type=cache`.
     cache_mount_locks: KeyedLocks<String>,
+    cache_mount_leases: CacheLeases,
     fetcher: fetch::Fetcher,
     /// Fetcher for users who may not use the node's network.
     remote_fetcher: fetch::Fetcher,
@@ -236,6 +240,7 @@ impl Builder {
                 known_hosts: root.join("known_hosts"),
                 step_locks: KeyedLocks::default(),
                 cache_mount_locks: KeyedLocks::default(),
+                cache_mount_leases: CacheLeases::default(),
                 fetcher: fetch::Fetcher::default(),
                 remote_fetcher: fetch::Fetcher::without_local_addresses(),
             }),
@@ -245,6 +250,21 @@ impl Builder {
     /// Returns the store of context files.
     pub fn files(&self) -> &FileStore {
         &self.inner.files
+    }
+
+    /// Deletes the directories of `--mount=type=cache` that no command has mounted, and the files of contexts that no
+    /// build has used for some time. Returns their size in bytes.
+    ///
+    /// # Errors
+    /// If a file cannot be deleted.
+    pub async fn delete_caches(&self, unused_for: Duration) -> std::io::Result<u64> {
+        let inner = self.inner.clone();
+        let delete = move || {
+            // Deleting a cache needs a new directory, for which a full disk has room only after this step.
+            let of_contexts = inner.files.remove_unused(unused_for)?;
+            Ok(of_contexts + inner.cache_mount_leases.delete_unused(&inner.cache_mounts)?)
+        };
+        tokio::task::spawn_blocking(delete).await?
     }
 
     /// Returns the image store.

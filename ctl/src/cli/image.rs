@@ -61,7 +61,7 @@ Examples:
     /// Remove unused image data from nodes
     ///
     /// Removes data that belongs to no tagged image and that no task uses. With --all, also removes tagged images that no
-    /// task uses.
+    /// task uses, and, without --unused-for, the caches of builds.
     Prune {
         /// Also remove tagged images that no task uses
         #[arg(short, long)]

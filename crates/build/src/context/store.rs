@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use tempfile::NamedTempFile;
 use wharf_image::Digest;
@@ -73,6 +73,18 @@ impl FileStore {
     /// # Errors
     /// If the directory cannot be read.
     pub fn remove_least_recently_used(&self, limit: u64) -> io::Result<u64> {
+        self.remove_oldest(limit, Duration::ZERO)
+    }
+
+    /// Removes the contents that were not used for some time. Returns the number of removed bytes.
+    ///
+    /// # Errors
+    /// If the directory cannot be read.
+    pub fn remove_unused(&self, unused_for: Duration) -> io::Result<u64> {
+        self.remove_oldest(0, unused_for)
+    }
+
+    fn remove_oldest(&self, limit: u64, unused_for: Duration) -> io::Result<u64> {
         let mut files = Vec::new();
         for directory in fs::read_dir(&self.root)? {
             let directory = directory?;
@@ -88,8 +100,8 @@ impl FileStore {
         let mut total: u64 = files.iter().map(|(_, size, _)| size).sum();
         let before = total;
         files.sort();
-        for (_, size, path) in files {
-            if total <= limit {
+        for (used, size, path) in files {
+            if total <= limit || used.elapsed().unwrap_or_default() < unused_for {
                 break;
             }
             fs::remove_file(path)?;

@@ -9,6 +9,7 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use tokio::sync::OwnedMutexGuard;
 use wharf_image::{Digest, TempDirectory};
 
+use super::cache_mounts::CacheLease;
 use super::stage::{StageBuild, run_blocking};
 use super::temporary_rootfs::TemporaryRootFs;
 use super::{ContainerMount, MountSource};
@@ -108,6 +109,7 @@ pub(super) struct PreparedMounts {
     directories: Vec<TempDirectory>,
     /// Locks of caches that other builds must not use at the same time.
     locks: Vec<OwnedMutexGuard<()>>,
+    leases: Vec<CacheLease>,
 }
 
 impl PreparedMounts {
@@ -204,6 +206,7 @@ impl PreparedMounts {
                 name
             }
         };
+        self.leases.push(inner.cache_mount_leases.acquire(&name));
         let path = inner.cache_mounts.join(&name);
         if path.exists() {
             return Ok(path);

@@ -77,3 +77,36 @@ async fn teams_share_neither_cache_mounts_nor_results_of_steps() {
     // If the step ran again, it would add another letter.
     assert_eq!(build(Some("shop"), "b").await, "ab");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cache_mounts_are_deleted_unless_a_command_has_mounted_them() {
+    let (entered, has_entered) = std::sync::mpsc::channel();
+    let gate = std::sync::Arc::new(std::sync::Barrier::new(2));
+    let own_gate = gate.clone();
+    let test = BuildTest::new(move |container| {
+        let code = append_to_cache(container);
+        entered.send(()).unwrap();
+        own_gate.wait();
+        code
+    });
+    // Returns the content of the cache, and the bytes that were deleted while it was mounted.
+    let has_entered = std::sync::Arc::new(std::sync::Mutex::new(has_entered));
+    let build = async |command: &str| {
+        let spec = new_spec(&format!("FROM scratch\nRUN --mount=type=cache,target=/c {command}\n"));
+        let (builder, gate, has_entered) = (test.builder.clone(), gate.clone(), has_entered.clone());
+        let runtime = tokio::runtime::Handle::current();
+        let deletion = std::thread::spawn(move || {
+            has_entered.lock().unwrap().recv().unwrap();
+            let freed = runtime.block_on(builder.delete_caches(std::time::Duration::ZERO));
+            gate.wait();
+            freed.unwrap()
+        });
+        let built = test.build(spec).await.unwrap();
+        let content = test.inspect(&built, |root| fs::read_to_string(root.join("file")).unwrap()).await;
+        (content, deletion.join().unwrap())
+    };
+    assert_eq!(build("a").await, ("a".to_owned(), 0));
+    assert_eq!(build("b").await, ("ab".to_owned(), 0));
+    assert_eq!(test.builder.delete_caches(std::time::Duration::ZERO).await.unwrap(), 2);
+    assert_eq!(build("c").await, ("c".to_owned(), 0));
+}

@@ -164,6 +164,9 @@ pub(crate) async fn prune(
         for image in &pruned.images {
             print_line(&format!("{node}: {} deleted", sanitize(image)))?;
         }
+        if pruned.build_bytes > 0 {
+            print_line(&format!("{node}: {} of caches of builds deleted", format_bytes(pruned.build_bytes)))?;
+        }
         let (freed, layers) = (format_bytes(pruned.bytes), pruned.layers);
         print_line(&format!("{node}: {freed} of blobs and {layers} unpacked layers deleted"))
     })

@@ -1,0 +1,55 @@
+//! Deletes the directories of `RUN --mount=type=cache`, except those that a command has mounted.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io;
+use std::path::Path;
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
+use wharf_image::{TempDirectory, measure_files};
+
+/// Keeps a cache from being deleted while it exists.
+pub(super) type CacheLease = Arc<()>;
+
+/// Leases of the caches, by the names of their directories.
+#[derive(Default)]
+pub(super) struct CacheLeases(Mutex<BTreeMap<String, Weak<()>>>);
+
+impl CacheLeases {
+    pub(super) fn acquire(&self, name: &str) -> CacheLease {
+        let mut leases = self.0.lock();
+        leases.retain(|_, lease| lease.strong_count() > 0);
+        let lease = leases.get(name).and_then(Weak::upgrade).unwrap_or_default();
+        leases.insert(name.to_owned(), Arc::downgrade(&lease));
+        lease
+    }
+
+    /// Deletes the caches in a directory that have no lease, and returns their size in bytes. This function blocks.
+    pub(super) fn delete_unused(&self, directory: &Path) -> io::Result<u64> {
+        let mut freed = 0;
+        for entry in fs::read_dir(directory)?.collect::<io::Result<Vec<_>>>()? {
+            let name = entry.file_name().to_string_lossy().into_owned();
+            // Temporary directories belong to running builds.
+            if name.starts_with('.') {
+                continue;
+            }
+            // A build that begins meanwhile gets an empty cache, never a partly deleted one.
+            let trash = TempDirectory::new_in(directory)?;
+            let leases = self.0.lock();
+            if leases.get(&name).is_some_and(|lease| lease.strong_count() > 0) {
+                continue;
+            }
+            match fs::rename(entry.path(), trash.path()) {
+                // Another call has deleted it.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                renamed => renamed?,
+            }
+            drop(leases);
+            // The size is only reported.
+            freed += measure_files(trash.path()).unwrap_or_default();
+            trash.close()?;
+        }
+        Ok(freed)
+    }
+}
