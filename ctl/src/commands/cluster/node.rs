@@ -6,7 +6,7 @@ use crate::{
     cli::NodeCommand,
     client::{Client, into_nodes, into_volumes, list_request, request_id},
     failure::{Failure, Result},
-    output::print_line,
+    output::{print_line, time::format_age},
     watch::{Update, Watch},
 };
 use futures::StreamExt;
@@ -16,9 +16,10 @@ use std::{
     time::Duration,
 };
 use tokio::time::timeout;
+use wharf_cluster::model::{NodeState, RUN_STACK};
 use wharf_proto::v1::{
-    DeclareNodesDownRequest, GetRequest, Kind, Object, RemoveNodeRequest, ReplaceNodeRequest,
-    SetAvailabilityRequest, SetNodeLabelsRequest, StrandedService, Task, object,
+    DeclareNodesDownRequest, GetRequest, Kind, Object, RemoveNodeRequest, ReplaceNodeRequest, Service,
+    SetAvailabilityRequest, SetNodeLabelsRequest, StrandedService, Task, Volume, object,
 };
 
 /// Runs a subcommand of `wharf node`.
@@ -48,6 +49,7 @@ pub(crate) async fn run(client: &Client, command: NodeCommand, wait_timeout: Dur
             if drain.is_careful() {
                 drain.prepare().await?;
             }
+            report_jobs(client, &node).await;
             let stranded = set_availability(client, &node, "drained").await?;
             stranded.iter().try_for_each(|service| print_line(&describe_impact(service)))?;
             if detach {
@@ -101,13 +103,16 @@ pub(crate) async fn report_volumes(client: &Client, node: &str) -> Result<()> {
         // `node` is a name or an ID. A location is "gone" if its node has left the cluster.
         let is_elsewhere = locations
             .any(|location| location.node != node && location.node_id != node && location.state != "gone");
-        if is_elsewhere { &mut other_copies } else { &mut only_copies }.push(volume.name);
+        if is_elsewhere {
+            other_copies.push(volume.name);
+        } else {
+            only_copies.push(volume);
+        }
     }
     if !only_copies.is_empty() {
-        eprintln!(
-            "node {node} has the only copy of these volumes: {}\nTo keep them, first use: wharf volume move NAME --to NODE",
-            only_copies.join(", ")
-        );
+        let names = Vec::from_iter(only_copies.iter().map(|volume| volume.name.as_str()));
+        eprintln!("node {node} has the only copy of these volumes: {}", names.join(", "));
+        eprintln!("{}", advise_on_only_copies(&only_copies));
     }
     if !other_copies.is_empty() {
         eprintln!(
@@ -122,6 +127,38 @@ pub(crate) async fn report_volumes(client: &Client, node: &str) -> Result<()> {
     }
     report_directories(client, node).await;
     Ok(())
+}
+
+/// Says how to keep the data of volumes whose only node will be removed. A move needs that node.
+fn advise_on_only_copies(volumes: &[Volume]) -> String {
+    let mut locations = volumes.iter().flat_map(|volume| volume.homes.iter().chain(&volume.copies));
+    if locations.any(|location| location.state() == Some(NodeState::Ready)) {
+        return "To keep them, first use: wharf volume move NAME --to NODE".to_owned();
+    }
+    let advise = |Volume { name, last_backup, .. }: &Volume| match last_backup {
+        Some(backup) => format!(
+            "The last backup of {name} is {} old. To restore it afterwards: wharf volume restore {name} --backup latest --node NODE",
+            format_age(backup.at)
+        ),
+        None => format!("{name} has no backup. Its data returns only if the machine joins again"),
+    };
+    Vec::from_iter(volumes.iter().map(advise)).join("\n")
+}
+
+/// Names the tasks of jobs on a node that is being drained, because their work is interrupted.
+async fn report_jobs(client: &Client, node: &str) {
+    // The drain reports a missing node or connection itself.
+    let request = GetRequest { node: node.to_owned(), ..list_request(Kind::Task) };
+    let tasks: Vec<Task> = client.list(&request).await.unwrap_or_default();
+    let running = || tasks.iter().filter(|task| task.is_starting_or_running() && task.stack != RUN_STACK);
+    if running().next().is_none() {
+        return;
+    }
+    let services: Vec<Service> = client.list(&list_request(Kind::Service)).await.unwrap_or_default();
+    let jobs = BTreeSet::from_iter(services.iter().filter(|service| service.is_job()).map(|job| &job.name));
+    for task in running().filter(|task| jobs.contains(&task.service)) {
+        eprintln!("the drain stops {} before its job is complete", task.name);
+    }
 }
 
 /// Lists the directories with the data of bind mounts on a node that will be removed.

@@ -147,15 +147,23 @@ pub(super) async fn restore(client: &Client, args: RestoreVolume, wait_timeout: 
     };
     let request = create_request(client, args.volumes, args.repository, what).await?;
     let volumes = into_volumes(client.get(&list_request(Kind::Volume)).await?);
-    let users = volumes
-        .into_iter()
-        .filter(|volume| request.names.contains(&volume.name))
-        .flat_map(|volume| volume.used_by);
+    let restored = || volumes.iter().filter(|volume| request.names.contains(&volume.name));
+    // The cluster knows only the backups that it has made with a volume's own settings.
+    let is_own_latest = matches!(&request.what, Some(What::RestoreBackup(id)) if id == "latest")
+        && request.backup.is_none()
+        && args.of.is_none();
+    let oldest = restored().filter_map(|volume| Some(volume.last_backup.as_ref()?.at)).min();
+    let age = oldest.filter(|_| is_own_latest).map(|time| format!(", which is {} old", format_age(time)));
+    let users = restored().flat_map(|volume| volume.used_by.iter().cloned());
     let services = Vec::from_iter(users.collect::<BTreeSet<String>>());
     let names = request.names.join(", ");
     let restart =
         if services.is_empty() { String::new() } else { format!(", and restart {}", services.join(", ")) };
-    confirm(&format!("Replace the data of {names} by {origin}{restart}?"), args.yes).await?;
+    confirm(
+        &format!("Replace the data of {names} by {origin}{}{restart}?", age.unwrap_or_default()),
+        args.yes,
+    )
+    .await?;
     let before = follow::record_state_of_services(client, &services).await?;
     let (source, node) = (args.of.unwrap_or_default(), args.node.unwrap_or_default());
     run_job(client, VolumeJobRequest { source, node, ..request }).await?;
