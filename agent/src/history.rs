@@ -3,10 +3,13 @@
 //! * `reading`: the counters at one moment; `sample`: what has happened between two of them
 //! * `archive`: samples in three resolutions; `files`: their format on disk; `summary`: the answer to a query
 //! * `recent`: the last minutes, which the leader gets without asking; `names`: tells it what this node can answer
+//! * `outcomes`: the latest results of each route's requests; `largest_volumes`: the users of a disk with little space
 
 mod archive;
 mod files;
+mod largest_volumes;
 mod names;
+mod outcomes;
 mod reading;
 mod recent;
 mod sample;
@@ -32,6 +35,7 @@ use crate::tasks::task::now_millis;
 use crate::usage::read_machine;
 use crate::worker::Worker;
 use archive::Archive;
+use largest_volumes::LargestVolumes;
 use names::MeasuredNames;
 use reading::Reading;
 use recent::RecentMeter;
@@ -160,8 +164,10 @@ impl History {
     async fn measure_recent(self: Arc<Self>, proxy: Option<Arc<Proxy>>) {
         // Until the proxy of an earlier agent is found, all its requests would look new.
         OptionFuture::from(proxy.as_ref().map(Proxy::update)).await;
+        let mut largest_volumes = LargestVolumes::default();
         loop {
             let counters = OptionFuture::from(proxy.as_deref().map(Proxy::read_counters)).await.flatten();
+            let counted_at = now_millis();
             let volumes = self.worker.volumes_dir().to_owned();
             let is_running = |id: &TaskId| {
                 self.worker.status(*id).is_some_and(|status| status.state == TaskState::Running)
@@ -177,7 +183,9 @@ impl History {
                 (read_machine(&volumes), own_volumes)
             };
             let (machine, own_volumes) = spawn_blocking(read).await.unwrap_or_default();
-            let mut usage = self.recent.lock().measure(Instant::now(), &machine, counters.as_ref());
+            let mut usage =
+                self.recent.lock().measure(Instant::now(), counted_at, &machine, counters.as_ref());
+            usage.largest_volumes = largest_volumes.find(&self.worker, &machine).await;
             if let Some(report) = &mut usage.balance {
                 report.own_volumes = own_volumes;
             }

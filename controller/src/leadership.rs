@@ -1,7 +1,7 @@
 //! The current leader, as a value that changes only when the leadership does. Raft's own status changes with
 //! every log entry, so waiting for it would wake each request all the time.
 
-use std::{sync::Arc, time::Duration};
+use std::{ops::Range, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use tokio::{sync::watch, time::Instant};
@@ -32,10 +32,17 @@ impl Leadership {
     }
 }
 
-/// Limits how long requests wait for a leader. Contains the time since which no leader is known, or `None` while one is
-/// known.
-#[derive(Clone, Debug)]
-pub struct LeaderTimeout(Arc<Mutex<Option<Instant>>>);
+/// Limits how long requests wait for a leader. It knows the present and the last time without one.
+#[derive(Clone, Debug, Default)]
+pub struct LeaderTimeout(Arc<Mutex<Leaderless>>);
+
+#[derive(Debug, Default)]
+struct Leaderless {
+    /// `None` while a leader is known.
+    since: Option<Instant>,
+    /// Last period without a leader that has ended.
+    last: Option<Range<Instant>>,
+}
 
 impl LeaderTimeout {
     /// Returns the time until which a new request waits for a leader. Without a leader it is the same for all
@@ -43,16 +50,22 @@ impl LeaderTimeout {
     #[must_use]
     pub fn deadline(&self) -> Instant {
         let now = Instant::now();
-        self.0.lock().map_or(now + LEADER_TIMEOUT, |since| (since + LEADER_TIMEOUT).max(now))
+        self.0.lock().since.map_or(now + LEADER_TIMEOUT, |since| (since + LEADER_TIMEOUT).max(now))
+    }
+
+    /// Returns for how long this controller has last been without a leader, and the time since then.
+    #[must_use]
+    pub fn find_last_outage(&self) -> Option<(Duration, Duration)> {
+        self.0.lock().last.as_ref().map(|last| (last.end - last.start, last.end.elapsed()))
     }
 
     fn update(&self, leadership: Leadership) {
-        let mut leaderless_since = self.0.lock();
-        *leaderless_since = if leadership.leader.is_some() {
-            None
-        } else {
-            leaderless_since.or_else(|| Some(Instant::now()))
-        };
+        let mut leaderless = self.0.lock();
+        if leadership.leader.is_none() {
+            leaderless.since.get_or_insert_with(Instant::now);
+        } else if let Some(since) = leaderless.since.take() {
+            leaderless.last = Some(since..Instant::now());
+        }
     }
 }
 
@@ -62,7 +75,7 @@ pub fn watch_leadership(
 ) -> (watch::Receiver<Leadership>, LeaderTimeout) {
     let first = Leadership::default().next(&status.borrow_and_update());
     let (sender, receiver) = watch::channel(first);
-    let timeout = LeaderTimeout(Arc::default());
+    let timeout = LeaderTimeout::default();
     timeout.update(first);
     let tracker = timeout.clone();
     tokio::spawn(async move {
@@ -87,13 +100,13 @@ mod tests {
 
     #[test]
     fn requests_share_the_deadline_for_a_leader() {
-        let timeout = LeaderTimeout(Arc::default());
+        let timeout = LeaderTimeout::default();
         let remaining_time =
             |timeout: &LeaderTimeout| timeout.deadline().saturating_duration_since(Instant::now());
         assert!(remaining_time(&timeout) > LEADER_TIMEOUT / 2);
         timeout.update(Leadership::default());
         assert!(remaining_time(&timeout) > LEADER_TIMEOUT / 2, "an election may be in progress");
-        *timeout.0.lock() = Instant::now().checked_sub(LEADER_TIMEOUT);
+        timeout.0.lock().since = Instant::now().checked_sub(LEADER_TIMEOUT);
         timeout.update(Leadership { term: 2, ..Leadership::default() });
         assert_eq!(
             remaining_time(&timeout),

@@ -1,12 +1,13 @@
 //! The leader's list of problems. The crate `wharf-problems` decides what is one. Nothing about them is replicated.
 //!
 //! * `queue`: the parts of the cluster that have to be examined, because of events or because their time has come
-//! * `examiner`: examines these parts; `services`, `routes`: collect the facts about them
-//! * `node_loss`: simulates the loss of each node
+//! * `examiner`: examines these parts; `services`, `routes`, `timing`: collect the facts about them
+//! * `node_loss`: simulates the loss of each node; `log_tails`: reads the logs of failed tasks
 //! * `rounds`: the leader's loop; `api`: serves the list on every controller
 
 mod api;
 mod examiner;
+mod log_tails;
 mod node_loss;
 mod queue;
 mod rounds;
@@ -14,6 +15,7 @@ mod routes;
 mod services;
 #[cfg(test)]
 mod tests;
+mod timing;
 
 pub(crate) use api::{ProblemService, collect_problems, read_own_problems};
 pub(crate) use rounds::run;

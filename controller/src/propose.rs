@@ -122,14 +122,26 @@ impl Proposer {
     /// before.
     #[must_use]
     pub fn now(&self) -> Timestamp {
-        let median_clock =
-            self.peer_statuses.median_time(clock::now(), &self.raft.status.borrow(), Instant::now());
+        let median_clock = self.read_clocks();
         let (mut clock, elapsed) = (self.clock.lock(), self.started_at.elapsed());
         // The median is unknown until most controllers have reported their time.
         match median_clock {
             Some(median_clock) => clock.now(median_clock, elapsed),
             None => clock.now_without_clocks(elapsed),
         }
+    }
+
+    /// Returns the median of the controllers' clocks, or `None` until most of them have reported their time.
+    #[must_use]
+    pub fn read_clocks(&self) -> Option<Timestamp> {
+        self.peer_statuses.median_time(clock::now(), &self.raft.status.borrow(), Instant::now())
+    }
+
+    /// Returns the time for certificates of host names. Browsers compare them with real time, which the cluster's time
+    /// can be ahead of.
+    #[must_use]
+    pub fn real_time(&self) -> Timestamp {
+        self.now().min(self.read_clocks().unwrap_or_else(clock::now))
     }
 
     /// Proposes a command and waits until it is applied here. A repeated request id returns the first result.

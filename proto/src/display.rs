@@ -54,6 +54,7 @@ pub fn format_running(service: &Service) -> String {
     match finished {
         _ if service.has_runs() && *desired == 0 => "idle".to_owned(),
         _ if service.activity() == Some(Activity::Asleep) => "asleep".to_owned(),
+        _ if service.unconfirmed > 0 => format!("{running}/{desired}, {} unknown", service.unconfirmed),
         0 => format!("{running}/{desired}"),
         _ if *running == 0 && finished >= desired => "done".to_owned(),
         _ => format!("{running}/{desired}, {finished} done"),

@@ -21,6 +21,12 @@ pub const MAX_MARKS: usize = 500;
 pub const MAX_STORED_NAMES: usize = 10_000;
 /// Largest number of routes in [`crate::v1::RecentUsage`].
 pub const MAX_RECENT_ROUTES: usize = 1000;
+/// Number of failed requests in a row that show a broken route. An agent reports no more.
+pub const FAILURE_STREAK: usize = 5;
+/// Time for which the last request of a route counts, in milliseconds.
+pub const OUTCOME_LIFETIME: u64 = 7 * 24 * HOUR;
+/// Largest number of volumes whose sizes an agent reports.
+pub const MAX_LARGEST_VOLUMES: usize = 3;
 
 /// Kind of a mark for a new version of a service.
 pub const DEPLOYMENT: &str = "deployment";

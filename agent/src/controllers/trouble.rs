@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::sleep;
+use wharf_cluster::model::TroubleCause;
 use wharf_proto::v1::NodeDescription;
 
 use crate::host::disk::{DiskState, describe_full_disk};
@@ -22,7 +23,7 @@ const MAX_REASON_CHARS: usize = 200;
 /// Reason that users see while the machine shuts down.
 const SHUTTING_DOWN: &str = "its machine shuts down";
 
-/// Keeps the fields `trouble` and `shutting_down` of the node's description up to date. Never returns.
+/// Keeps the fields `trouble`, `trouble_cause` and `shutting_down` of the node's description up to date. Never returns.
 pub(crate) async fn update_trouble(
     directory: PathBuf,
     store: Store,
@@ -34,13 +35,14 @@ pub(crate) async fn update_trouble(
     loop {
         let is_full = disk.check(&directory).await;
         let shutting_down = worker.is_shutting_down();
-        let trouble = match store.write_error() {
-            _ if shutting_down => SHUTTING_DOWN.to_owned(),
-            _ if is_full => describe_full_disk(&directory),
-            Some(reason) => reason.to_string(),
+        let (trouble, cause) = match store.write_error() {
+            _ if shutting_down => (SHUTTING_DOWN.to_owned(), None),
+            _ if is_full => (describe_full_disk(&directory), Some(TroubleCause::Disk)),
+            Some(reason) => (reason.to_string(), Some(TroubleCause::Database)),
             None => router
                 .as_ref()
                 .and_then(|router| router.find_damage().or_else(|| router.find_firewall_or_dns_trouble()))
+                .map(|reason| (reason, Some(TroubleCause::Network)))
                 .unwrap_or_default(),
         };
         let trouble: String = trouble.chars().take(MAX_REASON_CHARS).collect();
@@ -52,6 +54,7 @@ pub(crate) async fn update_trouble(
                 tracing::error!(reason = trouble, "this node takes no new tasks");
             }
             description.trouble = trouble;
+            description.trouble_cause = cause.map(|cause| cause.to_string()).unwrap_or_default();
             description.shutting_down = shutting_down;
             is_new
         });

@@ -1,14 +1,17 @@
 //! Measurements of the last minutes, from which the leader finds problems. The agent keeps them, so a new leader knows them at once.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
-use wharf_proto::history::MAX_RECENT_ROUTES;
+use wharf_proto::history::{MAX_RECENT_ROUTES, OUTCOME_LIFETIME};
 use wharf_proto::v1::{
-    BalanceReport, DiskSpace, Kind, NodeUsage, NodeUse, RecentRoute, RecentUsage, RouteRequests,
+    BalanceReport, DiskSpace, Kind, NodeUsage, NodeUse, RecentRoute, RecentUsage, RouteOutcomes,
+    RouteRequests,
 };
 use wharf_routes::control::Counters;
 
+use super::outcomes::{Results, SLOW_BUCKET};
 use super::reading::Resources;
 use super::sample::{Series, Subject, Totals, Value};
 
@@ -17,8 +20,6 @@ const REQUESTS_WINDOW: Duration = Duration::from_secs(300);
 const LATEST_WINDOW: Duration = Duration::from_secs(15);
 /// Time over which the growth of a disk is measured.
 const DISK_WINDOW: Duration = Duration::from_secs(3600);
-/// Position in `DURATION_BUCKETS` of the duration above which a request is slow.
-const SLOW_BUCKET: usize = 2;
 
 /// Stack and name of a route.
 type RouteName = (String, String);
@@ -31,27 +32,42 @@ pub(super) struct RecentMeter {
     /// Available bytes by mount point.
     disks: BTreeMap<String, VecDeque<(Instant, u64)>>,
     /// Last counters of the proxy; `None` before the first reading.
-    counters: Option<BTreeMap<RouteName, Totals>>,
-    /// New requests and errors of each reading that had some.
-    requests: BTreeMap<RouteName, VecDeque<(Instant, u64, u64)>>,
+    counters: Option<BTreeMap<RouteName, (Totals, Results)>>,
+    /// Time of these counters by the machine's clock.
+    counted_at: u64,
+    requests: BTreeMap<RouteName, RouteHistory>,
     /// Requests that are in no sample yet.
     unsampled: BTreeMap<RouteName, Totals>,
     /// Memory of the tasks that had the most at the last reading of the containers.
     pub(super) largest_tasks: BTreeMap<u64, u64>,
 }
 
+/// Recent requests of one route.
+#[derive(Debug, Default)]
+struct RouteHistory {
+    /// New requests of each reading that had some.
+    readings: VecDeque<(Instant, Results)>,
+    outcomes: RouteOutcomes,
+}
+
 impl RecentMeter {
-    /// Adds a reading, and returns the message for the leader. `counters` is `None` if no proxy has answered.
+    /// Adds a reading, and returns the message for the leader. `clock` is the same moment as `now`, in milliseconds since
+    /// 1970. `counters` is `None` if no proxy has answered.
     pub(super) fn measure(
         &mut self,
         now: Instant,
+        clock: u64,
         machine: &NodeUsage,
         counters: Option<&Counters>,
     ) -> RecentUsage {
         match counters {
-            Some(counters) => self.add_counters(now, sum_by_route(counters)),
+            Some(counters) => self.add_counters(now, clock, sum_by_route(counters)),
             // All requests of a proxy that starts later are new.
-            None => _ = self.counters.get_or_insert_default(),
+            None if self.counters.as_ref().is_none_or(BTreeMap::is_empty) => {
+                self.counters = Some(BTreeMap::new());
+                self.counted_at = clock;
+            }
+            None => {}
         }
         let balance = machine.memory.as_ref().map(|memory| BalanceReport {
             size: memory.total,
@@ -62,7 +78,8 @@ impl RecentMeter {
         RecentUsage {
             node: Some(self.measure_machine(now, machine)),
             balance,
-            routes: self.count_requests(now),
+            routes: self.count_requests(now, clock),
+            ..RecentUsage::default()
         }
     }
 
@@ -90,47 +107,62 @@ impl RecentMeter {
         NodeUse { nano_cpus, memory: resources.memory, disks }
     }
 
-    fn add_counters(&mut self, now: Instant, counters: BTreeMap<RouteName, Totals>) {
+    fn add_counters(&mut self, now: Instant, clock: u64, counters: BTreeMap<RouteName, (Totals, Results)>) {
         // The first counters contain the requests from the time of an earlier agent.
         if let Some(earlier) = &self.counters {
-            for (name, totals) in &counters {
+            for (name, (totals, results)) in &counters {
                 let new = match earlier.get(name) {
-                    Some(before) if before.get(Value::Requests) <= totals.get(Value::Requests) => {
+                    Some((before, _)) if before.get(Value::Requests) <= totals.get(Value::Requests) => {
                         totals.subtract(before)
                     }
                     // The route or the proxy is new.
                     _ => totals.clone(),
                 };
                 if new.get(Value::Requests) > 0 {
-                    let reading = (now, new.get(Value::Requests), new.get(Value::Errors));
-                    self.requests.entry(name.clone()).or_default().push_back(reading);
+                    let results = results.subtract(earlier.get(name).map(|(_, before)| before));
+                    let history = self.requests.entry(name.clone()).or_default();
+                    results.update_outcomes(&mut history.outcomes, self.counted_at, clock);
+                    history.readings.push_back((now, results));
                     self.unsampled.entry(name.clone()).or_default().add_all(&new);
                 }
             }
         }
+        // A later route of the same name must not inherit the failures.
+        self.requests.retain(|name, history| counters.contains_key(name) || !history.readings.is_empty());
         self.counters = Some(counters);
+        self.counted_at = clock;
     }
 
-    fn count_requests(&mut self, now: Instant) -> Vec<RecentRoute> {
-        self.requests.retain(|_, readings| {
-            readings.retain(|(then, ..)| now - *then < REQUESTS_WINDOW);
+    fn count_requests(&mut self, now: Instant, clock: u64) -> Vec<RecentRoute> {
+        self.requests.retain(|_, RouteHistory { readings, outcomes }| {
+            readings.retain(|(then, _)| now - *then < REQUESTS_WINDOW);
             !readings.is_empty()
+                || clock < outcomes.last_success.max(outcomes.last_failure) + OUTCOME_LIFETIME
         });
         let mut routes = Vec::new();
-        for ((stack, name), readings) in &self.requests {
+        for ((stack, name), history) in &self.requests {
             let mut sums = RouteRequests::default();
-            for (then, requests, errors) in readings {
+            for (then, Results { requests, errors, unanswered, .. }) in &history.readings {
                 sums.requests += requests;
                 sums.errors += errors;
+                sums.unanswered += unanswered;
                 if now - *then < LATEST_WINDOW {
                     sums.latest_requests += requests;
                     sums.latest_errors += errors;
+                    sums.latest_unanswered += unanswered;
                 }
             }
-            routes.push(RecentRoute { stack: stack.clone(), name: name.clone(), requests: Some(sums) });
+            routes.push(RecentRoute {
+                stack: stack.clone(),
+                name: name.clone(),
+                requests: Some(sums),
+                outcomes: Some(history.outcomes.clone()),
+            });
         }
-        // If there are too many, those with errors matter most.
-        routes.sort_by_key(|route| route.requests.is_some_and(|sums| sums.errors == 0));
+        // If there are too many, those with recent failures matter most.
+        routes.sort_by_key(|route| {
+            route.outcomes.as_ref().map(|last| Reverse((last.last_failure, last.last_success)))
+        });
         routes.truncate(MAX_RECENT_ROUTES);
         routes
     }
@@ -157,10 +189,11 @@ impl RecentMeter {
     }
 }
 
-fn sum_by_route(counters: &Counters) -> BTreeMap<RouteName, Totals> {
-    let mut sums: BTreeMap<RouteName, Totals> = BTreeMap::new();
+fn sum_by_route(counters: &Counters) -> BTreeMap<RouteName, (Totals, Results)> {
+    let mut sums: BTreeMap<RouteName, (Totals, Results)> = BTreeMap::new();
     for route in counters.routes.iter().filter(|route| !route.route.is_empty()) {
-        let totals = sums.entry((route.stack.clone(), route.route.clone())).or_default();
+        let (totals, results) = sums.entry((route.stack.clone(), route.route.clone())).or_default();
+        results.add(route);
         for (kind, counts) in &route.requests {
             totals.add(Value::Requests, counts.count);
             totals.add(Value::Errors, if kind.code >= 500 { counts.count } else { 0 });
@@ -200,7 +233,7 @@ mod tests {
         };
         let requests = vec![count(404, good), count(503, failed)];
         let route =
-            RouteCounters { stack: "shop".into(), route: "web".into(), backend: String::new(), requests };
+            RouteCounters { stack: "shop".into(), route: "web".into(), requests, ..RouteCounters::default() };
         Counters { routes: vec![route], ..Counters::default() }
     }
 
@@ -210,7 +243,11 @@ mod tests {
         let mut measure = |seconds, counters: Option<(u64, u64)>| {
             let counters = counters.map(|(good, failed)| create_counters(good, failed));
             let now = start + Duration::from_secs(seconds);
-            let sums = meter.measure(now, &NodeUsage::default(), counters.as_ref()).routes.pop()?.requests?;
+            let sums = meter
+                .measure(now, seconds * 1000, &NodeUsage::default(), counters.as_ref())
+                .routes
+                .pop()?
+                .requests?;
             Some([sums.requests, sums.errors, sums.latest_requests, sums.latest_errors])
         };
         assert_eq!(measure(0, Some((1000, 1000))), None, "an earlier agent has counted these");
@@ -218,9 +255,34 @@ mod tests {
         assert_eq!(measure(10, None), Some([3, 2, 3, 2]));
         assert_eq!(measure(20, Some((1002, 1002))), Some([4, 2, 1, 0]));
         assert_eq!(measure(25, Some((5, 0))), Some([9, 2, 6, 0]), "the proxy has restarted");
-        assert_eq!(measure(400, Some((5, 0))), None);
+        assert_eq!(measure(400, Some((5, 0))), Some([0; 4]));
+        assert_eq!(measure(26 + OUTCOME_LIFETIME / 1000, Some((5, 0))), None);
         assert_eq!(meter.take_unsampled()[0].totals.get(Value::Requests), 9);
         assert!(meter.take_unsampled().is_empty());
+    }
+
+    #[test]
+    fn failures_in_a_row_are_remembered_until_a_request_succeeds() {
+        let mut meter = RecentMeter::default();
+        let start = Instant::now();
+        let mut measure = |hours: u64, good, failed, left: (u64, u64)| {
+            let mut counters = create_counters(good, failed);
+            let kind = RequestKind { code: 499, ..counters.routes[0].requests[0].0.clone() };
+            let (at_once, late) = left;
+            let counts =
+                RequestCounts { count: at_once + late, buckets: [at_once; 4], ..RequestCounts::default() };
+            counters.routes[0].requests.push((kind, counts));
+            let now = start + Duration::from_secs(hours * 3600);
+            let mut usage = meter.measure(now, hours, &NodeUsage::default(), Some(&counters));
+            let outcomes = usage.routes.pop().and_then(|route| route.outcomes).unwrap_or_default();
+            (outcomes.streak, outcomes.is_unanswered)
+        };
+        measure(1, 0, 0, (0, 0));
+        assert_eq!(measure(2, 0, 1, (0, 0)), (vec![1], false));
+        assert_eq!(measure(3, 0, 1, (9, 0)), (vec![1], false), "impatient clients do not count");
+        assert_eq!(measure(4, 0, 1, (9, 2)), (vec![1, 3, 3], true));
+        assert_eq!(measure(5, 0, 4, (9, 2)), (vec![3, 3, 4, 4, 4], false));
+        assert_eq!(measure(6, 1, 5, (9, 2)), (vec![], false));
     }
 
     #[test]
@@ -231,7 +293,7 @@ mod tests {
                 let space = FileSystemUsage { available, ..FileSystemUsage::default() };
                 let machine =
                     NodeUsage { file_systems: [("/".to_owned(), space)].into(), ..NodeUsage::default() };
-                meter.measure(start + Duration::from_secs(60 * minutes), &machine, None)
+                meter.measure(start + Duration::from_secs(60 * minutes), 0, &machine, None)
             });
             let disk = Vec::from_iter(readings).pop().unwrap().node.unwrap().disks.remove(0);
             (disk.growth, disk.observed)

@@ -9,13 +9,15 @@ use std::{
 use parking_lot::Mutex;
 
 use wharf_cluster::{
-    ids::{NodeId, TaskId},
+    ids::{NodeId, TaskId, Timestamp},
     rebalance::{MAX_MEASURED_TASKS, NodeReport},
     state::State,
 };
 use wharf_proto::{
-    history::{MAX_RECENT_ROUTES, MAX_STORED_NAMES, hash_name},
-    v1::{NodeUse, RecentRoute, RecentUsage, RouteRequests, StoredNames},
+    history::{
+        FAILURE_STREAK, MAX_LARGEST_VOLUMES, MAX_RECENT_ROUTES, MAX_STORED_NAMES, OUTCOME_LIFETIME, hash_name,
+    },
+    v1::{NodeUse, RecentRoute, RecentUsage, RouteOutcomes, RouteRequests, StoredNames},
 };
 
 /// Time for which the measurements of a node count. In the largest clusters, agents send them every 25 s.
@@ -26,13 +28,36 @@ const MAX_NAME_LENGTH: usize = 1024;
 /// Largest number of tasks of a node that a rebalancing knows.
 const MAX_REPORTED_TASKS: usize = 10_000;
 
+/// Stack and name of a route.
+type RouteName = (String, String);
+
 /// Measurements of the last minutes.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Recent {
     /// Nodes that have reported recently.
     pub nodes: BTreeMap<NodeId, Arc<NodeUse>>,
     /// Sums of all nodes for the routes that have had requests, by their stack and name.
-    pub routes: BTreeMap<(String, String), RouteRequests>,
+    pub routes: BTreeMap<RouteName, RouteRequests>,
+    /// Latest results at all nodes, for the routes whose last request at some node has failed, or a recent one.
+    pub outcomes: BTreeMap<RouteName, RouteOutcomes>,
+    /// Milliseconds by which the clock of each node is ahead of the controllers' clocks.
+    pub clock_offsets: BTreeMap<NodeId, i64>,
+    /// Bytes of the largest volumes of the nodes that have little space, by name.
+    pub largest_volumes: BTreeMap<NodeId, BTreeMap<String, u64>>,
+}
+
+impl Recent {
+    /// Returns the routes with failed requests. Older agents report only numbers.
+    pub(crate) fn list_failing_routes(
+        &self,
+    ) -> impl Iterator<Item = (&RouteName, RouteRequests, RouteOutcomes)> {
+        let counted =
+            self.routes.iter().filter(|(name, sums)| sums.errors > 0 && !self.outcomes.contains_key(*name));
+        self.outcomes.keys().chain(counted.map(|(name, _)| name)).map(|name| {
+            let requests = self.routes.get(name).copied().unwrap_or_default();
+            (name, requests, self.outcomes.get(name).cloned().unwrap_or_default())
+        })
+    }
 }
 
 /// Reports of the agents during one term.
@@ -51,6 +76,10 @@ struct Measurements {
     parts: BTreeMap<NodeId, (Instant, Vec<RecentRoute>)>,
     /// Older agents do not report this.
     balance: BTreeMap<NodeId, NodeReport>,
+    /// Time of each route's last successful request. It outlives the report, so that the loss of a node revives no failures of others.
+    successes: BTreeMap<RouteName, u64>,
+    /// Results of each node, for the routes of `Recent::outcomes`.
+    failures: BTreeMap<NodeId, Vec<(RouteName, RouteOutcomes)>>,
 }
 
 impl Measurements {
@@ -64,6 +93,8 @@ impl Measurements {
                 errors: change(old.errors, part.errors),
                 latest_requests: change(old.latest_requests, part.latest_requests),
                 latest_errors: change(old.latest_errors, part.latest_errors),
+                unanswered: change(old.unanswered, part.unanswered),
+                latest_unanswered: change(old.latest_unanswered, part.latest_unanswered),
             };
             if new != RouteRequests::default() {
                 self.sums.routes.insert(key, new);
@@ -71,7 +102,42 @@ impl Measurements {
         }
     }
 
+    /// Takes the outcomes out of a node's report.
+    fn take_outcomes(&mut self, node: NodeId, routes: &mut [RecentRoute]) {
+        for route in routes {
+            let Some(mut outcomes) = route.outcomes.take() else { continue };
+            let name = (route.stack.clone(), route.name.clone());
+            let has_failures = route.requests.is_some_and(|sums| sums.errors > 0 || sums.unanswered > 0);
+            let success = self.successes.entry(name.clone()).or_default();
+            *success = outcomes.last_success.max(*success);
+            if has_failures || !outcomes.streak.is_empty() {
+                outcomes.streak.truncate(FAILURE_STREAK);
+                outcomes.cause = outcomes.cause.chars().take(MAX_NAME_LENGTH).collect();
+                self.failures.entry(node).or_default().push((name, outcomes));
+            }
+        }
+    }
+
+    /// Joins the outcomes of all nodes. A success at any node ends the streak of the failures before it.
+    fn merge_outcomes(&self) -> BTreeMap<RouteName, RouteOutcomes> {
+        let mut merged = BTreeMap::<RouteName, RouteOutcomes>::new();
+        for (name, part) in self.failures.values().flatten() {
+            let all = merged.entry(name.clone()).or_default();
+            let last_success = self.successes.get(name).copied().unwrap_or(0);
+            let mut streak = std::mem::take(&mut all.streak);
+            streak.extend(part.streak.iter().filter(|time| **time >= last_success));
+            streak.sort_unstable();
+            streak.drain(..streak.len().saturating_sub(FAILURE_STREAK));
+            let latest = if part.last_failure >= all.last_failure { part } else { &*all };
+            *all = RouteOutcomes { last_success, streak, ..latest.clone() };
+        }
+        merged
+    }
+
     fn remove(&mut self, node: NodeId) {
+        self.failures.remove(&node);
+        self.sums.clock_offsets.remove(&node);
+        self.sums.largest_volumes.remove(&node);
         self.sums.nodes.remove(&node);
         self.balance.remove(&node);
         if let Some((_, routes)) = self.parts.remove(&node) {
@@ -86,8 +152,8 @@ impl Measurements {
 }
 
 impl Reported {
-    /// Replaces the measurements of a node.
-    pub(crate) fn set_usage(&self, node: NodeId, usage: RecentUsage) {
+    /// Replaces the measurements of a node. `clocks` is the time of the controllers' clocks, if it is known.
+    pub(crate) fn set_usage(&self, node: NodeId, usage: RecentUsage, clocks: Option<Timestamp>) {
         let (mut machine, mut routes) = (usage.node.unwrap_or_default(), usage.routes);
         machine.disks.retain(|disk| disk.path.len() <= MAX_NAME_LENGTH);
         machine.disks.truncate(MAX_DISKS);
@@ -96,6 +162,15 @@ impl Reported {
         let mut measurements = self.usage.lock();
         measurements.remove(node);
         measurements.change_sums(&routes, u64::wrapping_add);
+        measurements.take_outcomes(node, &mut routes);
+        if let Some(clocks) = clocks.filter(|_| usage.clock > 0) {
+            measurements.sums.clock_offsets.insert(node, usage.clock.wrapping_sub(clocks.0).cast_signed());
+        }
+        let volumes = usage.largest_volumes.into_iter().filter(|(name, _)| name.len() <= MAX_NAME_LENGTH);
+        let volumes = BTreeMap::from_iter(volumes.take(MAX_LARGEST_VOLUMES));
+        if !volumes.is_empty() {
+            measurements.sums.largest_volumes.insert(node, volumes);
+        }
         measurements.sums.nodes.insert(node, Arc::new(machine));
         measurements.parts.insert(node, (Instant::now(), routes));
         if let Some(report) = usage.balance.filter(|report| report.size > 0) {
@@ -122,7 +197,10 @@ impl Reported {
     pub fn read_recent(&self) -> Recent {
         let mut measurements = self.usage.lock();
         measurements.expire(Instant::now());
-        measurements.sums.clone()
+        // By then, the agents have forgotten all earlier failures.
+        let oldest = crate::clock::now().0.saturating_sub(OUTCOME_LIFETIME);
+        measurements.successes.retain(|_, time| *time >= oldest);
+        Recent { outcomes: measurements.merge_outcomes(), ..measurements.sums.clone() }
     }
 
     /// Replaces the names of which a node has measurements or logs.
@@ -157,8 +235,13 @@ mod tests {
         let reported = Reported::default();
         let report = |node, requests| {
             let requests = Some(RouteRequests { requests, ..RouteRequests::default() });
-            let route = RecentRoute { stack: "shop".to_owned(), name: "web".to_owned(), requests };
-            reported.set_usage(NodeId(node), RecentUsage { routes: vec![route], ..RecentUsage::default() });
+            let route =
+                RecentRoute { stack: "shop".to_owned(), name: "web".to_owned(), requests, outcomes: None };
+            reported.set_usage(
+                NodeId(node),
+                RecentUsage { routes: vec![route], ..RecentUsage::default() },
+                None,
+            );
             reported.read_recent().routes.into_values().map(|sums| sums.requests).collect::<Vec<_>>()
         };
         assert_eq!([report(1, 5), report(2, 7), report(1, 1)], [[5], [12], [8]]);
@@ -166,6 +249,29 @@ mod tests {
         assert_eq!(report(2, 3), [4]);
         reported.usage.lock().expire(Instant::now() + 2 * LIFETIME);
         assert_eq!(reported.read_recent(), Recent::default());
+    }
+
+    #[test]
+    fn a_success_at_any_node_ends_the_failures_before_it() {
+        let reported = Reported::default();
+        let start = crate::clock::now().0;
+        let report = |node, success: u64, failures: &[u64]| {
+            let streak = failures.iter().map(|time| start + time).collect();
+            let outcomes =
+                Some(RouteOutcomes { last_success: start + success, streak, ..RouteOutcomes::default() });
+            let route =
+                RecentRoute { stack: "shop".to_owned(), name: "web".to_owned(), requests: None, outcomes };
+            let usage = RecentUsage { routes: vec![route], clock: 5, ..RecentUsage::default() };
+            reported.set_usage(NodeId(node), usage, Some(Timestamp(7)));
+            reported
+                .read_recent()
+                .list_failing_routes()
+                .map(|(.., outcomes)| outcomes.streak.len())
+                .sum::<usize>()
+        };
+        assert_eq!([report(1, 0, &[1, 3, 5]), report(2, 0, &[2, 4]), report(3, 4, &[])], [3, 5, 2]);
+        assert_eq!(report(3, 0, &[]), 2, "its agent has restarted");
+        assert_eq!(reported.read_recent().clock_offsets[&NodeId(1)], -2);
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::{
     queue::{Part, Queue},
     routes::RouteIndex,
-    services::{examine_service, find_absent_node},
+    services::{AGE_INTERVAL, examine_service, find_absent_node},
 };
 use crate::{history::Recent, proxy::list_certificates, views::convert_node};
 use wharf_cluster::{
@@ -16,9 +16,9 @@ use wharf_cluster::{
     state::State,
 };
 use wharf_problems::{
-    Disk, Ledger, ProblemList, describe_proxy_failure, find_backup_problem, find_certificate_problems,
-    find_controller_problems, find_disk_problem, find_node_problem, find_overdue_time, find_source_problems,
-    find_target_problem,
+    Disk, Kind, Ledger, ProblemList, Timing, describe_proxy_failure, find_backup_problem,
+    find_certificate_problems, find_clock_problem, find_controller_problems, find_disk_problem,
+    find_node_problem, find_overdue_time, find_source_problems, find_target_problem, find_timing_problems,
 };
 use wharf_proto::v1::{self, Problem};
 
@@ -36,6 +36,7 @@ pub(super) struct Facts {
     pub(super) state: Arc<State>,
     pub(super) routing: Arc<Routing>,
     pub(super) controllers: Vec<v1::Controller>,
+    pub(super) timing: Timing,
     /// `None` in most rounds.
     pub(super) measurements: Option<Measurements>,
     /// True once agents and controllers have had the time to connect to this leader, and to send their measurements.
@@ -84,7 +85,9 @@ impl Examiner {
     /// Runs one round. Returns the list, unless it is certainly the same as before.
     pub(super) fn examine(&mut self, facts: &Facts) -> Option<ProblemList> {
         self.fill_queue(facts);
-        self.ledger.record(Part::Controllers, find_controller_problems(&facts.controllers));
+        let mut of_controllers = find_controller_problems(&facts.controllers);
+        of_controllers.extend(find_timing_problems(facts.timing, facts.now.0));
+        self.ledger.record(Part::Controllers, of_controllers);
         if let Some(measurements) = &facts.measurements {
             let problems = self.examine_measurements(facts, measurements);
             self.ledger.record(Part::Measurements, problems);
@@ -155,7 +158,8 @@ impl Examiner {
             // Each round examines them without the queue.
             Part::Controllers | Part::Measurements => return None,
             Part::Certificates => {
-                let listed = list_certificates(state, routing, &Rights::ADMIN, *now).certificates;
+                let real_time = facts.timing.clocks.map_or(*now, |clocks| Timestamp(clocks).min(*now));
+                let listed = list_certificates(state, routing, &Rights::ADMIN, real_time).certificates;
                 let problems = listed.iter().flat_map(find_certificate_problems).collect();
                 let deadline = (!listed.is_empty()).then(|| now.plus(CERTIFICATE_INTERVAL));
                 Examination { problems, deadline, tasks: listed.len() }
@@ -163,7 +167,10 @@ impl Examiner {
             Part::Node(id) => {
                 Vec::from_iter(find_node_problem(&convert_node(state, state.node(*id)?))).into()
             }
-            Part::Service(id) => examine_service(state, state.service(*id)?, *now),
+            Part::Service(id) => {
+                let has_route = self.routes.list_routes_of(*id).next().is_some();
+                examine_service(state, state.service(*id)?, has_route, *now)
+            }
             Part::Route(name) => self.routes.examine(state, name, *now),
             Part::Volume(name) => examine_volume(state, state.volume(name)?, *now),
             Part::Source(name) => find_source_problems(state.source(name)?).into(),
@@ -180,16 +187,28 @@ impl Examiner {
                 available: disk.available,
                 hourly_growth: if disk.observed >= MIN_TREND_SECONDS { disk.growth } else { 0 },
             });
-            find_disk_problem(&state.node(*id)?.name, disks)
+            let volumes = recent.largest_volumes.get(id).cloned().unwrap_or_default();
+            find_disk_problem(&state.node(*id)?.name, disks, &volumes)
         });
+        let of_clocks = recent
+            .clock_offsets
+            .iter()
+            .filter_map(|(id, offset)| find_clock_problem(&state.node(*id)?.name, *offset));
         let of_proxies = measurements.proxy_failures.iter().filter_map(|(id, reason)| {
             let node = state.node(*id).filter(|node| !facts.routing.list_ports(state, node).is_empty())?;
             Some(describe_proxy_failure(&node.name, reason))
         });
-        let of_routes = recent.routes.iter().filter_map(|((stack, name), requests)| {
-            self.routes.examine_requests(state, &format!("{stack}/{name}"), requests)
+        let of_routes = recent.list_failing_routes().filter_map(|((stack, name), requests, outcomes)| {
+            let name = format!("{stack}/{name}");
+            let is_listed = self.ledger.is_listed_alone(Kind::RouteErrors, &name, facts.now.0);
+            self.routes.examine_requests(state, &name, (&requests, &outcomes), is_listed, facts.now)
         });
-        of_disks.chain(of_proxies).chain(of_routes).chain(measurements.loss_risks.iter().cloned()).collect()
+        of_disks
+            .chain(of_clocks)
+            .chain(of_proxies)
+            .chain(of_routes)
+            .chain(measurements.loss_risks.iter().cloned())
+            .collect()
     }
 }
 
@@ -199,11 +218,16 @@ fn examine_volume(state: &State, volume: &Volume, now: Timestamp) -> Examination
     }
     let (overdue, view) =
         (find_overdue_time(volume).map(Timestamp), crate::views::convert_backups(state, volume));
-    let mut problem = find_backup_problem(&view, overdue.is_some_and(|time| time <= now));
+    let mut problem = find_backup_problem(&view, overdue.is_some_and(|time| time <= now), now.0);
     if let Some((problem, absence)) =
         problem.as_mut().zip(find_absent_node(state, volume.nodes.keys().copied()))
     {
         absence.explain(problem);
     }
-    Examination { problems: Vec::from_iter(problem), deadline: overdue.filter(|time| *time > now), tasks: 0 }
+    let deadlines = [overdue.filter(|time| *time > now), problem.as_ref().map(|_| now.plus(AGE_INTERVAL))];
+    Examination {
+        problems: Vec::from_iter(problem),
+        deadline: deadlines.into_iter().flatten().min(),
+        tasks: 0,
+    }
 }

@@ -8,9 +8,11 @@ use tokio::{
 };
 
 use super::{
-    PublishedProblems,
+    ProblemList, PublishedProblems,
     examiner::{Examiner, Facts, Measurements},
+    log_tails::LogTails,
     node_loss::{self, LossRisks},
+    timing::update_timing,
 };
 use crate::{
     core::Core,
@@ -20,6 +22,7 @@ use crate::{
     replica::Changes,
     views::convert_controllers,
 };
+use wharf_problems::Timing;
 
 /// Time between two rounds, unless a reader waits or parts are left.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -47,6 +50,9 @@ pub(crate) async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), 
     let (mut changes, term) = (core.published.subscribe(), Term(&core.problems));
     let (started, mut examiner) = (Instant::now(), Examiner::default());
     let mut next_measurement = started;
+    let mut timing = Timing::default();
+    let mut compiled = ProblemList::default();
+    let mut tails = LogTails::default();
     // The set ends its task together with this loop.
     let (risks, mut simulations) = (LossRisks::default(), JoinSet::new());
     simulations.spawn(node_loss::watch(core.clone(), risks.clone()));
@@ -61,7 +67,9 @@ pub(crate) async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), 
         if is_measurement_due {
             next_measurement = round + MEASUREMENT_INTERVAL;
         }
+        update_timing(&mut timing, &core, started.elapsed());
         let facts = Facts {
+            timing,
             controllers: convert_controllers(&core, &state),
             measurements: is_measurement_due.then(|| read_measurements(&sessions, &risks)),
             has_connections: started.elapsed() >= CONNECT_TIME,
@@ -81,7 +89,10 @@ pub(crate) async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), 
             continue;
         };
         examiner = examined;
+        let is_new = list.map(|list| compiled = list).is_some();
+        let has_new_lines = tails.update(&compiled, &state, &sessions);
         drop(state);
+        let list = (is_new || has_new_lines).then(|| tails.add_lines(&compiled));
         if let Some(list) = list.filter(|list| term.0.list.borrow().as_deref() != Some(list)) {
             term.0.list.send_replace(Some(Arc::new(list)));
         }

@@ -9,11 +9,11 @@ use super::examiner::Examination;
 use crate::proxy::describe_route;
 use wharf_cluster::{
     ids::{ServiceId, Timestamp},
-    model::{Mode, Service},
+    model::{Activity, Service, TaskState},
     routing::{Routing, certificates::list_entrances, describe_shadow},
     state::State,
 };
-use wharf_problems::{Work, find_route_errors, find_route_problem};
+use wharf_problems::{Traffic, Work, find_route_errors, find_route_problem};
 use wharf_proto::v1;
 use wharf_routes::{
     control::Entrance,
@@ -74,7 +74,10 @@ impl RouteIndex {
             let is_served = route.serves_http && self.entrances.contains(&Entrance::Http)
                 || route.serves_https && self.entrances.contains(&Entrance::Https);
             let services = || list_backends(route).filter_map(|id| state.service(id));
-            let needs_tasks = is_served && services().any(|service| is_meant_to_run(state, service));
+            let needs_tasks = is_served
+                && services().any(|service| {
+                    is_meant_to_run(state, service) && state.activity(service) != Activity::Asleep
+                });
             let is_rollout = services()
                 .filter_map(|service| service.rollout.as_ref())
                 .any(|rollout| rollout.state.is_active());
@@ -93,16 +96,29 @@ impl RouteIndex {
         &self,
         state: &State,
         name: &str,
-        requests: &v1::RouteRequests,
+        (counts, outcomes): (&v1::RouteRequests, &v1::RouteOutcomes),
+        is_listed: bool,
+        now: Timestamp,
     ) -> Option<v1::Problem> {
         let (position, _) = self.by_name.get(name)?.first()?;
         let (route, source) = (&self.routing.table.routes[*position], &self.routing.sources[*position]);
-        let (stack, name, service) = (route.stack.clone(), route.name.clone(), source.service.to_string());
-        let problem =
-            find_route_errors(&v1::Route { stack, name, service, ..v1::Route::default() }, requests)?;
-        let mut services = list_backends(route).filter_map(|id| state.service(id));
-        services.any(|service| is_meant_to_run(state, service)).then_some(problem)
+        let mut traffic = Traffic { counts, outcomes, replaced: 0, is_listed };
+        // Most routes have a few failures. Only the others are worth a look at their tasks.
+        find_route_errors(&v1::Route::default(), traffic, now.0)?;
+        let services = list_backends(route).filter_map(|id| state.service(id));
+        let wanted = services.filter(|service| is_meant_to_run(state, service));
+        traffic.replaced = wanted.map(|service| find_replacement_time(state, service)).min()?.0;
+        find_route_errors(&describe_route(state, &self.entrances, route, source, None, now), traffic, now.0)
     }
+}
+
+/// Returns the time since which a service has its present version and none of its earlier tasks. Waking repairs nothing.
+fn find_replacement_time(state: &State, service: &Service) -> Timestamp {
+    let rollout = service.rollout.as_ref().filter(|rollout| !rollout.state.is_active());
+    let running =
+        state.tasks_of(service.id).filter(|task| task.is_wanted() && task.status.state == TaskState::Running);
+    let oldest = running.map(|task| task.status.since).min().filter(|_| !service.spec.can_sleep());
+    [rollout.map(|rollout| rollout.since), oldest].into_iter().flatten().fold(service.created, Timestamp::max)
 }
 
 fn list_backends(route: &Route) -> impl Iterator<Item = ServiceId> {
@@ -116,5 +132,5 @@ fn is_meant_to_run(state: &State, service: &Service) -> bool {
         let mut containers = state.tasks_of(service.id).filter_map(|task| task.status.container.as_ref());
         return containers.any(|container| container.phase.is_active());
     }
-    !service.removing && (service.spec.can_sleep() || service.spec.mode != Mode::Replicated { replicas: 0 })
+    state.activity(service).is_wanted()
 }

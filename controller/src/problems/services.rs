@@ -7,11 +7,13 @@ use crate::views::{convert_service, convert_task};
 use wharf_cluster::{
     ids::{NodeId, Timestamp},
     image_updates::assess,
-    model::{Availability, Node, NodeState, Service, Task, TaskState},
+    model::{Availability, Node, NodeState, Service, StopReason, Task, TaskState},
     state::State,
 };
 use wharf_problems::{
-    Kind, TypedProblem, Work, find_image_problem, find_next_deadline, find_service_problem, is_settled,
+    Kind, NodeAbsence, Severity, StrandedVolume, TypedProblem, Work, explain_stranded_volume,
+    find_ended_server, find_image_problem, find_logged_task, find_next_deadline, find_service_problem,
+    is_settled,
 };
 use wharf_proto::v1::Problem;
 
@@ -19,6 +21,8 @@ use wharf_proto::v1::Problem;
 const MAX_SLOTS: usize = 50;
 /// Time between two examinations of a service that follows new images, in milliseconds.
 const IMAGE_INTERVAL: u64 = 5 * 60_000;
+/// Time between two examinations of a problem that names the age of a backup, in milliseconds.
+pub(super) const AGE_INTERVAL: u64 = 60_000;
 /// Kinds that a node can cause. A program that keeps failing does that on every node.
 const KINDS_OF_NODES: [Kind; 3] = [Kind::NoNode, Kind::ServiceWaiting, Kind::SlowStart];
 
@@ -45,7 +49,12 @@ pub(super) fn find_absent_node(state: &State, nodes: impl Iterator<Item = NodeId
     nodes.filter_map(|id| state.node(id)).find(is_absent).map(|node| Absence(node))
 }
 
-pub(super) fn examine_service(state: &State, service: &Service, now: Timestamp) -> Examination {
+pub(super) fn examine_service(
+    state: &State,
+    service: &Service,
+    has_route: bool,
+    now: Timestamp,
+) -> Examination {
     let (mut slots, mut count) = (Vec::new(), 0);
     for (_, tasks) in state.slots_of(service.id) {
         count += tasks.len();
@@ -60,7 +69,8 @@ pub(super) fn examine_service(state: &State, service: &Service, now: Timestamp) 
     slots.truncate(MAX_SLOTS);
     let tasks: Vec<_> = slots.iter().flatten().map(|task| convert_task(state, task)).collect();
     let view = convert_service(state, service);
-    let mut problem = find_service_problem(&view, &tasks, now.0);
+    let mut problem =
+        find_service_problem(&view, &tasks, now.0).or_else(|| find_ended_server(&view, &tasks, has_route));
     let nodes = slots.iter().flat_map(|tasks| list_nodes_of_slot(state, tasks));
     let is_interrupted = || slots.iter().filter_map(|tasks| tasks.last()).any(|task| task.lost);
     if let Some(problem) = &mut problem
@@ -69,8 +79,22 @@ pub(super) fn examine_service(state: &State, service: &Service, now: Timestamp) 
     {
         absence.explain(problem);
     }
+    let mut has_age = false;
+    match &mut problem {
+        Some(problem) if problem.kind() == Some(Kind::NoNode) => {
+            let mut unplaced =
+                slots.iter().filter_map(|tasks| tasks.last()).filter(|task| task.node.is_none());
+            if let Some(volume) = unplaced.find_map(|task| find_stranded_volume(state, task)) {
+                explain_stranded_volume(problem, volume, now.0);
+                has_age = true;
+            }
+        }
+        Some(problem) if service.spec.mode.is_job() => excuse_stopped_job(state, problem),
+        _ => {}
+    }
     let update = assess(state, service, now);
     let deadlines = [
+        has_age.then(|| now.plus(AGE_INTERVAL)),
         find_next_deadline(&view, &tasks, now.0).map(Timestamp),
         update.as_ref().map(|_| now.plus(IMAGE_INTERVAL)),
     ];
@@ -82,17 +106,54 @@ pub(super) fn examine_service(state: &State, service: &Service, now: Timestamp) 
     }
 }
 
+/// Returns a volume of a task that is only on a node which runs no tasks.
+fn find_stranded_volume<'a>(state: &'a State, task: &Task) -> Option<StrandedVolume<'a>> {
+    state.volumes_of(task).iter().filter_map(|name| state.volume(name)).find_map(|volume| {
+        let is_local = volume.nodes.len() == 1 && !volume.is_shared() && volume.csi.is_none();
+        let (id, node) = volume.nodes.iter().next().filter(|_| is_local)?;
+        let absence = match state.node(*id) {
+            None => NodeAbsence::Removed,
+            Some(node) if node.status.state != NodeState::Ready => NodeAbsence::Lost,
+            Some(node) if node.availability == Availability::Drained => NodeAbsence::Drained,
+            Some(_) => return None,
+        };
+        let is_usable = |node: &&Arc<Node>| {
+            node.status.state == NodeState::Ready && node.availability == Availability::Active
+        };
+        Some(StrandedVolume {
+            name: &volume.name,
+            node: state.node(*id).map_or(&**node, |node| node.name.as_str()),
+            absence,
+            last_backup: volume.backups.last_good.as_ref().map(|backup| backup.at.0),
+            other_node: state.nodes().find(is_usable).map(|node| node.name.as_str()),
+        })
+    })
+}
+
+/// Marks the failure of a job as planned, if a drain or a shutdown has stopped it. Its work is still missing afterwards.
+fn excuse_stopped_job(state: &State, problem: &mut Problem) {
+    let task = find_logged_task(problem).and_then(|id| state.task(id.parse().ok()?));
+    let work = match task.and_then(|task| task.stop_reason) {
+        Some(StopReason::NodeDrained) => Work::Drain,
+        Some(StopReason::NodeShutDown) => Work::Shutdown,
+        _ => return,
+    };
+    work.name().clone_into(&mut problem.planned);
+    Severity::Warning.name().clone_into(&mut problem.severity);
+}
+
 /// Returns whether the tasks of a slot, the oldest first, explain no problem.
 fn is_slot_calm(state: &State, service: &Service, tasks: &[&Arc<Task>], now: Timestamp) -> bool {
     let is_calm = |task: &Task| {
         let node = task.node.and_then(|node| state.node(node));
-        is_settled(task, now.0) && node.is_some_and(|node| node.status.state == NodeState::Ready)
+        is_settled(task, now.0)
+            && (task.is_final() || node.is_some_and(|node| node.status.state == NodeState::Ready))
     };
     match tasks.last() {
         Some(last) if last.is_final() => {
             last.status.state == TaskState::Complete && service.spec.mode.is_job()
         }
-        _ => tasks.iter().filter(|task| !task.is_final()).all(|task| is_calm(task)),
+        _ => tasks.iter().all(|task| is_calm(task)),
     }
 }
 

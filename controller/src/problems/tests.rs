@@ -66,6 +66,7 @@ impl Leader {
             state: Arc::new(self.state.clone()),
             routing: Arc::default(),
             controllers: Vec::new(),
+            timing: wharf_problems::Timing::default(),
             measurements: None,
             has_connections: true,
             has_measurements: true,

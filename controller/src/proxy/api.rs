@@ -74,7 +74,7 @@ impl ProxyApi for ProxyService {
             &routing,
             call.rights(),
             &request.get_ref().stack,
-            self.core.proposer.now(),
+            self.core.proposer.real_time(),
         )))
     }
 
@@ -89,7 +89,7 @@ impl ProxyApi for ProxyService {
             &state,
             &routing,
             call.rights(),
-            self.core.proposer.now(),
+            self.core.proposer.real_time(),
         )))
     }
 
@@ -101,7 +101,7 @@ impl ProxyApi for ProxyService {
         let AddSiteCertificateRequest { request_id, name, chain, key } = request.into_inner();
         let pair =
             check_pair(&chain, &key).map_err(|error| Status::invalid_argument(format!("{error:#}")))?;
-        if pair.validity.end <= self.core.proposer.now() {
+        if pair.validity.end <= self.core.proposer.real_time() {
             let end = humantime::format_rfc3339_seconds(crate::clock::to_system_time(pair.validity.end));
             return Err(Status::invalid_argument(format!("the certificate has expired at {end}")));
         }
@@ -142,7 +142,7 @@ impl ProxyApi for ProxyService {
                 "the cluster has not requested a certificate for {name}; see: wharf get certificates"
             ))
         })?;
-        check_renewal(&state, known, self.core.proposer.now())
+        check_renewal(&state, known, self.core.proposer.real_time())
             .map_err(|reason| Status::failed_precondition(format!("certificate {name}: {reason}")))?;
         write(&call, &request_id, store(SiteCertificate { due: Timestamp(0), ..(**known).clone() }))
             .await

@@ -14,10 +14,11 @@ use crate::{clock, core::Core, keys::vault::ProxySecret};
 use wharf_cluster::{
     command::Command,
     model::{Issuer, IssuerKey, ProxyRecord, SiteCertificate},
+    routing::certificates::OWN_LIFETIME,
 };
 
 const AUTHORITY_LIFETIME: Duration = Duration::days(20 * 365);
-const CERTIFICATE_LIFETIME: Duration = Duration::days(90);
+const CERTIFICATE_LIFETIME: Duration = Duration::seconds(OWN_LIFETIME.cast_signed());
 /// Clocks of clients may be behind.
 const BACKDATING: Duration = Duration::hours(1);
 
@@ -80,7 +81,7 @@ fn create_params(
     let mut params = CertificateParams::new(hosts)?;
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, common_name);
-    params.not_before = OffsetDateTime::from(clock::to_system_time(core.proposer.now())) - BACKDATING;
+    params.not_before = OffsetDateTime::from(clock::to_system_time(core.proposer.real_time())) - BACKDATING;
     params.not_after = params.not_before + lifetime;
     Ok(params)
 }

@@ -10,8 +10,8 @@ use wharf_cluster::{
     routing::{
         RouteSource, Routing,
         certificates::{
-            FALLBACK_NAME, check_renewal, choose_challenge, expires_soon, lacks_certificate, list_entrances,
-            list_wanted,
+            FALLBACK_NAME, check_renewal, choose_challenge, expires_soon, lacks_certificate,
+            list_deprived_stacks, list_entrances, list_wanted,
         },
         describe_shadow, list_declaring_services, read_declarations, runs_proxy,
     },
@@ -174,10 +174,12 @@ pub(crate) fn list_certificates(
     rights: &Rights,
     now: Timestamp,
 ) -> SiteCertificates {
-    let (mut all, entrances) = (list_wanted(state, routing, now), list_entrances(state, routing));
-    state
-        .site_certificates()
-        .for_each(|known| _ = all.entry((known.issuer, known.name.to_string())).or_default());
+    let (wanted, entrances) = (list_wanted(state, routing, now), list_entrances(state, routing));
+    let mut all = wanted.clone();
+    for known in state.site_certificates() {
+        let stacks = all.entry((known.issuer, known.name.to_string())).or_default();
+        stacks.extend(list_deprived_stacks(state, &wanted, known, now));
+    }
     let mut certificates = Vec::new();
     for ((issuer, name), mut stacks) in all.into_iter().filter(|((_, name), _)| name != FALLBACK_NAME) {
         stacks.retain(|stack| rights.allows(Action::Read, stack));

@@ -142,7 +142,7 @@ impl CheckedPair {
                 expires: validity.end,
                 directory: directory.to_owned(),
             }),
-            due: validity.find_time_after(667).max(Timestamp(core.proposer.now().0 + MIN_USE)),
+            due: validity.find_time_after(667).max(Timestamp(core.proposer.real_time().0 + MIN_USE)),
             failures: 0,
             postponements: 0,
             problem: String::new(),

@@ -61,7 +61,7 @@ pub(crate) async fn keep_certificates(core: Arc<Core>, sessions: Arc<Sessions>) 
         }
         (handled, next_check) = (Arc::downgrade(&routing), Instant::now() + CHECK_INTERVAL);
         let _changing = core.proxy_writes.lock().await;
-        let (state, now) = (core.published.state(), core.proposer.now());
+        let (state, now) = (core.published.state(), core.proposer.real_time());
         if core.vault.key_for_new_data(&state).is_err() {
             continue;
         }
@@ -136,7 +136,7 @@ impl AcmeJobs {
             let fingerprint = known.and_then(|known| known.issued.as_ref()).map(|issued| &issued.fingerprint);
             let needs_question = fingerprint
                 .is_some_and(|key| self.next_questions.get(key).is_none_or(|time| *time <= Instant::now()));
-            let job = if is_due(state, Issuer::Acme, name, core.proposer.now()) {
+            let job = if is_due(state, Issuer::Acme, name, core.proposer.real_time()) {
                 let (core, client, name) = (core.clone(), client.clone(), name.clone());
                 self.jobs.spawn(async move {
                     let result = Box::pin(client.request_certificate(&name, challenge)).await;
@@ -162,7 +162,14 @@ async fn store_result(core: &Core, name: &str, result: Result<SiteCertificate, F
         }
         Err(Failure { problem, pause }) => {
             tracing::warn!(name, problem, "cannot get a certificate; retrying later");
-            record_failure(&core.published.state(), Issuer::Acme, name, &problem, pause, core.proposer.now())
+            record_failure(
+                &core.published.state(),
+                Issuer::Acme,
+                name,
+                &problem,
+                pause,
+                core.proposer.real_time(),
+            )
         }
     };
     // This fails only with the leadership.

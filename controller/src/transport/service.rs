@@ -80,8 +80,11 @@ impl RaftApi for RaftService {
         let (from, now, core) = (self.sender(&request)?, Instant::now(), &self.core);
         core.peer_search.record_call(from, request.into_inner().address, now);
         let status = core.raft.status().borrow().clone();
+        let (leaderless_time, leaderless_age) = core.leader_timeout.find_last_outage().unwrap_or_default();
         Ok(Response::new(Greeting {
             id: core.id.0,
+            leaderless_time: clock::millis(leaderless_time),
+            leaderless_age: clock::millis(leaderless_age),
             address: core.advertise.clone(),
             peer_addresses: core.peer_search.list_callers(now).collect(),
             ..core.peer_statuses.own_status(clock::now(), &status, now)

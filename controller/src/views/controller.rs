@@ -83,6 +83,15 @@ pub(crate) fn convert_controllers(core: &Core, state: &State) -> Vec<v1::Control
         } else {
             report.map_or_else(String::new, |report| describe_peer_problems(report, cluster_time, now))
         };
+        let (free_bytes, controller_time) = match report {
+            _ if is_own => (raft_status.low_disk_free_bytes, Some(own_time)),
+            Some(report) => {
+                (report.status.short_of_space, report.clock(now).filter(|_| report.is_fresh(now)))
+            }
+            None => (None, None),
+        };
+        let clock_error =
+            controller_time.zip(cluster_time).and_then(|(own, all)| describe_clock_error(own, all));
         v1::Controller {
             id: controller.id.to_string(),
             name: controller.name.clone(),
@@ -116,6 +125,8 @@ pub(crate) fn convert_controllers(core: &Core, state: &State) -> Vec<v1::Control
             demoted: !controller.votes,
             behind: latest_index.saturating_sub(last_index),
             message,
+            has_full_disk: free_bytes.is_some(),
+            has_wrong_clock: clock_error.is_some(),
         }
     };
     state.controllers().map(controller_view).collect()

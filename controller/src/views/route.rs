@@ -16,8 +16,11 @@ impl View for v1::Route {
 
     fn select(filter: &Filter, core: &Core, state: &State) -> impl Iterator<Item = (SortKey, Self)> {
         let (routing, rights) = (Routing::derive(state), filter.rights.clone().unwrap_or(Rights::ADMIN));
-        select_by_name(filter, describe_routes(state, &routing, &rights, &filter.stack, core.proposer.now()))
-            .into_iter()
+        select_by_name(
+            filter,
+            describe_routes(state, &routing, &rights, &filter.stack, core.proposer.real_time()),
+        )
+        .into_iter()
     }
 
     fn restrict(&mut self, _: &State, _: &Rights) -> bool {
@@ -30,7 +33,7 @@ impl View for v1::SiteCertificate {
 
     fn select(filter: &Filter, core: &Core, state: &State) -> impl Iterator<Item = (SortKey, Self)> {
         let (routing, rights) = (Routing::derive(state), filter.rights.clone().unwrap_or(Rights::ADMIN));
-        let mut listed = list_certificates(state, &routing, &rights, core.proposer.now()).certificates;
+        let mut listed = list_certificates(state, &routing, &rights, core.proposer.real_time()).certificates;
         listed.retain(|certificate| filter.stack.is_empty() || certificate.stacks.contains(&filter.stack));
         select_by_name(filter, listed).into_iter()
     }

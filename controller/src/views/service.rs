@@ -146,6 +146,8 @@ fn redact_service(service: &mut v1::Service, shows_hashes: bool) {
 pub(crate) struct TaskCounts {
     /// Tasks that run and do not have to stop.
     pub running: u32,
+    /// Running tasks whose node does not answer.
+    pub unconfirmed: u32,
     /// Desired number of tasks, or of completions for a job.
     pub desired: u32,
     /// Slots of a job that have completed. 0 for other services.
@@ -171,6 +173,11 @@ pub(crate) fn count_tasks(state: &State, service: &model::Service) -> TaskCounts
         matches!(task.slot, Slot::Node(_))
             && find_node().is_none_or(|node| node.status.state == NodeState::Down)
     };
+    let is_unconfirmed = |task: &model::Task| {
+        task.node
+            .and_then(|node| state.node(node))
+            .is_some_and(|node| node.status.state == NodeState::Unknown)
+    };
     // Of a job with a schedule or with parameters, only the executions that have not ended count.
     let has_runs = service.spec.has_runs();
     let runs =
@@ -185,6 +192,7 @@ pub(crate) fn count_tasks(state: &State, service: &model::Service) -> TaskCounts
         }
         if state == TaskState::Running && task.is_wanted() && !is_on_lost_node(task) {
             counts.running += 1;
+            counts.unconfirmed += u32::from(is_unconfirmed(task));
             *counts.by_template.entry(task.template_version).or_insert(0) += 1;
             counts.up_to_date += u32::from(current.contains(task));
         }
@@ -279,6 +287,7 @@ pub fn convert_service(state: &State, service: &model::Service) -> v1::Service {
             .unwrap_or_default(),
         given_up: given_up.iter().map(ToString::to_string).collect(),
         finished: counts.finished,
+        unconfirmed: counts.unconfirmed,
         unplaceable: is_unplaceable,
         scaling: service.spec.scale.is_some().then(|| Box::new(convert_scaling(&service.scaling))),
         activity: state.activity(service).to_string(),

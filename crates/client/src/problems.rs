@@ -5,8 +5,8 @@ use std::time::{Duration, UNIX_EPOCH};
 use tonic::Code;
 use wharf_cluster::{access::Rights, model::RUN_STACK};
 use wharf_problems::{
-    describe_lost_leader, find_backup_problem, find_controller_problems, find_node_problem,
-    find_service_problem, list_at_once, select_problems, select_suspects,
+    describe_lost_leader, find_backup_problem, find_controller_problems, find_ended_server,
+    find_node_problem, find_service_problem, list_at_once, select_problems, select_suspects,
 };
 use wharf_proto::v1::{
     Controller, Event, GetRequest, Kind, ListProblemsRequest, Node, Problem, Problems, Service, Task, Volume,
@@ -77,9 +77,10 @@ async fn find_problems(client: &Client, select: impl Fn(Kind) -> GetRequest) -> 
     tasks.sort_by(|one, other| one.service.cmp(&other.service));
     let judge = |service: &Service| {
         let own = &tasks[tasks.partition_point(|task| task.service < service.name)..];
-        find_service_problem(service, &own[..own.partition_point(|task| task.service == service.name)], now)
+        let own = &own[..own.partition_point(|task| task.service == service.name)];
+        find_service_problem(service, own, now).or_else(|| find_ended_server(service, own, false))
     };
-    let of_volumes = volumes.iter().filter_map(|volume| find_backup_problem(volume, false));
+    let of_volumes = volumes.iter().filter_map(|volume| find_backup_problem(volume, false, now));
     Ok(nodes
         .iter()
         .filter_map(find_node_problem)

@@ -7,7 +7,7 @@ use crate::model::{
     DesiredState, Distance, EndpointMode, ExecutionState, FailureAction, FileKind, HolderRole, IpcMode,
     JoinRole, LogDriver, MessageKind, NetworkDriver, NetworkMode, NodeState, Order, Overlap, PluginScope,
     PortMode, Propagation, Protocol, PullPolicy, RestartCondition, RolloutState, Strategy, Submounts,
-    TaskState,
+    TaskState, TroubleCause,
 };
 use crate::{model::DeploymentState, ways::Way};
 use std::fmt;
@@ -207,6 +207,10 @@ keywords!(
 keywords!(
     JoinRole, None,
     JoinRole::Agent => "agent", JoinRole::Controller => "controller", JoinRole::Registry => "registry",
+);
+keywords!(
+    TroubleCause, None,
+    TroubleCause::Disk => "disk", TroubleCause::Database => "database", TroubleCause::Network => "network",
 );
 keywords!(
     NodeState, None,

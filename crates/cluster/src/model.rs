@@ -107,7 +107,9 @@ pub use network::{
     INGRESS_NETWORK, MAX_NETWORK_PREFIX, MTU_OPTION, NETWORK_PROBLEM, Network, NetworkDriver, NetworkSpec,
     NetworkUse, parse_mtu,
 };
-pub use node::{Availability, CgroupMode, Node, NodeDescription, NodeState, NodeStatus, Platform};
+pub use node::{
+    Availability, CgroupMode, Node, NodeDescription, NodeState, NodeStatus, Platform, TroubleCause,
+};
 pub use notify::{
     MAX_WAITING_MESSAGES, Message, MessageKind, NotifyChange, ReportedProblem, Silence, Target, TargetSpec,
     TargetUpdate,

@@ -13,7 +13,7 @@ use wharf_cluster::{
     model::{ReportedProblem, Target, TargetUpdate},
     state::State,
 };
-use wharf_problems::{ProblemId, Severity, Subject, TypedProblem, find_subject, may_read};
+use wharf_problems::{ProblemId, Severity, Subject, TypedProblem, find_subject, may_read, may_read_details};
 use wharf_proto::v1::Problem;
 
 const MINUTE: u64 = 60_000;
@@ -78,6 +78,15 @@ pub fn find_silence(state: &State, problem: &Problem, now: Timestamp) -> Option<
     matching.map(|silence| silence.until).max().filter(|until| *until > now)
 }
 
+fn find_console_url(state: &State) -> Option<String> {
+    let settings = state.proxy_settings();
+    match (settings.console_host.as_str(), settings.options.https_port) {
+        ("", _) | (_, 0) => None,
+        (host, 443) => Some(format!("https://{host}/")),
+        (host, port) => Some(format!("https://{host}:{port}/")),
+    }
+}
+
 fn is_critical(problem: &Problem) -> bool {
     problem.severity() == Severity::Critical
 }
@@ -139,7 +148,7 @@ impl Reporter {
     }
 
     fn report_beginnings(&mut self, target: &Target, situation: Situation<'_>) -> Option<TargetUpdate> {
-        let Situation { rights, problems, now, .. } = situation;
+        let Situation { state, rights, problems, now, .. } = situation;
         let mut due = list_unreported(target, situation);
         let since =
             |problem: &&Problem| (problem.id.clone(), self.begun.get(&problem.id).copied().unwrap_or(now));
@@ -171,9 +180,10 @@ impl Reporter {
                 .filter(|other| other.cause == problem.id && selects_problem(target, rights, other));
             let consequences = caused.map(|other| other.id.as_str()).collect();
             let hold = (record.returns > 0).then(|| find_hold_time(&record));
-            beginnings.push(Beginning { problem, record, consequences, hold });
+            let details = if may_read_details(rights, problem) { &problem.details[..] } else { &[] };
+            beginnings.push(Beginning { problem, record, consequences, details, hold });
         }
-        let message = write_beginnings(&beginnings, now);
+        let message = write_beginnings(&beginnings, find_console_url(state).as_deref(), now);
         let reported =
             beginnings.into_iter().map(|found| (found.problem.id.clone(), Some(found.record))).collect();
         Some(TargetUpdate { reported, message, ..TargetUpdate::default() })

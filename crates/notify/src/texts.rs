@@ -15,6 +15,9 @@ pub(crate) const MAX_NAME_BYTES: usize = 200;
 const MAX_REASON_BYTES: usize = 800;
 const MAX_LINE_BYTES: usize = 350;
 const MAX_REMEDIES: usize = 3;
+/// Longest line of a log, and the length of a problem's text up to which such lines are added.
+const MAX_DETAIL_BYTES: usize = 200;
+const MAX_DETAILED_BYTES: usize = MAX_TEXT_BYTES - 2 * MAX_NAME_BYTES;
 /// Largest number of ids that a webhook gets.
 const MAX_IDS: usize = 20;
 
@@ -24,6 +27,8 @@ pub(crate) struct Beginning<'a> {
     pub(crate) record: ReportedProblem,
     /// Ids of the problems that it has caused.
     pub(crate) consequences: Vec<&'a str>,
+    /// Details of the problem, as far as the target's owner may read them.
+    pub(crate) details: &'a [String],
     /// Time in milliseconds for which it has to stay away, if it has returned.
     pub(crate) hold: Option<u64>,
 }
@@ -87,8 +92,12 @@ fn join_parts(parts: impl Iterator<Item = Vec<String>>, separator: &str, advice:
     kept.join(separator)
 }
 
-/// Writes the message about problems that have begun. The worst is the first.
-pub(crate) fn write_beginnings(beginnings: &[Beginning<'_>], now: Timestamp) -> Option<Message> {
+/// Writes the message about problems that have begun. The worst is the first. `console` is the console's URL, if it has one.
+pub(crate) fn write_beginnings(
+    beginnings: &[Beginning<'_>],
+    console: Option<&str>,
+    now: Timestamp,
+) -> Option<Message> {
     let first = &beginnings.first()?.record;
     let (kind, word) = if first.is_critical {
         (MessageKind::Critical, "Critical")
@@ -100,7 +109,8 @@ pub(crate) fn write_beginnings(beginnings: &[Beginning<'_>], now: Timestamp) -> 
         let long = if beginnings.len() == 1 { details } else { format!("{title}\n{details}") };
         vec![long, format!("{title} ({})", clean(&beginning.problem.id, MAX_NAME_BYTES))]
     });
-    let text = join_parts(parts, "\n\n", ": wharf status");
+    let mut text = join_parts(parts, "\n\n", ": wharf status");
+    text.extend(console.map(|url| format!("\nConsole: {url}")));
     let problems = beginnings.iter().take(MAX_IDS).map(|beginning| beginning.problem.id.clone()).collect();
     Some(Message {
         problems,
@@ -108,7 +118,7 @@ pub(crate) fn write_beginnings(beginnings: &[Beginning<'_>], now: Timestamp) -> 
     })
 }
 
-fn describe_beginning(Beginning { problem, record, consequences, hold }: &Beginning<'_>) -> String {
+fn describe_beginning(Beginning { problem, record, consequences, details, hold }: &Beginning<'_>) -> String {
     let mut lines = Vec::new();
     if !problem.reason.is_empty() {
         lines.push(format!("Reason: {}", clean(&problem.reason, MAX_REASON_BYTES)));
@@ -128,6 +138,15 @@ fn describe_beginning(Beginning { problem, record, consequences, hold }: &Beginn
     lines.extend(hold.map(|hold| {
         format!("It has returned. Its end is reported when it has stayed away for {}.", format_span(hold))
     }));
+    // They come last, because some services cut a text. Of a log, the last lines matter most.
+    let position = lines.len();
+    let mut bytes: usize = lines.iter().map(|line| line.len() + 1).sum();
+    for line in details.iter().rev().map(|line| format!("> {}", clean(line, MAX_DETAIL_BYTES))) {
+        bytes += line.len() + 1;
+        if bytes <= MAX_DETAILED_BYTES {
+            lines.insert(position, line);
+        }
+    }
     lines.join("\n")
 }
 

@@ -1,11 +1,11 @@
-//! Problems of the backups of volumes.
+//! Problems of the backups of volumes, and remedies for a volume whose node is missing.
 
 use wharf_cluster::{ids::Timestamp, model, timetable::Timetable};
 use wharf_proto::v1::{Problem, Volume};
 
 use crate::{
     Kind, Severity,
-    problem::{advise, create_problem},
+    problem::{advise, create_problem, format_span},
 };
 
 /// Longest time from that in the schedule to the result of a backup.
@@ -24,14 +24,16 @@ pub fn find_overdue_time(volume: &model::Volume) -> Option<u64> {
 
 /// Returns the most important problem of a volume's backups.
 #[must_use]
-pub fn find_backup_problem(volume: &Volume, is_overdue: bool) -> Option<Problem> {
+pub fn find_backup_problem(volume: &Volume, is_overdue: bool, now: u64) -> Option<Problem> {
     let name = &volume.name;
     // The remedies need the settings of the stack, and these end with it.
     if !volume.backups_declared || volume.removing {
         return None;
     }
     let create = |kind, title, reason: &str, remedies, since| {
-        let problem = create_problem(kind, name, Severity::Warning, title, reason, remedies);
+        let mut problem = create_problem(kind, name, Severity::Warning, title, reason, remedies);
+        let age = describe_last_backup(volume.last_backup.as_ref().map(|backup| backup.at), now);
+        problem.reason = format!("{}. {age}", problem.reason.trim_end_matches('.'));
         Some(Problem { stack: volume.stack.clone(), since, ..problem })
     };
     if volume.backups_paused {
@@ -55,5 +57,72 @@ pub fn find_backup_problem(volume: &Volume, is_overdue: bool) -> Option<Problem>
         create(Kind::BackupOverdue, format!("The backup of {name} is overdue"), reason, remedies, 0)
     } else {
         None
+    }
+}
+
+fn describe_last_backup(time: Option<u64>, now: u64) -> String {
+    match time {
+        Some(time) => format!("Its last good backup is {} old.", format_span(now.saturating_sub(time))),
+        None => "It has no backup.".to_owned(),
+    }
+}
+
+/// Volume whose data a task needs, on a node that runs no tasks.
+#[derive(Clone, Copy, Debug)]
+pub struct StrandedVolume<'a> {
+    /// Name of the volume.
+    pub name: &'a str,
+    /// Name of its node.
+    pub node: &'a str,
+    /// Reason why this node runs no tasks.
+    pub absence: NodeAbsence,
+    /// Time of its last good backup.
+    pub last_backup: Option<u64>,
+    /// Name of a node that could take it.
+    pub other_node: Option<&'a str>,
+}
+
+/// Reason why the node of a volume runs no tasks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NodeAbsence {
+    /// It is drained, and still answers.
+    Drained,
+    /// It does not answer.
+    Lost,
+    /// It has left the cluster.
+    Removed,
+}
+
+/// Replaces the advice for a service that finds no node, because no additional node would have its data.
+pub fn explain_stranded_volume(problem: &mut Problem, volume: StrandedVolume<'_>, now: u64) {
+    let StrandedVolume { name, node, absence, last_backup, other_node } = volume;
+    let other = other_node.unwrap_or("NODE");
+    let replace = |start: &str| match last_backup {
+        Some(_) => advise(
+            &format!("{start} restore its last backup:"),
+            format!("wharf volume restore {name} --backup latest --node {other}"),
+        ),
+        None => {
+            advise(&format!("{start} give up its data, and start empty:"), format!("wharf volume rm {name}"))
+        }
+    };
+    problem.remedies = match absence {
+        NodeAbsence::Drained => vec![
+            advise("Let its node run tasks again:", format!("wharf node activate {node}")),
+            advise("Or move its data:", format!("wharf volume move {name} --to {other}")),
+        ],
+        NodeAbsence::Lost => vec![
+            advise(
+                &format!("Its data is on {node}. On that machine, check:"),
+                "systemctl status wharf-agent",
+            ),
+            advise("If the machine is gone:", format!("wharf node rm {node}")),
+            replace("Then"),
+        ],
+        NodeAbsence::Removed => vec![replace(&format!("Let the machine of {node} join again, or"))],
+    };
+    if absence != NodeAbsence::Drained {
+        let age = describe_last_backup(last_backup, now);
+        problem.reason = format!("{}. It needs volume {name}. {age}", problem.reason.trim_end_matches('.'));
     }
 }

@@ -1,13 +1,12 @@
 //! Finds the problem of which another one is a consequence.
 //!
-//! The problem of one object names only suspects: a node in `node`, and for a service that waits, the services that it
-//! depends on in `cause`, separated by spaces.
+//! The problem of one object names only suspects: a node in `node`, and for a service that waits, its `dependencies`.
 
 use std::collections::BTreeMap;
 
 use wharf_proto::v1::Problem;
 
-use crate::{Kind, Subject, TypedProblem, find_subject};
+use crate::{Kind, Subject, TypedProblem, find_subject, machines::CLUSTER};
 
 /// Largest number of causes between a problem and the first one.
 const MAX_CHAIN: usize = 32;
@@ -59,7 +58,10 @@ impl<'a> CauseFinder<'a> {
             (Kind::NodeLost | Kind::NodeTroubled | Kind::RouteUnusable, _) => None,
             // A machine with a controller and an agent gives both its name.
             (Kind::ControllerUnreachable, Subject::Controller(name)) => find(&[Kind::NodeLost], name),
-            (Kind::ServiceWaiting, _) => of_node().or_else(|| problem.cause.split(' ').find_map(of_service)),
+            (Kind::ServiceWaiting, _) => {
+                of_node().or_else(|| problem.dependencies.iter().map(String::as_str).find_map(of_service))
+            }
+            (Kind::NodeClockWrong, _) => find(&[Kind::ClusterTimeWrong], CLUSTER),
             (Kind::DiskFilling, _) => find(&[Kind::NodeTroubled], &problem.node),
             (Kind::RouteErrors, Subject::Route(name)) => {
                 of_service(&problem.service).or_else(|| find(&[Kind::RouteUnusable], name))

@@ -12,18 +12,24 @@ use crate::{
 pub fn find_certificate_problems(certificate: &SiteCertificate) -> Vec<Problem> {
     let Some((severity, title)) = judge_certificate(certificate) else { return Vec::new() };
     let name = &certificate.name;
-    let (reason, remedy) = if certificate.issuer == "user" {
-        let command = format!("wharf certificate add '{name}' --cert FILE --key FILE");
-        ("An admin has added it, so the cluster does not renew it.", advise("Add a new one:", command))
+    let add = || advise("Add a new one:", format!("wharf certificate add '{name}' --cert FILE --key FILE"));
+    let (reason, remedies) = if certificate.issuer == "user" && severity == Severity::Critical {
+        let remove = advise("Or accept that:", format!("wharf certificate rm '{name}'"));
+        (
+            "An admin has added it. Visitors now get a certificate that their browsers may not trust.",
+            vec![add(), remove],
+        )
+    } else if certificate.issuer == "user" {
+        ("An admin has added it, so the cluster does not renew it.", vec![add()])
     } else {
         let remedy = advise("After a repair, request it again:", format!("wharf certificate renew '{name}'"));
         (
             if certificate.problem.is_empty() { "Its renewal is overdue." } else { &certificate.problem },
-            remedy,
+            vec![remedy],
         )
     };
     let create = |stack: &String| {
-        let (name, remedies) = (format!("{stack}/{name}"), vec![remedy.clone()]);
+        let (name, remedies) = (format!("{stack}/{name}"), remedies.clone());
         let problem =
             create_problem(Kind::CertificateFailing, &name, severity, title.clone(), reason, remedies);
         Problem { stack: stack.clone(), ..problem }

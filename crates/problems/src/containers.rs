@@ -5,8 +5,9 @@ use wharf_proto::v1::{ContainerState, Problem, Service, Task};
 
 use crate::{
     Kind, Severity,
+    crash_loops::REPEATED_RESTARTS,
     problem::{advise, create_problem, offer_log},
-    services::{REPEATED_RESTARTS, SETTLING_TIME},
+    services::SETTLING_TIME,
 };
 
 /// Exit codes of a program that has done its work, or that a user has stopped: by SIGHUP, SIGINT, SIGQUIT, SIGKILL or SIGTERM.
@@ -16,7 +17,7 @@ pub(crate) fn find_container_problem(service: &Service, task: &Task, now: u64) -
     let container = task.container.as_ref()?;
     let has_just_ended = container.finished.is_some_and(|end| end + SETTLING_TIME > now);
     let restarts = || format!("It was restarted {} times.", container.restarts);
-    let mut remedies = vec![offer_log(&task.id, &service.name)];
+    let mut remedies = vec![offer_log(&task.id)];
     let (severity, title, reason) = match container.phase()? {
         ContainerPhase::Running if container.health() == Some(ContainerHealth::Unhealthy) => {
             (Severity::Critical, "is unhealthy", "Its health check fails.".to_owned())

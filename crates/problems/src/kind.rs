@@ -34,6 +34,8 @@ macro_rules! define_kinds {
 
 define_kinds! {
     NoLeader: "no-leader", Controller;
+    QuorumLost: "quorum-lost", Controller;
+    ClusterTimeWrong: "cluster-time-wrong", Controller;
     ControllerUnreachable: "controller-unreachable", Controller;
     ControllerTroubled: "controller-troubled", Controller;
     NodeLost: "node-lost", Node;
@@ -41,6 +43,7 @@ define_kinds! {
     PortTaken: "port-taken", Node;
     NodesUnreached: "nodes-unreached", Node;
     NodeLimited: "node-limited", Node;
+    NodeClockWrong: "node-clock-wrong", Node;
     DiskFilling: "disk-filling", Node;
     ProxyFailing: "proxy-failing", Node;
     NodeNeeded: "node-needed", Node;
@@ -55,6 +58,7 @@ define_kinds! {
     UpdateStopped: "update-stopped", Service;
     UpdateRolledBack: "update-rolled-back", Service;
     JobFailed: "job-failed", Service;
+    JobOverdue: "job-overdue", Service;
     ContainerFailing: "container-failing", Service;
     RouteUnusable: "route-unusable", Route;
     RouteDown: "route-down", Route;
@@ -107,6 +111,8 @@ impl Kind {
             }
             // An update needs more room for a while.
             Kind::NodeNeeded => 10_000,
+            // A single report can have waited in a queue.
+            Kind::NodeClockWrong => 20_000,
             // The errors of the moment in which a node is lost count for 15 seconds.
             Kind::RouteErrors => 25_000,
             Kind::BackupOverdue | Kind::SourceFailing | Kind::TargetFailing => 30_000,
@@ -118,7 +124,7 @@ impl Kind {
 
     /// Returns whether the problem follows from measurements, which a new leader does not have yet.
     pub(crate) fn is_measured(self) -> bool {
-        matches!(self, Kind::DiskFilling | Kind::RouteErrors | Kind::NodeNeeded)
+        matches!(self, Kind::DiskFilling | Kind::RouteErrors | Kind::NodeNeeded | Kind::NodeClockWrong)
     }
 }
 

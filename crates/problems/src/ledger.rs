@@ -85,6 +85,13 @@ impl<Part: Ord> Ledger<Part> {
         self.found.keys()
     }
 
+    /// Returns whether the last list had the problem of this kind and object, and not only as a consequence.
+    #[must_use]
+    pub fn is_listed_alone(&self, kind: Kind, name: &str, now: u64) -> bool {
+        let memory = self.memories.get(&kind.create_id(name));
+        memory.is_some_and(|memory| memory.listed <= now && memory.cause.is_empty())
+    }
+
     /// Returns whether [`Ledger::compile`] may return another list than the last time.
     #[must_use]
     pub fn has_changed(&self, now: u64) -> bool {
@@ -177,6 +184,9 @@ fn sort_problems(problems: &[Problem]) -> Vec<Problem> {
         if consequences.iter().any(|problem| problem.severity() == Severity::Critical) {
             Severity::Critical.name().clone_into(&mut first.severity);
         }
+        // Only the cause gets a message, so that has to name the volumes of a full disk.
+        let of_disk = consequences.iter().filter(|problem| problem.kind() == Some(Kind::DiskFilling));
+        first.details.extend(of_disk.flat_map(|problem| problem.details.iter().cloned()));
         let inherit = |problem: &Problem| Problem { planned: root.planned.clone(), ..problem.clone() };
         groups.push([first].into_iter().chain(consequences.into_iter().map(inherit)).collect());
     }

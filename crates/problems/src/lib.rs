@@ -2,15 +2,20 @@
 //! that a client can call them, too, if no leader does. Times are in milliseconds.
 //!
 //! * `kind`: kinds, severities and ids; `problem`: their common parts, and who may read them
-//! * `machines`, `services`, `containers`, `routes`, `certificates`, `backups`, `delivery`: the problems of these objects
+//! * `machines`, `disks`, `clocks`, `services`, `jobs`, `containers`, `routes`, `certificates`, `backups`, `delivery`: the problems
+//!   of these objects; `crash_loops`: decides for how long a service keeps failing
 //! * `causes`: finds the problem of which another one is a consequence
 //! * `ledger`: joins the problems of all objects to one list, and remembers when each began
 
 mod backups;
 mod causes;
 mod certificates;
+mod clocks;
 mod containers;
+mod crash_loops;
 mod delivery;
+mod disks;
+mod jobs;
 mod kind;
 mod ledger;
 mod machines;
@@ -20,15 +25,20 @@ mod services;
 #[cfg(test)]
 mod tests;
 
-pub use backups::{find_backup_problem, find_overdue_time};
+pub use backups::{
+    NodeAbsence, StrandedVolume, explain_stranded_volume, find_backup_problem, find_overdue_time,
+};
 pub use certificates::find_certificate_problems;
+pub use clocks::{Timing, find_clock_problem, find_timing_problems};
+pub use crash_loops::is_settled;
 pub use delivery::{find_image_problem, find_source_problems, find_target_problem};
+pub use disks::{Disk, find_disk_problem};
 pub use kind::{Kind, ProblemId, Severity, Subject, TypedProblem, find_subject};
 pub use ledger::{Ledger, ProblemList, list_at_once};
 pub use machines::{
-    Disk, describe_loss_risk, describe_lost_leader, describe_proxy_failure, find_controller_problems,
-    find_disk_problem, find_node_problem,
+    describe_loss_risk, describe_lost_leader, describe_proxy_failure, find_controller_problems,
+    find_node_problem,
 };
-pub use problem::{Work, may_read, select_problems, split_consequences};
-pub use routes::{find_route_errors, find_route_problem};
-pub use services::{find_next_deadline, find_service_problem, is_settled, select_suspects};
+pub use problem::{Work, find_logged_task, may_read, may_read_details, select_problems, split_consequences};
+pub use routes::{Traffic, find_route_errors, find_route_problem};
+pub use services::{find_ended_server, find_next_deadline, find_service_problem, select_suspects};

@@ -2,35 +2,37 @@
 
 use std::collections::BTreeSet;
 
-use wharf_cluster::model::{Availability, NodeState};
-use wharf_proto::{
-    display::format_bytes,
-    v1::{Controller, Node, Problem},
+use wharf_cluster::{
+    keywords::Keyword,
+    model::{Availability, NodeState, TroubleCause},
 };
+use wharf_proto::v1::{Controller, Node, NodeDescription, Problem};
 
 use crate::{
     Kind, Severity, Work,
+    disks::list_disk_remedies,
     problem::{advise, create_problem},
 };
 
-/// A disk is nearly full with less than this share of its size, in percent, and less than this number of bytes.
-const LOW_PERCENT: u64 = 10;
-const LOW_BYTES: u64 = 10 << 30;
-/// Its growth counts with less than this share. Otherwise the pull of a large image would be a problem.
-const TREND_PERCENT: u64 = 25;
-/// Number of hours for which its space has to last.
-const TREND_HOURS: u64 = 24;
+/// Name in the ids of the problems that concern all controllers.
+pub(crate) const CLUSTER: &str = "cluster";
 
 /// Returns the problem of a cluster in which no controller leads.
 #[must_use]
 pub fn describe_lost_leader() -> Problem {
     create_problem(
         Kind::NoLeader,
-        "cluster",
+        CLUSTER,
         Severity::Critical,
         "The cluster has no leader".to_owned(),
         "Most controllers are down or cannot reach each other. Containers keep running, but nothing can be changed.",
-        vec![advise("On each controller, check:", "systemctl status wharf-controller")],
+        vec![
+            advise("On each controller, check:", "systemctl status wharf-controller"),
+            advise(
+                "If most of them are lost for good, follow docs/disaster.md. It continues with a stopped survivor:",
+                "wharf-controller --recover --data-dir /var/lib/wharf/controller",
+            ),
+        ],
     )
 }
 
@@ -45,8 +47,12 @@ pub fn find_controller_problems(controllers: &[Controller]) -> Vec<Problem> {
 fn find_controller_problem(controller: &Controller, is_upgrade: bool) -> Option<Problem> {
     let Controller { name, message, address, .. } = controller;
     if controller.reachable {
-        let remedies = vec![advise("On its machine, check:", "df -h; timedatectl")];
-        let title = format!("Controller {name} has a problem");
+        let (title, command) = match (controller.has_full_disk, controller.has_wrong_clock) {
+            (true, false) => (format!("The disk of controller {name} is nearly full"), "df -h"),
+            (false, true) => (format!("The clock of controller {name} is wrong"), "timedatectl"),
+            _ => (format!("Controller {name} has a problem"), "df -h; timedatectl"),
+        };
+        let remedies = vec![advise("On its machine, check:", command)];
         return (!message.is_empty()).then(|| {
             create_problem(Kind::ControllerTroubled, name, Severity::Warning, title, message, remedies)
         });
@@ -88,7 +94,8 @@ fn describe_loss(node: &Node, state: NodeState) -> Problem {
         (Severity::Critical, "is down", advise("If the machine is gone:", format!("wharf node rm {name}")))
     } else {
         let replace = advise("If it is off, replace its tasks now:", format!("wharf node down {name}"));
-        (Severity::Warning, "does not answer", replace)
+        // Nothing replaces its tasks.
+        (if node.tasks > 0 { Severity::Critical } else { Severity::Warning }, "does not answer", replace)
     };
     let message = if node.message.is_empty() { "its agent is not connected" } else { &node.message };
     let reason = match node.tasks {
@@ -103,10 +110,10 @@ fn describe_loss(node: &Node, state: NodeState) -> Problem {
 
 fn find_trouble(node: &Node) -> Option<Problem> {
     let (name, description) = (&node.name, node.description.as_ref()?);
-    let (kind, title, reason, remedy) = if !description.trouble.is_empty() {
-        let prune = advise("If its disk is full:", format!("wharf image prune --all --node {name}"));
-        (Kind::NodeTroubled, "cannot start tasks", &description.trouble, prune)
-    } else if !description.taken_ports.is_empty() {
+    if !description.trouble.is_empty() {
+        return Some(describe_trouble(name, description));
+    }
+    let (kind, title, reason, remedy) = if !description.taken_ports.is_empty() {
         let search = advise("Publish another port, or find the program on its machine:", "ss -lntup");
         (Kind::PortTaken, "cannot publish a port", &node.message, search)
     } else if !node.message.is_empty() && !description.unreached_nodes.is_empty() {
@@ -129,6 +136,28 @@ fn find_trouble(node: &Node) -> Option<Problem> {
         return None;
     };
     Some(create_problem(kind, name, Severity::Warning, format!("Node {name} {title}"), reason, vec![remedy]))
+}
+
+fn describe_trouble(name: &str, description: &NodeDescription) -> Problem {
+    let read_log = || advise("On its machine, read:", "journalctl -u wharf-agent -n 50");
+    let remedies = match TroubleCause::from_keyword(&description.trouble_cause) {
+        Some(TroubleCause::Disk) => list_disk_remedies(name),
+        Some(TroubleCause::Database) => {
+            vec![advise("On its machine, check the disk:", "df -h; dmesg | tail"), read_log()]
+        }
+        Some(TroubleCause::Network) => {
+            vec![
+                advise("On its machine, look for what blocks its network:", "wharf doctor --local"),
+                read_log(),
+            ]
+        }
+        None if description.shutting_down => vec![advise("See when it is back:", "wharf get nodes -w")],
+        // An older agent names no cause.
+        None => vec![read_log()],
+    };
+    let severity = if description.shutting_down { Severity::Warning } else { Severity::Critical };
+    let title = format!("Node {name} cannot start tasks");
+    create_problem(Kind::NodeTroubled, name, severity, title, &description.trouble, remedies)
 }
 
 /// Returns the problem of a node whose agent reports this about its proxy.
@@ -155,41 +184,4 @@ pub fn describe_loss_risk(node: &str, tasks: usize) -> Problem {
         node: node.to_owned(),
         ..create_problem(Kind::NodeNeeded, node, Severity::Warning, title, &reason, remedies)
     }
-}
-
-/// File system of a node, in bytes.
-#[derive(Clone, Copy, Debug)]
-pub struct Disk<'a> {
-    /// Mount point.
-    pub path: &'a str,
-    /// Size.
-    pub size: u64,
-    /// Free space.
-    pub available: u64,
-    /// Recent growth of its content in an hour; 0 if it is unknown or shrinks.
-    pub hourly_growth: u64,
-}
-
-/// Returns a problem if one of a node's disks is nearly full, or will be full soon.
-#[must_use]
-pub fn find_disk_problem<'a>(node: &str, mut disks: impl Iterator<Item = Disk<'a>>) -> Option<Problem> {
-    let reason = disks.find_map(|Disk { path, size, available, hourly_growth }| {
-        let is_below = |percent: u64| available < size / 100 * percent;
-        let free = format!("{path} has {} free of {}", format_bytes(available), format_bytes(size));
-        match available.checked_div(hourly_growth).filter(|hours| *hours < TREND_HOURS) {
-            Some(hours) if is_below(TREND_PERCENT) => {
-                Some(format!("{free}. At the present rate, it is full within {} h.", hours + 1))
-            }
-            _ => (is_below(LOW_PERCENT) && available < LOW_BYTES).then(|| format!("{free}.")),
-        }
-    })?;
-    let remedies = vec![
-        advise("Remove unused images:", format!("wharf image prune --all --node {node}")),
-        advise("Find large volumes:", "wharf volume ls"),
-    ];
-    let title = format!("The disk of node {node} will be full soon");
-    Some(Problem {
-        node: node.to_owned(),
-        ..create_problem(Kind::DiskFilling, node, Severity::Warning, title, &reason, remedies)
-    })
 }

@@ -60,10 +60,23 @@ pub(crate) fn advise(text: &str, command: impl Into<String>) -> Remedy {
     Remedy { text: text.to_owned(), command: command.into(), ..Remedy::default() }
 }
 
-/// Offers the log of the task with this id. The command has its name or that of its service, which people can read.
-pub(crate) fn offer_log(task: &str, name: &str) -> Remedy {
-    let advice = advise("Read its last log:", format!("wharf logs --tail 50 {name}"));
+/// Offers the log of the task with this id. Its name would mean the task that has replaced it.
+pub(crate) fn offer_log(task: &str) -> Remedy {
+    let advice = advise("Read its last log:", format!("wharf logs --tail 50 {task}"));
     Remedy { action: "logs".to_owned(), task: task.to_owned(), ..advice }
+}
+
+/// Returns the id of the task whose log explains a problem.
+#[must_use]
+pub fn find_logged_task(problem: &Problem) -> Option<&str> {
+    problem.remedies.iter().map(|remedy| remedy.task.as_str()).find(|task| !task.is_empty())
+}
+
+/// Formats milliseconds in their largest unit of which there are at least two.
+pub(crate) fn format_span(millis: u64) -> String {
+    let units = [(86_400_000, "days"), (3_600_000, "h"), (60_000, "min")];
+    let (length, unit) = units.into_iter().find(|(length, _)| millis >= 2 * length).unwrap_or((1000, "s"));
+    format!("{} {unit}", millis / length)
 }
 
 /// Returns whether a user may see a problem. Every role shows nodes and controllers.
@@ -73,6 +86,15 @@ pub fn may_read(rights: &Rights, problem: &Problem) -> bool {
         "" if problem.kind() == Some(Kind::TargetFailing) => rights.is_admin(),
         "" => rights.check_anywhere(Action::Read).is_ok(),
         stack => rights.allows(Action::Read, stack),
+    }
+}
+
+/// Returns whether a user who sees a problem also gets its `details`. Those of a machine name the volumes of any stack.
+#[must_use]
+pub fn may_read_details(rights: &Rights, problem: &Problem) -> bool {
+    match problem.stack.as_str() {
+        "" => rights.is_admin(),
+        stack => rights.allows(Action::Logs, stack),
     }
 }
 
@@ -89,6 +111,9 @@ pub fn select_problems(problems: &[Problem], rights: &Rights, stack: &str) -> Ve
     let ids: BTreeSet<String> = selected.iter().map(|problem| problem.id.clone()).collect();
     for problem in selected.iter_mut().filter(|problem| !ids.contains(&problem.cause)) {
         problem.cause.clear();
+    }
+    for problem in selected.iter_mut().filter(|problem| !may_read_details(rights, problem)) {
+        problem.details.clear();
     }
     selected
 }

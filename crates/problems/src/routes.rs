@@ -1,57 +1,113 @@
-//! Problems of routes.
+//! Problems of routes. They follow from the answers that visitors get.
 
-use wharf_proto::v1::{Problem, Remedy, Route, RouteRequests};
+use wharf_proto::{
+    history::FAILURE_STREAK,
+    v1::{Problem, Remedy, Route, RouteOutcomes, RouteRequests},
+};
 
 use crate::{
     Kind, Severity,
     problem::{advise, create_problem},
 };
 
-/// Smallest number of errors that are a problem, and their smallest share of the requests in percent.
-const MIN_ERRORS: u64 = 10;
-const MIN_ERROR_PERCENT: u64 = 10;
+/// Smallest number of failed requests that are a problem, and their smallest share of the requests in percent.
+const MIN_FAILURES: u64 = 10;
+const MIN_FAILURE_PERCENT: u64 = 10;
+/// Share in percent from which failures are critical, and from which unanswered requests count. Visitors also leave pages
+/// that poll or load slowly.
+const MAJORITY_PERCENT: u64 = 50;
+/// Time after its last failure for which a route with occasional errors stays a problem.
+const RECOVERY_TIME: u64 = 60_000;
 
-/// Returns a problem if no request passes a route. `needs_tasks` is false if people have stopped its service, or if it has none.
+/// Requests of a route at all nodes.
+#[derive(Clone, Copy, Debug)]
+pub struct Traffic<'a> {
+    /// Numbers of the last minutes.
+    pub counts: &'a RouteRequests,
+    /// Latest results. Older agents report none.
+    pub outcomes: &'a RouteOutcomes,
+    /// Time since which other tasks or another version serve the route.
+    pub replaced: u64,
+    /// True if its failures are already listed as a problem of their own.
+    pub is_listed: bool,
+}
+
+/// Returns a problem if no request passes a route. `needs_tasks` is false if its service is stopped or asleep, or if it has none.
 #[must_use]
 pub fn find_route_problem(route: &Route, needs_tasks: bool) -> Option<Problem> {
     if route.unusable {
-        let remedy = advise("Correct the labels. To see all routes:", "wharf get routes -o wide");
+        let remedies = vec![advise("Correct the labels. To see all routes:", "wharf get routes -o wide")];
         return Some(describe(
             route,
             Kind::RouteUnusable,
             Severity::Critical,
             "serves nobody",
             &route.problem,
-            remedy,
+            remedies,
         ));
     }
     (needs_tasks && route.tasks == 0).then(|| {
-        let remedy = advise("See why:", format!("wharf describe {}", route.service));
+        let remedies = vec![advise("See why:", format!("wharf describe {}", route.service))];
         describe(
             route,
             Kind::RouteDown,
             Severity::Critical,
             "answers with 503",
             "No task is healthy.",
-            remedy,
+            remedies,
         )
     })
 }
 
-/// Returns a problem if many requests of the last minutes got a status from 500 on, unless the latest ones show a recovery.
+/// Returns a problem if the last requests of a route have all failed, or many of the last minutes.
 #[must_use]
-pub fn find_route_errors(route: &Route, counts: &RouteRequests) -> Option<Problem> {
-    let has_recovered = counts.latest_requests >= MIN_ERRORS && counts.latest_errors == 0;
-    let windows = [(counts.latest_requests, counts.latest_errors), (counts.requests, counts.errors)];
-    let (requests, errors, percent) = windows.into_iter().find_map(|(requests, errors)| {
-        let percent = errors.saturating_mul(100).checked_div(requests)?;
-        (errors >= MIN_ERRORS && percent >= MIN_ERROR_PERCENT).then_some((requests, errors, percent))
-    })?;
-    (!has_recovered).then(|| {
-        let severity = if percent >= 50 { Severity::Critical } else { Severity::Warning };
-        let reason = format!("{errors} of its last {requests} requests got a status from 500 on.");
-        let remedy = advise("Read the log of its tasks:", format!("wharf logs --since 5m {}", route.service));
-        describe(route, Kind::RouteErrors, severity, "answers with errors", &reason, remedy)
+pub fn find_route_errors(route: &Route, traffic: Traffic<'_>, now: u64) -> Option<Problem> {
+    let Traffic { counts, outcomes, replaced, is_listed } = traffic;
+    // Failures of former tasks begin no problem. A listed problem ends only when a request succeeds.
+    if !is_listed && (1..replaced).contains(&outcomes.last_failure) {
+        return None;
+    }
+    let (severity, mut reason) = if outcomes.streak.len() >= FAILURE_STREAK {
+        let reason = format!("Its last {FAILURE_STREAK} requests have failed, and none has succeeded since.");
+        (Severity::Critical, reason)
+    } else {
+        let has_recovered = counts.latest_requests >= MIN_FAILURES
+            || outcomes.last_failure.saturating_add(RECOVERY_TIME) <= now;
+        let is_current = counts.latest_errors > 0
+            || counts.latest_unanswered > 0
+            || !outcomes.streak.is_empty()
+            || is_listed && !has_recovered;
+        judge_counts(counts).filter(|_| is_current)?
+    };
+    let service = &route.service;
+    let mut remedies = vec![advise("Read the log of its tasks:", format!("wharf logs --tail 50 {service}"))];
+    if outcomes.is_unanswered {
+        reason += " Visitors give up before they get an answer.";
+        let restart = advise("If its program hangs:", format!("wharf restart {service}"));
+        remedies.push(Remedy { action: "restart".to_owned(), ..restart });
+    } else if !outcomes.cause.is_empty() {
+        reason += &format!(" The proxy says: {}", outcomes.cause);
+    }
+    let title = if outcomes.is_unanswered { "does not answer" } else { "answers with errors" };
+    Some(describe(route, Kind::RouteErrors, severity, title, &reason, remedies))
+}
+
+fn judge_counts(counts: &RouteRequests) -> Option<(Severity, String)> {
+    let windows = [
+        (counts.latest_requests, counts.latest_errors, counts.latest_unanswered),
+        (counts.requests, counts.errors, counts.unanswered),
+    ];
+    windows.into_iter().find_map(|(requests, errors, unanswered)| {
+        let find_percent = |part: u64| part.saturating_mul(100).checked_div(requests);
+        let failures = errors.saturating_add(unanswered);
+        let (severity, failures) = match find_percent(failures)? >= MAJORITY_PERCENT {
+            true => (Severity::Critical, failures),
+            false => (Severity::Warning, errors),
+        };
+        let result =
+            if failures > errors { "no answer, or a status from 500 on" } else { "a status from 500 on" };
+        (failures >= MIN_FAILURES && find_percent(failures)? >= MIN_FAILURE_PERCENT)
+            .then(|| (severity, format!("{failures} of its last {requests} requests got {result}.")))
     })
 }
 
@@ -61,10 +117,13 @@ fn describe(
     severity: Severity,
     title: &str,
     reason: &str,
-    remedy: Remedy,
+    remedies: Vec<Remedy>,
 ) -> Problem {
     let Route { stack, name, service, .. } = route;
-    let title = format!("Route {name} of {service} {title}");
-    let problem = create_problem(kind, &format!("{stack}/{name}"), severity, title, reason, vec![remedy]);
+    let title = match route.urls.first().and_then(|url| url.split_once("://")) {
+        Some((_, host)) => format!("{host} (route {name} of {service}) {title}"),
+        None => format!("Route {name} of {service} {title}"),
+    };
+    let problem = create_problem(kind, &format!("{stack}/{name}"), severity, title, reason, remedies);
     Problem { stack: stack.clone(), service: service.clone(), ..problem }
 }

@@ -1,25 +1,29 @@
 //! Problems of services.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use wharf_cluster::model::{self, DesiredState, ExecutionState, RUN_STACK, RolloutState, TaskState};
-use wharf_proto::v1::{Event, Problem, Remedy, Service, Task};
+use wharf_cluster::model::{DesiredState, RUN_STACK, RolloutState, TaskState};
+use wharf_proto::{
+    display::{format_bytes, format_ports},
+    v1::{Event, Problem, Remedy, Service, Task},
+};
 
 use crate::{
     Kind, Severity, TypedProblem, Work,
     containers::find_container_problem,
-    problem::{advise, create_problem, offer_log},
+    crash_loops::{has_ended_by_itself, has_failed, list_crash_loop_ends},
+    jobs::{find_failed_run, find_overdue_run, find_run_deadline},
+    problem::{advise, create_problem, find_logged_task, offer_log},
 };
 
-/// Time for which a task has to run until its earlier failures no longer count, and which a start may take.
+/// Shortest time for which a task has to run until its earlier failures no longer count, and which a start may take.
 pub(crate) const SETTLING_TIME: u64 = 60_000;
+/// Command that deploys a changed Compose file.
+const APPLY: &str = "wharf apply";
 /// Time for which an automatic rollback is shown.
 const ROLLBACK_MEMORY: u64 = 24 * 3_600_000;
 /// Time after its duration at which a canary needs a person.
 const CANARY_PATIENCE: u64 = 10 * 60_000;
-/// Number of restarts in a row from which a task keeps failing, and the time within which as many tasks have ended.
-pub(crate) const REPEATED_RESTARTS: u32 = 2;
-const FAILURE_MEMORY: u64 = 10 * 60_000;
 
 /// Returns the services whose tasks a client has to read. A task that keeps failing runs now and then, so events count, too.
 #[must_use]
@@ -34,16 +38,10 @@ pub fn select_suspects<'a>(services: &'a [Service], events: &[Event], now: u64) 
         events.iter().filter(is_recent_end).map(|event| event.service.as_str()).collect();
     let is_suspect = |service: &&Service| {
         service.running + service.finished.max(service.completed) < service.desired
+            || service.finished > 0 && !format_ports(service).is_empty()
             || ended.contains(&*service.name)
     };
     services.iter().filter(|service| service.stack != RUN_STACK).filter(is_suspect).collect()
-}
-
-/// Returns whether a task runs so well that it explains no problem, and neither do the earlier tasks of its slot.
-#[must_use]
-pub fn is_settled(task: &model::Task, now: u64) -> bool {
-    let has_lasted = task.restarts < REPEATED_RESTARTS || task.status.since.0 + SETTLING_TIME < now;
-    task.status.state == TaskState::Running && task.status.container.is_none() && has_lasted
 }
 
 /// Returns the most important problem of a service. `tasks` include the ended ones, but may lack slots that are settled.
@@ -54,9 +52,57 @@ pub fn find_service_problem(service: &Service, tasks: &[Task], now: u64) -> Opti
         RUN_STACK => tasks.iter().find_map(|task| find_container_problem(service, task, now))?,
         _ => find_problem(service, tasks, now)?,
     };
+    Some(add_service(service, explain_memory(service, tasks, problem)))
+}
+
+/// Returns a problem if the program of a service with a published port or a route has ended with success, and stays so.
+#[must_use]
+pub fn find_ended_server(service: &Service, tasks: &[Task], has_route: bool) -> Option<Problem> {
+    let has_ended = service.finished > 0 && service.running < service.desired;
+    let is_server = || !service.is_job() && (has_route || !format_ports(service).is_empty());
+    if service.removing || service.stack == RUN_STACK || !has_ended || !is_server() {
+        return None;
+    }
+    let is_complete = |task: &&Task| task.state() == Some(TaskState::Complete);
+    let task = tasks.iter().filter(is_complete).max_by_key(|task| task.since)?;
+    let remedies = vec![
+        offer_log(&task.id),
+        offer_restart("Start it again:", service),
+        advise("To restart it by itself, set restart: always in the Compose file, and run:", APPLY),
+    ];
+    let severity = if service.running == 0 { Severity::Critical } else { Severity::Warning };
+    let title = format!("{} has ended, and is not started again", service.name);
+    let offer = if has_route { "route" } else { "published port" };
+    let reason = format!("{} on {}: exit code 0, although it has a {offer}", task.name, task.node);
+    let problem = create_problem(Kind::ServiceFailing, &service.name, severity, title, &reason, remedies);
+    Some(add_service(service, Problem { since: task.since, ..problem }))
+}
+
+fn add_service(service: &Service, problem: Problem) -> Problem {
     // Older controllers name no owner.
     let stack = if service.owner.is_empty() { &service.stack } else { &service.owner };
-    Some(Problem { stack: stack.clone(), service: service.name.clone(), ..problem })
+    Problem { stack: stack.clone(), service: service.name.clone(), ..problem }
+}
+
+/// Names the limit, if the task that explains a problem has run out of memory.
+fn explain_memory(service: &Service, tasks: &[Task], mut problem: Problem) -> Problem {
+    let logged = find_logged_task(&problem).and_then(|id| tasks.iter().find(|task| task.id == id));
+    if !logged.is_some_and(|task| task.oom_killed) {
+        return problem;
+    }
+    let limits =
+        service.spec.as_ref().and_then(|spec| spec.template.as_ref()?.resources.as_ref()?.limits.as_ref());
+    let reason = problem.reason.trim_end_matches('.');
+    let Some(limit) = limits.map(|limits| limits.memory).filter(|bytes| *bytes > 0) else {
+        problem.reason = format!("{reason}. It has no memory limit, so its node was out of memory.");
+        return problem;
+    };
+    problem.reason = format!("{reason}. Its memory limit is {}.", format_bytes(limit));
+    if service.stack != RUN_STACK {
+        problem.remedies.retain(|remedy| remedy.command != APPLY);
+        problem.remedies.push(advise("Raise deploy.resources.limits.memory or mem_limit, and run:", APPLY));
+    }
+    problem
 }
 
 /// Returns the next time at which [`find_service_problem`] may have another result for the same service and tasks.
@@ -64,14 +110,14 @@ pub fn find_service_problem(service: &Service, tasks: &[Task], now: u64) -> Opti
 pub fn find_next_deadline(service: &Service, tasks: &[Task], now: u64) -> Option<u64> {
     let of_tasks = tasks.iter().flat_map(|task| {
         let finished = task.container.as_ref().and_then(|container| container.finished).unwrap_or_default();
-        let ends = [SETTLING_TIME, find_start_time(service), FAILURE_MEMORY]
-            .map(|time| task.since.saturating_add(time));
-        ends.into_iter().chain([finished.saturating_add(SETTLING_TIME)])
+        [task.since.saturating_add(find_start_time(service)), finished.saturating_add(SETTLING_TIME)]
     });
     let rollback = service.rollout.as_ref().filter(|rollout| rollout.automatic);
     let of_service = rollback.map(|rollout| rollout.since + ROLLBACK_MEMORY).into_iter();
     let all = of_tasks
         .chain(of_service)
+        .chain(list_crash_loop_ends(service, tasks))
+        .chain(find_run_deadline(service))
         .chain(find_canary_deadline(service))
         .chain([service.updated + SETTLING_TIME]);
     all.filter(|time| *time >= now).min().map(|time| time.saturating_add(1))
@@ -84,6 +130,7 @@ fn find_problem(service: &Service, tasks: &[Task], now: u64) -> Option<Problem> 
         .or_else(|| find_interruption(service, tasks))
         .or_else(|| find_failures(service, tasks, now))
         .or_else(|| find_slow_start(service, tasks, now))
+        .or_else(|| find_overdue_run(service, now))
         .or_else(|| find_waiting_canary(service, now))
         .or_else(|| find_long_wait(service, now))
         .or_else(|| find_automatic_rollback(service, now))?;
@@ -116,7 +163,7 @@ fn describe(service: &Service, kind: Kind, title: String, reason: &str, remedies
     )
 }
 
-fn offer_restart(text: &str, service: &Service) -> Remedy {
+pub(crate) fn offer_restart(text: &str, service: &Service) -> Remedy {
     Remedy { action: "restart".to_owned(), ..advise(text, format!("wharf restart {}", service.name)) }
 }
 
@@ -126,7 +173,7 @@ fn find_paused_update(service: &Service, tasks: &[Task]) -> Option<Problem> {
     })?;
     let mut remedies: Vec<Remedy> =
         find_last_end(service, tasks).and_then(offer_any_log).into_iter().collect();
-    remedies.push(advise("Or correct the Compose file, and run:", "wharf apply"));
+    remedies.push(advise("Or correct the Compose file, and run:", APPLY));
     let title = format!("The update of {} has stopped", service.name);
     Some(Problem {
         since: rollout.since,
@@ -168,45 +215,6 @@ fn find_missing_node(service: &Service) -> Option<Problem> {
     Some(describe(service, Kind::NoNode, format!("{} finds no node", service.name), reason, remedies))
 }
 
-fn find_failed_run(job: &Service) -> Option<Problem> {
-    let mut results = job
-        .runs
-        .iter()
-        .rev()
-        .filter(|run| matches!(run.state(), Some(ExecutionState::Complete | ExecutionState::Failed)));
-    let run = results.next().filter(|run| run.state() == Some(ExecutionState::Failed))?;
-    let log =
-        Some(run.find_task_with_log()).filter(|task| !task.is_empty()).map(|task| offer_log(task, &job.name));
-    let next_step = match job.parameters() {
-        [] => offer_restart("Run it again:", job),
-        _ => advise("For the values of the run:", format!("wharf describe job {}", job.name)),
-    };
-    let remedies = log.into_iter().chain([next_step]).collect();
-    let title = format!("The last run of {} has failed", job.name);
-    let problem =
-        create_problem(Kind::JobFailed, &job.name, Severity::Critical, title, &run.message, remedies);
-    Some(Problem { since: run.since, ..problem })
-}
-
-fn has_failing_task(tasks: &[Task], now: u64) -> bool {
-    let is_settled =
-        |task: &Task| task.state() == Some(TaskState::Running) && task.since + SETTLING_TIME < now;
-    let is_current = |task: &Task| !task.must_stop() && task.state() != Some(TaskState::Complete);
-    // The number of restarts is not reset while a task runs, so two ends can be months apart.
-    let mut recent_ends = BTreeMap::<&str, u32>::new();
-    for task in tasks.iter().filter(|task| has_ended_by_itself(task) && task.since + FAILURE_MEMORY > now) {
-        *recent_ends.entry(&task.name).or_default() += 1;
-    }
-    let has_ended_often = |task: &Task| {
-        task.restarts.min(recent_ends.get(&*task.name).copied().unwrap_or(0)) >= REPEATED_RESTARTS
-    };
-    tasks.iter().any(|task| has_ended_often(task) && is_current(task) && !is_settled(task))
-}
-
-fn has_ended_by_itself(task: &Task) -> bool {
-    matches!(task.state(), Some(TaskState::Failed | TaskState::Rejected | TaskState::Complete))
-}
-
 /// Finds a service that waits for a dependency, or a global one that waits for its first node.
 fn find_long_wait(service: &Service, now: u64) -> Option<Problem> {
     let name = &service.name;
@@ -217,7 +225,7 @@ fn find_long_wait(service: &Service, now: u64) -> Option<Problem> {
         let suspects = Vec::from_iter(dependencies.map(|other| format!("{}/{other}", service.stack)));
         let problem =
             create_problem(Kind::ServiceWaiting, name, Severity::Warning, title, &service.waiting, remedies);
-        Problem { cause: suspects.join(" "), ..problem }
+        Problem { dependencies: suspects, ..problem }
     })
 }
 
@@ -240,7 +248,7 @@ fn find_interruption(service: &Service, tasks: &[Task]) -> Option<Problem> {
 
 fn find_failures(service: &Service, tasks: &[Task], now: u64) -> Option<Problem> {
     let has_given_up = !service.given_up.is_empty() && !service.has_runs();
-    if !has_given_up && !has_failing_task(tasks, now) {
+    if !has_given_up && list_crash_loop_ends(service, tasks).into_iter().all(|end| end < now) {
         return None;
     }
     let last = find_last_end(service, tasks);
@@ -249,7 +257,7 @@ fn find_failures(service: &Service, tasks: &[Task], now: u64) -> Option<Problem>
     if has_given_up {
         remedies.push(offer_restart("Start it again:", service));
     }
-    remedies.push(advise("If the Compose file is the cause, correct it, and run:", "wharf apply"));
+    remedies.push(advise("If the Compose file is the cause, correct it, and run:", APPLY));
     let title = if has_given_up { "has failed, and has no restarts left" } else { "keeps failing" };
     let title = format!("{} {title}", service.name);
     let problem =
@@ -288,7 +296,7 @@ fn find_automatic_rollback(service: &Service, now: u64) -> Option<Problem> {
         .rollout
         .as_ref()
         .filter(|rollout| rollout.automatic && rollout.since + ROLLBACK_MEMORY > now)?;
-    let remedies = vec![advise("Correct the Compose file, and run:", "wharf apply")];
+    let remedies = vec![advise("Correct the Compose file, and run:", APPLY)];
     let title = format!("The update of {} was rolled back", service.name);
     let problem = describe(service, Kind::UpdateRolledBack, title, &rollout.message, remedies);
     Some(Problem { since: rollout.since, ..problem })
@@ -298,7 +306,7 @@ fn find_automatic_rollback(service: &Service, now: u64) -> Option<Problem> {
 fn find_last_end<'a>(service: &Service, tasks: &'a [Task]) -> Option<&'a Task> {
     tasks
         .iter()
-        .filter(|task| has_ended_by_itself(task) && task.template == service.template)
+        .filter(|task| has_failed(service, task) && task.template == service.template)
         .max_by_key(|task| task.since)
 }
 
@@ -316,12 +324,13 @@ fn describe_end(task: &Task) -> String {
 /// Offers the log of a task that has had a container.
 fn offer_any_log(task: &Task) -> Option<Remedy> {
     (task.state() >= Some(TaskState::Starting) && task.state() != Some(TaskState::Rejected))
-        .then(|| offer_log(&task.id, &task.name))
+        .then(|| offer_log(&task.id))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::crash_loops::FAILURE_MEMORY;
     use wharf_proto::v1::{ContainerState, Rollout};
 
     const NOW: u64 = 100 * SETTLING_TIME;
@@ -382,7 +391,7 @@ mod tests {
                 (problem.severity(), &*problem.reason),
                 (Severity::Critical, "shop/web.1 on a1: exit code 3")
             );
-            assert_eq!(problem.remedies[0], offer_log("1", "shop/web.1"));
+            assert_eq!(problem.remedies[0], offer_log("1"));
         }
         assert!(judge(1, "running", 2, SETTLING_TIME + 1).is_none());
     }

@@ -1,4 +1,4 @@
-//! Tests of the problems of machines, routes, backups and certificates, and of their list.
+//! Tests of the problems of machines, backups and certificates, and of their list.
 
 use std::sync::Arc;
 
@@ -7,14 +7,12 @@ use wharf_cluster::{
     ids::{NodeId, Timestamp},
     model,
 };
-use wharf_proto::v1::{
-    BackupResult, Controller, Node, Problem, Route, RouteRequests, SiteCertificate, Volume,
-};
+use wharf_proto::v1::{BackupResult, Controller, Node, Problem, SiteCertificate, Volume};
 
 use crate::{
     Disk, Kind, Ledger, Severity, find_backup_problem, find_certificate_problems, find_controller_problems,
-    find_disk_problem, find_node_problem, find_overdue_time, find_route_errors, find_route_problem,
-    list_at_once, problem::create_problem, select_problems,
+    find_disk_problem, find_node_problem, find_overdue_time, list_at_once, problem::create_problem,
+    select_problems,
 };
 
 const HOUR: u64 = 3_600_000;
@@ -67,7 +65,7 @@ fn backups_are_a_problem_if_they_fail_or_are_paused() {
         ),
         (Volume { backups_paused: true, backups_declared: false, ..volume() }, ""),
     ] {
-        assert_eq!(read_title(find_backup_problem(&volume, false)), title);
+        assert_eq!(read_title(find_backup_problem(&volume, false, 0)), title);
     }
 }
 
@@ -119,26 +117,11 @@ fn a_disk_is_a_problem_if_it_is_nearly_full_or_fills_within_a_day() {
     ] {
         let [size, available, hourly_growth] = [size, available, hourly_growth].map(|gib: u64| gib << 30);
         let disk = Disk { path: "/", size, available, hourly_growth };
-        assert_eq!(find_disk_problem("a1", [disk].into_iter()).is_some(), is_problem, "{disk:?}");
-    }
-}
-
-#[test]
-fn a_route_is_a_problem_without_tasks_or_with_many_errors() {
-    let route = Route::default();
-    assert!(find_route_problem(&route, true).is_some() && find_route_problem(&route, false).is_none());
-    for (requests, errors, severity) in
-        [(0, 0, ""), (9, 9, ""), (101, 10, ""), (100, 10, "warning"), (20, 10, "critical")]
-    {
-        let counts = RouteRequests { requests, errors, ..RouteRequests::default() };
-        assert_eq!(find_route_errors(&route, &counts).unwrap_or_default().severity, severity);
-        assert!(
-            find_route_errors(&route, &RouteRequests { latest_requests: 10, ..counts }).is_none(),
-            "it has recovered"
+        assert_eq!(
+            find_disk_problem("a1", [disk].into_iter(), &Default::default()).is_some(),
+            is_problem,
+            "{disk:?}"
         );
-        let sudden =
-            RouteRequests { requests: 100_000, errors, latest_requests: requests, latest_errors: errors };
-        assert_eq!(find_route_errors(&route, &sudden).unwrap_or_default().severity, severity);
     }
 }
 
@@ -191,7 +174,10 @@ fn a_lost_node_is_one_problem_with_consequences_until_they_outlast_it() {
 }
 
 fn create_wait(service: &str, dependencies: &str) -> Problem {
-    Problem { cause: dependencies.to_owned(), ..create(Kind::ServiceWaiting, service, "") }
+    Problem {
+        dependencies: dependencies.split(' ').map(str::to_owned).collect(),
+        ..create(Kind::ServiceWaiting, service, "")
+    }
 }
 
 #[test]

@@ -11,18 +11,32 @@ use wharf_routes::control::{RequestCounts, RequestKind, RouteCounters};
 /// Largest number of stacks without routes whose requests are still told apart.
 const MAX_FORMER_STACKS: usize = 1000;
 
-/// Counts for the requests of a route, separate for each thread.
-pub(crate) struct RouteCounts(Box<[Mutex<CountsByKind>]>);
+/// Counts for the requests of a route.
+pub(crate) struct RouteCounts {
+    by_thread: Box<[Mutex<CountsByKind>]>,
+    last_problem: Mutex<String>,
+}
 
 type CountsByKind = Vec<(RequestKind, RequestCounts)>;
 
 impl RouteCounts {
     fn new(threads: usize) -> Self {
-        RouteCounts((0..threads).map(|_| Mutex::default()).collect())
+        RouteCounts {
+            by_thread: (0..threads).map(|_| Mutex::default()).collect(),
+            last_problem: Mutex::default(),
+        }
+    }
+
+    /// Records why a request has failed. The text is empty if a task has answered it.
+    pub(crate) fn set_last_problem(&self, problem: &str) {
+        // Another thread records an equally recent reason.
+        if let Some(mut last) = self.last_problem.try_lock() {
+            problem.clone_into(&mut last);
+        }
     }
 
     pub(crate) fn add(&self, thread: usize, kind: RequestKind, request: &RequestCounts) {
-        let mut counts = self.0[thread].lock();
+        let mut counts = self.by_thread[thread].lock();
         match counts.iter_mut().find(|(known, _)| *known == kind) {
             Some((_, sum)) => sum.add(request),
             None => counts.push((kind, *request)),
@@ -31,7 +45,7 @@ impl RouteCounts {
 
     fn read(&self) -> CountsByKind {
         let mut sums: BTreeMap<RequestKind, RequestCounts> = BTreeMap::new();
-        for thread in &self.0 {
+        for thread in &self.by_thread {
             thread.lock().iter().for_each(|(kind, counts)| sums.entry(kind.clone()).or_default().add(counts));
         }
         sums.into_iter().collect()
@@ -92,11 +106,17 @@ impl Ledger {
     }
 
     pub(crate) fn read(&self) -> Vec<RouteCounters> {
-        let all = self.counts.iter().map(|(names, counts)| (names, counts.read()));
-        all.filter(|(_, requests)| !requests.is_empty())
-            .map(|(names, requests)| {
+        let all = self.counts.iter().map(|(names, counts)| (names, counts, counts.read()));
+        all.filter(|(.., requests)| !requests.is_empty())
+            .map(|(names, counts, requests)| {
                 let [stack, route, backend] = names.clone();
-                RouteCounters { stack, route, backend, requests }
+                RouteCounters {
+                    stack,
+                    route,
+                    backend,
+                    requests,
+                    last_problem: counts.last_problem.lock().clone(),
+                }
             })
             .collect()
     }

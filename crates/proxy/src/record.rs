@@ -10,7 +10,7 @@ use std::{
 
 use http::{HeaderValue, Method, StatusCode, Uri, Version, header, request::Parts};
 use wharf_routes::{
-    control::{DURATION_BUCKETS, Entrance, PROBLEM_FIELD, RequestCounts, RequestKind},
+    control::{CLIENT_LEFT, DURATION_BUCKETS, Entrance, PROBLEM_FIELD, RequestCounts, RequestKind},
     table::AccessLog,
 };
 
@@ -23,8 +23,6 @@ use crate::{
     upstream::Server,
 };
 
-/// Status in nginx's and Traefik's logs for a client that has left before its response.
-const CLIENT_LEFT: u16 = 499;
 /// Largest number of bytes that wait for the disk in one thread. Further lines are dropped.
 const MAX_PENDING_BYTES: usize = 16 << 20;
 /// Largest length of a path in the log.
@@ -214,6 +212,9 @@ impl Drop for Record {
             kind,
             &counts,
         );
+        if let Some(route) = self.route.as_ref().filter(|_| self.status.is_server_error()) {
+            route.counts.set_last_problem(self.problem.as_deref().unwrap_or_default());
+        }
         if self.access_log == AccessLog::All
             || self.access_log == AccessLog::Problems && self.problem.is_some()
         {

@@ -219,7 +219,13 @@ pub struct RouteCounters {
     pub backend: String,
     /// Requests by their kinds.
     pub requests: Vec<(RequestKind, RequestCounts)>,
+    /// Reason why the proxy could not pass the last failed request to a task; empty if it could.
+    #[serde(default)]
+    pub last_problem: String,
 }
+
+/// Status in nginx's and Traefik's logs for a client that has left before its response.
+pub const CLIENT_LEFT: u16 = 499;
 
 /// Properties by which requests are counted.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -56,7 +56,19 @@ fn the_volume_of_a_lost_node_is_restored_and_an_empty_one_gets_no_backup() {
     let restore = "volume restore shop_data --backup latest --yes";
     cluster.expect_refusal(&format!("{restore} --node a2"), "if that node is lost: wharf node rm a1");
 
-    lose_node(&mut cluster, 0);
+    cluster.kill_agent(0);
+    cluster.run_err(&["volume", "backup", "shop_data"]);
+    let is_lost = |nodes: &String| !nodes.contains("ready");
+    wait_until("the node is lost", 90, || cluster.run_line("get nodes a1"), is_lost);
+    let removed = cluster.run(&["node", "rm", "a1", "--force", "--yes"]);
+    let printed = String::from_utf8_lossy(&removed.stderr);
+    assert!(printed.contains("The last backup of shop_data is") && !printed.contains("move"), "{removed:?}");
+    let read_status =
+        |cluster: &Cluster| String::from_utf8_lossy(&cluster.run(&["status", "shop"]).stdout).into_owned();
+    let has_remedy =
+        |text: &String| text.contains("wharf volume restore shop_data --backup latest --node a2");
+    let status = wait_until("the problem names the restore", 60, || read_status(&cluster), has_remedy);
+    assert!(status.contains("Its last good backup is") && !status.contains("Add or activate"), "{status}");
     let advice = "wharf volume restore shop_data --backup latest --node NODE";
     wait_until(
         "the task names the command",
@@ -72,6 +84,7 @@ fn the_volume_of_a_lost_node_is_restored_and_an_empty_one_gets_no_backup() {
     assert_eq!(read_json(&cluster, "volume inspect shop_data")[0]["homes"][0]["state"], "gone");
     cluster.run_line(&format!("{restore} --node a2"));
     assert_eq!(cluster.run_line("exec shop/db -- cat /data/orders"), "precious");
+    wait_until("the restore ends the problems", 60, || read_status(&cluster), |text| !text.contains("shop"));
 
     lose_node(&mut cluster, 1);
     cluster.run_line("volume use shop_data --node a3");

@@ -85,6 +85,7 @@ mod site_certificates;
 mod sites;
 mod sources;
 mod stack;
+mod status;
 mod stores;
 mod task_moves;
 mod traces;

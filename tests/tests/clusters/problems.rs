@@ -7,7 +7,7 @@ use std::{
     fs,
     path::{Path, PathBuf},
     process::Command,
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use nix::sys::statvfs::statvfs;
@@ -45,6 +45,9 @@ services:
     <<: *base
     command: ["false"]
     deploy: { <<: *deploy, mode: replicated-job, restart_policy: { condition: none }, x-wharf-schedule: "@yearly" }
+  stuck:
+    <<: *base
+    deploy: { <<: *deploy, mode: replicated-job, restart_policy: { condition: none }, x-wharf-schedule: "@every 10s" }
   ended:
     <<: *base
     command: ["true"]
@@ -237,6 +240,7 @@ fn each_kind_of_problem_is_listed_and_reported_and_ends() {
     cluster.docker().run_ok(&["run", "-d", "--name", "blog-web-1", "--label", project, &image, "false"]);
     break_machines(&mut cluster, &observer);
     cluster.run_line("node check-loss on");
+    request_errors(&cluster);
     observer.expect(&cluster, STACK_PROBLEMS);
     check_other_readers(&cluster, &observer);
     observer.expect(&cluster, &["node-needed:a3"]);
@@ -273,7 +277,11 @@ fn each_kind_of_problem_is_listed_and_reported_and_ends() {
 
     lose_leader(&mut cluster, &observer);
     let seen = observer.seen.borrow();
-    let is_untested = |kind: &&Kind| !seen.iter().any(|id| id.starts_with(&format!("{}:", kind.name())));
+    // All hosts share one clock, and `lose_node` has seen the route.
+    let others = [Kind::ClusterTimeWrong, Kind::NodeClockWrong, Kind::RouteDown];
+    let is_untested = |kind: &&Kind| {
+        !others.contains(kind) && !seen.iter().any(|id| id.starts_with(&format!("{}:", kind.name())))
+    };
     assert_eq!(Kind::ALL.iter().find(is_untested), None);
 }
 
@@ -284,11 +292,12 @@ const STACK_PROBLEMS: &[&str] = &[
     "slow-start:bad/slow",
     "service-waiting:bad/waiting",
     "job-failed:bad/job",
+    "job-overdue:bad/stuck",
     "update-stopped:bad/paused",
     "update-rolled-back:bad/undone",
     "image-update-failing:bad/follower",
     "container-failing:run/blog-web-1",
-    "route-down:bad/ended",
+    "service-failing:bad/ended",
     "route-errors:bad/errors",
     "route-unusable:bad/locked",
     "certificate-failing:bad/errors.test",
@@ -318,9 +327,13 @@ fn break_services(cluster: &Cluster, image: &str) {
     cluster.wait_for_running("bad/follower", 1, 90);
     import_busybox(cluster, "1.1");
     cluster.run_err(&["volume", "backup", "bad_lost"]);
-    // Its task runs, but does not listen.
+    request_errors(cluster);
+}
+
+/// The task of this route runs, but does not listen.
+fn request_errors(cluster: &Cluster) {
     let fetch = || cluster.fetch_route(0, "http://errors.test/", &[]).err().unwrap_or_default();
-    for _ in 0..10 {
+    for _ in 0..5 {
         wait_until("the route fails", 90, fetch, |error| error.contains("502"));
     }
 }
@@ -405,7 +418,13 @@ fn check_other_readers(cluster: &Cluster, observer: &Observer) {
     let crash = printed.split("\n\n").find(|problem| problem.contains("bad/crash")).unwrap_or_default();
     let command = crash.lines().find_map(|line| line.split_once("last log: wharf ")).unwrap_or_default().1;
     assert!(cluster.run_line(command).contains("no settings"), "{printed}");
+    assert!(printed.contains("The proxy says: cannot connect to the task"), "{printed}");
     assert_eq!(cluster.run_err(&["status", "misspelled"]).0, 4);
+    let kill = printed.lines().find_map(|line| line.split_once("end it: wharf ")).unwrap_or_default().1;
+    let before = cluster.running_tasks("bad/stuck").remove(0).id;
+    cluster.run_line(kill);
+    let read_tasks = || cluster.running_tasks("bad/stuck");
+    wait_until("the next run starts", 90, read_tasks, |tasks| tasks.iter().any(|task| task.id != before));
 
     let token = cluster.run_line("auth token add reader --role view:late");
     let mut status = cluster.client_command(&["status", "-o", "json"]);
@@ -422,15 +441,19 @@ fn check_other_readers(cluster: &Cluster, observer: &Observer) {
     assert!(series.contains(&own) && !series.iter().any(|line| line.contains("bad")), "{series:#?}");
 }
 
-/// Nobody can send a message about this.
+/// Nobody can send a message about this until it is over.
 fn lose_leader(cluster: &mut Cluster, observer: &Observer) {
     let leader = cluster.leader();
     cluster.kill_controller(leader);
     cluster.kill_controller((leader + 1) % 3);
+    let lost = Instant::now();
     observer.expect_listed(cluster, &["no-leader:cluster"]);
+    // A shorter outage is not reported.
+    wait_for("the outage is long enough", 60, || (lost.elapsed() > Duration::from_secs(40)).then_some(()));
     cluster.start_controller(leader);
     let read_ids = || read_output(cluster, "status -o name");
     wait_until("there is a leader again", 90, read_ids, |ids| {
         !ids.contains("no-leader") && cluster.find_leader("5s").is_some()
     });
+    observer.expect(cluster, &["quorum-lost:cluster"]);
 }

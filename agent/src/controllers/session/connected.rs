@@ -180,7 +180,8 @@ impl ConnectedSession<'_> {
                 }
                 Ok(()) = history.usage.changed(), if Instant::now() >= next_usage => {
                     let usage = history.usage.borrow_and_update().clone();
-                    if let Some(usage) = usage {
+                    if let Some(mut usage) = usage {
+                        usage.clock = crate::tasks::task::now_millis();
                         next_usage = Instant::now() + exchange.get_period() * HEARTBEATS_PER_USAGE;
                         send(&self.to_controller, agent_message::Message::RecentUsage(usage)).await?;
                     }

@@ -66,6 +66,11 @@ impl Worker {
         };
         // After the timeout, the measurement goes on for the next request.
         let _ = tokio::time::timeout(TIMEOUT, measuring).await;
+        self.list_known_volume_sizes()
+    }
+
+    /// Returns the result of the last measurement, without starting another.
+    pub(crate) fn list_known_volume_sizes(&self) -> BTreeMap<String, u64> {
         self.volume_sizes.known.borrow().clone()
     }
 }

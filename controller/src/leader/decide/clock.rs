@@ -8,19 +8,35 @@ use crate::clock::millis;
 
 /// While the cluster's time is ahead of the controllers' clocks, it passes more slowly: by a tenth, if this is 10.
 const SLOWDOWN_DIVISOR: u32 = 10;
+/// A jump of the clocks by more than this many milliseconds is followed only after it has lasted for [`JUMP_DELAY`], because
+/// time that has run ahead cannot be taken back.
+const MAX_JUMP: u64 = 24 * 3_600_000;
+const JUMP_DELAY: Duration = Duration::from_secs(600);
 
 /// Clock of the leader, which never goes back.
 ///
 /// A new leader's clock may be behind the latest timestamp in the state. If time stood still until the clock has caught
 /// up, restarts, rollouts and everything else with a delay would stop too. Instead, time continues from the latest
 /// timestamp a little slower, until the clocks have caught up. The same happens when the clocks are set back while this
-/// controller leads.
+/// controller leads. If they jump far ahead while it leads, time continues at its normal speed for a while.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LeaderClock {
     /// Time of the cluster at the moment `base_elapsed`.
     base: Timestamp,
     /// Time from the fixed moment of [`LeaderClock::new`] to `base`.
     base_elapsed: Duration,
+    clocks: ClockTrust,
+}
+
+/// Relation of the leader to the controllers' clocks.
+#[derive(Clone, Copy, Debug, Default)]
+enum ClockTrust {
+    /// It has not read them yet. They may be any time ahead, because the cluster may have been off.
+    #[default]
+    Unread,
+    Followed,
+    /// They have been far ahead since this moment.
+    Jumped(Duration),
 }
 
 impl LeaderClock {
@@ -28,7 +44,7 @@ impl LeaderClock {
     /// an arbitrary fixed moment.
     #[must_use]
     pub fn new(latest: Timestamp, elapsed: Duration) -> Self {
-        LeaderClock { base: latest, base_elapsed: elapsed }
+        LeaderClock { base: latest, base_elapsed: elapsed, clocks: ClockTrust::Unread }
     }
 
     /// Returns the current time. `median` is the time of the controllers' clocks (see [`find_median_clock`]), and
@@ -36,11 +52,23 @@ impl LeaderClock {
     #[must_use]
     pub fn now(&mut self, median: Timestamp, elapsed: Duration) -> Timestamp {
         let passed = elapsed.saturating_sub(self.base_elapsed);
+        let has_jumped = median > self.base.plus(millis(passed)).plus(MAX_JUMP);
+        self.clocks = match self.clocks {
+            ClockTrust::Followed if has_jumped => ClockTrust::Jumped(elapsed),
+            ClockTrust::Jumped(since) if has_jumped && elapsed < since + JUMP_DELAY => {
+                ClockTrust::Jumped(since)
+            }
+            _ => ClockTrust::Followed,
+        };
+        if let ClockTrust::Jumped(_) = self.clocks {
+            return self.now_without_clocks(elapsed);
+        }
         let slowed_time = self.base.plus(millis(passed - passed / SLOWDOWN_DIVISOR));
         if median <= slowed_time {
             return slowed_time;
         }
-        *self = LeaderClock::new(median, elapsed);
+        self.base = median;
+        self.base_elapsed = elapsed;
         median
     }
 
@@ -49,7 +77,8 @@ impl LeaderClock {
     pub fn now_without_clocks(&mut self, elapsed: Duration) -> Timestamp {
         let passed = millis(elapsed.saturating_sub(self.base_elapsed));
         // Keeps the remaining fraction of a millisecond for the next call.
-        *self = LeaderClock::new(self.base.plus(passed), self.base_elapsed + Duration::from_millis(passed));
+        self.base = self.base.plus(passed);
+        self.base_elapsed += Duration::from_millis(passed);
         self.base
     }
 }
@@ -87,6 +116,18 @@ mod tests {
         // The clocks are set back by about 400 seconds, but time does not wait for them.
         assert_eq!(clock.now(Timestamp(101_000), second(6)), Timestamp(500_000));
         assert_eq!(clock.now(Timestamp(111_000), second(16)), Timestamp(509_000));
+    }
+
+    #[test]
+    fn a_large_jump_of_the_clocks_is_followed_only_if_it_lasts() {
+        let days = 70 * MAX_JUMP;
+        let mut clock = LeaderClock::new(Timestamp(0), second(0));
+        let mut read = |seconds: u64, offset| {
+            clock.now(Timestamp(seconds * 1000 + offset), second(seconds)).0 - seconds * 1000
+        };
+        assert_eq!(read(1, days), days, "the cluster was off");
+        assert_eq!([read(2, 2 * days), read(32, 2 * days), read(33, days)], [days; 3]);
+        assert_eq!([read(40, 2 * days), read(639, 2 * days), read(640, 2 * days)], [days, days, 2 * days]);
     }
 
     #[test]

@@ -99,7 +99,9 @@ impl Sessions {
                 self.wait_for_room(key).await;
             }
             match message {
-                Message::RecentUsage(usage) => self.reported.set_usage(key.node, usage),
+                Message::RecentUsage(usage) => {
+                    self.reported.set_usage(key.node, usage, self.core.proposer.read_clocks())
+                }
                 Message::LoadReport(report) => {
                     self.loads.set_report(&self.core.published.state(), key, report);
                 }

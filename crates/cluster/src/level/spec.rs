@@ -87,6 +87,7 @@ impl NodeDescription {
             wireguard_key,
             conf_lists,
             trouble,
+            trouble_cause,
             addresses,
             devices,
             host_network_only,
@@ -102,7 +103,8 @@ impl NodeDescription {
             routed_subnets,
             limitations,
         } = self;
-        if *limits_sources || !routed_subnets.is_empty() || !limitations.is_empty() {
+        if trouble_cause.is_some() || *limits_sources || !routed_subnets.is_empty() || !limitations.is_empty()
+        {
             return Level::SEVENTH;
         }
         if !taken_ports.is_empty()
@@ -128,6 +130,7 @@ impl NodeDescription {
         let mut lowered = self.clone();
         if level < Level::SEVENTH {
             lowered.limits_sources = false;
+            lowered.trouble_cause = None;
             lowered.routed_subnets.clear();
             lowered.limitations.clear();
         }

@@ -129,6 +129,9 @@ pub struct NodeDescription {
     /// run new tasks. (Since feature level 4.)
     #[serde(skip_serializing_if = "String::is_empty")]
     pub trouble: String,
+    /// Part of the node that causes `trouble`, if it is known. (Since feature level 7.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub trouble_cause: Option<TroubleCause>,
     /// Addresses of the node's interfaces from which its connections to other nodes may come. (Since feature
     /// level 4.)
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -176,6 +179,17 @@ pub struct NodeDescription {
     /// feature level 7.)
     #[serde(skip_serializing_if = "is_default")]
     pub limitations: BTreeMap<String, String>,
+}
+
+/// Part of a node that keeps it from running new tasks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TroubleCause {
+    /// The disk with the agent's data is full.
+    Disk,
+    /// The agent cannot write its database.
+    Database,
+    /// Containers cannot use the node's network or its name server.
+    Network,
 }
 
 impl NodeDescription {

@@ -22,6 +22,8 @@ pub const FALLBACK_NAME: &str = "no-certificate.invalid";
 /// Delays after the first failures, in seconds. Let's Encrypt allows five failed checks of a name in an hour.
 const RETRY_DELAYS: [u64; 4] = [10, 60, 600, 6000];
 const DAY: u64 = 86_400;
+/// Validity of the certificates of the cluster's authority, in seconds.
+pub const OWN_LIFETIME: u64 = 90 * DAY;
 /// Longest pause that an authority can ask for. The limits of Let's Encrypt apply to a week.
 const MAX_PAUSE: Duration = Duration::from_secs(7 * DAY);
 /// Rest of a certificate's validity, in seconds, from which on a missing renewal is reported.
@@ -100,9 +102,16 @@ pub fn is_due(state: &State, issuer: Issuer, name: &str, now: Timestamp) -> bool
             && known.failures == 0
             && known.issued.as_ref().is_none_or(|issued| is_better(&issued.directory))
     };
+    // It was issued while the clocks were ahead.
+    let is_not_yet_valid = |known: &SiteCertificate| {
+        issuer == Issuer::Cluster
+            && known.failures == 0
+            && known.issued.as_ref().is_some_and(|issued| issued.expires > now.plus(OWN_LIFETIME * 1000))
+    };
     issuer != Issuer::User
         && state.site_certificate(issuer, name).is_none_or(|known| {
-            (known.due <= now || has_better_authority(known)) && check_renewal(state, known, now).is_ok()
+            (known.due <= now || has_better_authority(known) || is_not_yet_valid(known))
+                && check_renewal(state, known, now).is_ok()
         })
 }
 
@@ -154,6 +163,28 @@ pub fn expires_soon(known: &SiteCertificate, now: Timestamp) -> bool {
     let is_stuck =
         known.issuer == Issuer::User || known.failures > 0 || known.due.plus(RENEWAL_TIME * 1000) <= now;
     is_stuck && known.issued.as_ref().is_some_and(|issued| issued.expires <= now.plus(WARNING_TIME * 1000))
+}
+
+/// Returns the stacks whose routes have lost an admin's certificate by its expiry, and have none of a public authority instead.
+#[must_use]
+pub fn list_deprived_stacks(
+    state: &State,
+    wanted: &WantedCertificates,
+    known: &SiteCertificate,
+    now: Timestamp,
+) -> BTreeSet<String> {
+    let Some(expired) =
+        known.issued.as_ref().filter(|issued| known.issuer == Issuer::User && issued.expires <= now)
+    else {
+        return BTreeSet::new();
+    };
+    let is_deprived = |issuer: Issuer, name: &str| {
+        let issued = state.site_certificate(issuer, name).and_then(|other| other.issued.as_ref());
+        let is_replaced = issuer != Issuer::Cluster && issued.is_some_and(|issued| issued.expires > now);
+        !is_replaced && expired.names.iter().any(|own| covers(own, name))
+    };
+    let deprived = wanted.iter().filter(|((issuer, name), _)| is_deprived(*issuer, name));
+    deprived.flat_map(|(_, stacks)| stacks.iter().cloned()).collect()
 }
 
 /// Returns the rank of a certificate. Of the valid ones for a name, proxies use one with the highest rank.

@@ -8,8 +8,12 @@ use crate::{
 use wharf_cluster::{
     command::Command,
     ids::Timestamp,
+    model::{IssuedCertificate, Issuer, ProxyRecord, SiteCertificate},
     preview::preview,
-    routing::{Routing, certificates::list_wanted},
+    routing::{
+        Routing,
+        certificates::{is_due, list_wanted},
+    },
 };
 use wharf_routes::{rule::Rule, table::Target};
 
@@ -129,4 +133,30 @@ fn the_plan_names_labels_without_an_effect() {
     assert!(!list_notes(&world, in_network("shop_default")).contains("network"));
     let of_job = change_services(in_network("default"), |spec| spec.mode = job("web:1", 1, 1).mode);
     assert!(list_notes(&world, of_job).contains("because it is a job"));
+}
+
+#[test]
+fn a_certificate_from_the_future_is_replaced() {
+    let mut world = World::at_newest_level(1);
+    let day = 86_400_000;
+    let issued = IssuedCertificate {
+        names: vec!["a.test".to_owned()],
+        chain: String::new(),
+        key: vec![1].into(),
+        fingerprint: String::new(),
+        expires: Timestamp(160 * day),
+        directory: String::new(),
+    };
+    let known = SiteCertificate {
+        issuer: Issuer::Cluster,
+        name: "a.test".into(),
+        issued: Some(issued),
+        due: Timestamp(130 * day),
+        failures: 0,
+        postponements: 0,
+        problem: String::new(),
+    };
+    world.propose(Command::StoreProxyRecord { record: ProxyRecord::Certificate(known.into()) }).unwrap();
+    let is_due_at = |days: u64| is_due(&world.state, Issuer::Cluster, "a.test", Timestamp(days * day));
+    assert_eq!([1, 71].map(is_due_at), [true, false]);
 }

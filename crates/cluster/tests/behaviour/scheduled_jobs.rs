@@ -70,6 +70,7 @@ fn a_job_runs_at_its_times_and_not_when_it_is_created_or_changed() {
     world.run_for(30 * MINUTE);
     let executions = &world.service(JOB).executions;
     assert_eq!((executions.len(), executions[9].number), (10, 32));
+    assert!(world.tasks(JOB).iter().all(|task| task.restarts == 0), "a new run is no restart");
     // The tasks, which have the logs, are kept as long as the executions.
     for execution in executions {
         let task = world.state.task(execution.first_task.unwrap()).unwrap();

@@ -25,6 +25,7 @@ pub(crate) fn render_problems(problems: &[Problem], rights: &Rights) -> Markup {
                     article class={ "card problem " (find_tone(problem).class()) } data-key=(problem.id) {
                         h2 { (link_subject(problem)) }
                         p .reason { (problem.reason) }
+                        @for line in &problem.details { p .muted { code { (line) } } }
                         @if !consequences.is_empty() { (render_consequences(consequences)) }
                         div .actions { @for remedy in &problem.remedies { (render_remedy(problem, remedy, rights)) } }
                         (render_circumstances(problem))

@@ -6,8 +6,9 @@ use wharf_cluster::{
     command::Command,
     ids::Timestamp,
     model::{
-        Commit, Deployment, DeploymentState, ImageNews, ImagePolicy, Mode, NotifyChange, RolloutState,
-        ServiceName, ServiceSpec, Silence, Source, SourceStack, StackSpec, TargetSpec,
+        Commit, Deployment, DeploymentState, ImageNews, ImagePolicy, Mode, NotifyChange, ProxyRecord,
+        ProxySettings, RolloutState, ServiceName, ServiceSpec, Silence, Source, SourceStack, StackSpec,
+        TargetSpec,
     },
     state::SnapshotItem,
 };
@@ -308,4 +309,32 @@ fn an_image_that_is_not_installed_is_reported_once() {
     leader.execute(Command::RemoveStack { stack: "shop".to_owned() }).unwrap();
     assert_eq!(leader.collect_titles("ci", MINUTE), ["Removed: stack shop"]);
     assert!(leader.state.target("ci").unwrap().deployed.is_empty());
+}
+
+#[test]
+fn details_go_only_to_owners_who_may_read_them_and_messages_link_to_the_console() {
+    let mut leader = Leader::new();
+    leader.set_user("ann", "deploy:shop");
+    leader.store(TargetSpec { owner: Some("ann".into()), ..create_spec("ann") }, false).unwrap();
+    let settings =
+        ProxySettings { console_host: "wharf.test".to_owned(), ..leader.state.proxy_settings().clone() };
+    leader.execute(Command::StoreProxyRecord { record: ProxyRecord::Settings(Arc::new(settings)) }).unwrap();
+    let create = |id: &str, line: &str| Problem { details: vec![line.to_owned()], ..create_problem(id) };
+    leader.problems =
+        vec![create("disk-filling:a1", "volume blog_data"), create("job-failed:shop/dump", "no\nlock")];
+    leader.run(3);
+    for (target, has_volume) in [("ops", true), ("ann", false)] {
+        let text = leader.deliver(target).remove(0).text;
+        assert!(text.contains("\n> no lock") && text.ends_with("\nConsole: https://wharf.test/"), "{text}");
+        assert_eq!(text.contains("blog_data"), has_volume, "{text}");
+    }
+}
+
+#[test]
+fn the_silence_of_a_node_covers_the_consequences_of_each_kind_of_its_problems() {
+    let mut leader = Leader::new();
+    let silence = Silence { node: "a1".to_owned(), until: Timestamp(u64::MAX), ..Silence::default() };
+    leader.change(NotifyChange::Silence(silence)).unwrap();
+    let problem = Problem { cause: "disk-filling:a1".to_owned(), ..create_problem("no-node:shop/db") };
+    assert!(wharf_notify::find_silence(&leader.state, &problem, leader.now).is_some());
 }

@@ -122,7 +122,9 @@ fn format_problem(problem: &Problem, indent: &str) -> String {
     let mut lines =
         vec![format!("{}: {} ({})", sanitize(&problem.severity), sanitize(&problem.title), facts.join(", "))];
     let remedies = problem.remedies.iter().map(|remedy| format!("{} {}", remedy.text, remedy.command));
-    let details = [problem.reason.clone()].into_iter().chain(remedies).filter(|text| !text.is_empty());
+    let excerpt = problem.details.iter().map(|line| format!("> {line}"));
+    let details =
+        [problem.reason.clone()].into_iter().chain(excerpt).chain(remedies).filter(|text| !text.is_empty());
     lines.extend(details.map(|text| format!("    {}", sanitize(&text))));
     format!("{indent}{}", lines.join(&format!("\n{indent}")))
 }

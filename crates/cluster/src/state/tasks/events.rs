@@ -252,10 +252,18 @@ fn create_task(
     hold_until: Option<Timestamp>,
 ) {
     advance_next_id(state, id.0);
-    // The previous task in the slot of a job with parameters may belong to another run.
+    // The previous task in the slot of a job with parameters or with a schedule may belong to another run.
     let begins_run = || {
         let mut runs = state.service(service).into_iter().flat_map(|job| &job.executions);
-        runs.any(|run| run.slot.is_some() && run.first_task == Some(id))
+        runs.any(|run| match run.slot {
+            Some(_) => run.first_task == Some(id),
+            None => {
+                state.level() >= Level::SEVENTH
+                    && run.first_task.is_some()
+                    && !state.slot_tasks(service, slot).any(|task| run.has_begun_for(task))
+                    && !run.has_ended()
+            }
+        })
     };
     let restarts = count_restarts(state, service, slot, template_version);
     let restarts = if restarts > 0 && begins_run() { 0 } else { restarts };

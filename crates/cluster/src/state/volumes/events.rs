@@ -89,7 +89,13 @@ impl Domain for Volumes {
             }
             // The data may still be on the node.
             Event::VolumeUnplaced { name, node } => {
+                let is_node_gone =
+                    state.level() >= crate::level::Level::SEVENTH && state.node(*node).is_none();
                 if let Some(volume) = get_mut(&mut state.volumes, name) {
+                    // Backups had to fail without the node. That says nothing about those on the next node.
+                    if is_node_gone {
+                        volume.backups.failure = None;
+                    }
                     volume.nodes.remove(node);
                     volume.unused_on.remove(node);
                 }

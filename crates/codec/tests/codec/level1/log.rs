@@ -101,6 +101,7 @@ fn node_commands() -> Vec<Command> {
         unreached_nodes: Vec::new(),
         has_project_files: false,
         limits_sources: false,
+        trouble_cause: None,
         routed_subnets: Vec::new(),
         limitations: BTreeMap::new(),
     };

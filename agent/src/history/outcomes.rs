@@ -1,0 +1,69 @@
+//! Latest results of the requests of each route. They show that a site is broken even if it has only a few visitors.
+
+use wharf_proto::history::FAILURE_STREAK;
+use wharf_proto::v1::RouteOutcomes;
+use wharf_routes::control::{CLIENT_LEFT, RouteCounters};
+
+/// Position in `DURATION_BUCKETS` of the duration above which a request is slow.
+pub(super) const SLOW_BUCKET: usize = 2;
+/// Longest reason of a failure that is reported, in characters.
+const MAX_CAUSE_CHARS: usize = 200;
+
+/// Numbers of a route's requests by their result.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Results {
+    pub(super) requests: u64,
+    successes: u64,
+    pub(super) errors: u64,
+    pub(super) unanswered: u64,
+    /// Reason of the proxy for the last error.
+    cause: String,
+}
+
+impl Results {
+    /// Adds the counters of one of the route's backends.
+    pub(super) fn add(&mut self, route: &RouteCounters) {
+        for (kind, counts) in &route.requests {
+            self.requests += counts.count;
+            match kind.code {
+                // A client that leaves at once says nothing about the site.
+                CLIENT_LEFT => self.unanswered += counts.count.saturating_sub(counts.buckets[SLOW_BUCKET]),
+                500.. => self.errors += counts.count,
+                _ => self.successes += counts.count,
+            }
+        }
+        if !route.last_problem.is_empty() {
+            self.cause = route.last_problem.chars().take(MAX_CAUSE_CHARS).collect();
+        }
+    }
+
+    /// Returns the requests since `earlier`. If the counters have fallen, the proxy is new, and so are all its requests.
+    pub(super) fn subtract(&self, earlier: Option<&Results>) -> Results {
+        let Some(earlier) = earlier.filter(|earlier| earlier.requests <= self.requests) else {
+            return self.clone();
+        };
+        Results {
+            requests: self.requests - earlier.requests,
+            successes: self.successes.saturating_sub(earlier.successes),
+            errors: self.errors.saturating_sub(earlier.errors),
+            unanswered: self.unanswered.saturating_sub(earlier.unanswered),
+            cause: self.cause.clone(),
+        }
+    }
+
+    /// Adds these requests, which have ended between two times. Their order is unknown, so any success ends the streak.
+    pub(super) fn update_outcomes(&self, outcomes: &mut RouteOutcomes, start: u64, end: u64) {
+        let failures = self.errors + self.unanswered;
+        if failures > 0 {
+            outcomes.last_failure = start;
+            outcomes.is_unanswered = self.unanswered > self.errors;
+            outcomes.cause = if outcomes.is_unanswered { String::new() } else { self.cause.clone() };
+            outcomes.streak.extend((0..failures).take(FAILURE_STREAK).map(|_| start));
+            outcomes.streak.drain(..outcomes.streak.len().saturating_sub(FAILURE_STREAK));
+        }
+        if self.successes > 0 {
+            outcomes.last_success = end;
+            outcomes.streak.clear();
+        }
+    }
+}

@@ -1,0 +1,82 @@
+//! Problems of clocks, and of the time in which the cluster had no leader.
+
+use wharf_proto::v1::Problem;
+
+use crate::{
+    Kind, Severity,
+    machines::CLUSTER,
+    problem::{advise, create_problem, format_span},
+};
+
+/// Largest difference between a node's clock and those of the controllers.
+const MAX_NODE_OFFSET: u64 = 60_000;
+/// Largest difference between the cluster's time and these clocks. It loses that much in an hour.
+const MAX_CLUSTER_OFFSET: u64 = 6 * 60_000;
+/// Shortest time without a leader that is reported, and the time for which it is listed afterwards.
+const MIN_OUTAGE: u64 = 20_000;
+const OUTAGE_MEMORY: u64 = 5 * 60_000;
+
+/// Facts about time that the leader has besides the cluster's own time. The default means that all is well.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Timing {
+    /// Time of the controllers' clocks, if it is known.
+    pub clocks: Option<u64>,
+    /// Time for which the cluster had no leader before the present one.
+    pub outage: u64,
+    /// Time since the election of the present leader.
+    pub term_age: u64,
+}
+
+/// Returns the problems that follow from the timing. `now` is the cluster's time.
+#[must_use]
+pub fn find_timing_problems(timing: Timing, now: u64) -> Vec<Problem> {
+    let of_outage = (timing.outage >= MIN_OUTAGE && timing.term_age < OUTAGE_MEMORY).then(|| {
+        let title = format!("The cluster had no leader for {}", format_span(timing.outage));
+        let reason = "Most controllers were down or could not reach each other. Meanwhile, nothing was changed or \
+                      reported. The cluster works again.";
+        let remedies = vec![advise("On each controller, read:", "journalctl -u wharf-controller -n 50")];
+        create_problem(Kind::QuorumLost, CLUSTER, Severity::Warning, title, reason, remedies)
+    });
+    let wrong_clocks = timing.clocks.filter(|clocks| clocks.abs_diff(now) > MAX_CLUSTER_OFFSET);
+    of_outage.into_iter().chain(wrong_clocks.map(|clocks| describe_cluster_time(clocks, now))).collect()
+}
+
+fn describe_cluster_time(clocks: u64, now: u64) -> Problem {
+    let span = format_span(clocks.abs_diff(now));
+    let mut remedies = vec![advise("On each controller, check:", "timedatectl")];
+    let (severity, title, reason) = if clocks > now {
+        let reason = format!(
+            "They are {span} ahead of the cluster's time. Unless they are corrected within minutes, the cluster follows them, \
+             and its time cannot go back."
+        );
+        (Severity::Critical, "The controllers' clocks have jumped ahead", reason)
+    } else {
+        let accept = "wharf notify silence cluster-time-wrong --for 90d";
+        remedies.push(advise(
+            "If the clocks are right, restore a backup of the cluster from before, or accept it:",
+            accept,
+        ));
+        let reason = format!(
+            "It is {span} ahead of the controllers' clocks, so schedules are early. It catches up by a tenth of the time \
+             that passes."
+        );
+        (Severity::Warning, "The cluster's time is ahead", reason)
+    };
+    create_problem(Kind::ClusterTimeWrong, CLUSTER, severity, title.to_owned(), &reason, remedies)
+}
+
+/// Returns a problem if a node's clock is far from those of the controllers. `offset` is positive if it is ahead.
+#[must_use]
+pub fn find_clock_problem(node: &str, offset: i64) -> Option<Problem> {
+    (offset.unsigned_abs() > MAX_NODE_OFFSET).then(|| {
+        let relation = if offset > 0 { "ahead of" } else { "behind" };
+        let reason = format!(
+            "It is {} {relation} the controllers'. Its containers, logs and checks of certificates have the wrong time.",
+            format_span(offset.unsigned_abs())
+        );
+        let remedies = vec![advise("On its machine, synchronize it:", "timedatectl set-ntp true")];
+        let title = format!("The clock of node {node} is wrong");
+        let problem = create_problem(Kind::NodeClockWrong, node, Severity::Warning, title, &reason, remedies);
+        Problem { node: node.to_owned(), ..problem }
+    })
+}

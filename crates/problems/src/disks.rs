@@ -1,0 +1,89 @@
+//! Problems of the disks of nodes.
+
+use std::{cmp::Reverse, collections::BTreeMap};
+
+use wharf_proto::{
+    display::format_bytes,
+    v1::{Problem, Remedy},
+};
+
+use crate::{
+    Kind, Severity,
+    problem::{advise, create_problem},
+};
+
+/// A disk is full with less than this share of its size, in percent, and less than this number of bytes.
+const FULL_PERCENT: u64 = 2;
+const FULL_BYTES: u64 = 64 << 20;
+/// The same for a disk that is nearly full.
+const LOW_PERCENT: u64 = 10;
+const LOW_BYTES: u64 = 10 << 30;
+/// Its growth counts with less than this share. Otherwise the pull of a large image would be a problem.
+const TREND_PERCENT: u64 = 25;
+/// Number of hours for which its space has to last.
+const TREND_HOURS: u64 = 24;
+
+/// File system of a node, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub struct Disk<'a> {
+    /// Mount point.
+    pub path: &'a str,
+    /// Size.
+    pub size: u64,
+    /// Free space.
+    pub available: u64,
+    /// Recent growth of its content in an hour; 0 if it is unknown or shrinks.
+    pub hourly_growth: u64,
+}
+
+/// Returns a problem if some of a node's disks are full, or will be soon. `volumes` has the bytes of its largest volumes.
+#[must_use]
+pub fn find_disk_problem<'a>(
+    node: &str,
+    disks: impl Iterator<Item = Disk<'a>>,
+    volumes: &BTreeMap<String, u64>,
+) -> Option<Problem> {
+    let mut findings = Vec::from_iter(disks.filter_map(judge_disk));
+    findings.sort_by_key(|(severity, _)| Reverse(*severity));
+    let severity = findings.first()?.0;
+    let reason = Vec::from_iter(findings.into_iter().map(|(_, reason)| reason)).join(" ");
+    let state = if severity == Severity::Critical { "is full" } else { "will be full soon" };
+    let title = format!("The disk of node {node} {state}");
+    let mut volumes = Vec::from_iter(volumes);
+    volumes.sort_by_key(|(_, bytes)| Reverse(**bytes));
+    let details =
+        volumes.into_iter().map(|(name, bytes)| format!("volume {name} has {}", format_bytes(*bytes)));
+    Some(Problem {
+        node: node.to_owned(),
+        details: details.collect(),
+        ..create_problem(Kind::DiskFilling, node, severity, title, &reason, list_disk_remedies(node))
+    })
+}
+
+fn judge_disk(Disk { path, size, available, hourly_growth }: Disk<'_>) -> Option<(Severity, String)> {
+    let is_below = |percent: u64| available < size / 100 * percent;
+    let free = format!("{path} has {} free of {}", format_bytes(available), format_bytes(size));
+    match available.checked_div(hourly_growth).filter(|hours| *hours < TREND_HOURS) {
+        _ if is_below(FULL_PERCENT) && available < FULL_BYTES => {
+            Some((Severity::Critical, format!("{free}.")))
+        }
+        Some(hours) if is_below(TREND_PERCENT) => Some((
+            Severity::Warning,
+            format!("{free}. At the present rate, it is full within {} h.", hours + 1),
+        )),
+        _ => {
+            (is_below(LOW_PERCENT) && available < LOW_BYTES).then(|| (Severity::Warning, format!("{free}.")))
+        }
+    }
+}
+
+/// The node has deleted its unused images by itself, unless that is turned off. So the volumes come first.
+pub(crate) fn list_disk_remedies(node: &str) -> Vec<Remedy> {
+    vec![
+        advise("Find large volumes, to delete some of their data or to move them:", "wharf volume ls"),
+        advise(
+            "Remove unused images and the caches of builds:",
+            format!("wharf image prune --all --node {node}"),
+        ),
+    ]
+}

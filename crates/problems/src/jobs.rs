@@ -1,0 +1,84 @@
+//! Problems of the runs of jobs with a schedule or with parameters.
+
+use wharf_cluster::{
+    ids::Timestamp,
+    keywords::Keyword,
+    model::{self, ExecutionState, Overlap},
+    timetable::Timetable,
+};
+use wharf_proto::v1::{JobRun, Problem, Service};
+
+use crate::{
+    Kind, Severity,
+    problem::{advise, create_problem, offer_log},
+    services::{SETTLING_TIME, offer_restart},
+};
+
+/// Number of due times that a run may block, and the longest time for which it may block the first of them.
+const MAX_BLOCKED_RUNS: usize = 3;
+const MAX_BLOCKING_TIME: u64 = 6 * 3_600_000;
+/// A run may take this many times as long as the longest one that has completed.
+const DURATION_FACTOR: u64 = 2;
+
+pub(crate) fn find_failed_run(job: &Service) -> Option<Problem> {
+    let mut results = job
+        .runs
+        .iter()
+        .rev()
+        .filter(|run| matches!(run.state(), Some(ExecutionState::Complete | ExecutionState::Failed)));
+    let run = results.next().filter(|run| run.state() == Some(ExecutionState::Failed))?;
+    let log = Some(run.find_task_with_log()).filter(|task| !task.is_empty()).map(offer_log);
+    let next_step = match job.parameters() {
+        [] => offer_restart("Run it again:", job),
+        _ => advise("For the values of the run:", format!("wharf describe job {}", job.name)),
+    };
+    let remedies = log.into_iter().chain([next_step]).collect();
+    let title = format!("The last run of {} has failed", job.name);
+    let problem =
+        create_problem(Kind::JobFailed, &job.name, Severity::Critical, title, &run.message, remedies);
+    Some(Problem { since: run.since, ..problem })
+}
+
+fn find_running(job: &Service) -> Option<&JobRun> {
+    job.runs.iter().find(|run| run.state() == Some(ExecutionState::Running))
+}
+
+/// Returns the time from which the present run of a job has kept later runs from starting for too long.
+pub(crate) fn find_run_deadline(job: &Service) -> Option<u64> {
+    let is_replaced = |overlap: &str| Overlap::from_keyword(overlap) == Some(Overlap::Replace);
+    let schedule =
+        job.schedule().filter(|schedule| !schedule.suspended && !is_replaced(&schedule.overlap))?;
+    let run = find_running(job)?;
+    let schedule = model::Schedule {
+        cron: schedule.cron.clone(),
+        time_zone: schedule.time_zone.clone(),
+        ..model::Schedule::default()
+    };
+    let timetable = Timetable::parse(&schedule).ok()?;
+    let first = timetable.find_next(Timestamp(run.started))?;
+    let last = std::iter::successors(Some(first), |due| timetable.find_next(*due)).nth(MAX_BLOCKED_RUNS - 1);
+    let blocking = last.unwrap_or(Timestamp(u64::MAX)).min(first.plus(MAX_BLOCKING_TIME));
+    let completed = job.runs.iter().filter(|run| run.state() == Some(ExecutionState::Complete));
+    let longest = completed.map(|run| run.since.saturating_sub(run.started)).max().unwrap_or(0);
+    Some(
+        blocking
+            .0
+            .max(run.started.saturating_add(longest.saturating_mul(DURATION_FACTOR).max(SETTLING_TIME))),
+    )
+}
+
+pub(crate) fn find_overdue_run(job: &Service, now: u64) -> Option<Problem> {
+    let since = find_run_deadline(job).filter(|deadline| *deadline < now)?;
+    let run = find_running(job)?;
+    let task = Some(run.find_task_with_log()).filter(|task| !task.is_empty());
+    let mut remedies = Vec::from_iter(task.map(offer_log));
+    // The name of the job means its first task that still runs.
+    remedies.push(advise("If it hangs, end it:", format!("wharf kill {}", job.name)));
+    let title = format!("A run of {} does not end", job.name);
+    let reason =
+        format!("Run {} takes unusually long, and no later run starts until it has ended.", run.number);
+    Some(Problem {
+        since,
+        ..create_problem(Kind::JobOverdue, &job.name, Severity::Warning, title, &reason, remedies)
+    })
+}

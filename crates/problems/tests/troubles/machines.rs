@@ -1,0 +1,77 @@
+//! Nodes, controllers, their disks and their clocks.
+
+use crate::{HOUR, MINUTE, NOW, list_commands};
+use wharf_problems::{
+    Disk, Timing, find_clock_problem, find_controller_problems, find_disk_problem, find_node_problem,
+    find_timing_problems, list_at_once,
+};
+use wharf_proto::v1::{Controller, Node, Problem};
+
+fn create_node(state: &str) -> Node {
+    Node { name: "a1".to_owned(), state: state.to_owned(), since: 1, ..Node::default() }
+}
+
+fn judge_trouble(cause: &str) -> Problem {
+    let mut node = create_node("ready");
+    let description = node.description.get_or_insert_default();
+    description.trouble = "something is broken".to_owned();
+    description.trouble_cause = cause.to_owned();
+    find_node_problem(&node).unwrap_or_default()
+}
+
+#[test]
+fn the_remedy_of_a_troubled_node_fits_the_cause() {
+    for (cause, remedy) in
+        [("disk", "image prune"), ("network", "doctor"), ("database", "dmesg"), ("", "journalctl")]
+    {
+        let problem = judge_trouble(cause);
+        let commands = list_commands(&problem).join("\n");
+        assert!(commands.contains(remedy) && commands.contains("prune") == (cause == "disk"), "{problem:?}");
+        assert_eq!(problem.severity, "critical");
+    }
+}
+
+#[test]
+fn a_silent_node_is_critical_if_it_keeps_tasks() {
+    for (tasks, severity) in [(0, "warning"), (1, "critical")] {
+        assert_eq!(find_node_problem(&Node { tasks, ..create_node("unknown") }).unwrap().severity, severity);
+    }
+}
+
+#[test]
+fn a_full_disk_is_critical_and_names_its_volumes_beside_another_disk() {
+    let create_disk = |path, available| Disk { path, size: 1 << 30, available, hourly_growth: 0 };
+    let disks = [create_disk("/", 80 << 20), create_disk("/data", 0)];
+    let volumes = [("a".to_owned(), 1 << 20), ("b".to_owned(), 800 << 20)].into();
+    let problem = find_disk_problem("a1", disks.into_iter(), &volumes).unwrap();
+    assert_eq!((&*problem.severity, &*problem.title), ("critical", "The disk of node a1 is full"));
+    assert!(problem.reason.starts_with("/data has") && problem.reason.contains(" / has"), "{problem:?}");
+    let cause = list_at_once(&[problem, judge_trouble("disk")]).remove(0);
+    assert!(cause.kind == "node-troubled" && cause.details[0].starts_with("volume b has 800"), "{cause:?}");
+}
+
+#[test]
+fn the_title_says_what_troubles_a_controller() {
+    let controller = Controller {
+        name: "c1".to_owned(),
+        reachable: true,
+        message: "its disk is nearly full".to_owned(),
+        has_full_disk: true,
+        ..Controller::default()
+    };
+    assert_eq!(find_controller_problems(&[controller])[0].title, "The disk of controller c1 is nearly full");
+}
+
+#[test]
+fn wrong_clocks_and_a_past_outage_are_problems() {
+    let judge = |timing| find_timing_problems(timing, NOW).pop().unwrap_or_default().title;
+    let at = |clocks| Timing { clocks: Some(clocks), ..Timing::default() };
+    assert_eq!(judge(at(NOW - MINUTE)), "");
+    assert_eq!(judge(at(NOW - HOUR)), "The cluster's time is ahead");
+    assert_eq!(judge(at(NOW + 48 * HOUR)), "The controllers' clocks have jumped ahead");
+    let after = |outage, term_age| Timing { outage, term_age, clocks: None };
+    assert_eq!(judge(after(83_000, 0)), "The cluster had no leader for 83 s");
+    assert_eq!([judge(after(5_000, 0)), judge(after(83_000, 5 * MINUTE))], ["", ""]);
+    assert_eq!(find_clock_problem("a1", 30_000), None);
+    assert!(find_clock_problem("a1", -3_600_000).unwrap().reason.starts_with("It is 60 min behind"));
+}

@@ -1,0 +1,15 @@
+//! Troubles that must be problems, ordinary work that must not be one, and the advice for each.
+
+mod machines;
+mod routes;
+mod services;
+
+use wharf_proto::v1::Problem;
+
+const MINUTE: u64 = 60_000;
+const HOUR: u64 = 60 * MINUTE;
+const NOW: u64 = 1000 * HOUR;
+
+fn list_commands(problem: &Problem) -> Vec<&str> {
+    problem.remedies.iter().map(|remedy| remedy.command.as_str()).collect()
+}

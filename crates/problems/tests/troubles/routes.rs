@@ -1,0 +1,76 @@
+//! Routes, judged by the answers that their visitors get.
+
+use crate::{HOUR, MINUTE, NOW, list_commands};
+use wharf_problems::{Traffic, find_route_errors, find_route_problem};
+use wharf_proto::v1::{Problem, Route, RouteOutcomes, RouteRequests};
+
+fn judge(counts: RouteRequests, outcomes: &RouteOutcomes, replaced: u64, is_listed: bool) -> Problem {
+    let route = Route {
+        name: "web".to_owned(),
+        service: "shop/web".to_owned(),
+        urls: vec!["https://shop.test".to_owned()],
+        ..Route::default()
+    };
+    find_route_errors(&route, Traffic { counts: &counts, outcomes, replaced, is_listed }, NOW)
+        .unwrap_or_default()
+}
+
+/// Returns the outcomes of a route whose last failure has this age, with this number of failures since the last success.
+fn fail(streak: usize, age: u64) -> RouteOutcomes {
+    RouteOutcomes { last_failure: NOW - age, streak: vec![NOW - age; streak], ..RouteOutcomes::default() }
+}
+
+#[test]
+fn a_route_is_a_problem_without_tasks_or_with_many_errors() {
+    let route = Route::default();
+    assert!(find_route_problem(&route, true).is_some() && find_route_problem(&route, false).is_none());
+    for (requests, errors, severity) in
+        [(0, 0, ""), (9, 9, ""), (101, 10, ""), (100, 10, "warning"), (20, 10, "critical")]
+    {
+        // Older agents report no outcomes.
+        let judge = |counts| judge(counts, &RouteOutcomes::default(), NOW, false).severity;
+        let counts =
+            RouteRequests { requests, errors, latest_requests: 1, latest_errors: 1, ..Default::default() };
+        assert_eq!(judge(counts), severity);
+        assert_eq!(
+            judge(RouteRequests { latest_requests: 10, latest_errors: 0, ..counts }),
+            "",
+            "it has recovered"
+        );
+        let sudden =
+            RouteRequests { requests: 100_000, latest_requests: requests, latest_errors: errors, ..counts };
+        assert_eq!(judge(sudden), severity);
+    }
+}
+
+#[test]
+fn a_quiet_site_is_broken_after_five_failures_however_old_they_are() {
+    assert_eq!(judge(RouteRequests::default(), &fail(4, HOUR), 0, false).id, "");
+    let refused = RouteOutcomes { cause: "Connection refused".to_owned(), ..fail(5, HOUR) };
+    let problem = judge(RouteRequests::default(), &refused, 0, false);
+    assert_eq!(problem.title, "shop.test (route web of shop/web) answers with errors");
+    assert!(problem.severity == "critical" && problem.reason.ends_with("Connection refused"), "{problem:?}");
+}
+
+#[test]
+fn unanswered_requests_count_only_if_they_are_the_majority() {
+    let outcomes = RouteOutcomes { is_unanswered: true, ..fail(0, 0) };
+    let count =
+        |unanswered| RouteRequests { requests: 100, unanswered, latest_unanswered: 1, ..Default::default() };
+    assert_eq!(judge(count(49), &outcomes, 0, false).id, "", "visitors leave a page that polls");
+    let problem = judge(count(50), &outcomes, 0, false);
+    assert!(problem.severity == "critical" && problem.title.ends_with("does not answer"), "{problem:?}");
+    assert_eq!(list_commands(&problem)[1], "wharf restart shop/web");
+}
+
+#[test]
+fn no_problem_begins_after_a_repair_and_none_ends_without_a_success() {
+    let counts = RouteRequests { requests: 18, errors: 15, latest_requests: 3, ..Default::default() };
+    let is_problem =
+        |outcomes, replaced, is_listed| !judge(counts, &outcomes, replaced, is_listed).id.is_empty();
+    assert!(!is_problem(fail(0, 20_000), 0, false), "its latest requests have succeeded");
+    assert!(is_problem(fail(0, 20_000), 0, true), "occasional errors must not end and begin it again");
+    assert!(!is_problem(fail(0, MINUTE), 0, true));
+    assert!(!is_problem(fail(5, MINUTE), NOW, false), "nobody has visited the new tasks");
+    assert!(is_problem(fail(5, MINUTE), NOW, true));
+}

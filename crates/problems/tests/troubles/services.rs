@@ -1,0 +1,138 @@
+//! Services and jobs.
+
+use crate::{HOUR, MINUTE, NOW, list_commands};
+use wharf_problems::{
+    NodeAbsence, StrandedVolume, explain_stranded_volume, find_ended_server, find_next_deadline,
+    find_service_problem,
+};
+use wharf_proto::v1::{JobRun, Problem, Schedule, Service, ServiceSpec, Task};
+
+fn create_service() -> Service {
+    Service { name: "shop/web".to_owned(), stack: "shop".to_owned(), desired: 1, ..Service::default() }
+}
+
+/// Returns a task that has reached its state `age` ago, `lifetime` after its start.
+fn create_task(state: &str, restarts: u32, age: u64, lifetime: u64) -> Task {
+    Task {
+        id: format!("t{restarts}"),
+        name: "shop/web.1".to_owned(),
+        state: state.to_owned(),
+        desired: if state == "running" { "running" } else { "shutdown" }.to_owned(),
+        restarts,
+        created: NOW - age - lifetime,
+        started: Some(NOW - age - lifetime),
+        since: NOW - age,
+        ..Task::default()
+    }
+}
+
+fn create_job(cron: &str, runs: &[(&str, u64, u64)]) -> Service {
+    let schedule = Some(Schedule { cron: cron.to_owned(), ..Schedule::default() });
+    let runs = runs.iter().map(|(state, age, duration)| JobRun {
+        state: (*state).to_owned(),
+        started: NOW - age,
+        since: NOW - age + duration,
+        ..JobRun::default()
+    });
+    Service {
+        mode: "replicated-job".to_owned(),
+        spec: Some(ServiceSpec { schedule, ..ServiceSpec::default() }),
+        runs: runs.collect(),
+        ..create_service()
+    }
+}
+
+#[test]
+fn a_slow_crash_loop_ends_only_when_a_task_has_outlived_its_predecessor() {
+    for lifetime in [90_000, 400_000] {
+        let judge = |restarts, age| {
+            let tasks = [
+                create_task("failed", 1, age + lifetime, lifetime),
+                create_task("failed", 2, age, lifetime),
+                create_task("running", restarts, age, 0),
+            ];
+            find_service_problem(&create_service(), &tasks, NOW)
+        };
+        let problem = judge(3, lifetime + 1000).unwrap();
+        assert_eq!(list_commands(&problem)[0], "wharf logs --tail 50 t2");
+        assert!(judge(0, 1000).is_some(), "the task has replaced one of a lost node");
+        assert_eq!(judge(3, 2 * lifetime + 1), None);
+    }
+}
+
+#[test]
+fn the_earlier_runs_of_a_job_are_no_restarts() {
+    let job = create_job("@every 5m", &[("complete", 5 * MINUTE, 1000), ("running", 1000, 0)]);
+    for state in ["complete", "failed"] {
+        let tasks = [
+            create_task(state, 1, 9 * MINUTE, 1000),
+            create_task(state, 2, 7 * MINUTE, 1000),
+            create_task("running", 3, 1000, 0),
+        ];
+        assert_eq!(find_service_problem(&job, &tasks, NOW), None, "{state}");
+    }
+}
+
+#[test]
+fn a_run_is_overdue_when_it_has_blocked_later_runs_and_takes_unusually_long() {
+    for (cron, usual, limit) in [
+        ("@every 10s", 0, MINUTE),
+        ("@every 5m", MINUTE, 15 * MINUTE),
+        ("@every 5m", HOUR, 2 * HOUR),
+        ("@every 100h", HOUR, 106 * HOUR),
+    ] {
+        let mut job = create_job(cron, &[("complete", 2 * HOUR, usual), ("running", 0, 0)]);
+        assert_eq!(find_next_deadline(&job, &[], NOW), Some(NOW + limit + 1), "{cron}");
+        assert_eq!(find_service_problem(&job, &[], NOW + limit), None);
+        assert_eq!(find_service_problem(&job, &[], NOW + limit + 1).unwrap().id, "job-overdue:shop/web");
+        job.spec.get_or_insert_default().schedule.get_or_insert_default().overlap = "replace".to_owned();
+        assert_eq!(find_service_problem(&job, &[], NOW + limit + 1), None);
+    }
+}
+
+#[test]
+fn a_program_may_end_unless_it_has_a_port_or_a_route() {
+    let mut service = Service { finished: 1, ..create_service() };
+    let tasks = [create_task("complete", 0, 0, 0)];
+    assert_eq!(find_ended_server(&service, &tasks, false), None);
+    assert_eq!(find_ended_server(&service, &tasks, true).unwrap().severity, "critical");
+    let template = service.spec.get_or_insert_default().template.get_or_insert_default();
+    let ports = &mut template.container.get_or_insert_default().ports;
+    ports.resize_with(1, Default::default);
+    ports[0].published = Some(80);
+    assert_eq!(find_ended_server(&service, &tasks, false).unwrap().id, "service-failing:shop/web");
+}
+
+#[test]
+fn a_lack_of_memory_names_the_limit() {
+    let mut service = Service { given_up: vec!["t0".to_owned()], ..create_service() };
+    let template = service.spec.get_or_insert_default().template.get_or_insert_default();
+    template.resources.get_or_insert_default().limits.get_or_insert_default().memory = 64 << 20;
+    let task = Task { oom_killed: true, ..create_task("failed", 0, 0, 0) };
+    let problem = find_service_problem(&service, &[task], NOW).unwrap();
+    assert!(problem.reason.contains("memory limit is 64"), "{problem:?}");
+    assert!(problem.remedies.last().unwrap().text.starts_with("Raise"), "{problem:?}");
+}
+
+#[test]
+fn a_service_that_waits_for_its_volume_is_told_how_to_get_the_data() {
+    for (absence, last_backup, command, reason) in [
+        (
+            NodeAbsence::Lost,
+            Some(NOW - 3 * HOUR),
+            "wharf volume restore data --backup latest --node a2",
+            "3 h old.",
+        ),
+        (NodeAbsence::Removed, None, "wharf volume rm data", "no backup."),
+        (NodeAbsence::Drained, None, "wharf volume move data --to a2", ""),
+    ] {
+        let mut problem = Problem::default();
+        let volume =
+            StrandedVolume { name: "data", node: "a1", absence, last_backup, other_node: Some("a2") };
+        explain_stranded_volume(&mut problem, volume, NOW);
+        assert!(
+            list_commands(&problem).ends_with(&[command]) && problem.reason.ends_with(reason),
+            "{problem:?}"
+        );
+    }
+}

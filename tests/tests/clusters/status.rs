@@ -1,0 +1,211 @@
+//! One cluster with a healthy stack, which must cause no message, and a broken stack, whose printed remedies must help.
+
+use std::{
+    fs,
+    process::Command,
+    time::{Duration, Instant},
+};
+
+use serde_json::Value;
+use wharf_tests::{Cluster, Ntfy, Options, import_busybox, wait_for, wait_until};
+
+/// Time after which a route without tasks would have been reported.
+const ROUTE_DELAY: Duration = Duration::from_secs(85);
+
+const BASE: &str = r#"
+x-base: &base
+  image: IMAGE
+  stop_signal: SIGKILL
+  command: [sh, -c, "echo hello >/tmp/index.html; exec httpd -f -h /tmp"]
+  deploy: &deploy
+    placement: { constraints: [node.hostname == a1] }
+"#;
+
+const HEALTHY: &str = r#"name: shop
+services:
+  web:
+    <<: *base
+    x-wharf-route: http://shop.test:80
+    deploy: { replicas: 2, update_config: { order: start-first } }
+  wiki:
+    <<: *base
+    x-wharf-route: http://wiki.test:80
+    deploy: { <<: *deploy, x-wharf-scale: { min: 0, cooldown: 2s } }
+  db:
+    <<: *base
+    volumes: [data:/data]
+  often:
+    <<: *base
+    command: [sleep, "5"]
+    deploy: { <<: *deploy, x-wharf-schedule: "@every 15s" }
+  report:
+    <<: *base
+    deploy: { x-wharf-schedule: "@yearly", placement: { constraints: [node.hostname == a2] } }
+volumes:
+  data:
+    x-wharf-backup: { repository: REPOSITORY, secrets: { password: key } }
+secrets:
+  key: { file: ./key.txt }
+"#;
+
+const BROKEN: &str = r#"name: bad
+services:
+  loop:
+    <<: *base
+    command: [sh, -c, "echo no settings; exit 3"]
+    restart: always
+  api:
+    <<: *base
+    command: [sh, -c, 'test -n "$$BAD" && echo new version && exit 1; echo old version; touch /tmp/up; exec sleep 1000000']
+    healthcheck: { test: [CMD, test, -e, /tmp/up], interval: 1h, start_period: 1h, start_interval: 1s }
+    deploy: { <<: *deploy, restart_policy: { condition: none }, update_config: { order: start-first, failure_action: pause } }
+  site:
+    <<: *base
+    x-wharf-route: [http://site.test:80, old.test:80]
+"#;
+
+fn apply(cluster: &Cluster, stack: &str, image: &str) {
+    let text =
+        format!("{BASE}{stack}").replace("IMAGE", image).replace("REPOSITORY", &cluster.path("backups"));
+    cluster.run_ok(&["apply", "--yes", "--detach", "-f", &cluster.write_file("stack.yaml", &text)]);
+}
+
+fn list_problems(cluster: &Cluster) -> Vec<Value> {
+    let list: Value =
+        serde_json::from_slice(&cluster.run(&["status", "-o", "json"]).stdout).unwrap_or_default();
+    list["problems"].as_array().cloned().unwrap_or_default()
+}
+
+/// Waits for a problem whose id begins with `id`, and whose JSON contains `text`.
+fn wait_for_problem(cluster: &Cluster, id: &str, text: &str) -> Value {
+    let is_wanted = |problem: &Value| has_id(problem, id) && problem.to_string().contains(text);
+    let what = format!("{id} is listed with {text}");
+    let problems = wait_until(&what, 150, || list_problems(cluster), |all| all.iter().any(is_wanted));
+    problems.into_iter().find(is_wanted).unwrap_or_default()
+}
+
+fn has_id(problem: &Value, start: &str) -> bool {
+    problem["id"].as_str().is_some_and(|id| id.starts_with(start))
+}
+
+fn wait_for_end(cluster: &Cluster, id: &str) {
+    let has_ended = |all: &Vec<Value>| !all.iter().any(|problem| has_id(problem, id));
+    wait_until(&format!("{id} ends"), 120, || list_problems(cluster), has_ended);
+}
+
+/// Runs the remedy that begins like this, as it is printed. Returns its output.
+fn run_remedy(cluster: &Cluster, problem: &Value, start: &str) -> String {
+    let mut commands =
+        problem["remedies"].as_array().into_iter().flatten().filter_map(|remedy| remedy["command"].as_str());
+    let command = commands.find(|command| command.starts_with(start)).unwrap_or_else(|| panic!("{problem}"));
+    cluster.run_line(&command.trim_start_matches("wharf ").replace('\'', ""))
+}
+
+/// Adds a certificate for old.test that expires in a minute.
+fn add_short_certificate(cluster: &Cluster) {
+    let settings = "[ca]\ndefault_ca=own\n[own]\ndatabase=index\nserial=serial\nnew_certs_dir=.\ndefault_md=sha256\n\
+                    policy=names\ncopy_extensions=copy\n[names]\nCN=supplied\n";
+    for (name, text) in [("ca.cnf", settings), ("index", ""), ("serial", "01\n")] {
+        cluster.write_file(name, text);
+    }
+    let end = (jiff::Timestamp::now() + Duration::from_secs(60)).strftime("%Y%m%d%H%M%SZ");
+    for line in [
+        "req -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout old.key -subj /CN=old.test \
+         -addext subjectAltName=DNS:old.test -out old.csr",
+        &format!(
+            "ca -batch -notext -config ca.cnf -selfsign -keyfile old.key -in old.csr -out old.pem -enddate {end}"
+        ),
+    ] {
+        let output = Command::new("openssl").args(line.split(' ')).current_dir(cluster.path("")).output();
+        assert!(output.as_ref().is_ok_and(|output| output.status.success()), "{output:?}");
+    }
+    cluster.run_line(&format!(
+        "certificate add --cert {} --key {}",
+        cluster.path("old.pem"),
+        cluster.path("old.key")
+    ));
+}
+
+#[test]
+fn ordinary_work_causes_no_message_and_remedies_help_as_they_are_printed() {
+    let mut cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::default() });
+    let (image, ntfy) = (import_busybox(&cluster, "1"), Ntfy::start(&cluster));
+    // The nodes use the disk of this machine, which may really be filling up.
+    cluster.run_line("notify silence disk-filling");
+    cluster.run_ok(&["notify", "add", "ops", &ntfy.url("ops")]);
+    cluster.write_file("key.txt", "secret");
+    fs::create_dir(cluster.path("backups")).expect("a directory can be created");
+    apply(&cluster, HEALTHY, &image);
+    cluster.wait_for_running("shop/web", 2, 120);
+    cluster.wait_for_running("shop/db", 1, 120);
+    drain_and_upgrade(&mut cluster);
+    let read_wiki = || cluster.run_line("get services shop/wiki");
+    wait_until("the wiki sleeps", 120, read_wiki, |table| table.contains("asleep"));
+    let asleep = Instant::now();
+
+    add_short_certificate(&cluster);
+    apply(&cluster, BROKEN, &image);
+    cluster.run_line("update shop/web --env VERSION=2 --yes");
+    cluster.run_line("volume backup shop_data");
+    check_logs(&cluster, &ntfy);
+    check_hanging_site(&cluster);
+    let expired = wait_for_problem(&cluster, "certificate-failing:bad/old.test", "has expired");
+    run_remedy(&cluster, &expired, "wharf certificate rm");
+    wait_for_end(&cluster, "certificate-failing");
+
+    wait_for("a route without tasks would be reported", 120, || {
+        (asleep.elapsed() > ROUTE_DELAY).then_some(())
+    });
+    assert_eq!(cluster.wait_for_route(0, "http://wiki.test/", &[]), "hello\n");
+    for message in &ntfy.messages("ops")[1..] {
+        let mut ids = message.message.lines().filter(|line| line.starts_with("Problem "));
+        assert!(ids.all(|line| line.contains(":bad/")) && !message.message.contains("shop"), "{message:?}");
+    }
+}
+
+/// An upgrade restarts each program.
+fn drain_and_upgrade(cluster: &mut Cluster) {
+    cluster.run_line("restart shop/report --detach");
+    cluster.wait_for_running("shop/report", 1, 120);
+    let drained = cluster.run(&["node", "drain", "a2"]);
+    assert!(String::from_utf8_lossy(&drained.stderr).contains("stops shop/report.1"), "{drained:?}");
+    assert_eq!(wait_for_problem(cluster, "job-failed:shop/report", "drained")["planned"], "drain");
+    cluster.kill_agent(1);
+    cluster.start_agent(1);
+    cluster.stop_controller(0);
+    cluster.start_controller(0);
+    cluster.wait_for_running("shop/web", 2, 120);
+}
+
+/// The name of a slot means the waiting task in a crash loop, and the old version after a failed update.
+fn check_logs(cluster: &Cluster, ntfy: &Ntfy) {
+    cluster.wait_for_running("bad/api", 1, 120);
+    cluster.run_line("update bad/api --env BAD=1 --yes --detach");
+    let failing = wait_for_problem(cluster, "service-failing:bad/loop", r#""details":["no settings"]"#);
+    assert!(run_remedy(cluster, &failing, "wharf logs").contains("no settings"));
+    ntfy.wait_for_problem("ops", "service-failing:bad/loop");
+    cluster.run_line("scale bad/loop=0 --detach");
+    let stopped = wait_for_problem(cluster, "update-stopped:bad/api", r#""details":["new version"]"#);
+    assert!(run_remedy(cluster, &stopped, "wharf logs").contains("new version"));
+    run_remedy(cluster, &stopped, "wharf rollout undo");
+    wait_for_end(cluster, "update-stopped");
+}
+
+/// The kernel still accepts the connections of a stopped server.
+fn check_hanging_site(cluster: &Cluster) {
+    cluster.wait_for_route(0, "http://site.test/", &[]);
+    cluster.run_line("kill -s STOP bad/site");
+    let visit = || {
+        let result = cluster.fetch_route(0, "http://site.test/", &["--max-time", "3"]);
+        (result, list_problems(cluster).into_iter().find(|problem| has_id(problem, "route-errors:bad/")))
+    };
+    let problem =
+        wait_until("the site is a problem", 180, visit, |(_, found)| found.is_some()).1.unwrap_or_default();
+    assert!(
+        problem["severity"] == "critical" && problem["title"].to_string().contains("site.test"),
+        "{problem}"
+    );
+    run_remedy(cluster, &problem, "wharf restart");
+    let visit = || (cluster.fetch_route(0, "http://site.test/", &[]), list_problems(cluster));
+    wait_until("it ends", 120, visit, |(_, all)| !all.iter().any(|problem| has_id(problem, "route-errors")));
+}
