@@ -370,11 +370,9 @@ fn parse_webhook(url: &Url, mut options: Options) -> Result<Hook> {
     );
     let content_type = options.take(&["contenttype"]).unwrap_or_else(|| "application/json".to_owned());
     let (title_key, message_key) = (options.take(&["titlekey"]), options.take(&["messagekey"]));
-    let body = match (content_type.contains("json"), template) {
-        (false, _) => WebhookBody::Text,
-        (true, None) => WebhookBody::Full,
-        (true, Some(_)) => WebhookBody::Short { repeats_title: title_key.is_none() && message_key.is_some() },
-    };
+    let repeats_title = template.is_some() && title_key.is_none() && message_key.is_some();
+    let body =
+        if content_type.contains("json") { WebhookBody::Json { repeats_title } } else { WebhookBody::Text };
     let webhook = Webhook {
         method,
         body,

@@ -56,10 +56,7 @@ pub(crate) struct Webhook {
 #[derive(Clone, Copy)]
 pub(crate) enum WebhookBody {
     Text,
-    /// JSON with all that is known about a message.
-    Full,
-    /// JSON with only the title and the text, as shoutrrr sends it. Some servers give `type` a meaning of their own.
-    Short {
+    Json {
         /// True if the server probably shows only the text.
         repeats_title: bool,
     },
@@ -179,24 +176,20 @@ impl Hook {
     ) -> Request {
         let id = format!("{cluster}-{}", message.number);
         let with_title = format!("{}\n{}", message.title, message.text);
-        let write_json = |mut body: Value, text: &str| {
-            body[&webhook.title_key] = json!(message.title);
-            body[&webhook.message_key] = json!(text);
-            self.complete_body(body)
-        };
         let body = match webhook.body {
             WebhookBody::Text => with_title,
-            WebhookBody::Full => {
-                let details = json!({
+            WebhookBody::Json { repeats_title } => {
+                let mut body = json!({
                     "type": message.kind.to_string(),
                     "timestamp": format_time(message.at),
                     "cluster": cluster,
                     "problems": message.problems,
                 });
-                write_json(details, &message.text)
+                body[&webhook.title_key] = json!(message.title);
+                body[&webhook.message_key] =
+                    if repeats_title { json!(with_title) } else { json!(message.text) };
+                self.complete_body(body)
             }
-            WebhookBody::Short { repeats_title: true } => write_json(json!({}), &with_title),
-            WebhookBody::Short { repeats_title: false } => write_json(json!({}), &message.text),
         };
         let seconds = (now.0 / 1000).to_string();
         let signature = webhook.signing_key.as_ref().map(|key| {

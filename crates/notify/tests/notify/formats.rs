@@ -170,12 +170,16 @@ fn urls_that_older_leaders_cannot_read_need_their_level() {
 }
 
 #[test]
-fn the_template_of_shoutrrr_has_no_other_fields() {
+fn the_template_of_shoutrrr_keeps_all_fields_and_their_values_can_be_replaced() {
     let Message { title, text, .. } = create_message();
     let body = read_request("generic://hook.example/?template=json&$site=east").1;
-    assert_eq!(body, json!({"title": title, "message": text, "site": "east"}));
-    let body = read_request("generic://hook.example/?template=json&messagekey=text").1;
-    assert_eq!(body, json!({"title": title, "text": format!("{title}\n{text}")}));
+    let expected = json!({
+        "type": "critical", "timestamp": "2027-01-15T08:00:00Z", "cluster": "c1", "problems": ["no-node:shop/a_b"],
+        "title": title, "message": text, "site": "east",
+    });
+    assert_eq!(body, expected);
+    let body = read_request("generic://hook.example/?template=json&messagekey=text&$type=info").1;
+    assert_eq!((&body["type"], &body["text"]), (&json!("info"), &json!(format!("{title}\n{text}"))));
 }
 
 #[test]
