@@ -1,6 +1,6 @@
 //! `POST /containers/{id}/attach`: connects a client to the input and output of a container, also before its start.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use futures::StreamExt;
 use http::StatusCode;
@@ -25,6 +25,8 @@ use crate::{
 
 /// Docker's keys to detach from a terminal.
 const DEFAULT_DETACH_KEYS: &str = "ctrl-p,ctrl-q";
+/// Time for a client to read the headers before the log follows. docker-py loses output that it reads together with them.
+const LOG_DELAY: Duration = Duration::from_millis(100);
 
 pub(super) async fn attach(engine: &Arc<Engine>, mut call: Call, name: &str) -> Reply {
     let detach_keys = parse_detach_keys(call.param("detachKeys").unwrap_or_default())?;
@@ -131,6 +133,7 @@ async fn serve(
     };
     let mut output = Output::new(output, multiplexed).select(request.stdout, request.stderr);
     if request.logs {
+        tokio::time::sleep(LOG_DELAY).await;
         send_log(engine, container, &request, multiplexed, &mut output).await;
     }
     if let Some(session) = session {
