@@ -46,7 +46,7 @@ impl<'a> Locations<'a> {
             state,
             added_nodes: BTreeMap::new(),
             unreported: OnceCell::new(),
-            node_subnets: NodeSubnets::new(&state.networks),
+            node_subnets: NodeSubnets::new(state, &state.networks),
             csi: CsiLocations::new(state),
             namespace_users: OnceCell::new(),
         }

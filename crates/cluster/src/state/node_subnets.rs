@@ -1,12 +1,13 @@
 //! Assigns a part of a network's subnet to each node in the network. The node gives addresses of this part to its
 //! tasks. While placements are checked, the parts that they need are recorded here and not in the state yet.
 
-use super::NodeLoad;
+use super::{NodeLoad, State};
 use crate::{
     event::Event,
     feasibility::Reason,
     ids::NodeId,
-    model::{ContainerSpec, Network, NetworkDriver, Node, Subnet},
+    level::Level,
+    model::{ContainerSpec, INGRESS_NETWORK, Network, NetworkDriver, Node, Subnet},
 };
 use imbl::OrdMap;
 use std::{
@@ -21,6 +22,8 @@ pub(super) struct NodeSubnets<'a> {
     networks: &'a OrdMap<Arc<str>, Arc<Network>>,
     /// Nodes that are not in the state yet, by network.
     new_nodes: BTreeMap<Arc<str>, NewNodes>,
+    /// Number of nodes among which a small network is divided; `None` below feature level 7, where all parts have the same size.
+    cluster_size: Option<usize>,
 }
 
 /// New nodes of a network.
@@ -35,8 +38,9 @@ struct NewNodes {
 
 impl<'a> NodeSubnets<'a> {
     /// Starts with the subnets in `networks`.
-    pub(super) fn new(networks: &'a OrdMap<Arc<str>, Arc<Network>>) -> Self {
-        NodeSubnets { networks, new_nodes: BTreeMap::new() }
+    pub(super) fn new(state: &State, networks: &'a OrdMap<Arc<str>, Arc<Network>>) -> Self {
+        let cluster_size = (state.level() >= Level::SEVENTH).then_some(state.nodes.len());
+        NodeSubnets { networks, new_nodes: BTreeMap::new(), cluster_size }
     }
 
     /// Checks whether `node`, which has `load`, can run another task in each network of `container`.
@@ -87,7 +91,16 @@ impl<'a> NodeSubnets<'a> {
         let new_nodes = self.new_nodes.get(name);
         let subnet = network.nodes.get(&node.id).or_else(|| new_nodes?.nodes.get(&node.id));
         let Some(subnet) = subnet else {
-            let count = network.nodes.len() + new_nodes.map_or(0, |new_nodes| new_nodes.nodes.len());
+            let added = new_nodes.into_iter().flat_map(|new_nodes| new_nodes.nodes.values());
+            let count = match find_small_prefix(network) {
+                Some(usual) => network
+                    .nodes
+                    .values()
+                    .chain(added)
+                    .map(|part| 1_usize << usual.saturating_sub(part.prefix()))
+                    .sum(),
+                None => network.nodes.len() + new_nodes.map_or(0, |new_nodes| new_nodes.nodes.len()),
+            };
             let max = network.spec.driver.max_nodes(network.subnet) as usize;
             // The first comparison is enough for most networks, and saves the count of the second one.
             if count + network.services.len() < max || count + count_service_parts(network) < max {
@@ -130,13 +143,26 @@ impl<'a> NodeSubnets<'a> {
         if new_nodes.nodes.contains_key(&node) {
             return None;
         }
-        loop {
-            let subnet = driver.node_subnet(network.subnet, new_nodes.next)?;
-            new_nodes.next += 1;
+        // Only the parts of a small network differ in size, and it has few of them.
+        let assigned: Vec<Subnet> = match find_small_prefix(network) {
+            Some(_) => network.nodes.values().chain(new_nodes.nodes.values()).copied().collect(),
+            None => Vec::new(),
+        };
+        let is_free = |subnet: Subnet| {
             // See `count_service_parts`.
             let has_service_address = driver == NetworkDriver::Overlay
                 && network.services.values().any(|address| subnet.contains(*address));
-            if !new_nodes.used.contains(&subnet) && !has_service_address {
+            !has_service_address && !assigned.iter().any(|other| other.overlaps(subnet))
+        };
+        let mut wide = self.cluster_size.into_iter().flat_map(|nodes| list_wide_parts(network, nodes));
+        if let Some(subnet) = wide.find(|subnet| is_free(*subnet)) {
+            new_nodes.nodes.insert(node, subnet);
+            return Some(Event::NodeSubnetAssigned { name: name.clone(), node, subnet });
+        }
+        loop {
+            let subnet = driver.node_subnet(network.subnet, new_nodes.next)?;
+            new_nodes.next += 1;
+            if !new_nodes.used.contains(&subnet) && is_free(subnet) {
                 new_nodes.nodes.insert(node, subnet);
                 return Some(Event::NodeSubnetAssigned { name: name.clone(), node, subnet });
             }
@@ -144,8 +170,30 @@ impl<'a> NodeSubnets<'a> {
     }
 }
 
-/// Returns the number of node subnets that no node gets, because services have fixed addresses there. Other addresses
-/// of services are in a part of the network that nodes never get.
+/// Returns the prefix of the usual node subnet of an overlay network, if that is smaller than a `/24`.
+fn find_small_prefix(network: &Network) -> Option<u8> {
+    let driver = network.spec.driver;
+    let prefix = driver.node_subnet(network.subnet, 0)?.prefix();
+    (driver == NetworkDriver::Overlay && prefix > 24 && *network.name != *INGRESS_NETWORK).then_some(prefix)
+}
+
+/// Returns larger node subnets for a small network whose services would not fit on one node otherwise, the largest first. Each of the
+/// cluster's nodes can still get one.
+fn list_wide_parts(network: &Network, cluster_size: usize) -> Vec<Subnet> {
+    let is_crowded = |prefix: &u8| network.services.len() + 3 > 1_usize << (32 - prefix);
+    let Some(usual) = find_small_prefix(network).filter(is_crowded) else { return Vec::new() };
+    let for_services = network.spec.driver.service_subnet(network.subnet);
+    let is_for_nodes = |part: &Subnet| {
+        !part.overlaps(for_services) && !network.services.values().any(|address| part.contains(*address))
+    };
+    // Half of the network would leave nothing for the nodes that join later.
+    let sizes = (network.subnet.prefix() + 2..usual)
+        .map(|prefix| network.subnet.split(prefix).filter(is_for_nodes).collect::<Vec<_>>());
+    sizes.filter(|parts| parts.len() >= cluster_size).flatten().collect()
+}
+
+/// Returns the number of node subnets that no node gets, because services have addresses there. Most addresses of services
+/// are in a part of the network that nodes never get.
 fn count_service_parts(network: &Network) -> usize {
     let driver = network.spec.driver;
     let Some(first) = driver.node_subnet(network.subnet, 0).filter(|_| driver == NetworkDriver::Overlay)

@@ -55,7 +55,7 @@ pub(crate) fn register(description: &NodeDescription) -> Handler<'_> {
         let mut events = vec![Event::NodeRegistered { node }];
         // The new node also publishes the ports that are published on every node, so it needs a subnet of their
         // network.
-        events.extend(NodeSubnets::new(&state.networks).assign_subnet(INGRESS_NETWORK, id));
+        events.extend(NodeSubnets::new(state, &state.networks).assign_subnet(INGRESS_NETWORK, id));
         Ok(events)
     })
 }

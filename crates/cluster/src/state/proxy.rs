@@ -157,7 +157,7 @@ pub(crate) fn remove_certificate(issuer: Issuer, name: &str) -> Handler<'_> {
 /// Gives nodes their subnets of a network, as far as there are free ones.
 pub(crate) fn extend_network<'a>(name: &'a str, nodes: &'a [NodeId]) -> Handler<'a> {
     Rules::for_controllers(Level::FIFTH).with_events(move |state| {
-        let mut subnets = NodeSubnets::new(&state.networks);
+        let mut subnets = NodeSubnets::new(state, &state.networks);
         nodes
             .iter()
             .filter(|node| state.node(**node).is_some())

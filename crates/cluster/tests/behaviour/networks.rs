@@ -585,3 +585,23 @@ fn new_networks_come_from_the_pool_and_avoid_the_routes_of_nodes() {
     assert_eq!(allocate(&mut world, "second").unwrap(), "172.22.0.0/18");
     assert_eq!(world.state.network("first").unwrap().subnet.to_string(), "10.64.64.0/18");
 }
+
+#[test]
+fn many_services_run_in_a_small_subnet() {
+    for (driver, nodes, count) in [
+        (NetworkDriver::Bridge, 1, 100),
+        (NetworkDriver::Overlay, 1, 50),
+        (NetworkDriver::Overlay, 5, 18),
+        (NetworkDriver::Overlay, 12, 18),
+    ] {
+        let mut world = World::at_newest_level(nodes);
+        let network = NetworkSpec { driver, subnet: "172.22.1.0/24".parse().ok(), ..NetworkSpec::default() };
+        let names: Vec<String> = (0..count).map(|number| format!("s{number}")).collect();
+        let services =
+            names.iter().map(|name| (name.as_str(), with_network(replicated("web:1", 1), NETWORK)));
+        apply(&mut world, network, services.collect()).unwrap();
+        world.run_for(1000);
+        let running: usize = names.iter().map(|name| world.running(&format!("shop/{name}")).len()).sum();
+        assert_eq!(running, count, "{:?}", world.state.network(NETWORK));
+    }
+}

@@ -81,7 +81,7 @@ pub(crate) fn connect<'a>(
                 existing.subnet
             )));
         }
-        let mut node_subnets = NodeSubnets::new(&state.networks);
+        let mut node_subnets = NodeSubnets::new(state, &state.networks);
         let checked = node_subnets.check_network(network, node, &state.load(node.id));
         let checked = checked.and_then(|()| {
             address.map_or(Ok(()), |address| node_subnets.check_fixed_address(network, address, node))

@@ -174,7 +174,7 @@ impl<'a> NetworkAllocator<'a> {
         self.add_event(Event::NetworkRecorded { name: name.into(), stack, spec: spec.clone(), vni, subnet });
         if name == INGRESS_NETWORK {
             let networks = self.networks.clone();
-            let mut node_subnets = NodeSubnets::new(&networks);
+            let mut node_subnets = NodeSubnets::new(self.state, &networks);
             let nodes = self.state.nodes();
             nodes
                 .filter_map(|node| node_subnets.assign_subnet(name, node.id))
@@ -310,12 +310,15 @@ impl<'a> NetworkAllocator<'a> {
         else {
             return Ok(());
         };
-        let address = find_free_address(network, &self.fixed_addresses).ok_or_else(|| {
-            Rejection::Precondition(format!(
-                "network {name} ({}) has no free address for service {service}: use another network",
-                network.subnet
-            ))
-        })?;
+        let may_overflow = self.state.level() >= Level::SEVENTH && name != INGRESS_NETWORK;
+        let address = find_free_address(network, &self.fixed_addresses)
+            .or_else(|| may_overflow.then(|| find_spare_address(network, &self.fixed_addresses))?)
+            .ok_or_else(|| {
+                Rejection::Precondition(format!(
+                    "network {name} ({}) has no free address for service {service}: give it a larger subnet, or none",
+                    network.subnet
+                ))
+            })?;
         self.add_event(Event::NetworkJoined { name: network.name.clone(), service: id, address });
         Ok(())
     }
@@ -498,12 +501,30 @@ fn find_free_address(network: &Network, fixed_addresses: &BTreeSet<(String, Ipv4
     let all = network.spec.driver.service_subnet(network.subnet);
     // The first addresses and the last one could be mistaken for those of the network itself.
     let (first, last) = (all.network_address().to_bits() + 2, all.last_address().to_bits() - 1);
-    let fixed_addresses =
-        fixed_addresses.iter().filter(|(name, _)| **name == *network.name).map(|(_, address)| address);
-    let used: BTreeSet<u32> =
-        network.services.values().chain(fixed_addresses).map(|address| address.to_bits()).collect();
+    let used = list_used_addresses(network, fixed_addresses);
     let highest = network.services.values().max().map_or(first - 1, |address| address.to_bits());
     // After the last address, the search continues at the first.
     let free = (highest + 1..=last).chain(first..last).find(|address| !used.contains(address));
     free.map(Ipv4Addr::from_bits)
+}
+
+/// Returns an address for a service that finds none in the part for services: the lowest one that no node has for its tasks.
+fn find_spare_address(network: &Network, fixed_addresses: &BTreeSet<(String, Ipv4Addr)>) -> Option<Ipv4Addr> {
+    let Network { subnet, spec, .. } = network;
+    let below = match spec.driver {
+        NetworkDriver::Overlay => spec.driver.service_subnet(*subnet),
+        NetworkDriver::Bridge => spec.driver.node_subnet(*subnet, 0)?,
+        NetworkDriver::Cni => return None,
+    };
+    let used = list_used_addresses(network, fixed_addresses);
+    let unused = (below.last_address().to_bits() + 1..subnet.last_address().to_bits())
+        .filter(|address| !used.contains(address));
+    let parts: BTreeSet<Subnet> = network.nodes.values().copied().collect();
+    unused.map(Ipv4Addr::from_bits).find(|address| !parts.iter().any(|part| part.contains(*address)))
+}
+
+fn list_used_addresses(network: &Network, fixed_addresses: &BTreeSet<(String, Ipv4Addr)>) -> BTreeSet<u32> {
+    let fixed =
+        fixed_addresses.iter().filter(|(name, _)| **name == *network.name).map(|(_, address)| address);
+    network.services.values().chain(fixed).map(|address| address.to_bits()).collect()
 }
