@@ -21,7 +21,7 @@ use wharf_cluster::ids::TaskId;
 use wharf_cluster::model;
 use wharf_image::filesystem::fs_error::FsError;
 use wharf_image::images::ImagesError;
-use wharf_image::registry::RegistryError;
+use wharf_image::registry::{ImageVariant, RegistryError};
 use wharf_image::rootfs::mounts::UserNamespace;
 use wharf_image::rootfs::unpack::UnpackError;
 use wharf_image::storage::{content::ContentError, snapshot::SnapshotError, store::StoreError};
@@ -156,6 +156,13 @@ pub trait ImageSource: Send + Sync + 'static {
     /// Asks the registry for the tags in the repository of an image name.
     async fn probe_tags(&self, name: &str) -> Result<Vec<String>, ImageError>;
 
+    /// Asks the registry for the image that a platform would run.
+    async fn probe_variant(
+        &self,
+        name: &str,
+        platform: &Platform,
+    ) -> Result<Option<ImageVariant>, ImageError>;
+
     /// Mounts the root filesystem of a task, unless it is mounted already. With `user_namespace`, its files belong to
     /// the users of that user namespace.
     async fn prepare(
@@ -261,6 +268,17 @@ impl ImageSource for NodeImages {
             name.parse().map_err(|cause| ImageError::Name { name: name.to_owned(), cause })?;
         let tags = self.images.registry().probe_tags(&image).await;
         tags.map_err(|cause| ImageError::Pull { name: image.familiar(), cause: cause.into() })
+    }
+
+    async fn probe_variant(
+        &self,
+        name: &str,
+        platform: &Platform,
+    ) -> Result<Option<ImageVariant>, ImageError> {
+        let image: ImageName =
+            name.parse().map_err(|cause| ImageError::Name { name: name.to_owned(), cause })?;
+        let variant = self.images.registry().probe_variant(&image, platform).await;
+        variant.map_err(|cause| ImageError::Pull { name: image.familiar(), cause: cause.into() })
     }
 
     async fn prepare(

@@ -18,10 +18,13 @@ use crate::{
     audit, core::Core, leader::dispatcher::Sessions, propose::WriteError, registry_lookup::choose_nodes,
     volume_jobs,
 };
+use check::{AnswerCache, Check};
 use wharf_cluster::{
     command::Command,
     ids::NodeId,
-    image_updates::{create_update, find_due_image, find_policy, is_check_due, list_volumes_to_back_up},
+    image_updates::{
+        create_news, create_update, find_due_image, find_policy, is_check_due, list_volumes_to_back_up,
+    },
     model::{ImageNews, Service},
     state::Rejection,
 };
@@ -38,6 +41,7 @@ const AUDIT_NAME: &str = "image updates";
 
 pub(crate) async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), WriteError> {
     let (turns, mut jobs) = (Arc::new(Semaphore::new(MAX_CHECKS)), JoinSet::new());
+    let cache = Arc::new(AnswerCache::default());
     // Each stack has one check or update at a time, so that a failure has one cause.
     let mut running: BTreeMap<Arc<str>, AbortHandle> = BTreeMap::new();
     loop {
@@ -58,7 +62,12 @@ pub(crate) async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), 
             if trusted.iter().any(is_connected)
                 || trusted.is_empty() && state.nodes().any(|node| is_connected(&node.id))
             {
-                let job = Job { core: core.clone(), sessions: sessions.clone(), service: service.clone() };
+                let job = Job {
+                    core: core.clone(),
+                    sessions: sessions.clone(),
+                    cache: cache.clone(),
+                    service: service.clone(),
+                };
                 running.insert(service.name.stack.clone(), jobs.spawn(job.run(turn)));
             }
         }
@@ -69,15 +78,20 @@ pub(crate) async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), 
 struct Job {
     core: Arc<Core>,
     sessions: Arc<Sessions>,
+    cache: Arc<AnswerCache>,
     service: Arc<Service>,
 }
 
 impl Job {
     async fn run(self, turn: OwnedSemaphorePermit) {
         let Some(policy) = find_policy(&self.core.published.state(), &self.service.spec) else { return };
-        let found = check::find_new_images(&self.core, &self.sessions, &self.service, &policy).await;
+        let Job { core, sessions, cache, service } = &self;
+        let found = Check { core, sessions, cache, service }.find_new_images(&policy).await;
         drop(turn);
-        let news = found.map_or_else(|error| ImageNews::Unanswered(shorten(&error)), ImageNews::Found);
+        let news = match found {
+            Ok(findings) => create_news(&core.published.state(), findings),
+            Err(error) => ImageNews::Unanswered(shorten(&error)),
+        };
         let result = match self.record(news).await {
             Ok(()) => self.update().await,
             failure => failure,

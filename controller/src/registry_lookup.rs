@@ -15,7 +15,7 @@ use crate::{
 };
 use wharf_cluster::{
     ids::NodeId,
-    model::{DOCKER_HUB, ImageParts, NodeState, Service, image_registry},
+    model::{DOCKER_HUB, NodeState, Service, image_registry},
     state::State,
     trust::choose_trusted_nodes,
     versions::VersionRange,
@@ -25,8 +25,8 @@ use wharf_image::{
     registry::{ClientIdentity, RegistryClient},
 };
 use wharf_proto::v1::{
-    ImageTags, NodeImagesReply, NodeImagesRequest, ProbeImage, node_images_reply::Reply,
-    node_images_request::What, open_stream, stream_data::Data,
+    ImageTags, ImageVariant, ImageVariants, NodeImagesReply, NodeImagesRequest, ProbeImage,
+    node_images_reply::Reply, node_images_request::What, open_stream, stream_data::Data,
 };
 
 /// Longest time for the leader's own attempt while a client waits. Some clients wait only 5 seconds, also for a node's attempt.
@@ -37,8 +37,6 @@ const DIGEST_TIMEOUT: Duration = Duration::from_secs(60);
 const TAGS_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// Largest number of nodes that are tried for an image update.
 const MAX_NODES: usize = 3;
-/// Largest number of tags in a reply.
-const MAX_TAGS: usize = 1000;
 
 /// Person who has chosen the name of an image.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,14 +69,23 @@ impl LeaderRegistries {
     /// Returns the reply that an agent would send.
     async fn probe(&self, core: &Core, request: &ProbeImage, named_by: NamedBy) -> Result<Reply> {
         let name = self.prepare(core, &request.name, named_by)?;
+        if !request.platforms.is_empty() {
+            let mut reply = ImageVariants::default();
+            for text in &request.platforms {
+                if let Some(found) = self.0.probe_variant(&name, &text.parse()?).await? {
+                    let id = found.id.to_string();
+                    let variant = ImageVariant::new(id, found.is_native, found.created, &found.labels);
+                    reply.variants.insert(text.clone(), variant);
+                }
+            }
+            return Ok(Reply::Variants(reply));
+        }
         if request.versions.is_empty() {
             return Ok(Reply::Resolved(self.0.probe_digest(&name).await?.to_string()));
         }
         let range = request.versions.parse::<VersionRange>().map_err(|error| anyhow!("{error}"))?;
         let all = self.0.probe_tags(&name).await?;
-        let higher =
-            range.list_successors(ImageParts::split(&request.name).tag, all.iter().map(String::as_str));
-        Ok(Reply::Tags(ImageTags { tags: higher.into_iter().take(MAX_TAGS).map(str::to_owned).collect() }))
+        Ok(Reply::Tags(ImageTags::select(&range, &request.name, &all)))
     }
 
     /// Checks that the leader may call the registry of an image, and gives the client the current settings and certificate.

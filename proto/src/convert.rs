@@ -11,6 +11,7 @@ mod csi;
 mod device;
 mod files;
 mod hooks;
+mod image_probes;
 mod isolation;
 mod kernel_settings;
 mod keywords;

@@ -6,15 +6,15 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use tokio::sync::mpsc;
 use wharf_build::exec::Builder;
-use wharf_cluster::model::{ImageParts, PullPolicy};
+use wharf_cluster::model::PullPolicy;
 use wharf_cluster::versions::VersionRange;
 use wharf_image::StoredImage;
 use wharf_proto::v1::node_images_reply::Reply;
 use wharf_proto::v1::node_images_request::What;
 use wharf_proto::v1::stream_data::Data;
 use wharf_proto::v1::{
-    ImageTags, NodeImage, NodeImageList, NodeImagesPruned, NodeImagesReply, NodeImagesRequest, ProbeImage,
-    StreamData,
+    ImageTags, ImageVariant, ImageVariants, NodeImage, NodeImageList, NodeImagesPruned, NodeImagesReply,
+    NodeImagesRequest, ProbeImage, StreamData,
 };
 
 use super::garbage_collection::CONTEXT_RETENTION;
@@ -22,8 +22,6 @@ use super::{ImageError, ImageSource, PullProgress};
 
 /// Interval at which the progress of a pull is sent.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
-/// Largest number of tags in a reply.
-const MAX_TAGS: usize = 1000;
 
 /// Handles a request and sends the replies.
 pub(crate) async fn serve(
@@ -64,6 +62,18 @@ async fn send(sender: &mpsc::Sender<StreamData>, reply: NodeImagesReply) {
 }
 
 async fn probe(images: &Arc<dyn ImageSource>, request: &ProbeImage) -> Result<Reply, ImageError> {
+    if !request.platforms.is_empty() {
+        let mut reply = ImageVariants::default();
+        for text in &request.platforms {
+            let Ok(platform) = text.parse() else { continue };
+            if let Some(found) = images.probe_variant(&request.name, &platform).await? {
+                let variant =
+                    ImageVariant::new(found.id.to_string(), found.is_native, found.created, &found.labels);
+                reply.variants.insert(text.clone(), variant);
+            }
+        }
+        return Ok(Reply::Variants(reply));
+    }
     if request.versions.is_empty() {
         return Ok(Reply::Resolved(images.probe_digest(&request.name).await?.to_string()));
     }
@@ -72,8 +82,7 @@ async fn probe(images: &Arc<dyn ImageSource>, request: &ProbeImage) -> Result<Re
         Err(error) => return Ok(Reply::Error(format!("{error}: upgrade the node"))),
     };
     let all = images.probe_tags(&request.name).await?;
-    let higher = range.list_successors(ImageParts::split(&request.name).tag, all.iter().map(String::as_str));
-    Ok(Reply::Tags(ImageTags { tags: higher.into_iter().take(MAX_TAGS).map(str::to_owned).collect() }))
+    Ok(Reply::Tags(ImageTags::select(&range, &request.name, &all)))
 }
 
 async fn list(images: &Arc<dyn ImageSource>) -> Result<Reply, ImageError> {

@@ -1,57 +1,159 @@
 //! Asks the registry of a service for new images. [`crate::registry_lookup`] decides who sends the requests.
 
-use anyhow::{Result, bail, ensure};
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+use anyhow::{Result, anyhow, bail, ensure};
+use parking_lot::Mutex;
 
 use crate::{core::Core, leader::dispatcher::Sessions, registry_lookup::probe};
 use wharf_cluster::{
-    image_updates::{is_new_image, list_names_to_check},
-    model::{ImagePolicy, Service},
+    image_updates::{Question, RegistryAnswers, Variants, choose_images, list_platforms},
+    model::{ImageFindings, ImageParts, ImagePolicy, Service},
 };
-use wharf_proto::v1::{ProbeImage, node_images_reply::Reply};
+use wharf_proto::v1::{ImageTags, ProbeImage, node_images_reply::Reply};
 
-/// Returns the new images of a service with their digests, the best first.
-pub(super) async fn find_new_images(
-    core: &Core,
-    sessions: &Sessions,
-    service: &Service,
-    policy: &ImagePolicy,
-) -> Result<Vec<String>> {
-    let mut tags = Vec::new();
-    if policy.find_range().is_some() {
-        let name = service.spec.template.container.image.clone();
-        let reply =
-            probe(core, sessions, service, ProbeImage { name, versions: policy.follow.clone() }).await?;
-        match reply.reply {
-            Some(Reply::Tags(found)) => tags = found.tags,
-            other => bail!(describe_failure(other)),
-        }
-    }
-    let (mut images, mut absence) = (Vec::new(), None);
-    for name in list_names_to_check(service, policy, &tags) {
-        let reply =
-            probe(core, sessions, service, ProbeImage { name: name.clone(), versions: String::new() })
-                .await?;
-        match reply.reply {
-            Some(Reply::Resolved(digest)) => {
-                ensure!(is_digest(&digest), "the node has reported an invalid digest");
-                images.push(format!("{name}@{digest}"));
-            }
-            // Registries delete old versions, and list tags whose push is not complete.
-            Some(Reply::Error(reason)) if reply.missing => absence = Some(reason),
-            other => bail!(describe_failure(other)),
-        }
-    }
-    if let Some(reason) = absence.filter(|_| images.is_empty()) {
-        bail!(reason);
-    }
-    images.retain(|image| is_new_image(service, policy, image));
-    Ok(images)
+/// Largest number of images whose variants are cached.
+const MAX_CACHED_IMAGES: usize = 20_000;
+/// A list of tags that takes longer than this is cached for [`LIST_LIFETIME`], because it costs the registry hundreds of requests.
+const SLOW_LIST: Duration = Duration::from_secs(60);
+const LIST_LIFETIME: Duration = Duration::from_secs(6 * 3600);
+
+const UNEXPECTED: &str = "the node has sent an unexpected answer";
+
+/// Image with its digest, and platforms.
+type VariantsKey = (String, Vec<String>);
+
+/// Expensive answers of registries, which one leader keeps between checks.
+#[derive(Default)]
+pub(super) struct AnswerCache {
+    /// They never change, and each question counts as a pull.
+    variants: Mutex<BTreeMap<VariantsKey, Variants>>,
+    /// Slow lists with the time of their arrival, by image and range.
+    tags: Mutex<BTreeMap<(String, String), (Instant, ImageTags)>>,
 }
 
-fn describe_failure(reply: Option<Reply>) -> String {
-    match reply {
-        Some(Reply::Error(reason)) => reason,
-        _ => "the node has sent an unexpected answer".to_owned(),
+/// One check of a service.
+pub(super) struct Check<'a> {
+    pub(super) core: &'a Core,
+    pub(super) sessions: &'a Sessions,
+    pub(super) cache: &'a AnswerCache,
+    pub(super) service: &'a Service,
+}
+
+impl Check<'_> {
+    /// Returns the new images of the service with their digests.
+    pub(super) async fn find_new_images(&self, policy: &ImagePolicy) -> Result<ImageFindings> {
+        let history = &self.service.image_history;
+        let error = match self.list_tags(policy).await {
+            Ok(ImageTags { tags, other_form }) => {
+                let other_form = Some(other_form).filter(|tag| !tag.is_empty());
+                return self.choose(policy, RegistryAnswers { tags, other_form, ..Default::default() }).await;
+            }
+            Err(error) => error,
+        };
+        // Without the list, the present tag and those of known candidates can still have an update.
+        let tags = history.candidates.iter().map(|known| ImageParts::split(&known.image).tag.to_owned());
+        let found = self.choose(policy, RegistryAnswers { tags: tags.collect(), ..Default::default() }).await;
+        found.ok().filter(|found| found.images.iter().any(|image| !history.skips(image))).ok_or(error)
+    }
+
+    /// Answers the questions of the choice until it has a result.
+    async fn choose(&self, policy: &ImagePolicy, mut answers: RegistryAnswers) -> Result<ImageFindings> {
+        let platforms = list_platforms(&self.core.published.state(), self.service);
+        let mut absence = None;
+        loop {
+            match choose_images(self.service, policy, &platforms, &answers) {
+                Err(Question::Digest(name)) => {
+                    let reply = self.ask(ProbeImage { name: name.clone(), ..ProbeImage::default() }).await?;
+                    let digest = match reply {
+                        Reply::Resolved(digest) => Some(digest),
+                        Reply::Error(reason) => {
+                            absence = Some(reason);
+                            None
+                        }
+                        _ => bail!(UNEXPECTED),
+                    };
+                    ensure!(
+                        digest.as_deref().is_none_or(is_digest),
+                        "the node has reported an invalid digest"
+                    );
+                    answers.digests.insert(name, digest);
+                }
+                Err(Question::Variants(image)) => {
+                    let variants = self.find_variants(&image, &platforms).await?;
+                    answers.variants.insert(image, variants);
+                }
+                Ok(findings) => {
+                    return match absence.filter(|_| answers.digests.values().all(Option::is_none)) {
+                        Some(reason) => Err(anyhow!(reason)),
+                        None => Ok(findings),
+                    };
+                }
+            }
+        }
+    }
+
+    async fn list_tags(&self, policy: &ImagePolicy) -> Result<ImageTags> {
+        if policy.find_range().is_none() {
+            return Ok(ImageTags::default());
+        }
+        let key = (self.service.spec.template.container.image.clone(), policy.follow.clone());
+        self.cache.tags.lock().retain(|_, (arrival, _)| arrival.elapsed() < LIST_LIFETIME);
+        if let Some((_, tags)) = self.cache.tags.lock().get(&key) {
+            return Ok(tags.clone());
+        }
+        let began = Instant::now();
+        let request = ProbeImage { name: key.0.clone(), versions: key.1.clone(), platforms: Vec::new() };
+        let tags = match self.ask(request).await? {
+            Reply::Tags(tags) => tags,
+            Reply::Error(reason) => bail!(reason),
+            _ => bail!(UNEXPECTED),
+        };
+        if began.elapsed() > SLOW_LIST {
+            self.cache.tags.lock().insert(key, (Instant::now(), tags.clone()));
+        }
+        Ok(tags)
+    }
+
+    async fn find_variants(&self, image: &str, platforms: &[String]) -> Result<Option<Variants>> {
+        if platforms.is_empty() {
+            return Ok(Some(Variants::new()));
+        }
+        let key = (image.to_owned(), platforms.to_vec());
+        if let Some(known) = self.cache.variants.lock().get(&key) {
+            return Ok(Some(known.clone()));
+        }
+        let request = ProbeImage { name: key.0.clone(), versions: String::new(), platforms: key.1.clone() };
+        let variants = match self.ask(request).await? {
+            Reply::Variants(reply) => {
+                reply.variants.into_iter().map(|(platform, variant)| (platform, variant.into())).collect()
+            }
+            // The registry may have deleted the running image. A new one that it refuses must not look like no news.
+            Reply::Error(reason) if self.is_current_offer(image) => bail!(reason),
+            Reply::Error(_) => return Ok(None),
+            Reply::Resolved(_) => bail!("the node that asks the registry cannot examine {image}; upgrade it"),
+            _ => bail!(UNEXPECTED),
+        };
+        let mut cached = self.cache.variants.lock();
+        if cached.len() >= MAX_CACHED_IMAGES {
+            cached.clear();
+        }
+        Ok(Some(cached.entry(key).or_insert(variants).clone()))
+    }
+
+    /// Returns whether only this check knows an image.
+    fn is_current_offer(&self, image: &str) -> bool {
+        self.service.spec.template.container.image != image
+            && self.service.image_history.candidates.iter().all(|known| known.image != image)
+    }
+
+    /// Returns the registry's answer. It is an error only if the registry has no such image for the cluster.
+    async fn ask(&self, request: ProbeImage) -> Result<Reply> {
+        let reply = probe(self.core, self.sessions, self.service, request).await?;
+        reply.reply.ok_or_else(|| anyhow!(UNEXPECTED))
     }
 }
 

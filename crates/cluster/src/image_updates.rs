@@ -2,29 +2,37 @@
 //! (`controller/src/image_updates.rs`).
 //!
 //! * `policy`: the settings of a service, from its spec or from the labels of other tools
+//! * `choice`: which of a registry's images are candidates
 //! * `companions`: the other services that get the same image in the same change
 //! * `kept_images`: keeps an unchanged file from undoing an update
 
+mod choice;
 mod companions;
 mod kept_images;
 mod policy;
 
+pub use choice::{
+    ImageVariant, Question, RegistryAnswers, Variants, choose_images, create_news, list_platforms,
+};
 pub(crate) use companions::list_preceding_jobs;
 pub use kept_images::keep_followed_images;
-pub use policy::find_policy;
+pub use policy::{WATCHTOWER_PREFIX, find_policy};
 
 use crate::{
     access::{Refusal, check_as_authors},
     command::Command,
     dependency::is_one_shot,
     ids::Timestamp,
-    model::{ImageCandidate, ImageParts, ImagePolicy, Service, TaskState, has_same_digest},
+    model::{
+        ExcludedImage, Exclusion, ImageCandidate, ImageParts, ImagePolicy, Service, TaskState,
+        has_same_digest,
+    },
     state::State,
 };
 use companions::list_companions;
 use std::{collections::BTreeSet, fmt, sync::Arc};
 
-/// Longest time between a failed check and the next one, in milliseconds.
+/// Time between the first failed checks, in milliseconds.
 const RETRY_DELAY: u64 = 5 * 60_000;
 /// Largest number of higher versions whose age the cluster tracks.
 const MAX_VERSIONS: usize = 8;
@@ -34,6 +42,8 @@ const MAX_VERSIONS: usize = 8;
 pub enum Stage {
     /// There is no new image to install.
     Current,
+    /// There is a higher tag or another image, which the service does not get.
+    Ignored,
     /// There is a new image, which is only reported.
     Available,
     /// A new image waits for its age, for the window, or for the service.
@@ -113,7 +123,10 @@ pub fn find_due_image(state: &State, service: &Service, now: Timestamp) -> Optio
 pub fn is_check_due(state: &State, service: &Service, now: Timestamp) -> bool {
     let Some(policy) = find_policy(state, &service.spec).filter(|_| !service.removing) else { return false };
     let history = &service.image_history;
-    let delay = if history.unanswered.is_some() { policy.interval.min(RETRY_DELAY) } else { policy.interval };
+    // The delay doubles, because a registry may refuse a client for its many requests.
+    let retry =
+        history.unanswered.as_ref().map(|failure| failure.at.millis_since(failure.since).max(RETRY_DELAY));
+    let delay = retry.map_or(policy.interval, |retry| retry.min(policy.interval));
     history.checked == Timestamp(0)
         || history.checked.plus(delay) <= now
         || !history.candidates.is_empty() && find_due_image(state, service, now).is_some()
@@ -213,8 +226,11 @@ fn assess_images(state: &State, service: &Service, policy: &ImagePolicy, now: Ti
         }
     }
     let Some(best) = usable.first() else { return assess_without_update(service, skipped) };
-    if policy.report_only {
-        return Assessment::new(Stage::Available, &best.image, best.seen, "")
+    let label = &history.restraining_label;
+    if policy.report_only || !label.is_empty() {
+        let message =
+            if label.is_empty() { String::new() } else { format!("the image has the label {label}") };
+        return Assessment::new(Stage::Available, &best.image, best.seen, message)
             .with_remedy(format!("wharf update {name} --image {}", best.image));
     }
     let find_start = |candidate: &ImageCandidate| candidate.seen.plus(policy.min_age);
@@ -237,7 +253,10 @@ fn assess_images(state: &State, service: &Service, policy: &ImagePolicy, now: Ti
 /// Assesses a service whose registry offers nothing new, or only the image `skipped`.
 fn assess_without_update(service: &Service, skipped: Option<&ImageCandidate>) -> Assessment {
     let Some(ImageCandidate { image, .. }) = skipped else {
-        return Assessment::new(Stage::Current, "", service.updated, "");
+        return match &service.image_history.excluded {
+            Some(excluded) => assess_excluded(service, excluded),
+            None => Assessment::new(Stage::Current, "", service.updated, ""),
+        };
     };
     let rollback = service.rollout.as_ref().filter(|rollout| {
         let failed = service.templates.get(&rollout.from);
@@ -247,13 +266,32 @@ fn assess_without_update(service: &Service, skipped: Option<&ImageCandidate>) ->
     let found = match rollback {
         Some(rollback) => Assessment::new(Stage::Failed, image, rollback.started, &*rollback.message),
         None => {
-            Assessment::new(Stage::Current, image, service.updated, "the service has left this image before")
+            Assessment::new(Stage::Ignored, image, service.updated, "the service has left this image before")
         }
     };
     found.with_remedy(format!(
         "wait for a newer image, or try again: wharf update {} --image {image}",
         service.name
     ))
+}
+
+fn assess_excluded(service: &Service, ExcludedImage { image, reason }: &ExcludedImage) -> Assessment {
+    let (stage, message) = match reason {
+        Exclusion::MissingPlatform(platform) => {
+            (Stage::Waiting, format!("it has no image for {platform} yet"))
+        }
+        Exclusion::Older(days) => {
+            (Stage::Ignored, format!("it was built {days} days before the running image"))
+        }
+        Exclusion::OtherForm => {
+            (Stage::Ignored, "its tag has another form than that of the service".to_owned())
+        }
+    };
+    let found = Assessment::new(stage, image, service.updated, message);
+    if stage == Stage::Waiting {
+        return found;
+    }
+    found.with_remedy(format!("narrow the range, or take it: wharf update {} --image {image}", service.name))
 }
 
 /// Returns why the result of an update would not tell whether the new image works.

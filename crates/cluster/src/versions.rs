@@ -12,6 +12,8 @@ const MAX_RANGE_BYTES: usize = 256;
 /// Texts before the numbers of builds at the end of a tag, in their order: the revision of a package, as Bitnami and Alpine write it,
 /// and the build of linuxserver.io.
 const BUILD_MARKERS: [&str; 2] = ["-r", "-ls"];
+/// Words in the tags of versions that are not released yet.
+const PRERELEASE_WORDS: [&str; 9] = ["a", "alpha", "b", "beta", "dev", "nightly", "pre", "rc", "snapshot"];
 /// Length of Git's short id of a commit.
 const MIN_COMMIT_DIGITS: usize = 7;
 
@@ -61,6 +63,12 @@ impl<'a> Version<'a> {
         Some(Version { numbers, builds, form })
     }
 
+    /// Returns the first number.
+    #[must_use]
+    pub fn major(&self) -> u64 {
+        self.numbers[0]
+    }
+
     /// Returns whether a part of the suffix looks like a commit or a time. No later release has it, so the tag has no successors.
     #[must_use]
     pub fn has_unique_suffix(&self) -> bool {
@@ -76,6 +84,13 @@ impl<'a> Version<'a> {
         self.form == other.form
             && self.builds.map(|build| build.is_some()) == other.builds.map(|build| build.is_some())
             && self.rank() > other.rank()
+    }
+
+    fn is_prerelease(&self) -> bool {
+        // Digits between letters belong to a commit.
+        let parts = self.form.suffix.split(['-', '_', '.']);
+        let mut words = parts.map(|part| part.trim_end_matches(|c: char| c.is_ascii_digit()));
+        words.any(|word| PRERELEASE_WORDS.iter().any(|known| known.eq_ignore_ascii_case(word)))
     }
 
     fn rank(&self) -> (Numbers, [Option<u64>; 2]) {
@@ -149,6 +164,26 @@ impl VersionRange {
         found.sort_by_key(|tag| (Reverse(Version::parse(tag).map(|version| version.rank())), *tag));
         found.dedup();
         found
+    }
+
+    /// Returns the highest released version in the range that is higher than `current` and its successors, and so has another form.
+    /// Only as many numbers count as `current` has, because `1.2` also stands for `1.2.3`.
+    pub fn find_other_form<'a>(
+        &self,
+        current: &str,
+        tags: impl IntoIterator<Item = &'a str>,
+    ) -> Option<&'a str> {
+        let current = Version::parse(current)?;
+        let versions = tags.into_iter().filter_map(|tag| Some((Version::parse(tag)?, tag)));
+        let (successors, others): (Vec<_>, Vec<_>) = versions
+            .filter(|(version, _)| self.contains(version))
+            .partition(|(version, _)| version.succeeds(&current));
+        let reached = successors.iter().map(|(version, _)| version.numbers).max().unwrap_or(current.numbers);
+        let parts = current.form.parts;
+        let higher = others
+            .into_iter()
+            .filter(|(version, _)| version.numbers[..parts] > reached[..parts] && !version.is_prerelease());
+        higher.max_by_key(|(version, tag)| (version.numbers, Reverse(tag.len()))).map(|(_, tag)| tag)
     }
 }
 

@@ -125,19 +125,20 @@ fn services_follow_new_images() {
     assert_eq!(cluster.events().iter().filter(|event| event.action == "image updated").count(), 3);
 }
 
-/// Also shows that checks are no pulls, while each service has one per second.
+/// Also shows that checks are no pulls, while each service has one per second. Only the new and the running image are read, once.
 fn labels_count_after_an_admin_has_chosen_them(cluster: &Cluster) {
     publish(cluster, "two", "old:1");
-    let pulls = count_requests(cluster, "GET", "/manifests/");
-    assert!(pulls > 0, "the log shows pulls in another way");
+    let earlier_pulls = count_requests(cluster, "GET", "/manifests/");
+    assert!(earlier_pulls > 0, "the log shows pulls in another way");
     assert_eq!(read_service(cluster, "shop/old")["image_update"], Value::Null);
     cluster.expect_refusal("image updates --window soon", "--window: is not a valid schedule");
     cluster.run_line("image updates --watchtower-labels on --interval 1s");
     wait_for_stage(cluster, "shop/old", "available", None);
     assert!(cluster.run_line("get services").contains("image available"));
     wait_for_checks(cluster, "/db/manifests/1.0");
+    wait_for_checks(cluster, "/old/manifests/1");
     assert!(count_requests(cluster, "GET", "/db/tags/list") > 0);
-    assert_eq!(count_requests(cluster, "GET", "/manifests/"), pulls);
+    assert_eq!(count_requests(cluster, "GET", "/manifests/"), earlier_pulls + 2);
     assert_eq!(read_content(cluster, "shop/old"), "one");
     cluster.run_line("image updates --watchtower-labels off");
 }

@@ -353,6 +353,14 @@ impl ImageSource for FakeImages {
         Ok(Vec::new())
     }
 
+    async fn probe_variant(
+        &self,
+        _: &str,
+        _: &wharf_image::Platform,
+    ) -> Result<Option<wharf_image::registry::ImageVariant>, ImageError> {
+        Ok(None)
+    }
+
     async fn prepare(
         &self,
         task: TaskId,

@@ -8,9 +8,10 @@ use crate::{
     timetable::{ScheduleError, Timetable, format_time},
     versions::VersionRange,
 };
+use std::collections::BTreeMap;
 
 /// Beginning of Watchtower's labels.
-const WATCHTOWER_PREFIX: &str = "com.centurylinklabs.watchtower.";
+pub const WATCHTOWER_PREFIX: &str = "com.centurylinklabs.watchtower.";
 /// Shortest time between two checks in milliseconds.
 const MIN_INTERVAL: u64 = 1_000;
 const DAY: u64 = 24 * 3_600_000;
@@ -36,11 +37,7 @@ pub fn find_policy(state: &State, spec: &ServiceSpec) -> Option<ImagePolicy> {
 fn read_labels(settings: &ImageLabels, spec: &ServiceSpec) -> Option<ImagePolicy> {
     let all = [&spec.labels, &spec.template.container.labels];
     let find = |name: &str| all.into_iter().find_map(|labels| labels.get(name));
-    // Watchtower reads these values as Go does.
-    let read_flag = |name: &str| {
-        let value = find(&format!("{WATCHTOWER_PREFIX}{name}"))?;
-        Some(matches!(value.as_str(), "1" | "t" | "T" | "true" | "TRUE" | "True"))
-    };
+    let read_flag = |name: &str| Some(is_true(find(&format!("{WATCHTOWER_PREFIX}{name}"))?));
     let is_selected = match settings.filter.split_once('=') {
         Some((name, wanted)) => find(name).is_some_and(|value| value == wanted),
         None => !settings.filter.is_empty() && find(&settings.filter).is_some(),
@@ -54,8 +51,42 @@ fn read_labels(settings: &ImageLabels, spec: &ServiceSpec) -> Option<ImagePolicy
     let mut names = all.into_iter().flat_map(|labels| labels.keys());
     let has_hooks = names
         .any(|name| name.strip_prefix(WATCHTOWER_PREFIX).is_some_and(|rest| rest.starts_with("lifecycle.")));
-    let report_only = settings.policy.report_only || is_monitored || has_hooks;
-    Some(ImagePolicy { report_only, ..settings.policy.clone() })
+    let cooldown = find(&format!("{WATCHTOWER_PREFIX}cooldown-delay"));
+    let min_age = cooldown.map_or(Some(settings.policy.min_age), |text| parse_cooldown(text));
+    let report_only = settings.policy.report_only || is_monitored || has_hooks || min_age.is_none();
+    Some(ImagePolicy { report_only, min_age: min_age.unwrap_or_default(), ..settings.policy.clone() })
+}
+
+/// Returns a label of Watchtower in an image that forbids an update without a person. The labels of the service take precedence.
+pub(super) fn find_restraining_label<'a>(
+    spec: &ServiceSpec,
+    of_image: &'a BTreeMap<String, String>,
+) -> Option<&'a String> {
+    let is_restraining = |(label, value): &(&String, &String)| {
+        let is_replaced =
+            spec.labels.contains_key(*label) || spec.template.container.labels.contains_key(*label);
+        match label.strip_prefix(WATCHTOWER_PREFIX).filter(|_| !is_replaced) {
+            Some("enable") => !is_true(value),
+            Some("monitor-only" | "no-pull") => is_true(value),
+            Some(name) => name.starts_with("lifecycle."),
+            None => false,
+        }
+    };
+    of_image.iter().find(is_restraining).map(|(label, _)| label).filter(|_| spec.image_policy.is_none())
+}
+
+/// Watchtower reads its flags as Go does.
+fn is_true(value: &str) -> bool {
+    matches!(value, "1" | "t" | "T" | "true" | "TRUE" | "True")
+}
+
+/// Parses Watchtower's `cooldown-delay`, which also has weeks and months. Returns milliseconds.
+fn parse_cooldown(text: &str) -> Option<u64> {
+    let parse_days = |unit: char, days: u64| {
+        Some(text.strip_suffix(unit)?.parse::<u64>().ok()?.saturating_mul(days * DAY))
+    };
+    let time = parse_days('w', 7).or_else(|| parse_days('M', 30)).or_else(|| parse_time(text).ok());
+    time.or((text == "0").then_some(0)).filter(|time| *time <= MAX_TIME)
 }
 
 /// Parses a duration of Compose, or whole days. Returns milliseconds.

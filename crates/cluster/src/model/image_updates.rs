@@ -1,7 +1,9 @@
 //! Settings and records of services that follow new images. (Since feature level 6.)
 
+use super::is_default;
 use crate::ids::Timestamp;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// Default time between two checks in milliseconds.
 const DEFAULT_INTERVAL: u64 = 3_600_000;
@@ -76,6 +78,46 @@ pub struct ImageHistory {
     pub declared: String,
     /// Last update by the cluster since then. It may have been rolled back.
     pub installed: Option<InstalledImage>,
+    /// Higher tag or new image that is no candidate. (Since feature level 7.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub excluded: Option<ExcludedImage>,
+    /// Label of an image because of which candidates are only reported; may be empty. (Since feature level 7.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub restraining_label: String,
+}
+
+/// Image that a registry offers, and that a service does not get.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExcludedImage {
+    /// The image. It may have no digest.
+    pub image: String,
+    /// Reason.
+    pub reason: Exclusion,
+}
+
+/// Reason why an image is no candidate.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Exclusion {
+    /// It lacks this platform, which may still be built.
+    MissingPlatform(String),
+    /// It was built this number of days before the running image.
+    Older(u64),
+    /// Its tag is written in another way.
+    OtherForm,
+}
+
+/// Result of a successful check.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ImageFindings {
+    /// New images, the best first.
+    pub images: Vec<String>,
+    /// For some of them, an earlier candidate that is the same on the service's platforms. They have its age.
+    pub predecessors: BTreeMap<String, String>,
+    /// See [`ImageHistory::excluded`].
+    pub excluded: Option<ExcludedImage>,
+    /// See [`ImageHistory::restraining_label`].
+    pub restraining_label: String,
 }
 
 /// Image that a registry offers.
@@ -122,6 +164,8 @@ pub enum ImageNews {
     Unanswered(String),
     /// The backup before an update has failed for this reason.
     Postponed(String),
+    /// The check has found more than a list of new images. (Since feature level 7.)
+    Examined(Box<ImageFindings>),
 }
 
 /// Parts of the name of an image.

@@ -15,8 +15,9 @@ use crate::registry::error::{Failure, PermanentFailure};
 use crate::registry::http::{RequestSpec, read_body};
 use crate::registry::{Credentials, RegistryClient, RegistryError};
 
-/// Number of names per page.
-const PAGE_SIZE: usize = 500;
+/// Numbers of repositories and of tags per page. Amazon's registry refuses more than 1,000 tags.
+const REPOSITORIES_PER_PAGE: usize = 500;
+const TAGS_PER_PAGE: usize = 1000;
 /// Number of tags that are resolved in parallel.
 const MAX_PARALLEL_REQUESTS: usize = 8;
 /// Maximum size of one page, in bytes.
@@ -44,7 +45,7 @@ impl RegistryClient {
         credentials: Option<&Credentials>,
     ) -> Result<Vec<String>, RegistryError> {
         let name = build_registry_name(registry)?;
-        let list_url = self.http.api_url(registry, "_catalog").await;
+        let list_url = add_page_size(&self.http.api_url(registry, "_catalog").await, REPOSITORIES_PER_PAGE);
         let extract_names = |page: Repositories| page.repositories;
         self.fetch_pages(&name, &list_url, &Access::Catalog, credentials, extract_names).await.map_err(|e| {
             match e {
@@ -63,7 +64,7 @@ impl RegistryClient {
         name: &ImageName,
         credentials: Option<&Credentials>,
     ) -> Result<Vec<String>, RegistryError> {
-        let list_url = self.http.repository_url(name, "tags/list").await;
+        let list_url = add_page_size(&self.http.repository_url(name, "tags/list").await, TAGS_PER_PAGE);
         match self.fetch_pages(name, &list_url, &Access::Pull, credentials, |page: Tags| page.tags).await {
             Err(RegistryError::NotFound { .. }) => Ok(Vec::new()),
             other => other,
@@ -150,7 +151,7 @@ impl RegistryClient {
         let protocol_error =
             |what: String| Failure::Permanent(PermanentFailure::Protocol(what)).into_error(name, 1);
         let mut all: Vec<String> = Vec::new();
-        let mut next = Some(format!("{list_url}?n={PAGE_SIZE}"));
+        let mut next = Some(list_url.to_owned());
         let mut requested = HashSet::new();
         while let Some(url) = next.filter(|_| all.len() < MAX_NAMES) {
             if requested.len() >= MAX_PAGES || !requested.insert(url.clone()) {
@@ -181,6 +182,11 @@ impl RegistryClient {
         }
         Ok(all)
     }
+}
+
+/// The URL of a cache has a query already.
+fn add_page_size(url: &str, size: usize) -> String {
+    format!("{url}{}n={size}", if url.contains('?') { '&' } else { '?' })
 }
 
 /// Returns whether a registry may respond with this error because it only deletes manifests by digest.

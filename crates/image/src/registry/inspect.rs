@@ -1,11 +1,14 @@
 //! Inspects images without pulling them.
 
+use std::collections::BTreeMap;
+
 use crate::distribution::transfer::RawManifest;
 use crate::formats::config::ConfigFile;
+use crate::formats::digest::Digest;
 use crate::formats::manifest::{Descriptor, Document, ImageSearch, Manifest, ManifestError};
 use crate::formats::platform::Platform;
 use crate::formats::reference::ImageName;
-use crate::registry::{Credentials, FetchedManifest, RegistryClient, RegistryError};
+use crate::registry::{Credentials, FetchedManifest, RegistryClient, RegistryError, Source};
 
 /// Image in a registry.
 #[derive(Debug, Clone)]
@@ -22,7 +25,49 @@ pub struct ImageDetails {
     pub config: ConfigFile,
 }
 
+/// Image that one platform would run.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ImageVariant {
+    /// Digest of its configuration.
+    pub id: Digest,
+    /// False if it is for another architecture that the platform can run, such as 386.
+    pub is_native: bool,
+    /// Time of its build, in milliseconds since 1970.
+    pub created: Option<u64>,
+    /// Its labels.
+    pub labels: BTreeMap<String, String>,
+}
+
 impl RegistryClient {
+    /// Describes the image for a platform in the manifest or index `top`, if it has one.
+    pub(super) async fn describe_variant(
+        &self,
+        Source { name, credentials }: &Source,
+        top: FetchedManifest,
+        platform: &Platform,
+    ) -> Result<Option<ImageVariant>, RegistryError> {
+        let found = self.find_image(name, top, &mut ImageSearch::new(platform), credentials.as_ref()).await?;
+        let Some((_, manifest)) = found else { return Ok(None) };
+        let bytes = self.fetch_small_blob(name, &manifest.config, credentials.as_ref()).await?;
+        let config = ConfigFile::parse(&bytes).map_err(|error| RegistryError::BadManifest {
+            name: name.familiar(),
+            cause: ManifestError::Malformed(error.to_string()),
+        })?;
+        // Some old tools name no architecture.
+        let own = if config.architecture.is_empty() {
+            platform.clone()
+        } else {
+            Platform::linux(&config.architecture)
+        };
+        let created = config.created.and_then(|text| text.parse::<jiff::Timestamp>().ok());
+        Ok(platform.match_score(&own).map(|_| ImageVariant {
+            id: manifest.config.digest,
+            is_native: own.architecture == platform.architecture,
+            created: created.and_then(|time| time.as_millisecond().try_into().ok()),
+            labels: config.config.labels,
+        }))
+    }
+
     /// Returns the manifest and the configuration of an image for one platform.
     pub async fn inspect(
         &self,

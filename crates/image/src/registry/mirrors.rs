@@ -5,8 +5,9 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use crate::formats::digest::Digest;
+use crate::formats::platform::Platform;
 use crate::formats::reference::ImageName;
-use crate::registry::{Credentials, FetchedManifest, RegistryClient, RegistryError};
+use crate::registry::{Credentials, FetchedManifest, ImageVariant, RegistryClient, RegistryError};
 
 /// Timeout for resolving a tag in a mirror. It is short, because a caller is waiting and the registry itself can also
 /// resolve the tag.
@@ -54,19 +55,20 @@ impl RegistryClient {
         name: &ImageName,
         credentials: Option<&Credentials>,
     ) -> Result<Vec<String>, RegistryError> {
-        let list = |source: Source| async move {
-            let tags = self.list_tags(&source.name, source.credentials.as_ref()).await?;
-            // A mirror without the repository has no tags. Neither has the cache, which stores images by digest.
-            if tags.is_empty() && source.name.registry() != name.registry() {
-                let registry = source.name.registry().to_owned();
-                return Err(RegistryError::Protocol {
-                    registry,
-                    what: "it has no tags of the repository".to_owned(),
-                });
-            }
-            Ok(tags)
-        };
-        self.ask_in_order(name, credentials, DOWNLOAD_TIMEOUT, list).await
+        self.ask_in_order(name, credentials, DOWNLOAD_TIMEOUT, |source| self.list_tags_at(name, source)).await
+    }
+
+    async fn list_tags_at(&self, name: &ImageName, source: Source) -> Result<Vec<String>, RegistryError> {
+        let tags = self.list_tags(&source.name, source.credentials.as_ref()).await?;
+        // A mirror without the repository has no tags. Neither has the cache, which stores images by digest.
+        if tags.is_empty() && source.name.registry() != name.registry() {
+            let registry = source.name.registry().to_owned();
+            return Err(RegistryError::Protocol {
+                registry,
+                what: "it has no tags of the repository".to_owned(),
+            });
+        }
+        Ok(tags)
     }
 
     /// Returns the digest that a name refers to now, without a request that counts as a pull. The registry itself is asked
@@ -79,26 +81,37 @@ impl RegistryClient {
                 what: "it names no digest in its answer to a HEAD request".to_owned(),
             })
         };
-        self.ask_registry_first(name, probe).await
+        self.ask_registry_first(name, DOWNLOAD_TIMEOUT, probe).await
     }
 
     /// Lists the tags of a name's repository. The registry itself is asked first, because a mirror may only have old ones.
     pub async fn probe_tags(&self, name: &ImageName) -> Result<Vec<String>, RegistryError> {
-        let list =
-            |source: Source| async move { self.list_tags(&source.name, source.credentials.as_ref()).await };
-        self.ask_registry_first(name, list).await
+        // A list can have hundreds of pages, and each request has its own timeout.
+        self.ask_registry_first(name, Duration::MAX, |source| self.list_tags_at(name, source)).await
     }
 
-    /// Returns the answer of the registry itself. Mirrors are only asked if it is unreachable.
+    /// Describes the image that a platform would run, or returns `None` if there is none. This counts as a pull. The name should
+    /// have a digest, because mirrors are asked first.
+    pub async fn probe_variant(
+        &self,
+        name: &ImageName,
+        platform: &Platform,
+    ) -> Result<Option<ImageVariant>, RegistryError> {
+        let (top, source) = self.find_manifest(name, None).await?;
+        self.describe_variant(&source, top, platform).await
+    }
+
+    /// Returns the answer of the registry itself. Mirrors are only asked if it is unreachable, or has not answered in `time_limit`.
     async fn ask_registry_first<T, F: Future<Output = Result<T, RegistryError>>>(
         &self,
         name: &ImageName,
+        time_limit: Duration,
         ask: impl Fn(Source) -> F,
     ) -> Result<T, RegistryError> {
         let mut mirrors = self.list_sources(name);
         mirrors.retain(|source| source.registry() != name.registry());
         let credentials = self.stored_credentials(name.registry()).await;
-        let limit = if mirrors.is_empty() { Duration::MAX } else { DOWNLOAD_TIMEOUT };
+        let limit = if mirrors.is_empty() { Duration::MAX } else { time_limit };
         let error = match timeout(limit, ask(Source { name: name.clone(), credentials })).await {
             Ok(Err(error @ RegistryError::Unreachable { .. })) => error,
             Ok(answer) => return answer,
@@ -110,8 +123,7 @@ impl RegistryClient {
         };
         for mirror in mirrors {
             let credentials = self.stored_credentials(mirror.registry()).await;
-            if let Ok(Ok(answer)) = timeout(DOWNLOAD_TIMEOUT, ask(Source { name: mirror, credentials })).await
-            {
+            if let Ok(Ok(answer)) = timeout(time_limit, ask(Source { name: mirror, credentials })).await {
                 return Ok(answer);
             }
         }

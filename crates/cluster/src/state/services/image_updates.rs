@@ -7,8 +7,8 @@ use crate::{
     ids::{ServiceId, Timestamp},
     level::Level,
     model::{
-        AuditEntry, ImageCandidate, ImageHistory, ImageLabels, ImageNews, ImageParts, ImageSetback,
-        InstalledImage, Service, ServiceSpec, has_same_digest, is_default,
+        AuditEntry, ImageCandidate, ImageFindings, ImageHistory, ImageLabels, ImageNews, ImageParts,
+        ImageSetback, InstalledImage, Service, ServiceSpec, has_same_digest, is_default,
     },
     state::{
         Rejection, State,
@@ -43,7 +43,8 @@ pub(crate) fn set_labels(labels: &ImageLabels) -> Handler<'_> {
 
 /// Records the result of a check or a backup, unless the service has changed since it began.
 pub(crate) fn record(id: ServiceId, version: u64, news: &ImageNews) -> Handler<'_> {
-    Rules::for_controllers(Level::SIXTH).with_events(move |state| {
+    let level = if matches!(news, ImageNews::Examined(_)) { Level::SEVENTH } else { Level::SIXTH };
+    Rules::for_controllers(level).with_events(move |state| {
         let Ok(service) = find_unchanged(state, id, version) else { return Vec::new() };
         let (known, now) = (&*service.image_history, state.now);
         let repeat = |earlier: &Option<ImageSetback>, reason: &String| {
@@ -53,14 +54,13 @@ pub(crate) fn record(id: ServiceId, version: u64, news: &ImageNews) -> Handler<'
         let mut history = known.clone();
         match news {
             ImageNews::Found(images) => {
-                let describe = |image: &String| {
-                    let earlier = known.candidates.iter().find(|earlier| earlier.image == *image);
-                    ImageCandidate { image: image.clone(), seen: earlier.map_or(now, |earlier| earlier.seen) }
-                };
-                history.candidates = images.iter().map(describe).collect();
-                (history.checked, history.unanswered) = (now, None);
-                history.postponed.take_if(|_| images.is_empty());
+                note_findings(
+                    &mut history,
+                    &ImageFindings { images: images.clone(), ..Default::default() },
+                    now,
+                );
             }
+            ImageNews::Examined(findings) => note_findings(&mut history, findings, now),
             ImageNews::Unanswered(reason) => {
                 (history.checked, history.unanswered) = (now, repeat(&known.unanswered, reason));
             }
@@ -68,6 +68,19 @@ pub(crate) fn record(id: ServiceId, version: u64, news: &ImageNews) -> Handler<'
         }
         vec![Event::ImageHistoryChanged { id, history: Arc::new(history) }]
     })
+}
+
+fn note_findings(history: &mut ImageHistory, findings: &ImageFindings, now: Timestamp) {
+    let describe = |image: &String| {
+        let known_as = findings.predecessors.get(image).unwrap_or(image);
+        let earlier = history.candidates.iter().find(|earlier| earlier.image == *known_as);
+        ImageCandidate { image: image.clone(), seen: earlier.map_or(now, |earlier| earlier.seen) }
+    };
+    history.candidates = findings.images.iter().map(describe).collect();
+    history.excluded.clone_from(&findings.excluded);
+    history.restraining_label.clone_from(&findings.restraining_label);
+    (history.checked, history.unanswered) = (now, None);
+    history.postponed.take_if(|_| findings.images.is_empty());
 }
 
 /// Gives a service and its companions a new image, unless one of them has changed since the decision. Each is named by its id and

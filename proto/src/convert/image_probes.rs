@@ -1,0 +1,47 @@
+//! Answers about new images, which the leader and agents give alike.
+
+use crate::v1;
+use std::collections::BTreeMap;
+use wharf_cluster::{
+    ids::Timestamp,
+    image_updates::{ImageVariant, WATCHTOWER_PREFIX},
+    model::ImageParts,
+    versions::VersionRange,
+};
+
+/// Largest number of tags in an answer.
+const MAX_TAGS: usize = 1000;
+/// Largest number of an image's labels in an answer, and the number of characters that are kept of each name and value.
+const MAX_LABELS: usize = 32;
+const MAX_LABEL_LENGTH: usize = 100;
+
+impl v1::ImageTags {
+    /// Selects the tags of a repository that are in a range, and higher than that of `image`.
+    #[must_use]
+    pub fn select(range: &VersionRange, image: &str, all: &[String]) -> Self {
+        let (current, all) = (ImageParts::split(image).tag, all.iter().map(String::as_str));
+        let higher = range.list_successors(current, all.clone());
+        v1::ImageTags {
+            tags: higher.into_iter().take(MAX_TAGS).map(str::to_owned).collect(),
+            other_form: range.find_other_form(current, all).unwrap_or_default().to_owned(),
+        }
+    }
+}
+
+impl v1::ImageVariant {
+    /// Describes an image with those of its labels that concern updates.
+    #[must_use]
+    pub fn new(id: String, is_native: bool, created: Option<u64>, labels: &BTreeMap<String, String>) -> Self {
+        let shorten = |text: &String| text.chars().take(MAX_LABEL_LENGTH).collect::<String>();
+        let labels = labels.iter().filter(|(name, _)| name.starts_with(WATCHTOWER_PREFIX)).take(MAX_LABELS);
+        let labels = labels.map(|(name, value)| (shorten(name), shorten(value))).collect();
+        v1::ImageVariant { id, is_native, created: created.unwrap_or_default(), labels }
+    }
+}
+
+impl From<v1::ImageVariant> for ImageVariant {
+    fn from(message: v1::ImageVariant) -> Self {
+        let v1::ImageVariant { id, is_native, created, labels } = message;
+        ImageVariant { id, is_native, created: Timestamp(created), labels }
+    }
+}
