@@ -92,6 +92,7 @@ fn dns_data(clients: &[Ipv4Addr]) -> DnsData {
             networks: [(NETWORK, ServiceNetwork { address, aliases: Vec::new() })].into(),
             ports: BTreeMap::new(),
             local: false,
+            is_preview: false,
             limited_ports: BTreeMap::new(),
             allowed_sources: wharf_cluster::model::AllowedSources::default(),
         };

@@ -19,12 +19,20 @@ pub(crate) struct Delegation {
     pub(crate) note: String,
     /// Replaces an `ApplyStack` that has passed the checks. So the change and the record of its cause are one entry of the log.
     pub(crate) enclose: Option<Enclosure>,
+    /// Set if the calls deploy a preview. They then have no role in another stack.
+    pub(crate) preview: Option<Preview>,
+}
+
+/// Stack of a branch.
+pub(crate) struct Preview {
+    pub(crate) source: Arc<str>,
+    pub(crate) stack: String,
 }
 
 impl Delegation {
     /// Returns the purpose of calls whose commands stay as they are.
     pub(crate) fn new(note: impl Into<String>) -> Self {
-        Delegation { note: note.into(), enclose: None }
+        Delegation { note: note.into(), enclose: None, preview: None }
     }
 }
 

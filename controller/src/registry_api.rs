@@ -12,11 +12,12 @@ use wharf_cluster::{
     access::{Action, ImageWrite, Refusal, Rights, check_image_write},
     ids::Timestamp,
     model::HolderRole,
+    sources::list_expired_previews,
     state::State,
 };
 use wharf_proto::v1::{
-    CheckUserRequest, GetImagesInUseRequest, GetMembersRequest, GetRegistriesRequest, ImagesInUse,
-    MemberNode, Members, Registries, RegistryRights, check_user_request::User,
+    CheckUserRequest, ExpiredPreview, GetImagesInUseRequest, GetMembersRequest, GetRegistriesRequest,
+    ImagesInUse, MemberNode, Members, Registries, RegistryRights, check_user_request::User,
     registry_api_server::RegistryApi,
 };
 
@@ -33,7 +34,10 @@ impl RegistryApi for RegistryService {
     ) -> Result<Response<ImagesInUse>, Status> {
         let state = self.core.read_latest().await?.state;
         let images = state.images_in_use().into_iter().map(str::to_owned).collect();
-        Ok(Response::new(ImagesInUse { images }))
+        let expired_previews = list_expired_previews(&state)
+            .map(|(source, stack)| ExpiredPreview { source: source.to_owned(), stack: stack.to_owned() })
+            .collect();
+        Ok(Response::new(ImagesInUse { images, expired_previews }))
     }
 
     async fn get_registries(&self, _: Request<GetRegistriesRequest>) -> Result<Response<Registries>, Status> {

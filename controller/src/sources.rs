@@ -4,7 +4,7 @@
 //! * `api`: the gRPC service; `keys`: deploy keys
 //! * `looks`: polls a repository; `git`: runs the program; `checkout`: downloads a commit
 //! * `deployment`: takes a commit to its stack, with `project` (Compose files) and `builds` (images)
-//! * `parser`: limits the memory and time that their files can take
+//! * `parser`: limits the memory and time that their files can take; `shares`: keeps one user from taking all of that
 
 mod api;
 mod builds;
@@ -15,6 +15,7 @@ mod keys;
 mod looks;
 mod parser;
 mod project;
+mod shares;
 
 pub(crate) use api::SourceService;
 pub(crate) use looks::request_look;
@@ -60,6 +61,7 @@ pub(crate) struct SourceWork {
     signals: Mutex<BTreeMap<Arc<str>, Arc<looks::Signals>>>,
     looks: Semaphore,
     downloads: Semaphore,
+    shares: shares::Shares,
 }
 
 impl SourceWork {
@@ -70,7 +72,13 @@ impl SourceWork {
         // It rarely exists, and new checkouts have other names.
         let _ = std::fs::remove_dir_all(&directory);
         let (looks, downloads) = (Semaphore::new(PARALLEL_LOOKS), Semaphore::new(PARALLEL_DOWNLOADS));
-        SourceWork { directory, signals: Mutex::default(), looks, downloads }
+        SourceWork {
+            directory,
+            signals: Mutex::default(),
+            looks,
+            downloads,
+            shares: shares::Shares::default(),
+        }
     }
 }
 
@@ -122,9 +130,9 @@ async fn run_blocking<T: Send + 'static>(
     tokio::task::spawn_blocking(work).await.map_err(Trouble::lasting)?
 }
 
-/// Returns the current rights of a source's author, if they allow deploying a stack.
+/// Returns the current rights of a source in one of its stacks, if they allow deploying it.
 fn find_rights(state: &State, source: &Source, stack: &str) -> Result<Rights, Trouble> {
-    let (Source { name, author, .. }, rights) = (source, source.author.find_rights(state));
+    let (Source { name, author, .. }, rights) = (source, source.find_rights(state, stack));
     if rights.allows(Action::Deploy, stack) {
         return Ok(rights);
     }

@@ -7,8 +7,8 @@ use tonic::{Code, Status};
 use wharf_identity::{Connected, CredentialsCell, DialError, Dialer, explain};
 use wharf_proto::v1::registry_api_client::RegistryApiClient;
 use wharf_proto::v1::{
-    CheckUserRequest, GetImagesInUseRequest, GetMembersRequest, GetRegistriesRequest, Members, Registries,
-    RegistryRights,
+    CheckUserRequest, GetImagesInUseRequest, GetMembersRequest, GetRegistriesRequest, ImagesInUse, Members,
+    Registries, RegistryRights,
 };
 
 /// Timeout for the response to a request.
@@ -44,11 +44,11 @@ pub enum ControllerError {
 }
 
 /// Returns the names of the images that the cluster's services and single containers (`wharf run` or `docker run`) use.
-pub(crate) async fn fetch_image_names(dialer: &Dialer) -> Result<Vec<String>, ControllerError> {
+pub(crate) async fn fetch_image_names(dialer: &Dialer) -> Result<ImagesInUse, ControllerError> {
     let Connected { address, channel } = dialer.connect().await?;
     let mut client = RegistryApiClient::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES);
     let response = client.get_images_in_use(GetImagesInUseRequest {});
-    Ok(receive(dialer, address, response).await?.into_inner().images)
+    Ok(receive(dialer, address, response).await?.into_inner())
 }
 
 /// Returns the cluster's settings for registries.

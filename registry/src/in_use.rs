@@ -7,12 +7,25 @@ use wharf_image::ImageName;
 
 use crate::cache::local_repository;
 use crate::cluster::{ControllerError, fetch_image_names};
-use crate::storage::ImageInUse;
+use crate::storage::{ExpiredTag, ImageInUse};
 
-/// Asks the cluster's controllers for the images that services and single containers use, or would use after a rollback.
-pub async fn fetch_images_in_use(dialer: &Dialer) -> Result<HashSet<ImageInUse>, ControllerError> {
-    let names = fetch_image_names(dialer).await?;
-    Ok(names.iter().flat_map(|name| find_references(name)).collect())
+/// Images that a cluster needs, and those that it has given up.
+#[derive(Debug, Default)]
+pub struct ClusterImages {
+    /// Images that services and single containers use, or would use after a rollback.
+    pub in_use: HashSet<ImageInUse>,
+    /// Tags of former previews.
+    pub expired: Vec<ExpiredTag>,
+}
+
+/// Asks the cluster's controllers which images it needs.
+pub async fn fetch_images_in_use(dialer: &Dialer) -> Result<ClusterImages, ControllerError> {
+    let response = fetch_image_names(dialer).await?;
+    let previews = response.expired_previews.into_iter();
+    Ok(ClusterImages {
+        in_use: response.images.iter().flat_map(|name| find_references(name)).collect(),
+        expired: previews.map(|preview| ExpiredTag { owner: preview.source, tag: preview.stack }).collect(),
+    })
 }
 
 /// Returns the places in this registry where an image may be stored. This registry can have several host names, so the

@@ -47,12 +47,12 @@ pub use access::{
 };
 pub use cache::{CacheSettings, find_recently_used, forget_unused};
 pub use cluster::{Cluster, ControllerError};
-pub use in_use::fetch_images_in_use;
+pub use in_use::{ClusterImages, fetch_images_in_use};
 pub use name::{NameError, RepoName};
 pub use pattern::{Pattern, PatternError};
 pub use program::run_program;
 pub use server::{Server, Settings};
 pub use storage::{
-    GarbageOptions, GarbageStats, ImageInUse, Keep, Limits, Location, RetentionRule, RetentionRuleError,
-    Storage, StorageError, UntaggedManifest,
+    ExpiredTag, GarbageOptions, GarbageStats, ImageInUse, Keep, Limits, Location, RetentionRule,
+    RetentionRuleError, Storage, StorageError, UntaggedManifest,
 };

@@ -39,7 +39,7 @@ use joining::Joins;
 use objects::Objects;
 
 pub use chunks::UploadId;
-pub use garbage::{GarbageOptions, GarbageStats, ImageInUse};
+pub use garbage::{ExpiredTag, GarbageOptions, GarbageStats, ImageInUse};
 pub use listing::{Page, UntaggedManifest};
 pub use location::Location;
 pub use manifests::StoredManifest;

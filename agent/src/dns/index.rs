@@ -39,6 +39,7 @@ struct Zone {
 #[derive(Debug, PartialEq)]
 struct NamedService {
     stack: String,
+    is_preview: bool,
     /// Virtual IPs of the service; empty if its name resolves to the addresses of its tasks.
     addresses: Vec<IpAddr>,
     /// Published port, protocol and container port.
@@ -198,7 +199,9 @@ impl Zone {
         self.names_by_address.extend(addresses.iter().map(|address| ((*address, None), name.clone())));
         let ports = service.list_ports();
         let (ports, tasks) = (ports.collect(), BTreeMap::new());
-        self.members.insert(id, NamedService { stack: service.stack.clone(), addresses, ports, tasks });
+        let is_preview = service.is_preview;
+        self.members
+            .insert(id, NamedService { stack: service.stack.clone(), is_preview, addresses, ports, tasks });
         let mut names: BTreeSet<String> =
             service_network.aliases.iter().map(|alias| alias.to_lowercase()).collect();
         names.extend([format!("{name}.{stack}"), format!("{stack}_{name}"), name]);
@@ -254,7 +257,10 @@ impl Zone {
     /// `tasks.SERVICE`, as the host name or alias of a task, and as `SERVICE.SLOT`. `SERVICE-SLOT` and `STACK-SERVICE-SLOT` are
     /// known even if no task has this host name now, so that such names are not asked outside.
     fn find(&self, name: &str, stack: Option<&str>) -> Option<Vec<NameTarget<'_>>> {
-        let is_in_stack = |service: &NamedService| stack.is_none_or(|stack| service.stack == stack);
+        let is_in_stack = |service: &NamedService| match stack {
+            Some(stack) => service.stack == stack,
+            None => service.is_known_to_others_as(name),
+        };
         let services = |name: &str| {
             let matching = self.services.get(name)?.iter().filter_map(|id| self.members.get(id));
             let matching = matching.filter(|service| is_in_stack(service));
@@ -294,6 +300,13 @@ fn prefer_ready(mut targets: Vec<NameTarget<'_>>) -> Vec<NameTarget<'_>> {
 }
 
 impl NamedService {
+    /// A preview has the names and aliases of its main stack, whose clients it must not get.
+    fn is_known_to_others_as(&self, name: &str) -> bool {
+        !self.is_preview
+            || name.strip_suffix(&self.stack).is_some_and(|rest| rest.ends_with('.'))
+            || name.strip_prefix(&self.stack).is_some_and(|rest| rest.starts_with('_'))
+    }
+
     fn targets(&self) -> Vec<NameTarget<'_>> {
         match self.addresses.as_slice() {
             [] => self.tasks().collect(),

@@ -45,6 +45,7 @@ fn service(stack: &str, name: &str, networks: &[(u32, &str)]) -> Service {
         networks: networks.iter().map(member).collect(),
         ports: BTreeMap::new(),
         local: false,
+        is_preview: false,
         limited_ports: BTreeMap::new(),
         allowed_sources: wharf_cluster::model::AllowedSources::default(),
     }

@@ -181,6 +181,9 @@ pub struct Service {
     /// Addresses that may connect to `limited_ports`.
     #[serde(default)]
     pub allowed_sources: AllowedSources,
+    /// Set if other stacks find the service only by names with its stack.
+    #[serde(default)]
+    pub is_preview: bool,
 }
 
 impl Service {
@@ -531,6 +534,7 @@ fn read_service(message: v1::ServiceEndpoint) -> Option<(ServiceId, Service)> {
         networks: message.networks.into_iter().map(member).collect::<Option<_>>()?,
         ports: message.ports.into_iter().map(port).collect::<Option<_>>()?,
         local: message.local,
+        is_preview: message.is_preview,
         limited_ports: message.limited_ports.into_iter().map(port).collect::<Option<_>>()?,
         allowed_sources: parse_allowed_sources(&message.allowed_sources).ok()?,
     };

@@ -68,7 +68,7 @@ impl Call {
         Delegate { name: self.actor.name.to_string(), account, admin }
     }
 
-    fn find_delegation(&self) -> Option<&Delegation> {
+    pub(super) fn find_delegation(&self) -> Option<&Delegation> {
         self.caller.as_ref()?.delegation()
     }
 

@@ -81,7 +81,11 @@ fn authorize(call: &Call, key: &SopsKey) -> Result<String, Status> {
     if check_file_name(FileKind::Secret, &key.stack).is_err() {
         return Err(Status::invalid_argument(format!("{:.80?} is not a valid name for a stack", key.stack)));
     }
-    call.rights().check(Action::Deploy, &key.stack).map_err(refuse)?;
+    // A preview has no role in the main stack, which has the key for previews.
+    let preview = call.find_delegation().and_then(|delegation| delegation.preview.as_ref());
+    let preview = preview.filter(|preview| key.previews && *preview.source == *key.stack);
+    let stack = preview.map_or(&key.stack, |preview| &preview.stack);
+    call.rights().check(Action::Deploy, stack).map_err(refuse)?;
     Ok(format!("{}/{}", key.stack, if key.previews { "sops-previews-key" } else { "sops-key" }))
 }
 

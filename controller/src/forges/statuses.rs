@@ -208,7 +208,7 @@ async fn call(core: &Core, name: &str, url: Url, body: Option<&Value>) -> Result
     let token = String::from_utf8_lossy(&token).trim().to_owned();
     let (rights, server) = (source.author.find_rights(&cluster), url.origin().ascii_serialization());
     let method = if body.is_some() { Method::POST } else { Method::GET };
-    let mut request = prepare_request(&cluster, &rights, Some(name), method, url, "").await?;
+    let mut request = prepare_request(&cluster, &rights, Some(name), method, url, &source.ca_pem).await?;
     // An old state must not be kept during a slow request.
     drop(cluster);
     if let Some(body) = body {

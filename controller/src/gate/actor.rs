@@ -7,7 +7,7 @@ use tonic::{Request, Status};
 use super::Caller;
 use crate::keys::holders::check_not_revoked;
 use wharf_cluster::{
-    access::{Rights, find_socket_rights},
+    access::{Rights, find_service_owner, find_socket_rights},
     ids::{TaskId, Timestamp},
     model::AccountKind,
     state::State,
@@ -42,6 +42,21 @@ impl Actor {
 /// # Errors
 /// When the caller is no client, or has lost its access.
 pub fn find_actor(state: &State, caller: &Caller, now: Timestamp) -> Result<Actor, Status> {
+    let mut actor = find_unconfined_actor(state, caller, now)?;
+    let delegated = caller.delegation().and_then(|delegation| delegation.preview.as_ref());
+    // A container of a preview may have got Docker's socket below feature level 7.
+    let find_own_preview = || {
+        let service = state.service(state.task(caller.container()?)?.service)?;
+        let stack = find_service_owner(&service.name, &service.spec);
+        state.find_source_of_preview(stack).map(|_| stack)
+    };
+    if let Some(stack) = delegated.map(|preview| preview.stack.as_str()).or_else(find_own_preview) {
+        actor.rights = actor.rights.confine_to(stack);
+    }
+    Ok(actor)
+}
+
+fn find_unconfined_actor(state: &State, caller: &Caller, now: Timestamp) -> Result<Actor, Status> {
     let address = caller.remote_address().ip();
     if let Some(task) = caller.container() {
         return find_container(state, task, address);

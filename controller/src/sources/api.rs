@@ -13,8 +13,9 @@ use crate::{
 use wharf_cluster::{
     access::{Action, check_connection},
     command::SourceChange,
+    level::Level,
     model::{DeploymentState, Source, SourceSecret, SourceSpec},
-    sources::{Remote, check_source},
+    sources::{DEFAULT_KEEP_TIME, Remote, check_source},
     state::State,
 };
 use wharf_proto::{
@@ -31,6 +32,10 @@ const LOOK_WAIT: Duration = Duration::from_secs(4);
 const MAX_TOKEN_BYTES: usize = 4096;
 /// Largest size of all variables, in bytes.
 const MAX_VARIABLES_BYTES: usize = 64 << 10;
+/// Largest size of the certificates of authorities, in bytes.
+const MAX_CA_BYTES: usize = 64 << 10;
+/// Longest time for which the data of previews is kept, unless it stays for ever: ten years.
+const MAX_KEEP_TIME: u64 = 3650 * 24 * 3_600_000;
 /// Largest number of keys of one server.
 const MAX_GIVEN_HOST_KEYS: usize = 8;
 
@@ -137,8 +142,15 @@ fn change_source(call: &Call, state: &State, request: &SetSourceRequest) -> Resu
         secrets: known.secrets,
         deploy_key: known.deploy_key,
         host_keys: if request.forget_host_keys { Vec::new() } else { known.host_keys },
+        ca_pem: request.ca_pem.clone().unwrap_or(known.ca_pem),
+        keep_preview_data: choose_keep_time(state, request)?,
         ..Source::default()
     };
+    if source.ca_pem.len() > MAX_CA_BYTES {
+        return Err(Status::invalid_argument(format!("ca_pem: is longer than {MAX_CA_BYTES} bytes")));
+    }
+    wharf_tls::parse_authorities(&source.ca_pem)
+        .map_err(|error| Status::invalid_argument(error.to_string()))?;
     replace_host_keys(&mut source, &remote, &request.host_keys)?;
     let mut variables = call.vault.read_source_variables(state, &source)?;
     variables.retain(|name, _| !request.removed_variables.contains(name));
@@ -179,6 +191,17 @@ fn change_source(call: &Call, state: &State, request: &SetSourceRequest) -> Resu
         call.vault.store_source_secret(state, &mut source, secret, plain.as_bytes())?;
     }
     Ok(source)
+}
+
+/// Returns the time for which a source keeps the data of former previews. An existing source deletes none until a user asks for that.
+fn choose_keep_time(state: &State, request: &SetSourceRequest) -> Result<Option<u64>, Status> {
+    match (request.keep_preview_data, state.source(&request.name)) {
+        (Some(0), _) => Ok(None),
+        (Some(time @ 1000..=MAX_KEEP_TIME), _) => Ok(Some(time)),
+        (Some(_), _) => Err(Status::invalid_argument("keep-preview-data: must be between 1s and 10 years")),
+        (None, Some(known)) => Ok(known.keep_preview_data),
+        (None, None) => Ok((state.level() >= Level::SEVENTH).then_some(DEFAULT_KEEP_TIME)),
+    }
 }
 
 /// Replaces the known keys of a server, if any are given. Each is `TYPE KEY`, and may be a whole line of `ssh-keyscan`.

@@ -17,6 +17,7 @@ use super::{
     parser::list_used_images,
     project::{Checkout, MAX_POINTER_BYTES, refuse_pointer},
     run_blocking,
+    shares::Share,
 };
 use wharf_build::{
     context::{
@@ -33,8 +34,8 @@ use wharf_build::{
 };
 use wharf_client::{Client, ErrorKind, Session, apply::Stack, decryption::Keys, images::list_images};
 use wharf_cluster::{
-    access::find_image_store,
-    model::{FileKind, explicit_registry, image_registry, qualify_image_name},
+    access::{ImageWrite, Rights, check_image_write, find_image_store},
+    model::{FileKind, ImageParts, explicit_registry, image_registry, qualify_image_name},
     state::State,
 };
 use wharf_compose::{Build, BuildContext, BuildNetwork, Project, convert::read_content};
@@ -51,6 +52,7 @@ const KEPT_OUTPUT_BYTES: usize = 1200;
 pub(super) struct Builder<'a> {
     pub(super) client: &'a Client,
     pub(super) state: &'a State,
+    pub(super) share: &'a Share,
     pub(super) checkout: &'a Arc<Checkout>,
     pub(super) keys: &'a Keys,
     pub(super) vault_key: &'a VaultKey,
@@ -110,12 +112,14 @@ impl Builder<'_> {
         if !self.keys.previews {
             return Ok(name);
         }
-        // A branch must not move a tag that others pull.
-        let repository = name
-            .rsplit_once(':')
-            .filter(|(_, tag)| !tag.contains('/'))
-            .map_or(&*name, |(repository, _)| repository);
-        Ok(format!("{repository}:{stack}"))
+        // A branch must not move a tag that others pull, and needs a permit for the repositories of other stacks.
+        let repository = ImageParts::split(&name).repository;
+        let rights = Rights::ADMIN.confine_to(stack);
+        let is_refused = check_image_write(self.state, &rights, ImageWrite::Push(repository)).is_err();
+        Ok(match (find_image_store(self.state), repository.split_once('/')) {
+            (Some(store), Some((_, path))) if is_refused => format!("{store}/{stack}/{path}:{stack}"),
+            _ => format!("{repository}:{stack}"),
+        })
     }
 
     /// Returns the digest of a build's inputs, and its image. `images` are those of all services.
@@ -237,7 +241,9 @@ impl Builder<'_> {
         request: BuildRequest,
         files: Vec<ContextFiles>,
     ) -> Result<String, Trouble> {
+        let turn = self.share.files.acquire().await;
         let used = list_used_images(&request).await?;
+        drop(turn);
         let pushed: Vec<String> = request.names.iter().chain(&request.cache_to).cloned().collect();
         let find_registry = |image: &String| {
             image_registry(&qualify_image_name(image, self.state.default_registry())).to_owned()

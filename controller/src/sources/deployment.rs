@@ -16,15 +16,16 @@ use super::{
     clean_text, find_rights,
     git::Git,
     parser::load_project,
-    project::{Checkout, ProjectRequest},
+    project::{Checkout, ProjectRequest, change_spec},
     propose,
+    shares::Share,
 };
 use crate::{
     core::Core,
-    delegation::{Delegation, create_client},
+    delegation::{Delegation, Preview, create_client},
 };
 use wharf_client::{
-    Client,
+    Client, ErrorKind,
     apply::Stack,
     decryption::Keys,
     images::{self, CurrentImages, Image, PreferredRegistry},
@@ -34,7 +35,7 @@ use wharf_cluster::{
     command::{Command, DeploymentStep, Preparation, SourceChange},
     keywords::Keyword,
     model::{Commit, Deployment, PullPolicy, Source, SourceStack},
-    sources::plan_skip,
+    sources::{plan_skip, separate_networks},
     state::State,
 };
 use wharf_proto::{
@@ -97,25 +98,34 @@ impl Attempt<'_> {
     }
 
     fn describe_purpose(&self, commit: &Commit) -> Delegation {
-        Delegation::new(format!("source {}: {}", self.source.name, commit.describe()))
+        let source = self.source.name.clone();
+        let purpose = Delegation::new(format!("source {source}: {}", commit.describe()));
+        let preview = self.is_preview().then(|| Preview { source, stack: self.name.to_owned() });
+        Delegation { preview, ..purpose }
+    }
+
+    fn is_preview(&self) -> bool {
+        *self.source.name != *self.name
     }
 
     /// Takes the deployment to its next state. Adds to `commit` what the download tells about it.
     async fn deploy(&self, commit: &mut Commit) -> Result<(), Trouble> {
         let Attempt { core, source, name, deployment, .. } = *self;
-        let git = Git::new(core, source, find_rights(&core.published.state(), source, name)?)?;
-        let turn = core.sources.downloads.acquire().await;
+        let share = core.sources.shares.find(source, &find_rights(&core.published.state(), source, name)?);
+        let git = Git::new(core, source, name)?;
+        let turn = (share.files.acquire().await, core.sources.downloads.acquire().await);
         let checkout = Arc::new(Checkout::new(check_out(&git, commit).await?, name));
         drop(turn);
         let client = create_client(core, &source.author, self.describe_purpose(commit));
-        let (mut stack, mut prepared) = self.load(&client, &checkout, commit).await?;
+        let (mut stack, mut prepared) = self.load(&client, &share, &checkout, commit).await?;
         drop(git);
         if self.stack.is_unchanged_by(deployment, &prepared.fingerprint) {
             let step = plan_skip(&core.published.state(), name, prepared, core.proposer.now());
             return self.take_step(step).await;
         }
         self.pin_images(&client, &mut stack.spec).await?;
-        let plan = client.plan_stack(&stack.spec, &stack.completing_services).await?;
+        let plan = client.plan_stack(&stack.spec, &stack.completing_services).await;
+        let plan = plan.map_err(|error| self.classify_failed_plan(error))?;
         prepared.changes = limit_lines(describe_plan(&plan).iter().chain(&prepared.changes));
         if source.spec.needs_approval && has_changes(&plan) && !self.is_approved(&plan)? {
             let plan = core
@@ -134,10 +144,20 @@ impl Attempt<'_> {
         Ok(create_client(core, &source.author, purpose).apply_stack(stack.spec, plan.version).await?)
     }
 
+    /// A preview may get its host names with the commit of the main stack that is being prepared.
+    fn classify_failed_plan(&self, error: wharf_client::Error) -> Trouble {
+        let main = self.source.stacks.get(&self.source.name).filter(|_| self.is_preview());
+        match main.and_then(|main| main.find_preparation()) {
+            Some(_) if matches!(error.kind, ErrorKind::Denied) => Trouble::Passing(error.message),
+            _ => error.into(),
+        }
+    }
+
     /// Returns the stack of a checkout with its secrets and its built images, and what the state keeps about it.
     async fn load(
         &self,
         client: &Client,
+        share: &Share,
         checkout: &Arc<Checkout>,
         commit: &Commit,
     ) -> Result<(Stack, Preparation), Trouble> {
@@ -153,14 +173,21 @@ impl Attempt<'_> {
             commit: commit.id.clone(),
             variables,
         };
+        let turn = share.files.acquire().await;
         let mut stack = load_project(request).await?;
-        let is_preview = *self.source.name != *self.name;
-        let keys = if is_preview { Keys::of_previews(&self.source.name) } else { Keys::of_stack(self.name) };
-        let mut warnings = client.decrypt_stack(&mut stack, &keys).await?;
+        drop(turn);
+        let (keys, mut warnings) = match self.is_preview() {
+            true => (
+                Keys::of_previews(&self.source.name),
+                change_spec(&mut stack, |spec| separate_networks(&state, spec))?,
+            ),
+            false => (Keys::of_stack(self.name), Vec::new()),
+        };
+        warnings.extend(client.decrypt_stack(&mut stack, &keys).await?);
         warnings.extend(stack.warnings.iter().map(|warning| checkout.shorten_paths(&warning.to_string())));
         let earlier = self.list_earlier_builds(&state);
         let builder =
-            Builder { client, state: &state, checkout, keys: &keys, vault_key: &vault_key, earlier };
+            Builder { client, state: &state, share, checkout, keys: &keys, vault_key: &vault_key, earlier };
         let builds = builder.build_images(&mut stack).await?;
         // The text of the Compose files is left out, so that a new comment undoes no change by hand.
         let mut meaning = stack.spec.clone();

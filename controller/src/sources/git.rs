@@ -25,7 +25,6 @@ use tokio::{
 use super::{Trouble, clean_text, propose};
 use crate::{core::Core, outgoing};
 use wharf_cluster::{
-    access::Rights,
     command::SourceChange,
     model::{Source, SourceSecret},
     sources::{Remote, Scheme},
@@ -114,7 +113,8 @@ pub(super) struct Repository {
 pub(super) struct Git {
     core: Arc<Core>,
     pub(super) source: Arc<Source>,
-    rights: Rights,
+    /// Stack whose commit is downloaded.
+    stack: String,
     /// Address of the source's repository.
     pub(super) remote: Remote,
     pub(super) home: Scratch,
@@ -123,13 +123,14 @@ pub(super) struct Git {
 }
 
 impl Git {
-    pub(super) fn new(core: &Arc<Core>, source: &Arc<Source>, rights: Rights) -> Result<Self, Trouble> {
+    pub(super) fn new(core: &Arc<Core>, source: &Arc<Source>, stack: &str) -> Result<Self, Trouble> {
         let key = read_secret(core, source, SourceSecret::DeployKey)?.unwrap_or_default();
         let prepare = || -> io::Result<(Scratch, File)> {
             let home = Scratch::create(&core.sources.directory)?;
             let known_hosts: String =
                 source.host_keys.iter().flat_map(|line| [line.as_str(), "\n"]).collect();
             std::fs::write(home.path().join("known_hosts"), known_hosts)?;
+            std::fs::write(home.path().join("ca.pem"), &source.ca_pem)?;
             let mut file = File::from(memfd_create("deploy-key", MemfdFlags::CLOEXEC)?);
             file.set_permissions(Permissions::from_mode(0o600))?;
             file.write_all(&key)?;
@@ -139,17 +140,28 @@ impl Git {
             Trouble::Passing(format!("the leader cannot create its temporary files: {error}"))
         })?;
         let remote = Remote::parse(&source.spec.url).map_err(Trouble::lasting)?;
-        Ok(Git { core: core.clone(), source: source.clone(), rights, remote, home, deploy_key })
+        Ok(Git {
+            core: core.clone(),
+            source: source.clone(),
+            stack: stack.to_owned(),
+            remote,
+            home,
+            deploy_key,
+        })
     }
 
     fn read_known_hosts(&self) -> Result<String, Trouble> {
         std::fs::read_to_string(self.home.path().join("known_hosts")).map_err(Trouble::passing)
     }
 
-    /// Checks that the source's author may make this controller contact the server of a repository.
+    /// Checks that the source may make this controller contact the server of a repository.
     pub(super) async fn connect(&self, remote: &Remote) -> Result<Server, Trouble> {
         let (state, Remote { host, port, .. }) = (self.core.published.state(), remote);
-        let admitted = outgoing::admit(&state, &self.rights, Some(&*self.source.name), host, *port).await;
+        // A branch chooses the hosts of its submodules, so the permits of its preview count for them.
+        let is_own_host = *host == self.remote.host;
+        let stack = if is_own_host { &*self.source.name } else { self.stack.as_str() };
+        let rights = self.source.find_rights(&state, stack);
+        let admitted = outgoing::admit(&state, &rights, Some(stack), host, *port).await;
         let mut pinned = admitted.map_err(Trouble::passing)?.pinned;
         // More machines have a route for IPv4.
         pinned.sort_by_key(|address| !address.is_ipv4());
@@ -174,6 +186,9 @@ impl Git {
             );
             server.variables.extend([("GIT_SSH_COMMAND", command), ("GIT_SSH_VARIANT", "ssh".to_owned())]);
             return Ok(server);
+        }
+        if is_own_host && !self.source.ca_pem.is_empty() {
+            server.settings.push(format!("http.sslCAInfo={}", self.home.path().join("ca.pem").display()));
         }
         if pinned.is_empty() {
             let proxies = PROXY_VARIABLES.iter().filter_map(|name| Some((*name, std::env::var(name).ok()?)));
@@ -293,6 +308,11 @@ impl Git {
         {
             format!(
                 "the server needs a valid token, or has no such repository; to set one: wharf source set {name} --token-file FILE"
+            )
+        } else if has("SSL certificate") || has("verification failed") {
+            // The texts are those of curl with OpenSSL and with GnuTLS.
+            format!(
+                "the server's certificate is not trusted, or has expired; for an authority of your own: wharf source set {name} --ca-file FILE"
             )
         } else if has("returned error: 30") {
             "the server redirects; use the address that it shows for cloning, usually with .git".to_owned()

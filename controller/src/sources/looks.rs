@@ -12,8 +12,8 @@ use super::{MAX_MESSAGE_LENGTH, Trouble, clean_text, find_rights, git::Git, prop
 use crate::{core::Core, propose::WriteError};
 use wharf_cluster::{
     command::{Look, SourceChange},
-    model::Source,
-    sources::{Listing, list_look_arguments, plan_look},
+    model::{FormerPreview, Source},
+    sources::{Listing, list_look_arguments, plan_cleanups, plan_look},
 };
 
 /// Shortest time between the beginnings of two looks, however many webhooks arrive.
@@ -74,6 +74,7 @@ pub(super) async fn poll(core: Arc<Core>, name: Arc<str>) {
         let recorded = record(&core, &source, listed).await;
         if recorded.is_ok() {
             signals.recorded.send_replace(began);
+            clean_up(&core, &name).await;
         }
         sleep_until(began + MIN_INTERVAL).await;
         if let Err(error) = recorded {
@@ -91,8 +92,10 @@ pub(super) async fn poll(core: Arc<Core>, name: Arc<str>) {
 
 async fn list_references(core: &Arc<Core>, source: &Arc<Source>) -> Result<Listing, Trouble> {
     let rights = find_rights(&core.published.state(), source, &source.name)?;
+    let share = core.sources.shares.find(source, &rights);
+    let _own_turn = share.looks.acquire().await;
     let _turn = core.sources.looks.acquire().await;
-    let git = Git::new(core, source, rights)?;
+    let git = Git::new(core, source, &source.name)?;
     let server = git.connect(&git.remote).await?;
     let arguments = list_look_arguments(&source.spec);
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
@@ -111,4 +114,24 @@ async fn record(core: &Core, source: &Source, listed: Result<Listing, Trouble>) 
     let audited = (!gone.is_empty())
         .then(|| ("stack.remove", gone.join(","), "no branch needs this preview".to_owned()));
     propose(core, source, change, audited).await
+}
+
+/// Deletes what the former previews of a source have left, as far as that is due.
+async fn clean_up(core: &Core, name: &str) {
+    let Some(source) = core.published.state().source(name).cloned() else { return };
+    let changes = plan_cleanups(&core.published.state(), &source, core.proposer.now());
+    for change in changes {
+        let audited = match &change {
+            SourceChange::CleanUp { stack, .. }
+                if matches!(source.former_previews.get(stack.as_str()), Some(FormerPreview::Kept(_)))
+                    && core.published.state().stack(stack).is_none() =>
+            {
+                Some(("source.clean-up", stack.clone(), "deletes the data of this former preview".to_owned()))
+            }
+            _ => None,
+        };
+        if let Err(error) = propose(core, &source, change, audited).await {
+            tracing::debug!(source = name, %error, "cannot clean up after a preview; the next look tries again");
+        }
+    }
 }

@@ -134,14 +134,22 @@ impl ProjectRequest {
         }
         stack.spec.project.iter().try_for_each(check_pointers)?;
         if preview.is_some() {
-            let project = stack.spec.project.take();
-            let mut adapted =
-                StackSpec::try_from(std::mem::take(&mut stack.spec)).map_err(Trouble::lasting)?;
-            adapt_for_preview(&source, &mut adapted).map_err(Trouble::lasting)?;
-            stack.spec = v1::StackSpec { project, ..v1::StackSpec::from(&adapted) };
+            change_spec(&mut stack, |spec| adapt_for_preview(&source, spec))?.map_err(Trouble::lasting)?;
         }
         Ok(stack)
     }
+}
+
+/// Changes the spec of a loaded stack with a function for the cluster's model.
+pub(super) fn change_spec<T>(
+    stack: &mut Stack,
+    change: impl FnOnce(&mut StackSpec) -> T,
+) -> Result<T, Trouble> {
+    let project = stack.spec.project.take();
+    let mut spec = StackSpec::try_from(std::mem::take(&mut stack.spec)).map_err(Trouble::lasting)?;
+    let result = change(&mut spec);
+    stack.spec = v1::StackSpec { project, ..v1::StackSpec::from(&spec) };
+    Ok(result)
 }
 
 /// Checks the files that a project reads or mounts.

@@ -5,7 +5,7 @@ use crate::core::Core;
 use wharf_cluster::{
     access::{Action, Rights},
     event::Event,
-    model::{self, SourceSecret},
+    model::{self, FormerPreview, SourceSecret},
     sources::list_changes_by_hand,
     state::State,
 };
@@ -25,6 +25,7 @@ impl View for v1::Source {
 
     fn restrict(&mut self, _: &State, rights: &Rights) -> bool {
         self.stacks.retain(|stack| rights.allows(Action::Read, &stack.name));
+        self.former_previews.retain(|former| rights.allows(Action::Read, &former.name));
         for stack in self.stacks.iter_mut().filter(|stack| !rights.allows(Action::ReadValues, &stack.name)) {
             // Warnings, and the further lines of a message, can quote files and the output of builds.
             for deployment in stack.deployments.iter_mut().chain(&mut stack.running) {
@@ -60,6 +61,12 @@ fn convert_source(state: &State, source: &model::Source) -> v1::Source {
         running: stack.running.as_deref().map(Into::into),
         changes_by_hand: list_changes_by_hand(state, name, stack),
     });
+    let former_previews = source.former_previews.iter().filter_map(|(name, former)| match former {
+        FormerPreview::Kept(removed) => {
+            Some(v1::FormerPreview { name: name.to_string(), removed: removed.0 })
+        }
+        FormerPreview::Expired(_) => None,
+    });
     v1::Source {
         name: source.name.to_string(),
         version: source.version,
@@ -74,5 +81,8 @@ fn convert_source(state: &State, source: &model::Source) -> v1::Source {
         stacks: stacks.collect(),
         skipped_branches: source.skipped_branches.clone(),
         created: source.created.0,
+        has_ca: !source.ca_pem.is_empty(),
+        keep_preview_data: source.keep_preview_data.unwrap_or_default(),
+        former_previews: former_previews.collect(),
     }
 }

@@ -44,6 +44,7 @@ pub use owners::{
     STACK_LABEL, STACK_LABELS, find_file_owner, find_labelled_stack, find_network_owner, find_owner,
     find_service_owner, find_volume_owner, label_with_stack,
 };
+pub(crate) use permits::is_permitted;
 pub use permits::{check_privilege, is_permitted_for};
 pub use privileges::{PRIVILEGE_KINDS, Privilege};
 pub use pulls::{find_pinned_digest, may_get_image};

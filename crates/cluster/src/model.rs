@@ -94,8 +94,8 @@ pub use file::{Blob, FileKind, FileSpec, FileUse, FileVersion, StoredFile};
 pub use hooks::{Hook, Hooks};
 pub(crate) use image_updates::has_same_digest;
 pub use image_updates::{
-    ImageCandidate, ImageHistory, ImageLabels, ImageNews, ImageParts, ImagePolicy, ImageSetback,
-    InstalledImage,
+    ExcludedImage, Exclusion, ImageCandidate, ImageFindings, ImageHistory, ImageLabels, ImageNews,
+    ImageParts, ImagePolicy, ImageSetback, InstalledImage,
 };
 pub use isolation::{
     APPARMOR_DEFAULT, APPARMOR_UNCONFINED, CgroupNamespace, DeviceNode, Devices, IpcMode, Isolation,
@@ -137,8 +137,8 @@ pub use service::{
 };
 pub use shared_namespaces::SharedNamespaces;
 pub use source::{
-    Commit, Deployment, DeploymentState, Revision, ServiceSpecs, Source, SourceError, SourceSecret,
-    SourceSpec, SourceStack, Trial, TrialPhase,
+    Commit, Deployment, DeploymentState, FormerPreview, Revision, ServiceSpecs, Source, SourceError,
+    SourceSecret, SourceSpec, SourceStack, Trial, TrialPhase,
 };
 pub use stack::{Stack, StackSpec};
 pub use standalone_container::{

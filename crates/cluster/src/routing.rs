@@ -127,7 +127,11 @@ impl Routing {
             Event::NodeStateChanged { .. } => {
                 self.table.services.values().any(|reach| matches!(reach, Reach::Nodes(_)))
             }
-            Event::AccessStored { .. } | Event::AccessRemoved { .. } => !self.inputs.is_empty(),
+            Event::AccessStored { .. } | Event::AccessRemoved { .. } | Event::SourceRemoved { .. } => {
+                !self.inputs.is_empty()
+            }
+            // The host names that previews get without a permit depend on the author of their source.
+            Event::SourceRecorded { source } => source.stacks.len() > 1 && !self.inputs.is_empty(),
             Event::LevelRaised { .. } | Event::ProxyRecordStored { record: ProxyRecord::Settings(_) } => true,
             _ => false,
         }

@@ -3,9 +3,11 @@
 //!
 //! * `remote`: addresses of repositories; `settings`: checks of a source's settings
 //! * `references`: which commit each stack should run; `previews`: what is different in the stack of a branch
+//! * `cleanup`: when the data of a former preview is deleted
 //! * `verdict`: whether an applied commit works; `availability`: whether a stack runs; `drift`: changes by hand
 
 mod availability;
+mod cleanup;
 mod drift;
 mod previews;
 mod references;
@@ -14,18 +16,33 @@ mod settings;
 mod verdict;
 
 pub use availability::plan_skip;
+pub(crate) use cleanup::{Cleanup, find_cleanup, list_unrecorded_previews};
+pub use cleanup::{DEFAULT_KEEP_TIME, list_expired_previews, plan_cleanups};
 pub use drift::list_changes_by_hand;
-pub use previews::{adapt_for_preview, find_preview_label};
+pub(crate) use previews::list_granted_hosts;
+pub use previews::{PREVIEW_MARK, adapt_for_preview, find_preview_label, separate_networks};
 pub use references::{Listing, list_look_arguments, plan_look};
 pub use remote::{Remote, Scheme};
 pub use settings::{FORGES, check_source};
 pub use verdict::judge_trial;
 
 use crate::{
-    model::{Deployment, DeploymentState, SourceStack},
+    access::Rights,
+    model::{Deployment, DeploymentState, Source, SourceStack},
     planted_bugs::{self, Bug},
+    state::State,
 };
 use std::sync::Arc;
+
+impl Source {
+    /// Returns the current rights with which the source deploys one of its stacks. Whoever can push a branch writes its preview, so
+    /// a preview has no role in another stack.
+    #[must_use]
+    pub fn find_rights(&self, state: &State, stack: &str) -> Rights {
+        let rights = self.author.find_rights(state);
+        if *self.name == *stack { rights } else { rights.confine_to(stack) }
+    }
+}
 
 impl SourceStack {
     /// Returns the deployment that the leader has to prepare and apply.

@@ -136,6 +136,12 @@ pub struct SourceSettings {
     /// Largest number of previews [default: 5]
     #[arg(long, value_name = "N")]
     pub max_previews: Option<u32>,
+    /// Time after which the volumes and images of a removed preview are deleted, or forever [default: 7d]
+    #[arg(long, value_name = "DURATION", value_parser = parse_keep_time)]
+    pub keep_preview_data: Option<Duration>,
+    /// File with the certificate of the authority of the repository's server and of the forge
+    #[arg(long, value_name = "FILE")]
+    pub ca_file: Option<String>,
     /// File with a token or password for HTTPS; - is standard input
     #[arg(long, value_name = "FILE")]
     pub token_file: Option<PathBuf>,
@@ -157,4 +163,14 @@ pub struct SourceSettings {
     /// Do not wait for the deployment
     #[arg(short, long)]
     pub detach: bool,
+}
+
+/// Parses a duration above 0, or `forever`, which is 0 in requests.
+fn parse_keep_time(text: &str) -> anyhow::Result<Duration> {
+    if text == "forever" {
+        return Ok(Duration::ZERO);
+    }
+    let time = humantime::parse_duration(text)?;
+    anyhow::ensure!(time >= Duration::from_secs(1), "must be at least 1s, or forever");
+    Ok(time)
 }

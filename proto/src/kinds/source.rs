@@ -29,6 +29,19 @@ impl Source {
         wanted.map_or(&self.error, |wanted| &wanted.message)
     }
 
+    fn describe_preview_data(&self) -> String {
+        const DAY: u64 = 24 * 3_600_000;
+        let has_pattern = self.settings.as_ref().is_some_and(|settings| !settings.previews.is_empty());
+        match self.keep_preview_data {
+            _ if !has_pattern && self.former_previews.is_empty() => String::new(),
+            0 => {
+                format!("kept for ever; to delete it: wharf source set {} --keep-preview-data 7d", self.name)
+            }
+            time if time.is_multiple_of(DAY) => format!("deleted {}d after their stacks", time / DAY),
+            time => format!("deleted {}s after their stacks", time / 1000),
+        }
+    }
+
     fn describe_state(&self) -> &str {
         match self.main_stack().and_then(SourceStack::wanted) {
             _ if !self.error.is_empty() => "unreadable",
@@ -112,6 +125,7 @@ impl Described for Source {
             ("Interval", format!("{}s", settings.interval / 1000)),
             ("Approval", if settings.needs_approval { "needed" } else { "" }.to_owned()),
             ("Previews", previews),
+            ("Data of previews", self.describe_preview_data()),
             ("No preview", self.skipped_branches.join("; ")),
             ("Rights of", self.author.clone()),
             ("State", self.describe_state().to_owned()),
@@ -140,8 +154,11 @@ impl Described for Source {
                 wanted,
             ))
         });
-        let tables: [Vec<Row>; 2] =
-            [commits.map(|deployment| describe(Row::default(), deployment)).collect(), previews.collect()];
+        let former = self.former_previews.iter().map(|former| {
+            Row::default().with("DATA LEFT BY", &former.name).with("REMOVED", Value::Age(former.removed))
+        });
+        let commits = commits.map(|deployment| describe(Row::default(), deployment));
+        let tables: [Vec<Row>; 3] = [commits.collect(), previews.collect(), former.collect()];
         tables.into_iter().filter(|rows| !rows.is_empty()).collect()
     }
 }

@@ -1,6 +1,5 @@
 //! Garbage collection: on the command line, and at intervals while the registry is running.
 
-use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -10,8 +9,8 @@ use bytes::Bytes;
 use super::args::{GcArgs, RetentionArgs, ServeArgs, StoreArgs};
 use super::membership;
 use crate::{
-    Cluster, GarbageOptions, GarbageStats, Limits, Location, Pattern, RepoName, Storage, StorageError,
-    fetch_images_in_use, find_recently_used, forget_unused,
+    Cluster, ClusterImages, GarbageOptions, GarbageStats, Limits, Location, Pattern, RepoName, Storage,
+    StorageError, fetch_images_in_use, find_recently_used, forget_unused,
 };
 
 /// Kind and name of the record that contains the patterns of immutable tags.
@@ -141,17 +140,17 @@ async fn collect(
 ) -> Result<GarbageStats> {
     let now = SystemTime::now();
     check_clusters(storage, cluster).await?;
-    let mut in_use = match cluster {
+    let ClusterImages { mut in_use, expired } = match cluster {
         Some(cluster) => fetch_images_in_use(&cluster.dialer).await.context(
             "nothing was deleted, because the cluster does not report which images its services use",
         )?,
         // Services run only in a cluster.
-        None => HashSet::new(),
+        None => ClusterImages::default(),
     };
     // Cached images have no tags that would keep them. Their records contain the last use.
     let cache_ttl = retention.cache_ttl.into();
     in_use.extend(find_recently_used(storage, cache_ttl, now).await?);
-    let options = GarbageOptions { grace, dry_run, retention: retention.retention.clone(), in_use };
+    let options = GarbageOptions { grace, dry_run, retention: retention.retention.clone(), in_use, expired };
     let stats = storage.collect_garbage(&options, now).await?;
     // The images without a recent use were just deleted, so their records are not needed any more.
     if !dry_run {

@@ -34,6 +34,17 @@ pub struct GarbageOptions {
     pub retention: Vec<RetentionRule>,
     /// Images that are kept in any case.
     pub in_use: HashSet<ImageInUse>,
+    /// Tags that no rule keeps.
+    pub expired: Vec<ExpiredTag>,
+}
+
+/// Tag that the cluster has given up in the repositories of a stack.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ExpiredTag {
+    /// Stack with whose name the repositories begin.
+    pub owner: String,
+    /// Tag.
+    pub tag: String,
 }
 
 /// Image that garbage collection keeps, because a service uses it or the cache has served it recently.
@@ -75,6 +86,14 @@ impl GarbageOptions {
     fn find_rules(&self, repo: &RepoName) -> Vec<Keep> {
         let rules = self.retention.iter().filter(|rule| rule.applies_to(repo.as_str()));
         rules.map(|rule| rule.keep).collect()
+    }
+
+    fn find_expired_tags(&self, repo: &RepoName) -> HashSet<&str> {
+        let is_owned = |expired: &&ExpiredTag| {
+            let rest = repo.as_str().strip_prefix(expired.owner.as_str());
+            rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(['/', '-', '_']))
+        };
+        self.expired.iter().filter(is_owned).map(|expired| expired.tag.as_str()).collect()
     }
 
     fn find_references_in_use(&self, repo: &RepoName) -> HashSet<&str> {
@@ -145,6 +164,7 @@ impl Storage {
                 keep: options.find_rules(&repo),
                 immutable_tags: &self.limits.immutable_tags,
                 in_use: options.find_references_in_use(&repo),
+                expired: options.find_expired_tags(&repo),
             };
             match self.sweep_repository(&repo, &policy, options.dry_run, stats).await {
                 Ok(paths) => ignored.extend(paths),

@@ -233,7 +233,7 @@ async fn images_are_deleted_when_they_are_not_used_any_more() {
     let hour = Duration::from_secs(3600);
     for (now, is_kept) in [(now + unused_for - hour, true), (now + unused_for + hour, false)] {
         let in_use = find_recently_used(&storage, unused_for, now).await.unwrap().into_iter().collect();
-        let options = GarbageOptions { grace: hour, dry_run: false, retention: Vec::new(), in_use };
+        let options = GarbageOptions { grace: hour, in_use, ..GarbageOptions::default() };
         storage.collect_garbage(&options, now).await.unwrap();
         forget_unused(&storage, unused_for, now).await.unwrap();
         let items = ["manifests/latest".to_owned(), format!("blobs/{}", image.layer)];

@@ -51,7 +51,7 @@ impl RegistryApi for Controller {
         &self,
         _: Request<GetImagesInUseRequest>,
     ) -> Result<Response<ImagesInUse>, Status> {
-        Ok(Response::new(ImagesInUse { images: self.images.clone() }))
+        Ok(Response::new(ImagesInUse { images: self.images.clone(), ..ImagesInUse::default() }))
     }
 
     async fn get_registries(&self, _: Request<GetRegistriesRequest>) -> Result<Response<Registries>, Status> {

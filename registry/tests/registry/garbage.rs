@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use reqwest::StatusCode;
 use serde_json::{Value, json};
-use wharf_registry::{GarbageOptions, GarbageStats, ImageInUse, Limits, Location, Storage};
+use wharf_registry::{ExpiredTag, GarbageOptions, GarbageStats, ImageInUse, Limits, Location, Storage};
 
 use crate::support::{OCI_IMAGE, Registry, command, descriptor, list_files, random_bytes, sha256};
 
@@ -119,6 +119,34 @@ async fn deletes_expired_and_untagged_images_unless_they_are_in_use() {
     assert_eq!((found.tags, found.objects, found.links), (1, 6, 4));
     assert!(!exists(&digests[0]).await && !exists("moving").await && exists("b").await);
     assert_eq!(registry.status("/v2/other/manifests/old").await, StatusCode::OK, "it has no rule");
+}
+
+#[tokio::test]
+async fn the_images_of_an_expired_preview_are_deleted() {
+    let (registry, preview) = (Registry::start().await, "shop-preview-x");
+    let images = [
+        ("shop-preview-x-web", preview, StatusCode::NOT_FOUND),
+        ("shop/web", preview, StatusCode::NOT_FOUND),
+        ("shop/web", "latest", StatusCode::OK),
+        ("shop/used", preview, StatusCode::OK),
+        ("shopping/web", preview, StatusCode::OK),
+    ];
+    for ((repository, tag, _), seed) in images.into_iter().zip(1..) {
+        registry.push_image(repository, tag, seed).await;
+    }
+    let options = GarbageOptions {
+        in_use: [ImageInUse { repository: "shop/used".into(), reference: preview.into() }].into(),
+        expired: vec![ExpiredTag { owner: "shop".into(), tag: preview.into() }],
+        ..GarbageOptions::default()
+    };
+    open_store(&registry).await.collect_garbage(&options, SystemTime::now() + 2 * HOUR).await.unwrap();
+    for (repository, tag, status) in images {
+        assert_eq!(
+            registry.status(&format!("/v2/{repository}/manifests/{tag}")).await,
+            status,
+            "{repository}"
+        );
+    }
 }
 
 #[tokio::test]

@@ -1,6 +1,6 @@
 //! Stacks follow repositories on real Git servers, over SSH and HTTP.
 
-use std::{os::unix::fs::symlink, path::Path};
+use std::{os::unix::fs::symlink, path::Path, process::Command};
 
 use serde_json::Value;
 use wharf_tests::{
@@ -90,6 +90,32 @@ fn check_gitlab(cluster: &Cluster, gitlab: &Process, commit: &str) {
     assert!(!gitlab.output().contains("too early"));
     let logs = ["c1", "c2", "c3"].map(|name| cluster.read_log(name)).concat();
     assert!(logs.contains("is blocked") && !logs.contains("Cannot transition"));
+}
+
+/// Checks that an admin's source reads the repository `library` by HTTPS only with the server's authority.
+fn check_private_authority(cluster: &Cluster, server: &GitServer) {
+    let (address, certificate, key) =
+        (&server.host().address, cluster.path("git.pem"), cluster.path("git.key"));
+    let options = format!(
+        "req -x509 -nodes -days 2 -subj /CN=git -newkey ec -pkeyopt ec_paramgen_curve:P-256 -addext subjectAltName=IP:{address} \
+         -out {certificate} -keyout {key}"
+    );
+    assert!(
+        Command::new("openssl").args(options.split(' ')).output().expect("openssl runs").status.success()
+    );
+    let mut python = server.host().command("python3");
+    python.args(["-B", "-u", concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clusters/sources/tls_proxy.py")]);
+    python.args([&address.to_string(), &certificate, &key]);
+    let proxy = Process::spawn(python, Path::new(&cluster.path("tls_proxy.log")));
+    wait_until("the proxy listens", 60, || proxy.output(), |output| output.contains("ready"));
+    let (url, token) = (format!("https://{address}:8443/cgi-bin/git/library"), server.token_file());
+    cluster.run_line(&format!("source add library {url} --token-file {token} --detach"));
+    let show = || cluster.run_line("source show library");
+    wait_until("the certificate is refused", 60, show, |shown| shown.contains("--ca-file FILE"));
+    cluster.expect_refusal(&format!("source set library --ca-file {token}"), "no certificate");
+    cluster.run_line(&format!("source set library --ca-file {certificate} --detach"));
+    wait_until("the commit is downloaded", 60, show, |shown| shown.contains("has no Compose file"));
+    cluster.run_line("source rm library");
 }
 
 #[test]
@@ -276,7 +302,25 @@ fn a_source_over_http_builds_and_previews_within_the_rights_of_its_user() {
     // A branch gets a stack and a host name, which go away with it.
     cluster.run_line("--context bob source set shop --branch main --previews feature/* --var PREVIEW_RUST_BACKTRACE=draft --detach");
     shop.git(&["checkout", "-q", "-b", "draft"]);
-    let draft = shop.commit(&[("index.html", "draft")]);
+    // The files name a repository and a network of the main stack, and a secret whose full name is too long.
+    let secret = "k".repeat(50);
+    let more = format!(
+        "    image: shop/web
+    volumes: ['data:/data']
+    secrets: [{secret}]
+    networks: [main]
+{routed}volumes: {{data: {{}}}}
+secrets: {{{secret}: {{content: a}}}}
+networks: {{main: {{external: true, name: shop_default}}}}
+"
+    );
+    let draft = shop.commit(&[("index.html", "draft"), ("compose.yaml", &with(&more))]);
+    let intrusion = shop.commit(&[(
+        "compose.yaml",
+        &with("    volumes: ['/var/run/docker.sock:/var/run/docker.sock:ro']\n"),
+    )]);
+    shop.git(&["branch", "feature/socket"]);
+    shop.git(&["reset", "-q", "--hard", &draft]);
     shop.git(&["branch", "feature/x"]);
     shop.git(&["checkout", "-q", "main"]);
     expect_result(&cluster, &draft, "deployed");
@@ -284,13 +328,25 @@ fn a_source_over_http_builds_and_previews_within_the_rights_of_its_user() {
     assert_eq!(cluster.wait_for_route(0, "http://shop.test/", &[]), "one");
     let environment = cluster.run_line("exec shop-preview-feature-x/web -- env");
     assert!(environment.contains("RUST_BACKTRACE=draft") && !environment.contains("hello"), "{environment}");
-    shop.git(&["branch", "-D", "feature/x"]);
+    let networks = cluster.run_line("network ls");
+    assert!(networks.contains("shop-preview-feature-x_shop_default"), "{networks}");
+    let refused = expect_result(&cluster, &intrusion, "failed");
+    assert!(refused["message"].as_str().unwrap().contains("through Docker's socket"), "{refused:#}");
+    shop.git(&["branch", "-D", "feature/x", "feature/socket"]);
     wait_until(
         "the preview is removed",
         60,
         || cluster.run_line("get stacks -o name"),
         |stacks| !stacks.contains("preview"),
     );
+
+    let (shown, list_volumes) = (cluster.run_line("source show shop"), || cluster.run_line("volume ls"));
+    assert!(shown.contains("deleted 7d after") && shown.contains("shop-preview-feature-x"), "{shown}");
+    assert!(list_volumes().contains("shop-preview-feature-x_data"));
+    cluster.run_line("--context bob source set shop --keep-preview-data 1s --detach");
+    wait_until("its data is deleted", 120, list_volumes, |volumes| !volumes.contains("preview"));
+    expect_result(&cluster, &last_good, "unchanged");
+    check_private_authority(&cluster, &server);
 
     // A tag waits for approval.
     cluster.run_line("--context bob source set shop --tags ^1 --needs-approval --detach");

@@ -178,3 +178,29 @@ fn each_stack_finds_its_own_service_if_two_have_the_same_name() {
     assert_eq!(describe_answer(&shop, SHOP, A, "db"), "10.66.0.2");
     assert_eq!(describe_answer(&blog, SHOP, A, "canary"), "10.65.2.3");
 }
+
+#[test]
+fn other_stacks_find_a_preview_only_by_names_with_its_stack() {
+    const PREVIEW: [u8; 4] = [10, 65, 1, 8];
+    let mut data = dns_data(&[(BLOG.into(), &[FRONT]), (PREVIEW.into(), &[FRONT])]);
+    let mut preview =
+        Service { is_preview: true, ..service("shop-preview-x", "web", &[(FRONT, "10.65.0.20")]) };
+    preview.networks.get_mut(&FRONT).unwrap().aliases = vec!["api.example.com".to_owned()];
+    data.view.services.insert(ServiceId(30), preview);
+    data.view
+        .tasks
+        .insert(TaskId(30), task(30, 1, "db.example.com", &[(FRONT, Ipv4Addr::new(10, 65, 1, 20))]));
+    data.client_stacks.insert(PREVIEW.into(), "shop-preview-x".to_owned());
+    let index = NameIndex::new(Arc::new(data));
+    for (client, name, expected) in [
+        (BLOG, "web.", "10.65.0.3, 10.65.0.9"),
+        (BLOG, "api.example.com.", "forwarded"),
+        (BLOG, "db.example.com.", "forwarded"),
+        (BLOG, "web.shop-preview-x.", "10.65.0.20"),
+        (BLOG, "shop-preview-x_web.", "10.65.0.20"),
+        (PREVIEW, "web.", "10.65.0.20"),
+        (PREVIEW, "api.example.com.", "10.65.0.20"),
+    ] {
+        assert_eq!(describe_answer(&index, client, RecordType::A, name), expected, "{name}");
+    }
+}

@@ -10,7 +10,7 @@ impl Permit {
 }
 
 /// Returns whether an admin has allowed a privilege for a stack.
-pub(super) fn is_permitted(state: &State, stack: &str, privilege: &Privilege) -> bool {
+pub(crate) fn is_permitted(state: &State, stack: &str, privilege: &Privilege) -> bool {
     state.permits().any(|permit| permit.stacks.matches(stack) && permit.allows(privilege))
 }
 

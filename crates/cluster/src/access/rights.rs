@@ -142,6 +142,14 @@ impl Rights {
         Rights { unreduced: (reduced != *self).then(|| Arc::new(self.clone())), ..reduced }
     }
 
+    /// Returns the highest role in one stack, and none elsewhere. An admin gets the role deploy.
+    #[must_use]
+    pub fn confine_to(&self, stack: &str) -> Rights {
+        let roles = self.grants().iter().filter(|grant| grant.stacks.matches(stack)).map(|grant| grant.role);
+        let highest = if self.is_admin { Some(AccessRole::Deploy) } else { roles.max() };
+        highest.zip(stack.parse().ok()).map(|(role, stacks)| Grant { role, stacks }).into_iter().collect()
+    }
+
     /// Returns whether the caller may read the hashes of passwords in a stack's labels. Traefik needs them with the role view, so
     /// a container gets them if its creator does.
     #[must_use]

@@ -12,6 +12,7 @@ use crate::{
     ids::ServiceId,
     model::{ContainerSpec, PortRange, Protocol, ProxySettings, ServiceSpec},
     routing::{list_declaring_services, read_declarations, would_be_asked},
+    sources::list_granted_hosts,
     state::State,
 };
 use std::collections::BTreeSet;
@@ -48,7 +49,7 @@ pub(crate) fn has_limited_routes(spec: &ServiceSpec) -> bool {
 
 /// Returns whether a stack has the permits for the hosts of a router.
 pub(crate) fn may_have_router(state: &State, stack: &str, router: &Router) -> bool {
-    list_host_privileges(router).all(|privilege| is_permitted(state, stack, &privilege))
+    list_host_privileges(state, stack, router).all(|privilege| is_permitted(state, stack, &privilege))
 }
 
 /// Returns whether a stack has the permit for a middleware of another one.
@@ -56,10 +57,12 @@ pub(crate) fn may_borrow_middleware(state: &State, stack: &str, name: &str) -> b
     is_permitted(state, stack, &Privilege::new("middleware", name))
 }
 
-fn list_host_privileges(router: &Router) -> impl Iterator<Item = Privilege> {
+fn list_host_privileges(state: &State, stack: &str, router: &Router) -> impl Iterator<Item = Privilege> {
     let mut hosts = BTreeSet::from_iter(router.rule.find_host_limit().unwrap_or_else(|| vec!["*"]));
     // The cluster gets certificates for all of these.
     hosts.extend(router.list_certificate_hosts());
+    let granted = list_granted_hosts(state, stack);
+    hosts.retain(|host| !granted.contains(*host));
     hosts.into_iter().map(|host| Privilege::new("host", host))
 }
 
@@ -82,8 +85,9 @@ pub(super) fn check_routes(
     let read =
         |name: &str, spec: &ServiceSpec| read_declarations(name, spec, !settings.ignores_traefik_labels);
     let new: Vec<Declarations> = specs.iter().filter_map(|(name, spec)| read(name, spec)).collect();
+    let routers = new.iter().flat_map(|found| &found.routers);
     let mut needed: Vec<Privilege> =
-        new.iter().flat_map(|found| &found.routers).flat_map(list_host_privileges).collect();
+        routers.flat_map(|router| list_host_privileges(state, stack, router)).collect();
     let mut borrowed: BTreeSet<&str> = new
         .iter()
         .flat_map(Declarations::list_used_middlewares)

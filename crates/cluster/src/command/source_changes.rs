@@ -26,6 +26,8 @@ pub enum SourceChange {
     Approve { stack: String, number: u64 },
     /// Takes a step of the deployment with this number.
     Advance { stack: String, number: u64, step: Box<DeploymentStep> },
+    /// Deletes what a former preview has left, or forgets the preview, if that is due. (Since feature level 7.)
+    CleanUp { name: String, stack: String },
 }
 
 impl From<SourceChange> for Command {

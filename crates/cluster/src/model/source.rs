@@ -1,6 +1,6 @@
 //! Sources: Git repositories that stacks follow, and the deployments of their commits. (Since feature level 6.)
 
-use super::{Blob, Delegate, ServiceSpec, StackSpec};
+use super::{Blob, Delegate, ServiceSpec, StackSpec, is_default};
 use crate::ids::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, sync::Arc};
@@ -110,6 +110,24 @@ pub struct Source {
     pub skipped_branches: Vec<String>,
     /// Creation time.
     pub created: Timestamp,
+    /// Certificates of the authorities of the repository's server and of the forge. (Since feature level 7.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub ca_pem: String,
+    /// Time in milliseconds for which the data of a preview outlasts its stack; `None` for ever. (Since feature level 7.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub keep_preview_data: Option<u64>,
+    /// Previews whose stacks were removed, by name. (Since feature level 7.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub former_previews: BTreeMap<Arc<str>, FormerPreview>,
+}
+
+/// Preview whose stack was removed, and which may have left volumes and images.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FormerPreview {
+    /// The stack was removed at this time, and its data is still there.
+    Kept(Timestamp),
+    /// Its volumes were deleted at this time. Registries delete its images.
+    Expired(Timestamp),
 }
 
 /// Failure to read a repository.

@@ -1,47 +1,55 @@
-//! Previews: stacks of branches. They run the same files as the main stack, but must get none of its requests, ports or data.
+//! Previews: stacks of branches. They run the same files as the main stack, but must get none of its requests, names, capacity or data.
+//!
+//! A preview has no role in another stack, so the ordinary checks refuse what reaches beyond it. This file changes the files of the
+//! main stack so that they pass, and refuses what these checks would allow and the main stack could lose.
 
 use crate::{
+    access::{Subject, is_permitted},
     error::Obstacle,
-    model::{MountKind, ServiceSpec, StackSpec},
+    model::{MAX_PRIORITY, MountKind, NetworkSpec, Reservation, RestartCondition, ServiceSpec, StackSpec},
+    state::State,
 };
 use std::collections::BTreeSet;
 use wharf_routes::labels::{Labels, ROUTE_LABEL, Router, is_traefik_label, read_labels};
 
 /// Text between the names of a source and of a branch. Other stacks, whose volumes may be left, rarely have it.
-const MARK: &str = "-preview-";
-/// Longest name of a preview, in bytes. The names of its secrets and configs begin with it, and have at most 63.
-const MAX_STACK_NAME: usize = 40;
-/// Room for the name of a branch, in bytes, that also a source with a long name gives.
-const MIN_LABEL_ROOM: usize = 12;
-/// Longest name of a source that leaves room for the name of a branch.
+pub const PREVIEW_MARK: &str = "-preview-";
+/// Longest name of a preview, in bytes, unless its source has a long name.
+const USUAL_STACK_NAME: usize = 40;
+/// Longest name of any preview. The names of its secrets and configs add an underscore and a hash, and have at most 63 bytes.
+const MAX_STACK_NAME: usize = 54;
+/// Bytes for the name of a branch that also a source with a long name gives.
+const MIN_LABEL_LENGTH: usize = 12;
+/// Longest name of a source that leaves some bytes for the name of a branch.
 pub(super) const MAX_NAME_WITH_PREVIEWS: usize = 40;
 
-/// Returns the name of a branch's stack. It is part of the state, so it must stay the same in later versions.
-pub(super) fn name_preview(source: &str, branch: &str) -> String {
+/// Returns the name of a branch's stack, and the name that it gets if a similar branch has the first. The names lead to the volumes of
+/// earlier previews, so they must stay the same in later versions.
+pub(super) fn name_preview(source: &str, branch: &str) -> [String; 2] {
     let words = branch.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
-    let mut label = words.collect::<Vec<_>>().join("-").to_ascii_lowercase();
-    let room = MAX_STACK_NAME.saturating_sub(source.len() + MARK.len()).max(MIN_LABEL_ROOM);
-    if label.is_empty() || label.len() > room {
-        // FNV-1a keeps branches with the same beginning apart.
-        let hash = branch
-            .bytes()
-            .fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
-        label.truncate(room.saturating_sub(8));
-        label.push_str(&format!("{hash:08x}"));
-    }
-    format!("{source}{MARK}{label}")
+    let label = words.collect::<Vec<_>>().join("-").to_ascii_lowercase();
+    let prefix = format!("{source}{PREVIEW_MARK}");
+    let length = USUAL_STACK_NAME.saturating_sub(prefix.len()).max(MIN_LABEL_LENGTH);
+    let length = length.min(MAX_STACK_NAME.saturating_sub(prefix.len()));
+    // FNV-1a keeps similar branches apart.
+    let hash =
+        branch.bytes().fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
+    let (hash, kept) = (format!("{hash:08x}"), length.saturating_sub(8));
+    let unique = format!("{prefix}{label:.kept$}{hash:.length$}");
+    let fits = !label.is_empty() && label.len() <= length;
+    [if fits { format!("{prefix}{label}") } else { unique.clone() }, unique]
 }
 
 /// Returns the part of a preview's name that stands for its branch, or `None` for the main stack.
 #[must_use]
 pub fn find_preview_label<'a>(source: &str, stack: &'a str) -> Option<&'a str> {
-    stack.strip_prefix(source)?.strip_prefix(MARK)
+    stack.strip_prefix(source)?.strip_prefix(PREVIEW_MARK)
 }
 
-/// Gives the stack of a branch host names and ports of its own, and no backups.
+/// Gives the stack of a branch host names and ports of its own, the lowest priority, and no backups.
 ///
 /// # Errors
-/// If it would share data, secrets or requests with other stacks.
+/// If it would share data or requests with other stacks by accident, or take a name that they may need.
 pub fn adapt_for_preview(source: &str, spec: &mut StackSpec) -> Result<(), Obstacle> {
     let StackSpec { name: stack, services, volumes, secrets, configs, .. } = spec;
     let Some(label) = find_preview_label(source, stack) else { return Ok(()) };
@@ -51,26 +59,26 @@ pub fn adapt_for_preview(source: &str, spec: &mut StackSpec) -> Result<(), Obsta
             "{what}, which a preview must not share with other stacks; put ${{COMPOSE_PROJECT_NAME}} into its name"
         ))
     };
-    for (name, volume) in volumes {
+    let files = secrets.iter().chain(configs.iter()).map(|(name, file)| (name, file.external));
+    let mut objects = volumes.iter().map(|(name, volume)| (name, volume.external)).chain(files);
+    if let Some((name, _)) = objects.find(|(name, is_external)| !is_external && !is_own(name)) {
+        return Err(refuse(format!("the stack declares {name}")));
+    }
+    // A permit with a star that was meant for the main stack would let the same file write to the same data.
+    for (name, volume) in volumes.iter_mut() {
         volume.backup = None;
         let device = volume.options.get("device").filter(|device| *device != "tmpfs");
-        let existing = device.or(volume.csi.as_ref().map(|csi| &csi.existing_id).filter(|id| !id.is_empty()));
-        if let Some(storage) = existing.filter(|storage| !is_own(storage)) {
-            return Err(refuse(format!("volume {name} is stored in {storage}")));
+        if let Some(device) = device.filter(|device| !is_own(device)) {
+            return Err(refuse(format!("volume {name} is stored in {device}")));
         }
     }
-    let shared_prefix = format!("{source}{}", MARK.trim_end_matches('-'));
-    let mut files = secrets.iter().chain(configs.iter());
-    if let Some((name, _)) = files.find(|(name, file)| file.external && !name.starts_with(&shared_prefix)) {
-        return Err(Obstacle(format!(
-            "a preview must not read the external secret or config {name}; give it one whose name begins with {shared_prefix}"
-        )));
-    }
     for (name, service) in services {
-        let container = &mut service.template.container;
-        for mount in &container.mounts {
+        let template = &mut service.template;
+        for mount in &template.container.mounts {
             match &mount.kind {
-                MountKind::Volume { name: Some(volume), .. } if !is_own(volume) => {
+                MountKind::Volume { name: Some(volume), .. }
+                    if !is_own(volume) && !volumes.contains_key(volume) =>
+                {
                     return Err(refuse(format!("service {name} mounts volume {volume}")));
                 }
                 MountKind::Bind { source: path, .. } if !mount.read_only && !is_own(path) => {
@@ -79,13 +87,75 @@ pub fn adapt_for_preview(source: &str, spec: &mut StackSpec) -> Result<(), Obsta
                 _ => {}
             }
         }
-        for port in &mut container.ports {
+        for port in &mut template.container.ports {
             (port.published, port.published_range) = (None, None);
         }
-        // With the name of the branch alone, `api` would get the requests for api.example.org.
-        move_routes(name, service, &format!("preview-{label}."))?;
+        template.placement.priority = -MAX_PRIORITY;
+        // No priority preempts a task that would not start again.
+        if template.restart.condition == RestartCondition::None {
+            template.resources.reservations = Reservation::default();
+        }
+        move_routes(name, service, &name_host_prefix(label))?;
     }
     Ok(())
+}
+
+/// Gives a preview networks of its own in place of those with a fixed name, and takes away fixed subnets and addresses. It only joins
+/// an external network for which it has a permit. Returns notes for its deployment.
+pub fn separate_networks(state: &State, spec: &mut StackSpec) -> Vec<String> {
+    let (stack, mut notes) = (spec.name.as_str(), Vec::new());
+    for (name, mut network) in std::mem::take(&mut spec.networks) {
+        let privilege = Subject::Network(&name).to_privilege();
+        let keeps_name = name.contains(stack) || network.external && is_permitted(state, stack, &privilege);
+        let own_name = if keeps_name { name.clone() } else { format!("{stack}_{name}") };
+        if network.external && !keeps_name {
+            network = NetworkSpec::default();
+            notes.push(format!(
+                "note: the preview has a network of its own in place of {name}; to join that one, it needs the permit {privilege}"
+            ));
+        }
+        let mut has_addresses = network.subnet.take().is_some();
+        for service in spec.services.values_mut() {
+            let networks = &mut service.template.container.networks;
+            if let Some(mut settings) = networks.remove(&name) {
+                has_addresses |= settings.address.take().is_some();
+                networks.insert(own_name.clone(), settings);
+            }
+        }
+        if has_addresses {
+            notes.push(format!("note: the preview has no fixed subnet or addresses in network {name}"));
+        }
+        spec.networks.insert(own_name, network);
+    }
+    notes
+}
+
+/// Returns the host names that a stack may use without a permit. An admin who turns previews on means them to have their names below
+/// those of the main stack.
+pub(crate) fn list_granted_hosts(state: &State, stack: &str) -> BTreeSet<String> {
+    let source = state.find_source_of_preview(stack);
+    let source = source.filter(|source| source.author.find_rights(state).is_admin());
+    let Some((source, label)) =
+        source.and_then(|source| Some((source, find_preview_label(&source.name, stack)?)))
+    else {
+        return BTreeSet::new();
+    };
+    // The hosts of a service that a user has written would need that user's permits.
+    let services = state.services_of(&source.name).filter(|service| service.spec.author.is_none());
+    let routers: Vec<Router> =
+        services.flat_map(|service| list_routers(&service.name.service, &service.spec)).collect();
+    let prefix = name_host_prefix(label);
+    let move_host = |host: &str| match host.strip_prefix("*.") {
+        Some(domain) => format!("*.{prefix}{domain}"),
+        None => format!("{prefix}{host}"),
+    };
+    let limits = routers.iter().filter_map(|router| router.rule.find_host_limit()).flatten();
+    limits.chain(routers.iter().flat_map(Router::list_certificate_hosts)).map(move_host).collect()
+}
+
+/// With the name of the branch alone, `api` would get the requests for api.example.org.
+fn name_host_prefix(label: &str) -> String {
+    format!("preview-{label}.")
 }
 
 fn list_routers(name: &str, service: &ServiceSpec) -> Vec<Router> {

@@ -2,12 +2,13 @@
 
 use super::{previews::name_preview, settings::is_reference};
 use crate::{
+    access::Action,
     command::{Look, SourceChange},
     model::{Revision, Source, SourceSpec},
     state::State,
     versions::VersionRange,
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 const BRANCHES: &str = "refs/heads/";
 const TAGS: &str = "refs/tags/";
@@ -100,16 +101,7 @@ fn select_commits(state: &State, source: &Source, listing: &Listing) -> Result<L
             && matches_pattern(pattern, branch)
             && main.reference.strip_prefix(BRANCHES) != Some(*branch)
     };
-    let mut branches: Vec<(String, &str)> = listing
-        .list_names(BRANCHES)
-        .filter(is_preview)
-        .map(|branch| (name_preview(&source.name, branch), branch))
-        .collect();
-    // A new branch takes the place of no other one.
-    branches.sort_by_key(|(stack, branch)| {
-        let last = source.stacks.get(stack.as_str()).and_then(|known| known.deployments.last());
-        last.is_none_or(|last| last.reference.strip_prefix(BRANCHES) != Some(*branch))
-    });
+    let branches = name_stacks(source, listing.list_names(BRANCHES).filter(is_preview).collect());
     let (mut stacks, mut skipped_branches) = (BTreeMap::from([(source.name.to_string(), main)]), Vec::new());
     for (stack, branch) in branches {
         if stacks.contains_key(&stack) || !state.is_free_for_preview(source, &stack) {
@@ -121,9 +113,45 @@ fn select_commits(state: &State, source: &Source, listing: &Listing) -> Result<L
             stacks.insert(stack, revision);
         }
     }
+    // Only a user who could remove a preview by hand removes it by a change of the source.
+    for (name, known) in &source.stacks {
+        let is_protected =
+            || state.stack(name).is_some() && !source.find_rights(state, name).allows(Action::Deploy, name);
+        if let Some(last) =
+            known.deployments.last().filter(|_| !stacks.contains_key(&**name) && is_protected())
+        {
+            let revision = Revision { reference: last.reference.clone(), commit: last.commit.id.clone() };
+            stacks.insert(name.to_string(), revision);
+        }
+    }
     skipped_branches.sort();
     skipped_branches.truncate(MAX_SKIPPED_BRANCHES);
     Ok(Look::Found { stacks, skipped_branches })
+}
+
+/// Returns the branches with the names of their stacks, in the order in which they get a place. A new branch takes neither the place nor
+/// the name of another one.
+fn name_stacks<'a>(source: &Source, branches: Vec<&'a str>) -> Vec<(String, &'a str)> {
+    let previews = source.stacks.iter().filter(|(name, _)| **name != source.name);
+    let known: BTreeMap<&str, &str> = previews
+        .filter_map(|(name, stack)| {
+            Some((stack.deployments.last()?.reference.strip_prefix(BRANCHES)?, &**name))
+        })
+        .collect();
+    let mut named: Vec<(String, &str)> =
+        branches.iter().filter_map(|branch| Some(((*known.get(branch)?).to_owned(), *branch))).collect();
+    let mut taken: BTreeSet<String> = named.iter().map(|(stack, _)| stack.clone()).collect();
+    let mut similar = Vec::new();
+    for branch in branches.into_iter().filter(|branch| !known.contains_key(branch)) {
+        let [plain, unique] = name_preview(&source.name, branch);
+        if taken.insert(plain.clone()) {
+            named.push((plain, branch));
+        } else {
+            similar.push((unique, branch));
+        }
+    }
+    named.append(&mut similar);
+    named
 }
 
 fn find_main_commit(source: &Source, listing: &Listing) -> Result<Revision, String> {

@@ -11,6 +11,8 @@ use crate::{
 pub const FORGES: [&str; 4] = ["github", "gitlab", "gitea", "bitbucket"];
 /// Longest name, path or pattern, in bytes.
 pub(super) const MAX_TEXT_LENGTH: usize = 255;
+/// Longest name of a branch or tag, in bytes. Git stores it as a path.
+const MAX_REFERENCE_LENGTH: usize = 4096;
 /// Largest number of files or profiles.
 const MAX_ENTRIES: usize = 32;
 /// Largest limit for the number of previews.
@@ -20,10 +22,10 @@ const TIMES: std::ops::RangeInclusive<u64> = 1000..=24 * 3600 * 1000;
 
 /// Returns whether a text can be the name of a reference. `git` would read other texts as options or patterns.
 pub(super) fn is_reference(text: &str) -> bool {
-    text.len() <= MAX_TEXT_LENGTH
+    text.len() <= MAX_REFERENCE_LENGTH
         && !text.starts_with('-')
         && !text.contains("..")
-        && !text.contains(|c: char| c.is_control() || c.is_whitespace() || "~^:?*[\\".contains(c))
+        && !text.contains(|c: char| c.is_control() || " ~^:?*[\\".contains(c))
 }
 
 /// Checks the name and the settings of a source.
@@ -48,7 +50,7 @@ pub fn check_source(name: &str, spec: &SourceSpec) -> Result<(), InvalidValue> {
     let SourceSpec { files, env_files, profiles, .. } = spec;
     let are_few = [files, env_files, profiles].iter().all(|list| list.len() <= MAX_ENTRIES);
     require(are_few, "files and profiles", &format!("there are more than {MAX_ENTRIES}"))?;
-    let texts = [&spec.tags, &spec.directory, &spec.user, &spec.forge_url];
+    let texts = [&spec.branch, &spec.previews, &spec.tags, &spec.directory, &spec.user, &spec.forge_url];
     let mut texts = texts.into_iter().chain(files).chain(env_files).chain(profiles);
     require(
         texts.all(|text| text.len() <= MAX_TEXT_LENGTH && !text.contains(char::is_control)),

@@ -158,7 +158,7 @@ fn plan_failure(
         }
         Some(fallback) => {
             let command = state.plan_return(fallback);
-            let checked = check_command(state, &source.author.find_rights(state), &command);
+            let checked = check_command(state, &source.find_rights(state, name), &command);
             match checked.and_then(|()| check_quotas(state, &command)) {
                 Ok(()) => {
                     return DeploymentStep::Fail {

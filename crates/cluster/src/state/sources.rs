@@ -8,22 +8,27 @@ use super::{
     handler::{Handler, Rules, redact_blob},
     history::Content,
     services::stacks,
-    volumes::redact_volume,
+    volumes::{self, redact_volume},
 };
 use crate::{
-    access::{Action, User},
+    access::{Action, Refusal, User},
     command::{Command, DeploymentStep, Look, SourceChange},
     event::Event,
     level::Level,
     model::{
-        AuditEntry, Commit, Deployment, DeploymentState, Revision, Source, SourceError, SourceStack,
-        StackSpec,
+        AuditEntry, Commit, Deployment, DeploymentState, FormerPreview, Revision, Source, SourceError,
+        SourceStack, StackSpec,
     },
+    sources::{Cleanup, find_cleanup, list_unrecorded_previews},
 };
 use std::sync::Arc;
 
 /// Largest number of sources. The leader polls all of them.
 const MAX_SOURCES: usize = 500;
+/// Largest number of sources of one user who is no admin.
+const MAX_OWN_SOURCES: usize = 50;
+/// Largest number of former previews that a source records. The data of further ones stays.
+const MAX_FORMER_PREVIEWS: usize = 500;
 /// Largest number of keys of SSH servers for one source.
 const MAX_HOST_KEYS: usize = 64;
 /// Number of a stack's deployments that users see.
@@ -46,6 +51,12 @@ impl State {
     pub fn find_source_of(&self, stack: &str) -> Option<&Arc<Source>> {
         let mut beginnings = stack.match_indices('-').filter_map(|(end, _)| self.source(&stack[..end]));
         self.source(stack).or_else(|| beginnings.find(|source| source.stacks.contains_key(stack)))
+    }
+
+    /// Returns the source of a stack that is a preview.
+    #[must_use]
+    pub fn find_source_of_preview(&self, stack: &str) -> Option<&Arc<Source>> {
+        self.find_source_of(stack).filter(|source| *source.name != *stack)
     }
 
     /// Returns whether a preview of a source may have this name. It never takes over somebody else's stack.
@@ -141,6 +152,18 @@ impl<'a> Draft<'a> {
             Deployment { number, reference, commit, is_requested, created, ..Deployment::default() },
         );
         self.edit_stack(name).wanted = Some(revision.clone());
+        self.source.former_previews.remove(name);
+    }
+
+    /// Begins the time for which the data of a preview outlasts its stack.
+    fn record_former_preview(&mut self, stack: Arc<str>) {
+        let former = &mut self.source.former_previews;
+        if former.len() >= MAX_FORMER_PREVIEWS {
+            former.retain(|_, former| matches!(former, FormerPreview::Kept(_)));
+        }
+        if self.state.level() >= Level::SEVENTH && former.len() < MAX_FORMER_PREVIEWS {
+            former.insert(stack, FormerPreview::Kept(self.state.now));
+        }
     }
 
     fn finish(self) -> Vec<Event> {
@@ -162,18 +185,24 @@ pub(crate) fn change(change: &SourceChange) -> Handler<'_> {
         SourceChange::Request { stack } => deployments::request(stack),
         SourceChange::Approve { stack, number } => deployments::approve(stack, *number),
         SourceChange::Advance { stack, number, step } => deployments::advance(stack, *number, step),
+        SourceChange::CleanUp { name, stack } => clean_up(name, stack),
     }
 }
 
 /// Creates a source or changes its settings. `wanted` has these settings, and the version that the source must have.
 fn set(wanted: &Source) -> Handler<'_> {
     let name = &*wanted.name;
-    let check = move |user: User| user.rights.check(Action::Deploy, name);
+    let check = move |user: User| {
+        user.rights.check(Action::Deploy, name)?;
+        check_share(user.state, wanted)
+    };
+    let is_plain = wanted.ca_pem.is_empty() && wanted.keep_preview_data.is_none();
+    let level = if is_plain { Level::SIXTH } else { Level::SEVENTH };
     let audit = move |state: &State| {
         let action = if state.source(name).is_some() { "source.set" } else { "source.add" };
         AuditEntry::new(action, name).in_stack(name).with_detail(&*wanted.spec.url)
     };
-    Rules::for_users(Level::SIXTH, check, audit).with_secrets(redact_command).with_effects(move |state| {
+    Rules::for_users(level, check, audit).with_secrets(redact_command).with_effects(move |state| {
         let known = state.source(name);
         if known.map_or(0, |known| known.version) != wanted.version {
             return Err(Rejection::Conflict(match wanted.version {
@@ -191,14 +220,57 @@ fn set(wanted: &Source) -> Handler<'_> {
         }
         let stacks = known.map(|known| known.stacks.clone()).unwrap_or_default();
         let created = known.map_or(state.now, |known| known.created);
-        let mut draft = Draft::new(state, &Source { stacks, created, error: None, ..wanted.clone() });
+        let former_previews = known.map(|known| known.former_previews.clone()).unwrap_or_default();
+        let mut draft =
+            Draft::new(state, &Source { stacks, created, former_previews, error: None, ..wanted.clone() });
         draft.take_number();
+        if let Some(known) = known.filter(|known| known.keep_preview_data.is_none())
+            && wanted.keep_preview_data.is_some()
+        {
+            list_unrecorded_previews(state, known)
+                .into_iter()
+                .for_each(|stack| draft.record_former_preview(stack));
+        }
         // The same commit can mean something else now, and the repository may be another one.
         for stack in known.into_iter().flat_map(|known| known.stacks.keys()) {
             draft.supersede(stack, &[DeploymentState::Preparing, DeploymentState::Waiting]);
             draft.edit_stack(stack).wanted = None;
         }
         Ok(draft.finish())
+    })
+}
+
+/// Checks that a user leaves some of the cluster's sources to others. One who has more may still change them.
+fn check_share(state: &State, wanted: &Source) -> Result<(), Refusal> {
+    let own: Vec<_> =
+        state.sources().filter(|source| source.author.account == wanted.author.account).collect();
+    if own.len() < MAX_OWN_SOURCES || own.iter().any(|source| source.name == wanted.name) {
+        return Ok(());
+    }
+    Err(Refusal(format!(
+        "you already have {MAX_OWN_SOURCES} sources, the largest number; to remove one: wharf source rm"
+    )))
+}
+
+/// Deletes the volumes of a former preview, or forgets the preview.
+fn clean_up<'a>(name: &'a str, stack: &'a str) -> Handler<'a> {
+    Rules::for_controllers(Level::SEVENTH).with_effects(move |state| {
+        let known = find_source(state, name)?;
+        let (mut draft, mut events) = (Draft::new(state, known), Vec::new());
+        match find_cleanup(state, known, stack, state.now) {
+            None => return Err(Rejection::Conflict(format!("source {name} has changed in the meantime"))),
+            Some(Cleanup::Forget) => {
+                draft.source.former_previews.remove(stack);
+            }
+            Some(Cleanup::Expire(names)) => {
+                for volume in &names {
+                    events.extend(volumes::remove(volume, false).derive_events(state)?);
+                }
+                draft.source.former_previews.insert(stack.into(), FormerPreview::Expired(state.now));
+            }
+        }
+        events.extend(draft.finish());
+        Ok(events)
     })
 }
 
@@ -251,6 +323,9 @@ fn record_look<'a>(name: &'a str, version: u64, look: &'a Look) -> Handler<'a> {
                 let removal = stacks::remove(stack).derive_events(&after)?;
                 removal.iter().for_each(|event| super::apply(&mut after, event));
                 events.extend(removal);
+            }
+            if after.stack(stack).is_none() {
+                draft.record_former_preview(stack.clone());
             }
         }
         events.extend(draft.finish());

@@ -459,11 +459,6 @@ fn a_preview_gets_no_requests_ports_or_data_of_the_main_stack() {
             .unwrap_err()
             .contains("shop_data")
     );
-    for (name, is_allowed) in [("shop_key", false), ("shop-preview_key", true)] {
-        let mut spec = create_spec("shop-preview-x", &[]);
-        spec.secrets.insert(name.to_owned(), FileSpec { external: true, ..FileSpec::default() });
-        assert_eq!(adapt_for_preview("shop", &mut spec).is_ok(), is_allowed, "{name}");
-    }
 }
 
 #[test]

@@ -97,7 +97,7 @@ fn parse_file(
         (Some(name), _) | (None, External { name: Some(name), .. }) => name,
         (None, External { is_external: true, .. }) => key.to_owned(),
         (None, External { .. }) => {
-            let name = format!("{project}_{key}");
+            let name = name_in_project(project, key);
             // Both parts are valid, so the name can only be too long.
             if is_valid_name(project) && !is_valid_name(&name) {
                 let message = format_args!("the name {name:?} is longer than 63 characters").to_string();
@@ -108,6 +108,19 @@ fn parse_file(
     };
     let labels = object.field("labels").map(|field| field.parse_pairs(report)).unwrap_or_default();
     Some(StoredFile { name, origin, labels })
+}
+
+/// Returns the default name of a secret or config. Wharf chooses the name of a preview, so it also shortens the names within it.
+fn name_in_project(project: &str, key: &str) -> String {
+    let name = format!("{project}_{key}");
+    if is_valid_name(&name) || !project.contains(wharf_cluster::sources::PREVIEW_MARK) {
+        return name;
+    }
+    // FNV-1a keeps keys with the same beginning apart.
+    let hash =
+        key.bytes().fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
+    let kept = 54_usize.saturating_sub(project.len());
+    format!("{project}_{key:.kept$}{hash:08x}")
 }
 
 fn parse_content_source(

@@ -410,3 +410,17 @@ fn only_foreign_extension_keys_are_ignored() {
     );
     assert_eq!(project.services["a"].deploy.placement.strategy, wharf_cluster::model::Strategy::Binpack);
 }
+
+#[test]
+fn a_preview_shortens_the_names_of_its_secrets() {
+    let text = format!(
+        "name: store-preview-renovate-applicatife7b3ae5
+services: {{web: {{image: a, secrets: [short, {0}1, {0}2]}}}}
+secrets: {{short: {{content: a}}, {0}1: {{content: a}}, {0}2: {{content: a}}}}",
+        "postgres_admin_password"
+    );
+    let project = load_project(&text);
+    let names: Vec<&str> = project.secrets.values().map(|secret| secret.name.as_str()).collect();
+    assert!(names.contains(&"store-preview-renovate-applicatife7b3ae5_short"), "{names:?}");
+    assert!(names.iter().all(|name| name.len() <= 63) && names.windows(2).all(|pair| pair[0] != pair[1]));
+}

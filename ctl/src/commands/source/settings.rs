@@ -47,6 +47,8 @@ pub(super) fn create_request(
         forge_url: given.forge_url.unwrap_or(current.forge_url),
     };
     let read_token = |path: PathBuf| read_text(&path).map(|token| token.trim().to_owned());
+    let read_authorities =
+        |path: String| if path.is_empty() { Ok(String::new()) } else { read_text(&PathBuf::from(path)) };
     Ok(SetSourceRequest {
         request_id: request_id(),
         name: name.to_owned(),
@@ -55,6 +57,8 @@ pub(super) fn create_request(
         forge_token: given.forge_token_file.map(read_token).transpose()?,
         variables: given.variables.iter().map(|text| parse_variable(text)).collect::<Result<_>>()?,
         host_keys: given.host_keys,
+        ca_pem: given.ca_file.map(read_authorities).transpose()?,
+        keep_preview_data: given.keep_preview_data.map(millis),
         ..SetSourceRequest::default()
     })
 }

@@ -26,6 +26,8 @@ pub(super) struct Policy<'a> {
     pub(super) immutable_tags: &'a [Pattern],
     /// Tags and digests of images in use.
     pub(super) in_use: HashSet<&'a str>,
+    /// Tags that no rule keeps.
+    pub(super) expired: HashSet<&'a str>,
 }
 
 impl Policy<'_> {
@@ -80,6 +82,12 @@ impl Contents {
         };
         let attachments = self.find_attachments();
         let mut tags = self.find_expired_tags(policy, &attachments);
+        let is_given_up = |name: &&String| {
+            policy.expired.contains(name.as_str())
+                && !policy.in_use.contains(name.as_str())
+                && !policy.is_immutable(name)
+        };
+        tags.extend(self.tags.keys().filter(is_given_up).cloned());
         // A push that was interrupted by a garbage collection can leave a tag without a manifest.
         let is_dangling =
             |tag: &TagEntry| !self.manifests.contains_key(&tag.digest) && is_expired(&tag.digest, tag.pushed);
@@ -215,6 +223,7 @@ mod tests {
                 keep: keep.to_vec(),
                 immutable_tags: &immutable_tags,
                 in_use: in_use.iter().copied().collect(),
+                expired: HashSet::new(),
             };
             let garbage = self.0.find_garbage(&policy);
             let is_garbage = |name: &&&str| {

@@ -115,7 +115,7 @@ async fn the_cluster_reports_which_images_are_in_use() {
     let images =
         (0..50_000).map(|number| format!("reg.lan:5000/shop/{}:{number}", "a".repeat(100))).collect();
     let cluster = start_controller(Registries::default(), images).await;
-    let in_use = fetch_images_in_use(&cluster.dialer).await.unwrap();
+    let in_use = fetch_images_in_use(&cluster.dialer).await.unwrap().in_use;
     let repository = format!("shop/{}", "a".repeat(100));
     for reference in ["0", "49999"] {
         let image = ImageInUse { repository: repository.clone(), reference: reference.to_owned() };

@@ -317,6 +317,7 @@ impl NetworkUpdates {
             limited_ports,
             allowed_sources: encode_allowed_sources(allowed_sources),
             local: service.spec.local_traffic,
+            is_preview: state.find_source_of_preview(&service.name.stack).is_some(),
         })
     }
 
