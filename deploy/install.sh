@@ -2,10 +2,13 @@
 # Installs Wharf on this machine from a release: a directory or URL with the files that deploy/release or deploy/package writes.
 # `wharf machine add` and `wharf upgrade` contain this script, and call its functions through SSH.
 set -euo pipefail
+user_path=${PATH:-}
 export PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 
 # Packages wait here for their installation. Only root may write to it, because it runs them.
 downloads=/var/cache/wharf
+# URL of the release that has this script. Only a published release knows it.
+published_release=
 
 die() { printf 'error: %s\n' "$*" >&2; exit 1; }
 has_program() { command -v "$1" >/dev/null; }
@@ -21,32 +24,25 @@ find_installation() {
 
 # read_file RELEASE NAME: prints a file of the release.
 read_file() {
+    # S3 would read a plus sign as a space.
+    local url=${1%/}/${2//+/%2B}
     if [[ $1 != http://* && $1 != https://* ]]; then
         cat -- "$1/$2"
     elif has_program curl; then
         # A server that stalls must not block an upgrade for ever.
-        curl --fail --silent --show-error --location --proto-redir "=https,${1%%:*}" --connect-timeout 20 --speed-time 60 "${1%/}/$2"
+        curl --fail --silent --show-error --location --proto-redir "=https,${1%%:*}" --connect-timeout 20 --speed-time 60 "$url"
     elif has_program wget; then
-        wget --no-verbose --timeout 60 --tries 1 --output-document - "${1%/}/$2"
+        wget --no-verbose --timeout 60 --tries 1 --output-document - "$url"
     else
         die "this machine has neither curl nor wget; install one of them, or use a directory as the release"
     fi || die "cannot read $2 of the release; check that the release has this file, and that this machine can reach it"
 }
 
-# select_package: reads SHA256SUMS, and prints the checksum and the name of the package for this machine. A machine keeps the
-# kind of its installation.
-select_package() {
-    local sums installation patterns=() pattern sum name
+# select_file PATTERN...: reads SHA256SUMS, and prints the checksum and the name of the file that matches the earliest pattern.
+select_file() {
+    local sums pattern sum name
     sums=$(cat)
-    [ "$(getconf LONG_BIT)" = 64 ] || die "this machine has a 32-bit system; install a 64-bit one"
-    installation=$(find_installation)
-    if [ "${installation:-deb}" = deb ] && has_program apt-get; then
-        patterns+=("wharf_*_$(dpkg --print-architecture).deb")
-    elif [ "${installation:-rpm}" = rpm ] && has_program dnf; then
-        patterns+=("wharf-*.$(uname -m).rpm")
-    fi
-    [ "${installation:-archive}" != archive ] || patterns+=("wharf-*-$(uname -m).tar.gz")
-    for pattern in "${patterns[@]}"; do
+    for pattern in "$@"; do
         # shellcheck disable=SC2053 # This is a pattern.
         while read -r sum name; do
             name=${name#\*}
@@ -56,7 +52,22 @@ select_package() {
             fi
         done <<<"$sums"
     done
-    die "SHA256SUMS of the release lists no package for this machine (${patterns[*]}); deploy/release builds packages for x86-64 and ARM64"
+    die "SHA256SUMS of the release lists no package for this machine ($*); deploy/release builds packages for x86-64 and ARM64"
+}
+
+# select_package: reads SHA256SUMS, and prints the checksum and the name of the package for this machine. A machine keeps the
+# kind of its installation.
+select_package() {
+    local installation patterns=()
+    [ "$(getconf LONG_BIT)" = 64 ] || die "this machine has a 32-bit system; install a 64-bit one"
+    installation=$(find_installation)
+    if [ "${installation:-deb}" = deb ] && has_program apt-get; then
+        patterns+=("wharf_*_$(dpkg --print-architecture).deb")
+    elif [ "${installation:-rpm}" = rpm ] && has_program dnf; then
+        patterns+=("wharf-*.$(uname -m).rpm")
+    fi
+    [ "${installation:-archive}" != archive ] || patterns+=("wharf-*-$(uname -m).tar.gz")
+    select_file "${patterns[@]}"
 }
 
 # find_package RELEASE: prints the checksum and the name of the release's package for this machine.
@@ -133,31 +144,71 @@ install_package() {
     rm -f "$downloads"/wharf[_-]*
 }
 
+# copy_programs RELEASE DIRECTORY PATTERN...: copies the programs of an archive to a directory. This needs no root, and also runs
+# on macOS.
+copy_programs() (
+    sums=$(read_file "$1" SHA256SUMS) && file=$(select_file "${@:3}" <<<"$sums") || exit
+    mkdir -p "$2" && work=$(mktemp -d "$2/.wharf.XXXXXX") || die "cannot write to $2; choose another directory"
+    trap 'rm -rf "$work"' EXIT
+    read_file "$1" "${file#* }" >"$work/archive" || exit
+    sum=$(if has_program sha256sum; then sha256sum; else shasum -a 256; fi <"$work/archive")
+    [ "${sum%% *}" = "${file% *}" ] ||
+        die "${file#* } does not have the checksum that SHA256SUMS lists, so it was not installed; copy or build the release again"
+    tar -C "$work" --strip-components=1 --no-same-owner -xzf "$work/archive" || exit
+    # A rename also replaces a program that is running.
+    mv -f "$work"/bin/* "$2"
+)
+
+# install_client RELEASE DIRECTORY
+install_client() {
+    local system=linux
+    [ "$(uname -s)" != Darwin ] || system=macos
+    copy_programs "$1" "$2" "wharf-*-client-$(uname -m)-$system.tar.gz"
+    "$2/wharf" --version || die "$2/wharf does not run on this computer; on Linux, it needs glibc 2.34 or newer"
+    echo "installed $2/wharf"
+    [[ :$user_path: == *":$2:"* ]] || echo "to use it, run: export PATH=$2:\$PATH"
+}
+
 print_usage() {
     cat <<TEXT
-Usage: install.sh --from URL|DIRECTORY [--join HOST:7400[,HOST:7400...] [--address IP]]
+Usage: install.sh [--from URL|DIRECTORY] [--join HOST:7400[,HOST:7400...] [--address IP]]
+       install.sh [--from URL|DIRECTORY] --client [--to DIRECTORY]
 
-Installs Wharf from a release, after verifying its checksum. WHARF_RELEASE replaces --from. With --join, also checks this machine
-and adds it to a cluster as a node, with the join token in WHARF_TOKEN. An existing installation stays; wharf upgrade changes it.
+Installs Wharf from a release, after verifying its checksum. WHARF_RELEASE replaces --from${published_release:+, whose default is
+$published_release}.
+
+With --join, also checks this machine and adds it to a cluster as a node, with the join token in WHARF_TOKEN. An existing
+installation stays; wharf upgrade changes it.
+
+With --client, installs or replaces only the command wharf: in ~/.local/bin, or for root in /usr/local/bin.
 TEXT
 }
 
 main() {
-    local release=${WHARF_RELEASE:-} join='' address=() token=${WHARF_TOKEN:-} package
+    local release=${WHARF_RELEASE:-$published_release} join='' address=() token=${WHARF_TOKEN:-} package client='' directory=''
     unset WHARF_TOKEN
     while [ $# -gt 0 ]; do
         case $1:${2:-} in
             --from:?*) release=$2 ;;
             --join:?*) join=$2 ;;
             --address:?*) address=(--address "$2") ;;
+            --to:?*) directory=$2 ;;
+            --client:*) client=yes && shift && continue ;;
             -h:* | --help:*) print_usage && exit ;;
             *) print_usage >&2 && exit 2 ;;
         esac
         shift 2
     done
     [ -n "$release" ] || die "no release is given; use --from URL or --from DIRECTORY"
+    if [ -n "$client" ]; then
+        [ -z "$join" ] || die "a node needs all programs; leave out --client or --join"
+        [ -n "$directory" ] || directory=$([ "$(id -u)" = 0 ] && echo /usr/local/bin || echo "$HOME/.local/bin")
+        install_client "$release" "$directory"
+        return
+    fi
+    [ -z "$directory" ] || die "only the client can be installed in a directory of your choice; add --client, or leave out --to"
     [ -z "$join" ] || [ -n "$token" ] || die "--join needs WHARF_TOKEN; to print the whole command, run: wharf machine command"
-    [ "$(id -u)" = 0 ] || die "the installation needs root; run this command in a shell of root"
+    [ "$(id -u)" = 0 ] || die "the installation needs root; run this command in a shell of root, or install only the client with --client"
     [ -d /run/systemd/system ] || die "this machine does not run systemd; use a system that does"
     if [ -n "$(find_installation)" ]; then
         echo "Wharf is installed already"

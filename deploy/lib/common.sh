@@ -50,8 +50,24 @@ build_programs() {
     (cd "$root_dir" && MALLOC_CONF=thp:always,metadata_thp:always cargo build --locked --profile "$1" --bins "${program_packages[@]/#/--package=}") || die "cannot build the programs; see the messages of cargo above"
 }
 
-# Builds the programs for a trial. Without optimisation this is much faster.
-build_quick_programs() {
+# Prints the release whose programs a trial can use: WHARF_RELEASE, or the newest release of the repository on GitHub from which this
+# clone was made. A clone with changes of its own has none, because the trial is meant to run these changes.
+find_release() {
+    local git=(git -c "safe.directory=$root_dir" -C "$root_dir") origin
+    [ -z "${WHARF_RELEASE:-}" ] || { echo "$WHARF_RELEASE" && return; }
+    origin=$("${git[@]}" remote get-url origin 2>/dev/null) && "${git[@]}" diff --quiet origin/HEAD 2>/dev/null || return
+    [[ ${origin%.git} =~ ^(https://github.com/|git@github.com:)([^/]+/[^/]+)$ ]] || return
+    echo "https://github.com/${BASH_REMATCH[2]}/releases/latest/download"
+}
+
+# Puts programs for a trial in target/quick: those of a release, or else a build without optimisation, which is much faster.
+provide_quick_programs() {
+    local release
+    if release=$(find_release); then
+        print_step "Taking the programs from $release"
+        only_functions=yes bash -c '. "$0" && copy_programs "$@"' "$root_dir/deploy/install.sh" \
+            "$release" "$root_dir/target/quick" "wharf-*-$(uname -m).tar.gz" && return
+    fi
     print_step "Building the programs without optimisation. On 2 cores, the first build takes about 10 minutes"
     build_programs quick
 }

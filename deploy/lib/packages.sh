@@ -21,6 +21,13 @@ fi
 version=${WHARF_PACKAGE_VERSION:-$version}
 commit=$("${git[@]}" describe --always --dirty --abbrev=12 --exclude '*' 2>/dev/null || echo 'unknown commit')
 
+# The workflow sets WHARF_BUILD_RELEASE to the URL at which it will publish the files. The client and install.sh use it by default.
+if [ -n "${WHARF_BUILD_RELEASE:-}" ]; then
+    [[ $WHARF_BUILD_RELEASE =~ ^https?://[A-Za-z0-9._~:/+-]+$ ]] || die "WHARF_BUILD_RELEASE is no plain URL; correct it, or unset it"
+    [[ $WHARF_BUILD_RELEASE == */"v$version" ]] ||
+        die "version $version cannot be published at $WHARF_BUILD_RELEASE; the tag must be v and the version in Cargo.toml"
+fi
+
 # with_version COMMAND...: runs a build. Its programs print the version of the package and the commit for --version.
 with_version() { WHARF_BUILD_VERSION="$version ($commit)" "$@"; }
 
@@ -126,10 +133,22 @@ write_archive() {
     (cd "$work" && find "$name" ! -path '*/share/wharf/version' && echo "$name/share/wharf/version") | pack_files "$name"
 }
 
+# write_client_archive PROGRAMS PLATFORM: packs only `wharf`. Archives whose names end with a processor are for whole machines.
+write_client_archive() {
+    local name=wharf-$version-client-$2
+    print_step "Building the client's archive for $2"
+    install -D -m 755 -t "$work/$name/bin" "$1/wharf"
+    cp -r "$work/share" "$work/$name"
+    rm -f "$work/$name"/share/man/man1/wharf-{agent,controller}.1.gz
+    (cd "$work" && find "$name") | pack_files "$name"
+}
+
 # Adds install.sh, writes SHA256SUMS, and prints the sizes. The directory may also have older versions, which are left out.
 write_checksums() (
     install -m 755 deploy/install.sh "$out"
+    sed -i "s|^published_release=\$|&${WHARF_BUILD_RELEASE:-}|" "$out/install.sh"
     cd "$out" || exit
+    shopt -s nullglob
     files=("wharf_${version}"_*.deb "wharf-$version"-1.*.rpm "wharf-$version"-*.tar.gz)
     sha256sum install.sh "${files[@]}" >SHA256SUMS
     du --apparent-size -h "${files[@]}"

@@ -16,7 +16,7 @@ up() {
     local missing=() name
     for name in busybox curl nft; do PATH=$PATH:/usr/sbin command -v "$name" >/dev/null || missing+=("$name"); done
     [ ${#missing[@]} = 0 ] || die "missing programs: ${missing[*]}; install the packages busybox-static, curl and nftables as root"
-    [ -n "${WHARF_BIN_DIR:-}" ] || build_quick_programs
+    [ -n "${WHARF_BIN_DIR:-}" ] || provide_quick_programs
     mkdir -p "$state" "$run" "$context_dir"
     chmod 700 "$state" "$run"
 

@@ -6,6 +6,9 @@ use clap::{
 };
 use std::{net::Ipv4Addr, path::PathBuf};
 
+/// URL of the release that has this program. Only the workflow that publishes the release knows it.
+const PUBLISHED_RELEASE: Option<&str> = option_env!("WHARF_BUILD_RELEASE");
+
 #[derive(Debug, Subcommand)]
 pub enum MachineCommand {
     /// Install Wharf on machines, and add them to the cluster
@@ -42,7 +45,7 @@ pub struct AddMachines {
     #[arg(required = true, value_name = "[USER@]HOST")]
     pub machines: Vec<String>,
     /// Release to install: a directory on this computer, or a URL that the machines can reach
-    #[arg(long, env = "WHARF_RELEASE", value_name = "DIR|URL")]
+    #[arg(long, env = "WHARF_RELEASE", value_name = "DIR|URL", default_value = PUBLISHED_RELEASE)]
     pub from: Option<String>,
     /// Address at which other machines reach a new one; once for each machine, in their order [default: detected]
     #[arg(long, value_name = "IP")]
@@ -62,7 +65,8 @@ pub struct AddMachines {
 #[derive(Debug, Args)]
 pub struct JoinCommand {
     /// Release to install: a URL, or a directory on the machine
-    #[arg(long, env = "WHARF_RELEASE", value_name = "DIR|URL")]
+    #[arg(long, env = "WHARF_RELEASE", value_name = "DIR|URL", default_value = PUBLISHED_RELEASE,
+          required = PUBLISHED_RELEASE.is_none())]
     pub from: String,
     /// Print user data for cloud-init
     #[arg(long)]
@@ -91,7 +95,8 @@ pub struct RemoveMachine {
 #[derive(Debug, Args)]
 pub struct Upgrade {
     /// Release to install: a directory on this computer, or a URL that the machines can reach
-    #[arg(long, env = "WHARF_RELEASE", value_name = "DIR|URL")]
+    #[arg(long, env = "WHARF_RELEASE", value_name = "DIR|URL", default_value = PUBLISHED_RELEASE,
+          required = PUBLISHED_RELEASE.is_none())]
     pub from: String,
     /// Machine that was not added with wharf machine add, or that you reach differently; can be repeated
     #[arg(long, value_name = "[USER@]HOST")]

@@ -18,3 +18,8 @@ fn the_package_starts_a_cluster_and_its_upgrade_stops_no_container() {
 fn machines_are_added_upgraded_and_removed() {
     run_script("test-machines", &["linked"]);
 }
+
+#[test]
+fn a_published_release_gives_the_client_and_the_programs_of_the_quickstart() {
+    run_script("test-download", &[]);
+}

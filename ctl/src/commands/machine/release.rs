@@ -5,6 +5,7 @@ use crate::{
     failure::{Failure, Result},
     output::sanitize,
 };
+use semver::Version;
 use std::{
     cmp::Ordering,
     path::{Path, PathBuf},
@@ -94,12 +95,10 @@ impl Package {
     }
 }
 
-/// Compares the versions that `deploy/package` writes, such as `0.1.0` and `0.1.0+1234`.
+/// Compares the versions that `deploy/package` writes, such as `0.1.0-rc1`, `0.1.0` and `0.1.0+1234`. An unknown version is the
+/// lowest.
 pub(super) fn compare_versions(first: &str, second: &str) -> Ordering {
-    let list_numbers = |version: &str| -> Vec<u64> {
-        version.split(|c: char| !c.is_ascii_digit()).filter_map(|part| part.parse().ok()).collect()
-    };
-    list_numbers(first).cmp(&list_numbers(second))
+    Version::parse(first).ok().cmp(&Version::parse(second).ok())
 }
 
 #[cfg(test)]
@@ -120,7 +119,7 @@ mod tests {
 
     #[test]
     fn versions_are_ordered_by_their_numbers() {
-        let versions = ["", "0.1.0", "0.1.0+99", "0.1.0+1000", "0.2.0", "0.10.0"];
+        let versions = ["", "0.1.0", "0.1.0+99", "0.1.0+1000", "0.2.0-rc1", "0.2.0", "0.10.0"];
         assert!(versions.is_sorted_by(|first, second| compare_versions(first, second).is_lt()));
     }
 }
