@@ -35,6 +35,15 @@ pub(super) struct AnswerCache {
     tags: Mutex<BTreeMap<(String, String), (Instant, ImageTags)>>,
 }
 
+/// Answer to the question for the variants of an image.
+enum Described {
+    Variants(Variants),
+    /// The registry has no such image for the cluster.
+    Refused(String),
+    /// No platform is known, or an agent of feature level 6 has answered.
+    Unsupported,
+}
+
 /// One check of a service.
 pub(super) struct Check<'a> {
     pub(super) core: &'a Core,
@@ -83,7 +92,15 @@ impl Check<'_> {
                     answers.digests.insert(name, digest);
                 }
                 Err(Question::Variants(image)) => {
-                    let variants = self.find_variants(&image, &platforms).await?;
+                    let is_offered = image.split_once('@').is_some_and(|(name, digest)| {
+                        answers.digests.get(name).and_then(Option::as_deref) == Some(digest)
+                    });
+                    let variants = match self.find_variants(&image, &platforms).await? {
+                        Described::Variants(variants) => Some(variants),
+                        Described::Refused(reason) if is_offered => bail!(reason),
+                        // The registry may have deleted the running image, or an earlier candidate.
+                        Described::Refused(_) | Described::Unsupported => None,
+                    };
                     answers.variants.insert(image, variants);
                 }
                 Ok(findings) => {
@@ -118,36 +135,28 @@ impl Check<'_> {
         Ok(tags)
     }
 
-    async fn find_variants(&self, image: &str, platforms: &[String]) -> Result<Option<Variants>> {
+    async fn find_variants(&self, image: &str, platforms: &[String]) -> Result<Described> {
         if platforms.is_empty() {
-            return Ok(Some(Variants::new()));
+            return Ok(Described::Unsupported);
         }
         let key = (image.to_owned(), platforms.to_vec());
         if let Some(known) = self.cache.variants.lock().get(&key) {
-            return Ok(Some(known.clone()));
+            return Ok(Described::Variants(known.clone()));
         }
         let request = ProbeImage { name: key.0.clone(), versions: String::new(), platforms: key.1.clone() };
         let variants = match self.ask(request).await? {
             Reply::Variants(reply) => {
                 reply.variants.into_iter().map(|(platform, variant)| (platform, variant.into())).collect()
             }
-            // The registry may have deleted the running image. A new one that it refuses must not look like no news.
-            Reply::Error(reason) if self.is_current_offer(image) => bail!(reason),
-            Reply::Error(_) => return Ok(None),
-            Reply::Resolved(_) => bail!("the node that asks the registry cannot examine {image}; upgrade it"),
+            Reply::Error(reason) => return Ok(Described::Refused(reason)),
+            Reply::Resolved(_) => return Ok(Described::Unsupported),
             _ => bail!(UNEXPECTED),
         };
         let mut cached = self.cache.variants.lock();
         if cached.len() >= MAX_CACHED_IMAGES {
             cached.clear();
         }
-        Ok(Some(cached.entry(key).or_insert(variants).clone()))
-    }
-
-    /// Returns whether only this check knows an image.
-    fn is_current_offer(&self, image: &str) -> bool {
-        self.service.spec.template.container.image != image
-            && self.service.image_history.candidates.iter().all(|known| known.image != image)
+        Ok(Described::Variants(cached.entry(key).or_insert(variants).clone()))
     }
 
     /// Returns the registry's answer. It is an error only if the registry has no such image for the cluster.

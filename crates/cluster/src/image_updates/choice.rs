@@ -40,16 +40,16 @@ pub struct ImageVariant {
 /// Images behind one digest, by the platforms for which there is one.
 pub type Variants = BTreeMap<String, ImageVariant>;
 
-/// Knowledge of a check about a registry. `None` means that the registry has no such image.
+/// Knowledge of a check about a registry.
 #[derive(Clone, Debug, Default)]
 pub struct RegistryAnswers {
     /// Tags that succeed that of the service.
     pub tags: Vec<String>,
     /// Higher tag with another form.
     pub other_form: Option<String>,
-    /// Digests by name.
+    /// Digests by name; `None` if the registry has no such image.
     pub digests: BTreeMap<String, Option<String>>,
-    /// Variants by name with digest.
+    /// Variants by name with digest; `None` if they cannot be known. Only the digest then tells whether an image is new.
     pub variants: BTreeMap<String, Option<Variants>>,
 }
 
@@ -124,7 +124,10 @@ pub fn choose_images(
             if !is_new_image(service, policy, &image) {
                 continue;
             }
-            let Some(next) = answers.find_variants(&image)? else { continue };
+            let Some(next) = answers.find_variants(&image)? else {
+                findings.images.push(image);
+                continue;
+            };
             let current = answers.find_variants(running)?;
             if let Some(reason) = find_exclusion(platforms, current, next) {
                 // A line of versions whose last image is old has no newer one.
