@@ -321,6 +321,8 @@ pub struct Stats {
     pub anonymous_memory: u64,
     /// All page cache in bytes.
     pub page_cache: u64,
+    /// Bytes of `memory` that are recently used pages of files. The kernel could drop them, too.
+    pub active_page_cache: u64,
     /// Number of processes and threads.
     pub pids: u64,
     /// Largest number of processes and threads, if it is limited.

@@ -89,7 +89,8 @@ async fn read_tasks(worker: &Worker, services: &[u64]) -> BTreeMap<u64, (u64, u6
         if task.service_id.parse::<ServiceId>().is_ok_and(|id| services.contains(&id.0))
             && let Ok(stats) = runtime.stats(&task.id.to_string()).await
         {
-            tasks.insert(task.id.0, (stats.cpu_nanos, stats.memory));
+            // More tasks would not make the cache of files smaller.
+            tasks.insert(task.id.0, (stats.cpu_nanos, stats.memory.saturating_sub(stats.active_page_cache)));
         }
     }
     tasks

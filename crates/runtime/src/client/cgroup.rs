@@ -75,6 +75,7 @@ pub(crate) fn read_stats(host: &HostFacts, cgroup_path: &Path) -> Stats {
         reclaimable_memory: reclaimable,
         anonymous_memory: read_detail("total_rss", "anon"),
         page_cache: read_detail("total_cache", "file"),
+        active_page_cache: read_detail("total_active_file", "active_file"),
         pids: read_number("pids", "pids.current", "pids.current").unwrap_or(0),
         // A missing limit reads as `max`, which is not a number.
         pids_limit: read_number("pids", "pids.max", "pids.max"),
