@@ -1,5 +1,9 @@
 //! Loop of the leader that makes the number of tasks follow the load. `wharf_cluster::scaling` decides.
 
+mod leases;
+
+pub(crate) use leases::Lease;
+
 use std::{
     collections::BTreeMap,
     sync::Arc,
@@ -38,7 +42,8 @@ const MAX_ENTRIES: usize = 10_000;
 pub(crate) struct ReportedLoads {
     query: watch::Sender<LoadQuery>,
     reports: Mutex<BTreeMap<NodeId, NodeReport>>,
-    /// Notified when a request waits for a sleeping service.
+    leases: leases::Leases,
+    /// Notified when a request or a lease waits for a sleeping service.
     wake_due: Notify,
 }
 
@@ -129,12 +134,13 @@ pub(crate) async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), 
         let state = core.published.state();
         let query = create_query(&state);
         reported.query.send_if_modified(|last| std::mem::replace(last, query.clone()) != query);
-        let loads = if query == LoadQuery::default() {
+        let mut loads = if query == LoadQuery::default() {
             Loads::default()
         } else {
             let routing = sessions.with_dispatcher(|dispatcher, state, _| dispatcher.find_routing(state));
             reported.collect(&state, &routing, &query)
         };
+        loads.leases = reported.leases.collect();
         let commands = scaler.decide(&state, &loads, core.proposer.now());
         drop(state);
         if commands.is_empty() {

@@ -1,6 +1,6 @@
 //! Texts with which `wharf` and the console show objects to people.
 
-use crate::v1::{Node, Route, Service, Task, TemplateVersion};
+use crate::v1::{Node, Route, Service, Stack, Task, TemplateVersion};
 use std::collections::BTreeMap;
 use wharf_cluster::{
     model::{Activity, DesiredState, NodeState, ServiceSpec, TaskState, TaskTemplate},
@@ -61,18 +61,38 @@ pub fn format_running(service: &Service) -> String {
     }
 }
 
+/// Formats the numbers of running and desired tasks of a stack with `separator` between them, and its sleeping services.
+#[must_use]
+pub fn format_stack_running(stack: &Stack, separator: &str) -> String {
+    let Stack { running, desired, asleep, .. } = stack;
+    match asleep {
+        0 => format!("{running}{separator}{desired}"),
+        _ if *desired == 0 => "asleep".to_owned(),
+        _ => format!("{running}{separator}{desired}, {asleep} asleep"),
+    }
+}
+
+/// Formats the number of tasks that get the requests of a route.
+#[must_use]
+pub fn format_route_tasks(route: &Route) -> String {
+    if route.asleep { "asleep".to_owned() } else { route.tasks.to_string() }
+}
+
 /// Describes how the number of a service's tasks follows its load now; empty if it does not.
 #[must_use]
 pub fn describe_scaling(service: &Service) -> String {
     let Some(policy) = service.spec.as_ref().and_then(|spec| spec.scale) else { return String::new() };
     let settings = wharf_cluster::model::ScalePolicy::from(policy).list_settings();
     let settings = Vec::from_iter(settings.iter().map(|(key, value)| format!("{key} {value}"))).join(", ");
-    match service.scaling.as_ref().map_or("", |scaling| scaling.obstacle.as_str()) {
-        _ if policy.suspended => format!("{settings}; stopped by hand"),
-        "" if service.desired == 0 => format!("{settings}; asleep"),
-        "" => settings,
-        obstacle => format!("{settings}; {obstacle}"),
-    }
+    let scaling = service.scaling.as_deref();
+    let state = match scaling.map_or("", |scaling| scaling.awake_reason.as_str()) {
+        _ if policy.suspended => "stopped by hand".to_owned(),
+        _ if service.activity() == Some(Activity::Asleep) => "asleep".to_owned(),
+        "" => String::new(),
+        reason => format!("awake: {reason}"),
+    };
+    let parts = [settings.as_str(), scaling.map_or("", |scaling| scaling.obstacle.as_str()), state.as_str()];
+    Vec::from_iter(parts.into_iter().filter(|part| !part.is_empty())).join("; ")
 }
 
 /// Formats thousandths of a device as a percentage.

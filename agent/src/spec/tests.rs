@@ -14,6 +14,7 @@ fn task(spec: ContainerSpec) -> TaskAssignment {
         namespace_owners: BTreeMap::new(),
         devices: Vec::new(),
         blocks_metadata: false,
+        is_awaited: false,
         awaits_release: false,
         drain: std::time::Duration::ZERO,
         restart: None,

@@ -48,6 +48,8 @@ pub struct HealthMonitor {
     pub started: SystemTime,
     /// Last known health, which a previous agent process may have determined.
     pub health: ContainerHealth,
+    /// True if requests may wait for the container.
+    pub is_awaited: bool,
     /// Notified when the container is paused or resumed.
     pub pauses: watch::Receiver<()>,
     /// Gets the results.
@@ -59,6 +61,9 @@ impl HealthMonitor {
     /// with the reason if the last check has failed.
     pub async fn run<T>(mut self, mut on_change: impl FnMut(ContainerHealth, &str) -> Option<T>) -> T {
         let mut tracker = HealthTracker::new(&self.check, self.health);
+        if self.is_awaited {
+            tracker.check_early();
+        }
         // The time is measured with an `Instant`, because the system time may be changed while the container runs.
         let (monitoring_since, age_at_start) = (Instant::now(), self.started.elapsed().unwrap_or_default());
         loop {

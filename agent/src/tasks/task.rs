@@ -58,6 +58,8 @@ pub struct TaskAssignment {
     pub devices: Vec<String>,
     /// The container must not reach the metadata service of the machine's cloud. Applies from its next attachment.
     pub blocks_metadata: bool,
+    /// Requests may wait for the task, so its health is checked often until a check passes.
+    pub is_awaited: bool,
     /// Other nodes may still send connections to the task: it is stopped only after they have stopped doing so.
     pub awaits_release: bool,
     /// Time for which it may finish the requests of proxies after its release.
@@ -165,6 +167,7 @@ impl TryFrom<v1::AssignedTask> for TaskAssignment {
             namespace_owners: namespace_owners.collect::<Result<_>>()?,
             devices: message.devices,
             blocks_metadata: message.blocks_metadata,
+            is_awaited: message.is_awaited,
             awaits_release: message.awaits_release,
             drain: std::time::Duration::from_millis(message.drain),
             // An agent that does not know the policy leaves the restart to the controllers.

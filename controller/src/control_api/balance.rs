@@ -16,7 +16,7 @@ use wharf_cluster::{
     keywords::Keyword,
     level::Level,
     model::{RebalanceGoal, RebalanceMove, ServiceName},
-    preview::{Fate, LostTask, plan_node_loss},
+    preview::{Fate, LostTask, Sleeper, plan_node_loss},
     rebalance::{MAX_MOVES, MoveProgress, RebalancePlan, Selection, follow_moves, plan_rebalance},
     state::State,
 };
@@ -198,7 +198,27 @@ pub(super) async fn plan_loss(
         reason: format!("displaced by {}", task.by),
     });
     let lost = loss.tasks.into_iter().filter_map(|lost| convert_lost_task(&state, lost));
-    Ok(v1::NodeLossPlan { tasks: lost.chain(displaced).collect() })
+    let sleepers = loss.sleepers.into_iter().map(|sleeper| convert_sleeper(&state, sleeper));
+    Ok(v1::NodeLossPlan { tasks: lost.chain(sleepers).chain(displaced).collect() })
+}
+
+fn convert_sleeper(state: &State, Sleeper { service, node, fate }: Sleeper) -> v1::TaskAfterLoss {
+    let task = v1::TaskAfterLoss {
+        name: format!("{service}.1"),
+        node: state.node_name(node),
+        ..v1::TaskAfterLoss::default()
+    };
+    match fate {
+        Fate::Restarts(node) => {
+            v1::TaskAfterLoss { new_node: state.node_name(node), reason: "it is asleep".to_owned(), ..task }
+        }
+        Fate::Stranded(reason) => v1::TaskAfterLoss {
+            stranded: true,
+            reason: format!("it is asleep, and could not wake: {reason}"),
+            ..task
+        },
+        Fate::Stops | Fate::Stays => task,
+    }
 }
 
 fn convert_lost_task(state: &State, lost: LostTask) -> Option<v1::TaskAfterLoss> {

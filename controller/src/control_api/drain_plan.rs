@@ -5,7 +5,7 @@ use tonic::Status;
 use super::{Call, nodes::find_node};
 use crate::{leader::offload::run_decision, propose::WriteError};
 use wharf_cluster::{
-    preview::{DrainedTask, Fate, PlannedMove, plan_drain},
+    preview::{DrainedTask, Fate, PlannedMove, Sleeper, plan_drain},
     state::State,
 };
 use wharf_proto::v1::{self, PlanDrainRequest, PlanDrainResponse, PlannedVolumeMove, drained_task};
@@ -18,9 +18,10 @@ pub(super) async fn plan(call: &Call, request: &PlanDrainRequest) -> Result<Plan
     let plan =
         plan.ok_or_else(|| Status::internal("cannot plan the drain; the leader's log has the cause"))?;
     let plan = plan.map_err(WriteError::Rejected)?;
+    let sleepers = plan.sleepers.into_iter().map(|sleeper| convert_sleeper(&state, sleeper));
     Ok(PlanDrainResponse {
         moves: plan.moves.into_iter().map(|planned| convert_move(&state, planned)).collect(),
-        tasks: plan.tasks.into_iter().map(|planned| convert_task(&state, planned)).collect(),
+        tasks: plan.tasks.into_iter().map(|planned| convert_task(&state, planned)).chain(sleepers).collect(),
     })
 }
 
@@ -35,11 +36,25 @@ fn convert_task(state: &State, planned: DrainedTask) -> v1::DrainedTask {
     v1::DrainedTask {
         name: state.task(planned.task).map(|task| state.task_name(task)).unwrap_or_default(),
         can_move_live: planned.can_move_live,
-        fate: match planned.fate {
-            Fate::Restarts(node) => Some(drained_task::Fate::RestartsOn(state.node_name(node))),
-            Fate::Stops => None,
-            Fate::Stays => Some(drained_task::Fate::Stays(true)),
-            Fate::Stranded(reason) => Some(drained_task::Fate::Stranded(reason)),
-        },
+        fate: convert_fate(state, planned.fate),
+        asleep: false,
+    }
+}
+
+fn convert_sleeper(state: &State, Sleeper { service, fate, .. }: Sleeper) -> v1::DrainedTask {
+    v1::DrainedTask {
+        name: format!("{service}.1"),
+        can_move_live: false,
+        fate: convert_fate(state, fate),
+        asleep: true,
+    }
+}
+
+fn convert_fate(state: &State, fate: Fate) -> Option<drained_task::Fate> {
+    match fate {
+        Fate::Restarts(node) => Some(drained_task::Fate::RestartsOn(state.node_name(node))),
+        Fate::Stops => None,
+        Fate::Stays => Some(drained_task::Fate::Stays(true)),
+        Fate::Stranded(reason) => Some(drained_task::Fate::Stranded(reason)),
     }
 }

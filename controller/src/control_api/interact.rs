@@ -3,6 +3,7 @@
 //!
 //! * `target`: the task that a client names; `node_choice`: the node for an interaction without a task
 //! * `decision`, `images`: whether the client may do it
+//! * `waking`: keeps a service that can sleep awake
 //! * `relay`: passes frames between client and agent
 //! * `run`: creates a run, which is the service with the task of `wharf run`
 //! * `abandoned`: removes a run whose client is gone
@@ -14,6 +15,7 @@ mod node_choice;
 mod relay;
 mod run;
 mod target;
+mod waking;
 
 use std::{sync::Arc, time::Duration};
 
@@ -62,6 +64,10 @@ pub(super) async fn start_interaction(
         Some(entry) => call.record_failure(entry, status),
         None => status,
     })?;
+    let lease = match core.dispatcher.current_sessions() {
+        Some(sessions) => waking::keep_awake(&call, &sessions, &interaction).await,
+        None => None,
+    };
     if interaction.what.as_ref().is_some_and(target::waits_for_start) {
         target::wait_for_start(core, &interaction.target).await;
     }
@@ -96,7 +102,10 @@ pub(super) async fn start_interaction(
         call.rights().allows_password_labels(find_service_owner(&service.name, &service.spec))
     });
     let relay = Relay { core: core.clone(), target, client, attachment, is_read_only };
-    tokio::spawn(async move { relay.run(inbound, agent_stream).await });
+    tokio::spawn(async move {
+        relay.run(inbound, agent_stream).await;
+        drop(lease);
+    });
     let rights_check = RightsCheck::new(core.clone(), caller, call.rights().clone());
     Ok(Box::pin(ReceiverStream::new(frames).map(move |frame| {
         let frame = frame?;

@@ -63,8 +63,8 @@ async fn find_logs(
     match ServiceOrTask::find(state, &request.target) {
         Ok(target) => {
             target.check(state, call.rights(), Action::Logs)?;
-            // An id names only this one task.
-            let adds_removed = request.all && request.target.contains('/');
+            // An id names only this one task. All tasks of a sleeping service are removed.
+            let adds_removed = request.all && request.target.contains('/') || target.is_asleep(state);
             Ok((Some(target), if adds_removed { find_removed().await? } else { RemovedLogs::default() }))
         }
         Err(missing) if request.finds_removed => {

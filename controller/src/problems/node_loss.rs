@@ -66,6 +66,7 @@ fn examine(state: &State, id: NodeId) -> Option<Problem> {
     // Jobs and runs come and go, and would make the problem do so.
     let tasks =
         services.filter(|service| matches!(service.spec.mode, Mode::Replicated { .. }) && !service.is_run());
-    let count = tasks.count();
+    let sleepers = loss.sleepers.iter().filter(|sleeper| matches!(sleeper.fate, Fate::Stranded(_)));
+    let count = tasks.count() + sleepers.count();
     (count > 0).then(|| describe_loss_risk(&node.name, count))
 }

@@ -6,7 +6,7 @@ use crate::leader::decide::dispatcher::has_floating_address;
 use wharf_cluster::{
     access::{Action, Rights, find_service_owner},
     ids::{ServiceId, Timestamp},
-    model::{Issuer, IssuerKey, Node, NodeState, Task, TaskState},
+    model::{Activity, Issuer, IssuerKey, Node, NodeState, Task, TaskState},
     routing::{
         RouteSource, Routing,
         certificates::{
@@ -121,7 +121,7 @@ pub(crate) fn describe_route(
             .into_iter()
             .map(move |host| format!("{scheme}://{host}{port}"))
     });
-    let mut ports = Vec::new();
+    let (mut ports, mut asleep) = (Vec::new(), false);
     if let Target::Tasks(backend) = &route.target {
         let is_up = |task: &Task| {
             task.node
@@ -133,13 +133,17 @@ pub(crate) fn describe_route(
             task.is_wanted() && task.status.visible_state() == TaskState::Running && is_up(task)
         });
         ports.extend(tasks.map(|task| u32::from(backend.pool.port.choose(task.status.exposed_port))));
+        let mut services = backend.pool.services.iter().filter_map(|id| state.service(ServiceId(*id)));
+        asleep = ports.is_empty() && services.any(|service| state.activity(service) == Activity::Asleep);
     }
     let unusable = !served.is_empty() && (shadow.is_some() || matches!(route.target, Target::Broken(_)));
     let problem = match &route.target {
         Target::Broken(reason) => reason.clone(),
         _ if served.is_empty() => "no proxy has its port; see: wharf proxy show".to_owned(),
         _ if unusable => shadow.unwrap_or_default(),
-        Target::Tasks(_) if ports.is_empty() && route.stack != wharf_routes::table::CONSOLE_STACK => {
+        Target::Tasks(_)
+            if ports.is_empty() && !asleep && route.stack != wharf_routes::table::CONSOLE_STACK =>
+        {
             "no task is healthy".to_owned()
         }
         _ => (route.rule.list_hosts().into_iter())
@@ -164,6 +168,7 @@ pub(crate) fn describe_route(
         ports: BTreeSet::from_iter(ports).into_iter().collect(),
         problem,
         unusable,
+        asleep,
     }
 }
 

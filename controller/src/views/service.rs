@@ -307,7 +307,7 @@ fn convert_scaling(history: &model::ScalingHistory) -> v1::Scaling {
         reason: change.reason.to_string(),
     });
     let obstacle = history.obstacle.map(|obstacle| obstacle.to_string()).unwrap_or_default();
-    v1::Scaling { changes: changes.collect(), obstacle }
+    v1::Scaling { changes: changes.collect(), obstacle, awake_reason: history.awake_reason.clone() }
 }
 
 fn describe_image_update(state: &State, service: &model::Service) -> Option<v1::ImageUpdate> {

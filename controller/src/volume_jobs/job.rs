@@ -14,13 +14,17 @@ use super::{
     agent_job::AgentJob,
     turns::{Resource, Turn},
 };
-use crate::{core::Core, leader::dispatcher::Sessions};
+use crate::{core::Core, leader::dispatcher::Sessions, scaling::Lease};
 use wharf_cluster::{
     access::Rights,
-    backup::{BackupCommand, CommandTime, find_commands, find_service_without_task},
+    backup::{
+        BackupCommand, CommandTime, find_commands, find_service_without_task, list_services_to_keep_awake,
+    },
     command::Command,
     ids::{NodeId, ServiceId},
     model::{NodeState, TaskState},
+    scaling::Purpose,
+    sleep::is_about_to_run,
     state::State,
 };
 use wharf_proto::v1::{RunCommand, SavedCopy, VolumeJobProgress, volume_step::Step};
@@ -46,6 +50,8 @@ pub(crate) struct Job {
     pending_commands: Mutex<Vec<(ServiceId, JobVolume)>>,
     /// Kept until these commands have run. They could otherwise delete the dump of the next job.
     turn: Mutex<Option<Turn>>,
+    /// Keeps the services of the volumes awake until their commands after the copy have run.
+    leases: Mutex<Vec<Lease>>,
 }
 
 impl Job {
@@ -65,6 +71,7 @@ impl Job {
             hold: Mutex::default(),
             pending_commands: Mutex::default(),
             turn: Mutex::default(),
+            leases: Mutex::default(),
         }
     }
 
@@ -179,6 +186,24 @@ impl Job {
         })
     }
 
+    /// Keeps the services of the volumes from falling asleep, and wakes those that have a command to run.
+    async fn wake_services(&self, volumes: &[&JobVolume]) {
+        let state = self.core.published.state();
+        let services: BTreeSet<ServiceId> =
+            volumes.iter().flat_map(|volume| list_services_to_keep_awake(&state, &volume.name)).collect();
+        for service in &services {
+            let lease = Lease::take(&self.sessions, *service, Purpose::Backup).await;
+            self.leases.lock().push(lease);
+        }
+        let check =
+            |state: &State| (!services.iter().any(|id| is_about_to_run(state, *id))).then_some(Ok(()));
+        if check(&self.core.published.state()).is_none() {
+            self.send_note("waking a service that is asleep".to_owned());
+            // The caller reports a task that still does not run.
+            let _ = tokio::time::timeout(RESTART_TIMEOUT, wait_for_state(&self.core, check)).await;
+        }
+    }
+
     /// Waits for tasks that have a command to run but are not healthy yet. The first backup is due as soon as they start.
     async fn wait_for_starting_tasks(&self, volumes: &[&JobVolume]) {
         let check = |state: &State| {
@@ -199,6 +224,7 @@ impl Job {
 
     /// Runs the commands that the services of the volumes want before a copy, once for each task.
     pub(super) async fn run_commands_before(&self, volumes: &[&JobVolume]) -> Result<()> {
+        self.wake_services(volumes).await;
         self.wait_for_starting_tasks(volumes).await;
         let state = self.core.published.state();
         let (mut services, mut tasks) = (BTreeSet::new(), BTreeSet::new());
@@ -227,6 +253,7 @@ impl Job {
         let mut warning = String::new();
         loop {
             let Some((service, volume)) = self.pending_commands.lock().last().cloned() else {
+                self.leases.lock().clear();
                 return warning;
             };
             if let Err(reason) = self.run_commands_after(service, &volume).await {

@@ -8,7 +8,10 @@ mod repository;
 mod retention;
 
 pub use checks::{DueCheck, find_due_checks, is_repository_known};
-pub use labels::{BackupCommand, CommandTime, choose_copy_mode, find_commands, find_service_without_task};
+pub use labels::{
+    BackupCommand, CommandTime, choose_copy_mode, find_commands, find_service_without_task,
+    list_services_to_keep_awake,
+};
 pub use origin::{StoredBackup, list_cluster_names};
 pub use repository::Repository;
 pub use retention::find_expired;

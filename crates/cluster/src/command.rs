@@ -496,7 +496,13 @@ pub enum Command {
         reason: Arc<str>,
     },
     /// Proposed by the leader: why the number of tasks does not follow the load. (Since feature level 6.)
-    ExplainScaling { service: ServiceId, obstacle: Option<crate::model::ScalingObstacle> },
+    ExplainScaling {
+        service: ServiceId,
+        obstacle: Option<crate::model::ScalingObstacle>,
+        /// Reason why a service that can sleep is awake. (Since feature level 7.)
+        #[serde(default, skip_serializing_if = "is_default")]
+        awake_reason: String,
+    },
     /// Proposed by orchestrators: the execution of a job that is due, together with its tasks. The command is ignored if
     /// this time is handled already, or another execution runs. (Since feature level 5.)
     StartExecution {

@@ -106,8 +106,8 @@ pub enum Event {
 
     /// The cluster has changed the number of a service's tasks because of its load.
     ServiceScaled { id: ServiceId, replicas: u32, reason: Arc<str> },
-    /// The reason why this number does not follow the load has changed.
-    ScalingExplained { id: ServiceId, obstacle: Option<crate::model::ScalingObstacle> },
+    /// The reason why this number does not follow the load, or why the service is awake, has changed.
+    ScalingExplained { id: ServiceId, obstacle: Option<crate::model::ScalingObstacle>, awake_reason: String },
 
     /// A check for new images, or an update by the cluster, was recorded.
     ImageHistoryChanged { id: ServiceId, history: Arc<crate::model::ImageHistory> },

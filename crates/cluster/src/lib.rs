@@ -27,7 +27,7 @@
 //! * [`trust`]: decides which nodes may speak for the cluster
 //! * [`backup`]: decisions about snapshots and backups of volumes
 //! * [`image_updates`]: decides when services get new images; [`versions`]: ranges of versions in tags
-//! * [`scaling`]: decides how many tasks the load of a service needs
+//! * [`scaling`]: decides how many tasks the load of a service needs; [`sleep`]: which sleeping services are needed
 //! * [`csi`]: decisions about the volumes of CSI drivers
 //! * [`routing`]: the routes that services declare, and the certificates that they need
 //! * [`sources`]: decisions about the Git repositories that stacks follow
@@ -64,6 +64,7 @@ pub mod rebalance;
 pub mod routing;
 pub mod scaling;
 pub mod scheduler;
+pub mod sleep;
 pub mod sources;
 pub mod state;
 mod text;

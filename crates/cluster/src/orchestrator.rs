@@ -11,6 +11,7 @@
 //! * `queued_job`: starts the executions of jobs with parameters, in their order; `job_rollback`: jobs in rollbacks
 //! * `restart`: replaces tasks that ended or cannot stay on their node; `backoff`: delays of restarts after failures
 //! * `rollout`: moves tasks to a new template; `canary`: runs only its first tasks, until it is promoted
+//! * `fallback`: starts the previous version of a service that has slept, while its update is held up
 //! * `handover`: lets tasks continue on a drained node until their successors run
 //! * `rebalanced`: completes the moves of a rebalancing
 //! * `lost_tasks`: tasks on nodes that are down and may return; `node_trouble`: tasks on nodes with a full disk, for
@@ -25,6 +26,7 @@ mod backoff;
 mod canary;
 mod context;
 mod execution;
+mod fallback;
 mod global;
 mod handover;
 mod job;

@@ -10,6 +10,7 @@ mod node_loss;
 mod notes;
 mod settings;
 mod simulation;
+mod sleepers;
 
 pub use diff::{Difference, diff_specs, diff_templates};
 pub use displaced::{DisplacedTask, list_displaced};
@@ -17,6 +18,7 @@ pub use drain::{DrainImpact, preview_drain};
 pub use drain_plan::{DrainPlan, DrainedTask, Fate, PlannedMove, plan_drain};
 pub use listing::list_settings;
 pub use node_loss::{LostTask, NodeLoss, plan_node_loss};
+pub use sleepers::Sleeper;
 
 use crate::{
     command::Command,

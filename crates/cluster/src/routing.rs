@@ -65,6 +65,8 @@ pub struct Routing {
     networks: BTreeSet<Arc<str>>,
     /// Services on which all this depends, and whether it depends on their tasks, too.
     inputs: BTreeMap<ServiceId, bool>,
+    /// Services with a rule for monitors. Only for these does the table say whether they are asleep.
+    monitored: BTreeSet<ServiceId>,
 }
 
 /// Origin of a route.
@@ -112,6 +114,7 @@ impl Routing {
                     || is_awaited && !spec.run.is_some_and(|run| run.created_by_node_user)
             }
             Event::ServiceRemoving { id, .. } | Event::ServiceRemoved { id } => self.inputs.contains_key(id),
+            Event::ServiceScaled { id, .. } => self.monitored.contains(id),
             Event::TaskReported { report } => self.depends_on(state.task(report.task)),
             Event::TaskPlaced { id, .. }
             | Event::TaskMoved { id, .. }

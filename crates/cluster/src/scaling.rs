@@ -4,9 +4,10 @@
 //! Tasks are added at once, and removed only down to the highest need of the cooldown. They are added above 110 % of the target and
 //! removed below 100 %, so a load that jitters changes nothing.
 //!
-//! * `need`: the tasks that the present load needs
+//! * `need`: the tasks that the present load needs; `keepers`: what keeps a service awake
 //! * `kept_numbers`: keeps `apply` from resetting the number
 
+mod keepers;
 mod kept_numbers;
 mod need;
 
@@ -17,9 +18,12 @@ use crate::{
     access::check_quotas,
     command::Command,
     ids::{ServiceId, TaskId, Timestamp},
+    level::Level,
     model::{Mode, ScalePolicy, ScalingObstacle, Service, ServiceSpec},
+    sleep::find_needed,
     state::{State, apply, derive_events},
 };
+use keepers::{Keeper, describe_wakefulness, find_keeper};
 use need::find_need;
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -40,6 +44,17 @@ pub struct Loads {
     pub traffic: BTreeMap<ServiceId, Traffic>,
     /// True if `traffic` has the requests of all proxies.
     pub has_all_traffic: bool,
+    /// Services that the leader itself works with. They wake, and stay awake.
+    pub leases: BTreeMap<ServiceId, Purpose>,
+}
+
+/// Work of the leader that needs a task of a service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Purpose {
+    /// A user runs a command in the service, copies files, or has a connection to it.
+    Command,
+    /// A snapshot or a backup of one of its volumes is made.
+    Backup,
 }
 
 /// Resources that a task uses.
@@ -75,6 +90,8 @@ struct Observation {
     peaks: VecDeque<(Timestamp, u32, String)>,
     /// Present obstacle, and the time since which it is the same.
     obstacle: (Option<ScalingObstacle>, Timestamp),
+    /// Last time at which the service had a request.
+    last_request: Option<Timestamp>,
 }
 
 impl Scaler {
@@ -83,9 +100,13 @@ impl Scaler {
         let (mut known, mut commands) = (std::mem::take(&mut self.services), Vec::new());
         // Services can share a quota, so each decision sees those before it.
         let mut after = state.clone();
+        let mut needed = find_needed(state);
         for (service, policy) in list_scaled_services(state) {
             let mut observation = known.remove(&service.id).unwrap_or_default();
-            let (change, obstacle) = observation.decide(&after, service, policy, loads, now);
+            let can_sleep = policy.min == 0;
+            let keeper =
+                can_sleep.then(|| find_keeper(state, service, loads, needed.remove(&service.id))).flatten();
+            let (change, obstacle) = observation.decide(&after, service, policy, loads, keeper.as_ref(), now);
             if let Some((replicas, reason)) = change {
                 let (version, reason) = (service.version, reason.into());
                 let command = Command::ScaleByLoad { service: service.id, version, replicas, reason };
@@ -97,10 +118,25 @@ impl Scaler {
             if observation.obstacle.0 != obstacle || observation.obstacle.1 == Timestamp::default() {
                 observation.obstacle = (obstacle, now);
             }
-            if service.scaling.obstacle != obstacle
-                && now.millis_since(observation.obstacle.1) >= OBSTACLE_DELAY
+            let is_lasting = now.millis_since(observation.obstacle.1) >= OBSTACLE_DELAY;
+            let obstacle = if is_lasting { obstacle } else { service.scaling.obstacle };
+            if loads.traffic.get(&service.id).is_some_and(|traffic| *traffic != Traffic::default()) {
+                observation.last_request = Some(now);
+            }
+            let has_recent_request =
+                observation.last_request.is_some_and(|at| now.millis_since(at) <= policy.cooldown);
+            // An obstacle says why a service stays awake although nothing needs it.
+            let is_explained = keeper.is_none() && !has_recent_request && obstacle.is_some();
+            let awake_reason = match can_sleep
+                && observation.replicas > 0
+                && !is_explained
+                && state.level() >= Level::SEVENTH
             {
-                commands.push(Command::ExplainScaling { service: service.id, obstacle });
+                true => describe_wakefulness(service, keeper.as_ref(), has_recent_request),
+                false => String::new(),
+            };
+            if service.scaling.obstacle != obstacle || service.scaling.awake_reason != awake_reason {
+                commands.push(Command::ExplainScaling { service: service.id, obstacle, awake_reason });
             }
             self.services.insert(service.id, observation);
         }
@@ -116,10 +152,11 @@ impl Observation {
         service: &Service,
         policy: &ScalePolicy,
         loads: &Loads,
+        keeper: Option<&Keeper>,
         now: Timestamp,
     ) -> (Option<(u32, String)>, Option<ScalingObstacle>) {
         let replicas = count_replicas(&service.spec);
-        let need = find_need(state, service, policy, loads, now);
+        let need = find_need(state, service, policy, loads, keeper, now);
         // New tasks could be of the failed version, and removed ones the last good ones.
         let is_paused = service.is_paused() && replicas > 0;
         if self.replicas != replicas {

@@ -7,6 +7,7 @@
 //! * `order`: chooses the order of the groups
 //! * `group`: places the tasks of one group; `node_queue`: its suitable nodes, the best first; `rank`: compares nodes
 //! * `room`: displaces tasks with a lower priority; `claims`: keeps the room that this makes; `neighbours`: affinities
+//! * `sleepers`: keeps the room of sleeping services
 //! * `fragmentation`: rates what a placement makes useless of a node's devices
 //! * `cluster_view`: the nodes with their loads, including the tasks placed so far
 //! * `container`: chooses the node of a new single container (`wharf run` or `docker run`)
@@ -23,6 +24,7 @@ mod node_queue;
 mod order;
 mod rank;
 mod room;
+mod sleepers;
 
 pub use container::choose_container_node;
 pub use explain::{
@@ -139,6 +141,7 @@ pub fn schedule(state: &State) -> Decisions {
         (Reverse(group.precedence), !group.has_replacements, !group.template.placement.affinities.is_empty())
     });
     claims::hold_room(&mut view, &groups);
+    sleepers::keep_all_room(&mut view);
     let mut decisions = order::place_groups(&view, &groups);
     obsolete_reasons.extend(decisions.obsolete_reasons.drain(..));
     decisions.obsolete_reasons = obsolete_reasons.into_iter().collect();

@@ -75,11 +75,14 @@ impl Control {
                 let current = proxy.routes.read().clone();
                 let handshakes = std::mem::take(&mut table.handshakes);
                 let sleepers = std::mem::take(&mut table.sleepers);
+                let asleep = std::mem::take(&mut table.asleep);
+                let stopped = std::mem::take(&mut table.stopped);
                 let (mut routes, mut problems) =
                     Routes::compile(table, &current, &mut proxy.pools.lock(), &mut proxy.ledger.lock());
                 routes.handshakes =
                     Handshakes::compile(handshakes, &current.handshakes, &proxy.certificates, &mut problems);
                 proxy.pools.lock().set_sleepers(&sleepers);
+                proxy.pools.lock().set_absent(&asleep, &stopped);
                 *proxy.routes.write() = Arc::new(routes);
                 drop(current);
                 proxy.ledger.lock().drop_unused_names();

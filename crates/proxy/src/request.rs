@@ -109,6 +109,8 @@ async fn answer(
         );
     };
     record.route = Some(route.clone());
+    // Middlewares may change the path.
+    let is_of_monitor = route.is_of_monitor(&head, &origin, record.client().address);
     let max_body = Some(routes.options.max_body).filter(|bytes| *bytes > 0).unwrap_or(u64::MAX);
     let mut exchange =
         Exchange { head, origin, options: &routes.options, max_body, notes: Notes::default(), record };
@@ -120,7 +122,7 @@ async fn answer(
     let Exchange { head, origin, max_body, notes, record, .. } = exchange;
     let result = match early.transpose() {
         Some(result) => result,
-        None => forward(route, head, body.limit(max_body), upgrade, record).await,
+        None => forward(route, head, body.limit(max_body), upgrade, is_of_monitor, record).await,
     };
     let mut response = result.unwrap_or_else(|refusal| refusal.into_response(record));
     if !route.actions.is_empty() {
@@ -178,6 +180,7 @@ async fn forward(
     head: Parts,
     body: Result<RequestBody, Refusal>,
     upgrade: Option<OnUpgrade>,
+    is_of_monitor: bool,
     record: &mut Record,
 ) -> Result<Response<ResponseBody>, Refusal> {
     let pool = route
@@ -192,6 +195,7 @@ async fn forward(
         preferred,
         replaces_host: route.backend().is_some_and(|backend| backend.replaces_host),
         uses_grpc: record.is_grpc(),
+        is_of_monitor,
     };
     let mut response = upstream::send(&delivery, Request::from_parts(head, body?), record).await?;
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {

@@ -4,9 +4,10 @@ mod matching;
 
 pub(crate) use matching::Subject;
 
-use std::{collections::HashMap, sync::Arc};
+use std::{collections::HashMap, net::IpAddr, sync::Arc};
 
 use anyhow::Result;
+use http::request::Parts;
 use regex::{Regex, RegexBuilder};
 use wharf_routes::{
     labels::Unusable,
@@ -18,6 +19,7 @@ use crate::{
     actions::Action,
     counts::{Ledger, RouteCounts},
     handshakes::Handshakes,
+    request::Origin,
     upstream::{Pool, Pools},
 };
 
@@ -41,6 +43,7 @@ pub(crate) struct Routes {
 pub(crate) struct Route {
     declared: table::Route,
     rule: Rule<Regex>,
+    monitor: Option<Rule<Regex>>,
     pub(crate) actions: Vec<Action>,
     /// Its tasks, or why it has none.
     pub(crate) pool: Result<Arc<Pool>, Unusable>,
@@ -85,6 +88,10 @@ impl Route {
             .collect::<Result<_, _>>()
             .map_err(&mut report)
             .unwrap_or_default();
+        let monitor =
+            if let Target::Tasks(backend) = &declared.target { backend.monitor.as_ref() } else { None };
+        let monitor = monitor.map(|rule| rule.convert_regexes(&|text: &String| compile_regex(text)));
+        let monitor = monitor.transpose().map_err(&mut report).unwrap_or_default();
         let rule = declared
             .rule
             .convert_regexes(&|text: &String| compile_regex(text))
@@ -98,7 +105,14 @@ impl Route {
             });
         let backend = if let Target::Tasks(backend) = &declared.target { backend.name.as_str() } else { "" };
         let counts = ledger.open([&declared.stack, &declared.name, backend].map(str::to_owned));
-        Route { declared, rule, actions, pool, counts }
+        Route { declared, rule, monitor, actions, pool, counts }
+    }
+
+    /// Returns whether a request comes from an uptime monitor.
+    pub(crate) fn is_of_monitor(&self, head: &Parts, origin: &Origin, address: IpAddr) -> bool {
+        self.monitor.as_ref().is_some_and(|rule| {
+            Subject { head, host: &origin.host(), path: head.uri.path(), address }.matches(rule)
+        })
     }
 
     pub(crate) fn backend(&self) -> Option<&table::Backend> {

@@ -22,9 +22,10 @@ use wharf_routes::table::Scheme;
 use crate::{
     body::{RequestBody, ResponseBody},
     record::Record,
-    request::Refusal,
+    request::{Refusal, create_response},
 };
 use canary::Sample;
+use demand::Absence;
 
 /// Interval at which a request that waits for a task looks for one.
 const WAIT_INTERVAL: Duration = Duration::from_millis(25);
@@ -43,6 +44,8 @@ pub(crate) struct Delivery<'a> {
     pub(crate) replaces_host: bool,
     /// True for a call of gRPC, which needs HTTP/2.
     pub(crate) uses_grpc: bool,
+    /// True for a request of an uptime monitor, which is no load and wakes no service.
+    pub(crate) is_of_monitor: bool,
 }
 
 /// Why an attempt has failed.
@@ -79,10 +82,22 @@ async fn try_tasks(
     let (mut failures, mut may_reuse, mut waiting_since) = (0, true, None);
     let mut refusal = None;
     let mut place = None;
-    record.open_requests.extend(delivery.pool.demand.begin());
+    if !delivery.is_of_monitor {
+        record.open_requests.extend(delivery.pool.demand.begin());
+    }
     loop {
         let canary = sample.as_mut().and_then(|sample| sample.find_canary(&mut failures));
         let Some(server) = canary.or_else(|| delivery.pool.choose(delivery.preferred, failures)) else {
+            match delivery.pool.demand.find_absence() {
+                Some(Absence::Stopped) => {
+                    let cause = "the service is stopped; to start it: wharf scale";
+                    return Err(Refusal::new(StatusCode::SERVICE_UNAVAILABLE, cause));
+                }
+                Some(Absence::Asleep) if delivery.is_of_monitor => {
+                    return Ok(create_response(StatusCode::OK, "text/plain", "asleep\n".to_owned()));
+                }
+                Some(Absence::Asleep) | None => {}
+            }
             let waited = waiting_since.get_or_insert_with(Instant::now).elapsed();
             let is_waking = delivery.pool.demand.wait_for_wake(&mut place, failures == 0, waited)?;
             // During an update, the next task is worth waiting for.

@@ -18,7 +18,11 @@ pub use short_form::{check_short_route, create_console_router};
 
 use std::{collections::BTreeMap, fmt};
 
-use crate::{rule::Rule, step::Step, table::Backend};
+use crate::{
+    rule::{Rule, Syntax, parse_rule},
+    step::Step,
+    table::Backend,
+};
 use anyhow::Result;
 use options::{Options, parse_duration, parse_port};
 
@@ -28,6 +32,8 @@ pub const ROUTE_LABEL: &str = "wharf.route";
 pub const EXPOSED_PORT_LABEL: &str = "wharf.route.exposed";
 /// Label with the longest time for which a task that has to stop may finish its requests.
 pub const DRAIN_LABEL: &str = "wharf.route.drain";
+/// Label with a rule for the requests of uptime monitors, in the syntax of routers.
+pub const MONITOR_LABEL: &str = "wharf.route.monitor";
 /// Label that the leader gives to services of users who are no admins. Their routes need permits, and other stacks cannot use their
 /// middlewares.
 pub const LIMITED_LABEL: &str = "wharf.route.limited";
@@ -90,6 +96,8 @@ pub struct Declarations {
     pub exposed_port: Option<u16>,
     /// Value of [`DRAIN_LABEL`] in milliseconds.
     pub drain: Option<u64>,
+    /// Value of [`MONITOR_LABEL`].
+    pub monitor: Option<Rule>,
     /// Problems of the labels.
     pub problems: Vec<LabelProblem>,
 }
@@ -210,6 +218,10 @@ pub fn read_labels(service: &str, labels: [&Labels; 2], reads_traefik: bool) -> 
         .unwrap_or(None);
     found.drain = own
         .parse(DRAIN_LABEL, parse_duration)
+        .map_err(|problem| found.problems.push(problem))
+        .unwrap_or(None);
+    found.monitor = own
+        .parse(MONITOR_LABEL, |text| parse_rule(text, Syntax::Detected))
         .map_err(|problem| found.problems.push(problem))
         .unwrap_or(None);
     own.ignore(&[LIMITED_LABEL]);

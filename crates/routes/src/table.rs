@@ -1,6 +1,9 @@
 //! All routes of a cluster, in the form in which proxies get them.
 
-use std::{collections::BTreeMap, net::Ipv4Addr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::Ipv4Addr,
+};
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
@@ -29,6 +32,12 @@ pub struct Table {
     /// Ids of the services that stop while they are idle. Their requests wake them, and wait.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub sleepers: Vec<u64>,
+    /// Ids of the services that are asleep now, and have a rule for monitors.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub asleep: BTreeSet<u64>,
+    /// Ids of the services that a user has stopped. Their requests wait for no task.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub stopped: BTreeSet<u64>,
     /// Settings for the handshakes of TLS.
     #[serde(skip_serializing_if = "Handshakes::is_empty")]
     pub handshakes: Handshakes,
@@ -157,6 +166,9 @@ pub struct Backend {
     pub replaces_host: bool,
     /// Cookie that keeps a client with one task.
     pub sticky: Option<StickyCookie>,
+    /// Rule for the requests of uptime monitors. They are no load, and wake no service.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub monitor: Option<Rule>,
 }
 
 /// Tasks between which requests are distributed.

@@ -196,6 +196,14 @@ fn numbered_values_keep_their_order() {
 }
 
 #[test]
+fn a_rule_selects_the_requests_of_monitors() {
+    let found = read("wharf.route=shop.test\nwharf.route.monitor=Path(`/health`)");
+    assert_eq!((found.monitor, found.problems), (Some(parse("Path(`/health`)")), Vec::new()));
+    let found = read("wharf.route=shop.test\nwharf.route.monitor=/health");
+    assert_eq!((found.routers.len(), &*found.problems[0].label), (1, "wharf.route.monitor"));
+}
+
+#[test]
 fn the_short_form_has_a_host_and_may_have_a_port_and_a_path() {
     let found =
         read("wharf.route=Shop.test:8080, http://shop.test/api/, shop.test:http\nwharf.route.drain=1m30s");

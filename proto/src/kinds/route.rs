@@ -32,7 +32,7 @@ impl Described for Route {
         Row::default()
             .with("NAME", self.name())
             .with("RULE", &self.rule)
-            .with("TASKS", self.tasks)
+            .with("TASKS", crate::display::format_route_tasks(self))
             .with("PORT", Vec::from_iter(self.ports.iter().map(u32::to_string)).join(","))
             .with_wide("PRIORITY", self.priority)
             .with_wide("MIDDLEWARES", self.middlewares.join(","))

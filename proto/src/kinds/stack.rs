@@ -24,7 +24,7 @@ impl Described for Stack {
         Row::default()
             .with("NAME", &self.name)
             .with("SERVICES", self.services.len())
-            .with("RUNNING", format!("{}/{}", self.running, self.desired))
+            .with("RUNNING", crate::display::format_stack_running(self, "/"))
             .with("VERSION", if self.undeclared { String::new() } else { self.version.to_string() })
             .with("AGE", Value::Age(self.created))
     }

@@ -37,21 +37,31 @@ services:
     )
 }
 
-/// Sends a request. Returns its duration, or what has come instead of the page.
-fn request(client: &Host, node: &str) -> Result<Duration, String> {
+/// Sends a request for a path. Returns the whole answer.
+fn exchange(client: &Host, node: &str, path: &str) -> Result<String, String> {
     let address = format!("{node}:80");
+    let head = format!("GET {path} HTTP/1.1\r\nHost: web.test\r\nConnection: close\r\n\r\n");
     let exchange = async move {
-        let (started, mut answer) = (Instant::now(), String::new());
+        let mut answer = String::new();
         let mut stream = TcpStream::connect(address).await?;
-        stream.write_all(b"GET / HTTP/1.1\r\nHost: web.test\r\nConnection: close\r\n\r\n").await?;
+        stream.write_all(head.as_bytes()).await?;
         stream.read_to_string(&mut answer).await?;
-        std::io::Result::Ok((started.elapsed(), answer))
+        std::io::Result::Ok(answer)
     };
     match client.spawn(async move { timeout(Duration::from_secs(90), exchange).await }).join().unwrap() {
-        Ok(Ok((duration, answer))) if answer.starts_with("HTTP/1.1 200") && answer.contains("hello") => {
-            Ok(duration)
-        }
+        Ok(Ok(answer)) => Ok(answer),
         other => Err(format!("{other:?}")),
+    }
+}
+
+/// Requests the page. Returns the duration, or what has come instead of the page.
+fn request(client: &Host, node: &str) -> Result<Duration, String> {
+    let started = Instant::now();
+    let answer = exchange(client, node, "/")?;
+    if answer.starts_with("HTTP/1.1 200") && answer.contains("hello") {
+        Ok(started.elapsed())
+    } else {
+        Err(answer)
     }
 }
 
@@ -180,13 +190,89 @@ services:
     command: [sleep, '1000']
     init: true
     deploy: {{replicas: 2, x-wharf-scale: {{max: 2, cpus: 0.5, cooldown: 3s}}}}
+  reader:
+    image: {image}
+    command: [sh, -c, 'dd if=/dev/zero of=/big bs=1M count=24; cat /big /big /big > /dev/null; touch /read; exec sleep 1000']
+    init: true
+    healthcheck: {{test: [CMD, test, -e, /read], start_period: 5m, start_interval: 1s}}
+    deploy: {{replicas: 2, x-wharf-scale: {{max: 2, memory: 16m, cooldown: 3s}}}}
 "
     ));
-    for (service, number, reason) in
-        [("work/busy", 2, "0.01 CPUs"), ("work/large", 2, "of memory"), ("work/idle", 1, "not higher")]
-    {
+    for (service, number, reason) in [
+        ("work/busy", 2, "0.01 CPUs"),
+        ("work/large", 2, "of memory"),
+        ("work/idle", 1, "not higher"),
+        ("work/reader", 1, "not higher"),
+    ] {
         wait_for_number(&cluster, service, number);
         let description = cluster.run_ok(&["describe", service]);
         assert!(description.contains(reason), "{description}");
     }
+}
+
+#[test]
+fn whatever_needs_a_sleeping_service_wakes_it_and_keeps_it_awake() {
+    let cluster = start_cluster(1, Vec::new());
+    let image = import_busybox(&cluster, "1");
+    cluster.apply(&format!(
+        "name: site
+x-sleeper: &sleeper
+  image: {image}
+  command: [sh, -c, 'echo started; mkdir -p /tmp/www; echo hello > /tmp/www/index.html; exec httpd -f -p 8080 -h /tmp/www']
+  init: true
+  healthcheck: {{test: [CMD, wget, -qO-, 'http://127.0.0.1:8080/'], interval: 1h}}
+  deploy: {{x-wharf-scale: {{min: 0, cooldown: 1s}}}}
+services:
+  db:
+    <<: *sleeper
+    volumes: [data:/data]
+    labels: {{wharf.backup.before: 'sleep 3; echo dumped > /data/dump'}}
+  web:
+    <<: *sleeper
+    depends_on: [db]
+    x-wharf-route: http://web.test:8080
+    labels: {{wharf.route.monitor: 'Path(`/health`)'}}
+volumes:
+  data:
+"
+    ));
+    let wait_until_asleep = || {
+        let list_tasks = || cluster.run_line("get tasks --all -o name");
+        wait_until("both services are asleep", 120, list_tasks, |tasks| !tasks.contains("site/"));
+    };
+    let node = &cluster.agent_host(0).address;
+    wait_until_asleep();
+    let ask_monitor = || exchange(cluster.client_host(), node, "/health");
+    wait_until("the proxy answers the monitor", 120, ask_monitor, |answer| {
+        answer.as_ref().is_ok_and(|answer| answer.starts_with("HTTP/1.1 200") && answer.contains("asleep"))
+    });
+    for (line, expected) in [
+        ("get stacks", "asleep"),
+        ("get routes", "asleep"),
+        ("plan --without-node a1", "it is asleep, and could not wake"),
+        ("node drain a1 --dry-run", "site/db.1 is asleep, and could not wake"),
+    ] {
+        let output = cluster.run_line(line);
+        assert!(output.contains(expected), "{line}: {output}");
+    }
+    let read_log = || cluster.run_line("logs site/db");
+    wait_until("the log of the last task is kept", 60, read_log, |log| log.contains("started"));
+
+    // Each command takes longer than the cooldown.
+    cluster.run_line("volume snapshot site_data");
+    wait_until_asleep();
+    let script = "cat /data/dump; while ! test -e /data/end; do sleep 1; done; sleep 3; echo finished";
+    scope(|scope| {
+        let command = scope.spawn(|| cluster.run_ok(&["exec", "site/db", "--", "sh", "-c", script]));
+        let describe = || cluster.run_line("describe site/db");
+        wait_until("the reason is shown", 60, describe, |text| text.contains("awake: a user has a command"));
+        cluster.run_line("exec site/db.1 touch /data/end");
+        assert_eq!(Vec::from_iter(command.join().unwrap().lines()), ["dumped", "finished"]);
+    });
+    request(cluster.client_host(), node).unwrap();
+
+    cluster.run_line("scale site/web=0");
+    wait_until("the stop is known", 60, ask_monitor, |answer| {
+        answer.as_ref().is_ok_and(|answer| answer.starts_with("HTTP/1.1 503"))
+    });
 }

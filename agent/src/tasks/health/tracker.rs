@@ -5,6 +5,12 @@ use std::time::Duration;
 
 use wharf_cluster::model::{ContainerHealth as Health, HealthCheck};
 
+/// Shortest and longest delay of an early check.
+const MIN_EARLY_DELAY: Duration = Duration::from_millis(100);
+const MAX_EARLY_DELAY: Duration = Duration::from_secs(5);
+/// The delay of an early check is this fraction of the container's age.
+const EARLY_DELAY_DIVISOR: u32 = 5;
+
 /// Tracks a container's health by the results of its checks.
 ///
 /// Follows Docker's rules. Each check, also the first one, runs `interval` after the previous one, or after the start.
@@ -18,6 +24,8 @@ pub struct HealthTracker {
     retries: u32,
     failures: u32,
     health: Health,
+    /// Age from which the next failure counts; `None` without early checks.
+    next_regular_check: Option<Duration>,
 }
 
 impl HealthTracker {
@@ -30,7 +38,14 @@ impl HealthTracker {
             retries: check.retries.max(1),
             failures: 0,
             health,
+            next_regular_check: None,
         }
+    }
+
+    /// Adds checks between the regular checks until the container is healthy. Their failures do not count, so a slow program has as
+    /// much time as without them.
+    pub fn check_early(&mut self) {
+        self.next_regular_check = (self.health == Health::Starting).then_some(self.interval);
     }
 
     /// Returns the current health.
@@ -49,7 +64,11 @@ impl HealthTracker {
 
     /// Returns the delay before the next check of a container of this age.
     pub fn delay(&self, age: Duration) -> Duration {
-        if self.in_start_period(age) { self.start_interval } else { self.interval }
+        let regular = if self.in_start_period(age) { self.start_interval } else { self.interval };
+        match self.next_regular_check {
+            Some(_) => regular.min((age / EARLY_DELAY_DIVISOR).clamp(MIN_EARLY_DELAY, MAX_EARLY_DELAY)),
+            None => regular,
+        }
     }
 
     /// Records the result of a check that started when the container had this age. Returns the new health.
@@ -57,7 +76,9 @@ impl HealthTracker {
         if passed {
             self.failures = 0;
             self.health = Health::Healthy;
-        } else if !self.in_start_period(age) {
+            self.next_regular_check = None;
+        } else if !self.in_start_period(age) && self.next_regular_check.is_none_or(|next| age >= next) {
+            self.next_regular_check = self.next_regular_check.map(|_| age + self.interval);
             self.failures += 1;
             if self.failures >= self.retries {
                 self.health = Health::Unhealthy;
@@ -109,6 +130,23 @@ mod tests {
         assert_eq!(tracker.record(ms(60_000), false), Health::Unhealthy);
         assert_eq!(tracker.failures(), 3);
         assert_eq!(tracker.record(ms(70_000), true), Health::Healthy);
+    }
+
+    #[test]
+    fn early_checks_find_a_healthy_container_soon_and_leave_a_slow_one_its_time() {
+        let run = |healthy_from: Duration| {
+            let (mut tracker, mut age) = (HealthTracker::new(&check(0), Health::Starting), ms(0));
+            tracker.check_early();
+            while tracker.health() == Health::Starting {
+                age += tracker.delay(age);
+                tracker.record(age, age >= healthy_from);
+            }
+            (tracker, age)
+        };
+        let (tracker, age) = run(ms(250));
+        assert_eq!((tracker.health(), age, tracker.delay(age)), (Health::Healthy, ms(300), ms(10_000)));
+        assert_eq!(run(ms(29_000)).0.health(), Health::Healthy);
+        assert_eq!(run(ms(60_000)).0.health(), Health::Unhealthy);
     }
 
     #[test]

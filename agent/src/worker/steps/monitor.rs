@@ -184,6 +184,7 @@ impl Runner {
             check,
             started: started.started_at,
             health: health.unwrap_or(ContainerHealth::Starting),
+            is_awaited: self.assignment.borrow().0.as_ref().is_some_and(|task| task.is_awaited),
             pauses: self.pauses.clone(),
             log: log.unwrap_or_default(),
         })

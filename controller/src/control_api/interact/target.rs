@@ -9,7 +9,7 @@ use super::super::{
 use crate::core::Core;
 use wharf_cluster::{
     ids::{NodeId, TaskId},
-    model::{Task, TaskState},
+    model::{Activity, Task, TaskState},
     state::State,
 };
 use wharf_proto::missing_error;
@@ -99,9 +99,12 @@ pub(super) fn find(state: &State, text: &str) -> Result<InteractionTarget, Statu
             // A task that stops, or was lost with its node, counts only if no other one runs.
             let running = running.min_by_key(|task| (!task.is_wanted(), task.slot, task.id));
             running.ok_or_else(|| {
-                Status::failed_precondition(format!(
-                    "no task of service {text} is running; to see why, run: wharf get tasks --service {text} --all"
-                ))
+                Status::failed_precondition(match state.service(id).map(|service| state.activity(service)) {
+                    Some(Activity::Asleep) => format!("service {text} is asleep; a request wakes it, and so does wharf exec"),
+                    _ => format!(
+                        "no task of service {text} is running; to see why, run: wharf get tasks --service {text} --all"
+                    ),
+                })
             })?
         }
     };

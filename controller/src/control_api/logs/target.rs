@@ -6,7 +6,7 @@ use super::{
 };
 use wharf_cluster::{
     ids::TaskId,
-    model::{Task, TaskState},
+    model::{Activity, Task, TaskState},
     state::State,
 };
 use wharf_proto::v1::LogEntry;
@@ -22,6 +22,12 @@ impl ServiceOrTask {
                 state.task(id).filter(|task| has_started(task)).map(|task| task.id).into_iter().collect()
             }
         }
+    }
+
+    /// Returns whether this is a service that sleeps.
+    pub(super) fn is_asleep(self, state: &State) -> bool {
+        let ServiceOrTask::Service(id) = self else { return false };
+        state.service(id).is_some_and(|service| state.activity(service) == Activity::Asleep)
     }
 
     /// Returns whether no task has started yet and one is about to start.
@@ -57,6 +63,10 @@ impl ServiceOrTask {
             return None;
         }
         match self {
+            ServiceOrTask::Service(id) if self.is_asleep(state) => {
+                let text = "the service is asleep; a request wakes it, and so does wharf exec";
+                Some(note(&state.service(id)?.name.to_string(), "", text))
+            }
             ServiceOrTask::Service(id) => {
                 let newest = state.tasks_of(id).max_by_key(|task| task.id);
                 let reason =

@@ -70,17 +70,40 @@ pub fn find_commands(state: &State, volume: &str, time: CommandTime) -> Vec<Back
 pub fn find_service_without_task(state: &State, volume: &str) -> Option<ServiceName> {
     let commands = find_commands(state, volume, CommandTime::Before);
     let lacks_task = |service: &Arc<Service>| {
-        let labels = [&service.spec.template.container.labels, &service.spec.labels];
-        let has_label = |name: &&str| {
-            labels.iter().any(|labels| labels.get(*name).is_some_and(|value| !value.is_empty()))
-        };
-        CommandTime::Before.labels().iter().any(has_label)
-            && commands.iter().all(|command| command.service != service.id)
+        has_command_before(service) && commands.iter().all(|command| command.service != service.id)
     };
     state
         .services_using_volume(volume)
         .into_iter()
         .find(|name| state.service_named(name).is_some_and(lacks_task))
+}
+
+/// Returns the services that must not sleep while a volume is copied: those that have to wake for their command, and those
+/// that are awake, because the end of a task would spoil the copy.
+#[must_use]
+pub fn list_services_to_keep_awake(state: &State, volume: &str) -> Vec<ServiceId> {
+    let needed = list_sleepers(state, volume)
+        .filter(|service| !service.spec.is_asleep() || has_command_before(service));
+    needed.map(|service| service.id).collect()
+}
+
+/// Returns the services that use a volume and can sleep.
+fn list_sleepers<'a>(state: &'a State, volume: &str) -> impl Iterator<Item = &'a Arc<Service>> + use<'a> {
+    let services =
+        state.services_using_volume(volume).into_iter().filter_map(move |name| state.service_named(&name));
+    services.filter(|service| service.spec.can_sleep())
+}
+
+fn has_command_before(service: &Service) -> bool {
+    list_label_values(service, &CommandTime::Before.labels()).next().is_some()
+}
+
+/// Returns the values that the current spec of a service has for some labels, unless they are empty.
+fn list_label_values<'a>(service: &'a Service, names: &'a [&str]) -> impl Iterator<Item = &'a String> {
+    let labels = [&service.spec.template.container.labels, &service.spec.labels];
+    let values =
+        labels.into_iter().flat_map(move |labels| names.iter().filter_map(move |name| labels.get(*name)));
+    values.filter(|value| !value.is_empty())
 }
 
 /// Returns the treatment of a volume's programs if the user has chosen none.
@@ -90,7 +113,13 @@ pub fn choose_copy_mode(state: &State, volume: &str) -> CopyMode {
         let mut values = STOP_LABELS.iter().filter_map(|label| find_label(state, task, label));
         values.any(|value| !value.eq_ignore_ascii_case("false"))
     };
-    match state.tasks_using_volume(volume).any(|task| asks_to_stop(task)) {
+    // A service without a task may wake before the copy.
+    let mut waking = list_sleepers(state, volume).filter(|service| !state.has_placed_task(service));
+    let is_asked = state.tasks_using_volume(volume).any(|task| asks_to_stop(task))
+        || waking.any(|service| {
+            list_label_values(service, &STOP_LABELS).any(|value| !value.eq_ignore_ascii_case("false"))
+        });
+    match is_asked {
         true => CopyMode::Stop,
         false => CopyMode::Pause,
     }

@@ -50,7 +50,9 @@ impl Command {
             Command::ScaleByLoad { service, version, replicas, reason } => {
                 services::scaling::scale(*service, *version, *replicas, reason)
             }
-            Command::ExplainScaling { service, obstacle } => services::scaling::explain(*service, *obstacle),
+            Command::ExplainScaling { service, obstacle, awake_reason } => {
+                services::scaling::explain(*service, *obstacle, awake_reason)
+            }
             Command::RestartService { service } => services::restart(service),
             Command::UndoRollout { service, to } => services::undo(service, *to),
             Command::PromoteRollout { service } => services::canaries::promote(service),

@@ -157,6 +157,12 @@ pub struct ScalingHistory {
     pub changes: Vec<ScalingChange>,
     /// Reason why the number does not follow the load now.
     pub obstacle: Option<ScalingObstacle>,
+    /// Reason why a service that can sleep is awake, for users; otherwise empty. (Since feature level 7.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub awake_reason: String,
+    /// True if the service has fallen asleep with a running task, and was not stopped since. (Since feature level 7.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub has_slept: bool,
 }
 
 /// Change of the number of tasks by the cluster.

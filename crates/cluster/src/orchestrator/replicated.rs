@@ -3,6 +3,7 @@
 use super::{
     canary,
     context::{Context, SlotTasks},
+    fallback,
     reconciliation::ReconciliationBuilder,
     restart,
     rollout::{self, ReconciledSlot},
@@ -36,6 +37,7 @@ pub(super) fn reconcile(context: &Context<'_>, replicas: u32, changes: &mut Reco
         add_slots(context, missing, &numbers, &leaving, changes);
         return;
     }
+    slots.retain(|slot| !fallback::restore_slot(context, slot, changes));
     let reconciled_slots: Vec<ReconciledSlot<'_>> = slots
         .into_iter()
         .map(|slot| {
@@ -59,6 +61,7 @@ fn add_slots(
     changes: &mut ReconciliationBuilder,
 ) {
     let free = (1..=u32::MAX).map(Slot::Replica).filter(|slot| !taken.contains(slot));
+    let version = fallback::choose_version(context);
     for slot in free.take(missing) {
         // One reconciliation creates a limited number of tasks. The next one, which follows at once, creates more.
         if !changes.can_create_task() {
@@ -72,7 +75,7 @@ fn add_slots(
             || context.choose_first_start(slot),
             |previous| restart::choose_start(context, previous),
         );
-        changes.create_task(context.service.id, slot, context.service.find_proven_version(), start);
+        changes.create_task(context.service.id, slot, version, start);
     }
 }
 

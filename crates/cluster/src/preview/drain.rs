@@ -1,6 +1,10 @@
 //! Predicts the effects of draining a node: which services have tasks that no other node can run.
 
-use super::simulation::{SimulatedServices, execute, run_until_stable};
+use super::{
+    Fate,
+    simulation::{SimulatedServices, execute, run_until_stable},
+    sleepers::list_sleepers,
+};
 use crate::{
     command::Command,
     ids::{NodeId, ServiceId},
@@ -40,7 +44,12 @@ pub fn preview_drain(state: &State, node: NodeId) -> Result<Vec<DrainImpact>, Re
         let service = after.service(*id).or_else(|| state.service(*id))?;
         find_impact(&after, service, node)
     });
-    Ok(impacts.collect())
+    let sleepers = list_sleepers(state, &after, &BTreeSet::from([node]))?.into_iter().filter_map(|sleeper| {
+        let Fate::Stranded(reason) = sleeper.fate else { return None };
+        let reason = format!("it is asleep, and cannot wake: {reason}");
+        Some(DrainImpact { service: sleeper.service, tasks: 1, running: 0, reason })
+    });
+    Ok(impacts.chain(sleepers).collect())
 }
 
 /// Drains a node in a copy of the state. Returns the services that had tasks there.

@@ -4,6 +4,7 @@
 use super::{
     drain::{NO_SECOND_START, simulate_drain},
     simulation::{SimulatedServices, execute, run_until_stable},
+    sleepers::{Sleeper, list_sleepers, wake_all},
 };
 use crate::{
     command::Command,
@@ -24,6 +25,8 @@ pub struct DrainPlan {
     pub moves: Vec<PlannedMove>,
     /// Tasks of the node.
     pub tasks: Vec<DrainedTask>,
+    /// Sleeping services that could no longer wake, or whose data would leave the node.
+    pub sleepers: Vec<Sleeper>,
 }
 
 /// Volumes that have to stay together, because tasks use several of them.
@@ -91,7 +94,11 @@ pub fn plan_drain(state: &State, node: NodeId, moves_volumes: bool) -> Result<Dr
         };
         Some(DrainedTask { task: task.id, can_move_live, fate })
     });
-    Ok(DrainPlan { moves, tasks: tasks.collect() })
+    Ok(DrainPlan {
+        moves,
+        tasks: tasks.collect(),
+        sleepers: list_sleepers(state, &after, &BTreeSet::from([node]))?,
+    })
 }
 
 /// Returns what has become of a task in `after`.
@@ -110,7 +117,7 @@ pub(super) fn find_fate(after: &State, task: &Task) -> Fate {
     }
 }
 
-fn explain_unplaced(state: &State, task: &Task) -> String {
+pub(super) fn explain_unplaced(state: &State, task: &Task) -> String {
     let reason = state.service(task.service).and_then(|service| service.unplaced.get(&task.template_version));
     reason.map_or_else(|| "no suitable node".to_owned(), ToString::to_string)
 }
@@ -217,16 +224,17 @@ fn simulate_moves(state: &State, volumes: &[String], to: NodeId) -> Result<State
 fn start_users(mut after: State, set: &VolumeSet, node: NodeId) -> Result<State, Obstacle> {
     let services = SimulatedServices { reconciled: &set.services, awaited: &set.services };
     run_until_stable(&mut after, services).map_err(|rejection| Obstacle(rejection.to_string()))?;
+    let awake = wake_all(&after).map_err(|rejection| Obstacle(rejection.to_string()))?;
     let is_left_out = |task: &Task| {
         task.is_wanted()
             && task.node.is_none()
-            && after.volumes_of(task).iter().any(|name| set.names.contains(&**name))
+            && awake.volumes_of(task).iter().any(|name| set.names.contains(&**name))
     };
     if let Some(task) =
-        set.services.iter().flat_map(|service| after.tasks_of(*service)).find(|task| is_left_out(task))
+        set.services.iter().flat_map(|service| awake.tasks_of(*service)).find(|task| is_left_out(task))
     {
-        let (name, node) = (after.task_name(task), after.node_name(node));
-        return Err(Obstacle(format!("{name} could not run on {node} ({})", explain_unplaced(&after, task))));
+        let (name, node) = (awake.task_name(task), awake.node_name(node));
+        return Err(Obstacle(format!("{name} could not run on {node} ({})", explain_unplaced(&awake, task))));
     }
     Ok(after)
 }

@@ -6,6 +6,7 @@ use super::{
     drain_plan::{Fate, find_fate},
     list_displaced,
     simulation::{SimulatedServices, execute, run_until_stable},
+    sleepers::{Sleeper, list_sleepers},
 };
 use crate::{
     command::Command,
@@ -22,6 +23,8 @@ pub struct NodeLoss {
     pub tasks: Vec<LostTask>,
     /// Tasks of other nodes that stop for more important ones.
     pub displaced: Vec<DisplacedTask>,
+    /// Sleeping services that could no longer wake, or whose data would be used from another node.
+    pub sleepers: Vec<Sleeper>,
 }
 
 /// Task on a lost node.
@@ -47,8 +50,8 @@ pub fn plan_node_loss(state: &State, nodes: &BTreeSet<NodeId>) -> Result<NodeLos
     tasks.sort_by_key(|task| (task.service, task.slot));
     let services: BTreeSet<ServiceId> = tasks.iter().map(|task| task.service).collect();
     let mut after = state.clone();
-    let nodes = nodes.iter().map(|node| (*node, NodeState::Down, String::new())).collect();
-    execute(&mut after, state.now(), Command::SetNodeStates { nodes })?;
+    let states = nodes.iter().map(|node| (*node, NodeState::Down, String::new())).collect();
+    execute(&mut after, state.now(), Command::SetNodeStates { nodes: states })?;
     run_until_stable(&mut after, SimulatedServices { reconciled: &services, awaited: &services })?;
     let tasks = tasks.into_iter().filter_map(|task| {
         let service = state.service(task.service)?;
@@ -64,5 +67,9 @@ pub fn plan_node_loss(state: &State, nodes: &BTreeSet<NodeId>) -> Result<NodeLos
         let mut placed = after.slot_tasks(task.service, task.slot).filter(|other| other.node.is_some());
         Some(LostTask { task: task.id, fate, wait: placed.find_map(|other| after.explain_wait(other)) })
     });
-    Ok(NodeLoss { tasks: tasks.collect(), displaced: list_displaced(state, &after) })
+    Ok(NodeLoss {
+        tasks: tasks.collect(),
+        displaced: list_displaced(state, &after),
+        sleepers: list_sleepers(state, &after, nodes)?,
+    })
 }

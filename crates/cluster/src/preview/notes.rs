@@ -6,6 +6,7 @@ use crate::{
     image_updates::list_preceding_jobs,
     model::{ContainerSpec, Mode, MountKind, Order, Service, Slot, Task},
     scheduler::explain_shared_nodes,
+    sleep::list_needed_sleepers,
     state::{State, services::canaries::list_versions_to_compare},
 };
 use std::{collections::BTreeSet, sync::Arc};
@@ -22,14 +23,15 @@ pub(super) fn write_notes(
     has_placements: bool,
 ) -> Vec<String> {
     if !service.spec.parameters.is_empty() {
-        return vec![format!("it does not run now, but on request: wharf job start {}", service.name)];
+        let note = format!("it does not run now, but on request: wharf job start {}", service.name);
+        return [note].into_iter().chain(explain_sleepers(after, service)).collect();
     }
     if service.spec.schedule.is_some() {
         let note = match service.spec.active_schedule() {
             Some(_) => "it does not run now, but at the times of its schedule",
             None => "it is suspended",
         };
-        return vec![note.to_owned()];
+        return [note.to_owned()].into_iter().chain(explain_sleepers(after, service)).collect();
     }
     let mut notes = Vec::from_iter(explain_canary(before, service));
     notes.extend(explain_jobs(before, after, service));
@@ -77,6 +79,18 @@ fn explain_jobs(before: &State, after: &State, service: &Service) -> Option<Stri
         "{0} keeps the old image, and does not run; to run it first: wharf update {0} --image {new}",
         job.name
     ))
+}
+
+/// Returns a note that a job does not wake some services of its stack.
+fn explain_sleepers(after: &State, job: &Service) -> Option<String> {
+    let woken = list_needed_sleepers(after, job);
+    let others = after.services_of(&job.name.stack).filter(|other| other.spec.can_sleep());
+    let names: Vec<&str> = others
+        .filter(|other| woken.iter().all(|needed| needed.id != other.id))
+        .map(|other| &*other.name.service)
+        .collect();
+    (!names.is_empty())
+        .then(|| format!("its runs do not wake {}; name what they need in depends_on", names.join(", ")))
 }
 
 /// Returns a note on how the update of a service with canaries begins.

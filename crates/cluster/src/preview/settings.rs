@@ -173,12 +173,14 @@ pub(super) fn collect_settings(stack: &str, spec: &ServiceSpec) -> Settings {
         }
     }
     if let Some(policy) = &spec.scale {
-        let suspended = policy.suspended.then(|| ("suspended", "true".to_owned()));
-        for (key, value) in policy.list_settings().into_iter().chain(suspended) {
+        for (key, value) in policy.list_settings() {
             text(&format!("deploy.x-wharf-scale.{key}"), value);
         }
     }
     match spec.mode {
+        Mode::Replicated { .. } if spec.scale.as_ref().is_some_and(|policy| policy.suspended) => {
+            text("deploy.replicas", "0 (stopped by hand)".to_owned());
+        }
         Mode::Replicated { replicas } => drop(text("deploy.replicas", replicas.to_string())),
         Mode::ReplicatedJob { completions, concurrent } => {
             text("deploy.replicas", completions.to_string());

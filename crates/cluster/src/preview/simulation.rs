@@ -8,6 +8,7 @@ use crate::{
     model::{DesiredState, Mode, NodeState, StackSpec, Task, TaskState},
     orchestrator::{Limits, Scope, reconcile},
     scheduler::schedule,
+    sleep::{create_wake, find_needed},
     state::{Rejection, State},
 };
 use std::collections::BTreeSet;
@@ -99,7 +100,7 @@ pub(super) fn run_until_stable(copy: &mut State, services: SimulatedServices<'_>
             is_idle = false;
             execute(copy, now, Command::ReportTasks { reports })?;
         }
-        if is_idle {
+        if is_idle && !wake_needed(copy, now, &mut reconciled)? {
             let is_updating = services.awaited.iter().any(|id| {
                 let rollout = copy.service(*id).and_then(|service| service.rollout.as_ref());
                 rollout.is_some_and(|rollout| rollout.state.is_active())
@@ -111,6 +112,22 @@ pub(super) fn run_until_stable(copy: &mut State, services: SimulatedServices<'_>
         }
     }
     Ok(())
+}
+
+/// Wakes the sleeping services that others need, and adds them to `reconciled`. Returns false if there are none.
+fn wake_needed(
+    copy: &mut State,
+    now: Timestamp,
+    reconciled: &mut BTreeSet<ServiceId>,
+) -> Result<bool, Rejection> {
+    let mut has_woken = false;
+    for id in find_needed(copy).into_keys() {
+        let Some(wake) = copy.service(id).and_then(|service| create_wake(service)) else { continue };
+        execute(copy, now, wake)?;
+        reconciled.insert(id);
+        has_woken = true;
+    }
+    Ok(has_woken)
 }
 
 pub(super) fn execute(state: &mut State, at: Timestamp, command: Command) -> Result<(), Rejection> {

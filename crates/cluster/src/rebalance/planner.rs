@@ -15,6 +15,7 @@ use crate::{
     ids::{NodeId, ServiceId, TaskId},
     model::{Distance, Node, RebalanceGoal, RebalanceMove, Reservation, Service, Strategy, TaskState},
     planted_bugs::{self, Bug},
+    sleep::{KeptRoom, list_kept_rooms},
     state::{Locations, NodeLoad, State, apply},
 };
 use std::{
@@ -112,6 +113,7 @@ pub(super) struct Planner {
     /// Moves so far, each with the old node.
     pub(super) moves: Vec<(RebalanceMove, NodeId)>,
     max_moves: usize,
+    kept_rooms: Vec<KeptRoom>,
 }
 
 impl Planner {
@@ -140,8 +142,20 @@ impl Planner {
         let (short, mut targets): (BTreeSet<NodeId>, BTreeSet<NodeId>) =
             sources.iter().copied().partition(is_short);
         list_claimed_nodes(state).for_each(|node| _ = targets.remove(&node));
+        let kept_rooms = list_kept_rooms(state);
         let (state, reports) = (state.clone(), reports.clone());
-        Planner { state, reports, services, obstacles, sources, targets, short, moves: Vec::new(), max_moves }
+        Planner {
+            state,
+            reports,
+            services,
+            obstacles,
+            sources,
+            targets,
+            short,
+            moves: Vec::new(),
+            max_moves,
+            kept_rooms,
+        }
     }
 
     /// Adds moves until none is an improvement, or there are enough.
@@ -315,7 +329,8 @@ impl Planner {
         let Some((task, node)) = self.state.task(task).zip(self.state.node(to)) else { return false };
         let template = &movable.service.spec.template;
         // The scheduler keeps processors and memory free for the tasks that need a node's devices.
-        let load = self.state.load(to);
+        let mut load = self.state.load(to);
+        self.kept_rooms.iter().filter(|room| room.node == to).for_each(|room| room.add_to(&mut load));
         let strands_devices = template.resources.reservations != Reservation::default()
             && node.description.devices.iter().any(|device| load.find_free_part(device) > 0);
         let candidate = Candidate { template, service: task.service, slot: task.slot };

@@ -6,6 +6,7 @@ use super::{
 };
 use crate::{
     access::{find_service_owner, has_limited_routes, may_have_router},
+    ids::ServiceId,
     local_name::local_name,
     model::{Protocol, Service},
     state::State,
@@ -183,11 +184,14 @@ impl Routing {
         owners: &[&Labelled<'_>],
     ) -> Result<Target, Unusable> {
         for owner in owners {
-            backend.pool.services.push(self.add_reach(
-                state,
-                owner.service,
-                owner.found.network.as_deref(),
-            )?);
+            let id = self.add_reach(state, owner.service, owner.found.network.as_deref())?;
+            backend.pool.services.push(id);
+            if let Some(rule) = &owner.found.monitor {
+                backend.monitor.get_or_insert_with(|| rule.clone());
+                self.monitored.insert(ServiceId(id));
+                let is_asleep = state.service(ServiceId(id)).is_some_and(|service| service.spec.is_asleep());
+                self.table.asleep.extend(is_asleep.then_some(id));
+            }
             if let Port::Lowest(lowest) = &mut backend.pool.port {
                 let ports = owner
                     .service

@@ -5,8 +5,8 @@ use crate::{
     access::find_service_owner,
     level::Level,
     model::{
-        INGRESS_NETWORK, Network, NetworkDriver, NetworkMode, NetworkSpec, NodeState, Service, ServiceName,
-        ServiceSpec, TaskState,
+        Activity, INGRESS_NETWORK, Network, NetworkDriver, NetworkMode, NetworkSpec, NodeState, Service,
+        ServiceName, ServiceSpec, TaskState,
     },
     state::State,
 };
@@ -82,6 +82,7 @@ impl Routing {
         };
         self.table.services.insert(service.id.0, reach);
         self.table.sleepers.extend(service.spec.can_sleep().then_some(service.id.0));
+        self.table.stopped.extend((state.activity(service) == Activity::Stopped).then_some(service.id.0));
         Ok(service.id.0)
     }
 }

@@ -3,10 +3,11 @@
 //! The calculation divides the load of the whole service by the target for one task. Unlike an average, this sum does not depend on
 //! the number of tasks, so tasks that are still starting cause no further ones.
 
-use super::{Loads, TaskLoad, count_replicas, is_updating};
+use super::{Loads, TaskLoad, count_replicas, keepers::Keeper};
 use crate::{
     ids::Timestamp,
-    model::{Mode, ScalePolicy, ScalingObstacle, Service, Slot, TaskState},
+    model::{ScalePolicy, ScalingObstacle, Service, Slot, TaskState},
+    sleep::has_users,
     state::State,
 };
 use std::collections::BTreeMap;
@@ -36,6 +37,7 @@ pub(super) fn find_need(
     service: &Service,
     policy: &ScalePolicy,
     loads: &Loads,
+    keeper: Option<&Keeper>,
     now: Timestamp,
 ) -> Need {
     let replicas = count_replicas(&service.spec);
@@ -54,21 +56,13 @@ pub(super) fn find_need(
             (count_tasks(load, target, replicas), reason)
         });
     let (mut tasks, mut reason) = by_targets.max_by_key(|(tasks, _)| *tasks).unwrap_or_default();
-    let has_dependents = state.dependents_of(&service.name).next().is_some();
-    let lacks_route = route.is_none() && (policy.milli_requests > 0 || policy.min == 0 && !has_dependents);
+    let lacks_route =
+        route.is_none() && (policy.milli_requests > 0 || policy.min == 0 && !has_users(state, service));
     if policy.min == 0 && tasks <= 1 {
-        let cause = if traffic.milli_requests > 0 || traffic.open > 0 {
-            Some("it has a request".to_owned())
-        } else if replicas > 0 && is_starting(state, service) {
-            // Otherwise, a slow pull would never end, and nobody would see that the task fails.
-            Some("its task is starting".to_owned())
-        } else {
-            find_running_dependent(state, service).map(|other| format!("{} depends on it", other.name))
-        };
-        tasks = u32::from(cause.is_some());
+        tasks = u32::from(keeper.is_some());
         // The figures explain best why several tasks become one.
-        if let Some(cause) = cause.filter(|_| replicas == 0 || reason.is_empty()) {
-            reason = cause;
+        if let Some(keeper) = keeper.filter(|_| replicas == 0 || reason.is_empty()) {
+            reason = keeper.to_string();
         }
     }
     let counts_requests = route.is_some() && (policy.milli_requests > 0 || policy.min == 0);
@@ -137,20 +131,4 @@ fn sum_tasks(
     sum.memory = memory.into_values().fold(0, u64::saturating_add);
     // Tasks that fail use nothing, whatever the load is.
     (sum, is_complete && (has_task || service.spec.is_asleep()))
-}
-
-/// Returns whether a service has tasks, of which none runs yet.
-fn is_starting(state: &State, service: &Service) -> bool {
-    let states = state.tasks_of(service.id).filter(|task| task.is_wanted()).map(|task| task.status.state);
-    states.max().is_some_and(|furthest| furthest < TaskState::Running)
-}
-
-/// Returns a service that depends on this one, and runs or is about to.
-fn find_running_dependent<'a>(state: &'a State, service: &'a Service) -> Option<&'a Service> {
-    let is_running = |other: &Service| match other.spec.mode {
-        // A rollout waits for the dependencies, also if it has no task to replace.
-        Mode::Replicated { replicas } => replicas > 0 || is_updating(other),
-        _ => state.tasks_of(other.id).any(|task| task.is_wanted()),
-    };
-    state.dependents_of(&service.name).map(|other| &**other).find(|other| is_running(other))
 }

@@ -10,6 +10,7 @@ use crate::{
     ids::{ServiceId, TaskId},
     model::{DesiredState, Mode, NodeState, RestartCondition, Task, TaskState},
     orchestrator::find_unreplaced_tasks,
+    sleep::KeptRoom,
     state::{NodeLoad, priorities::is_protected},
 };
 use std::collections::BTreeSet;
@@ -21,6 +22,8 @@ pub(super) struct Claims {
     pub(super) leaving: BTreeSet<TaskId>,
     /// Tasks whose room is for their own successors.
     pub(super) promised: BTreeSet<TaskId>,
+    /// Room of sleeping services that is part of the loads.
+    pub(super) kept_rooms: Vec<KeptRoom>,
 }
 
 /// Returns the load that the node at `position` has once the tasks have ended that are leaving it.

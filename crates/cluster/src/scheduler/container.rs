@@ -5,6 +5,7 @@ use super::{
     Decisions, claims,
     cluster_view::ClusterView,
     group::{Group, GroupResult},
+    sleepers,
 };
 use crate::{
     ids::NodeId,
@@ -39,6 +40,7 @@ pub fn choose_container_node(
         let waiting = state.unplaced_groups().filter_map(|(id, version)| Group::new(&with_run, id, version));
         claims::hold_room(&mut view, &waiting.collect::<Vec<_>>());
     }
+    sleepers::keep_all_room(&mut view);
     let candidate = group.first_candidate().ok_or_else(no_node)?;
     let is_suitable =
         |node: &NodeId| view.find(*node).is_some_and(|position| view.check(position, candidate).is_ok());

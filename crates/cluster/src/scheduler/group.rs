@@ -5,7 +5,7 @@ use super::{
     cluster_view::{ChangesWhileWaiting, ClusterView},
     explain, neighbours,
     node_queue::NodeQueue,
-    room,
+    room, sleepers,
 };
 use crate::{
     dependency,
@@ -13,6 +13,7 @@ use crate::{
     ids::{NodeId, ServiceId},
     level::Level,
     model::{Service, Slot, Task, TaskState, TaskTemplate},
+    sleep,
     state::State,
 };
 use std::{
@@ -78,6 +79,7 @@ impl<'a> Group<'a> {
             decisions.unplaced.push(UnplacedGroup { is_wait, ..unplaced });
             return GroupResult::Waiting;
         }
+        let own_room = sleepers::release_room(view, |room| room.service.id == self.service.id);
         let mut unplaced_tasks: Vec<&Task> = Vec::new();
         let avoided = self.find_avoided_nodes();
         // Previous tasks stop soon, so they do not count when their successors are spread.
@@ -125,10 +127,13 @@ impl<'a> Group<'a> {
                 break;
             }
         }
+        let borrowed_room = sleepers::take_room_by_priority(self, view, &mut unplaced_tasks, decisions);
         if unplaced_tasks.is_empty() {
+            sleepers::keep_room(view, borrowed_room);
             return GroupResult::Placed;
         }
         let reason = self.stop_previous_tasks(view, &unplaced_tasks, decisions);
+        sleepers::keep_room(view, [own_room, borrowed_room].concat());
         decisions.unplaced.push(self.describe_unplaced(&unplaced_tasks, reason));
         GroupResult::Unplaced
     }
@@ -248,7 +253,8 @@ impl<'a> Group<'a> {
         if blocked.is_empty() {
             return "waits until other tasks have stopped to make room for it".into();
         }
-        room::add_to_reason(self, &blocked, self.find_reason(view, &blocked))
+        let reason = self.find_reason(view, &blocked);
+        room::add_to_reason(self, &blocked, sleepers::add_to_reason(self, view, blocked[0], reason))
     }
 
     /// Returns whether `previous` may stop so that its successor `task` can use its resources. In this case,
@@ -315,7 +321,9 @@ impl<'a> Group<'a> {
 
     /// Returns why the tasks wait for another service.
     pub(super) fn find_wait(&self) -> Option<String> {
-        self.find_unmet_dependency().or_else(|| neighbours::find_wait(self))
+        self.find_unmet_dependency()
+            .or_else(|| sleep::find_wait(self.state, self.service))
+            .or_else(|| neighbours::find_wait(self))
     }
 
     /// Returns the condition of `depends_on` that the tasks wait for. Only the first tasks of a template wait.

@@ -70,6 +70,7 @@ mod services;
 mod single_attempts;
 mod single_services;
 mod single_writer;
+mod sleeping;
 mod sources;
 mod stop_order;
 mod stop_reasons;

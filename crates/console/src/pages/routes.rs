@@ -51,7 +51,7 @@ pub(super) async fn load_list(visitor: &Visitor, filter: &str) -> Result<View> {
         let state = html! { (render_state(tone, state)) @if !route.problem.is_empty() { small { (route.problem) } } };
         let (service, tasks) = match route.service.is_empty() {
             true => Default::default(),
-            false => (link_service(&route.service), route.tasks.to_string()),
+            false => (link_service(&route.service), wharf_proto::display::format_route_tasks(route)),
         };
         (route.key().into_owned(), cells![name, address, state, service, tasks])
     });

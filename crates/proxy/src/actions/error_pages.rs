@@ -72,6 +72,7 @@ impl ErrorPages {
             preferred: None,
             replaces_host: settings.backend.replaces_host,
             uses_grpc: false,
+            is_of_monitor: false,
         };
         // The log names the task that has caused the error.
         let server = record.server.take();

@@ -47,7 +47,13 @@ impl ForwardAuth {
 
     /// Returns the response of the service, unless it lets the request pass.
     pub(super) async fn ask(&self, exchange: &mut Exchange<'_>) -> Outcome {
-        let delivery = Delivery { pool: &self.pool, preferred: None, replaces_host: false, uses_grpc: false };
+        let delivery = Delivery {
+            pool: &self.pool,
+            preferred: None,
+            replaces_host: false,
+            uses_grpc: false,
+            is_of_monitor: false,
+        };
         let asking = upstream::send(&delivery, self.create_question(exchange), exchange.record);
         let mut response = tokio::time::timeout(ANSWER_TIMEOUT, asking).await.map_err(|_| {
             let (service, seconds) = (&self.settings.authority, ANSWER_TIMEOUT.as_secs());

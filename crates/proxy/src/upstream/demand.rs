@@ -27,11 +27,21 @@ const QUIET_TIME: Duration = Duration::from_millis(200);
 pub(super) struct Demand {
     requests: AtomicU64,
     can_sleep: AtomicBool,
+    absence: Mutex<Option<Absence>>,
     /// Each open request of a service that can sleep has a reference.
     open: Arc<()>,
     waiting: AtomicUsize,
     /// Last time at which a request has found no task.
     last_empty: Mutex<Option<Instant>>,
+}
+
+/// Reason why a pool gets no task by itself.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Absence {
+    /// Its services sleep. The proxy knows that only if they have a rule for monitors.
+    Asleep,
+    /// A user has stopped its services.
+    Stopped,
 }
 
 /// Keeps a service awake while it exists.
@@ -51,6 +61,14 @@ impl Drop for Place<'_> {
 impl Demand {
     pub(super) fn set_can_sleep(&self, can_sleep: bool) {
         self.can_sleep.store(can_sleep, Relaxed);
+    }
+
+    pub(super) fn set_absence(&self, absence: Option<Absence>) {
+        *self.absence.lock() = absence;
+    }
+
+    pub(super) fn find_absence(&self) -> Option<Absence> {
+        *self.absence.lock()
     }
 
     /// Counts a new request.

@@ -1,7 +1,7 @@
 //! The tasks of each route, and the open connections to them.
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeSet, HashMap},
     hash::{DefaultHasher, Hash, Hasher},
     net::{Ipv4Addr, SocketAddrV4},
     sync::{
@@ -19,6 +19,7 @@ use wharf_routes::{
 
 use super::{
     canary::{Canaries, Ledgers},
+    demand::Absence,
     http1::Http1Connection,
     http2::Http2Connection,
     sockets::OpenSockets,
@@ -235,6 +236,17 @@ impl Pools {
     pub(crate) fn set_sleepers(&self, sleepers: &[u64]) {
         for (key, pool) in self.pools.iter().filter_map(|(key, pool)| Some((key, pool.upgrade()?))) {
             pool.demand.set_can_sleep(key.services.iter().any(|id| sleepers.contains(id)));
+        }
+    }
+
+    /// Marks the pools whose services are all asleep or stopped.
+    pub(crate) fn set_absent(&self, asleep: &BTreeSet<u64>, stopped: &BTreeSet<u64>) {
+        for (key, pool) in self.pools.iter().filter_map(|(key, pool)| Some((key, pool.upgrade()?))) {
+            let wanted = || key.services.iter().filter(|id| !stopped.contains(id));
+            pool.demand.set_absence(match wanted().next() {
+                None => Some(Absence::Stopped),
+                Some(_) => wanted().all(|id| asleep.contains(id)).then_some(Absence::Asleep),
+            });
         }
     }
 

@@ -21,6 +21,11 @@ use crate::bench::{Bench, echo, read_head, wait_until};
 fn set_route(bench: &Bench, sleepers: Vec<u64>) {
     bench.set_tasks(&[]);
     bench.call(&Request::SetTable(Table::default()), &[]);
+    bench.call(&Request::SetTable(create_table(bench, sleepers)), &[]);
+}
+
+fn create_table(bench: &Bench, sleepers: Vec<u64>) -> Table {
+    let monitor = Some(Rule::Path("/health".to_owned()));
     let pool = Pool { services: vec![1], port: Port::Fixed(bench.task_port), scheme: Scheme::Http };
     let route = Route {
         stack: "shop".to_owned(),
@@ -29,9 +34,9 @@ fn set_route(bench: &Bench, sleepers: Vec<u64>) {
         serves_http: true,
         serves_https: false,
         steps: Vec::new(),
-        target: Target::Tasks(Box::new(Backend { pool, ..Backend::default() })),
+        target: Target::Tasks(Box::new(Backend { pool, monitor, ..Backend::default() })),
     };
-    bench.call(&Request::SetTable(Table { routes: vec![route], sleepers, ..Table::default() }), &[]);
+    Table { routes: vec![route], sleepers, ..Table::default() }
 }
 
 fn send(bench: &Bench, path: &str) -> TcpStream {
@@ -85,4 +90,34 @@ fn at_most_a_thousand_requests_wait() {
     wait_until("the next one waits", || read_demand(&bench).open == 1);
     bench.set_tasks(&[Ipv4Addr::LOCALHOST]);
     assert!(read_head(&mut next).starts_with("HTTP/1.1 200"));
+}
+
+#[test]
+fn a_monitor_wakes_nothing_and_a_stopped_service_keeps_no_request_waiting() {
+    let bench = Bench::start(Scheme::Http, echo);
+    let set_table = |asleep: &[u64], stopped: &[u64]| {
+        let [asleep, stopped] = [asleep, stopped].map(|ids| ids.iter().copied().collect());
+        bench.call(&Request::SetTable(Table { asleep, stopped, ..create_table(&bench, vec![1]) }), &[]);
+    };
+    set_route(&bench, vec![1]);
+    set_table(&[1], &[]);
+    let answer = bench.get("/health", "");
+    assert!(answer.starts_with("HTTP/1.1 200") && answer.contains("asleep"), "{answer}");
+
+    // A service that should run does not get an answer of the proxy.
+    set_table(&[], &[]);
+    let mut waiting = send(&bench, "/health");
+    bench.set_tasks(&[Ipv4Addr::LOCALHOST]);
+    assert!(read_head(&mut waiting).starts_with("HTTP/1.1 200"));
+    assert!(!bench.get("/health", "").contains("asleep"));
+    assert_eq!(read_demand(&bench), Demand::default());
+
+    bench.set_tasks(&[]);
+    let mut waiting = send(&bench, "/");
+    wait_until("it waits", || read_demand(&bench).open == 1);
+    set_table(&[], &[1]);
+    assert!(read_head(&mut waiting).starts_with("HTTP/1.1 503"));
+    wait_until("the log has the cause", || {
+        bench.read_problems(1).iter().any(|entry| entry["Problem"].as_str().unwrap().contains("is stopped"))
+    });
 }

@@ -41,6 +41,7 @@ pub(super) fn read_backend(
         pool: Pool { services: Vec::new(), port, scheme },
         replaces_host,
         sticky,
+        monitor: None,
     })
 }
 

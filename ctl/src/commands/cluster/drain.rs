@@ -143,6 +143,8 @@ impl Drain<'_> {
 
     fn describe_task(&self, task: &DrainedTask) -> String {
         let fate = match &task.fate {
+            Some(Fate::RestartsOn(node)) if task.asleep => format!("is asleep, and will wake on {node}"),
+            Some(Fate::Stranded(reason)) if task.asleep => format!("is asleep, and could not wake: {reason}"),
             Some(Fate::RestartsOn(node)) => format!("restarts on {node}"),
             Some(Fate::Stays(_)) => format!("stays on {}", self.node),
             Some(Fate::Stranded(reason)) if self.is_careful() => {

@@ -133,7 +133,7 @@ async fn describe_stack(client: &Client, stack: &Stack) -> Result<String> {
     if !stack.undeclared {
         add_line(&mut text, "Version", &stack.version.to_string());
     }
-    add_line(&mut text, "Running", &format!("{} of {}", stack.running, stack.desired));
+    add_line(&mut text, "Running", &wharf_proto::display::format_stack_running(stack, " of "));
     add_line(&mut text, "Created", &format_timestamp(stack.created));
     add_line(&mut text, "Updated", &format_timestamp(stack.updated));
     add_line(&mut text, "Volumes", &stack.volumes.keys().cloned().collect::<Vec<_>>().join(", "));

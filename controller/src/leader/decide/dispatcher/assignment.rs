@@ -224,6 +224,7 @@ impl Assignment {
             },
             joins_ingress: container.joins_ingress,
             blocks_metadata: !may_reach_metadata(state, service, task),
+            is_awaited: service.spec.can_sleep(),
             origin: Some(describe_origin(service, task)),
             moving: task.moving.as_ref().map(|moving| TaskMove {
                 number: moving.number,

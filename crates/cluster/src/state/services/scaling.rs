@@ -4,7 +4,7 @@ use crate::{
     event::Event,
     ids::ServiceId,
     level::Level,
-    model::{Mode, ScalingChange, ScalingObstacle, Service, ServiceName, ServiceSpec},
+    model::{Mode, ScalingChange, ScalingObstacle, Service, ServiceName, ServiceSpec, TaskState},
     orchestrator::ReconcileQueue,
     scaling::count_replicas,
     state::{
@@ -33,12 +33,19 @@ pub(crate) fn scale(id: ServiceId, version: u64, replicas: u32, reason: &Arc<str
     })
 }
 
-pub(crate) fn explain(id: ServiceId, obstacle: Option<ScalingObstacle>) -> Handler<'static> {
-    Rules::for_controllers(Level::SIXTH).with_events(move |state| {
+pub(crate) fn explain(id: ServiceId, obstacle: Option<ScalingObstacle>, awake_reason: &str) -> Handler<'_> {
+    let level = if awake_reason.is_empty() { Level::SIXTH } else { Level::SEVENTH };
+    Rules::for_controllers(level).with_events(move |state| {
         let is_new = state.service(id).is_some_and(|service| {
-            service.spec.active_scale().is_some() && service.scaling.obstacle != obstacle
+            let known = &service.scaling;
+            service.spec.active_scale().is_some()
+                && (known.obstacle != obstacle || known.awake_reason != awake_reason)
         });
-        Vec::from_iter(is_new.then_some(Event::ScalingExplained { id, obstacle }))
+        Vec::from_iter(is_new.then(|| Event::ScalingExplained {
+            id,
+            obstacle,
+            awake_reason: awake_reason.to_owned(),
+        }))
     })
 }
 
@@ -63,6 +70,8 @@ pub(super) fn note_change(service: &mut Service, next: &ServiceSpec) {
     if service.spec.scale != next.scale {
         let history = Arc::make_mut(&mut service.scaling);
         history.obstacle = None;
+        history.awake_reason.clear();
+        history.has_slept &= next.can_sleep();
         history.changes.retain(|_| next.scale.is_some());
     }
 }
@@ -74,17 +83,28 @@ impl Domain for Scaling {
     fn apply(&self, state: &mut State, event: &Event) {
         let at = state.now;
         match event {
-            Event::ServiceScaled { id, replicas, reason } => change(&mut state.services, id, |service| {
-                let from = count_replicas(&service.spec);
-                Arc::make_mut(&mut service.spec).mode = Mode::Replicated { replicas: *replicas };
-                service.version += 1;
-                let changes = &mut Arc::make_mut(&mut service.scaling).changes;
-                changes.push(ScalingChange { at, from, to: *replicas, reason: reason.clone() });
-                changes.drain(..changes.len().saturating_sub(KEPT_CHANGES));
-            }),
-            Event::ScalingExplained { id, obstacle } => change(&mut state.services, id, |service| {
-                Arc::make_mut(&mut service.scaling).obstacle = *obstacle;
-            }),
+            Event::ServiceScaled { id, replicas, reason } => {
+                let falls_asleep = *replicas == 0
+                    && state.level() >= Level::SEVENTH
+                    && state.tasks_of(*id).any(|task| task.status.state == TaskState::Running);
+                change(&mut state.services, id, |service| {
+                    let from = count_replicas(&service.spec);
+                    Arc::make_mut(&mut service.spec).mode = Mode::Replicated { replicas: *replicas };
+                    service.version += 1;
+                    let history = Arc::make_mut(&mut service.scaling);
+                    history.has_slept |= falls_asleep;
+                    history.changes.push(ScalingChange { at, from, to: *replicas, reason: reason.clone() });
+                    let forgotten = history.changes.len().saturating_sub(KEPT_CHANGES);
+                    history.changes.drain(..forgotten);
+                });
+            }
+            Event::ScalingExplained { id, obstacle, awake_reason } => {
+                change(&mut state.services, id, |service| {
+                    let history = Arc::make_mut(&mut service.scaling);
+                    history.obstacle = *obstacle;
+                    history.awake_reason.clone_from(awake_reason);
+                })
+            }
             _ => {}
         }
     }
@@ -96,8 +116,10 @@ impl Domain for Scaling {
                 let message = format!("{} to {replicas}: {reason}", count_replicas(&service.spec));
                 Some(Content::new("service", &service.name, "scaled", &message))
             }
-            Event::ScalingExplained { id, obstacle: Some(obstacle) } => {
-                Some(Content::new("service", &state.service(*id)?.name, "not scaled", &obstacle.to_string()))
+            Event::ScalingExplained { id, obstacle: Some(obstacle), .. } => {
+                let service =
+                    state.service(*id).filter(|service| service.scaling.obstacle != Some(*obstacle))?;
+                Some(Content::new("service", &service.name, "not scaled", &obstacle.to_string()))
             }
             _ => None,
         }

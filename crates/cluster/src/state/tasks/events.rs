@@ -210,6 +210,10 @@ impl Domain for Tasks {
                     .as_ref()
                     .is_some_and(|container| container.phase == ContainerPhase::Exited);
                 queue.needs_scheduling |= report.state.is_final() || has_exited;
+                // Tasks wait for a service that wakes, also if they only run a command in it.
+                let service = state.task(report.task).and_then(|task| state.service(task.service));
+                queue.needs_scheduling |= report.state == TaskState::Running
+                    && service.is_some_and(|service| service.spec.can_sleep());
                 if report.state.is_final() {
                     queue.add_stoppable_dependencies(state, report.task);
                 }

@@ -8,6 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 use wharf_client::rollout::{Progress, ServiceStatus, count_reached};
+use wharf_cluster::model::Activity;
 use wharf_proto::v1::Service;
 
 /// Minimum time between two progress lines of a service.
@@ -42,7 +43,8 @@ impl Display {
     fn show(&mut self, service: &Service, status: &ServiceStatus) {
         let is_idle_job = service.has_runs() && !matches!(status, ServiceStatus::Pending(_));
         // A service that is being removed wants no tasks, so there is no progress to show.
-        let has_progress = !service.removing && !is_idle_job;
+        let is_asleep = service.activity() == Some(Activity::Asleep);
+        let has_progress = !service.removing && !is_idle_job && !is_asleep;
         let note = match status {
             ServiceStatus::Done if is_idle_job => {
                 match service.runs.last().filter(|_| service.parameters().is_empty()) {
@@ -61,6 +63,8 @@ impl Display {
                     service.preempted
                 )
             }
+            ServiceStatus::Done if is_asleep => "asleep".to_owned(),
+            ServiceStatus::Pending(reason) if is_asleep && reason.is_empty() => "falling asleep".to_owned(),
             ServiceStatus::Done => String::new(),
             ServiceStatus::Pending(reason) => sanitize(reason),
             // The error message has the reason.

@@ -1,0 +1,68 @@
+//! Predicts whether sleeping services could still wake after a change of the nodes.
+
+use super::{
+    drain_plan::{Fate, explain_unplaced},
+    simulation::{SimulatedServices, execute, run_until_stable},
+};
+use crate::{
+    ids::{NodeId, ServiceId},
+    model::ServiceName,
+    sleep::create_wake,
+    state::{Rejection, State},
+};
+use std::collections::BTreeSet;
+
+/// Sleeping service that a drain or a loss affects.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Sleeper {
+    /// Service.
+    pub service: ServiceName,
+    /// Node on which it would wake now.
+    pub node: NodeId,
+    /// Result of its next start: [`Fate::Restarts`] or [`Fate::Stranded`].
+    pub fate: Fate,
+}
+
+/// Returns the state after the start of all sleeping services. Each needs room for one task.
+pub(super) fn wake_all(state: &State) -> Result<State, Rejection> {
+    let (mut awake, mut services) = (state.clone(), BTreeSet::new());
+    for service in state.services().filter(|service| !service.removing) {
+        if let Some(wake) = create_wake(service) {
+            execute(&mut awake, state.now(), wake)?;
+            services.insert(service.id);
+        }
+    }
+    if !services.is_empty() {
+        run_until_stable(&mut awake, SimulatedServices { reconciled: &services, awaited: &services })?;
+    }
+    Ok(awake)
+}
+
+/// Returns the services that sleep in `before`, and that could no longer wake in `after`, or whose data would leave `nodes`.
+/// Other sleeping services have no node to lose.
+pub(super) fn list_sleepers(
+    before: &State,
+    after: &State,
+    nodes: &BTreeSet<NodeId>,
+) -> Result<Vec<Sleeper>, Rejection> {
+    let (awake_before, awake_after) = (wake_all(before)?, wake_all(after)?);
+    let find_node = |state: &State, id: ServiceId| {
+        state.tasks_of(id).filter(|task| task.is_wanted()).find_map(|task| task.node)
+    };
+    let asleep = before.services().filter(|service| service.spec.is_asleep() && !service.removing);
+    let sleepers = asleep.filter_map(|service| {
+        let node = find_node(&awake_before, service.id)?;
+        let fate = match find_node(&awake_after, service.id) {
+            Some(next) if nodes.contains(&node) && service.writes_data(service.template_version) => {
+                Fate::Restarts(next)
+            }
+            Some(_) => return None,
+            None => {
+                let waiting = awake_after.tasks_of(service.id).find(|task| task.is_wanted())?;
+                Fate::Stranded(explain_unplaced(&awake_after, waiting))
+            }
+        };
+        Some(Sleeper { service: service.name.clone(), node, fate })
+    });
+    Ok(sleepers.collect())
+}

@@ -1,0 +1,70 @@
+//! Finds what keeps a service awake.
+
+use super::{Loads, Purpose, is_updating};
+use crate::{
+    model::{Service, TaskState},
+    sleep::has_usable_node,
+    state::State,
+};
+use std::fmt;
+
+/// Reason why a service with `min: 0` needs a task.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Keeper {
+    /// Another service needs it, as this text says.
+    Service(String),
+    Lease(Purpose),
+    /// Its task could not be replaced. A service that sleeps already then gets a pending task, which is a problem that users see.
+    NoNode,
+    Request,
+    /// Without this reason, a slow pull would never end, and nobody would see that the task fails.
+    Start,
+}
+
+impl fmt::Display for Keeper {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Keeper::Service(text) => text,
+            Keeper::Lease(Purpose::Command) => "a user has a command or a connection in it",
+            Keeper::Lease(Purpose::Backup) => "a copy of its volume needs it",
+            Keeper::NoNode => "no node would accept its next task",
+            Keeper::Request => "it has a request",
+            Keeper::Start => "its task is starting",
+        })
+    }
+}
+
+/// Returns what needs a service now. `user` describes another service that does.
+pub(super) fn find_keeper(
+    state: &State,
+    service: &Service,
+    loads: &Loads,
+    user: Option<String>,
+) -> Option<Keeper> {
+    let traffic = loads.traffic.get(&service.id).copied().unwrap_or_default();
+    let states = state.tasks_of(service.id).filter(|task| task.is_wanted()).map(|task| task.status.state);
+    let is_starting =
+        !service.spec.is_asleep() && states.max().is_some_and(|furthest| furthest < TaskState::Running);
+    user.map(Keeper::Service)
+        .or_else(|| loads.leases.get(&service.id).copied().map(Keeper::Lease))
+        .or_else(|| (!has_usable_node(state, service)).then_some(Keeper::NoNode))
+        .or_else(|| (traffic.milli_requests > 0 || traffic.open > 0).then_some(Keeper::Request))
+        .or_else(|| is_starting.then_some(Keeper::Start))
+}
+
+/// Tells users why a service is awake. The text stays the same between the requests of a cooldown, because each change is stored.
+pub(super) fn describe_wakefulness(
+    service: &Service,
+    keeper: Option<&Keeper>,
+    has_recent_request: bool,
+) -> String {
+    match keeper {
+        Some(keeper @ (Keeper::Service(_) | Keeper::Lease(_) | Keeper::NoNode)) => keeper.to_string(),
+        _ if has_recent_request => {
+            "it has had requests within the cooldown; to see them: wharf proxy logs".to_owned()
+        }
+        Some(keeper) => keeper.to_string(),
+        None if is_updating(service) || service.is_paused() => "its update has not ended".to_owned(),
+        None => "nothing needs it, but its cooldown has not ended".to_owned(),
+    }
+}

@@ -1,0 +1,177 @@
+//! Decides which sleeping services are needed, and who waits for them. A sleeping service is wanted like a running one: whatever
+//! needs it wakes it, waits for it, and keeps it awake. [`crate::scaling`] proposes the changes.
+//!
+//! * `room`: the nodes on which a sleeping service can wake
+
+mod room;
+
+pub(crate) use room::{KeptRoom, has_usable_node, list_kept_rooms};
+
+use crate::{
+    command::Command,
+    ids::ServiceId,
+    model::{Activity, DesiredState, Distance, Service, ServiceName, Task, TaskState},
+    state::State,
+};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+/// Way in which a service needs another service.
+#[derive(Clone, Copy)]
+enum Link {
+    Dependency,
+    Neighbour,
+    Command,
+}
+
+/// Returns the services that a service needs directly.
+fn list_links<'a>(state: &'a State, service: &'a Service) -> impl Iterator<Item = (Link, &'a Service)> {
+    let (spec, stack) = (&service.spec, &service.name.stack);
+    let dependencies =
+        spec.depends_on.keys().map(move |name| (Link::Dependency, ServiceName::new(stack, name)));
+    let rules = spec.template.placement.affinities.iter().filter(|rule| rule.requires(Distance::Near));
+    // A user may have no rights in the other stack.
+    let neighbours = rules
+        .map(move |rule| rule.resolve(&service.name))
+        .filter(move |name| name.stack == *stack || spec.author.is_none());
+    let target = spec
+        .template
+        .container
+        .exec_in
+        .iter()
+        .map(move |name| (Link::Command, ServiceName::new(stack, name)));
+    let names = dependencies.chain(neighbours.map(|name| (Link::Neighbour, name))).chain(target);
+    names.filter_map(move |(link, name)| Some((link, &**state.service_named(&name)?)))
+}
+
+/// Visits the services that `first` needs through any chain, the nearest first, except for those in `visited` and behind them.
+/// `visit` also gets the last link, and the service that has it.
+fn follow_links<'a>(
+    state: &'a State,
+    first: &'a Service,
+    visited: &mut BTreeSet<ServiceId>,
+    mut visit: impl FnMut(&'a Service, Link, &'a Service),
+) {
+    let mut unexamined = VecDeque::from([first]);
+    while let Some(owner) = unexamined.pop_front() {
+        for (link, needed) in list_links(state, owner) {
+            if needed.id != first.id && visited.insert(needed.id) {
+                visit(needed, link, owner);
+                unexamined.push_back(needed);
+            }
+        }
+    }
+}
+
+/// Returns whether a service runs or is about to. A service that has completed or sleeps needs nothing.
+fn is_active(state: &State, service: &Service) -> bool {
+    // A rollout waits for the dependencies, also if it has no task to replace.
+    let is_updating = service.rollout.as_ref().is_some_and(|rollout| rollout.state.is_active());
+    is_updating && !service.spec.mode.is_job()
+        || state.activity(service) == Activity::Waking
+        || state.tasks_of(service.id).any(|task| task.is_wanted() || task.is_recoverable())
+}
+
+/// Returns the services that can sleep and that another service needs now, each with the reason for users.
+pub(crate) fn find_needed(state: &State) -> BTreeMap<ServiceId, String> {
+    let (mut reasons, mut visited) = (BTreeMap::new(), BTreeSet::new());
+    if !state.services().any(|service| service.spec.can_sleep()) {
+        return reasons;
+    }
+    let linked = state.services().filter(|service| list_links(state, service).next().is_some());
+    for user in linked.filter(|service| !service.removing && is_active(state, service)) {
+        follow_links(state, user, &mut visited, |needed, link, owner| {
+            if !needed.spec.can_sleep() {
+                return;
+            }
+            let name = &user.name;
+            let reason = match link {
+                // The readers of a stack may have no right to know other stacks.
+                _ if name.stack != needed.name.stack => "a service of another stack needs it".to_owned(),
+                _ if owner.id != user.id => format!("{name} needs it through {}", owner.name),
+                Link::Dependency => format!("{name} depends on it"),
+                Link::Neighbour => format!("{name} must be near it"),
+                Link::Command => format!("{name} runs a command in it"),
+            };
+            reasons.insert(needed.id, reason);
+        });
+    }
+    reasons
+}
+
+/// Returns whether another service would wake this service by its own start.
+pub(crate) fn has_users(state: &State, service: &Service) -> bool {
+    let mut owners = state.list_affinity_owners(service).filter_map(|id| state.service(id));
+    state.dependents_of(&service.name).next().is_some()
+        || owners.any(|owner| list_links(state, owner).any(|(_, needed)| needed.id == service.id))
+}
+
+/// Returns the services that can sleep and that `service` needs through any chain, the nearest first.
+pub(crate) fn list_needed_sleepers<'a>(state: &'a State, service: &'a Service) -> Vec<&'a Service> {
+    let mut sleepers = Vec::new();
+    follow_links(state, service, &mut BTreeSet::new(), |needed, _, _| {
+        sleepers.extend(needed.spec.can_sleep().then_some(needed));
+    });
+    sleepers
+}
+
+/// Returns why the new tasks of a service wait for a service that wakes. They would have found it healthy if it had not slept, so
+/// they wait for that, whatever their conditions are.
+pub(crate) fn find_wait(state: &State, service: &Service) -> Option<String> {
+    // A task that replaces another task starts at once, as it does without sleep.
+    let is_first = || {
+        service.spec.mode.is_job()
+            || !state
+                .tasks_of(service.id)
+                .any(|task| task.node.is_some() && task.desired != DesiredState::Remove)
+    };
+    let is_awaited = |other: &&Service| match state.activity(other) {
+        Activity::Asleep => true,
+        // A service that has not slept yet starts for the first time, and the conditions of `depends_on` decide.
+        Activity::Waking => !other.scaling.changes.is_empty() && !has_failed_task(state, other) && is_first(),
+        Activity::Stopped | Activity::Running => false,
+    };
+    let other = list_needed_sleepers(state, service).into_iter().find(is_awaited)?;
+    Some(match other.name.stack == service.name.stack {
+        true => format!("waiting for {} to be healthy", other.name.service),
+        false => format!("waiting for {} to be healthy", other.name),
+    })
+}
+
+/// Returns whether a task has ended by itself since the service woke.
+fn has_failed_task(state: &State, service: &Service) -> bool {
+    let has_ended = |task: &Task| {
+        matches!(task.status.state, TaskState::Failed | TaskState::Rejected | TaskState::Complete)
+    };
+    state.tasks_of(service.id).any(|task| task.desired != DesiredState::Remove && has_ended(task))
+}
+
+/// Returns whether it is worth waiting for a service that is kept awake: no task runs yet, and nothing is known that prevents it.
+#[must_use]
+pub fn is_about_to_run(state: &State, id: ServiceId) -> bool {
+    let Some(service) = state.service(id) else { return false };
+    let lacks_node = |task: &Task| {
+        let version = task.template_version;
+        task.status.state == TaskState::Pending
+            && service.unplaced.contains_key(&version)
+            && !service.waits.contains(&version)
+    };
+    // The last task may still have the room that the new task needs.
+    let is_stopping = |task: &Task| !task.is_final() && !task.is_wanted();
+    let is_blocked =
+        state.tasks_of(id).any(|task| lacks_node(task)) && !state.tasks_of(id).any(|task| is_stopping(task));
+    match state.activity(service) {
+        Activity::Asleep => true,
+        Activity::Waking => !is_blocked && !has_failed_task(state, service),
+        Activity::Stopped | Activity::Running => false,
+    }
+}
+
+/// Returns the command that wakes a service in a plan, unless the service is awake.
+pub(crate) fn create_wake(service: &Service) -> Option<Command> {
+    service.spec.is_asleep().then(|| Command::ScaleByLoad {
+        service: service.id,
+        version: service.version,
+        replicas: 1,
+        reason: "a plan needs it".into(),
+    })
+}

@@ -1,0 +1,120 @@
+//! Finds the nodes on which a service that can sleep would wake. If only one node can run it, it keeps its room there.
+
+use crate::{
+    expand::{TaskContext, expand_volume_names},
+    feasibility::{
+        Candidate, Reason, check_eligibility, check_feasibility, check_placement_rules, compute_allocation,
+    },
+    ids::{NodeId, TaskId},
+    model::{Allocation, Distance, Node, NodeState, Reservation, Service, Slot},
+    state::{Locations, NodeLoad, State},
+};
+use std::{collections::BTreeMap, sync::Arc};
+
+/// Resources of a node that stay free for the first task of a service that sleeps or wakes.
+#[derive(Clone)]
+pub(crate) struct KeptRoom {
+    pub(crate) service: Arc<Service>,
+    pub(crate) node: NodeId,
+    allocation: Option<Arc<Allocation>>,
+}
+
+impl KeptRoom {
+    /// Returns the id of the future task in a load. No task has it, because one counter numbers services and tasks.
+    fn task(&self) -> TaskId {
+        TaskId(self.service.id.0)
+    }
+
+    /// Adds the future task to a copy of the node's load.
+    pub(crate) fn add_to(&self, load: &mut NodeLoad) {
+        load.add_task(self.task(), self.service.id, &self.service.spec.template);
+        load.assign_devices(self.task(), self.allocation.as_ref());
+    }
+
+    /// Reverts [`KeptRoom::add_to`].
+    pub(crate) fn remove_from(&self, load: &mut NodeLoad) {
+        load.remove_task(self.task(), self.service.id, &self.service.spec.template);
+    }
+}
+
+fn create_candidate(service: &Service) -> Candidate<'_> {
+    Candidate { template: &service.spec.template, service: service.id, slot: Slot::Replica(1) }
+}
+
+/// Returns the room that services keep. Room that other tasks have taken already is not kept, because their successors need it.
+pub(crate) fn list_kept_rooms(state: &State) -> Vec<KeptRoom> {
+    let needs_room = |service: &Service| {
+        let template = &service.spec.template;
+        template.resources.reservations != Reservation::default()
+            || !template.container.devices.requests.is_empty()
+    };
+    let sleepers = state.services().filter(|service| service.spec.can_sleep() && !service.removing);
+    let (locations, mut rooms) = (Locations::new(state), Vec::new());
+    let mut loads: BTreeMap<NodeId, NodeLoad> = BTreeMap::new();
+    for service in sleepers.filter(|service| needs_room(service) && !state.has_placed_task(service)) {
+        let Some(node) = find_only_node(&locations, service) else { continue };
+        let load = loads.entry(node.id).or_insert_with(|| state.load(node.id));
+        let mut free = load.clone();
+        state.tasks_of(service.id).for_each(|stopping| state.release_room(&mut free, stopping));
+        let allocation = match compute_allocation(create_candidate(service), node, &free, &locations) {
+            Ok(allocation) => allocation,
+            Err(Reason::Cpus | Reason::Memory | Reason::Devices(_)) => continue,
+            // These reasons pass: a volume is being copied, or a neighbour sleeps too.
+            Err(_) => None,
+        };
+        let room = KeptRoom { service: service.clone(), node: node.id, allocation };
+        room.add_to(load);
+        rooms.push(room);
+    }
+    rooms
+}
+
+/// Returns the only node that can run a service. Nodes that are down or drained count, because they usually return.
+fn find_only_node<'a>(locations: &Locations<'a>, service: &Service) -> Option<&'a Node> {
+    let (state, candidate, empty) = (locations.state, create_candidate(service), NodeLoad::default());
+    let rules = candidate.template.placement.affinities.iter().filter(|rule| rule.requires(Distance::Near));
+    let mut neighbours = rules.filter_map(|rule| state.find_neighbour(service, rule));
+    let of_neighbour = || neighbours.find_map(|other| find_data_node(state, other));
+    if let Some(node) = find_data_node(state, service).or_else(of_neighbour) {
+        return state.node(node).map(|node| &**node);
+    }
+    let mut suitable =
+        state.nodes().filter(|node| match check_feasibility(candidate, node, &empty, locations) {
+            Ok(()) => true,
+            Err(Reason::NotReady | Reason::Unavailable | Reason::Trouble(_)) => {
+                check_placement_rules(candidate, node).is_ok()
+            }
+            Err(_) => false,
+        });
+    let first = suitable.next()?;
+    suitable.next().is_none().then_some(&**first)
+}
+
+/// Returns the node to which a volume or a directory binds the first task of a service.
+fn find_data_node(state: &State, service: &Service) -> Option<NodeId> {
+    let container = &service.spec.template.container;
+    let context = TaskContext::new(service, Slot::Replica(1), None);
+    let of_volume = expand_volume_names(container, Some(context)).find_map(|name| {
+        let volume = state.volume(&name).filter(|volume| !volume.is_shared() && volume.csi.is_none())?;
+        volume.nodes.keys().next().copied().filter(|_| volume.nodes.len() == 1)
+    });
+    of_volume.or_else(|| {
+        let mut directories = state.directories_of(&service.name, 1);
+        let used =
+            directories.find(|found| container.data_directories().any(|source| *source == *found.key.source));
+        used.map(|directory| directory.node)
+    })
+}
+
+/// Returns whether a node would accept a new task of a service, if it had room.
+pub(crate) fn has_usable_node(state: &State, service: &Service) -> bool {
+    let candidate = create_candidate(service);
+    // A node whose state is not known yet usually becomes ready.
+    let is_usable = |node: &Node| {
+        node.status.state == NodeState::Unknown || check_eligibility(state, candidate, node).is_ok()
+    };
+    match find_data_node(state, service) {
+        Some(node) => state.node(node).is_some_and(|node| is_usable(node)),
+        None => state.nodes().any(|node| is_usable(node)),
+    }
+}
