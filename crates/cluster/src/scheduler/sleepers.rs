@@ -49,8 +49,10 @@ pub(super) fn take_room_by_priority(
     if unplaced.is_empty() {
         return Vec::new();
     }
+    let state = group.state;
     let released = release_room(view, |KeptRoom { service, .. }| {
-        service.priority() < group.service.priority() && !is_protected(service, &service.spec.template)
+        state.find_priority(service) < state.find_priority(group.service)
+            && !is_protected(state, service, &service.spec.template)
     });
     unplaced.retain(|task| {
         let mut rooms = released.iter().filter(|_| decisions.placed.len() < MAX_PLACEMENTS);
