@@ -10,6 +10,7 @@ mod bind_mounts;
 mod builds;
 mod canaries;
 mod certificates;
+mod changes;
 mod cleanup;
 mod client;
 mod compose_features;
