@@ -19,6 +19,8 @@ const MAX_BLOCKED_RUNS: usize = 3;
 const MAX_BLOCKING_TIME: u64 = 6 * 3_600_000;
 /// A run may take this many times as long as the longest one that has completed.
 const DURATION_FACTOR: u64 = 2;
+/// Time for which a run that its node has interrupted is shown.
+const INTERRUPTION_MEMORY: u64 = 24 * 3_600_000;
 
 pub(crate) fn find_failed_run(job: &Service) -> Option<Problem> {
     let mut results = job
@@ -34,6 +36,29 @@ pub(crate) fn find_failed_run(job: &Service) -> Option<Problem> {
     };
     let remedies = log.into_iter().chain([next_step]).collect();
     let title = format!("The last run of {} has failed", job.name);
+    let problem =
+        create_problem(Kind::JobFailed, &job.name, Severity::Critical, title, &run.message, remedies);
+    Some(Problem { since: run.since, ..problem })
+}
+
+/// Returns the interrupted runs of a job with parameters that nobody has started again, each with the time until which it is
+/// shown. Later runs with other values do not make up for them.
+pub(crate) fn list_interrupted_runs(job: &Service) -> impl Iterator<Item = (&JobRun, u64)> {
+    let is_repeated = move |run: &JobRun| {
+        job.runs.iter().any(|later| later.number > run.number && later.values == run.values)
+    };
+    let runs = job
+        .runs
+        .iter()
+        .filter(move |run| run.interrupted && !job.parameters().is_empty() && !is_repeated(run));
+    runs.map(|run| (run, run.since.saturating_add(INTERRUPTION_MEMORY)))
+}
+
+pub(crate) fn find_interrupted_run(job: &Service, now: u64) -> Option<Problem> {
+    let (run, _) = list_interrupted_runs(job).find(|(_, until)| now <= *until)?;
+    let describe = format!("wharf describe job {}", job.name);
+    let remedies = vec![advise("Start it again with the same values, which this shows:", describe)];
+    let title = format!("Run {} of {} was interrupted", run.number, job.name);
     let problem =
         create_problem(Kind::JobFailed, &job.name, Severity::Critical, title, &run.message, remedies);
     Some(Problem { since: run.since, ..problem })

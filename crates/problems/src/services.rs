@@ -12,7 +12,9 @@ use crate::{
     Kind, Severity, TypedProblem, Work,
     containers::find_container_problem,
     crash_loops::{has_ended_by_itself, has_failed, list_crash_loop_ends},
-    jobs::{find_failed_run, find_overdue_run, find_run_deadline},
+    jobs::{
+        find_failed_run, find_interrupted_run, find_overdue_run, find_run_deadline, list_interrupted_runs,
+    },
     problem::{advise, create_problem, find_logged_task, offer_log},
 };
 
@@ -118,6 +120,7 @@ pub fn find_next_deadline(service: &Service, tasks: &[Task], now: u64) -> Option
         .chain(of_service)
         .chain(list_crash_loop_ends(service, tasks))
         .chain(find_run_deadline(service))
+        .chain(list_interrupted_runs(service).map(|(_, until)| until))
         .chain(find_canary_deadline(service))
         .chain([service.updated + SETTLING_TIME]);
     all.filter(|time| *time >= now).min().map(|time| time.saturating_add(1))
@@ -127,6 +130,7 @@ fn find_problem(service: &Service, tasks: &[Task], now: u64) -> Option<Problem> 
     let mut problem = find_paused_update(service, tasks)
         .or_else(|| find_missing_node(service))
         .or_else(|| find_failed_run(service))
+        .or_else(|| find_interrupted_run(service, now))
         .or_else(|| find_interruption(service, tasks))
         .or_else(|| find_failures(service, tasks, now))
         .or_else(|| find_slow_start(service, tasks, now))

@@ -35,7 +35,8 @@ fn a_migration_runs_before_each_change_and_not_in_its_rollback() {
     let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
     let (registry, image) = (cluster.registry_address(), import_busybox(&cluster, "one"));
     import_busybox(&cluster, "two");
-    let publish = |tag: &str| cluster.run_line(&format!("image tag {registry}/busybox:{tag} {registry}/app:stable"));
+    let publish =
+        |tag: &str| cluster.run_line(&format!("image tag {registry}/busybox:{tag} {registry}/app:stable"));
     let read_runs = || cluster.run_line("exec shop/web -- cat /data/runs").replace('\n', " ");
     publish("one");
     cluster.apply(&create_stack(&cluster, "GOOD", ""));
@@ -49,7 +50,10 @@ fn a_migration_runs_before_each_change_and_not_in_its_rollback() {
     let front = format!("  front: {{{sleeper}, depends_on: [web]}}\n");
     let file = cluster.write_file("broken.yaml", &create_stack(&cluster, "BAD", &front));
     let (_, error) = cluster.run_err(&["apply", "--yes", "-f", &file]);
-    assert!(error.contains("service shop/web: the update is rolled back") && error.contains("exit code 3"), "{error}");
+    assert!(
+        error.contains("service shop/web: the update is rolled back") && error.contains("exit code 3"),
+        "{error}"
+    );
     cluster.apply(&create_stack(&cluster, "GOOD", ""));
     assert_eq!(read_runs(), "one two two1 ");
     assert!(!cluster.run_line("get services").contains("front"));

@@ -136,3 +136,20 @@ fn a_service_that_waits_for_its_volume_is_told_how_to_get_the_data() {
         );
     }
 }
+
+#[test]
+fn an_interrupted_run_is_a_problem_until_a_run_has_its_values() {
+    let mut job = create_job("", &[("failed", HOUR, 0), ("complete", MINUTE, 0)]);
+    job.spec = Some(ServiceSpec { parameters: vec!["N".to_owned()], ..ServiceSpec::default() });
+    for (number, run) in (1..).zip(&mut job.runs) {
+        run.number = number;
+        run.values.insert("N".to_owned(), number.to_string());
+    }
+    assert_eq!(find_service_problem(&job, &[], NOW), None, "its own program has failed");
+    job.runs[0].interrupted = true;
+    assert_eq!(find_service_problem(&job, &[], NOW).unwrap().title, "Run 1 of shop/web was interrupted");
+    let deadline = find_next_deadline(&job, &[], NOW).unwrap();
+    assert_eq!((deadline, find_service_problem(&job, &[], deadline)), (NOW + 23 * HOUR + 1, None));
+    job.runs[1].values = job.runs[0].values.clone();
+    assert_eq!(find_service_problem(&job, &[], NOW), None);
+}
