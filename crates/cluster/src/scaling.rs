@@ -190,6 +190,8 @@ impl Observation {
             Some(ScalingObstacle::Quota)
         } else if need.tasks > policy.max {
             Some(ScalingObstacle::Maximum)
+        } else if wanted < replicas && service.runs_canary() && state.level() >= Level::SEVENTH {
+            Some(ScalingObstacle::Canary)
         } else {
             need.doubt.filter(|_| replicas > 0)
         };

@@ -193,6 +193,8 @@ pub enum ScalingObstacle {
     PausedUpdate,
     /// Sleeping or the target for requests needs a route.
     NoRoute,
+    /// A canary waits for its verdict. (Since feature level 7.)
+    Canary,
 }
 
 impl fmt::Display for ScalingObstacle {
@@ -203,6 +205,7 @@ impl fmt::Display for ScalingObstacle {
             Self::UnmeasuredTasks => "no task is removed, because measurements of tasks are missing",
             Self::UncountedRequests => "no task is removed, because a node does not report its requests",
             Self::PausedUpdate => "the number stays while the update is paused",
+            Self::Canary => "no task is removed until the canary is promoted or rejected",
             Self::NoRoute => "no route leads to the service, so there are no requests to count or to wake it",
         })
     }

@@ -103,6 +103,15 @@ fn tasks_come_at_once_and_go_after_the_cooldown() {
 }
 
 #[test]
+fn a_canary_that_keeps_the_tasks_is_an_obstacle() {
+    let create = |image| modify(scaled(image, 1, 20), |spec| spec.canary = Some(Default::default()));
+    let mut rig = Rig::new(vec![("web", create("web:1"))]);
+    rig.run_requests(1, 50);
+    rig.world.apply("shop", vec![("web", create("web:2"))]).unwrap();
+    assert_eq!((rig.run_requests(70, 0), rig.find_obstacle()), (vec![5], Some(ScalingObstacle::Canary)));
+}
+
+#[test]
 fn a_load_that_jitters_changes_the_number_at_most_once() {
     for mean in [10, 11, 21, 45] {
         let mut rig = Rig::new(vec![("web", scaled("web:1", 1, 20))]);

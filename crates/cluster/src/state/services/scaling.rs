@@ -34,7 +34,8 @@ pub(crate) fn scale(id: ServiceId, version: u64, replicas: u32, reason: &Arc<str
 }
 
 pub(crate) fn explain(id: ServiceId, obstacle: Option<ScalingObstacle>, awake_reason: &str) -> Handler<'_> {
-    let level = if awake_reason.is_empty() { Level::SIXTH } else { Level::SEVENTH };
+    let is_old = awake_reason.is_empty() && obstacle != Some(ScalingObstacle::Canary);
+    let level = if is_old { Level::SIXTH } else { Level::SEVENTH };
     Rules::for_controllers(level).with_events(move |state| {
         let is_new = state.service(id).is_some_and(|service| {
             let known = &service.scaling;
