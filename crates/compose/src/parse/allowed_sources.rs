@@ -61,7 +61,7 @@ fn parse_rules(
             |targets: &PortRange| ports.iter().any(|port| targets.numbers().contains(&port.target));
         let targets = parse_port_range(key).ok().filter(|targets| targets.first > 0);
         let Some(targets) = targets.filter(|targets| ports.is_empty() || is_published(targets)) else {
-            let hint = "name the port of the container: 22 for \"2222:22\"";
+            let hint = "name the port of the container, without a protocol: 22 for \"2222:22/tcp\"";
             value.error_hint(report, "the service publishes no such port", hint);
             continue;
         };
