@@ -44,6 +44,8 @@ pub(super) struct PacketFilter {
     unrecorded: parking_lot::Mutex<BTreeSet<IpAddr>>,
     /// Number of the kernel's transactions before the last comparison.
     compared_at: parking_lot::Mutex<Option<u32>>,
+    /// Number of transactions of other programs when the table was last compared or written.
+    known_foreign_changes: parking_lot::Mutex<Option<u32>>,
 }
 
 #[derive(Debug)]
@@ -78,6 +80,7 @@ impl PacketFilter {
             guard_chain,
             unrecorded: parking_lot::Mutex::default(),
             compared_at: parking_lot::Mutex::default(),
+            known_foreign_changes: parking_lot::Mutex::default(),
         };
         filter.write_table(&mut *filter.table.lock().await).await?;
         Ok(filter)
@@ -120,9 +123,17 @@ impl PacketFilter {
         run_nft(&probe).await?;
         let is_swapped = self.nftables.has_element(&key) == Ok(false);
         table.byte_order = if is_swapped { ByteOrder::Swapped } else { ByteOrder::Correct };
+        let before = self.nftables.count_foreign_transactions();
         run_nft(&table.rules.render(&self.bridge, table.byte_order)).await?;
+        // To the kernel, `nft` is another program, too.
+        *self.known_foreign_changes.lock() = before.map(|count| count.wrapping_add(1));
         table.is_outdated = false;
         Ok(())
+    }
+
+    /// Returns whether another program has changed any table since the agent's table was last compared or written.
+    pub(super) fn has_foreign_changes(&self) -> bool {
+        self.nftables.count_foreign_transactions() != *self.known_foreign_changes.lock()
     }
 
     /// Notes that a new table has no record of the connections to the present tasks.
@@ -174,6 +185,7 @@ impl PacketFilter {
     /// Compares the whole table with what it should be, unless nothing has changed since the last time. Writes it again if
     /// it differs.
     pub(super) async fn repair_table(&self) -> Result<(), NetworkError> {
+        *self.known_foreign_changes.lock() = self.nftables.count_foreign_transactions();
         let count = self.nftables.count_transactions().map(|transactions| transactions.all);
         if count.is_some() && *self.compared_at.lock() == count {
             return Ok(());

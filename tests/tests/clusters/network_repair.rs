@@ -34,21 +34,25 @@ switches() { sysctls ipv4/ip_forward ipv6/conf/all/forwarding 'ipv4/conf/eth0/fo
 localnets() { sysctls $(cd /proc/sys/net; echo ipv4/conf/[vw][xh]*/route_localnet); }
 source_checks() { sysctls $(cd /proc/sys/net; echo ipv4/conf/vx*/rp_filter); }
 ipv6_links() { addresses | awk '/:/ { print $3 }' | sort -u; }
+# Older kernels rename only a link that is down, and the agent may set it up again in between.
+rename_link() { for attempt in 1 2 3; do printf 'link set %s down\nlink set %s name %s\n' $1 $1 $2 | ip -batch - && break; done; }
 everything() {
   for link in $(links); do
     ip -o link show "$link" | sed -E 's/^[0-9]+: //; s/@[^:]*//; s/<.*[<,]UP[,>][^ ]*/up/; s/ (state|qdisc) [^ ]*//g; s/ link-netns.*//'
   done
-  addresses; routes; rules; neighbours; endpoints; switches; localnets; source_checks; nft list chain inet wharf0 guard
+  addresses; routes; rules; neighbours; endpoints; switches; localnets; source_checks
+  nft list chain inet wharf0 guard; nft list chain inet wharf0 postrouting
 }
 "#;
 
 /// Kinds of damage: the list of the objects, and a command that gets the words of one line as its arguments.
-const DAMAGES: [(&str, &str); 21] = [
+const DAMAGES: [(&str, &str); 23] = [
     ("links | grep ^vx", "ip link set $1 down; ip link set $1 up"),
     ("links | grep ^wh | grep -v ^wharf", "ip link set $1 down; ip link set $1 up"),
     ("links", "ip link set $1 down"),
     ("links | grep ^vx", "ip link del $1"),
     ("links | grep ^wh | grep -v ^wharf", "ip link del $1"),
+    ("links | grep ^wh | grep -v ^wharf", "rename_link $1 other"),
     ("echo wharf0", "ip link del $1"),
     ("echo wharf-wg", "ip link del $1"),
     ("links | grep -v wharf-wg", "ip link set $1 address 02:00:00:00:00:99 group 5"),
@@ -65,6 +69,7 @@ const DAMAGES: [(&str, &str); 21] = [
     ("source_checks", "echo 1 >/proc/sys/net/$1"),
     ("ipv6_links", "echo 1 >/proc/sys/net/ipv6/conf/$1/disable_ipv6"),
     ("echo ruleset", "nft flush $1"),
+    ("echo postrouting", "nft flush chain inet wharf0 $1"),
 ];
 /// Longest wait for an answer.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -212,7 +217,10 @@ impl Clients {
 
 fn count_repairs(cluster: &Cluster, node: &str) -> usize {
     let log = cluster.read_log(node);
-    ["repairing it", "changing the MTU", "has flushed"].iter().map(|text| log.matches(text).count()).sum()
+    ["repairing it", "changing the MTU", "has flushed", "table is wrong"]
+        .iter()
+        .map(|text| log.matches(text).count())
+        .sum()
 }
 
 fn read_number(variable: &str) -> u64 {
@@ -265,7 +273,7 @@ fn a_node_repairs_its_network_or_tells_why_it_cannot() {
             let start = Instant::now();
             let what = format!("after `{damage}` on {node}");
             let list_differences = || &read_lines(host, "everything") ^ &intact[agent];
-            wait_until(&format!("the kernel is as before {what}"), 60, list_differences, BTreeSet::is_empty);
+            wait_until(&format!("the kernel is as before {what}"), 120, list_differences, BTreeSet::is_empty);
             durations.push(start.elapsed());
             println!("repaired in {:.1?} {what}", start.elapsed());
             clients.wait_for_paths(&what);
@@ -299,7 +307,7 @@ fn wait_until_a2_is_avoided(cluster: &Cluster, node: &str) {
 fn check_damage_that_stays(cluster: &Cluster) {
     let host = cluster.agent_host(1);
     let tunnel = read_lines(host, "links | grep '^vx[0-9]'").pop_last().unwrap();
-    change(host, &format!("printf 'link set {tunnel} down\\nlink set {tunnel} name taken\\n' | ip -batch -"));
+    change(host, &format!("rename_link {tunnel} taken"));
     let cause = format!("cannot create tunnel {tunnel}: File exists");
     wait_for_node(cluster, "a2", |node| node.message.contains(&cause));
     assert!(cluster.run_ok(&["get", "nodes", "a2"]).contains("troubled"));

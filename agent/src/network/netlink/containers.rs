@@ -68,7 +68,10 @@ impl Netlink {
         // The kernel deletes the link of a removed namespace some time later. That of the container's previous start may
         // still exist.
         if created.as_ref().is_err_and(|error| has_errno(error, libc::EEXIST)) {
-            self.delete_link(link.name).await?;
+            if !self.delete_link(link.name).await? {
+                // Another program has renamed the node's end. Deleting either end deletes the pair.
+                Self::open_in(link.namespace)?.delete_link(CONTAINER_INTERFACE).await?;
+            }
             created = self.handle.link().add(message).execute().await;
         }
         created.map_err(failed(format!("create link {}", link.name)))?;

@@ -27,8 +27,6 @@ use crate::network::{Attachment, NetworkError};
 
 /// Interval between retries of failed updates, and between checks of the keys.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
-/// Interval between comparisons of the packet filter's whole table with what it should be.
-const COMPARISON_INTERVAL: Duration = Duration::from_secs(600);
 /// Number of peers whose routes are added at once. The kernel's answers must fit into the buffer of the socket.
 const PARALLEL_ROUTES: usize = 32;
 
@@ -70,18 +68,8 @@ impl Router {
             self.maintain_networks(),
             self.maintain_ports(),
             self.maintain_packet_filters(),
-            self.maintain_plugins(),
-            self.maintain_table()
+            self.maintain_plugins()
         );
-    }
-
-    async fn maintain_table(&self) {
-        loop {
-            sleep(COMPARISON_INTERVAL).await;
-            if let Err(error) = self.packet_filter.repair_table().await {
-                tracing::warn!(%error, "cannot check the packet filter's table");
-            }
-        }
     }
 
     async fn maintain_plugins(&self) {
@@ -137,8 +125,13 @@ impl Router {
         networks.retain(|vni, network| network.is_local || devices.contains(&network.device_name(*vni)));
         networks.values_mut().for_each(|network| network.peers.clear());
         *self.configured_networks.lock().await = networks;
-        // Routes need links that are up. The maintenance reports what cannot be repaired.
-        let _ = self.repair_networks().await;
+        // Routes to peers need links that are up. A process without the node's address, as for a reset, has no peers, and would
+        // take the tunnels for damage.
+        let has_address = self.underlay.lock().address.is_some();
+        if has_address {
+            // The maintenance reports what cannot be repaired.
+            let _ = self.repair_networks().await;
+        }
         self.reconcile_networks().await
     }
 
