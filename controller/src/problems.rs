@@ -30,6 +30,7 @@ use tokio::sync::{Notify, oneshot, watch};
 #[derive(Default)]
 pub(crate) struct PublishedProblems {
     list: watch::Sender<Option<Arc<ProblemList>>>,
+    past: Mutex<wharf_problems::PastProblems>,
     /// Readers that wait for the end of the next round.
     readers: Mutex<Vec<oneshot::Sender<()>>>,
     reader_arrived: Notify,

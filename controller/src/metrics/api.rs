@@ -132,7 +132,7 @@ impl MetricsApi for MetricsService {
         &self,
         request: Request<ListProblemsRequest>,
     ) -> Result<Response<Problems>, Status> {
-        crate::problems::read_own_problems(&self.0.core, &request.get_ref().stack).await.map(Response::new)
+        crate::problems::read_own_problems(&self.0.core, request.get_ref()).await.map(Response::new)
     }
 
     async fn collect_usage(&self, _: Request<GetMetricsRequest>) -> Result<Response<ClusterUsage>, Status> {

@@ -121,7 +121,7 @@ async fn answer(
         let (mut page, usage, problems) = tokio::join!(
             collector.collect_controllers(),
             collector.collect_usage(),
-            crate::problems::collect_problems(core, "")
+            crate::problems::collect_problems(core, wharf_proto::v1::ListProblemsRequest::default())
         );
         let write = move || {
             // Without a leader, `wharf_cluster_up` tells why the series are missing.

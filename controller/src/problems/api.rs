@@ -44,21 +44,20 @@ impl ProblemApi for ProblemService {
         call.rights().check_anywhere(Action::Read).map_err(refuse)?;
         // A former leader must not answer with its last list.
         self.0.read_latest().await?;
-        let stack = request.into_inner().stack;
-        let all = collect_problems(&self.0, &stack).await?;
+        let stack = request.get_ref().stack.clone();
+        let all = collect_problems(&self.0, request.into_inner()).await?;
         Ok(Response::new(Problems { problems: select_problems(&all.problems, call.rights(), &stack), ..all }))
     }
 }
 
-/// Returns the leader's problems of one stack, or with an empty name of all.
-pub(crate) async fn collect_problems(core: &Core, stack: &str) -> Result<Problems, Status> {
+/// Returns the leader's problems that a request selects.
+pub(crate) async fn collect_problems(core: &Core, request: ListProblemsRequest) -> Result<Problems, Status> {
     let leader = core.leadership.borrow().leader.ok_or_else(describe_election)?;
     if leader == core.id.0 {
-        return read_own_problems(core, stack).await;
+        return read_own_problems(core, &request).await;
     }
     let mut client =
         MetricsApiClient::new(core.peers.channel(leader)?).max_decoding_message_size(MAX_LIST_BYTES);
-    let request = ListProblemsRequest { stack: stack.to_owned() };
     match timeout(LEADER_TIMEOUT, client.collect_problems(request)).await {
         Ok(Ok(response)) => Ok(response.into_inner()),
         // The oldest controllers refuse calls that they do not know.
@@ -70,7 +69,15 @@ pub(crate) async fn collect_problems(core: &Core, stack: &str) -> Result<Problem
 }
 
 /// Returns this controller's list, with the changes that it has applied so far.
-pub(crate) async fn read_own_problems(core: &Core, stack: &str) -> Result<Problems, Status> {
+pub(crate) async fn read_own_problems(
+    core: &Core,
+    request: &ListProblemsRequest,
+) -> Result<Problems, Status> {
+    let stack = request.stack.as_str();
+    if request.past {
+        let problems = select_problems(&core.problems.past.lock().list(), &Rights::ADMIN, stack);
+        return Ok(Problems { problems, ..Problems::default() });
+    }
     // The last list is better than none.
     let _ = timeout(ROUND_TIMEOUT, core.problems.request_round()).await;
     let list = core.problems.list.borrow().clone().ok_or_else(describe_election)?;

@@ -22,7 +22,7 @@ use crate::{
     replica::Changes,
     views::convert_controllers,
 };
-use wharf_problems::Timing;
+use wharf_problems::{PastProblems, Timing};
 
 /// Time between two rounds, unless a reader waits or parts are left.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -42,6 +42,7 @@ struct Term<'a>(&'a PublishedProblems);
 impl Drop for Term<'_> {
     fn drop(&mut self) {
         self.0.list.send_replace(None);
+        *self.0.past.lock() = PastProblems::default();
     }
 }
 
@@ -90,6 +91,9 @@ pub(crate) async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), 
         };
         examiner = examined;
         let is_new = list.map(|list| compiled = list).is_some();
+        if is_new {
+            term.0.past.lock().observe(&compiled, core.proposer.now().0);
+        }
         let has_new_lines = tails.update(&compiled, &state, &sessions);
         drop(state);
         let list = (is_new || has_new_lines).then(|| tails.add_lines(&compiled));

@@ -27,7 +27,7 @@ const MAX_SUSPECTS: usize = 50;
 pub async fn list_problems(client: &Client, stack: &str) -> Result<Problems> {
     let call = client.call_service(|transport| async move {
         let mut api = ProblemApiClient::new(transport).max_decoding_message_size(MAX_MESSAGE_BYTES);
-        api.list_problems(ListProblemsRequest { stack: stack.to_owned() }).await
+        api.list_problems(ListProblemsRequest { stack: stack.to_owned(), past: false }).await
     });
     let stale = match tokio::time::timeout(LEADER_TIMEOUT, call).await {
         Ok(Ok(problems)) => return Ok(problems),

@@ -5,7 +5,7 @@
 //! * `machines`, `disks`, `clocks`, `services`, `jobs`, `containers`, `routes`, `certificates`, `backups`, `delivery`: the problems
 //!   of these objects; `crash_loops`: decides for how long a service keeps failing
 //! * `causes`: finds the problem of which another one is a consequence
-//! * `ledger`: joins the problems of all objects to one list, and remembers when each began
+//! * `ledger`: joins the problems of all objects to one list, and remembers when each began; `past`: those that have ended
 
 mod backups;
 mod causes;
@@ -19,6 +19,7 @@ mod jobs;
 mod kind;
 mod ledger;
 mod machines;
+mod past;
 mod problem;
 mod routes;
 mod services;
@@ -39,6 +40,7 @@ pub use machines::{
     describe_loss_risk, describe_lost_leader, describe_proxy_failure, find_controller_problems,
     find_node_problem,
 };
+pub use past::{MAX_PAST_PROBLEMS, PastProblems};
 pub use problem::{Work, find_logged_task, may_read, may_read_details, select_problems, split_consequences};
 pub use routes::{Traffic, find_route_errors, find_route_problem};
 pub use services::{find_ended_server, find_next_deadline, find_service_problem, select_suspects};

@@ -1,6 +1,7 @@
 //! Troubles that must be problems, ordinary work that must not be one, and the advice for each.
 
 mod machines;
+mod past;
 mod routes;
 mod services;
 

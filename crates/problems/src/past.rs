@@ -1,0 +1,40 @@
+//! Remembers the problems that have ended.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use wharf_proto::v1::Problem;
+
+use crate::{ProblemList, split_consequences};
+
+/// Largest number of ended problems that are kept.
+pub const MAX_PAST_PROBLEMS: usize = 200;
+
+/// Problems that have ended, without their consequences.
+#[derive(Debug, Default)]
+pub struct PastProblems {
+    /// Last form of each problem that has not ended, by its id.
+    open: BTreeMap<String, Problem>,
+    ended: VecDeque<Problem>,
+}
+
+impl PastProblems {
+    /// Takes note of a new list.
+    pub fn observe(&mut self, list: &ProblemList, now: u64) {
+        let ended = Vec::from_iter(self.open.keys().filter(|id| list.has_ended(id)).cloned());
+        for problem in ended.iter().filter_map(|id| self.open.remove(id)) {
+            self.ended.push_front(Problem { ended: now, ..problem });
+        }
+        self.ended.truncate(MAX_PAST_PROBLEMS);
+        for (problem, _) in split_consequences(&list.problems) {
+            // Lines of a log could be read by a later owner of the stack's name.
+            let kept = Problem { remedies: Vec::new(), details: Vec::new(), ..problem.clone() };
+            self.open.insert(problem.id.clone(), kept);
+        }
+    }
+
+    /// Returns the problems, the one that has ended last first.
+    #[must_use]
+    pub fn list(&self) -> Vec<Problem> {
+        Vec::from_iter(self.ended.iter().cloned())
+    }
+}
