@@ -41,7 +41,7 @@ mod namespaces;
 pub(crate) mod networks;
 mod node_subnets;
 pub(crate) mod node_trust;
-mod nodes;
+pub(crate) mod nodes;
 pub(crate) mod notify;
 pub(crate) mod priorities;
 pub(crate) mod projects;
