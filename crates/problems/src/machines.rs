@@ -140,7 +140,8 @@ fn find_trouble(node: &Node) -> Option<Problem> {
 
 fn describe_trouble(name: &str, description: &NodeDescription) -> Problem {
     let read_log = || advise("On its machine, read:", "journalctl -u wharf-agent -n 50");
-    let remedies = match TroubleCause::from_keyword(&description.trouble_cause) {
+    let cause = TroubleCause::from_keyword(&description.trouble_cause);
+    let remedies = match cause {
         Some(TroubleCause::Disk) => list_disk_remedies(name),
         Some(TroubleCause::Database) => {
             vec![advise("On its machine, check the disk:", "df -h; dmesg | tail"), read_log()]
@@ -156,7 +157,11 @@ fn describe_trouble(name: &str, description: &NodeDescription) -> Problem {
         None => vec![read_log()],
     };
     let severity = if description.shutting_down { Severity::Warning } else { Severity::Critical };
-    let title = format!("Node {name} cannot start tasks");
+    let title = match cause {
+        // That also affects the tasks that run.
+        Some(TroubleCause::Network) => format!("The network of the containers on node {name} is broken"),
+        _ => format!("Node {name} cannot start tasks"),
+    };
     create_problem(Kind::NodeTroubled, name, severity, title, &description.trouble, remedies)
 }
 
