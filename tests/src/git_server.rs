@@ -46,7 +46,7 @@ impl GitServer {
         };
         fs::create_dir_all(directory.join("cgi-bin")).expect("create a directory");
         let backend = format!(
-            "#!/bin/sh\nGIT_PROJECT_ROOT={} GIT_HTTP_EXPORT_ALL=1 exec git http-backend\n",
+            "#!/bin/sh\nGIT_TRACE_PACKET={0}/packets.log GIT_PROJECT_ROOT={0} GIT_HTTP_EXPORT_ALL=1 exec git http-backend\n",
             directory.display()
         );
         write("cgi-bin/git", &backend, 0o755);

@@ -12,7 +12,7 @@ use super::{MAX_MESSAGE_LENGTH, Trouble, clean_text, find_rights, git::Git, prop
 use crate::{core::Core, propose::WriteError};
 use wharf_cluster::{
     command::{Look, SourceChange},
-    model::{FormerPreview, Source},
+    model::{FormerPreview, Source, SourceSpec},
     sources::{Listing, list_look_arguments, plan_cleanups, plan_look},
 };
 
@@ -24,6 +24,15 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 const RETRY_TIME: u64 = 5 * 60 * 1000;
 /// Longest time for a server to list its references.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(60);
+/// Longest time for which the default branch is taken as known while no branch changes.
+const DEFAULT_BRANCH_LIFETIME: Duration = Duration::from_secs(3600);
+
+/// Last listing with the default branch. A server names that branch only with all references, including those of pull requests.
+struct FullListing {
+    spec: SourceSpec,
+    listing: Listing,
+    time: Instant,
+}
 
 /// Connection between the task that polls a repository and those that need a look.
 pub(super) struct Signals {
@@ -62,10 +71,11 @@ pub(super) async fn look_now(core: &Core, name: &str, limit: Duration) {
 /// Looks at the repository of a source at its interval, and on request, until the source is removed.
 pub(super) async fn poll(core: Arc<Core>, name: Arc<str>) {
     let signals = find_signals(&core, &name);
+    let mut last_full = None;
     loop {
         let Some(source) = core.published.state().source(&name).cloned() else { return };
         let began = Instant::now();
-        let listed = list_references(&core, &source).await;
+        let listed = list_references(&core, &source, &mut last_full).await;
         let is_failure_new = listed.is_err()
             && source
                 .error
@@ -84,22 +94,38 @@ pub(super) async fn poll(core: Arc<Core>, name: Arc<str>) {
         let interval = Duration::from_millis(source.spec.interval);
         let interval = if is_failure_new { interval.min(RETRY_INTERVAL) } else { interval };
         tokio::select! {
-            () = signals.requested.notified() => {}
+            () = signals.requested.notified() => last_full = None,
             () = sleep_until(began + interval) => {}
         }
     }
 }
 
-async fn list_references(core: &Arc<Core>, source: &Arc<Source>) -> Result<Listing, Trouble> {
+async fn list_references(
+    core: &Arc<Core>,
+    source: &Arc<Source>,
+    last_full: &mut Option<FullListing>,
+) -> Result<Listing, Trouble> {
     let rights = find_rights(&core.published.state(), source, &source.name)?;
     let share = core.sources.shares.find(source, &rights);
     let _own_turn = share.looks.acquire().await;
     let _turn = core.sources.looks.acquire().await;
     let git = Git::new(core, source, &source.name)?;
     let server = git.connect(&git.remote).await?;
+    let is_valid =
+        |last: &&FullListing| last.spec == source.spec && last.time.elapsed() < DEFAULT_BRANCH_LIFETIME;
+    if let Some(last) = last_full.as_ref().filter(is_valid) {
+        let branches = git.run(&server, None, &["ls-remote", "--heads", "origin"], LOOK_TIMEOUT).await?;
+        if last.listing.has_same_branches(&Listing::parse(&branches)) {
+            return Ok(last.listing.clone());
+        }
+    }
     let arguments = list_look_arguments(&source.spec);
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
-    Ok(Listing::parse(&git.run(&server, None, &arguments, LOOK_TIMEOUT).await?))
+    let listing = Listing::parse(&git.run(&server, None, &arguments, LOOK_TIMEOUT).await?);
+    let remember =
+        || FullListing { spec: source.spec.clone(), listing: listing.clone(), time: Instant::now() };
+    *last_full = listing.head.is_some().then(remember);
+    Ok(listing)
 }
 
 async fn record(core: &Core, source: &Source, listed: Result<Listing, Trouble>) -> Result<(), WriteError> {

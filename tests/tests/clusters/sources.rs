@@ -254,8 +254,17 @@ fn a_source_over_http_builds_and_previews_within_the_rights_of_its_user() {
         environment.contains("GREETING=hello") && !environment.contains("RUST_BACKTRACE"),
         "{environment}"
     );
+    shop.git(&["update-ref", "refs/pull/1/head", "HEAD"]);
     let last_good = shop.commit(&[("README.md", "The image does not have this file.")]);
     expect_result(&cluster, &last_good, "unchanged");
+
+    // While no branch changes, the server sends no other references.
+    let packets = || std::fs::read_to_string(cluster.path("git/packets.log")).unwrap();
+    let has_quiet_looks = |packets: &String| {
+        let since_full_look = packets.rsplit_once("refs/pull/1/head").unwrap_or_default().1;
+        since_full_look.matches("ref-prefix refs/heads/\n").count() >= 3
+    };
+    wait_until("three looks ask only for branches", 60, packets, has_quiet_looks);
 
     // None of these commits changes the stack.
     let task = cluster.running_tasks("shop/web").remove(0).id;

@@ -47,6 +47,13 @@ impl Listing {
         listing
     }
 
+    /// Returns whether two listings have the same branches with the same commits.
+    #[must_use]
+    pub fn has_same_branches(&self, other: &Listing) -> bool {
+        let is_branch = |(name, _): &(&String, &String)| name.starts_with(BRANCHES);
+        self.commits.iter().filter(is_branch).eq(other.commits.iter().filter(is_branch))
+    }
+
     fn list_names<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a str> {
         self.commits.keys().filter_map(move |name| name.strip_prefix(prefix))
     }
