@@ -45,6 +45,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         ])
         .skip_debug([".wharf.v1.Project", ".wharf.v1.ProjectLayout", ".wharf.v1.UploadProjectRequest"])
         .skip_debug([".wharf.v1.ReadTaskFilesResponse", ".wharf.v1.OfferedImages"])
+        .skip_debug([".wharf.v1.UploadDirectoryRequest"])
         // `wharf` can print messages as JSON.
         .type_attribute(".wharf.v1", "#[derive(serde::Serialize)] #[serde(rename_all = \"snake_case\")]")
         // An object is printed without the name of its kind.

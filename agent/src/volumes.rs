@@ -1,11 +1,13 @@
 //! Work on the data of volumes that needs no knowledge of tasks. `worker::storage` connects it with them.
 //!
 //! * `mirror`: keeps a copy of a directory up to date, while programs write to it
+//! * `directory`: volumes that are paths of projects, and get the project's changes
 //! * `snapshots`: copies that stay beside their volume; `restic`: backups in a repository
 //! * `quota`: size limits; `progress`: notices whether work advances
 //! * `plugins`: Docker's volume plugins; `csi`: CSI drivers
 
 pub(crate) mod csi;
+pub mod directory;
 pub(crate) mod mirror;
 pub(crate) mod plugins;
 pub(crate) mod progress;

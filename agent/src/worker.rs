@@ -70,6 +70,8 @@ pub use storage::directories::TaskDirectories;
 pub(crate) use storage::named_volumes::unmount_all;
 use storage::new_volumes::VolumeUsers;
 use storage::paused_writers::PauseCounts;
+pub use storage::project_directories::Conflicts;
+use storage::project_directories::ProjectDirectories;
 use storage::volume_inventory::VolumeInventory;
 pub(crate) use storage::volume_inventory::{list_volumes, list_volumes_with_data};
 use storage::volume_sizes::VolumeSizes;
@@ -178,6 +180,7 @@ pub struct Worker {
     /// Tasks that use the volumes.
     volume_users: Arc<VolumeUsers>,
     volume_sizes: VolumeSizes,
+    project_directories: Arc<ProjectDirectories>,
     plugin_volumes: PluginVolumes,
     csi_volumes: CsiVolumes,
     /// Tasks that are paused while their volumes are copied.
@@ -234,6 +237,7 @@ impl Worker {
             plugin_volumes,
             csi_volumes: CsiVolumes::new(volumes_dir.clone(), csi_grants),
             volume_sizes: VolumeSizes::default(),
+            project_directories: Arc::default(),
             copy_pauses: PauseCounts::default(),
             moving_tasks: Mutex::default(),
             // Commands outlive an agent.

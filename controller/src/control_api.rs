@@ -93,7 +93,7 @@ impl ControlService {
 }
 
 type ApiResult<T> = Result<Response<T>, Status>;
-type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+pub(crate) type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 /// Implements the service. A line of the table is a call that only passes its request to a function.
 macro_rules! implement_calls {

@@ -6,6 +6,7 @@
 //! * `rounds`: the leader's loop; `api`: serves the list on every controller
 
 mod api;
+mod directories;
 mod examiner;
 mod log_tails;
 mod node_loss;

@@ -2,25 +2,29 @@
 //!
 //! * `contents`: encrypts and decrypts the chunks and listings of a stack
 //! * `limits`: limits the files that nodes keep in memory
-//! * `meaning`: decides whether a mount is a path of the node, or has files of the project
+//! * `directories`: turns writable relative paths into volumes; `uploads`: their existing data
+//! * `meaning`: decides about the other mounts, and about those of older stacks; `versions`: compares and dates their files
 //! * `staging`: prepares the project of a request for a plan, or for applying it
 
 mod contents;
+mod directories;
 mod limits;
 mod meaning;
 mod staging;
+mod uploads;
+mod versions;
 
 pub(crate) use limits::{check_service_files, check_stack_files};
 pub(crate) use staging::StagedProject;
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response, Status, Streaming};
 
 use crate::{
     agent_api::find_node_id,
     audit,
-    control_api::{Call, refuse},
+    control_api::{Call, ResponseStream, refuse},
     core::Core,
 };
 use contents::Contents;
@@ -30,7 +34,7 @@ use wharf_proto::{
     project::{CHUNK_BYTES, MAX_BATCH_BYTES, MAX_BATCH_CHUNKS, digest_chunk},
     v1::{
         Project, ReadProjectRequest, ReadProjectResponse, ReadTaskFilesRequest, ReadTaskFilesResponse,
-        UploadProjectRequest, UploadProjectResponse,
+        UploadDirectoryRequest, UploadDirectoryResponse, UploadProjectRequest, UploadProjectResponse,
         project_api_server::{ProjectApi, ProjectApiServer},
     },
 };
@@ -47,6 +51,16 @@ impl ProjectService {
 
 #[tonic::async_trait]
 impl ProjectApi for ProjectService {
+    type UploadDirectoryStream = ResponseStream<UploadDirectoryResponse>;
+
+    async fn upload_directory(
+        &self,
+        request: Request<Streaming<UploadDirectoryRequest>>,
+    ) -> Result<Response<Self::UploadDirectoryStream>, Status> {
+        let call = Call::from_request(&self.0, &request)?;
+        uploads::start(&call, request.into_inner()).await.map(Response::new)
+    }
+
     async fn upload_project(
         &self,
         request: Request<UploadProjectRequest>,

@@ -25,7 +25,7 @@ pub(crate) use node::convert_node;
 pub(crate) use service::{convert_service, count_tasks};
 pub(crate) use task::convert_task;
 pub(crate) use visibility::is_visible;
-pub(crate) use volume::convert_backups;
+pub(crate) use volume::{convert_backups, convert_volume};
 
 use std::collections::{BTreeMap, BTreeSet};
 

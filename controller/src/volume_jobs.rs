@@ -6,6 +6,7 @@
 //! * `repositories`: lists, deletes and checks what repositories have
 //! * `csi`: the same with the snapshots of CSI drivers
 //! * `job`: what these have in common; `job_volume`: their volumes; `turns`: lets them wait for one another
+//! * `upload`: stores the existing data that a client has for a path of its project
 //! * `running`: lists all jobs, and cancels them
 //! * `agent_job`: the steps of one agent; `rounds`: decides when a copy is close enough to its volume
 
@@ -24,6 +25,7 @@ mod snapshots;
 mod task_moves;
 mod transfer;
 mod turns;
+mod upload;
 mod whole_copy;
 
 pub(crate) use job::Job;
@@ -33,6 +35,7 @@ pub(crate) use running::RunningJobs;
 pub(crate) use task_moves::TaskMover;
 pub(crate) use transfer::MoveClient;
 pub(crate) use turns::Turns;
+pub(crate) use upload::Uploader;
 
 use std::sync::Arc;
 

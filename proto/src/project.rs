@@ -32,6 +32,10 @@ pub const MAX_MOUNT_BYTES: u64 = 10 << 20;
 pub const MAX_MOUNT_ENTRIES: usize = 2000;
 /// Directory in which projects pretend to be that come from no directory of a client.
 pub const RELOCATED_ROOTS: &str = "/var/lib/wharf/projects";
+/// Name of the file or directory that containers see, in the volume of a project's directory.
+pub const CONTENT_NAME: &str = "content";
+/// Name of the directory beside it with the project's versions of the files that a container has changed, too.
+pub const CONFLICTS_NAME: &str = "conflicts";
 /// Permissions that are kept. Set-id bits would be those of another user on the node.
 pub const MODE_MASK: u32 = 0o777;
 /// Mode of a directory that only leads to others.
@@ -187,6 +191,17 @@ impl ProjectListing {
             FIELD,
             format_args!("has more than {} MiB", MAX_PROJECT_BYTES >> 20),
         )
+    }
+
+    /// Returns whether this is a directory without other files than those that make Git keep it.
+    #[must_use]
+    pub fn has_only_placeholders(&self) -> bool {
+        let is_placeholder = |path: &str| {
+            let name = path.rsplit('/').next().unwrap_or(path);
+            matches!(name, ".gitkeep" | ".gitignore" | ".keep" | ".empty" | ".placeholder" | ".DS_Store")
+                || name.starts_with("README")
+        };
+        self.entries.iter().all(|entry| entry.kind() == Kind::Directory || is_placeholder(&entry.path))
     }
 
     /// Returns the digest and the size of each chunk, as often as files have it.

@@ -58,6 +58,7 @@ pub fn describe_node(
         version: env!("CARGO_PKG_VERSION").to_owned(),
         has_project_files: true,
         limits_sources: true,
+        has_directories: true,
         // The background updates that `spawn_updates` starts set the other fields.
         ..NodeDescription::default()
     }

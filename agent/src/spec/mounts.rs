@@ -8,6 +8,7 @@ use wharf_cluster::ids::TaskId;
 use wharf_cluster::keywords::Keyword;
 use wharf_cluster::model::{ContainerSpec, MountKind, Propagation, Submounts};
 use wharf_image::ImageConfig;
+use wharf_proto::project::{CONTENT_NAME, join_paths};
 
 use super::SpecError;
 
@@ -114,6 +115,11 @@ pub fn list_mount_requests(
                 },
                 copy: !nocopy,
                 subpath: subpath.as_ref().map(PathBuf::from),
+            },
+            MountKind::Directory(directory) => MountSource::Volume {
+                directory: volume_data_dir(volumes, &directory.volume),
+                copy: false,
+                subpath: Some(join_paths(CONTENT_NAME, &directory.subpath).into()),
             },
             // The path is set when the node has created the files.
             MountKind::Project { .. } => MountSource::Bind {

@@ -34,6 +34,7 @@ fn task(spec: ContainerSpec) -> TaskAssignment {
         volume_options: BTreeMap::new(),
         volume_limits: BTreeMap::new(),
         plugin_volumes: BTreeMap::new(),
+        placed_directories: Vec::new(),
         depends_on: Vec::new(),
     }
 }

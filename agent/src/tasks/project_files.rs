@@ -8,7 +8,7 @@ use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::{PermissionsExt, lchown};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context, Result, bail, ensure};
 use parking_lot::Mutex;
@@ -21,17 +21,36 @@ use wharf_cluster::model::ContainerSpec;
 use wharf_files::{Durability, if_exists, write_atomically};
 use wharf_proto::project::{digest_chunk, split_into_batches};
 use wharf_proto::v1::{
-    ProjectEntry, ProjectListing, ReadTaskFilesRequest, ReadTaskFilesResponse,
+    ProjectEntry, ProjectListing, ProjectOwner, ReadTaskFilesRequest, ReadTaskFilesResponse,
     project_api_client::ProjectApiClient, project_entry::Kind,
 };
 
 /// Longest time for one request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
+/// Largest id that the user namespaces of containers and of rootless agents usually have.
+const MAX_PROJECT_OWNER: u32 = 65_535;
 /// Time between attempts, unless the agent has a new connection earlier.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// User and group of files, as ids of the node.
-pub(crate) type Owner = (u32, u32);
+/// User of a container, from whom the owners of its files follow.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Owner {
+    /// User and group with which the container starts.
+    pub(crate) user: (u32, u32),
+    /// The node's id for user 0 of the container.
+    pub(crate) first_id: u32,
+}
+
+impl Owner {
+    /// Returns the node's ids for the owner of an entry. A program that starts as root may change to the user who owns the entry
+    /// in the project.
+    fn find_ids(self, entry: &ProjectEntry) -> (u32, u32) {
+        let is_valid =
+            |owner: &ProjectOwner| self.user.0 == 0 && owner.user.max(owner.group) <= MAX_PROJECT_OWNER;
+        let (user, group) = entry.owner.filter(is_valid).map_or(self.user, |owner| (owner.user, owner.group));
+        (self.first_id.saturating_add(user), self.first_id.saturating_add(group))
+    }
+}
 
 /// Files of the projects of this node's tasks.
 #[derive(Debug)]
@@ -128,7 +147,13 @@ impl ProjectFiles {
             .with_context(|| format!("cannot write {}", path.display()))
     }
 
-    fn read_listing(&self, version: &str) -> io::Result<ProjectListing> {
+    /// Returns a chunk that was downloaded. Blocks.
+    pub(crate) fn read_chunk(&self, digest: &str) -> io::Result<Vec<u8>> {
+        fs::read(self.directory.join(digest))
+    }
+
+    /// Returns a listing that was downloaded. Blocks.
+    pub(crate) fn read_listing(&self, version: &str) -> io::Result<ProjectListing> {
         ProjectListing::decode(fs::read(self.directory.join(version))?.as_slice()).map_err(io::Error::other)
     }
 
@@ -143,7 +168,8 @@ impl ProjectFiles {
     pub(crate) fn link_files(&self, version: &str, path: &Path, owner: Owner) -> io::Result<()> {
         let (listing, _writing) = (self.read_listing(version)?, self.writing.lock());
         listing.write_to(path, &mut |number, entry, path| {
-            let shared = self.directory.join(format!("{version}.{}.{}.{number}", owner.0, owner.1));
+            let (user, group) = owner.find_ids(entry);
+            let shared = self.directory.join(format!("{version}.{user}.{group}.{number}"));
             if shared.exists() {
                 return fs::hard_link(&shared, path);
             }
@@ -194,7 +220,14 @@ impl ProjectFiles {
         for digest in &entry.chunks {
             io::copy(&mut fs::File::open(self.directory.join(digest))?, &mut file)?;
         }
-        lchown(path, Some(owner.0), Some(owner.1))?;
+        let (user, group) = owner.find_ids(entry);
+        lchown(path, Some(user), Some(group))?;
+        // With the same time on all nodes, servers give a file the same ETag.
+        if let Some(time) =
+            UNIX_EPOCH.checked_add(Duration::from_secs(entry.modified)).filter(|_| entry.modified > 0)
+        {
+            file.set_modified(time)?;
+        }
         file.set_permissions(Permissions::from_mode(entry.mode))?;
         if durability == Durability::None { Ok(()) } else { file.sync_all() }
     }
@@ -232,5 +265,8 @@ impl ProjectFiles {
 fn set_owner(listing: &ProjectListing, root: &Path, owner: Owner) -> io::Result<()> {
     // Inner entries come first, so that the new owner cannot replace a directory on the way to them.
     let mut entries = listing.entries.iter().rev().filter(|entry| entry.kind() != Kind::File);
-    entries.try_for_each(|entry| lchown(entry.locate(root), Some(owner.0), Some(owner.1)))
+    entries.try_for_each(|entry| {
+        let (user, group) = owner.find_ids(entry);
+        lchown(entry.locate(root), Some(user), Some(group))
+    })
 }

@@ -49,6 +49,8 @@ pub struct TaskAssignment {
     pub volume_limits: BTreeMap<String, u64>,
     /// Volumes that belong to plugins, by name.
     pub plugin_volumes: BTreeMap<String, PluginVolume>,
+    /// Volumes of the task's directories that the cluster has placed on this node.
+    pub placed_directories: Vec<String>,
     /// Full names of the services that this service depends on.
     pub depends_on: Vec<String>,
     /// Tasks whose namespaces this one uses, by the names of their services within the stack. Sent under the name
@@ -178,6 +180,7 @@ impl TryFrom<v1::AssignedTask> for TaskAssignment {
             volume_options,
             volume_limits,
             plugin_volumes,
+            placed_directories: message.placed_directories,
             resources: message.resources.unwrap_or_default().into(),
         })
     }

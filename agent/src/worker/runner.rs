@@ -470,6 +470,11 @@ impl Runner {
         match cleaned {
             Ok(()) => {
                 self.worker.retain_log(self.id, now_millis()).await;
+                // The program may have written to a directory just before its end.
+                let task = self.assignment.borrow().0.clone();
+                if let Some(task) = task {
+                    self.worker.report_directories(&task).await;
+                }
                 let state = self.observed.state;
                 self.observed = Observed { state, ..Observed::EMPTY };
                 self.prepared = None;

@@ -1,6 +1,7 @@
 //! Mounts and volumes of containers. `new_volumes` belong to tasks that have not started, `mounted_volumes` have their data on
 //! other file systems, and `directories` are bind mounts with data of this node. A `volume_job` moves, copies or restores
-//! the data of a volume. `volume_transfer` moves volumes if the other agent or the controllers are older.
+//! the data of a volume. `project_directories` are volumes that also get the files of a project.
+//! `volume_transfer` moves volumes if the other agent or the controllers are older.
 
 pub(super) mod bind_mounts;
 mod csi_volumes;
@@ -11,6 +12,7 @@ pub(super) mod named_volumes;
 pub(super) mod new_volumes;
 pub(super) mod paused_writers;
 mod plugin_volumes;
+pub(super) mod project_directories;
 mod project_mounts;
 mod tmpfs_modes;
 pub(super) mod volume_inventory;

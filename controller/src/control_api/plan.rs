@@ -57,7 +57,7 @@ pub(super) async fn plan_stack(
         planned.notes.extend(describe_displaced(&planned.displaced, &rights));
         let mut response = create_response(&state, &spec, &planned);
         response.notes.extend(describe_ports(&state, &spec));
-        project.add_to_plan(&mut response);
+        project.add_to_plan(&state, &mut response);
         Ok(response)
     });
     planned.await.map_err(|error| Status::internal(format!("the plan failed: {error}")))?
@@ -145,6 +145,7 @@ fn create_response(state: &State, spec: &StackSpec, planned: &Preview) -> PlanSt
     let count_placed = |service: &ServiceName| placement_counts.get(service).copied().unwrap_or(0);
     PlanStackResponse {
         version: planned.version,
+        uploads: Vec::new(),
         changes: planned
             .changes
             .iter()

@@ -27,6 +27,7 @@ pub(super) async fn apply_stack(
     let state = call.published.state();
     let is_whole = request.spec.is_some();
     let project = StagedProject::take(call, &state, request.spec.as_mut())?;
+    project.check_uploads()?;
     let mut spec = stack_spec::build_requested_spec(
         call,
         &state,

@@ -144,6 +144,9 @@ pub fn find_access_rule(path: &str) -> AccessRule {
         ("wharf.v1.ProjectApi", "UploadProject" | "ReadProject") => {
             AccessRule { callers: Callers::Users, handler: Handler::Leader }
         }
+        ("wharf.v1.ProjectApi", "UploadDirectory") => {
+            AccessRule { callers: Callers::Users, handler: Handler::LeaderStream }
+        }
         // The plan must include the moves that the leader has just completed.
         ("wharf.v1.ControlApi", "PlanDrain") => {
             AccessRule { callers: Callers::Admins, handler: Handler::Leader }

@@ -168,11 +168,15 @@ impl Examiner {
                 Vec::from_iter(find_node_problem(&convert_node(state, state.node(*id)?))).into()
             }
             Part::Service(id) => {
+                let service = state.service(*id)?;
                 let has_route = self.routes.list_routes_of(*id).next().is_some();
-                examine_service(state, state.service(*id)?, has_route, *now)
+                examine_service(state, service, has_route, *now).with_shared_paths(state, service, *now)
             }
             Part::Route(name) => self.routes.examine(state, name, *now),
-            Part::Volume(name) => examine_volume(state, state.volume(name)?, *now),
+            Part::Volume(name) => {
+                let volume = state.volume(name)?;
+                examine_volume(state, volume, *now).with_directory(state, volume, *now)
+            }
             Part::Source(name) => find_source_problems(state.source(name)?).into(),
             Part::Target(name) => Vec::from_iter(find_target_problem(state.target(name)?)).into(),
         })

@@ -101,6 +101,20 @@ impl Queue {
             | Event::BackupRecorded { name, .. }
             | Event::RepositoryChecked { name, .. }
             | Event::BackupsPaused { name, .. } => self.add(Part::Volume(name.clone())),
+            Event::VolumeConflictsChanged { name, .. } | Event::VolumeDeletionRequested { name, .. } => {
+                self.add(Part::Volume(name.clone()));
+            }
+            Event::VolumesReported { held: Some(held), .. } => {
+                let is_directory = |name: &&Arc<str>| {
+                    state.volume(name).is_some_and(|volume| volume.spec.directory.is_some())
+                };
+                held.iter().filter(is_directory).for_each(|name| self.add(Part::Volume(name.clone())));
+            }
+            Event::DirectoryAssigned { key, .. } => {
+                if let Some(service) = state.service_named(&key.service) {
+                    self.add(Part::Service(service.id));
+                }
+            }
             // The backups of a volume end when its stack no longer declares it.
             Event::StackUpdated { stack, volumes } => {
                 self.add_volumes_of(state, stack);

@@ -2,7 +2,7 @@
 //!
 //! The limits of the state are not enough: they count each chunk once, and a small listing can repeat a chunk many times.
 
-use std::collections::{BTreeMap, btree_map::Entry};
+use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
 use prost::Message;
 use tonic::Status;
@@ -53,8 +53,10 @@ pub(super) fn check_trees(trees: &BTreeMap<String, ProjectListing>) -> Result<()
 
 /// Checks the files of all services of a stack. `state` must have their listings.
 pub(crate) fn check_stack_files(call: &Call, state: &State, spec: &StackSpec) -> Result<(), Status> {
+    // Many services may mount one version.
+    let mut sizes = Sizes::new();
     spec.services.iter().try_for_each(|(name, service)| {
-        check_service_files(call, state, &ServiceName::new(&spec.name, name), service)
+        check_files(call, state, &ServiceName::new(&spec.name, name), service, &mut sizes)
     })
 }
 
@@ -64,6 +66,19 @@ pub(crate) fn check_service_files(
     state: &State,
     name: &ServiceName,
     spec: &ServiceSpec,
+) -> Result<(), Status> {
+    check_files(call, state, name, spec, &mut Sizes::new())
+}
+
+/// Bytes and numbers of entries of listings, by version.
+type Sizes = BTreeMap<String, (u64, usize)>;
+
+fn check_files(
+    call: &Call,
+    state: &State,
+    name: &ServiceName,
+    spec: &ServiceSpec,
+    sizes: &mut Sizes,
 ) -> Result<(), Status> {
     let container = &spec.template.container;
     let is_unchanged =
@@ -80,19 +95,23 @@ pub(crate) fn check_service_files(
         return Err(WriteError::Rejected(reject_missing_files(&name.stack)).into());
     }
     let contents = Contents::new(call.vault.key_for_stored_data(state)?, state, &name.stack);
-    let (mut bytes, mut entries, mut entry_counts) = (0_u64, 0, BTreeMap::new());
+    let (mut bytes, mut entries, mut counted) = (0_u64, 0, BTreeSet::new());
     for version in container.project_versions() {
-        // Mounts of one version share its files, and each mount has its own directories and links.
-        entries += match entry_counts.entry(version) {
+        let size = match sizes.entry(version.to_owned()) {
             Entry::Occupied(known) => *known.get(),
             Entry::Vacant(free) => {
                 let listing = contents.read_listing(version)?;
-                bytes = bytes
-                    .saturating_add(measure_files(&listing))
-                    .saturating_add(listing.encoded_len() as u64);
-                *free.insert(listing.entries.len())
+                *free.insert((
+                    measure_files(&listing).saturating_add(listing.encoded_len() as u64),
+                    listing.entries.len(),
+                ))
             }
         };
+        // Mounts of one version share its files, and each mount has its own directories and links.
+        if counted.insert(version) {
+            bytes = bytes.saturating_add(size.0);
+        }
+        entries += size.1;
         let limit = (MAX_CONTAINER_BYTES, MAX_CONTAINER_ENTRIES);
         check_size(&format!("services.{}: its mounts have", name.service), (bytes, entries), limit)?;
     }

@@ -1,5 +1,5 @@
-//! Decides what a mount of a project means. The client guesses from the files. Only the cluster knows what the mount has meant so
-//! far, and that counts more: a directory that looks like files of the project today may be a database on its node.
+//! Decides about the mounts of a project that are no directories of its stack: read-only ones, those with `x-wharf-from`, and those
+//! from before feature level 7. What a mount has meant so far counts most, because a node may have its data.
 
 use std::{collections::BTreeSet, path::Path};
 
@@ -49,6 +49,28 @@ impl<'a> Past<'a> {
             node_paths.extend(service.spec.template.container.mounts.iter().filter_map(find_node_path));
         }
         Past { state, stack, node_paths, relocated_root }
+    }
+
+    /// Returns the mount that the service of an offer has now at its target.
+    pub(super) fn find_mount(&self, offer: &OfferedMount) -> Option<&'a Mount> {
+        let service = self.state.service_named(&ServiceName::new(self.stack, &offer.service))?;
+        service.spec.template.container.mounts.iter().find(|mount| mount.target == offer.target)
+    }
+
+    /// Returns the path that tasks may have used on nodes for an offer whose source has this absolute path.
+    pub(super) fn find_known_path(&self, offer: &OfferedMount, path: &str) -> Option<&'a str> {
+        let previous = self.find_mount(offer).and_then(find_node_path);
+        self.node_paths
+            .get(previous.filter(|previous| self.is_same_place(previous, offer)).unwrap_or(path))
+            .copied()
+    }
+
+    /// Returns the paths in which the stack may have data on nodes.
+    pub(super) fn list_data_paths(&self) -> BTreeSet<&'a str> {
+        let services = self.state.services_of(self.stack);
+        let mounted = services.flat_map(|service| service.spec.template.container.data_directories());
+        let recorded = self.state.directories_of_stack(self.stack).map(|key| &*key.source);
+        mounted.chain(recorded).filter(|path| self.node_paths.contains(path)).collect()
     }
 
     /// Decides about a mount whose source has this absolute path.

@@ -1,16 +1,16 @@
 //! Prepares the project of a request: gives its mounts their meaning, and finds the contents that the cluster lacks.
 
 use std::{
-    collections::{BTreeMap, btree_map::Entry},
+    collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
 
-use prost::Message;
 use tonic::Status;
 
 use super::{
     contents::Contents,
     meaning::{Decision, Initial, Past},
+    versions::{NewContents, Versions, remove_details},
 };
 use crate::{
     control_api::{Call, refuse},
@@ -19,22 +19,20 @@ use crate::{
 use wharf_cluster::{
     command::{Command, Envelope},
     level::Level,
-    model::{ProjectContent, ServiceName, StackSpec},
+    model::{MountKind, ProjectContent, ServiceName, StackSpec},
     state::State,
 };
 use wharf_proto::{
     convert::{check_name, check_text},
     project::join_paths,
     v1::{
-        self, OfferedMount, PlanStackResponse, PlannedNote, ProjectEntry, ProjectListing, ProjectMount,
-        mount, offered_mount::Meaning, project_entry::Kind,
+        self, OfferedMount, PlanStackResponse, PlannedNote, PlannedUpload, ProjectEntry, ProjectListing,
+        ProjectMount, mount, offered_mount::Meaning, project_entry::Kind,
     },
 };
 
 /// Largest number of mounts in a project.
 const MAX_MOUNTS: usize = 1024;
-/// Largest number of changed files of a mount that a plan names.
-const MAX_NAMED_CHANGES: usize = 20;
 /// Largest number of files of a new mount that a plan names.
 const MAX_NAMED_FILES: usize = 8;
 
@@ -44,11 +42,13 @@ pub(crate) struct StagedProject {
     stack: String,
     /// Version of the whole project; `None` if the request has none, or the cluster cannot store it.
     version: Option<Arc<str>>,
-    /// Listings that the cluster lacks, by version.
-    listings: BTreeMap<Arc<str>, Arc<ProjectContent>>,
-    /// Chunks that the cluster lacks, by digest: their ids and sizes.
-    missing: BTreeMap<String, (Arc<str>, u64)>,
+    new: NewContents,
+    /// Notes for services that change.
     notes: Vec<PlannedNote>,
+    /// Notes that every plan has.
+    pub(super) reminders: Vec<PlannedNote>,
+    /// Existing data that no node has yet, by source. Each has the full name of a service that mounts it.
+    pub(super) uploads: BTreeMap<String, (String, PlannedUpload)>,
     /// Changed files, by the full name of their service.
     differences: BTreeMap<String, Vec<String>>,
 }
@@ -80,15 +80,9 @@ impl StagedProject {
             Err(status) => return Err(status),
         };
         let contents = Contents::new(key, state, &stack);
-        let mut staging = Staging {
-            staged,
-            contents: &contents,
-            project: &project,
-            mounted: BTreeMap::new(),
-            stored: BTreeMap::new(),
-        };
+        let mut staging = Staging::new(staged, &contents, &project, call.proposer.now().0 / 1000);
         staging.add_project(spec)?;
-        Ok(staging.staged)
+        Ok(StagedProject { new: staging.versions.new, ..staging.staged })
     }
 
     /// Leaves all mounts as they are, because the cluster has controllers that cannot store files.
@@ -115,17 +109,17 @@ impl StagedProject {
 
     /// Returns the digests of the chunks that the client has to upload.
     pub(crate) fn list_missing(&self) -> Vec<String> {
-        self.missing.keys().cloned().collect()
+        self.new.chunks.keys().cloned().collect()
     }
 
     /// Returns the state as it will be after the upload, except for the bytes of the chunks. Fails if the upload would.
     pub(crate) fn simulate_upload(&self, call: &Call, state: &State) -> Result<State, Status> {
         let mut state = state.clone();
-        if self.listings.is_empty() {
+        if self.new.listings.is_empty() {
             return Ok(state);
         }
-        let mut contents = self.listings.clone();
-        for (id, size) in self.missing.values() {
+        let mut contents = self.new.listings.clone();
+        for (id, size) in self.new.chunks.values() {
             contents
                 .insert(id.clone(), Arc::new(ProjectContent { size: *size, ..ProjectContent::default() }));
         }
@@ -138,7 +132,7 @@ impl StagedProject {
 
     /// Stores the listings, once the cluster has all chunks.
     pub(crate) async fn store_listings(self, call: &Call) -> Result<(), Status> {
-        let sizes = self.listings.into_iter().map(|(id, listing)| {
+        let sizes = self.new.listings.into_iter().map(|(id, listing)| {
             let size = usize::try_from(listing.measure()).unwrap_or(usize::MAX);
             ((id, listing), size)
         });
@@ -151,21 +145,53 @@ impl StagedProject {
     }
 
     /// Adds the changed files and the meaning of the mounts to the services that a plan changes.
-    pub(crate) fn add_to_plan(mut self, plan: &mut PlanStackResponse) {
+    pub(crate) fn add_to_plan(mut self, state: &State, plan: &mut PlanStackResponse) {
+        let mut changed = BTreeSet::new();
         for change in
             plan.changes.iter_mut().filter(|change| matches!(change.action.as_str(), "create" | "update"))
         {
             change.differences.extend(self.differences.remove(&change.service).unwrap_or_default());
-            plan.notes.extend(self.notes.iter().filter(|note| note.service == change.service).cloned());
+            changed.insert(change.service.clone());
+        }
+        plan.notes.extend(self.notes.into_iter().filter(|note| changed.contains(&note.service)));
+        plan.notes.extend(self.reminders);
+        for (service, upload) in self.uploads.into_values() {
+            let placed = state
+                .volume(&upload.volume)
+                .and_then(|volume| volume.nodes.keys().find_map(|node| state.node(*node)));
+            let planned =
+                plan.placements.iter().find(|task| task.service == service).map(|task| task.node.clone());
+            // Without tasks, such as for a job with a schedule, any node will do.
+            let is_unplaced =
+                plan.unplaced.iter().any(|failure| failure.service == service && !failure.is_wait());
+            let any = state
+                .nodes()
+                .find(|node| !is_unplaced && node.is_schedulable() && node.description.has_directories);
+            let node = placed.map(|node| node.name.clone()).or(planned).or(any.map(|node| node.name.clone()));
+            plan.uploads.push(PlannedUpload { node: node.unwrap_or_default(), ..upload });
         }
     }
 
-    fn name_service(&self, offer: &OfferedMount) -> String {
-        ServiceName::new(&self.stack, &offer.service).to_string()
+    /// Fails if the stack would start without the existing data of a mount.
+    pub(crate) fn check_uploads(&self) -> Result<(), Status> {
+        self.uploads.iter().next().map_or(Ok(()), |(source, (service, _))| {
+            Err(Status::failed_precondition(format!(
+                "{service}: {source} has data that no node has yet; to upload it, run wharf apply on the machine with it"
+            )))
+        })
     }
 
-    fn add_note(&mut self, offer: &OfferedMount, text: String) {
-        self.notes.push(PlannedNote { service: self.name_service(offer), text, is_warning: false });
+    pub(super) fn name_service(&self, service: &str) -> String {
+        ServiceName::new(&self.stack, service).to_string()
+    }
+
+    pub(super) fn add_note(&mut self, offer: &OfferedMount, text: String) {
+        self.notes.push(PlannedNote { service: self.name_service(&offer.service), text, is_warning: false });
+    }
+
+    pub(super) fn add_differences(&mut self, service: &str, lines: &[String]) {
+        let service = self.name_service(service);
+        self.differences.entry(service).or_default().extend_from_slice(lines);
     }
 }
 
@@ -187,195 +213,201 @@ fn check_project(project: &v1::Project) -> Result<(), Status> {
     }
 }
 
+/// Bind mount of a request that its project offers.
+pub(super) struct OfferedBind<'a> {
+    pub(super) offer: &'a OfferedMount,
+    /// Absolute path, on the client's machine or where the project pretends to be.
+    pub(super) path: String,
+    pub(super) is_writable: bool,
+    /// True if mounts propagate, which only makes sense for a path of the node.
+    pub(super) propagates: bool,
+}
+
 /// Project while its mounts are decided.
-struct Staging<'a> {
-    staged: StagedProject,
-    contents: &'a Contents<'a>,
-    project: &'a v1::Project,
-    /// Versions of the offered files that mounts use, by path.
-    mounted: BTreeMap<&'a str, Arc<str>>,
-    /// Listings of the cluster that were decrypted, by version.
-    stored: BTreeMap<String, ProjectListing>,
+pub(super) struct Staging<'a> {
+    pub(super) staged: StagedProject,
+    pub(super) contents: &'a Contents<'a>,
+    pub(super) project: &'a v1::Project,
+    pub(super) versions: Versions<'a>,
+    /// Paths of the offered files that mounts use.
+    pub(super) mounted: BTreeSet<&'a str>,
+    /// Initial files that services have already, by path. They stay part of the stored project.
+    kept: BTreeMap<&'a str, String>,
+    /// Versions and lineages of the files that the stack's services have now, by source and service.
+    previous: BTreeMap<&'a str, BTreeMap<&'a str, (&'a str, &'a str)>>,
+}
+
+/// Returns the container of a service in a request.
+pub(super) fn find_container<'a>(
+    spec: &'a mut v1::StackSpec,
+    service: &str,
+) -> Option<&'a mut v1::ContainerSpec> {
+    spec.services.get_mut(service)?.template.as_mut()?.container.as_mut()
 }
 
 impl<'a> Staging<'a> {
-    fn add_project(&mut self, spec: &mut v1::StackSpec) -> Result<(), Status> {
-        let (project, contents) = (self.project, self.contents);
-        let given = project.listing.clone().unwrap_or_default();
-        let root = given.layout.as_ref().map(|layout| layout.root.clone()).filter(|_| project.is_relocated);
-        let past = Past::new(contents.state, contents.stack, root.as_deref());
-        // Initial files that services have already, by path. They stay part of the stored project.
-        let mut kept: BTreeMap<&str, String> = BTreeMap::new();
-        for offer in &project.mounts {
-            let template =
-                spec.services.get_mut(&offer.service).and_then(|service| service.template.as_mut());
-            let Some(container) = template.and_then(|template| template.container.as_mut()) else { continue };
-            let Some(mount) = container.mounts.iter_mut().find(|mount| mount.target == offer.target) else {
-                continue;
-            };
-            let Some(mount::Kind::Bind(bind)) = &mut mount.kind else { continue };
-            let source = bind.source.clone();
-            match past.decide(offer, &source) {
-                Decision::Travel { previous } => {
-                    let version = self.add_mount(offer, previous, mount.read_only)?;
-                    mount.kind =
-                        Some(mount::Kind::Project(ProjectMount { source: offer.source.clone(), version }));
-                    mount.read_only = true;
-                }
-                Decision::Stay { path, initial, note } => {
-                    path.clone_into(&mut bind.source);
-                    let version = match initial {
-                        Initial::Nothing => None,
-                        Initial::Offered => Some(self.add_tree(offer)?.0),
-                        Initial::Kept(version) => {
-                            kept.extend(offer.path.as_deref().map(|path| (path, version.to_owned())));
-                            Some(version.to_owned())
-                        }
-                    };
-                    container.initial_files.extend(version.map(|version| (offer.target.clone(), version)));
-                    if let Some(note) = note {
-                        self.staged.add_note(offer, note);
+    fn new(staged: StagedProject, contents: &'a Contents<'a>, project: &'a v1::Project, now: u64) -> Self {
+        let mut previous: BTreeMap<&str, BTreeMap<&str, (&str, &str)>> = BTreeMap::new();
+        for service in contents.state.services_of(contents.stack) {
+            for mount in &service.spec.template.container.mounts {
+                let (source, files) = match &mount.kind {
+                    MountKind::Project { source, version } => (source, (version.as_str(), version.as_str())),
+                    MountKind::Directory(mount) => {
+                        (&mount.source, (mount.version.as_str(), mount.lineage.as_str()))
                     }
-                }
+                    MountKind::Bind { .. } | MountKind::Volume { .. } | MountKind::Tmpfs { .. } => continue,
+                };
+                previous.entry(source.as_str()).or_default().insert(&service.name.service, files);
             }
         }
-        let mut entries = given.entries;
+        let versions = Versions::new(contents, now);
+        Staging {
+            staged,
+            contents,
+            project,
+            versions,
+            mounted: BTreeSet::new(),
+            kept: BTreeMap::new(),
+            previous,
+        }
+    }
+
+    fn add_project(&mut self, spec: &mut v1::StackSpec) -> Result<(), Status> {
+        let (project, contents) = (self.project, self.contents);
+        let mut given = project.listing.clone().unwrap_or_default();
+        let root = given.layout.as_ref().map(|layout| layout.root.clone()).filter(|_| project.is_relocated);
+        let past = Past::new(contents.state, contents.stack, root.as_deref());
+        let binds = project.mounts.iter().filter_map(|offer| {
+            let mounts = &find_container(spec, &offer.service)?.mounts;
+            let mount = mounts.iter().find(|mount| mount.target == offer.target)?;
+            let Some(mount::Kind::Bind(bind)) = &mount.kind else { return None };
+            let propagates = !matches!(bind.propagation(), "" | "private" | "rprivate");
+            Some(OfferedBind { offer, path: bind.source.clone(), is_writable: !mount.read_only, propagates })
+        });
+        let binds: Vec<OfferedBind<'a>> = binds.collect();
+        let has_directories = self.add_mounts(spec, &past, binds)?;
+        given.layout.iter_mut().for_each(|layout| layout.has_directories = has_directories);
+
+        let mut entries: Vec<ProjectEntry> = given.entries.iter().map(remove_details).collect();
         // The files of a mount have the real mode of its directory. The first entry with a path counts.
         entries.sort_by_key(|entry| entry.kind() == Kind::Directory);
         let directories = entries.split_off(entries.partition_point(|entry| entry.kind() != Kind::Directory));
-        for path in self.mounted.keys() {
+        for path in &self.mounted {
             entries.extend(project.trees.get(*path).into_iter().flat_map(|tree| move_entries(tree, path)));
         }
-        for (path, version) in kept {
-            entries.extend(move_entries(self.read_stored(&version)?, path));
+        for (path, version) in std::mem::take(&mut self.kept) {
+            entries.extend(move_entries(&*self.versions.read_stored(&version)?, path));
         }
         let whole = ProjectListing {
             layout: given.layout,
             ..ProjectListing::from_entries(entries.into_iter().chain(directories))
         };
         whole.check()?;
-        self.staged.version = Some(self.add_listing(&whole)?);
+        self.staged.version = Some(self.versions.add_listing(&whole)?);
         Ok(())
     }
 
-    /// Adds the files of a mount that travels, and tells the user about them. Returns their version.
-    fn add_mount(
+    /// Makes a mount that is no directory of the stack a path of the node, or read-only files. Returns true for the latter.
+    pub(super) fn add_other_mount(
         &mut self,
-        offer: &'a OfferedMount,
-        previous: Option<&str>,
-        is_read_only: bool,
-    ) -> Result<String, Status> {
-        let (version, tree) = self.add_tree(offer)?;
-        match previous {
-            None => self.staged.add_note(offer, describe_new_mount(&offer.source, tree, is_read_only)),
-            Some(previous) if previous != version => {
-                let changes = describe_changes(&offer.source, self.read_stored(previous)?, tree);
-                let service = self.staged.name_service(offer);
-                self.staged.differences.entry(service).or_default().extend(changes);
-            }
-            Some(_) => {}
-        }
-        Ok(version)
-    }
-
-    /// Adds the offered files of a mount. Returns their version and their listing.
-    fn add_tree(&mut self, offer: &'a OfferedMount) -> Result<(String, &'a ProjectListing), Status> {
-        let project = self.project;
-        let Some((path, tree)) =
-            offer.path.as_deref().and_then(|path| Some((path, project.trees.get(path)?)))
-        else {
-            let OfferedMount { service, source, reason, .. } = offer;
-            return Err(Status::failed_precondition(format!(
-                "services.{service}: {source} has travelled with the stack so far, but now {reason}. Change that, or set \
-                 x-wharf-from: node to use a path of the node; nothing was changed"
-            )));
+        spec: &mut v1::StackSpec,
+        past: &Past<'_>,
+        bind: &OfferedBind<'a>,
+    ) -> Result<bool, Status> {
+        let offer = bind.offer;
+        let Some(container) = find_container(spec, &offer.service) else { return Ok(false) };
+        let Some(mount) = container.mounts.iter_mut().find(|mount| mount.target == offer.target) else {
+            return Ok(false);
         };
-        let version = match self.mounted.get(path) {
-            Some(version) => version.clone(),
-            None => self.add_listing(tree)?,
-        };
-        self.mounted.insert(path, version.clone());
-        Ok((version.to_string(), tree))
-    }
-
-    /// Returns the version of a listing, and records what the cluster lacks of it.
-    fn add_listing(&mut self, listing: &ProjectListing) -> Result<Arc<str>, Status> {
-        let (contents, encoded) = (self.contents, listing.encode_to_vec());
-        let version = contents.name_listing(&encoded);
-        if contents.state.project_content(contents.stack, &version).is_some() {
-            return Ok(version);
-        }
-        let mut parts = Vec::new();
-        for (digest, size) in listing.chunks() {
-            let (id, size) = (contents.name_chunk(digest), size as u64);
-            match contents.state.project_content(contents.stack, &id) {
-                None => drop(self.staged.missing.insert(digest.to_owned(), (id.clone(), size))),
-                // The sizes limit what nodes have to store.
-                Some(known) if known.size != size => {
-                    return Err(Status::invalid_argument("project: a file has another size than its chunks"));
+        match past.decide(offer, &bind.path) {
+            Decision::Travel { previous } => {
+                let tree = self.use_tree(offer)?;
+                // A new service gets the same times as the others.
+                let base = previous.or_else(|| Some(self.find_previous(&offer.service, &offer.source)?.0));
+                let version = self.versions.add_files(&offer.source, tree, base)?;
+                if previous.is_some() {
+                    self.staged.add_differences(&offer.service, &version.changes);
+                } else {
+                    let hint = if mount.read_only { "" } else { ", and is mounted read-only" };
+                    let text = format!("{} travels with the stack{hint}", name_files(&offer.source, tree));
+                    self.staged.add_note(offer, text);
                 }
-                Some(_) => {}
+                mount.kind = Some(mount::Kind::Project(ProjectMount {
+                    source: offer.source.clone(),
+                    version: version.id.clone(),
+                }));
+                mount.read_only = true;
+                Ok(true)
             }
-            parts.push(id);
+            Decision::Stay { path, initial, note } => {
+                if let Some(mount::Kind::Bind(bind)) = &mut mount.kind {
+                    path.clone_into(&mut bind.source);
+                }
+                let version = match initial {
+                    Initial::Nothing => None,
+                    Initial::Offered => {
+                        let tree = self.use_tree(offer)?;
+                        Some(self.versions.add_files(&offer.source, tree, None)?.id.clone())
+                    }
+                    Initial::Kept(version) => {
+                        self.kept.extend(offer.path.as_deref().map(|path| (path, version.to_owned())));
+                        Some(version.to_owned())
+                    }
+                };
+                container.initial_files.extend(version.map(|version| (offer.target.clone(), version)));
+                if let Some(note) = note {
+                    self.staged.add_note(offer, note);
+                }
+                Ok(false)
+            }
         }
-        parts.sort();
-        parts.dedup();
-        self.staged.listings.insert(version.clone(), contents.seal(&version, &encoded, parts)?);
-        Ok(version)
     }
 
-    fn read_stored(&mut self, version: &str) -> Result<&ProjectListing, Status> {
-        Ok(match self.stored.entry(version.to_owned()) {
-            Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(free) => free.insert(self.contents.read_listing(version)?),
-        })
+    /// Returns the version and the lineage of the files that a service has for a source, or else another service of the stack.
+    pub(super) fn find_previous(&self, service: &str, source: &str) -> Option<(&'a str, &'a str)> {
+        let services = self.previous.get(source)?;
+        let mut all = services.get(service).into_iter().chain(services.values());
+        all.find(|(version, _)| !version.is_empty()).copied()
     }
+
+    /// Returns the offered files of a mount.
+    pub(super) fn find_tree(&self, offer: &OfferedMount) -> Option<&'a ProjectListing> {
+        self.project.trees.get(offer.path.as_deref()?)
+    }
+
+    /// Returns the offered files of a mount that needs them, and adds them to the stored project.
+    fn use_tree(&mut self, offer: &'a OfferedMount) -> Result<&'a ProjectListing, Status> {
+        let tree = self.find_tree(offer).ok_or_else(|| refuse_lost_files(offer))?;
+        self.mounted.insert(offer.path());
+        Ok(tree)
+    }
+}
+
+/// Returns the error for a mount whose files can no longer travel, so that their changes would not arrive.
+pub(super) fn refuse_lost_files(offer: &OfferedMount) -> Status {
+    let OfferedMount { service, source, reason, .. } = offer;
+    Status::failed_precondition(format!(
+        "services.{service}: {source} has travelled with the stack so far, but now {reason}. Change that, or set \
+         x-wharf-from: node to use a path of the node; nothing was changed"
+    ))
 }
 
 /// Returns the entries of a listing with the paths that they have if its root is at `path`.
 fn move_entries(listing: &ProjectListing, path: &str) -> Vec<ProjectEntry> {
     let entries = listing.entries.iter();
-    entries.map(|entry| ProjectEntry { path: join_paths(path, &entry.path), ..entry.clone() }).collect()
+    entries
+        .map(|entry| ProjectEntry { path: join_paths(path, &entry.path), ..remove_details(entry) })
+        .collect()
 }
 
-fn describe_new_mount(source: &str, tree: &ProjectListing, is_read_only: bool) -> String {
+/// Returns a source with the names of its first files.
+pub(super) fn name_files(source: &str, tree: &ProjectListing) -> String {
     let files = tree.entries.iter().skip(1).filter(|entry| entry.kind() != Kind::Directory);
     let mut names: Vec<&str> = files.map(|entry| entry.path.as_str()).collect();
     let more = names.split_off(names.len().min(MAX_NAMED_FILES)).len();
-    let files = match (names.join(", "), more) {
-        (names, _) if names.is_empty() => names,
-        (names, 0) => format!(" ({names})"),
-        (names, more) => format!(" ({names} and {more} more)"),
-    };
-    let hint =
-        if is_read_only { "" } else { ", and is mounted read-only; if the service writes there, add :rw" };
-    format!("{source}{files} travels with the stack{hint}")
-}
-
-/// Returns a line for each entry below the root that differs.
-fn describe_changes(source: &str, before: &ProjectListing, after: &ProjectListing) -> Vec<String> {
-    let mut pairs: BTreeMap<&str, [Option<&ProjectEntry>; 2]> = BTreeMap::new();
-    for (side, listing) in [before, after].into_iter().enumerate() {
-        for entry in listing.entries.iter().skip(1) {
-            pairs.entry(&entry.path).or_default()[side] = Some(entry);
-        }
+    match (names.join(", "), more) {
+        (names, _) if names.is_empty() => source.to_owned(),
+        (names, 0) => format!("{source} ({names})"),
+        (names, more) => format!("{source} ({names} and {more} more)"),
     }
-    let changed = pairs.into_iter().filter(|(_, [before, after])| before != after);
-    let mut lines: Vec<String> = changed
-        .map(|(path, pair)| match pair {
-            [None, _] => format!("{source}/{path}: added"),
-            [_, None] => format!("{source}/{path}: removed"),
-            [Some(before), Some(after)]
-                if before.chunks == after.chunks
-                    && before.kind == after.kind
-                    && before.link == after.link =>
-            {
-                format!("{source}/{path}: mode {:o} -> {:o}", before.mode, after.mode)
-            }
-            [Some(_), Some(_)] => format!("{source}/{path}: changed"),
-        })
-        .collect();
-    let more = lines.split_off(lines.len().min(MAX_NAMED_CHANGES)).len();
-    lines.extend((more > 0).then(|| format!("{source}: {more} more changed")));
-    lines
 }

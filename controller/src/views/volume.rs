@@ -39,7 +39,7 @@ impl View for v1::Volume {
 
 /// Converts a volume. The message has two lists of nodes: `homes` are those whose data the volume's tasks use, and
 /// `copies` are others that have data under the same name, for example from before the volume was moved.
-fn convert_volume(state: &State, volume: &model::Volume) -> v1::Volume {
+pub(crate) fn convert_volume(state: &State, volume: &model::Volume) -> v1::Volume {
     let copies = state.nodes_with_copies(volume).map(|node| v1::VolumeHome {
         node_id: node.id.to_string(),
         node: node.name.clone(),
@@ -61,6 +61,7 @@ fn convert_volume(state: &State, volume: &model::Volume) -> v1::Volume {
         created: volume.created.0,
         used_by: state.services_using_volume(&volume.name).iter().map(ToString::to_string).collect(),
         copies: copies.collect(),
+        conflicts: state.list_conflicts(volume),
         held: volume.hold.is_some(),
         shared: volume.is_shared(),
         size: None,

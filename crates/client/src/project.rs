@@ -1,7 +1,8 @@
 //! Compose projects with their files.
 //!
 //! * [`Loader`] reads a project from this machine, or from a [`FileTree`] that nothing can lead out of
-//! * `offer` collects the files for the cluster; `scan` lists those of one mount, and `meaning` guesses if they are data
+//! * `offer` collects the files for the cluster; `scan` lists those of one mount, and `meaning` finds signs of data
+//! * `upload` sends existing data, which is too large or too fragile to travel with the project
 //! * [`StoredProject`] is a project as the cluster gives it back; `transfer` has the calls
 
 mod loader;
@@ -11,15 +12,17 @@ mod scan;
 mod stored;
 mod transfer;
 mod tree;
+mod upload;
 
 pub use loader::Loader;
 pub use stored::StoredProject;
 pub use tree::{Directory, FileTree, TreeEntry};
+pub use upload::Upload;
 
 use std::path::{Path, PathBuf};
 
-/// Returns the directory in which the project of a stack pretends to be, if it comes from no directory of a client. Nodes keep
-/// the data of its relative mounts there.
+/// Returns the directory in which the project of a stack pretends to be, if it comes from no directory of a client. Below feature
+/// level 7, nodes keep the data of its relative mounts there.
 pub fn default_root(stack: &str) -> PathBuf {
     Path::new(wharf_proto::project::RELOCATED_ROOTS).join(stack)
 }

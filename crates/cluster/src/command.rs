@@ -439,6 +439,12 @@ pub enum Command {
         /// All volumes; `None` if the version of the agent does not report them.
         held: Option<Vec<String>>,
     },
+    /// Proposed by the dispatcher: files that both a project and a container have changed. (Since feature level 7.)
+    ReportConflicts {
+        node: NodeId,
+        /// All such paths of the node, by volume.
+        conflicts: BTreeMap<String, Vec<String>>,
+    },
     /// Proposed by the dispatcher: directories that a node's tasks use. (Since feature level 5.)
     ReportDirectories {
         node: NodeId,

@@ -189,6 +189,8 @@ pub enum Event {
     VolumeDeletionRequested { name: Arc<str>, node: NodeId, copied_by_move: Option<u64> },
     /// A node deleted its data under a volume's name.
     VolumeDeletionConfirmed { name: Arc<str>, node: NodeId },
+    /// A node reported other conflicts of a directory; none if `paths` is empty.
+    VolumeConflictsChanged { name: Arc<str>, node: NodeId, paths: Vec<String> },
     /// The move of a volume started or ended.
     VolumeMoving { name: Arc<str>, moving: Option<VolumeMove> },
     /// The hold of a volume started or ended.
@@ -335,6 +337,7 @@ impl Event {
             | Event::VolumeUnplaced { .. }
             | Event::VolumeDeletionRequested { .. }
             | Event::VolumeDeletionConfirmed { .. }
+            | Event::VolumeConflictsChanged { .. }
             | Event::VolumeMoving { .. }
             | Event::VolumeHeld { .. }
             | Event::CsiVolumeChanged { .. }

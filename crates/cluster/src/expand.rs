@@ -240,7 +240,7 @@ fn list_expanded_texts(spec: &ContainerSpec) -> impl Iterator<Item = &String> {
         let source = match &mount.kind {
             MountKind::Bind { source, .. } => Some(source),
             MountKind::Volume { name, .. } => name.as_ref(),
-            MountKind::Tmpfs { .. } | MountKind::Project { .. } => None,
+            MountKind::Tmpfs { .. } | MountKind::Project { .. } | MountKind::Directory(_) => None,
         };
         source.into_iter().chain([&mount.target])
     });
@@ -272,7 +272,10 @@ pub fn expand_container<'a>(
             MountKind::Volume { name: Some(name), .. } => {
                 *name = expand_volume_name(name, context).into_owned();
             }
-            MountKind::Volume { name: None, .. } | MountKind::Tmpfs { .. } | MountKind::Project { .. } => {}
+            MountKind::Volume { name: None, .. }
+            | MountKind::Tmpfs { .. }
+            | MountKind::Project { .. }
+            | MountKind::Directory(_) => {}
         }
     }
     Cow::Owned(spec)

@@ -253,8 +253,17 @@ pub fn check_eligibility(state: &State, candidate: Candidate<'_>, node: &Node) -
     if !node.description.trouble.is_empty() {
         return Err(Reason::Trouble(node.description.trouble.clone()));
     }
-    if !node.description.has_project_files && candidate.template.container.uses_project_files() {
+    let container = &candidate.template.container;
+    if !node.description.has_project_files && container.uses_project_files()
+        || !node.description.has_directories && container.directory_mounts().next().is_some()
+    {
         return Err(Reason::ProjectFiles);
+    }
+    // A global service has no task where its directory cannot be. For replicas, the check of the volumes says more.
+    if matches!(candidate.slot, Slot::Node(_))
+        && let Some(volume) = state.find_directory_elsewhere(container, node.id)
+    {
+        return Err(Reason::Volume(format!("volume {} is on another node", volume.name)));
     }
     let has_limits = |service: &Arc<Service>| {
         service.spec.allowed_sources.limits_host_ports(&candidate.template.container)

@@ -12,6 +12,7 @@
 //! * [`state`]: the state, [`state::derive_events`] (command to events, may reject) and [`state::apply`] (infallible)
 //! * [`current_tasks`]: tasks that match the current template of their service
 //! * [`dependency`]: conditions of `depends_on` that do not hold yet; [`change`]: services that are rolled back together
+//! * [`directories`]: gives the writable relative paths of a stack their volumes
 //! * [`docker_socket`]: paths of Docker's sockets in bind mounts
 //! * [`local_name`]: names of objects that users create at the Docker socket of a node
 //! * [`expand`]: Swarm's template placeholders in specs
@@ -45,6 +46,7 @@ pub mod command;
 pub mod csi;
 pub mod current_tasks;
 pub mod dependency;
+pub mod directories;
 pub mod docker_socket;
 pub mod error;
 pub mod event;

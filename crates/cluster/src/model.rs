@@ -38,6 +38,7 @@ mod notify;
 mod parameters;
 mod placement;
 mod project;
+mod project_directory;
 mod provider;
 mod proxy;
 mod published_port;
@@ -120,6 +121,7 @@ pub use placement::{
     parse_priority,
 };
 pub use project::{ProjectContent, ProjectRecord};
+pub use project_directory::{Binding, DirectoryMount, DirectorySpec};
 pub use provider::{GITHUB_ISSUER, JOB_OWNER_CLAIMS, LoginRule, Provider};
 pub use proxy::{
     AcmeSettings, ChallengeKind, DnsApi, DnsProvider, ExternalAccount, IssuedCertificate, Issuer, IssuerKey,

@@ -51,6 +51,7 @@ mod recovery;
 pub(crate) mod registries;
 mod requests;
 pub(crate) mod services;
+mod shared_paths;
 mod single_attempts;
 mod slot_claims;
 pub(crate) mod sources;

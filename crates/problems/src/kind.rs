@@ -66,6 +66,9 @@ define_kinds! {
     CertificateFailing: "certificate-failing", Certificate;
     BackupFailing: "backup-failing", Volume;
     BackupOverdue: "backup-overdue", Volume;
+    DataSplit: "data-split", Volume;
+    FileConflict: "file-conflict", Volume;
+    PathSplit: "path-split", Service;
     TargetFailing: "target-failing", Target;
 }
 

@@ -2,8 +2,8 @@
 //! that a client can call them, too, if no leader does. Times are in milliseconds.
 //!
 //! * `kind`: kinds, severities and ids; `problem`: their common parts, and who may read them
-//! * `machines`, `disks`, `clocks`, `services`, `jobs`, `containers`, `routes`, `certificates`, `backups`, `delivery`: the problems
-//!   of these objects; `crash_loops`: decides for how long a service keeps failing
+//! * `machines`, `disks`, `clocks`, `services`, `jobs`, `containers`, `routes`, `certificates`, `backups`, `delivery`,
+//!   `directories`: the problems of these objects; `crash_loops`: decides for how long a service keeps failing
 //! * `causes`: finds the problem of which another one is a consequence
 //! * `ledger`: joins the problems of all objects to one list, and remembers when each began; `past`: those that have ended
 
@@ -14,6 +14,7 @@ mod clocks;
 mod containers;
 mod crash_loops;
 mod delivery;
+mod directories;
 mod disks;
 mod jobs;
 mod kind;
@@ -33,6 +34,7 @@ pub use certificates::find_certificate_problems;
 pub use clocks::{Timing, find_clock_problem, find_timing_problems};
 pub use crash_loops::is_settled;
 pub use delivery::{find_image_problem, find_source_problems, find_target_problem};
+pub use directories::{describe_split_path, find_conflict_problem, find_split_problem};
 pub use disks::{Disk, find_disk_problem};
 pub use kind::{Kind, ProblemId, Severity, Subject, TypedProblem, find_subject};
 pub use ledger::{Ledger, ProblemList, list_at_once};

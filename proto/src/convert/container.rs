@@ -313,6 +313,7 @@ fn convert_mount(message: v1::Mount) -> Result<Mount, Invalid> {
             reject_if(!is_valid, "volumes", "files of the project are read-only, and need a version")?;
             MountKind::Project { source, version }
         }
+        Kind::Directory(directory) => MountKind::Directory(volumes::convert_directory_mount(directory)?),
         Kind::Tmpfs(tmpfs) => {
             limits::check_texts("tmpfs.options", tmpfs.options.iter())?;
             MountKind::Tmpfs { size: tmpfs.size, mode: tmpfs.mode, options: tmpfs.options }
@@ -344,6 +345,7 @@ impl From<&Mount> for v1::Mount {
             MountKind::Project { source, version } => {
                 Kind::Project(v1::ProjectMount { source: source.clone(), version: version.clone() })
             }
+            MountKind::Directory(directory) => Kind::Directory(directory.clone().into()),
             MountKind::Tmpfs { size, mode, options } => {
                 Kind::Tmpfs(v1::TmpfsMount { size: *size, mode: *mode, options: options.clone() })
             }

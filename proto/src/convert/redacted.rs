@@ -35,4 +35,5 @@ show_only!(RegistryLogin, registry, user);
 show_only!(SetProxyRequest, settings.keys());
 show_only!(SetSourceRequest, name);
 show_only!(UnlockFileResponse);
+show_only!(UploadDirectoryRequest, stack);
 show_only!(UploadProjectRequest, stack);

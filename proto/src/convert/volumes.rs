@@ -3,12 +3,15 @@
 use super::{Invalid, check_labels};
 use crate::{
     limits::{self, reject_if},
-    v1,
+    project, v1,
 };
 use std::{collections::BTreeMap, sync::Arc};
 use wharf_cluster::{
     expand::{Field, Part, has_placeholder, parse_parts},
-    model::{BackupPolicy, CsiSpec, LOCAL_DRIVER, SIZE_OPTION, VolumeSpec, check_size_option},
+    model::{
+        BackupPolicy, Binding, CsiSpec, DirectoryMount, DirectorySpec, LOCAL_DRIVER, SIZE_OPTION, VolumeSpec,
+        check_size_option,
+    },
 };
 
 /// Converts and checks the settings of a volume.
@@ -35,11 +38,55 @@ pub fn convert_volume_spec(message: v1::VolumeSpec) -> Result<VolumeSpec, Invali
         options: message.options,
         driver,
         backup,
+        directory: message.directory.map(convert_directory).transpose()?.map(Arc::new),
     };
+    reject_if(
+        spec.directory.is_some() && (spec.external || !spec.is_directory()),
+        "driver",
+        "a path of the project cannot be external, or have a driver or other driver_opts than size",
+    )?;
     if spec.backup.is_some() && (spec.external || !spec.is_directory()) {
         return Err(Invalid::new("backup", "is not possible with external, a driver or driver_opts"));
     }
     Ok(spec)
+}
+
+const BINDINGS: [(&str, Binding); 3] =
+    [("on-write", Binding::OnWrite), ("at-start", Binding::AtStart), ("per-node", Binding::PerNode)];
+
+fn convert_directory(message: v1::DirectorySpec) -> Result<DirectorySpec, Invalid> {
+    let v1::DirectorySpec { path, binding, group } = message;
+    limits::check_text("directory.path", &path)?;
+    limits::check_text("directory.group", &group)?;
+    let found = BINDINGS.iter().find(|(word, _)| *word == binding);
+    let (_, binding) =
+        found.ok_or_else(|| Invalid::new("directory.binding", "must be on-write, at-start or per-node"))?;
+    Ok(DirectorySpec { path, binding: *binding, group })
+}
+
+impl From<&DirectorySpec> for v1::DirectorySpec {
+    fn from(spec: &DirectorySpec) -> Self {
+        let word = BINDINGS.iter().find(|(_, binding)| *binding == spec.binding).map_or("", |(word, _)| word);
+        v1::DirectorySpec { path: spec.path.clone(), binding: word.to_owned(), group: spec.group.clone() }
+    }
+}
+
+pub(super) fn convert_directory_mount(message: v1::DirectoryMount) -> Result<DirectoryMount, Invalid> {
+    let v1::DirectoryMount { source, volume, subpath, version, lineage } = message;
+    limits::check_text("volumes.source", &source)?;
+    limits::check_long_name("volumes.source", &volume)?;
+    limits::check_text("volumes.subpath", &subpath)?;
+    let is_plain = subpath.is_empty() || subpath.split('/').all(|name| !matches!(name, "" | "." | ".."));
+    reject_if(!is_plain, "volumes.subpath", "must be a relative path without ..")?;
+    let has_ids = [&version, &lineage].iter().all(|id| id.is_empty() || project::is_id(id));
+    reject_if(!has_ids, "volumes", "has an invalid version of the project's files")?;
+    Ok(DirectoryMount { source, volume, subpath, version, lineage })
+}
+
+impl From<DirectoryMount> for v1::DirectoryMount {
+    fn from(DirectoryMount { source, volume, subpath, version, lineage }: DirectoryMount) -> Self {
+        v1::DirectoryMount { source, volume, subpath, version, lineage }
+    }
 }
 
 fn check_mount_options(options: &BTreeMap<String, String>) -> Result<(), Invalid> {

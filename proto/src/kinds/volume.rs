@@ -76,6 +76,7 @@ fn format_nodes(volume: &Volume) -> String {
 }
 
 fn summarize_state(volume: &Volume) -> &'static str {
+    let is_directory = volume.spec.as_ref().is_some_and(|spec| spec.directory.is_some());
     match &volume.csi {
         _ if volume.removing => "removing",
         _ if !volume.moving_to.is_empty() => "moving",
@@ -85,6 +86,7 @@ fn summarize_state(volume: &Volume) -> &'static str {
         Some(csi) if volume.homes.is_empty() && !csi.id.is_empty() => "detached",
         // Nodes have data under this name, but the volume has not been assigned to any of them.
         _ if volume.homes.is_empty() && !volume.copies.is_empty() => "found",
+        _ if volume.homes.is_empty() && is_directory && !volume.used_by.is_empty() => "unwritten",
         _ if volume.homes.is_empty() => "unused",
         _ if volume.homes.iter().any(|node| node.state() == Some(NodeState::Ready)) => "ready",
         _ => "unreachable",

@@ -12,14 +12,15 @@ use tonic::transport::Channel;
 use wharf_cluster::ids::TaskId;
 use wharf_proto::v1::agent_api_client::AgentApiClient;
 use wharf_proto::v1::{
-    AgentMessage, Generation, Hello, NetworkNewsFollowed, NodeDescription, ProxyStatus, UsedDirectories,
-    UsedDirectory, VolumesHeld, VolumesRemoved, agent_message, controller_message,
+    AgentMessage, DirectoryConflicts, Generation, Hello, NetworkNewsFollowed, NodeDescription, ProxyStatus,
+    StringList, UsedDirectories, UsedDirectory, VolumesHeld, VolumesRemoved, agent_message,
+    controller_message,
 };
 
 use super::commands::end_unauthorized_commands;
 use super::exchange::{Exchange, send};
 use super::{Session, SessionError};
-use crate::worker::{AssignmentChange, TaskDirectories};
+use crate::worker::{AssignmentChange, Conflicts, TaskDirectories};
 
 /// Interval at which the node's volumes are listed.
 const VOLUMES_INTERVAL: Duration = Duration::from_secs(5);
@@ -41,6 +42,8 @@ struct ConnectedSession<'a> {
     volumes: watch::Receiver<BTreeSet<String>>,
     /// Directories that tasks use through bind mounts. Marked as changed if the controller does not have the current ones.
     directories: watch::Receiver<BTreeMap<TaskId, TaskDirectories>>,
+    /// Conflicts in the directories of projects. Marked as changed if the controller does not have the current ones.
+    conflicts: watch::Receiver<Conflicts>,
     /// Status of the proxy. Marked as changed if the controller does not have the current one.
     proxy_status: watch::Receiver<Option<ProxyStatus>>,
     to_controller: mpsc::Sender<AgentMessage>,
@@ -88,6 +91,9 @@ impl Session {
         if !directories.borrow().is_empty() {
             directories.mark_changed();
         }
+        // The controller may know conflicts that have ended meanwhile.
+        let mut conflicts = self.worker.watch_conflicts();
+        conflicts.mark_changed();
         let proxy_status = match &self.proxy {
             Some(proxy) => exchange.keep_alive_during(proxy.begin_session()).await,
             None => watch::channel(None).1,
@@ -111,6 +117,7 @@ impl Session {
             description,
             volumes,
             directories,
+            conflicts,
             proxy_status,
             to_controller: exchange.to_controller.clone(),
             has_floating_part: false,
@@ -171,6 +178,12 @@ impl ConnectedSession<'_> {
                 Ok(()) = self.directories.changed() => {
                     let used = build_used_directories(&self.directories.borrow_and_update());
                     send(&self.to_controller, agent_message::Message::UsedDirectories(used)).await?;
+                }
+                Ok(()) = self.conflicts.changed() => {
+                    let conflicts = self.conflicts.borrow_and_update().clone();
+                    let volumes = conflicts.into_iter().map(|(name, items)| (name, StringList { items })).collect();
+                    let message = agent_message::Message::DirectoryConflicts(DirectoryConflicts { volumes });
+                    send(&self.to_controller, message).await?;
                 }
                 Ok(()) = self.proxy_status.changed() => {
                     let status = self.proxy_status.borrow_and_update().clone();

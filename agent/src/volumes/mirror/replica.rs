@@ -70,7 +70,8 @@ impl Replica {
         ))
     }
 
-    pub(super) fn set_directory_times(&self) -> io::Result<()> {
+    /// Completes a copy whose original has no digest.
+    pub(crate) fn set_directory_times(&self) -> io::Result<()> {
         self.directory_times.iter().try_for_each(|(path, time)| set_time(&self.locate(path)?.path, *time))
     }
 

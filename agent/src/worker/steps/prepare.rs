@@ -26,6 +26,7 @@ use crate::worker::ordering::permit::run_with_permit;
 use crate::worker::ordering::slot::SlotWriter;
 use crate::worker::runner::Runner;
 use crate::worker::storage::mounts::Fill;
+use crate::worker::storage::project_directories::TaskDirectoryMounts;
 use crate::worker::{
     FailureCause, PreparedContainer, Worker,
     storage::{mounted_volumes, mounts, volume_limits},
@@ -139,9 +140,10 @@ impl Runner {
         }
         let Some(image) = self.pull_image(spec).await else { return };
         // A plugin may attach a volume to only one node, and the slot's previous task may still use it on another one. So the
-        // task is prepared when it starts.
+        // task is prepared when it starts. So is one with a directory, whose new files must not reach the previous task.
         let waits_for_start = !self.should_start_now() && task.lifecycle().is_none();
-        if image.is_ok() && waits_for_start && !task.plugin_volumes.is_empty() {
+        let is_prepared_late = !task.plugin_volumes.is_empty() || spec.directory_mounts().next().is_some();
+        if image.is_ok() && waits_for_start && is_prepared_late {
             self.observed.is_prepared = true;
             return self.report(Status::new(TaskState::Ready, ""));
         }
@@ -175,7 +177,10 @@ impl Runner {
         // The runtime can start slow kernel work in advance.
         worker.components.runtime.prepare_create();
         let preparing = worker.prepare_container(task, spec, &image);
-        match run_with_permit(&mut self.permit, preparing).await {
+        let prepared = run_with_permit(&mut self.permit, preparing).await;
+        // Conflicts are known before the task runs.
+        worker.report_directories(task).await;
+        match prepared {
             Ok(prepared) => match prepared.save(&worker.components.node_config.task_dir(self.id)) {
                 Ok(()) => {
                     self.prepared = Some(prepared);
@@ -286,9 +291,11 @@ impl Worker {
     ) -> Result<MountedRoot, PreparationFailure> {
         let CheckedSettings { user_namespace, mounts, .. } = self.check_settings(task, spec, image)?;
         let rootfs = self.components.images.prepare(task.id, image, user_namespace.clone()).await?;
-        let task_dir = self.components.node_config.task_dir(task.id);
-        let mounts =
-            self.create_mounts(task, mounts, rootfs.clone(), user_namespace.clone(), &task_dir, fill).await?;
+        // Only services have directories.
+        let directories = None;
+        let mounts = self
+            .create_mounts(task, mounts, rootfs.clone(), user_namespace.clone(), directories, fill)
+            .await?;
         Ok(MountedRoot { rootfs, user_namespace, mounts })
     }
 
@@ -378,8 +385,9 @@ impl Worker {
         Box::pin(self.create_project_files(task.id, spec, (rootfs.as_path(), user), first_id, &mut requests))
             .await
             .map_err(PreparationFailure::temporary)?;
+        let directories = self.plan_directories(task, spec, user);
         let mut mounts = self
-            .create_mounts(task, requests, rootfs.clone(), user_namespace.clone(), &task_dir, fill)
+            .create_mounts(task, requests, rootfs.clone(), user_namespace.clone(), directories.clone(), fill)
             .await?;
         // This creates an empty file, by which programs detect that they run in a container.
         let is_directory = false;
@@ -393,6 +401,11 @@ impl Worker {
         if spec.uses_project_files() {
             self.create_inner_mount_points(task.id, &mounts, first_id)
                 .map_err(PreparationFailure::temporary)?;
+        }
+        if let Some(directories) = directories {
+            let all = mounts.clone();
+            let creating = tokio::task::spawn_blocking(move || directories.create_mount_points(&all));
+            creating.await.map_err(PreparationFailure::temporary)?;
         }
         let hosts = self.resolve_links(&spec.extra_hosts, attached.as_ref())?;
         self.write_etc_files(&task_dir, task, spec, &hosts, attached.as_ref())
@@ -449,7 +462,7 @@ impl Worker {
         mut requests: Vec<MountRequest>,
         rootfs: PathBuf,
         user_namespace: Option<UserNamespace>,
-        task_dir: &Path,
+        directories: Option<Arc<TaskDirectoryMounts>>,
         fill: Fill,
     ) -> Result<Vec<wharf_runtime::spec::Mount>, PreparationFailure> {
         self.add_csi_plugin_mounts(task, &mut requests)?;
@@ -457,7 +470,7 @@ impl Worker {
             return Ok(Vec::new());
         }
         Box::pin(self.mount_plugin_volumes(task, &mut requests)).await?;
-        let task_dir = task_dir.to_owned();
+        let task_dir = self.components.node_config.task_dir(task.id);
         let (volume_options, node_config) =
             (task.volume_options.clone(), self.components.node_config.clone());
         let volumes = task.container.iter().flat_map(ContainerSpec::volume_names);
@@ -474,6 +487,7 @@ impl Worker {
             }
             mounted_volumes::mount_all(&node_config.volumes_dir, &volume_options, &node_config.name)?;
             volume_limits::apply_all(&node_config.volumes_dir, &volume_limits, &node_config.name)?;
+            directories.iter().try_for_each(|directories| directories.merge_files(&requests, &rootfs))?;
             let created = mounts::create(
                 requests,
                 &rootfs,

@@ -72,8 +72,7 @@ impl BindMount<'_> {
     /// Docker creates a directory for every missing source, Swarm for none. A node of a cluster lacks the files beside
     /// the Compose file, and an empty directory in their place would be noticed late.
     pub(in crate::worker) fn prepare(&self) -> Result<(), MountError> {
-        let covered =
-            self.rootfs.map_or(CoveredContent::Nothing, |rootfs| find_covered_content(rootfs, self.target));
+        let covered = self.find_covered();
         match fs::metadata(self.path) {
             Ok(metadata) => self.check(metadata.is_dir(), covered),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -89,6 +88,15 @@ impl BindMount<'_> {
             }
             Err(error) => Err(MountError::io("access", self.path)(error)),
         }
+    }
+
+    /// Returns whether the source should be a file, so that an empty directory in its place would be of no use.
+    pub(super) fn needs_file(&self) -> bool {
+        self.is_file(self.find_covered())
+    }
+
+    fn find_covered(&self) -> CoveredContent {
+        self.rootfs.map_or(CoveredContent::Nothing, |rootfs| find_covered_content(rootfs, self.target))
     }
 
     /// Rejects a directory over a file and a file over a directory, which no runtime can mount.

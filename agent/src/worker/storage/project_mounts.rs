@@ -10,6 +10,7 @@ use wharf_cluster::model::{ContainerSpec, MountKind};
 use wharf_runtime::spec::{self as runtime, create_mount_point, resolve_user};
 
 use crate::spec::{MountRequest, MountSource};
+use crate::tasks::project_files::Owner;
 use crate::worker::Worker;
 use crate::worker::steps::cleanup::remove_dir;
 
@@ -27,10 +28,8 @@ impl Worker {
         if !spec.uses_project_files() {
             return Ok(());
         }
-        // On the author's machine, a file that only its owner can read usually belongs to the container's user. An unknown user
-        // is reported at the start.
-        let (uid, gid) = resolve_user(rootfs, user).map_or((0, 0), |user| (user.uid, user.gid));
-        let owner = (first_id.saturating_add(uid), first_id.saturating_add(gid));
+        // On the author's machine, a file that only its owner can read usually belongs to the container's user.
+        let owner = Owner { user: find_user(rootfs, user), first_id };
         let secrets = self.components.secrets.clone();
         let directory = secrets.project_dir(task);
         let (mut linked, mut copied) = (Vec::new(), Vec::new());
@@ -84,6 +83,11 @@ impl Worker {
     }
 }
 
-fn find_source(mount: &runtime::Mount) -> Option<&Path> {
+/// Returns the user and group with which a container starts. An unknown user is reported at the start.
+pub(super) fn find_user(rootfs: &Path, user: &str) -> (u32, u32) {
+    resolve_user(rootfs, user).map_or((0, 0), |user| (user.uid, user.gid))
+}
+
+pub(super) fn find_source(mount: &runtime::Mount) -> Option<&Path> {
     if let runtime::MountKind::Bind { source, .. } = &mount.kind { Some(source) } else { None }
 }

@@ -14,6 +14,7 @@ use wharf_files::if_exists;
 use super::named_volumes::{self, is_volume_name, list_mounts_below};
 use super::new_volumes::VolumeUsers;
 use crate::spec::volume_data_dir;
+use crate::volumes::directory::DirectoryCopy;
 use crate::volumes::snapshots::Snapshots;
 use crate::worker::Worker;
 
@@ -39,10 +40,14 @@ impl VolumeInventory {
     /// Lists the volumes again, without those of `users` that no task has started with. Blocks, but never on a mounted file
     /// system.
     pub(super) fn refresh(&self, users: &VolumeUsers) {
+        // The mark is examined first, because it disappears together with its volume.
+        let has_data = |name: &String| {
+            !DirectoryCopy::new(&self.directory, name).is_unwritten() && users.may_have_data(name)
+        };
         loop {
             let removals_before = *self.removals.lock();
             let current: BTreeSet<String> = match list_volumes(&self.directory) {
-                Ok(current) => current.into_iter().filter(|name| users.may_have_data(name)).collect(),
+                Ok(current) => current.into_iter().filter(has_data).collect(),
                 // The previous list stays in use.
                 Err(error) => {
                     tracing::warn!(path = %self.directory.display(), %error, "cannot list the volumes of this node");
@@ -81,8 +86,12 @@ impl Worker {
     /// Lists the volumes on this node again.
     pub async fn refresh_volumes(self: &Arc<Self>) {
         let worker = self.clone();
+        let refresh = move || {
+            worker.examine_directories();
+            worker.volumes.refresh(&worker.volume_users);
+        };
         // Fails only when the agent exits.
-        let _ = tokio::task::spawn_blocking(move || worker.volumes.refresh(&worker.volume_users)).await;
+        let _ = tokio::task::spawn_blocking(refresh).await;
     }
 
     /// Removes volumes that the cluster no longer has on this node. A move transfers a volume from another node to this
@@ -160,10 +169,11 @@ pub(crate) fn list_volumes_with_data(directory: &Path) -> io::Result<BTreeSet<St
     let names = list_volume_names(directory)?.into_iter();
     let has_snapshots = |name: &str| !Snapshots::of(directory, name).list().is_ok_and(|all| all.is_empty());
     let has_data = |name: &str| has_entries(&volume_data_dir(directory, name)) || has_snapshots(name);
-    Ok(names.filter(|name| !is_mount(name) && has_data(name)).collect())
+    let is_unwritten = |name: &str| DirectoryCopy::new(directory, name).check_unwritten().unwrap_or(false);
+    Ok(names.filter(|name| !is_mount(name) && !is_unwritten(name) && has_data(name)).collect())
 }
 
-fn list_volume_names(directory: &Path) -> io::Result<Vec<String>> {
+pub(super) fn list_volume_names(directory: &Path) -> io::Result<Vec<String>> {
     let Some(entries) = if_exists(fs::read_dir(directory))? else { return Ok(Vec::new()) };
     let names =
         entries.map(|entry| Ok(entry?.file_name().into_string().ok().filter(|name| is_volume_name(name))));

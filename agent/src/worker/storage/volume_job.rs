@@ -145,6 +145,10 @@ impl Job {
                 self.use_files(move |files| files.accept_move(&accept)).await?;
                 self.worker.refresh_volumes().await;
             }
+            Step::AcceptUpload(_) => {
+                self.use_files(JobFiles::accept_upload).await?;
+                self.worker.refresh_volumes().await;
+            }
             Step::Copy(round) => {
                 reply = self.run_round(&round, JobFiles::copy_changes).await?;
                 let digest = reply.digest.clone();

@@ -175,10 +175,15 @@ impl Session {
         self.send(Message::Difference(AssignmentDifference { generation, tasks, removed })).await;
     }
 
-    /// Receives the agent's next message.
+    /// Receives the agent's next message. Ignores the empty list of conflicts with which each session begins.
     async fn receive(&mut self) -> Option<agent_message::Message> {
-        let received = with_deadline("a message of the agent", self.inbound.message()).await;
-        received.ok().flatten()?.message
+        loop {
+            let received = with_deadline("a message of the agent", self.inbound.message()).await;
+            match received.ok().flatten()?.message? {
+                agent_message::Message::DirectoryConflicts(conflicts) if conflicts.volumes.is_empty() => {}
+                message => return Some(message),
+            }
+        }
     }
 
     /// Receives the agent's next reports with their number. Ignores heartbeats.

@@ -1,5 +1,5 @@
-//! Guesses whether a service only reads a mount that has no `:ro`. People often omit it. A wrong guess loses nothing: files that
-//! travel are mounted read-only, and the data of a node is never replaced.
+//! Finds signs that a service will write to a mount. They only decide whether its directory gets a node before the first write.
+//! Clusters below feature level 7 cannot observe writes, and take them as the meaning of the mount.
 
 use std::path::Path;
 use wharf_proto::v1::{ProjectListing, offered_mount::Meaning, project_entry::Kind};
@@ -53,9 +53,7 @@ pub(super) fn guess_meaning(
         return (Meaning::Node, format!("it contains a database ({path})"));
     }
     // Servers such as PostgreSQL refuse a new directory that contains a placeholder.
-    if is_directory
-        && inner().all(|entry| entry.kind() == Kind::Directory || is_placeholder(find_name(&entry.path)))
-    {
+    if is_directory && listing.has_only_placeholders() {
         return (Meaning::Node, "it is empty".to_owned());
     }
     let reason = if says_writable {
@@ -78,9 +76,10 @@ fn find_name(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or(path)
 }
 
-fn is_placeholder(name: &str) -> bool {
-    matches!(name, ".gitkeep" | ".gitignore" | ".keep" | ".empty" | ".placeholder" | ".DS_Store")
-        || name.starts_with("README")
+/// Returns whether a directory has a database whose files only fit together. Redis has its snapshot in a single file.
+pub(super) fn has_database(listing: &ProjectListing) -> bool {
+    let mut names = listing.entries.iter().map(|entry| find_name(&entry.path));
+    names.any(|name| SERVER_FILES.contains(&name) && name != "dump.rdb")
 }
 
 /// Returns the directory of a placeholder such as `logs/.gitkeep`, if it is kept for a program's data.

@@ -1,7 +1,7 @@
 //! Collects what the cluster gets of a loaded project: the files that were read, and those that services mount.
 
 use super::{
-    meaning::guess_meaning,
+    meaning::{guess_meaning, has_database},
     scan::{self, Chunks},
     tree::{self, FileTree, GIT_DIRECTORY, Resolved, TreeEntry},
 };
@@ -16,7 +16,10 @@ use wharf_cluster::{docker_socket::is_docker_socket, expand::has_placeholder};
 use wharf_compose::{LoadInput, Mount, MountFrom, MountKind};
 use wharf_proto::{
     project::{MAX_PROJECT_BYTES, MAX_PROJECT_ENTRIES},
-    v1::{OfferedMount, Project, ProjectEntry, ProjectLayout, ProjectListing, offered_mount::Meaning},
+    v1::{
+        OfferedMount, Project, ProjectEntry, ProjectLayout, ProjectListing,
+        offered_mount::{Content, Meaning},
+    },
 };
 
 /// Mode of a Compose file that came from a pipe.
@@ -127,6 +130,7 @@ pub(super) fn collect_project(
         env_files: env_files.iter().map(|path| name(path)).collect(),
         profiles: input.profiles.clone(),
         variables,
+        has_directories: false,
     };
     let entries =
         collection.entries.iter().map(|(path, entry)| ProjectEntry { path: name(path), ..entry.clone() });
@@ -204,7 +208,7 @@ impl Collection<'_> {
         });
         let mut offers = Vec::new();
         for candidate in &candidates {
-            let (meaning, reason) = self.add_mount(candidate)?;
+            let (meaning, reason, content) = self.add_mount(candidate)?;
             let path = candidate.found.as_ref().ok().map(|found| found.path.clone());
             if meaning != Meaning::Project {
                 self.data.extend(path.clone());
@@ -217,10 +221,12 @@ impl Collection<'_> {
                 meaning: meaning.into(),
                 is_chosen: candidate.mount.from.is_some() || self.says_writable(candidate),
                 reason,
+                content: content.into(),
             };
             offers.push((offer, path));
         }
         follow_writers(&mut offers);
+        self.add_owners(&candidates);
         Ok(offers)
     }
 
@@ -237,8 +243,9 @@ impl Collection<'_> {
         !candidate.mount.read_only && self.origin.relative_mounts.get(candidate.source) == Some(&true)
     }
 
-    /// Adds the files of a mount, if the cluster may need them. Returns their meaning, and the reason if they do not travel.
-    fn add_mount(&mut self, candidate: &Candidate<'_>) -> Result<(Meaning, String)> {
+    /// Adds the files of a mount, if the cluster may need them. Returns their meaning, the reason if that is not the project, and
+    /// what the source contains.
+    fn add_mount(&mut self, candidate: &Candidate<'_>) -> Result<(Meaning, String, Content)> {
         match (candidate.mount.from, self.try_add_mount(candidate)) {
             (_, Ok(guess)) => Ok(guess),
             (Some(MountFrom::Project), Err(reason)) => Err(Error::new(
@@ -249,14 +256,35 @@ impl Collection<'_> {
                     self.name_source(candidate)
                 ),
             )),
-            (_, Err(reason)) => Ok((Meaning::Node, reason)),
+            (_, Err(reason)) => Ok((Meaning::Node, reason, self.classify_remaining(candidate))),
         }
     }
 
-    fn try_add_mount(&mut self, candidate: &Candidate<'_>) -> Result<(Meaning, String), String> {
+    /// Returns what a source contains whose files cannot travel.
+    fn classify_remaining(&self, candidate: &Candidate<'_>) -> Content {
+        let tree = self.origin.tree;
+        match &candidate.found {
+            // Nothing outside of a repository belongs to it.
+            Err(error) if error.kind() == io::ErrorKind::NotFound || !self.origin.is_local => {
+                Content::Missing
+            }
+            Err(_) => Content::Data,
+            Ok(found) => match tree.describe(&found.path) {
+                Ok(TreeEntry::Other) => Content::Unknown,
+                Ok(TreeEntry::Directory { .. })
+                    if tree.list(&found.path).is_ok_and(|names| names.is_empty()) =>
+                {
+                    Content::Missing
+                }
+                _ => Content::Data,
+            },
+        }
+    }
+
+    fn try_add_mount(&mut self, candidate: &Candidate<'_>) -> Result<(Meaning, String, Content), String> {
         let Candidate { mount, source, .. } = *candidate;
         if mount.from == Some(MountFrom::Node) {
-            return Ok((Meaning::Node, String::new()));
+            return Ok((Meaning::Node, String::new(), Content::Unknown));
         }
         let found = candidate.found.as_ref().map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => "it does not exist in the project".to_owned(),
@@ -265,26 +293,46 @@ impl Collection<'_> {
         if mount.from.is_none() && !self.is_inside(&found.path) {
             return Err("it is outside of the project".to_owned());
         }
-        let known = self.trees.get(&found.path).cloned();
-        let is_new = known.is_none();
-        let mut listing =
-            known.map_or_else(|| scan::list_entries(self.origin.tree, &found.path, &self.data), Ok)?;
-        let guess = if mount.read_only || mount.from.is_some() {
+        let mut scanned = None;
+        let listing = match self.trees.get(&found.path) {
+            Some(known) => known,
+            None => &*scanned.insert(scan::list_entries(self.origin.tree, &found.path, &self.data)?),
+        };
+        let (meaning, reason) = if mount.read_only || mount.from.is_some() {
             (Meaning::Project, String::new())
         } else {
-            guess_meaning(&listing, source, &mount.target, self.says_writable(candidate))
+            guess_meaning(listing, source, &mount.target, self.says_writable(candidate))
         };
-        // A mount that has travelled so far goes on when its last file is removed.
-        let is_needed = guess.0 != Meaning::Node || listing.entries.iter().all(|entry| entry.size == 0);
-        if is_new && is_needed {
-            self.check_room(&listing)?;
-            self.chunks.extend(scan::read_files(self.origin.tree, &found.path, &mut listing)?);
-            self.trees.insert(found.path.clone(), listing);
-        }
-        if is_needed {
+        // Changes of this machine's database must never be merged into that of the cluster.
+        let content =
+            if self.origin.is_local && has_database(listing) { Content::Data } else { Content::Files };
+        if content == Content::Files || meaning != Meaning::Node {
+            if let Some(mut listing) = scanned {
+                self.check_room(&listing)?;
+                self.chunks.extend(scan::read_files(self.origin.tree, &found.path, &mut listing)?);
+                self.trees.insert(found.path.clone(), listing);
+            }
             self.add_links(found);
         }
-        Ok(guess)
+        Ok((meaning, reason, content))
+    }
+
+    /// Adds the owners that a program may need: all of them where it writes, and elsewhere those of other users than the author.
+    fn add_owners(&mut self, candidates: &[Candidate<'_>]) {
+        let tree = self.origin.tree;
+        let Some(author) = tree.find_owner(&self.directory).filter(|_| self.origin.is_local) else { return };
+        let writers = candidates
+            .iter()
+            .filter(|candidate| !candidate.mount.read_only && candidate.mount.from.is_none());
+        let written: BTreeSet<&PathBuf> =
+            writers.filter_map(|candidate| Some(&candidate.found.as_ref().ok()?.path)).collect();
+        for (path, listing) in &mut self.trees {
+            for entry in &mut listing.entries {
+                let owner = tree.find_owner(&entry.locate(path));
+                entry.owner = owner
+                    .filter(|owner| owner.user != 0 && (owner.user != author.user || written.contains(path)));
+            }
+        }
     }
 
     fn check_room(&self, added: &ProjectListing) -> Result<(), String> {

@@ -4,10 +4,10 @@ use std::{
     ffi::OsString,
     fs::{self, File},
     io::{self, Read},
-    os::unix::fs::PermissionsExt,
+    os::unix::fs::{MetadataExt, PermissionsExt},
     path::{Component, Path, PathBuf},
 };
-use wharf_proto::project::is_git_directory;
+use wharf_proto::{project::is_git_directory, v1::ProjectOwner};
 
 /// Largest number of links in one path, as in Linux.
 const MAX_LINKS: usize = 40;
@@ -34,6 +34,11 @@ pub trait FileTree {
     /// # Errors
     /// If it cannot be read.
     fn read(&self, path: &Path, limit: u64) -> io::Result<Vec<u8>>;
+
+    /// Returns the owner of an entry, if the tree has owners.
+    fn find_owner(&self, _path: &Path) -> Option<ProjectOwner> {
+        None
+    }
 }
 
 /// Entry of a [`FileTree`].
@@ -80,6 +85,11 @@ impl FileTree for Directory {
 
     fn read(&self, path: &Path, limit: u64) -> io::Result<Vec<u8>> {
         read_up_to(File::open(self.0.join(path))?, limit)
+    }
+
+    fn find_owner(&self, path: &Path) -> Option<ProjectOwner> {
+        let found = fs::symlink_metadata(self.0.join(path)).ok()?;
+        Some(ProjectOwner { user: found.uid(), group: found.gid() })
     }
 }
 

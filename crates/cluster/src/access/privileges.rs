@@ -287,6 +287,8 @@ pub(super) fn has_priority(settings: &KernelSettings) -> bool {
 fn list_mount_privileges(mount: &Mount, is_filled: bool) -> Vec<Privilege> {
     match &mount.kind {
         MountKind::Project { source: _, version: _ } => Vec::new(),
+        // All agents that know these mounts keep links within the volume. `objects` checks whose volume it is.
+        MountKind::Directory(_) => Vec::new(),
         // The container gets the rights of its creator there. A placeholder can lead anywhere, even before `..`.
         MountKind::Bind { source, .. }
             if is_cluster_socket(Path::new(source)) && !has_placeholder(source) && !is_filled =>
@@ -334,7 +336,7 @@ fn find_log_privilege(logging: &LogConfig) -> Option<Privilege> {
 
 /// Returns the privileges of a volume, without those of its backups.
 pub(super) fn list_volume_privileges(spec: &VolumeSpec) -> Vec<Privilege> {
-    let VolumeSpec { options, driver, csi, labels: _, external: _, backup: _ } = spec;
+    let VolumeSpec { options, driver, csi, labels: _, external: _, backup: _, directory: _ } = spec;
     if !driver.is_empty() || csi.is_some() {
         let id = spec.find_existing_id().map(|id| Privilege::new("volume-id", id));
         return std::iter::once(Privilege::new("volume-driver", driver)).chain(id).collect();

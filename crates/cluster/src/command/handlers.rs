@@ -132,6 +132,9 @@ impl Command {
             Command::AcceptVolumeData { name, node } => volume_data::accept(name, *node),
 
             Command::UseDirectories { service, slot, node } => directories::set_node(service, *slot, *node),
+            Command::ReportConflicts { node, conflicts } => {
+                volumes::project_directories::report_conflicts(*node, conflicts)
+            }
             Command::ReportDirectories { node, reports } => directories::report(*node, reports),
 
             Command::CreateNetwork { name, spec } => networks::create(name, spec),

@@ -20,7 +20,7 @@ impl StackSpec {
         let StackSpec { name: _, services, volumes, networks, secrets, configs, project } = self;
         let services = services.values().map(ServiceSpec::level);
         if !project.is_empty() {
-            return services.fold(Level::SIXTH, Level::max);
+            return services.chain(volumes.values().map(VolumeSpec::level)).fold(Level::SIXTH, Level::max);
         }
         let network_levels = networks.values().map(NetworkSpec::level);
         let stack_level = choose_level(is_default(networks) && is_default(secrets) && is_default(configs));
@@ -58,7 +58,10 @@ impl VolumeSpec {
     /// Returns the level that a controller must support to read this spec.
     #[must_use]
     pub fn level(&self) -> Level {
-        let VolumeSpec { labels: _, external: _, options, driver, backup, csi } = self;
+        let VolumeSpec { labels: _, external: _, options, driver, backup, csi, directory } = self;
+        if directory.is_some() {
+            return Level::SEVENTH;
+        }
         if csi.as_ref().is_some_and(|csi| !csi.snapshot_options.is_empty()) {
             return Level::SIXTH;
         }
@@ -100,10 +103,15 @@ impl NodeDescription {
             unreached_nodes,
             has_project_files,
             limits_sources,
+            has_directories,
             routed_subnets,
             limitations,
         } = self;
-        if trouble_cause.is_some() || *limits_sources || !routed_subnets.is_empty() || !limitations.is_empty()
+        if trouble_cause.is_some()
+            || *limits_sources
+            || *has_directories
+            || !routed_subnets.is_empty()
+            || !limitations.is_empty()
         {
             return Level::SEVENTH;
         }
@@ -131,6 +139,7 @@ impl NodeDescription {
         if level < Level::SEVENTH {
             lowered.limits_sources = false;
             lowered.trouble_cause = None;
+            lowered.has_directories = false;
             lowered.routed_subnets.clear();
             lowered.limitations.clear();
         }
@@ -281,7 +290,7 @@ impl ContainerSpec {
             joins_ingress,
             initial_files: _,
         } = self;
-        if isolation.apparmor.is_some() {
+        if isolation.apparmor.is_some() || self.directory_mounts().next().is_some() {
             return Level::SEVENTH;
         }
         if self.uses_project_files() || files.iter().any(crate::model::FileUse::is_environment) {
@@ -389,6 +398,7 @@ fn find_mount_level(mount: &Mount) -> Level {
     match kind {
         MountKind::Tmpfs { size: _, mode: _, options } => choose_level(is_default(options)),
         MountKind::Project { source: _, version: _ } => Level::SIXTH,
+        MountKind::Directory(_) => Level::SEVENTH,
         // Controllers below feature level 4 would use the name without expanding it.
         MountKind::Volume { name: Some(name), .. } if has_placeholder(name) => Level::FOURTH,
         MountKind::Volume { name: _, nocopy: _, subpath } => choose_level(is_default(subpath)),

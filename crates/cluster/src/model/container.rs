@@ -8,6 +8,7 @@ use super::{
     isolation::{Devices, IpcMode, Isolation, Terminal},
     kernel_settings::{BlockIo, KernelSettings},
     network::{INGRESS_NETWORK, NetworkUse},
+    project_directory::DirectoryMount,
     shared_namespaces::SharedNamespaces,
     standalone_container::Lifecycle,
 };
@@ -249,6 +250,7 @@ impl Mount {
     pub fn volume_name(&self) -> Option<&str> {
         match &self.kind {
             MountKind::Volume { name, .. } => name.as_deref(),
+            MountKind::Directory(directory) => Some(&directory.volume),
             MountKind::Bind { .. } | MountKind::Tmpfs { .. } | MountKind::Project { .. } => None,
         }
     }
@@ -262,6 +264,7 @@ impl Mount {
         }
         match &self.kind {
             MountKind::Volume { name, .. } => name.is_some(),
+            MountKind::Directory(_) => true,
             MountKind::Bind { source, .. } => {
                 let source = Path::new(source);
                 let is_socket = source.extension().is_some_and(|extension| extension == "sock");
@@ -349,6 +352,8 @@ pub enum MountKind {
         /// Version of the files, so that other files lead to another template.
         version: String,
     },
+    /// Writable path of the stack's project, or a path within it. (Since feature level 7.)
+    Directory(DirectoryMount),
 }
 
 /// Transport protocol of a port.

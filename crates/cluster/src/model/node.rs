@@ -172,6 +172,9 @@ pub struct NodeDescription {
     /// True if the agent can limit published ports to source addresses. (Since feature level 7.)
     #[serde(skip_serializing_if = "is_default")]
     pub limits_sources: bool,
+    /// True if the agent can keep the writable paths of projects. (Since feature level 7.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub has_directories: bool,
     /// Subnets that the machine routes elsewhere than to containers. New networks avoid them. (Since feature level 7.)
     #[serde(skip_serializing_if = "is_default")]
     pub routed_subnets: Vec<super::Subnet>,

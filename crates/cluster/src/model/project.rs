@@ -47,6 +47,7 @@ impl ContainerSpec {
     pub fn project_versions(&self) -> impl Iterator<Item = &str> {
         let mounted = self.mounts.iter().filter_map(|mount| match &mount.kind {
             MountKind::Project { version, .. } => Some(version),
+            MountKind::Directory(directory) => Some(&directory.version).filter(|version| !version.is_empty()),
             MountKind::Bind { .. } | MountKind::Volume { .. } | MountKind::Tmpfs { .. } => None,
         });
         mounted.chain(self.initial_files.values()).map(String::as_str)

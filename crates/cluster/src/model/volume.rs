@@ -1,6 +1,6 @@
 //! Named volumes: directories that outlive tasks, and the nodes that they are on.
 
-use super::{BackupHistory, BackupPolicy, CsiSpec, CsiVolume, is_default};
+use super::{BackupHistory, BackupPolicy, CsiSpec, CsiVolume, DirectorySpec, is_default};
 use crate::ids::{NodeId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -28,6 +28,9 @@ pub struct VolumeSpec {
     /// Settings for a CSI driver. Such a driver also takes volumes without them. (Since feature level 5.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub csi: Option<Arc<CsiSpec>>,
+    /// Present if the volume is a path of its stack's project. (Since feature level 7.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub directory: Option<Arc<DirectorySpec>>,
 }
 
 /// Name of the driver of all volumes without a plugin.
@@ -203,6 +206,9 @@ pub struct NodeVolumes {
     /// may have volumes that the restored state does not contain. Stored as `unheard`.
     #[serde(rename = "unheard", skip_serializing_if = "is_default")]
     pub awaits_report: bool,
+    /// Files that both the project and a container have changed, by the volume of their directory. (Since feature level 7.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub conflicts: BTreeMap<Arc<str>, Vec<String>>,
 }
 
 impl NodeVolumes {

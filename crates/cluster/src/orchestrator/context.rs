@@ -151,11 +151,18 @@ impl<'a> Context<'a> {
     /// rules, most tasks can stay until their successor has a node.
     pub(super) fn cannot_stay(&self, task: &Task) -> bool {
         let Some(id) = task.node else { return false };
-        if self.has_lost_namespaces(task) {
+        if self.has_lost_namespaces(task) || self.lacks_directory(task, id) {
             return true;
         }
         let Some(node) = self.state.node(id).filter(|_| self.is_reachable(id)) else { return true };
         node.must_release_tasks() || self.is_misplaced(task, node) && !self.keeps_misplaced_tasks()
+    }
+
+    /// Returns whether another node than `node` has got a directory of `task`, which would only see a copy there.
+    pub(super) fn lacks_directory(&self, task: &Task, node: NodeId) -> bool {
+        let template = self.template(task.template_version);
+        template
+            .is_some_and(|template| self.state.find_directory_elsewhere(&template.container, node).is_some())
     }
 
     /// Returns whether `task` shares namespaces that belong to another task, and that task has ended or is stopping.

@@ -72,8 +72,8 @@ pub(super) fn reconcile_node(
     let mut keeps_task = false;
     let mut stops_task = false;
     for task in slot.wanted() {
-        // The task uses namespaces of another task, which has ended or is stopping.
-        if context.has_lost_namespaces(task) {
+        // The task uses namespaces of another task, which has ended or is stopping. Or its directory is elsewhere.
+        if context.has_lost_namespaces(task) || context.lacks_directory(task, node.id) {
             stops_task = true;
             changes.set_desired(task, DesiredState::Shutdown);
         } else if !must_lose_task(context, node) && !context.must_leave_node(task) {

@@ -32,5 +32,5 @@ fn has_trouble(context: &Context<'_>, task: &Task) -> bool {
 fn is_bound_to_node(context: &Context<'_>, task: &Task) -> bool {
     let names = context.state.volumes_of(task);
     let mut volumes = names.iter().filter_map(|name| context.state.volume(name));
-    volumes.any(|volume| !volume.is_shared())
+    volumes.any(|volume| !volume.is_shared() && !volume.is_unwritten_directory())
 }

@@ -191,6 +191,7 @@ fn describe_data(container: &ContainerSpec) -> String {
         .filter_map(|mount| match &mount.kind {
             MountKind::Volume { name, .. } => name.as_deref(),
             MountKind::Bind { source, .. } => Some(source),
+            MountKind::Directory(directory) => Some(&directory.source),
             MountKind::Tmpfs { .. } | MountKind::Project { .. } => None,
         })
         .collect();

@@ -131,7 +131,9 @@ pub(super) fn collect_settings(stack: &str, spec: &ServiceSpec) -> Settings {
     // be shown.
     let mut value = serde_json::to_value(spec).unwrap_or(Value::Null);
     let mounts = spec.template.container.mounts.iter();
-    let mounts: Vec<_> = mounts.filter(|mount| !matches!(mount.kind, MountKind::Project { .. })).collect();
+    let mounts: Vec<_> = mounts
+        .filter(|mount| !matches!(mount.kind, MountKind::Project { .. } | MountKind::Directory(_)))
+        .collect();
     let mounts = serde_json::to_value(mounts).unwrap_or(Value::Null);
     let health_command =
         value.pointer("/template/container/healthcheck/test").cloned().unwrap_or(Value::Null);
@@ -189,10 +191,18 @@ pub(super) fn collect_settings(stack: &str, spec: &ServiceSpec) -> Settings {
         Mode::Global | Mode::GlobalJob => {}
     }
     for mount in &container.mounts {
-        let MountKind::Project { source, version } = &mount.kind else { continue };
+        let (source, version, location) = match &mount.kind {
+            MountKind::Project { source, version } => (source, version, mount.target.clone()),
+            MountKind::Directory(directory) => {
+                let access = if mount.read_only { "read-only" } else { "writable" };
+                let location = format!("{} ({access}, in volume {})", mount.target, directory.volume);
+                (&directory.source, &directory.version, location)
+            }
+            MountKind::Bind { .. } | MountKind::Volume { .. } | MountKind::Tmpfs { .. } => continue,
+        };
         let name = format!("mount {source}");
         let name = if settings.contains_key(&name) { format!("{name} at {}", mount.target) } else { name };
-        settings.insert(name, Setting::File { version: version.clone(), location: mount.target.clone() });
+        settings.insert(name, Setting::File { version: version.clone(), location });
     }
     for file in &container.files {
         let name = format!("{} {}", file.kind, short_name(&file.source));

@@ -118,8 +118,11 @@ pub(super) fn list_neighbour_nodes<'a>(
 
 /// Returns why a running task may not move, although others of its service may.
 pub(super) fn find_task_obstacle(state: &State, task: &Task) -> Option<&'static str> {
-    let is_everywhere =
-        |name: &str| state.volume(name).is_some_and(|volume| volume.is_shared() && volume.csi.is_none());
+    let is_everywhere = |name: &str| {
+        state.volume(name).is_some_and(|volume| {
+            volume.is_shared() && volume.csi.is_none() || volume.is_unwritten_directory()
+        })
+    };
     let is_current = state.service(task.service).is_some_and(|service| {
         service.has_equivalent_templates(task.template_version, service.template_version)
     });

@@ -108,6 +108,14 @@ impl<'a> Group<'a> {
                 return GroupResult::LimitReached;
             }
             let candidate = self.candidate(task.slot);
+            let previous_node = self.find_node_of_copies(task).filter(|node| !avoided.contains(node));
+            if let Some(node) = previous_node.and_then(|node| view.place_task_on(node, task.id, candidate)) {
+                decisions.placed.push((task.id, node));
+                if must_take_turns {
+                    break;
+                }
+                continue;
+            }
             let node = match task.slot {
                 Slot::Node(node) => view.place_task_on(node, task.id, candidate),
                 // Each task needs its own queue, because its possible nodes depend on the slot.
@@ -136,6 +144,16 @@ impl<'a> Group<'a> {
         sleepers::keep_room(view, [own_room, borrowed_room].concat());
         decisions.unplaced.push(self.describe_unplaced(&unplaced_tasks, reason));
         GroupResult::Unplaced
+    }
+
+    /// Returns the last node of a task's slot, if the task has a directory without a node. The previous task may write to its copy
+    /// until it ends, and its node reports that only afterwards.
+    fn find_node_of_copies(&self, task: &Task) -> Option<NodeId> {
+        let mut volumes =
+            self.template.container.directory_mounts().filter_map(|mount| self.state.volume(&mount.volume));
+        volumes.find(|volume| volume.is_unwritten_directory())?;
+        let earlier = self.state.slot_tasks(task.service, task.slot).filter(|other| other.id < task.id);
+        earlier.filter_map(|other| other.node).last()
     }
 
     /// Returns whether the suitable nodes of a task depend on its slot.

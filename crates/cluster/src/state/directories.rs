@@ -121,7 +121,7 @@ impl State {
         }
     }
 
-    fn describe_directory(&self, directory: &SlotDirectory, checked: &Node) -> Reason {
+    pub(super) fn describe_directory(&self, directory: &SlotDirectory, checked: &Node) -> Reason {
         let (path, slot) = (self.directory_path(directory), directory.key.slot_name());
         let location = match self.node(directory.node) {
             Some(node) => format!("the data of {slot} in {path} is on {}", node.name),

@@ -2,7 +2,10 @@
 //! only tasks on this node can use it. The checks know the nodes in the state, and those that the placements accepted so
 //! far will add.
 
-use super::{NodeLoad, State, csi::CsiLocations, namespaces::NamespaceUsers, node_subnets::NodeSubnets};
+use super::{
+    NodeLoad, State, csi::CsiLocations, namespaces::NamespaceUsers, node_subnets::NodeSubnets,
+    shared_paths::SharedPaths,
+};
 use crate::{
     access::check_late_volume,
     backup::advise_restore,
@@ -11,7 +14,7 @@ use crate::{
     feasibility::{Candidate, Reason},
     ids::NodeId,
     level::Level,
-    model::{Node, PluginScope, Protocol, Slot, Volume, VolumeSpec},
+    model::{Binding, Node, PluginScope, Protocol, Slot, Volume, VolumeSpec},
     planted_bugs::{self, Bug},
 };
 use std::{
@@ -34,6 +37,7 @@ pub struct Locations<'a> {
     unreported: OnceCell<Vec<&'a Node>>,
     node_subnets: NodeSubnets<'a>,
     csi: CsiLocations<'a>,
+    shared_paths: SharedPaths<'a>,
     /// Services that use the namespaces of others.
     pub(super) namespace_users: OnceCell<NamespaceUsers<'a>>,
 }
@@ -48,6 +52,7 @@ impl<'a> Locations<'a> {
             unreported: OnceCell::new(),
             node_subnets: NodeSubnets::new(state, &state.networks),
             csi: CsiLocations::new(state),
+            shared_paths: SharedPaths::new(state),
             namespace_users: OnceCell::new(),
         }
     }
@@ -62,6 +67,7 @@ impl<'a> Locations<'a> {
     pub fn check(&self, candidate: Candidate<'_>, node: &Node, load: &NodeLoad) -> Result<(), Reason> {
         self.check_volumes(candidate, node)?;
         self.state.check_directories(candidate, node)?;
+        self.shared_paths.check(candidate, node)?;
         self.node_subnets.check(&candidate.template.container, node, load)
     }
 
@@ -123,7 +129,9 @@ impl<'a> Locations<'a> {
         }
         // The first placement records the scope of the plugin.
         let becomes_shared = volume.nodes.is_empty() && scope == Some(PluginScope::Global);
-        if !is_replica || volume.is_shared() || becomes_shared {
+        let has_one_place =
+            volume.find_binding().map_or(is_replica, |binding| is_replica || binding != Binding::PerNode);
+        if !has_one_place || volume.is_shared() || becomes_shared {
             return Ok(());
         }
         let added = self.added_nodes.get(name);
@@ -151,7 +159,7 @@ impl<'a> Locations<'a> {
         let nodes: Vec<&Node> =
             self.state.nodes_with_volume_data(name).take(MAX_NAMED_NODES).map(|node| &**node).collect();
         match nodes[..] {
-            [] => self.check_missing_data(name),
+            [] => self.check_missing_data(name).and_then(|()| self.check_group(volume, node)),
             [owner] if owner.id == node.id => Ok(()),
             [owner] => Err(self.describe_location(name, [owner.id].into_iter())),
             _ => Err(Reason::Volume(format!(
@@ -159,6 +167,32 @@ impl<'a> Locations<'a> {
                 join_names(nodes.into_iter())
             ))),
         }
+    }
+
+    /// Rejects a node for a new directory if the other directories of its group are elsewhere.
+    fn check_group(&self, volume: &Volume, node: &Node) -> Result<(), Reason> {
+        let group = volume.spec.directory.as_ref().map_or("", |directory| &directory.group);
+        let Some(stack) = volume.stack.as_deref().filter(|_| !group.is_empty()) else { return Ok(()) };
+        let mut elsewhere = None;
+        for other in self.state.list_directory_volumes(stack) {
+            if other.spec.directory.as_ref().is_none_or(|directory| directory.group != group) {
+                continue;
+            }
+            let nodes = other.nodes.keys().chain(self.added_nodes.get(&other.name).into_iter().flatten());
+            for id in nodes.filter(|id| self.state.node(**id).is_some()) {
+                if *id == node.id {
+                    return Ok(());
+                }
+                elsewhere.get_or_insert((&other.name, *id));
+            }
+        }
+        elsewhere.map_or(Ok(()), |(other, id)| {
+            let node = self.state.node_name(id);
+            Err(Reason::Volume(format!(
+                "volume {} is needed together with {other}, which is on {node}",
+                volume.name
+            )))
+        })
     }
 
     fn list_unreported(&self) -> &[&'a Node] {
@@ -240,6 +274,15 @@ impl<'a> Locations<'a> {
                 events.extend(self.csi.add_placement(volume, node));
                 continue;
             }
+            // Such a directory gets its node when the node reports a write. Other mounts cannot bring the project's files.
+            let awaits_write = volume
+                .and_then(|volume| volume.find_binding())
+                .is_some_and(|binding| binding != Binding::AtStart)
+                && candidate.template.container.directory_mounts().any(|mount| mount.volume == name)
+                && !self.state.node(node).is_some_and(|node| node.volumes.holds(name));
+            if awaits_write {
+                continue;
+            }
             let is_on_node = volume.is_some_and(|volume| volume.nodes.contains_key(&node));
             let is_first_placement = !self.added_nodes.contains_key(name);
             if is_on_node || !self.added_nodes.entry(name.into()).or_default().insert(node) {
@@ -257,6 +300,7 @@ impl<'a> Locations<'a> {
             }
         }
         events.extend(self.state.reserve_directories(candidate, node));
+        self.shared_paths.add_placement(candidate, node);
         self.node_subnets.add_placement(&candidate.template.container, node, &mut events);
         events
     }

@@ -5,6 +5,7 @@
 pub(crate) mod backups;
 pub(crate) mod csi;
 pub(crate) mod events;
+pub(crate) mod project_directories;
 pub(crate) mod volume_data;
 pub(crate) mod volume_holds;
 pub(crate) mod volume_moves;
@@ -365,10 +366,16 @@ fn is_changeable(state: &State, volume: &Volume, stack: &Arc<str>) -> bool {
 }
 
 /// Returns whether a volume stays as it is when a stack declares it. The first stack that declares a volume determines its
-/// settings. A stack with backups takes over a volume that no other one declares, such as one that a user has restored.
+/// settings. A stack with backups takes over a volume that no other one declares, such as one that a user has restored. So does a
+/// stack whose directory was uploaded before it was applied.
 fn keeps_settings(volume: &Volume, wanted: &VolumeSpec, stack: &Arc<str>) -> bool {
     let is_own = volume.stack.as_ref() == Some(stack);
-    !volume.found && if is_own { volume.spec == *wanted } else { wanted.backup.is_none() }
+    !volume.found
+        && if is_own {
+            volume.spec == *wanted
+        } else {
+            wanted.backup.is_none() && (wanted.directory.is_none() || volume.stack.is_some())
+        }
 }
 
 /// Returns the events that add the volumes that stacks declare or tasks use. They are needed when the cluster reaches

@@ -45,6 +45,7 @@ pub(super) fn describe_mounts(
                 json!({ "Type": "volume", "Name": shown_name, "Source": source, "Driver": "local" })
             }
             Some(Kind::Project(files)) => json!({ "Type": "bind", "Source": files.source }),
+            Some(Kind::Directory(directory)) => json!({ "Type": "bind", "Source": directory.source }),
             Some(Kind::Tmpfs(_)) => json!({ "Type": "tmpfs", "Source": "" }),
             None => continue,
         };

@@ -1,7 +1,7 @@
 //! `wharf apply`: creates or updates the stack of a Compose file.
 
 use super::{
-    builds,
+    builds, directories,
     follow::{self, Scope},
     image_names, pin, plan, published,
 };
@@ -42,6 +42,8 @@ pub(crate) async fn apply<'a>(
     if has_changes(&planned) {
         confirm("Apply these changes?", args.yes).await?;
     }
+    directories::upload_data(client, &spec, &planned.uploads, args.yes).await?;
+    let has_directories = spec.project.as_ref().is_some_and(|project| !project.mounts.is_empty());
     let (stack, scope) = (spec.name.clone(), Scope::for_stack(&spec));
     let before = follow::record_state(client, &[&stack]).await?;
     client.apply_stack(spec, planned.version).await?;
@@ -51,6 +53,9 @@ pub(crate) async fn apply<'a>(
         ));
     }
     follow::wait_until_running(client, &scope, &before, wait_timeout).await?;
+    if has_directories {
+        directories::print_conflicts(client, &stack).await;
+    }
     published::print_published_ports(client, &stack).await?;
     crate::commands::queries::routes::print_stack_routes(client, &stack).await
 }

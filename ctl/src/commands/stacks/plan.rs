@@ -64,7 +64,11 @@ pub(crate) async fn request_plan(
     let planned = client.plan_stack(spec, completing_services).await?;
     let new_volumes =
         planned.objects.iter().filter(|object| object.kind == "volume" && object.action == "create");
-    let new_volumes: Vec<&str> = new_volumes.map(|volume| volume.name.as_str()).collect();
+    // The controllers name the volumes of relative paths.
+    let new_volumes: Vec<&str> = new_volumes
+        .map(|volume| volume.name.as_str())
+        .filter(|name| spec.volumes.contains_key(*name))
+        .collect();
     suggestions::warn_about_new_volumes(client, &new_volumes).await;
     Ok(planned)
 }
@@ -213,6 +217,7 @@ mod tests {
         };
         let plan = PlanStackResponse {
             version: 3,
+            uploads: Vec::new(),
             changes: vec![
                 change("shop/api", "update", 1, &["image: a:1 -> a:2"]),
                 change("shop/db", "unchanged", 0, &[]),

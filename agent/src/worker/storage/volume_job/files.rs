@@ -165,6 +165,14 @@ impl JobFiles {
         self.worker.keep_moved_volume(copy, accept.number)
     }
 
+    /// Makes the copy that a client has uploaded the volume, unless that has data.
+    pub(super) fn accept_upload(&mut self) -> io::Result<()> {
+        self.replica.take().ok_or_else(no_copy_error)?.set_directory_times()?;
+        let copy = self.take_copy()?;
+        copy.sync()?;
+        self.worker.volume_users.run_if_unused(&self.name, || copy.finish())
+    }
+
     /// Copies the changes of the volume since the previous round.
     pub(super) fn copy_changes(&mut self, is_last: bool) -> io::Result<VolumeReply> {
         if self.scanner.is_none() {

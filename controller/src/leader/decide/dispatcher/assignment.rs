@@ -209,6 +209,10 @@ impl Assignment {
                 .chain(drivers.map(|driver| driver.name.to_string()))
                 .collect(),
             csi_volumes: csi_volumes.iter().map(|volume| volume.name.to_string()).collect(),
+            placed_directories: (container.directory_mounts().map(|mount| &mount.volume))
+                .filter(|name| state.volume(name).is_some_and(|volume| volume.nodes.contains_key(&self.node)))
+                .cloned()
+                .collect(),
             hosts: namespace_owners.map(|(name, owner)| (name.clone(), owner.to_string())).collect(),
             devices: task
                 .allocation

@@ -213,6 +213,7 @@ impl DispatcherState {
             Message::VolumesHeld(message) => {
                 self.node_updates.set_stored_volumes(session.node, Some(message));
             }
+            Message::DirectoryConflicts(message) => self.node_updates.set_conflicts(session.node, message),
             Message::UsedDirectories(message) => {
                 self.node_updates.set_used_directories(session.node, message);
             }

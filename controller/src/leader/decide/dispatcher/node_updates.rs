@@ -13,7 +13,7 @@ use wharf_cluster::{
 };
 use wharf_proto::{
     convert::check_stored_volume_name,
-    v1::{UsedDirectories, UsedDirectory, VolumesHeld},
+    v1::{DirectoryConflicts, UsedDirectories, UsedDirectory, VolumesHeld},
 };
 
 /// Largest number of updates in one proposal.
@@ -22,6 +22,9 @@ const MAX_UPDATES: usize = 256;
 const MAX_STORED_VOLUMES: usize = 100_000;
 /// Largest number of directories of which a node can report the use.
 const MAX_DIRECTORIES: usize = 100_000;
+/// Largest number of conflicts of a volume that the state keeps, and the largest length of their paths in characters.
+const MAX_CONFLICTS: usize = 10;
+const MAX_CONFLICT_LENGTH: usize = 500;
 /// Status message of a node that has reconnected and is not ready yet.
 const RECONNECTED: &str =
     "has reconnected: ready once its tasks are known, and the nodes lost with it are back or declared down";
@@ -48,6 +51,9 @@ pub(super) struct NodeUpdates {
     used_directories: BTreeMap<NodeId, Vec<DirectoryReport>>,
     /// True if the cluster's feature level supports the reports in `used_directories`.
     supports_directory_reports: bool,
+    /// Files that both a project and a container have changed, by volume, if the agent of a node has reported them anew. Only a
+    /// cluster with feature level 7 has such volumes.
+    conflicts: BTreeMap<NodeId, BTreeMap<String, Vec<String>>>,
     /// Commands that end the moves and holds of volumes which the change of the leader has interrupted.
     interrupted_jobs: Vec<Command>,
     is_pending: bool,
@@ -97,6 +103,15 @@ impl NodeUpdates {
         self.used_directories.insert(node, reports.collect());
     }
 
+    /// Records all conflicts of a node's directories.
+    pub(super) fn set_conflicts(&mut self, node: NodeId, conflicts: DirectoryConflicts) {
+        let volumes = conflicts.volumes.into_iter().take(MAX_STORED_VOLUMES).map(|(name, paths)| {
+            let shorten = |path: String| path.chars().take(MAX_CONFLICT_LENGTH).collect::<String>();
+            (name, Vec::from_iter(paths.items.into_iter().take(MAX_CONFLICTS).map(shorten)))
+        });
+        self.conflicts.insert(node, volumes.collect());
+    }
+
     /// Sets the cluster's feature level. Descriptions with fields that were not supported before are proposed again.
     pub(super) fn set_level(&mut self, level: Level) {
         self.supports_volume_reports = level >= Level::FOURTH;
@@ -130,6 +145,7 @@ impl NodeUpdates {
         let has_updates = !self.responding.is_empty()
             || !self.refused.is_empty()
             || !self.deleted_volumes.is_empty()
+            || !self.conflicts.is_empty()
             || !self.interrupted_jobs.is_empty()
             || (self.supports_volume_reports && !self.stored_volumes.is_empty())
             || (self.supports_directory_reports && !self.used_directories.is_empty());
@@ -180,6 +196,13 @@ impl NodeUpdates {
         {
             if state.are_directory_reports_new(node, &reports) {
                 commands.push(Command::ReportDirectories { node, reports });
+            }
+        }
+        while commands.len() < MAX_UPDATES
+            && let Some((node, conflicts)) = self.conflicts.pop_first()
+        {
+            if state.level() >= Level::SEVENTH && state.are_conflicts_new(node, &conflicts) {
+                commands.push(Command::ReportConflicts { node, conflicts });
             }
         }
         let make_ready = |node: &Node| {

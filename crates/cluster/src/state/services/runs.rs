@@ -86,7 +86,7 @@ fn create(state: &State, name: &str, spec: &ServiceSpec) -> Result<NewRun, Rejec
             "{name} is a run, which cannot have affinities: use a service"
         )));
     }
-    if container.uses_project_files() {
+    if container.uses_project_files() || container.directory_mounts().next().is_some() {
         return Err(Rejection::Invalid(format!(
             "{name} is a run, which has no project whose files it could mount"
         )));

@@ -6,7 +6,7 @@ use crate::{
     access::Subject,
     event::Event,
     ids::{NodeId, Timestamp},
-    model::{BackupHistory, NodeVolumes, PluginScope, Schedule, Volume, VolumeSpec},
+    model::{BackupHistory, NodeVolumes, PluginScope, Schedule, Service, Volume, VolumeSpec},
     orchestrator::ReconcileQueue,
     state::{
         State,
@@ -37,7 +37,10 @@ impl Domain for Volumes {
                         volume.spec = spec.clone();
                         // A volume that was known only from a node's report belongs to no stack yet. One with backups belongs
                         // to the stack that has their secrets.
-                        if std::mem::take(&mut volume.found) || spec.backup.is_some() {
+                        if std::mem::take(&mut volume.found)
+                            || spec.backup.is_some()
+                            || spec.directory.is_some()
+                        {
                             volume.stack.clone_from(stack);
                         }
                     }
@@ -106,6 +109,14 @@ impl Domain for Volumes {
                 }
             }
             Event::VolumeDeletionConfirmed { name, node } => clear_volume_data(state, name, *node),
+            Event::VolumeConflictsChanged { name, node, paths } => {
+                if let Some(node) = get_mut(&mut state.nodes, node) {
+                    match paths.is_empty() {
+                        true => node.volumes.conflicts.remove(name),
+                        false => node.volumes.conflicts.insert(name.clone(), paths.clone()),
+                    };
+                }
+            }
             Event::VolumeMoving { name, moving } => {
                 if let Some(moving) = moving {
                     // The number of a move is taken from the same sequence as the ids of tasks and services.
@@ -185,6 +196,21 @@ impl Domain for Volumes {
     }
 
     fn wake(&self, queue: &mut ReconcileQueue, state: &State, event: &Event) {
+        // Tasks on other nodes have to follow a directory.
+        if let Event::VolumePlaced { name, .. }
+        | Event::VolumeUnplaced { name, .. }
+        | Event::VolumeRecorded { name, .. } = event
+            && let Some(volume) = state.volume(name).filter(|volume| volume.spec.directory.is_some())
+            && let Some(stack) = &volume.stack
+        {
+            let uses_volume = |service: &&Arc<Service>| {
+                service
+                    .templates
+                    .values()
+                    .any(|template| template.spec.container.volume_names().any(|used| *used == **name))
+            };
+            queue.services.extend(state.services_of(stack).filter(uses_volume).map(|service| service.id));
+        }
         match event {
             // The tasks of a driver stop after its volumes have left their nodes.
             Event::CsiVolumeChanged { .. } => {

@@ -2,7 +2,7 @@
 //! the choice between nodes that have data of the same volume. A node that awaits a report (`awaits_report`) has not
 //! reported its volumes since the cluster was restored from a backup.
 
-use super::{backups, find_volume};
+use super::{backups, find_volume, project_directories};
 use crate::{
     access::{Subject, User},
     event::Event,
@@ -53,7 +53,7 @@ pub(in crate::state) fn derive_report(state: &State, id: NodeId, held: Option<&[
             events.extend(old_ids.map(|node| Event::VolumeUnplaced { name: name.clone(), node: *node }));
         }
         // All nodes of a volume that is being removed delete its data, so this node is added too.
-        if is_back || volume.removing {
+        if is_back || volume.removing || project_directories::follows_data(state, volume, id) {
             events.push(Event::VolumePlaced { name: name.clone(), node: id });
         }
     }

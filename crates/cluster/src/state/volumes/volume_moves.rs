@@ -86,6 +86,12 @@ pub(in crate::state) fn check_movable<'a>(
     if to.volumes.to_delete.contains_key(name) {
         return Err(still_deleting_error(name, to));
     }
+    if volume.spec.directory.is_some() && !to.description.has_directories {
+        return reject(format!(
+            "is a path of a project, for which the agent of {} is too old: upgrade it",
+            to.name
+        ));
+    }
     if to.volumes.holds(name) {
         return reject(format!(
             "already has other data on {}; to delete that: wharf volume rm {name} --node {}; to use it instead: wharf \

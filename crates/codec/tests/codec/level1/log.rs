@@ -102,6 +102,7 @@ fn node_commands() -> Vec<Command> {
         has_project_files: false,
         limits_sources: false,
         trouble_cause: None,
+        has_directories: false,
         routed_subnets: Vec::new(),
         limitations: BTreeMap::new(),
     };

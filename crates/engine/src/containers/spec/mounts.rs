@@ -83,7 +83,7 @@ pub(super) fn convert_mounts(
             let is_shared = match &mount.kind {
                 Some(Kind::Volume(volume)) => volume.name.is_some(),
                 Some(Kind::Bind(_)) => true,
-                Some(Kind::Tmpfs(_) | Kind::Project(_)) | None => false,
+                Some(Kind::Tmpfs(_) | Kind::Project(_) | Kind::Directory(_)) | None => false,
             };
             if is_shared && targets.insert(mount.target.clone()) {
                 mounts.push(v1::Mount { read_only: mount.read_only || read_only, ..mount.clone() });

@@ -20,8 +20,12 @@ pub(super) fn convert(
     let convert = |mount: &MountRequest| {
         // Clients see the files of a project as a bind mount, and send it back.
         let is_same = |known: &&v1::Mount| {
-            known.target == mount.target
-                && matches!(&known.kind, Some(v1::mount::Kind::Project(files)) if files.source == mount.source)
+            let source = match &known.kind {
+                Some(v1::mount::Kind::Project(files)) => &files.source,
+                Some(v1::mount::Kind::Directory(directory)) => &directory.source,
+                _ => return false,
+            };
+            known.target == mount.target && *source == mount.source
         };
         if let Some(known) = known.iter().find(is_same) {
             return Ok(known.clone());

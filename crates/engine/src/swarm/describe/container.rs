@@ -104,6 +104,9 @@ fn convert_mount(mount: &v1::Mount) -> MountRequest {
         Some(Kind::Project(files)) => {
             MountRequest { kind: "bind".to_owned(), source: files.source.clone(), ..common }
         }
+        Some(Kind::Directory(directory)) => {
+            MountRequest { kind: "bind".to_owned(), source: directory.source.clone(), ..common }
+        }
         Some(Kind::Bind(bind)) => {
             let options = BindOptions {
                 propagation: bind.propagation.clone().unwrap_or_default(),

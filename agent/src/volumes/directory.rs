@@ -1,0 +1,244 @@
+//! A node's copy of a writable path of a project. All functions block.
+//!
+//! The volume's `_data` has everything that moves and backups have to keep:
+//!
+//! * `content`: the file or directory that containers see
+//! * `delivered.json`: the files that the project has brought. Whatever differs from them was written by a container
+//! * `conflicts`: the project's versions of the files that a container has changed, too
+//!
+//! The file `unwritten` beside `_data` marks a copy that the cluster need not know, because any node can make it again.
+//! Containers can change all of `_data` at any time, so no path follows a link, and the record is input like any other.
+
+mod merge;
+
+use std::collections::BTreeMap;
+use std::fs::{self, DirBuilder, File, Metadata};
+use std::io::{self, Read};
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
+
+use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
+use serde::{Deserialize, Serialize};
+use wharf_files::if_exists;
+use wharf_image::rootfs::file_copy::{FileHandle, visit_tree};
+use wharf_proto::project::{CONFLICTS_NAME, CONTENT_NAME, join_paths};
+
+pub use merge::{Delivery, Reader};
+
+// The following names are stored on the disks of nodes, so they stay the same in all versions.
+const RECORD_NAME: &str = "delivered.json";
+const UNWRITTEN_MARK: &str = "unwritten";
+/// Largest size of a record in bytes.
+const MAX_RECORD_BYTES: u64 = 32 << 20;
+/// Largest number of conflicts that are listed.
+const MAX_CONFLICTS: usize = 10;
+
+/// Files that the project has brought, by their path in `_data`.
+type Record = BTreeMap<String, Delivered>;
+
+/// File, directory or link as the project has brought it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Delivered {
+    content: Content,
+    mode: u32,
+    /// Time of a file in seconds since 1970.
+    modified: u64,
+    /// See [`wharf_cluster::model::DirectoryMount::lineage`].
+    lineage: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+enum Content {
+    File { size: u64, chunks: Vec<String> },
+    Directory,
+    Link(String),
+}
+
+/// Volume that is a path of a project.
+#[derive(Debug)]
+pub struct DirectoryCopy {
+    /// Directory of the volume, which contains `_data`.
+    volume: PathBuf,
+}
+
+/// Open `_data` of a volume.
+struct DataRoot(File);
+
+/// Path in `_data` of which only the last part can be a link.
+struct Location {
+    path: PathBuf,
+    /// `path` leads through this descriptor.
+    parent: OwnedFd,
+}
+
+impl DataRoot {
+    fn locate(&self, path: &str) -> io::Result<Location> {
+        let (parent, name) = path.rsplit_once('/').unwrap_or((".", path));
+        if matches!(name, "" | "." | "..") {
+            return Err(io::ErrorKind::InvalidInput.into());
+        }
+        let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
+        let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
+        let parent = openat2(&self.0, parent, flags, Mode::empty(), resolve)?;
+        Ok(Location { path: Path::new(&format!("/proc/self/fd/{}", parent.as_raw_fd())).join(name), parent })
+    }
+
+    fn open(&self, path: &str) -> io::Result<FileHandle> {
+        let follow = false;
+        FileHandle::open_local(&self.locate(path)?.path, follow)
+    }
+
+    /// Without a valid record, all files count as written, so none is replaced.
+    fn read_record(&self) -> io::Result<Record> {
+        let Some(file) = if_exists(self.open(RECORD_NAME))?.filter(|file| file.metadata().is_file()) else {
+            return Ok(Record::new());
+        };
+        let mut text = Vec::new();
+        File::open(file.path())?.take(MAX_RECORD_BYTES).read_to_end(&mut text)?;
+        Ok(serde_json::from_slice(&text).unwrap_or_default())
+    }
+
+    /// Creates the directories that lead to a path.
+    fn create_parents(&self, path: &str) -> io::Result<()> {
+        path.match_indices('/').try_for_each(|(end, _)| self.create_directory(&path[..end]))
+    }
+
+    /// Creates a directory, unless anything has its name.
+    fn create_directory(&self, path: &str) -> io::Result<()> {
+        match DirBuilder::new().mode(0o755).create(&self.locate(path)?.path) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+            created => created,
+        }
+    }
+}
+
+/// Returns whether a file was created so that another mount can cover it.
+fn is_mount_point(file: &Metadata) -> bool {
+    file.is_file() && file.len() == 0 && file.mtime() == 0
+}
+
+impl DirectoryCopy {
+    /// Returns the copy with this name in the directory of all volumes. It need not exist.
+    pub fn new(volumes: &Path, name: &str) -> Self {
+        DirectoryCopy { volume: volumes.join(name) }
+    }
+
+    /// Returns the path in `_data` that a mount with this subpath shows.
+    pub fn locate_content(subpath: &str) -> String {
+        join_paths(CONTENT_NAME, subpath)
+    }
+
+    fn open_root(&self) -> io::Result<DataRoot> {
+        File::open(self.volume.join("_data")).map(DataRoot)
+    }
+
+    /// Creates the volume if it is missing. An empty one counts as unwritten, unless the cluster has placed it on this node.
+    ///
+    /// # Errors
+    /// If the disk cannot be written.
+    pub fn create(&self, is_placed: bool) -> io::Result<()> {
+        let data = self.volume.join("_data");
+        DirBuilder::new().recursive(true).mode(0o700).create(&self.volume)?;
+        if is_placed {
+            self.mark_written()?;
+        } else if if_exists(fs::read_dir(&data))?.is_none_or(|mut entries| entries.next().is_none()) {
+            File::create(self.volume.join(UNWRITTEN_MARK))?;
+        }
+        DirBuilder::new().recursive(true).mode(0o755).create(data)
+    }
+
+    /// Returns whether no write was found so far.
+    pub fn is_unwritten(&self) -> bool {
+        self.volume.join(UNWRITTEN_MARK).exists()
+    }
+
+    fn mark_written(&self) -> io::Result<()> {
+        match if_exists(fs::remove_file(self.volume.join(UNWRITTEN_MARK)))? {
+            Some(()) => File::open(&self.volume)?.sync_all(),
+            None => Ok(()),
+        }
+    }
+
+    /// Looks for the first write, and remembers it. Returns whether the copy is still unwritten. It reads no file's content.
+    ///
+    /// # Errors
+    /// If the write cannot be recorded.
+    pub fn check_unwritten(&self) -> io::Result<bool> {
+        if !self.is_unwritten() {
+            return Ok(false);
+        }
+        // A file that vanishes while it is examined was written, too. Any other doubt only costs freedom of placement.
+        let is_unchanged = matches!(self.is_as_delivered(), Ok(true));
+        if !is_unchanged {
+            self.mark_written()?;
+        }
+        Ok(is_unchanged)
+    }
+
+    /// Directories, owners and modes do not count: runtimes create mount points, and many images call `chown` at their start.
+    fn is_as_delivered(&self) -> io::Result<bool> {
+        let Some(root) = if_exists(self.open_root())? else { return Ok(true) };
+        let mut record = root.read_record()?;
+        record.retain(|_, delivered| delivered.content != Content::Directory);
+        let Some(content) = if_exists(root.open(CONTENT_NAME))? else { return Ok(record.is_empty()) };
+        let visited = visit_tree(content, &mut |file, path| {
+            let found = file.metadata();
+            let is_same = match record.remove(&Self::locate_content(&String::from_utf8_lossy(path))) {
+                Some(Delivered { content: Content::File { size, .. }, modified, .. }) => {
+                    found.is_file()
+                        && found.len() == size
+                        && u64::try_from(found.mtime()) == Ok(modified)
+                        && found.mtime_nsec() == 0
+                }
+                Some(Delivered { content: Content::Link(target), .. }) => {
+                    found.is_symlink() && file.read_link()? == Path::new(&target)
+                }
+                _ => found.is_dir() || is_mount_point(found),
+            };
+            if is_same { Ok(()) } else { Err(io::Error::other("it was written")) }
+        });
+        Ok(visited.is_ok() && record.is_empty())
+    }
+
+    /// Returns the first files whose version in the project has not arrived, by their paths in the content.
+    pub fn list_conflicts(&self) -> Vec<String> {
+        let mut paths = Vec::new();
+        let Ok(conflicts) =
+            self.open_root().and_then(|root| root.open(&join_paths(CONFLICTS_NAME, CONTENT_NAME)))
+        else {
+            return paths;
+        };
+        // An error ends the list. A user may be deleting the files.
+        let _ = visit_tree(conflicts, &mut |file, path| {
+            if !file.metadata().is_dir() {
+                paths.push(String::from_utf8_lossy(path).into_owned());
+            }
+            if paths.len() < MAX_CONFLICTS { Ok(()) } else { Err(io::Error::other("the list is full")) }
+        });
+        paths
+    }
+
+    /// Returns whether anything has this path in `_data`.
+    pub fn contains(&self, path: &str) -> bool {
+        self.open_root().and_then(|root| root.open(path)).is_ok()
+    }
+
+    /// Creates the mount point for another mount at a path in `_data`. The runtime could not in a read-only mount, and its file
+    /// would look like a write.
+    ///
+    /// # Errors
+    /// If a link or a file is on the way.
+    pub fn create_mount_point(&self, path: &str, is_directory: bool) -> io::Result<()> {
+        let root = self.open_root()?;
+        root.create_parents(path)?;
+        if is_directory {
+            return root.create_directory(path);
+        }
+        match File::create_new(&root.locate(path)?.path) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+            created => created?.set_modified(UNIX_EPOCH),
+        }
+    }
+}

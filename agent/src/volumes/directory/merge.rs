@@ -1,0 +1,358 @@
+//! Brings a version of the project's files into a copy, much as `git pull` does. It compares three states of each path: what the
+//! project has brought the last time, what it has now, and what the disk has. Nothing that a container has written is replaced.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File, Permissions};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, chown, lchown, symlink};
+use std::path::Path;
+use std::time::{Duration, UNIX_EPOCH};
+
+use rustix::io::Errno;
+use wharf_files::if_exists;
+use wharf_image::rootfs::file_copy::FileHandle;
+use wharf_proto::project::{CHUNK_BYTES, CONFLICTS_NAME, digest_chunk, join_paths};
+use wharf_proto::v1::{ProjectEntry, ProjectListing, project_entry::Kind};
+
+use super::{Content, DataRoot, Delivered, DirectoryCopy, RECORD_NAME, Record, is_mount_point};
+
+/// File in `_data` that gets its final name when it is complete.
+const INCOMING_NAME: &str = ".incoming";
+/// Ends of the names of the files that SQLite keeps beside a database. They only fit that very database.
+const JOURNAL_ENDS: [&str; 3] = ["-wal", "-shm", "-journal"];
+
+/// Function that returns the chunk with a digest.
+pub type Reader<'a> = &'a dyn Fn(&str) -> io::Result<Vec<u8>>;
+
+/// Files of the project for one mount.
+pub struct Delivery<'a> {
+    /// Path of the mount's source within the content.
+    pub subpath: &'a str,
+    /// Checked listing; `None` if the project has nothing there, so that all files stay.
+    pub listing: Option<&'a ProjectListing>,
+    /// Only files that came with this lineage are removed from a copy that has data.
+    pub lineage: &'a str,
+    /// User and group with which the container starts, if it can write to the mount.
+    pub writer: Option<(u32, u32)>,
+    /// Paths in `_data` that other mounts cover. Removing one would end that mount in running containers.
+    pub mount_points: &'a [String],
+    /// Source of the files' contents.
+    pub read_chunk: Reader<'a>,
+}
+
+/// State of a path on the disk.
+enum Found {
+    Nothing,
+    /// A file or a link is where the project has a directory on the way.
+    Blocked,
+    Entry(FileHandle),
+}
+
+struct Merge<'a> {
+    root: DataRoot,
+    delivery: &'a Delivery<'a>,
+    /// Record before this merge.
+    base: Record,
+}
+
+impl DirectoryCopy {
+    /// Merges the project's files into a copy that exists. After an interruption, the next call completes the work.
+    ///
+    /// # Errors
+    /// If the disk cannot be read or written.
+    pub fn merge(&self, delivery: &Delivery<'_>) -> io::Result<()> {
+        // Afterwards, a write that was not noticed yet could look like a file of the project.
+        let has_no_data = self.check_unwritten()?;
+        let root = self.open_root()?;
+        let merge = Merge { base: root.read_record()?, root, delivery };
+        let top = Self::locate_content(delivery.subpath);
+        merge.root.create_parents(&top)?;
+        let Some(listing) = delivery.listing else {
+            merge.root.create_directory(&top)?;
+            return merge.hand_over(&top, &ProjectEntry::default());
+        };
+        let entries: BTreeMap<String, &ProjectEntry> =
+            listing.entries.iter().map(|entry| (join_paths(&top, &entry.path), entry)).collect();
+        let is_removed = |(path, old): &(&String, &Delivered)| {
+            Path::new(path).starts_with(&top)
+                && !entries.contains_key(*path)
+                && (has_no_data || old.lineage == delivery.lineage)
+        };
+        let removed: Vec<&String> =
+            merge.base.iter().rev().filter(is_removed).map(|(path, _)| path).collect();
+        let changed = entries
+            .iter()
+            .filter(|(path, entry)| merge.base.get(*path).is_none_or(|old| old.content != describe(entry)));
+        let mut in_use = BTreeSet::new();
+        for path in changed.map(|(path, _)| path).chain(removed.iter().copied()) {
+            if merge.has_written_journal(path)? {
+                in_use.insert(path);
+            }
+        }
+        let mut record = merge.base.clone();
+        for path in removed {
+            let explain = |error| explain_failure(path, &error);
+            if !in_use.contains(path) {
+                merge.remove(path).map_err(explain)?;
+            }
+            record.remove(path);
+        }
+        for (path, entry) in &entries {
+            let updated =
+                merge.update(path, entry, in_use.contains(path)).and_then(|()| merge.hand_over(path, entry));
+            updated.map_err(|error| explain_failure(path, &error))?;
+            let lineage = delivery.lineage.to_owned();
+            record.insert(
+                path.clone(),
+                Delivered { content: describe(entry), mode: entry.mode, modified: find_time(entry), lineage },
+            );
+        }
+        if record == merge.base { Ok(()) } else { merge.write_record(&record) }
+    }
+}
+
+fn explain_failure(path: &str, error: &io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("cannot update {path}: {error}"))
+}
+
+fn describe(entry: &ProjectEntry) -> Content {
+    match entry.kind() {
+        Kind::File => Content::File { size: entry.size, chunks: entry.chunks.clone() },
+        Kind::Directory => Content::Directory,
+        Kind::Link => Content::Link(entry.link.clone()),
+    }
+}
+
+/// Returns the time of a file. Listings from before feature level 7 have none, and 0 marks mount points.
+fn find_time(entry: &ProjectEntry) -> u64 {
+    entry.modified.clamp(1, u64::from(u32::MAX))
+}
+
+/// Returns whether an entry on the disk has this content. A directory has it only while it is empty.
+fn has_content(file: &FileHandle, content: &Content) -> io::Result<bool> {
+    let found = file.metadata();
+    match content {
+        Content::Directory => Ok(found.is_dir() && fs::read_dir(file.path())?.next().is_none()),
+        Content::Link(target) => Ok(found.is_symlink() && file.read_link()? == Path::new(target)),
+        Content::File { size, .. } if !found.is_file() || found.len() != *size => Ok(false),
+        Content::File { chunks, .. } => {
+            let opened = File::open(file.path())?;
+            for digest in chunks {
+                let mut chunk = Vec::new();
+                (&opened).take(CHUNK_BYTES as u64).read_to_end(&mut chunk)?;
+                if digest_chunk(&chunk) != *digest {
+                    return Ok(false);
+                }
+            }
+            Ok(true)
+        }
+    }
+}
+
+/// Sets an owner, unless the user namespace of a rootless agent does not have it.
+fn set_owner(
+    change: impl FnOnce(Option<u32>, Option<u32>) -> io::Result<()>,
+    (user, group): (u32, u32),
+) -> io::Result<()> {
+    match change(Some(user), Some(group)) {
+        Err(error) if error.kind() == io::ErrorKind::InvalidInput => Ok(()),
+        changed => changed,
+    }
+}
+
+impl Merge<'_> {
+    fn find(&self, path: &str) -> io::Result<Found> {
+        match self.root.open(path) {
+            Ok(file) => Ok(Found::Entry(file)),
+            Err(error) => match Errno::from_io_error(&error) {
+                Some(Errno::NOENT) => Ok(Found::Nothing),
+                Some(Errno::NOTDIR | Errno::LOOP) => Ok(Found::Blocked),
+                _ => Err(error),
+            },
+        }
+    }
+
+    /// Returns whether no container has written the entry that is at a path.
+    fn is_untouched(&self, path: &str, file: &FileHandle) -> io::Result<bool> {
+        self.base.get(path).map_or(Ok(is_mount_point(file.metadata())), |old| has_content(file, &old.content))
+    }
+
+    /// Returns whether a path belongs to a database of SQLite of which a container has written another file.
+    fn has_written_journal(&self, path: &str) -> io::Result<bool> {
+        let database = JOURNAL_ENDS.iter().find_map(|end| path.strip_suffix(end)).unwrap_or(path);
+        let files = JOURNAL_ENDS.iter().chain(&[""]).map(|end| format!("{database}{end}"));
+        for other in files.filter(|other| other != path) {
+            // A name can be too long with such an end.
+            if let Ok(Found::Entry(file)) = self.find(&other)
+                && file.metadata().is_file()
+                && !self.is_untouched(&other, &file)?
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    fn remove(&self, path: &str) -> io::Result<()> {
+        self.remove_conflict(path);
+        let is_covered = self.delivery.mount_points.iter().any(|covered| covered == path);
+        match self.find(path) {
+            Ok(Found::Entry(file)) if !is_covered && self.is_untouched(path, &file)? => {
+                self.unlink(path, &file)
+            }
+            // The record may name any path.
+            _ => Ok(()),
+        }
+    }
+
+    fn unlink(&self, path: &str, file: &FileHandle) -> io::Result<()> {
+        let location = self.root.locate(path)?;
+        let removed = if file.metadata().is_dir() {
+            fs::remove_dir(&location.path)
+        } else {
+            fs::remove_file(&location.path)
+        };
+        if_exists(removed).map(drop)
+    }
+
+    /// `is_in_use` is true if the path must stay as it is on the disk.
+    fn update(&self, path: &str, entry: &ProjectEntry, is_in_use: bool) -> io::Result<()> {
+        let (old, content, found) = (self.base.get(path), describe(entry), self.find(path)?);
+        if content == Content::Directory {
+            return self.update_directory(path, entry, found);
+        }
+        let has_new_content = old.is_none_or(|old| old.content != content);
+        if !has_new_content
+            && old.is_some_and(|old| (old.mode, old.modified) == (entry.mode, find_time(entry)))
+        {
+            return Ok(());
+        }
+        match found {
+            Found::Nothing if has_new_content && !is_in_use => self.install(path, entry, (0, 0)),
+            Found::Entry(file) if !is_in_use && self.is_untouched(path, &file)? => {
+                if file.metadata().is_dir() {
+                    self.unlink(path, &file)?;
+                }
+                self.remove_conflict(path);
+                self.install(path, entry, (file.metadata().uid(), file.metadata().gid()))
+            }
+            _ if !has_new_content => Ok(()),
+            Found::Entry(file) if has_content(&file, &content)? => {
+                self.remove_conflict(path);
+                Ok(())
+            }
+            _ => self.keep_conflict(path, entry),
+        }
+    }
+
+    fn update_directory(&self, path: &str, entry: &ProjectEntry, found: Found) -> io::Result<()> {
+        let old_mode =
+            self.base.get(path).filter(|old| old.content == Content::Directory).map(|old| old.mode);
+        let directory = match found {
+            // One that was not delivered may be that of uploaded data, or of a mount within it.
+            Found::Entry(file) if file.metadata().is_dir() => {
+                Some(file).filter(|_| old_mode.is_some_and(|mode| mode != entry.mode))
+            }
+            Found::Entry(file) if self.is_untouched(path, &file)? => {
+                self.unlink(path, &file)?;
+                self.root.create_directory(path)?;
+                Some(self.root.open(path)?)
+            }
+            Found::Nothing => {
+                self.root.create_directory(path)?;
+                Some(self.root.open(path)?)
+            }
+            // The files within it become conflicts.
+            Found::Entry(_) | Found::Blocked => None,
+        };
+        let directory = directory.filter(|file| file.metadata().is_dir());
+        directory.map_or(Ok(()), |file| fs::set_permissions(file.path(), Permissions::from_mode(entry.mode)))
+    }
+
+    /// Gives an entry that belongs to root to the user who writes there. A program that starts as root may change to the user
+    /// who owns the entry in the project.
+    fn hand_over(&self, path: &str, entry: &ProjectEntry) -> io::Result<()> {
+        let owner = match self.delivery.writer {
+            Some((0, _)) => entry.owner.map(|owner| (owner.user, owner.group)),
+            writer => writer,
+        };
+        let Some(owner) = owner else { return Ok(()) };
+        match self.find(path)? {
+            Found::Entry(file) if file.metadata().uid() == 0 && !file.metadata().is_symlink() => {
+                set_owner(|user, group| chown(file.path(), user, group), owner)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn keep_conflict(&self, path: &str, entry: &ProjectEntry) -> io::Result<()> {
+        let kept = join_paths(CONFLICTS_NAME, path);
+        // Earlier versions of the project may be in the way, as files or as a directory.
+        for (end, _) in kept.match_indices('/') {
+            if let Found::Entry(file) = self.find(&kept[..end])?
+                && !file.metadata().is_dir()
+            {
+                self.unlink(&kept[..end], &file)?;
+            }
+        }
+        self.root.create_parents(&kept)?;
+        self.remove_conflict(path);
+        self.install(&kept, entry, (0, 0))?;
+        self.hand_over(&kept, entry)
+    }
+
+    fn remove_conflict(&self, path: &str) {
+        // Most paths have none, and one that stays is listed as a problem.
+        if let Ok(location) = self.root.locate(&join_paths(CONFLICTS_NAME, path)) {
+            let _ = fs::remove_file(&location.path).or_else(|_| fs::remove_dir_all(&location.path));
+        }
+    }
+
+    /// Replaces a path by a file or a link of the project.
+    fn install(&self, path: &str, entry: &ProjectEntry, owner: (u32, u32)) -> io::Result<()> {
+        self.replace(path, |incoming| {
+            if entry.kind() == Kind::Link {
+                symlink(&entry.link, incoming)?;
+                return set_owner(|user, group| lchown(incoming, user, group), owner);
+            }
+            let mut file = create_file(incoming)?;
+            for digest in &entry.chunks {
+                file.write_all(&(self.delivery.read_chunk)(digest)?)?;
+            }
+            set_owner(|user, group| std::os::unix::fs::fchown(&file, user, group), owner)?;
+            file.set_permissions(Permissions::from_mode(entry.mode))?;
+            file.set_modified(UNIX_EPOCH + Duration::from_secs(find_time(entry)))?;
+            // After a loss of power, an incomplete file would look like one that a container has written.
+            file.sync_all()
+        })
+    }
+
+    fn write_record(&self, record: &Record) -> io::Result<()> {
+        // The record must not reach the disk before the names of its files.
+        let parents: BTreeSet<&str> =
+            record.keys().filter_map(|path| Some(path.rsplit_once('/')?.0)).collect();
+        for parent in parents {
+            if let Ok(location) = self.root.locate(&join_paths(parent, INCOMING_NAME)) {
+                rustix::fs::fsync(&location.parent)?;
+            }
+        }
+        self.replace(RECORD_NAME, |incoming| {
+            let mut file = create_file(incoming)?;
+            file.write_all(&serde_json::to_vec(record)?)?;
+            file.sync_all()
+        })?;
+        self.root.0.sync_all()
+    }
+
+    /// Lets `create` make a new entry, and gives that its path in one step.
+    fn replace(&self, path: &str, create: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
+        let incoming = self.root.locate(INCOMING_NAME)?;
+        if_exists(fs::remove_file(&incoming.path))?;
+        create(&incoming.path)?;
+        fs::rename(&incoming.path, &self.root.locate(path)?.path)
+    }
+}
+
+fn create_file(path: &Path) -> io::Result<File> {
+    File::options().write(true).create_new(true).mode(0o600).open(path)
+}

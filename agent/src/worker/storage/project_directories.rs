@@ -1,0 +1,249 @@
+//! Connects the writable paths of projects with tasks: merges the project's files at a start, notices the first write, and removes
+//! copies that nothing has written to.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::{Context, anyhow};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use wharf_cluster::model::{ContainerSpec, DirectoryMount, MountKind};
+use wharf_runtime::spec as runtime;
+
+use super::bind_mounts::BindMount;
+use super::mounts::MountError;
+use super::named_volumes::mark_removed;
+use super::project_mounts::{find_source, find_user};
+use super::volume_inventory::list_volume_names;
+use crate::spec::MountRequest;
+use crate::tasks::secrets::Secrets;
+use crate::tasks::task::TaskAssignment;
+use crate::volumes::directory::{Delivery, DirectoryCopy};
+use crate::worker::Worker;
+
+/// Files that both a project and a container have changed, by volume.
+pub type Conflicts = BTreeMap<String, Vec<String>>;
+
+/// Directories of projects on this node.
+#[derive(Default)]
+pub(in crate::worker) struct ProjectDirectories {
+    /// Held while the agent changes or examines a copy, so that it never takes its own changes for those of a container.
+    lock: Mutex<()>,
+    conflicts: watch::Sender<Conflicts>,
+}
+
+/// Directories that a task mounts.
+pub(in crate::worker) struct TaskDirectoryMounts {
+    directories: Arc<ProjectDirectories>,
+    secrets: Arc<Secrets>,
+    volumes_dir: PathBuf,
+    node: String,
+    /// User with whom the container starts, as in its spec or its image.
+    user: String,
+    placed: Vec<String>,
+    /// Volumes whose data is not in their directory.
+    mounted: Vec<String>,
+    mounts: Vec<PlannedMount>,
+}
+
+struct PlannedMount {
+    directory: DirectoryMount,
+    target: PathBuf,
+    read_only: bool,
+}
+
+impl PlannedMount {
+    /// Returns the path in the volume that another mount of the container covers, unless a third mount is between them.
+    fn locate_inner<'a>(&self, inner: &Path, mut targets: impl Iterator<Item = &'a Path>) -> Option<String> {
+        let rest = inner.strip_prefix(&self.target).ok()?.to_str().filter(|rest| !rest.is_empty())?;
+        let is_between = |other: &Path| {
+            other != inner
+                && other != self.target
+                && inner.starts_with(other)
+                && other.starts_with(&self.target)
+        };
+        (!targets.any(is_between))
+            .then(|| format!("{}/{rest}", DirectoryCopy::locate_content(&self.directory.subpath)))
+    }
+}
+
+impl TaskDirectoryMounts {
+    /// Creates the volumes, and merges the project's files into them. `requests` are all mounts of the container. Blocks.
+    pub(in crate::worker) fn merge_files(
+        &self,
+        requests: &[MountRequest],
+        rootfs: &Path,
+    ) -> Result<(), MountError> {
+        let (user, files) = (find_user(rootfs, &self.user), self.secrets.project_files());
+        let targets = || requests.iter().map(|request| request.target.as_path());
+        let _lock = self.directories.lock.lock();
+        for mount in &self.mounts {
+            let DirectoryMount { source, volume, subpath, version, lineage } = &mount.directory;
+            let fail = |source, is_permanent| MountError::Volume {
+                node: self.node.clone(),
+                name: volume.clone(),
+                source,
+                is_permanent,
+            };
+            if self.mounted.contains(volume) {
+                return Err(fail(anyhow!("it has a driver or driver_opts, so it cannot be {source}"), true));
+            }
+            let copy = DirectoryCopy::new(&self.volumes_dir, volume);
+            let (path, target) = (Path::new(source), mount.target.as_path());
+            let is_covered = targets().any(|other| other != target && target.starts_with(other));
+            let bind = BindMount {
+                path,
+                target,
+                read_only: false,
+                create: true,
+                rootfs: (!is_covered).then_some(rootfs),
+                node: &self.node,
+            };
+            if version.is_empty()
+                && !copy.contains(&DirectoryCopy::locate_content(subpath))
+                && bind.needs_file()
+            {
+                return Err(fail(
+                    anyhow!(
+                        "{source} does not exist in the project, and {} needs a file: add it",
+                        target.display()
+                    ),
+                    true,
+                ));
+            }
+            let merge = || -> anyhow::Result<()> {
+                copy.create(self.placed.contains(volume))?;
+                let listing = (!version.is_empty()).then(|| files.read_listing(version)).transpose()?;
+                let mount_points: Vec<String> =
+                    targets().filter_map(|inner| mount.locate_inner(inner, targets())).collect();
+                let delivery = Delivery {
+                    subpath,
+                    listing: listing.as_ref(),
+                    lineage,
+                    writer: (!mount.read_only).then_some(user),
+                    mount_points: &mount_points,
+                    read_chunk: &|digest| files.read_chunk(digest),
+                };
+                Ok(copy.merge(&delivery)?)
+            };
+            merge()
+                .with_context(|| format!("cannot bring the files of {source}"))
+                .map_err(|error| fail(error, false))?;
+        }
+        Ok(())
+    }
+
+    /// Creates the mount points of the container's mounts that are inside of its directories. Blocks.
+    pub(in crate::worker) fn create_mount_points(&self, mounts: &[runtime::Mount]) {
+        let _lock = self.directories.lock.lock();
+        for outer in &self.mounts {
+            let copy = DirectoryCopy::new(&self.volumes_dir, &outer.directory.volume);
+            for inner in mounts {
+                let Some(path) =
+                    outer.locate_inner(&inner.target, mounts.iter().map(|mount| mount.target.as_path()))
+                else {
+                    continue;
+                };
+                // The runtime follows links on the way within the container, and reports what it cannot create.
+                if let Err(error) =
+                    copy.create_mount_point(&path, find_source(inner).is_none_or(Path::is_dir))
+                {
+                    tracing::debug!(volume = outer.directory.volume, path, %error, "cannot create a mount point");
+                }
+            }
+        }
+    }
+}
+
+impl Worker {
+    /// Returns the directories that a task mounts, or `None` if it has none. `user` is that of its container.
+    pub(in crate::worker) fn plan_directories(
+        &self,
+        task: &TaskAssignment,
+        spec: &ContainerSpec,
+        user: &str,
+    ) -> Option<Arc<TaskDirectoryMounts>> {
+        spec.directory_mounts().next()?;
+        let mounts = spec.mounts.iter().filter_map(|mount| {
+            let MountKind::Directory(directory) = &mount.kind else { return None };
+            Some(PlannedMount {
+                directory: directory.clone(),
+                target: Path::new(&mount.target).components().collect(),
+                read_only: mount.read_only,
+            })
+        });
+        Some(Arc::new(TaskDirectoryMounts {
+            directories: self.project_directories.clone(),
+            secrets: self.components.secrets.clone(),
+            volumes_dir: self.components.node_config.volumes_dir.clone(),
+            node: self.components.node_config.name.clone(),
+            user: user.to_owned(),
+            placed: task.placed_directories.clone(),
+            mounted: task.volume_options.keys().chain(task.plugin_volumes.keys()).cloned().collect(),
+            mounts: mounts.collect(),
+        }))
+    }
+
+    /// Returns the conflicts in the directories of this node's tasks.
+    pub fn watch_conflicts(&self) -> watch::Receiver<Conflicts> {
+        self.project_directories.conflicts.subscribe()
+    }
+
+    /// Looks for the first writes to copies and for conflicts, and removes unwritten copies that no task needs. Blocks.
+    pub(super) fn examine_directories(&self) {
+        let volumes_dir = &self.components.node_config.volumes_dir;
+        // A task is assigned before it takes the lock, so each one that has got a copy is seen here.
+        let _lock = self.project_directories.lock.lock();
+        let assigned = self.assignments();
+        // The mounts of a task that is no longer assigned are unknown, and it may still run.
+        let knows_all_tasks = self.tasks.lock().values().all(|entry| entry.assignment.borrow().0.is_some());
+        let live =
+            assigned.iter().filter(|task| self.status(task.id).is_none_or(|status| !status.state.is_final()));
+        let used: BTreeSet<&str> =
+            live.flat_map(|task| task.container.iter().flat_map(ContainerSpec::volume_names)).collect();
+        for name in list_volume_names(volumes_dir).unwrap_or_default() {
+            let checked = DirectoryCopy::new(volumes_dir, &name).check_unwritten().and_then(|is_unwritten| {
+                let is_unused = || {
+                    knows_all_tasks
+                        && !used.contains(name.as_str())
+                        && self.volume_users.find_user(&name).is_none()
+                };
+                if is_unwritten && is_unused() {
+                    mark_removed(volumes_dir, &name, None)?;
+                    self.delete_removed_volumes();
+                }
+                Ok(())
+            });
+            if let Err(error) = checked {
+                tracing::warn!(volume = name, %error, "cannot examine a directory of a project");
+            }
+        }
+        let mut conflicts = Conflicts::new();
+        for task in &assigned {
+            let mounts = task.container.iter().flat_map(ContainerSpec::directory_mounts);
+            // A mounted file system may hang.
+            for mount in mounts.filter(|mount| {
+                !task.volume_options.contains_key(&mount.volume)
+                    && !task.plugin_volumes.contains_key(&mount.volume)
+            }) {
+                conflicts
+                    .entry(mount.volume.clone())
+                    .or_insert_with(|| DirectoryCopy::new(volumes_dir, &mount.volume).list_conflicts());
+            }
+        }
+        conflicts.retain(|_, paths| !paths.is_empty());
+        self.project_directories.conflicts.send_if_modified(|known| {
+            let is_new = *known != conflicts;
+            *known = conflicts;
+            is_new
+        });
+    }
+
+    /// Reports what a task's start or end has changed in its directories, without waiting for the next regular look.
+    pub(in crate::worker) async fn report_directories(self: &Arc<Self>, task: &TaskAssignment) {
+        if task.container.as_ref().is_ok_and(|spec| spec.directory_mounts().next().is_some()) {
+            self.refresh_volumes().await;
+        }
+    }
+}

@@ -1,0 +1,485 @@
+//! Turns the writable relative paths of a request into volumes, and gives their mounts the project's files. Paths that a stack has
+//! had on nodes before feature level 7 stay where they are.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use tonic::Status;
+
+use super::{
+    meaning::Past,
+    staging::{OfferedBind, Staging, find_container, name_files, refuse_lost_files},
+    versions::has_same_files,
+};
+use wharf_cluster::{
+    directories::{Arrangement, PathUse, arrange, find_inner_path, name_volume},
+    level::Level,
+    model::{Binding, DirectoryMount, DirectorySpec, Mount, MountKind},
+};
+use wharf_proto::{
+    project::join_paths,
+    v1::{
+        self, OfferedMount, PlannedNote, PlannedUpload, ProjectEntry, ProjectLayout, ProjectListing, mount,
+        offered_mount::{Content, Meaning},
+        project_entry::Kind,
+    },
+};
+
+/// What the project has at a source.
+#[derive(Clone)]
+enum Offered<'a> {
+    Files(Arc<ProjectListing>),
+    Nothing,
+    /// Content that cannot travel with the project, as this mount or one around it says.
+    Data(&'a OfferedMount),
+}
+
+/// Directories of a request.
+struct Directories<'a> {
+    arrangement: Arrangement,
+    /// Contents by source. Sources that no service mounts itself are added when they are needed.
+    offered: BTreeMap<String, Offered<'a>>,
+    /// True if the project comes from another place than the last time.
+    has_moved: bool,
+}
+
+/// Returns whether a mount has `x-wharf-from`. The other chosen mounts have `:rw`, and a reason.
+fn is_explicit(offer: &OfferedMount) -> bool {
+    offer.is_chosen && offer.reason.is_empty()
+}
+
+fn locate_project(layout: &ProjectLayout) -> PathBuf {
+    Path::new(&layout.root).join(&layout.directory)
+}
+
+impl<'a> Staging<'a> {
+    /// Gives all offered mounts their meaning. Returns false if a mount may be read-only because of a guess.
+    pub(super) fn add_mounts(
+        &mut self,
+        spec: &mut v1::StackSpec,
+        past: &Past<'_>,
+        binds: Vec<OfferedBind<'a>>,
+    ) -> Result<bool, Status> {
+        let (state, stack) = (self.contents.state, self.contents.stack);
+        let has_agents =
+            state.nodes().next().is_none() || state.nodes().any(|node| node.description.has_directories);
+        if state.level() < Level::SEVENTH
+            || !has_agents && state.list_directory_volumes(stack).next().is_none()
+        {
+            binds.iter().try_for_each(|bind| self.add_other_mount(spec, past, bind).map(drop))?;
+            return Ok(false);
+        }
+        let stored =
+            state.project_version(stack).map(|version| self.versions.read_stored(version)).transpose()?;
+        let stored = stored.as_ref().and_then(|listing| listing.layout.as_ref());
+        let (others, binds) = self.take_node_paths(spec, past, binds);
+        for bind in &others {
+            self.add_other_mount(spec, past, bind)?;
+        }
+        let mut uses = Vec::new();
+        let mut comparisons = BTreeMap::new();
+        for bind in &binds {
+            let offer = bind.offer;
+            let is_guessed = bind.is_writable && stored.is_some_and(|layout| !layout.has_directories);
+            let service = spec.services.get(&offer.service);
+            uses.push(PathUse {
+                service: &offer.service,
+                source: &offer.source,
+                is_writable: bind.is_writable
+                    && !(is_guessed && self.keeps_travelling(past, offer, &mut comparisons)?)
+                    // Such a client could not upload the data of a new directory.
+                    && offer.content() != Content::Unknown,
+                is_global: service.is_some_and(is_global),
+                is_file: self
+                    .find_tree(offer)
+                    .and_then(|tree| tree.entries.first())
+                    .is_some_and(|root| root.kind() == Kind::File),
+                has_sign: offer.meaning() != Meaning::Project
+                    && (offer.content() != Content::Missing
+                        || self.find_previous(&offer.service, &offer.source).is_none()),
+            });
+        }
+        let layout = self.project.listing.as_ref().and_then(|listing| listing.layout.as_ref());
+        let arrangement = arrange(state, stack, &uses);
+        let offered = self.list_offered(&binds, &arrangement);
+        let mut directories = Directories {
+            arrangement,
+            offered,
+            has_moved: stored.map(locate_project) != layout.map(locate_project),
+        };
+        for (name, directory) in directories.arrangement.list_volumes() {
+            let declared = spec.volumes.entry(name.to_owned()).or_default();
+            // Only data that has a node can be backed up.
+            let needs_node = declared.backup.is_some() && directory.binding == Binding::OnWrite;
+            let binding = if needs_node { Binding::AtStart } else { directory.binding };
+            declared.directory = Some((&DirectorySpec { binding, ..directory.clone() }).into());
+        }
+        let mut has_guesses = false;
+        for bind in &binds {
+            if let Some(mount) = directories.arrangement.find_mount(&bind.offer.source) {
+                self.add_directory(spec, past, bind, &directories, mount)?;
+            } else if self.add_read_only(spec, past, bind)? {
+                has_guesses = true;
+            }
+        }
+        for bind in &binds {
+            self.add_inner_directories(spec, bind, &mut directories)?;
+        }
+        Ok(!has_guesses)
+    }
+
+    /// Splits off the mounts that `x-wharf-from` decides, and those that are paths of nodes already. The latter get that path,
+    /// also if their service is new, or the project is somewhere else now.
+    fn take_node_paths(
+        &self,
+        spec: &v1::StackSpec,
+        past: &Past<'_>,
+        binds: Vec<OfferedBind<'a>>,
+    ) -> (Vec<OfferedBind<'a>>, Vec<OfferedBind<'a>>) {
+        let (state, stack) = (self.contents.state, self.contents.stack);
+        let mounts =
+            state.services_of(stack).flat_map(|service| service.spec.template.container.directory_mounts());
+        let mounted: BTreeSet<&str> = mounts.map(|mount| mount.source.as_str()).collect();
+        let is_directory = |source: &str| {
+            mounted.contains(source)
+                || state
+                    .volume(&name_volume(stack, source))
+                    .is_some_and(|volume| volume.spec.directory.is_some())
+        };
+        let mut places: BTreeMap<&str, String> = BTreeMap::new();
+        for OfferedBind { offer, path, propagates, .. } in &binds {
+            let known = past.find_known_path(offer, path).filter(|_| !is_directory(&offer.source));
+            let is_chosen = *propagates || is_explicit(offer) && offer.meaning() == Meaning::Node;
+            if let Some(place) = known.or(is_chosen.then_some(path.as_str())) {
+                places.entry(offer.source.as_str()).or_insert_with(|| place.to_owned());
+            }
+        }
+        let containers =
+            spec.services.values().filter_map(|service| service.template.as_ref()?.container.as_ref());
+        let named: BTreeSet<&str> = (containers.flat_map(|container| &container.mounts))
+            .filter_map(|mount| {
+                if let Some(mount::Kind::Bind(bind)) = &mount.kind {
+                    Some(bind.source.as_str())
+                } else {
+                    None
+                }
+            })
+            .collect();
+        for old in past.list_data_paths().into_iter().filter(|old| !named.contains(old)) {
+            let is_match = |bind: &&OfferedBind<'a>| match bind
+                .offer
+                .source
+                .trim_start_matches("../")
+                .trim_start_matches("./")
+            {
+                "." | ".." => past.find_mount(bind.offer).and_then(Mount::data_directory) == Some(old),
+                names => Path::new(old).ends_with(names),
+            };
+            let found = binds
+                .iter()
+                .filter(|bind| bind.is_writable)
+                .filter(is_match)
+                .max_by_key(|bind| bind.offer.source.len());
+            let has_travelled =
+                |offer: &OfferedMount| self.find_previous(&offer.service, &offer.source).is_some();
+            if let Some(bind) =
+                found.filter(|bind| !is_directory(&bind.offer.source) && !has_travelled(bind.offer))
+            {
+                places.entry(bind.offer.source.as_str()).or_insert_with(|| old.to_owned());
+            }
+        }
+        let (mut others, mut rest) = (Vec::new(), Vec::new());
+        for bind in binds {
+            let source = bind.offer.source.as_str();
+            let find_outer = || {
+                let mut outer = places.iter().rev().filter(|_| bind.is_writable && !is_directory(source));
+                outer.find_map(|(outer, place)| Some(join_paths(place, find_inner_path(outer, source)?)))
+            };
+            match places.get(source).cloned().or_else(find_outer) {
+                _ if is_explicit(bind.offer) => others.push(bind),
+                Some(path) => {
+                    let path = past.find_known_path(bind.offer, &bind.path).map_or(path, str::to_owned);
+                    others.push(OfferedBind { path, ..bind });
+                }
+                None => rest.push(bind),
+            }
+        }
+        (others, rest)
+    }
+
+    /// Returns whether a mount that a guess has made read-only stays so. An upgrade must restart nothing, so it does until its
+    /// files change. `comparisons` has the results so far, by source and version.
+    fn keeps_travelling(
+        &mut self,
+        past: &Past<'_>,
+        offer: &'a OfferedMount,
+        comparisons: &mut BTreeMap<(&'a str, String), bool>,
+    ) -> Result<bool, Status> {
+        let Some(MountKind::Project { source, version }) = past.find_mount(offer).map(|mount| &mount.kind)
+        else {
+            return Ok(false);
+        };
+        if offer.is_chosen || *source != offer.source {
+            return Ok(false);
+        }
+        let Some(tree) = self.find_tree(offer) else { return Ok(true) };
+        let before = self.versions.read_stored(version)?;
+        Ok(*comparisons
+            .entry((offer.source.as_str(), version.clone()))
+            .or_insert_with(|| has_same_files(&before, tree)))
+    }
+
+    fn list_offered(
+        &self,
+        binds: &[OfferedBind<'a>],
+        arrangement: &Arrangement,
+    ) -> BTreeMap<String, Offered<'a>> {
+        let mut data: Vec<&OfferedBind<'a>> =
+            binds.iter().filter(|bind| bind.offer.content() == Content::Data).collect();
+        // The innermost comes first, and a writer before a reader, because it has the reason.
+        data.sort_by_key(|bind| (std::cmp::Reverse(bind.offer.source.len()), !bind.is_writable));
+        let mut offered = BTreeMap::new();
+        for OfferedBind { offer, .. } in binds {
+            offered.entry(offer.source.clone()).or_insert_with(|| {
+                // A reader of a path within uploaded data must not merge this machine's files into it.
+                let place = arrangement.find_mount(&offer.source).map(|mount| mount.volume);
+                let is_around = |outer: &&OfferedMount| {
+                    find_inner_path(&outer.source, &offer.source).is_some()
+                        && arrangement.find_mount(&outer.source).map(|mount| mount.volume) == place
+                };
+                match (data.iter().map(|bind| bind.offer).find(is_around), self.find_tree(offer)) {
+                    (Some(outer), _) => Offered::Data(outer),
+                    (None, Some(tree)) => Offered::Files(Arc::new(remove_placeholders(tree.clone()))),
+                    (None, None) => Offered::Nothing,
+                }
+            });
+        }
+        offered
+    }
+
+    /// Adds a mount to which nothing can write, or that an older client offers. Returns true if a guess has made it read-only.
+    fn add_read_only(
+        &mut self,
+        spec: &mut v1::StackSpec,
+        past: &Past<'_>,
+        bind: &OfferedBind<'a>,
+    ) -> Result<bool, Status> {
+        let offer = bind.offer;
+        if offer.content() == Content::Data && self.project.is_relocated {
+            return Err(refuse_large_files(offer));
+        }
+        let is_guess = self.add_other_mount(spec, past, bind)? && bind.is_writable;
+        if is_guess {
+            self.remind(
+                offer,
+                format!(
+                    "{} stays read-only until its files change; if the service writes there, add :rw",
+                    offer.source
+                ),
+            );
+        }
+        Ok(is_guess)
+    }
+
+    fn add_directory(
+        &mut self,
+        spec: &mut v1::StackSpec,
+        past: &Past<'_>,
+        bind: &OfferedBind<'a>,
+        directories: &Directories<'a>,
+        mount: DirectoryMount,
+    ) -> Result<(), Status> {
+        let offer = bind.offer;
+        let offered = directories.offered.get(&offer.source).cloned().unwrap_or(Offered::Nothing);
+        match &offered {
+            Offered::Data(data) if data.source == offer.source => self.check_data(bind, data, &mount)?,
+            Offered::Files(_) => _ = self.mounted.insert(offer.path()),
+            Offered::Data(_) | Offered::Nothing => {}
+        }
+        let is_new = !matches!(past.find_mount(offer).map(|old| &old.kind), Some(MountKind::Directory(old)) if old.source == offer.source);
+        if is_new {
+            let name = if let Offered::Files(tree) = &offered {
+                name_files(&offer.source, tree)
+            } else {
+                offer.source.clone()
+            };
+            let binding = directories
+                .arrangement
+                .list_volumes()
+                .find(|(name, _)| *name == mount.volume)
+                .map(|(_, spec)| spec.binding);
+            let has_node =
+                self.contents.state.volume(&mount.volume).is_some_and(|volume| !volume.nodes.is_empty());
+            let place = match binding {
+                Some(Binding::PerNode) => "Each node keeps what its containers write",
+                Some(Binding::OnWrite) if !has_node => {
+                    "It binds no task to a node until a container writes there"
+                }
+                _ => "All tasks that use it run on the node that has it",
+            };
+            self.staged.add_note(offer, format!("{name} is in volume {}. {place}", mount.volume));
+            if let Some(old) = past.find_mount(offer).and_then(Mount::data_directory) {
+                self.staged.add_note(
+                    offer,
+                    format!("the data in {old} stays on its node; to keep using it, mount {old}"),
+                );
+            }
+        }
+        let mount = self.add_files(offer, &offered, directories.has_moved, mount)?;
+        let mounts =
+            find_container(spec, &offer.service).into_iter().flat_map(|container| &mut container.mounts);
+        for found in mounts.filter(|found| found.target == offer.target) {
+            found.kind = Some(mount::Kind::Directory(mount.clone().into()));
+        }
+        Ok(())
+    }
+
+    /// Decides about content that cannot travel with the project: it is uploaded once.
+    fn check_data(
+        &mut self,
+        bind: &OfferedBind<'a>,
+        data: &OfferedMount,
+        mount: &DirectoryMount,
+    ) -> Result<(), Status> {
+        let (offer, state) = (bind.offer, self.contents.state);
+        if let Some((version, _)) = self.find_previous(&offer.service, &offer.source)
+            && !self.versions.read_stored(version)?.has_only_placeholders()
+        {
+            return Err(refuse_lost_files(data));
+        }
+        if self.project.is_relocated {
+            return Err(refuse_large_files(data));
+        }
+        let OfferedMount { source, reason, .. } = data;
+        let cause = if reason.is_empty() { "it contains a database" } else { reason };
+        let has_data = state.nodes_with_volume_data(&mount.volume).next().is_some()
+            || state.volume(&mount.volume).is_some_and(|volume| state.is_volume_lost(volume));
+        if has_data {
+            self.remind(offer, format!("{source} has its data in volume {}. The files of this machine do not reach it, because {cause}", mount.volume));
+        } else if mount.subpath.is_empty() {
+            self.remind(offer, format!("{source} is uploaded once, because {cause}. Later changes on this machine do not reach it"));
+            let upload = PlannedUpload {
+                source: source.clone(),
+                path: bind.path.clone(),
+                volume: mount.volume.clone(),
+                node: String::new(),
+            };
+            let service = self.staged.name_service(&offer.service);
+            self.staged.uploads.entry(source.clone()).or_insert((service, upload));
+        } else {
+            return Err(Status::failed_precondition(format!(
+                "services.{}: {source} cannot be added to volume {}, because {cause}; move it out of that directory",
+                offer.service, mount.volume
+            )));
+        }
+        Ok(())
+    }
+
+    /// Returns a mount with the version of its files. If the project has none there, the previous ones stay.
+    fn add_files(
+        &mut self,
+        offer: &OfferedMount,
+        offered: &Offered<'_>,
+        has_moved: bool,
+        mount: DirectoryMount,
+    ) -> Result<DirectoryMount, Status> {
+        let previous = self.find_previous(&offer.service, &mount.source);
+        let Offered::Files(tree) = offered else {
+            let (version, lineage) = previous.unwrap_or_default();
+            return Ok(DirectoryMount { version: version.to_owned(), lineage: lineage.to_owned(), ..mount });
+        };
+        let version = self.versions.add_files(&mount.source, tree, previous.map(|(version, _)| version))?;
+        self.staged.add_differences(&offer.service, &version.changes);
+        // A checkout, or the directory of another computer, lacks files that are data.
+        let keeps_files = has_moved && version.has_removals;
+        if keeps_files
+            && self.contents.state.volume(&mount.volume).is_some_and(|volume| !volume.nodes.is_empty())
+        {
+            let text = format!(
+                "the removed files of {} stay in its volume, because the project has come from another place before",
+                mount.source
+            );
+            self.staged.add_note(offer, text);
+        }
+        let lineage =
+            previous.filter(|_| !keeps_files).map_or(version.id.as_str(), |(_, lineage)| lineage).to_owned();
+        Ok(DirectoryMount { version: version.id.clone(), lineage, ..mount })
+    }
+
+    /// Adds mounts for the volumes within the source of a mount, so that its container sees what others write there.
+    fn add_inner_directories(
+        &mut self,
+        spec: &mut v1::StackSpec,
+        bind: &OfferedBind<'a>,
+        directories: &mut Directories<'a>,
+    ) -> Result<(), Status> {
+        let offer = bind.offer;
+        let Some(container) = find_container(spec, &offer.service) else { return Ok(()) };
+        let own: Vec<String> = container.mounts.iter().map(|mount| mount.target.clone()).collect();
+        let Some(outer) = container.mounts.iter().find(|mount| mount.target == offer.target) else {
+            return Ok(());
+        };
+        if matches!(outer.kind, Some(mount::Kind::Bind(_))) {
+            return Ok(());
+        }
+        let read_only = outer.read_only;
+        for (path, mount) in directories.arrangement.list_inner(&offer.source) {
+            let target = format!("{}/{path}", offer.target.trim_end_matches('/'));
+            let hides =
+                |other: &String| other.len() > offer.target.len() && Path::new(&target).starts_with(other);
+            if own.iter().any(hides) {
+                continue;
+            }
+            let offered = directories.offered.entry(mount.source.clone()).or_insert_with(|| {
+                let inner = self.find_tree(offer).and_then(|tree| select_entries(tree, &path));
+                inner.map_or(Offered::Nothing, |tree| Offered::Files(Arc::new(remove_placeholders(tree))))
+            });
+            let mount = self.add_files(offer, offered, directories.has_moved, mount)?;
+            container.mounts.push(v1::Mount {
+                target,
+                read_only,
+                kind: Some(mount::Kind::Directory(mount.into())),
+            });
+        }
+        Ok(())
+    }
+
+    /// Adds a note that the plan has also if the service stays as it is.
+    fn remind(&mut self, offer: &OfferedMount, text: String) {
+        let service = self.staged.name_service(&offer.service);
+        self.staged.reminders.push(PlannedNote { service, text, is_warning: false });
+    }
+}
+
+fn is_global(service: &v1::ServiceSpec) -> bool {
+    matches!(service.mode, Some(v1::service_spec::Mode::Global(_) | v1::service_spec::Mode::GlobalJob(_)))
+}
+
+fn refuse_large_files(offer: &OfferedMount) -> Status {
+    let OfferedMount { service, source, reason, .. } = offer;
+    Status::failed_precondition(format!(
+        "services.{service}: {source} cannot travel with the project, because {reason}; put its files into an image, or remove \
+         them from the project; nothing was changed"
+    ))
+}
+
+/// Returns only the directories of a tree that has nothing but placeholders. PostgreSQL and others refuse a new directory with one.
+fn remove_placeholders(mut tree: ProjectListing) -> ProjectListing {
+    if tree.has_only_placeholders() {
+        tree.entries.retain(|entry| entry.path.is_empty() || entry.kind() == Kind::Directory);
+    }
+    tree
+}
+
+/// Returns the listing of a file or directory within a tree.
+fn select_entries(tree: &ProjectListing, path: &str) -> Option<ProjectListing> {
+    let select = |entry: &ProjectEntry| {
+        Some(ProjectEntry { path: find_inner_path(path, &entry.path)?.to_owned(), ..entry.clone() })
+    };
+    let entries: Vec<ProjectEntry> = tree.entries.iter().filter_map(select).collect();
+    entries.first().filter(|root| root.kind() != Kind::Link)?;
+    Some(ProjectListing { entries, layout: None })
+}

@@ -1,0 +1,80 @@
+//! Writable relative paths of a stack, such as `./data`. Each is a volume that also gets the project's files.
+
+use super::{ContainerSpec, MountKind, Volume, is_default};
+use crate::ids::NodeId;
+use serde::{Deserialize, Serialize};
+
+/// Settings of a volume that is a path of its stack's project. (Since feature level 7.)
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DirectorySpec {
+    /// Path relative to the project's directory: `./data`.
+    pub path: String,
+    /// Time at which the volume gets its node.
+    pub binding: Binding,
+    /// Volumes of a stack with the same group begin on the same node, because services need several of them. Empty for none.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub group: String,
+}
+
+/// Time at which a directory gets its node. Until then, each node makes its own copy of the project's files.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Binding {
+    /// When a node reports that a container has written to it.
+    #[default]
+    OnWrite,
+    /// With its first task, like other volumes.
+    AtStart,
+    /// Only global services use it, so each node keeps what its containers write.
+    PerNode,
+}
+
+/// Mount of a directory or a file of the project, or of a path within it. (Since feature level 7.)
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DirectoryMount {
+    /// Path relative to the project's directory, for users.
+    pub source: String,
+    /// Name of the volume.
+    pub volume: String,
+    /// Path of the source within the volume's own path; empty if they are the same.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub subpath: String,
+    /// Version of the project's files, which the node merges into the volume at the start; empty if the project has none.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub version: String,
+    /// Id that versions share if one replaces the other. A version removes only the files of its own lineage, because a
+    /// project from another place may lack files that are data.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub lineage: String,
+}
+
+impl ContainerSpec {
+    /// Returns the container's mounts of its stack's directories.
+    pub fn directory_mounts(&self) -> impl Iterator<Item = &DirectoryMount> {
+        self.mounts.iter().filter_map(|mount| match &mount.kind {
+            MountKind::Directory(directory) => Some(directory),
+            _ => None,
+        })
+    }
+}
+
+impl Volume {
+    /// Returns the binding, if the volume is a directory of a project.
+    #[must_use]
+    pub fn find_binding(&self) -> Option<Binding> {
+        self.spec.directory.as_ref().map(|directory| directory.binding)
+    }
+
+    /// Returns whether the volume is a directory that binds no task, because nothing has written to it.
+    #[must_use]
+    pub fn is_unwritten_directory(&self) -> bool {
+        self.find_binding() == Some(Binding::OnWrite) && self.nodes.is_empty()
+    }
+
+    /// Returns whether the volume is a directory whose only place is another node.
+    #[must_use]
+    pub fn is_directory_elsewhere(&self, node: NodeId) -> bool {
+        matches!(self.find_binding(), Some(Binding::OnWrite | Binding::AtStart))
+            && !self.nodes.is_empty()
+            && !self.nodes.contains_key(&node)
+    }
+}

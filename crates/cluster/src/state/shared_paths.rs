@@ -1,0 +1,145 @@
+//! Absolute paths to which several services of a stack write. They mean the same data, so these services run together.
+
+use super::State;
+use crate::{
+    expand::has_placeholder,
+    feasibility::{Candidate, Reason, check_placement_rules},
+    ids::NodeId,
+    level::Level,
+    model::{DirectoryEvidence, DirectoryKey, Node, Service, Slot, SlotDirectory},
+    planted_bugs::{self, Bug},
+};
+use std::{
+    cell::RefCell,
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+/// Directories with one path: by the name of their service, one for each node.
+type Users = BTreeMap<Arc<str>, BTreeMap<NodeId, Arc<SlotDirectory>>>;
+/// Directories of a stack, by their path.
+type StackPaths = BTreeMap<Arc<str>, Users>;
+
+/// Directories in the state, and those that the placements accepted so far will add.
+#[derive(Clone, Debug)]
+pub(super) struct SharedPaths<'a> {
+    state: &'a State,
+    /// Stacks are added when a task needs them.
+    stacks: RefCell<BTreeMap<Arc<str>, StackPaths>>,
+}
+
+impl<'a> SharedPaths<'a> {
+    pub(super) fn new(state: &'a State) -> Self {
+        SharedPaths { state, stacks: RefCell::default() }
+    }
+
+    /// Rejects a node for a slot that has no directory yet, if another service has this path on another node.
+    pub(super) fn check(&self, candidate: Candidate<'_>, node: &Node) -> Result<(), Reason> {
+        let state = self.state;
+        for key in self.list_new_keys(candidate) {
+            let elsewhere = self.use_users(&key, |users| {
+                let others = || {
+                    users
+                        .iter()
+                        .filter(|(service, _)| **service != key.service.service)
+                        .map(|(_, nodes)| nodes)
+                };
+                if others().any(|nodes| nodes.contains_key(&node.id)) {
+                    return None;
+                }
+                others()
+                    .flat_map(BTreeMap::values)
+                    .find(|other| could_join(state, candidate, other.node))
+                    .cloned()
+            });
+            if let Some(directory) = elsewhere {
+                return Err(state.describe_directory(&directory, node));
+            }
+        }
+        Ok(())
+    }
+
+    /// Records that `candidate` is placed on `node`.
+    pub(super) fn add_placement(&mut self, candidate: Candidate<'_>, node: NodeId) {
+        for key in self.list_new_keys(candidate) {
+            let node_name = self.state.node_name(node).into();
+            let directory =
+                SlotDirectory { key: key.clone(), node, node_name, evidence: DirectoryEvidence::Placed };
+            self.use_users(&key, |users| add_user(users, Arc::new(directory)));
+        }
+    }
+
+    fn list_new_keys(&self, candidate: Candidate<'_>) -> Vec<DirectoryKey> {
+        let state = self.state;
+        let has_directories = candidate.template.container.data_directories().next().is_some();
+        if !has_directories
+            || state.level() < Level::SEVENTH
+            || planted_bugs::is_active(Bug::DirectoriesIgnored)
+        {
+            return Vec::new();
+        }
+        let mut keys = state.data_directories(candidate);
+        keys.retain(|key| state.directory(key).is_none() && !has_placeholder(&key.source));
+        keys
+    }
+
+    fn use_users<T>(&self, key: &DirectoryKey, work: impl FnOnce(&mut Users) -> T) -> T {
+        let mut stacks = self.stacks.borrow_mut();
+        let paths = stacks.entry(key.service.stack.clone()).or_insert_with(|| {
+            let mut paths = StackPaths::new();
+            let keys = self.state.directories_of_stack(&key.service.stack);
+            for directory in keys.filter_map(|key| self.state.directory(key)) {
+                add_user(paths.entry(directory.key.source.clone()).or_default(), directory.clone());
+            }
+            paths
+        });
+        work(paths.entry(key.source.clone()).or_default())
+    }
+}
+
+fn add_user(users: &mut Users, directory: Arc<SlotDirectory>) {
+    users
+        .entry(directory.key.service.service.clone())
+        .or_default()
+        .entry(directory.node)
+        .or_insert(directory);
+}
+
+/// Returns whether a task may mean the data on this node. Rules that keep it away show that each node has its own data, as for
+/// two database servers with the same path.
+fn could_join(state: &State, candidate: Candidate<'_>, node: NodeId) -> bool {
+    state.service(candidate.service).is_some_and(|service| !state.has_affinities(service))
+        && state.node(node).is_none_or(|node| check_placement_rules(candidate, node).is_ok())
+}
+
+impl State {
+    /// Returns a directory of a service, and one with the same path that another service of its stack has on another node.
+    #[must_use]
+    pub fn find_split_path(&self, service: &Service) -> Option<(&SlotDirectory, &SlotDirectory)> {
+        let template = &service.spec.template;
+        let sources: BTreeSet<&str> =
+            template.container.data_directories().filter(|source| !has_placeholder(source)).collect();
+        if sources.is_empty() || service.removing || self.level() < Level::SEVENTH {
+            return None;
+        }
+        let mut paths = StackPaths::new();
+        let keys =
+            self.directories_of_stack(&service.name.stack).filter(|key| sources.contains(&*key.source));
+        for directory in keys.filter_map(|key| self.directory(key)) {
+            let is_used = self.service_named(&directory.key.service).is_some_and(|user| {
+                user.spec.template.container.data_directories().any(|source| *source == *directory.key.source)
+            });
+            if is_used && directory.evidence == DirectoryEvidence::Confirmed {
+                add_user(paths.entry(directory.key.source.clone()).or_default(), directory.clone());
+            }
+        }
+        let candidate = Candidate { template, service: service.id, slot: Slot::Replica(1) };
+        paths.values().find_map(|users| {
+            let own = users.get(&service.name.service)?;
+            let apart = users.values().filter(|nodes| !nodes.keys().any(|node| own.contains_key(node)));
+            let other =
+                apart.flat_map(BTreeMap::values).find(|other| could_join(self, candidate, other.node))?;
+            Some((&**self.directory(&own.values().next()?.key)?, &**self.directory(&other.key)?))
+        })
+    }
+}

@@ -1,0 +1,84 @@
+//! Problems of paths that should have one place: data on several nodes, and changes of a project that have not arrived.
+
+use wharf_cluster::model::SlotDirectory;
+use wharf_proto::{
+    project::{CONFLICTS_NAME, CONTENT_NAME},
+    v1::{Problem, Volume},
+};
+
+use crate::{
+    Kind, Severity,
+    problem::{advise, create_problem},
+};
+
+/// Returns the problem of a project's path to which containers have written on several nodes.
+#[must_use]
+pub fn find_split_problem(volume: &Volume) -> Option<Problem> {
+    let (name, path) = (&volume.name, &volume.spec.as_ref()?.directory.as_ref()?.path);
+    let nodes: Vec<&str> = volume.homes.iter().chain(&volume.copies).map(|home| home.node.as_str()).collect();
+    let other = nodes.get(1)?;
+    let usage = match &volume.homes[..] {
+        [home] => format!("The tasks use the data on {}.", home.node),
+        [] => "The tasks wait for a choice.".to_owned(),
+        _ => "The tasks see different files.".to_owned(),
+    };
+    let reason = format!(
+        "Containers have written to their copies on {}. {usage} Nothing was merged or deleted: each node has its files in \
+         volumes/{name}/_data/{CONTENT_NAME} of its agent. If the writes are of no use, mount the path with :ro.",
+        nodes.join(", ")
+    );
+    let remedies = vec![
+        advise(
+            "To choose a node's data, stop the services, and run:",
+            format!("wharf volume use {name} --node NODE"),
+        ),
+        advise("Delete the data that is not used:", format!("wharf volume rm {name} --node {other}")),
+    ];
+    let title = format!("{path} of {} has different data on several nodes", volume.stack);
+    let problem = create_problem(Kind::DataSplit, name, Severity::Warning, title, &reason, remedies);
+    Some(Problem { stack: volume.stack.clone(), ..problem })
+}
+
+/// Returns the problem of a project's path with files that both the project and a container have changed.
+#[must_use]
+pub fn find_conflict_problem(volume: &Volume) -> Option<Problem> {
+    let (name, path) = (&volume.name, &volume.spec.as_ref()?.directory.as_ref()?.path);
+    volume.conflicts.first()?;
+    let name_file = |inner: &String| wharf_proto::project::join_paths(path, inner);
+    let files = Vec::from_iter(volume.conflicts.iter().map(name_file)).join(", ");
+    let reason = format!(
+        "Both the project and a container have changed {files}. The containers keep their version, and that of the project is in \
+         the directory {CONFLICTS_NAME} of volume {name}."
+    );
+    let run = format!("wharf run --rm -v {name}:/v -w /v busybox");
+    let remedies = vec![
+        advise("Keep the container's version:", format!("{run} rm -r {CONFLICTS_NAME}")),
+        advise(
+            "Or replace it by the project's, and restart the services:",
+            format!("{run} sh -c 'cp -a {CONFLICTS_NAME}/{CONTENT_NAME} . && rm -r {CONFLICTS_NAME}'"),
+        ),
+    ];
+    let title = format!("Changes of {path} have not arrived in {}", volume.stack);
+    let problem = create_problem(Kind::FileConflict, name, Severity::Warning, title, &reason, remedies);
+    Some(Problem { stack: volume.stack.clone(), ..problem })
+}
+
+/// Returns the problem of a service that writes to the same absolute path as another one, but on another node.
+#[must_use]
+pub fn describe_split_path(own: &SlotDirectory, other: &SlotDirectory) -> Problem {
+    let (service, slot) = (own.key.service.to_string(), own.key.slot_name());
+    let title = format!("{service} and {} do not share {}", other.key.service, own.key.source);
+    let reason = format!(
+        "{slot} writes to this path on {}, and {} on {}. Each sees only its own files, and nothing was merged. If that is intended, \
+         give the services placement constraints or different paths.",
+        own.node_name,
+        other.key.slot_name(),
+        other.node_name
+    );
+    let remedies = vec![advise(
+        &format!("To use the data on {}, stop {service}, copy what you need, and run:", other.node_name),
+        format!("wharf volume use {slot} --node {}", other.node_name),
+    )];
+    let problem = create_problem(Kind::PathSplit, &service, Severity::Warning, title, &reason, remedies);
+    Problem { stack: own.key.service.stack.to_string(), service, ..problem }
+}
