@@ -107,6 +107,14 @@ fn print_usage_error(error: &clap::Error) -> ExitCode {
         eprintln!("error: unknown command {command}; {hint}");
         return ExitCode::from(failure::USAGE);
     }
+    // clap prints the help only without any argument, and counts a variable such as WHARF_CONTEXT as one.
+    if error.kind() == ErrorKind::MissingSubcommand
+        && let Err(help) = cli::Cli::command().try_get_matches_from(std::env::args_os().chain(["-h".into()]))
+        && help.kind() == ErrorKind::DisplayHelp
+    {
+        eprint!("{help}");
+        return ExitCode::from(failure::USAGE);
+    }
     // Ignore a closed output, because the exit code also reports the error.
     let _ = error.print();
     ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(failure::USAGE))

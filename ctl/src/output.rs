@@ -3,11 +3,14 @@
 mod fit;
 mod jobs;
 mod rows;
+mod style;
 mod table;
 pub mod time;
 
+pub use fit::{find_terminal_width, fit_table};
 pub use jobs::{describe_next_run, describe_schedule, job_table, run_table};
-pub use rows::{format_value, object_table, row_table};
+pub use rows::{fit_rows, format_value, object_table};
+pub use style::{Ink, Style};
 pub use table::Table;
 pub use wharf_proto::display::{format_bytes, format_cpus, service_image, strip_digest};
 
@@ -149,7 +152,7 @@ impl ObjectPrinter {
         if objects.is_empty() {
             return Ok(());
         }
-        let table = row_table(rows::list_rows(objects), self.format == Format::Wide);
+        let table = rows::row_table(rows::list_rows(objects), self.format == Format::Wide);
         self.widths = table.widths();
         Ok(write!(stdout().lock(), "{}", table.render())?)
     }

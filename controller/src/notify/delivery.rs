@@ -195,8 +195,14 @@ fn describe_request_error(error: reqwest::Error) -> Failure {
     // These are the words of rustls for an answer in plain HTTP.
     if cause.contains("InvalidContentType") {
         return Failure::new(
-            "the server has no TLS at this port; check the port, or ask for plain HTTP in the URL",
+            "the server has no TLS at this port; check the port, or ask for plain HTTP in the URL: \
+             ?scheme=http for ntfy, ?disabletls=yes for others",
         );
+    }
+    if cause.contains("UnknownIssuer") {
+        return Failure::new(format!(
+            "cannot reach the server: {cause}; to trust its CA, add the target with --ca-file"
+        ));
     }
     Failure::new(format!("cannot reach the server: {cause}"))
 }

@@ -281,6 +281,9 @@ pub struct Restart {
     /// Exit immediately instead of waiting until the new tasks run
     #[arg(short, long)]
     pub detach: bool,
+    /// Accepted as in the commands that ask; a restart never asks
+    #[arg(short = 'y', long = "yes", hide = true)]
+    _yes: bool,
     /// Tasks, services or stacks
     #[arg(required = true, value_name = "TASK|SERVICE|STACK")]
     pub targets: Vec<String>,

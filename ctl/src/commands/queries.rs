@@ -5,4 +5,5 @@ pub(super) mod events;
 pub(super) mod get;
 pub(super) mod inspect;
 pub(super) mod routes;
+mod states;
 pub(super) mod status;

@@ -7,9 +7,12 @@ pub(super) const DEFAULT_WIDTH: usize = 100;
 /// Spaces between two columns.
 const SPACING: usize = 2;
 /// Columns that are never left out: they identify a row, or are what people look for.
-const KEPT_COLUMNS: [&str; 5] = ["NAME", "NODE", "STATE", "PORTS", "MESSAGE"];
+const KEPT_COLUMNS: [&str; 9] =
+    ["NAME", "NODE", "STATE", "PORTS", "TIME", "ACTION", "RUNNING", "RULE", "RESULT"];
+/// Columns with sentences. They are never left out either, and are wrapped if they are the last.
+const WRAPPED_COLUMNS: [&str; 4] = ["MESSAGE", "PROBLEM", "CHANGES", "EVENTS"];
 /// Columns that can be shortened, in this order. The end of an image name identifies it better than its start.
-const SHORTENED_COLUMNS: [&str; 6] = ["LABELS", "OPTIONS", "RUNTIMES", "ADDRESSES", "PORTS", "IMAGE"];
+const SHORTENED_COLUMNS: [&str; 7] = ["LABELS", "OPTIONS", "RUNTIMES", "ADDRESSES", "PORTS", "RULE", "IMAGE"];
 /// Length that shortened texts keep at least.
 const MIN_SHORTENED_LENGTH: usize = 12;
 /// Smallest width of a column whose text is wrapped.
@@ -31,6 +34,14 @@ pub fn find_terminal_width() -> Option<usize> {
     terminal_size::terminal_size().map(|(width, _)| usize::from(width.0))
 }
 
+/// Returns a table that fits into the terminal. Without a terminal, programs may read the table, so it keeps its columns.
+pub fn fit_table(headers: Vec<&'static str>, rows: Vec<Vec<String>>) -> super::Table {
+    let mut grid = Grid { headers, rows };
+    let Some(width) = find_terminal_width() else { return grid.into_table(None) };
+    grid.fit(width);
+    grid.into_wrapped_table(width)
+}
+
 impl Grid {
     /// Returns the table. Texts in its last column are wrapped if they are longer than `wrapped_width`.
     pub fn into_table(self, wrapped_width: Option<usize>) -> super::Table {
@@ -40,6 +51,23 @@ impl Grid {
             table.wrap_last_column(width);
         }
         table
+    }
+
+    /// Returns the table with the sentences of its last column wrapped. If they have too little room, they go below their rows.
+    pub fn into_wrapped_table(mut self, width: usize) -> super::Table {
+        if self.find_excess(width + self.find_wrappable_width()) == 0 || !self.ends_with_sentences() {
+            let wrapped_width = self.find_wrapped_width(width);
+            return self.into_table(wrapped_width);
+        }
+        self.headers.pop();
+        let notes = self.rows.iter_mut().filter_map(Vec::pop).collect();
+        let mut table = self.into_table(None);
+        table.set_notes(notes);
+        table
+    }
+
+    fn ends_with_sentences(&self) -> bool {
+        self.headers.last().is_some_and(|header| WRAPPED_COLUMNS.contains(header))
     }
 
     /// Returns the width of the longest text in a column.
@@ -59,6 +87,7 @@ impl Grid {
     pub fn fit(&mut self, width: usize) {
         self.remove_columns(width, |texts| texts.iter().all(|text| text.is_empty()));
         self.shorten_images(width);
+        self.shorten_times(width);
         self.remove_columns(width, |texts| texts.len() > 1 && texts.iter().all(|text| *text == texts[0]));
         self.shorten_columns(width + self.find_wrappable_width());
         self.remove_columns(width, |_| true);
@@ -72,7 +101,7 @@ impl Grid {
 
     /// Returns by how much the table becomes narrower if its messages are wrapped between words.
     fn find_wrappable_width(&self) -> usize {
-        if self.headers.last() != Some(&"MESSAGE") {
+        if !self.ends_with_sentences() {
             return 0;
         }
         let last = self.headers.len() - 1;
@@ -93,11 +122,23 @@ impl Grid {
                 return;
             }
             let texts: Vec<&str> = self.rows.iter().map(|row| row[column].as_str()).collect();
-            if is_removed(&texts)
-                && (!KEPT_COLUMNS.contains(&self.headers[column]) || texts.concat().is_empty())
-            {
+            let is_kept = KEPT_COLUMNS.iter().chain(&WRAPPED_COLUMNS).any(|kept| *kept == self.headers[column]);
+            if is_removed(&texts) && (!is_kept || texts.concat().is_empty()) {
                 self.headers.remove(column);
                 self.rows.iter_mut().for_each(|row| drop(row.remove(column)));
+            }
+        }
+    }
+
+    /// Removes the year and the fraction of a second from times, if the table is too wide.
+    fn shorten_times(&mut self, width: usize) {
+        let Some(column) = self.headers.iter().position(|header| *header == "TIME") else { return };
+        if self.find_excess(width + self.find_wrappable_width()) == 0 {
+            return;
+        }
+        for row in &mut self.rows {
+            if let Ok(time) = row[column].parse::<jiff::Timestamp>() {
+                row[column] = time.strftime("%m-%d %TZ").to_string();
             }
         }
     }

@@ -1,14 +1,12 @@
 //! Tables of jobs and of their runs. Times are in the time zone of the job's schedule.
 
-use super::{
-    Table,
-    fit::{Grid, find_terminal_width},
-};
+use super::{Table, fit_table};
 use jiff::{Timestamp, tz::TimeZone};
 use std::time::Duration;
 use wharf_cluster::{model::ExecutionState, timetable::find_time_zone};
+use wharf_problems::{Kind, TypedProblem};
 use wharf_proto::display::{format_running, format_values};
-use wharf_proto::v1::{JobRun, Service};
+use wharf_proto::v1::{JobRun, Problem, Service};
 
 /// Format of a time with its seconds.
 const FULL_TIME: &str = "%Y-%m-%d %H:%M:%S %Z";
@@ -16,11 +14,17 @@ const FULL_TIME: &str = "%Y-%m-%d %H:%M:%S %Z";
 const SHORT_TIME: &str = "%b %d %H:%M %Z";
 
 /// Returns the table of jobs, with the next and the last run of each.
-pub fn job_table(jobs: &[Service]) -> Table {
-    build_table(
-        vec!["NAME", "SCHEDULE", "NEXT", "LAST", "RESULT", "MESSAGE"],
-        jobs.iter().map(job_row).collect(),
-    )
+pub fn job_table(jobs: &[Service], problems: &[Problem]) -> Table {
+    let create_row = |job: &Service| {
+        let mut row = job_row(job);
+        let is_own = |problem: &&Problem| problem.service == job.name && problem.kind() == Some(Kind::JobOverdue);
+        if let Some(problem) = problems.iter().find(is_own) {
+            row.truncate(row.len() - 2);
+            row.extend(["overdue".to_owned(), problem.reason.clone()]);
+        }
+        row
+    };
+    fit_table(vec!["NAME", "SCHEDULE", "NEXT", "LAST", "RESULT", "MESSAGE"], jobs.iter().map(create_row).collect())
 }
 
 fn job_row(job: &Service) -> Vec<String> {
@@ -73,7 +77,7 @@ pub fn run_table(job: &Service) -> Table {
             explain_state(job, run),
         ]
     };
-    build_table(
+    fit_table(
         vec!["RUN", if has_parameters { "VALUES" } else { "DUE" }, "RESULT", "DURATION", "TASK", "MESSAGE"],
         job.runs.iter().map(row).collect(),
     )
@@ -109,12 +113,6 @@ fn format_time(job: &Service, millis: u64, format: &str) -> String {
         job.schedule().and_then(|schedule| find_time_zone(&schedule.time_zone)).unwrap_or(TimeZone::UTC);
     let time = i64::try_from(millis).ok().and_then(|millis| Timestamp::from_millisecond(millis).ok());
     time.map(|time| time.to_zoned_datetime(zone).strftime(format).to_string()).unwrap_or_default()
-}
-
-fn build_table(headers: Vec<&'static str>, rows: Vec<Vec<String>>) -> Table {
-    let grid = Grid { headers, rows };
-    let wrapped_width = find_terminal_width().and_then(|width| grid.find_wrapped_width(width));
-    grid.into_table(wrapped_width)
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ mod tests;
 
 use super::{
     Table,
-    fit::{DEFAULT_WIDTH, Grid, find_terminal_width},
+    fit::{DEFAULT_WIDTH, Grid, find_terminal_width, fit_table},
     time::{format_age, format_distance, format_due, format_timestamp},
 };
 use wharf_image::{ImageName, parse_shared_name};
@@ -21,8 +21,13 @@ pub fn object_table(objects: &[Object], wide: bool) -> Table {
 }
 
 /// Returns the table of some rows in its full width.
-pub fn row_table(rows: impl IntoIterator<Item = Row>, wide: bool) -> Table {
+pub(super) fn row_table(rows: impl IntoIterator<Item = Row>, wide: bool) -> Table {
     create_grid(rows, wide).map_or_else(Table::without_headers, |grid| grid.into_table(None))
+}
+
+/// Returns the table of some rows, which fits into the terminal.
+pub fn fit_rows(rows: impl IntoIterator<Item = Row>, wide: bool) -> Table {
+    create_grid(rows, wide).map_or_else(Table::without_headers, |grid| fit_table(grid.headers, grid.rows))
 }
 
 /// Returns a table with the row of one object, without headers.
@@ -41,7 +46,10 @@ pub(super) fn list_rows(objects: &[Object]) -> impl Iterator<Item = Row> {
 fn build_table(objects: &[Object], wide: bool, width: Option<usize>) -> Table {
     let Some(mut grid) = create_grid(list_rows(objects), wide) else { return Table::without_headers() };
     match width {
-        Some(width) => grid.fit(width),
+        Some(width) => {
+            grid.fit(width);
+            return grid.into_wrapped_table(width);
+        }
         None if !wide => {
             grid.shorten_images(DEFAULT_WIDTH);
             if matches!(objects, [Object { object: Some(object::Object::Service(_)) }, ..]) {
@@ -50,8 +58,7 @@ fn build_table(objects: &[Object], wide: bool, width: Option<usize>) -> Table {
         }
         None => {}
     }
-    let wrapped_width = width.and_then(|width| grid.find_wrapped_width(width));
-    grid.into_table(wrapped_width)
+    grid.into_table(None)
 }
 
 /// Returns the texts of the rows with the headings of the first one, or `None` if there is no row.

@@ -1,6 +1,6 @@
 //! Tables without borders, in the style of kubectl.
 
-use super::{sanitize, use_colours};
+use super::{Ink, Style, sanitize, use_colours};
 use comfy_table::{Cell, Color, ColumnConstraint, ContentArrangement, Width, presets::NOTHING};
 
 /// Spaces that comfy-table adds to the content of each column, one on each side.
@@ -9,6 +9,8 @@ const PADDING: u16 = 2;
 /// Table for the terminal.
 pub struct Table {
     table: comfy_table::Table,
+    /// Text below each row; empty if the table has none.
+    notes: Vec<String>,
 }
 
 impl Table {
@@ -24,19 +26,26 @@ impl Table {
         let mut table = comfy_table::Table::new();
         table.load_style(NOTHING);
         table.set_content_arrangement(ContentArrangement::Disabled);
-        Table { table }
+        Table { table, notes: Vec::new() }
     }
 
     /// Adds a row. On a terminal, cells that hold a known state are coloured.
     pub fn add_row(&mut self, cells: Vec<String>) {
         let use_colours = use_colours();
+        // A green word beside a red or yellow one would say that all is well.
+        let is_well = cells.iter().filter_map(|text| state_colour(text)).all(|colour| colour == Color::Green);
         self.table.add_row(cells.into_iter().map(|text| {
             let cell = Cell::new(sanitize(&text));
-            match state_colour(&text).filter(|_| use_colours) {
+            match state_colour(&text).filter(|colour| use_colours && (is_well || *colour != Color::Green)) {
                 Some(colour) => cell.fg(colour),
                 None => cell,
             }
         }));
+    }
+
+    /// Sets a text for each row, which is printed below it. The table must have headers, and no wrapped column.
+    pub(super) fn set_notes(&mut self, notes: Vec<String>) {
+        self.notes = notes;
     }
 
     /// Returns the widths of the columns, without padding.
@@ -61,22 +70,30 @@ impl Table {
 
     /// Returns the text of the table, without trailing spaces.
     pub fn render(&self) -> String {
-        let text = self.table.to_string();
-        // The first character of each line is the left padding of the first column.
-        text.lines().map(|line| format!("{}\n", line.strip_prefix(' ').unwrap_or(line).trim_end())).collect()
+        let mut text = String::new();
+        let mut notes = std::iter::once("").chain(self.notes.iter().map(String::as_str));
+        for line in self.table.to_string().lines() {
+            // The first character of each line is the left padding of the first column.
+            text.extend([line.strip_prefix(' ').unwrap_or(line).trim_end(), "\n"]);
+            if let Some(note) = notes.next().filter(|note| !note.is_empty()) {
+                text += &Style::detect().wrap("    ", 4, &[(Ink::Plain, &sanitize(note))]);
+                text.push('\n');
+            }
+        }
+        text
     }
 }
 
 /// Returns the colour of a cell that holds a known state.
 fn state_colour(text: &str) -> Option<Color> {
     match text {
-        "running" | "ready" | "complete" | "completed" | "done" | "leader" => Some(Color::Green),
-        "failed" | "rejected" | "down" | "orphaned" | "paused" | "rolled back" | "rollback paused" => {
+        "running" | "ready" | "complete" | "leader" => Some(Color::Green),
+        "failing" | "expired" | "failed" | "rejected" | "down" | "orphaned" | "paused" | "rolled back" | "rollback paused" => {
             Some(Color::Red)
         }
         "pending" | "new" | "preparing" | "starting" | "assigned" | "accepted" | "drained" | "cordoned"
         | "troubled" | "shutting down" | "unknown" | "waiting" | "stopping" | "updating" | "rolling back"
-        | "removing" => Some(Color::Yellow),
+        | "removing" | "needs attention" | "overdue" => Some(Color::Yellow),
         _ => None,
     }
 }

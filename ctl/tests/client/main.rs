@@ -21,6 +21,7 @@ mod shortcuts;
 mod stats;
 mod status;
 mod support;
+mod terminal;
 mod update;
 mod variables;
 mod waiting;

@@ -28,7 +28,7 @@ fn standalone_containers_are_restarted_and_tasks_are_replaced() {
         assert_eq!(output, "container run/web restarted\n", "{name}");
         assert_eq!(take_writes(), [("restart container", b"run/web".to_vec())], "{name}");
     }
-    cluster.run(&["restart", "-d", "run/once", "run/web", "db.1"]).expect_success();
+    cluster.run(&["restart", "-d", "-y", "run/once", "run/web", "db.1"]).expect_success();
     // Standalone containers are restarted last, because each one is waited for, even with `-d`.
     let kinds: Vec<_> = take_writes().into_iter().map(|(kind, _)| kind).collect();
     assert_eq!(kinds, ["restart", "restart tasks", "restart container"]);

@@ -147,7 +147,8 @@ fn messages_arrive_once_although_the_leader_and_the_target_fail() {
     cluster.run_line("notify silence disk-filling");
     cluster.run_ok(&["notify", "add", "ops", &ntfy.url("ops")]);
     assert_eq!(ntfy.messages("ops")[0].title, "Test message from Wharf");
-    expect_failure(&cluster, &ntfy.url("ops").replace("/ops?scheme=http", ":80/ops"), "no TLS at this port");
+    let hint = "no TLS at this port; check the port, or ask for plain HTTP in the URL: ?scheme=http";
+    expect_failure(&cluster, &ntfy.url("ops").replace("/ops?scheme=http", ":80/ops"), hint);
     let (_, error) = cluster.run_err(&["notify", "add", &ntfy.url(PASSWORD), "ops"]);
     assert!(error.contains("looks like a URL") && !error.contains(PASSWORD), "{error}");
     add_mail_targets(&cluster, &servers);

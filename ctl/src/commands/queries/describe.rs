@@ -9,7 +9,7 @@ use crate::{
     failure::{Failure, Result},
     names::{self, ResolvedName},
     output::{
-        Table, describe_schedule, format_value, object_table, row_table, run_table, sanitize, service_image,
+        Ink, Style, describe_schedule, fit_rows, fit_table, format_value, object_table, run_table, sanitize, service_image,
         time::format_timestamp,
     },
 };
@@ -22,6 +22,8 @@ use wharf_proto::{
 
 /// Maximum number of recent events that are shown.
 const MAX_EVENTS: usize = 10;
+/// Width of the labels before values.
+const LABEL_WIDTH: usize = 16;
 
 /// Prints the details of an object.
 ///
@@ -84,19 +86,14 @@ async fn parse_target(client: &Client, words: &[String]) -> Result<(&'static Des
 
 /// Returns a table of the latest events about an object and the objects that belong to it.
 fn format_recent_events(events: &[Event], name: &str) -> String {
-    let mut table = Table::new(&["TIME", "NAME", "ACTION", "MESSAGE"]);
     let found: Vec<&Event> = events.iter().filter(|event| concerns(event, name)).collect();
     if found.is_empty() {
         return String::new();
     }
-    for event in found.iter().skip(found.len().saturating_sub(MAX_EVENTS)) {
-        table.add_row(vec![
-            format_timestamp(event.at),
-            event.name.clone(),
-            event.action.clone(),
-            event.message.clone(),
-        ]);
-    }
+    let rows = found.iter().skip(found.len().saturating_sub(MAX_EVENTS)).map(|event| {
+        vec![format_timestamp(event.at), event.name.clone(), event.action.clone(), event.message.clone()]
+    });
+    let table = fit_table(vec!["TIME", "NAME", "ACTION", "MESSAGE"], rows.collect());
     format!("\nRecent events:\n{}", table.render())
 }
 
@@ -104,7 +101,9 @@ fn format_recent_events(events: &[Event], name: &str) -> String {
 fn add_line(text: &mut String, label: &str, value: &str) {
     let value = sanitize(value);
     if !value.is_empty() {
-        text.push_str(&format!("{:<16}{value}\n", format!("{label}:")));
+        let start = format!("{:<LABEL_WIDTH$}", format!("{label}:"));
+        text.push_str(&Style::detect().wrap(&start, LABEL_WIDTH, &[(Ink::Plain, &value)]));
+        text.push('\n');
     }
 }
 
@@ -116,7 +115,7 @@ fn format_details(message: &dyn Described) -> String {
     }
     for rows in message.detail_tables().into_iter().filter(|rows| !rows.is_empty()) {
         text.push('\n');
-        text.push_str(&row_table(rows, true).render());
+        text.push_str(&fit_rows(rows, true).render());
     }
     text
 }
@@ -164,10 +163,16 @@ fn format_settings(service: &Service) -> String {
         return format!("\nFor all its settings, use: wharf inspect {}\n", service.name);
     };
     let mut text = String::new();
+    let style = Style::detect();
     for (name, values) in &settings {
-        let separator = if values.len() > 1 { "\n    " } else { " " };
-        let values: Vec<String> = values.iter().map(|value| sanitize(value)).collect();
-        text.push_str(&format!("  {}:{separator}{}\n", sanitize(name), values.join(separator)));
+        let label = format!("  {}:", sanitize(name));
+        let wrap = |start: &str, value: &String| style.wrap(start, 6, &[(Ink::Plain, &sanitize(value))]) + "\n";
+        if let [value] = &values[..] {
+            text += &wrap(&format!("{label} "), value);
+        } else {
+            text.extend([label, "\n".to_owned()]);
+            text.extend(values.iter().map(|value| wrap("    ", value)));
+        }
     }
     if text.is_empty() { text } else { format!("\nSettings:\n{text}") }
 }
@@ -198,7 +203,14 @@ async fn describe_service(
     add_line(&mut text, "Mode", &service.mode);
     add_line(&mut text, "Schedule", &describe_schedule(service));
     add_line(&mut text, "Parameters", &service.parameters().join(", "));
-    add_line(&mut text, "Image", &service_image(service));
+    let image = service_image(service);
+    match image.split_once('@').filter(|_| !Style::detect().fits(&format!("{:LABEL_WIDTH$}{image}", ""))) {
+        Some((name, digest)) => {
+            add_line(&mut text, "Image", name);
+            text += &format!("        {}\n", sanitize(digest));
+        }
+        None => add_line(&mut text, "Image", &image),
+    }
     service.image_update.iter().for_each(|update| add_image_update(&mut text, update));
     add_line(
         &mut text,

@@ -1,5 +1,6 @@
 //! `wharf get`: lists objects of one kind, and watches for changes.
 
+use super::states;
 use crate::{
     cli::{Format, Get},
     client::{Client, into_services},
@@ -13,7 +14,7 @@ use std::{collections::BTreeSet, pin::pin};
 use wharf_cluster::model::RUN_STACK;
 use wharf_proto::{
     kinds::{CERTIFICATES, JOBS, ROUTES},
-    v1::{GetRequest, Kind, Object, object},
+    v1::{GetRequest, Kind, Object, Problem, object},
 };
 
 /// Lists objects, and watches for changes with `--watch`.
@@ -49,13 +50,28 @@ pub(crate) async fn get(client: &Client, args: Get) -> Result<()> {
         base.service = names::resolve_service(client, service).await?;
     }
     let mut requests = build_requests(client, kind, &args.names, &base).await?;
+    // Programs that read a table keep the columns that they know.
+    let shows_states = matches!(args.output, Format::Table | Format::Wide)
+        && !args.stale
+        && output::find_terminal_width().is_some();
     match (kind, args.watch) {
         (_, true) if lists_jobs => {
             return Err(Failure::usage(
                 "jobs cannot be watched; to follow their runs, use: wharf events --follow",
             ));
         }
-        (_, false) if lists_jobs => return print_jobs(fetch(client, &requests).await?, args.output),
+        (_, false) if lists_jobs => {
+            let services = fetch(client, &requests).await?;
+            let problems = if shows_states { states::read_problems(client).await } else { None };
+            return print_jobs(services, &problems.unwrap_or_default(), args.output);
+        }
+        (Kind::Service | Kind::Stack, false) if shows_states => {
+            let objects = fetch(client, &requests).await?;
+            return match objects.is_empty() {
+                true => print_list(&objects, args.output),
+                false => states::print_with_states(client, kind, &objects, args.output == Format::Wide).await,
+            };
+        }
         (Kind::Volume, false) if !args.stale && args.output != Format::Name => {
             let mut volumes = fetch(client, &requests).await?;
             crate::commands::volume::add_sizes(client, &mut volumes).await;
@@ -156,14 +172,14 @@ pub fn print_list(objects: &[Object], format: Format) -> Result<()> {
 }
 
 /// Prints those services that are jobs of stacks.
-fn print_jobs(mut services: Vec<Object>, format: Format) -> Result<()> {
+fn print_jobs(mut services: Vec<Object>, problems: &[Problem], format: Format) -> Result<()> {
     services.retain(|object| {
         matches!(&object.object, Some(object::Object::Service(service)) if service.is_job() && service.stack != RUN_STACK)
     });
     if services.is_empty() || !matches!(format, Format::Table | Format::Wide) {
         return print_list(&services, format);
     }
-    output::print_line(output::job_table(&into_services(services)).render().trim_end())
+    output::print_line(output::job_table(&into_services(services), problems).render().trim_end())
 }
 
 /// Selection of the objects in a list that are printed.

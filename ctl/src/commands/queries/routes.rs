@@ -1,15 +1,17 @@
 //! `wharf get routes` and `wharf get certificates`, and the routes that `wharf apply` prints.
 
+use super::states::{explain_route, read_problems};
 use crate::{
     cli::{Format, Get},
     client::Client,
     failure::{Failure, Result},
-    output::{print_line, print_value, row_table, sanitize},
+    output::{find_terminal_width, fit_rows, print_line, print_value, sanitize},
 };
+use wharf_problems::find_certificate_problems;
 use wharf_proto::kinds::{Described, ROUTES};
 use wharf_proto::v1::{ListRoutesRequest, ListSiteCertificatesRequest, Routes, SiteCertificates};
 
-/// Width at which problems are wrapped.
+/// Width at which problems are wrapped without a terminal.
 const PROBLEM_WIDTH: usize = 70;
 
 /// Lists routes or certificates.
@@ -24,6 +26,10 @@ pub(super) async fn list(client: &Client, args: &Get) -> Result<()> {
         // Scripts get the routes in the order in which a request is compared with them.
         if matches!(args.output, Format::Table | Format::Wide) {
             routes.sort_by(|one, other| (&one.stack, &one.name).cmp(&(&other.stack, &other.name)));
+            let listed = read_problems(client).await.unwrap_or_default();
+            for route in routes.iter_mut().filter(|route| route.problem.is_empty()) {
+                route.problem = explain_route(&listed, &format!("{}/{}", route.stack, route.name));
+            }
         }
         print_list(&routes, args.output)?;
         for problem in problems.iter().filter(|_| args.names.is_empty()) {
@@ -34,6 +40,13 @@ pub(super) async fn list(client: &Client, args: &Get) -> Result<()> {
     let mut certificates = fetch_certificates(client).await?.certificates;
     certificates
         .retain(|certificate| stack.is_empty() || certificate.stacks.iter().any(|name| name == stack));
+    if matches!(args.output, Format::Table | Format::Wide) {
+        for certificate in certificates.iter_mut().filter(|certificate| certificate.problem.is_empty()) {
+            if let Some(problem) = find_certificate_problems(certificate).pop() {
+                certificate.problem = format!("{}. {}", problem.title, problem.reason);
+            }
+        }
+    }
     print_list(&select(certificates, &args.names)?, args.output)
 }
 
@@ -70,8 +83,10 @@ fn print_list<T: Described + serde::Serialize>(items: &[T], format: Format) -> R
             Ok(())
         }
         Format::Table | Format::Wide => {
-            let mut table = row_table(items.iter().map(T::row), format == Format::Wide);
-            table.wrap_last_column(PROBLEM_WIDTH);
+            let mut table = fit_rows(items.iter().map(T::row), format == Format::Wide);
+            if find_terminal_width().is_none() {
+                table.wrap_last_column(PROBLEM_WIDTH);
+            }
             print_line(table.render().trim_end())
         }
     }

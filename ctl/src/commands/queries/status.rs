@@ -5,13 +5,13 @@ use crate::{
     client::{Client, list_request},
     failure::{FAILED, Failure, Result},
     output::{
-        print_line, print_value, sanitize,
+        Ink, Style, print_line, print_value, sanitize,
         time::{format_age, format_distance, format_timestamp, now_millis},
     },
 };
 use std::time::Duration;
 use wharf_client::{ErrorKind, problems::list_problems};
-use wharf_problems::split_consequences;
+use wharf_problems::{Severity, TypedProblem, split_consequences};
 use wharf_proto::v1::{GetRequest, Kind, Problem, Problems};
 
 /// Time between two requests of `--watch`.
@@ -63,13 +63,13 @@ fn print_list(list: &Problems, args: &Status) -> Result<()> {
         Format::Table | Format::Wide => {
             let is_wide = args.output == Format::Wide;
             for (problem, consequences) in split_consequences(&list.problems) {
-                print_line(&format_problem(problem, ""))?;
+                print_line(&format_problem(problem, "", ""))?;
                 let shown =
                     if is_wide { consequences.len() } else { consequences.len().min(MAX_CONSEQUENCES) };
                 for consequence in &consequences[..shown] {
                     print_line(&match is_wide {
-                        true => format_problem(consequence, "    "),
-                        false => format!("    causes: {}", sanitize(&consequence.title)),
+                        true => format_problem(consequence, "    ", ""),
+                        false => Style::detect().wrap("    causes: ", 6, &[(Ink::Plain, &sanitize(&consequence.title))]),
                     })?;
                 }
                 if shown < consequences.len() {
@@ -80,7 +80,7 @@ fn print_list(list: &Problems, args: &Status) -> Result<()> {
                 }
                 print_line("")?;
             }
-            print_line(&summarize(list))
+            print_line(&summarize(list, ""))
         }
     }
 }
@@ -95,23 +95,24 @@ fn print_change(before: &Problems, after: &Problems, args: &Status) -> Result<()
     // An incomplete list says nothing about the problems that it lacks.
     for ended in before.problems.iter().filter(|old| after.problems.iter().all(|new| new.id != old.id)) {
         let verb = if after.incomplete.is_empty() { "ended" } else { "unknown" };
-        lines.push(format!("{time} {verb}: {}", sanitize(&ended.title)));
+        lines.push(Style::detect().wrap(&format!("{time} {verb}: "), 2, &[(Ink::Plain, &sanitize(&ended.title))]));
     }
     let is_same = |old: &Problem, new: &Problem| {
         old.id == new.id && old.title == new.title && old.severity == new.severity
     };
     for begun in after.problems.iter().filter(|new| !before.problems.iter().any(|old| is_same(old, new))) {
-        lines.push(format!("{time} {}", format_problem(begun, "")));
+        lines.push(format_problem(begun, "", &format!("{time} ")));
     }
     // Only a reason has changed.
     if lines.is_empty() && before != after && before.incomplete == after.incomplete {
         return Ok(());
     }
-    lines.push(format!("{time} {}", summarize(after)));
+    lines.push(summarize(after, &format!("{time} ")));
     print_line(&lines.join("\n"))
 }
 
-fn format_problem(problem: &Problem, indent: &str) -> String {
+/// `time` precedes the first line, after the indent.
+fn format_problem(problem: &Problem, indent: &str, time: &str) -> String {
     let mut facts = vec![sanitize(&problem.id)];
     facts.extend((problem.since > 0).then(|| format!("for {}", format_age(problem.since))));
     facts.extend((!problem.planned.is_empty()).then(|| format!("planned: {}", sanitize(&problem.planned))));
@@ -119,22 +120,42 @@ fn format_problem(problem: &Problem, indent: &str) -> String {
         (problem.silenced_until > 0)
             .then(|| format!("silence ends {}", format_distance(problem.silenced_until))),
     );
-    let mut lines =
-        vec![format!("{}: {} ({})", sanitize(&problem.severity), sanitize(&problem.title), facts.join(", "))];
-    let remedies = problem.remedies.iter().map(|remedy| format!("{} {}", remedy.text, remedy.command));
-    let excerpt = problem.details.iter().map(|line| format!("> {line}"));
-    let details =
-        [problem.reason.clone()].into_iter().chain(excerpt).chain(remedies).filter(|text| !text.is_empty());
-    lines.extend(details.map(|text| format!("    {}", sanitize(&text))));
-    format!("{indent}{}", lines.join(&format!("\n{indent}")))
+    let style = Style::detect();
+    let severity = format!("{}:", sanitize(&problem.severity));
+    let title = sanitize(&problem.title);
+    let facts = format!("({})", facts.join(", "));
+    let head = [(choose_ink(problem), severity.as_str()), (Ink::Bold, &title), (Ink::Faint, &facts)];
+    let mut lines = vec![style.wrap(&format!("{indent}{time}"), indent.len() + 2, &head)];
+    let inner = format!("{indent}    ");
+    let wrap = |ink, text: &str| style.wrap(&inner, inner.len() + 2, &[(ink, &sanitize(text))]);
+    lines.extend((!problem.reason.is_empty()).then(|| wrap(Ink::Plain, &problem.reason)));
+    lines.extend(problem.details.iter().map(|line| wrap(Ink::Faint, &format!("> {line}"))));
+    for remedy in &problem.remedies {
+        let command = sanitize(&remedy.command);
+        // A command stays on one line, so that it can be copied.
+        let gap = match style.fits(&format!("{inner}{} {command}", remedy.text)) {
+            true => " ".to_owned(),
+            false => format!("\n{inner}  "),
+        };
+        lines.push(format!("{}{gap}{}", wrap(Ink::Plain, &remedy.text), style.paint(Ink::Cyan, &command)));
+    }
+    lines.join("\n")
 }
 
-fn summarize(list: &Problems) -> String {
-    let verdict = match split_consequences(&list.problems).len() {
-        0 if list.incomplete.is_empty() => "everything is all right".to_owned(),
-        0 => "no problem is known".to_owned(),
-        1 => "1 problem needs attention".to_owned(),
-        count => format!("{count} problems need attention"),
+fn choose_ink(problem: &Problem) -> Ink {
+    if problem.severity() == Severity::Critical { Ink::Red } else { Ink::Yellow }
+}
+
+fn summarize(list: &Problems, start: &str) -> String {
+    let worst = list.problems.first().map_or(Ink::Plain, choose_ink);
+    let (ink, mut verdict) = match split_consequences(&list.problems).len() {
+        0 if list.incomplete.is_empty() => (Ink::Green, "everything is all right".to_owned()),
+        0 => (worst, "no problem is known".to_owned()),
+        1 => (worst, "1 problem needs attention".to_owned()),
+        count => (worst, format!("{count} problems need attention")),
     };
-    if list.incomplete.is_empty() { verdict } else { format!("{verdict}; {}", sanitize(&list.incomplete)) }
+    if !list.incomplete.is_empty() {
+        verdict.push(';');
+    }
+    Style::detect().wrap(start, 2, &[(ink, &verdict), (Ink::Plain, &sanitize(&list.incomplete))])
 }

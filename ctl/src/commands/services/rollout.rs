@@ -147,7 +147,7 @@ fn print_history(service: &Service, commits: &BTreeMap<u64, String>, format: For
 pub fn version_table(service: &Service, commits: &BTreeMap<u64, String>) -> Table {
     let mut headings = vec!["VERSION", "IMAGE", "RUNNING", "AGE", "CURRENT"];
     headings.extend((!commits.is_empty()).then_some("COMMIT").into_iter().chain(["CHANGES"]));
-    let mut table = Table::new(&headings);
+    let mut rows = Vec::new();
     let mut previous: Option<&TemplateVersion> = None;
     for version in &service.history {
         let container = version.template.as_ref().and_then(|template| template.container.as_ref());
@@ -164,10 +164,10 @@ pub fn version_table(service: &Service, commits: &BTreeMap<u64, String>) -> Tabl
         ];
         row.extend((!commits.is_empty()).then(|| commits.get(&version.created).cloned().unwrap_or_default()));
         row.push(changes.map(|change| change.to_string()).collect::<Vec<_>>().join("; "));
-        table.add_row(row);
+        rows.push(row);
         previous = Some(version);
     }
-    table
+    output::fit_table(headings, rows)
 }
 
 /// Returns the service with this full name.

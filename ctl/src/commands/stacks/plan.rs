@@ -5,7 +5,7 @@ use crate::{
     cli::{Format, Plan},
     client::Client,
     failure::Result,
-    output::{self, sanitize},
+    output::{self, Ink, Style, sanitize},
     registries::Registries,
     suggestions,
 };
@@ -78,10 +78,11 @@ pub(crate) async fn request_plan(
 /// # Errors
 /// If standard output cannot be written.
 pub fn print_plan(stack: &str, plan: &PlanStackResponse) -> Result<()> {
-    Ok(stdout().lock().write_all(format_plan(stack, plan).as_bytes())?)
+    Ok(stdout().lock().write_all(format_plan(Style::detect(), stack, plan).as_bytes())?)
 }
 
-fn format_plan(stack: &str, plan: &PlanStackResponse) -> String {
+fn format_plan(style: Style, stack: &str, plan: &PlanStackResponse) -> String {
+    let remark = |ink, head: &str, text: &str| style.wrap("", 2, &[(ink, head), (Ink::Plain, &sanitize(text))]) + "\n";
     let mut text = match plan.version {
         0 => format!("Stack {stack} is new.\n"),
         version => format!("Stack {stack}, version {version}:\n"),
@@ -95,31 +96,32 @@ fn format_plan(stack: &str, plan: &PlanStackResponse) -> String {
             "remove" => Some("stops"),
             _ => None,
         };
-        let (sign, effect) = (choose_sign(&change.action), effect.filter(|_| change.tasks > 0));
+        let effect = effect.filter(|_| change.tasks > 0);
         let effect =
             effect.map_or_else(String::new, |effect| format!("  {effect} {}", count_tasks(change.tasks)));
-        let line = format!("  {sign} {:9}  {:width$}{effect}", change.action, change.service);
+        let line = format!("  {}  {:width$}{effect}", format_action(style, &change.action), change.service);
         text.push_str(line.trim_end());
         text.push('\n');
         if matches!(change.action.as_str(), "update" | "scale") {
             for difference in &change.differences {
-                // Writing to a string cannot fail.
-                let _ = writeln!(text, "        {}", truncate(&sanitize(difference)));
+                text += &style.wrap("        ", 10, &[(Ink::Plain, &truncate(&sanitize(difference)))]);
+                text.push('\n');
             }
         }
     }
     for object in &plan.objects {
-        let (sign, kind, name) = (choose_sign(&object.action), &object.kind, sanitize(&object.name));
-        let _ = writeln!(text, "  {sign} {:9}  {kind} {name}", object.action);
+        let action = format_action(style, &object.action);
+        // Writing to a string cannot fail.
+        let _ = writeln!(text, "  {action}  {} {}", object.kind, sanitize(&object.name));
     }
-    text.push_str(&format_placements(&plan.placements));
+    text.push_str(&format_placements(style, &plan.placements));
     for failure in &plan.unplaced {
         // 0 means that no node is suitable for a global service, which has a task on each suitable node.
         let tasks = if failure.tasks == 0 { "any task".to_owned() } else { count_tasks(failure.tasks) };
-        let (service, reason) = (&failure.service, sanitize(&failure.reason));
-        let _ = match failure.is_wait() {
-            true => writeln!(text, "Not started yet: {tasks} of {service}, {reason}"),
-            false => writeln!(text, "No node for {tasks} of {service}: {reason}"),
+        let (service, reason) = (&failure.service, &failure.reason);
+        text += &match failure.is_wait() {
+            true => remark(Ink::Plain, &format!("Not started yet: {tasks} of {service},"), reason),
+            false => remark(Ink::Red, &format!("No node for {tasks} of {service}:"), reason),
         };
     }
     // Notes with the same text are shown once, for all their services.
@@ -131,10 +133,10 @@ fn format_plan(stack: &str, plan: &PlanStackResponse) -> String {
         }
     }
     for (note, services) in notes {
-        let _ = writeln!(text, "Note on {}: {}", services.join(", "), sanitize(note));
+        text += &remark(Ink::Cyan, &format!("Note on {}:", services.join(", ")), note);
     }
     for warning in plan.notes.iter().filter(|note| note.is_warning) {
-        let _ = writeln!(text, "Warning on {}: {}", warning.service, sanitize(&warning.text));
+        text += &remark(Ink::Yellow, &format!("Warning on {}:", warning.service), &warning.text);
     }
     if !has_changes(plan) {
         text.push_str("Nothing changes.\n");
@@ -142,14 +144,15 @@ fn format_plan(stack: &str, plan: &PlanStackResponse) -> String {
     text
 }
 
-/// Returns the sign before a change, as in a diff.
-fn choose_sign(action: &str) -> char {
-    match action {
-        "create" => '+',
-        "update" | "scale" => '~',
-        "remove" => '-',
-        _ => ' ',
-    }
+/// Returns an action with the sign and the colour that it has in a diff.
+fn format_action(style: Style, action: &str) -> String {
+    let (sign, ink) = match action {
+        "create" => ('+', Ink::Green),
+        "update" | "scale" => ('~', Ink::Yellow),
+        "remove" => ('-', Ink::Red),
+        _ => (' ', Ink::Faint),
+    };
+    style.paint(ink, &format!("{sign} {action:9}")).into_owned()
 }
 
 fn count_tasks(tasks: u32) -> String {
@@ -164,7 +167,7 @@ fn truncate(text: &str) -> String {
 }
 
 /// Returns a line with the new tasks for each service and node.
-fn format_placements(placements: &[PlannedPlacement]) -> String {
+fn format_placements(style: Style, placements: &[PlannedPlacement]) -> String {
     let mut by_location: BTreeMap<(&str, &str), Vec<&str>> = BTreeMap::new();
     for placement in placements {
         by_location.entry((&placement.service, &placement.node)).or_default().push(&placement.task);
@@ -172,17 +175,22 @@ fn format_placements(placements: &[PlannedPlacement]) -> String {
     if by_location.is_empty() {
         return String::new();
     }
-    let service_width = by_location.keys().map(|(service, _)| service.len()).max().unwrap_or(0);
-    let node_width = by_location.keys().map(|(_, node)| node.len()).max().unwrap_or(0);
-    let mut text = "Placement of new tasks:\n".to_owned();
+    let service_width = by_location.keys().map(|(service, _)| service.len()).fold("SERVICE".len(), usize::max);
+    let node_width = by_location.keys().map(|(_, node)| node.len()).fold("NODE".len(), usize::max);
+    let align = |service: &str, node: &str, tasks: &str| {
+        format!("  {service:service_width$}  {node:node_width$}  {tasks:5}  ")
+    };
+    let heading = align("SERVICE", "NODE", "TASKS") + "SLOTS";
+    let mut text = format!("Placement of new tasks:\n{}\n", style.paint(Ink::Faint, &heading));
     for ((service, node), tasks) in by_location {
-        let slot = |task: &&str| task.strip_prefix(service).unwrap_or(task).to_owned();
+        let slot = |task: &&str| task.strip_prefix(service).unwrap_or(task).trim_start_matches('.').to_owned();
         let mut slots: Vec<String> = tasks.iter().take(MAX_TASKS).map(slot).collect();
         if tasks.len() > MAX_TASKS {
             slots.push(format!("and {} more", tasks.len() - MAX_TASKS));
         }
-        let slots = slots.join(" ");
-        let _ = writeln!(text, "  {service:service_width$}  {node:node_width$}  {}  {slots}", tasks.len());
+        let start = align(service, node, &tasks.len().to_string());
+        text += &style.wrap(&start, start.len(), &[(Ink::Plain, &slots.join(" "))]);
+        text.push('\n');
     }
     text
 }
@@ -256,13 +264,14 @@ Stack shop, version 3:
   ~ update     network shop_x
   + create     volume shop_x
 Placement of new tasks:
-  shop/web  a1     2  .1 .3
-  shop/web  node2  1  .2
+  SERVICE   NODE   TASKS  SLOTS
+  shop/web  a1     2      1 3
+  shop/web  node2  1      2
 No node for 1 task of shop/web: 2 of 2 nodes: not enough memory
 Not started yet: 1 task of shop/db, waiting for seed to complete
 Note on shop/api: each task stops before its successor starts
 ";
-        assert_eq!(format_plan("shop", &plan), expected);
+        assert_eq!(format_plan(Style::default(), "shop", &plan), expected);
     }
 
     #[test]
@@ -274,11 +283,11 @@ Note on shop/api: each task stops before its successor starts
         };
         assert!(!has_changes(&plan));
         let expected = "Stack shop, version 1:\n    unchanged  shop/web\nNothing changes.\n";
-        assert_eq!(format_plan("shop", &plan), expected);
+        assert_eq!(format_plan(Style::default(), "shop", &plan), expected);
         let plan = PlanStackResponse { objects: vec![object("network", "remove")], ..plan };
         assert!(has_changes(&plan));
-        assert!(format_plan("shop", &plan).ends_with("  - remove     network shop_x\n"));
-        assert!(format_plan("shop", &PlanStackResponse::default()).starts_with("Stack shop is new.\n"));
+        assert!(format_plan(Style::default(), "shop", &plan).ends_with("  - remove     network shop_x\n"));
+        assert!(format_plan(Style::default(), "shop", &PlanStackResponse::default()).starts_with("Stack shop is new.\n"));
     }
 
     #[test]

@@ -4,7 +4,7 @@ use crate::{
     cli::{Format, Stats},
     client::Client,
     failure::{Failure, Result},
-    output::{self, Table, sanitize, time},
+    output::{self, fit_table, sanitize, time},
 };
 use wharf_client::{MAX_MESSAGE_BYTES, Transport};
 use wharf_proto::{
@@ -98,7 +98,8 @@ async fn read_usage(client: &Client, request: &UsageRequest) -> Result<UsageHist
 fn render_steps(kind: Kind, history: &UsageHistory) -> String {
     let columns = list_columns(kind);
     let headers = ["NAME", "TIME"].into_iter().chain(columns.iter().map(|(header, _)| *header));
-    let mut table = Table::new(&Vec::from_iter(headers.chain((kind != Kind::Route).then_some("EVENTS"))));
+    let headers = Vec::from_iter(headers.chain((kind != Kind::Route).then_some("EVENTS")));
+    let mut rows = Vec::new();
     for series in &history.series {
         for point in &series.points {
             let mut row = vec![series.name.clone(), time::format_timestamp(point.at)];
@@ -110,10 +111,10 @@ fn render_steps(kind: Kind, history: &UsageHistory) -> String {
             };
             let events = Vec::from_iter(history.marks.iter().filter(is_own).map(UsageMark::describe));
             row.extend((kind != Kind::Route).then(|| events.join(", ")));
-            table.add_row(row);
+            rows.push(row);
         }
     }
-    table.render()
+    fit_table(headers, rows).render()
 }
 
 /// Returns a row for each series: its means and highest values, or for a route its sums.
@@ -125,7 +126,8 @@ fn render_summary(kind: Kind, history: &UsageHistory) -> String {
         _ => &["MAX CPU", "MAX MEMORY", "RESTARTS"],
     };
     let headers = ["NAME"].into_iter().chain(columns.iter().map(|(header, _)| *header));
-    let mut table = Table::new(&Vec::from_iter(headers.chain(further.iter().copied())));
+    let headers = Vec::from_iter(headers.chain(further.iter().copied()));
+    let mut rows = Vec::new();
     for series in &history.series {
         let (mean, highest) = summarize(series);
         let restarts =
@@ -136,9 +138,9 @@ fn render_summary(kind: Kind, history: &UsageHistory) -> String {
         row.extend(
             [CPU.1(&highest), MEMORY.1(&highest), restarts.to_string()].into_iter().take(further.len()),
         );
-        table.add_row(row);
+        rows.push(row);
     }
-    table.render()
+    fit_table(headers, rows).render()
 }
 
 /// Returns the means of a series with the sums of its requests, and its highest CPU and memory.

@@ -1,0 +1,86 @@
+//! States of services and stacks in one word, for the lists of the console and the terminal.
+
+use wharf_cluster::model::{Activity, RUN_STACK, RolloutState};
+use wharf_proto::v1::{Problem, Rollout, Service};
+
+use crate::{Severity, TypedProblem};
+
+/// Meaning of a state. The one that needs most attention is the smallest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Tone {
+    /// Something does not work.
+    Bad,
+    /// It works, but needs a person.
+    Warning,
+    /// It is changing.
+    Busy,
+    /// It works.
+    Good,
+    /// It is not meant to run now.
+    Quiet,
+}
+
+impl Tone {
+    /// Returns the name in small letters.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Tone::Bad => "bad",
+            Tone::Warning => "warning",
+            Tone::Busy => "busy",
+            Tone::Good => "good",
+            Tone::Quiet => "quiet",
+        }
+    }
+}
+
+/// Returns the tone for the severity of a problem.
+#[must_use]
+pub fn find_tone(problem: &Problem) -> Tone {
+    if problem.severity() == Severity::Critical { Tone::Bad } else { Tone::Warning }
+}
+
+/// Returns the state of a service.
+#[must_use]
+pub fn judge_service(service: &Service, problems: &[Problem]) -> (Tone, &'static str) {
+    let worst = problems.iter().filter(|problem| problem.service == service.name).map(find_tone).min();
+    match (worst, service.rollout.as_ref().and_then(Rollout::state)) {
+        _ if service.removing => (Tone::Busy, "removing"),
+        (Some(Tone::Bad), _) => (Tone::Bad, "failing"),
+        (Some(tone), _) => (tone, "needs attention"),
+        (_, Some(RolloutState::Updating)) => (Tone::Busy, "updating"),
+        (_, Some(RolloutState::RollingBack)) => (Tone::Busy, "rolling back"),
+        _ if !service.waiting.is_empty() => (Tone::Busy, "waiting"),
+        _ if service.activity() == Some(Activity::Asleep) => (Tone::Quiet, "asleep"),
+        _ if service.desired == 0 && service.running == 0 => {
+            (Tone::Quiet, if service.is_job() { "idle" } else { "stopped" })
+        }
+        _ if service.running == 0 && service.finished.max(service.completed) >= service.desired => {
+            (Tone::Quiet, "done")
+        }
+        _ if service.running == 0 && service.stack == RUN_STACK => (Tone::Quiet, "stopped"),
+        _ if service.unconfirmed > 0 => (Tone::Warning, "unknown"),
+        _ if service.running > service.desired => (Tone::Busy, "scaling"),
+        _ if service.running + service.finished >= service.desired
+            || service.is_job() && service.running > 0 =>
+        {
+            (Tone::Good, "running")
+        }
+        _ => (Tone::Busy, "starting"),
+    }
+}
+
+/// Returns the state of the stack's service that needs most attention. Backups, certificates and sources count, too.
+pub fn judge_stack<'a>(
+    name: &str,
+    services: impl Iterator<Item = &'a Service>,
+    problems: &[Problem],
+) -> (Tone, &'static str) {
+    let others = problems.iter().filter(|problem| problem.stack == name && problem.service.is_empty());
+    let others = others.map(|problem| (find_tone(problem), "needs attention"));
+    services
+        .map(|service| judge_service(service, problems))
+        .chain(others)
+        .min()
+        .unwrap_or((Tone::Quiet, "empty"))
+}

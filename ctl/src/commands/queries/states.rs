@@ -1,0 +1,60 @@
+//! Adds what the list of problems says to the tables of other objects.
+
+use crate::{
+    client::{Client, into_services, list_request},
+    failure::Result,
+    output::{fit_rows, print_line},
+};
+use std::time::Duration;
+use wharf_problems::{Subject, find_subject, judge_service, judge_stack};
+use wharf_proto::{
+    kinds::{Cell, Row},
+    v1::{Kind, Object, Problem, object},
+};
+
+/// Longest wait for the problems. The table is more important.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Returns the problems that the user may see, or `None` if they cannot be read.
+pub(super) async fn read_problems(client: &Client) -> Option<Vec<Problem>> {
+    let list = tokio::time::timeout(TIMEOUT, wharf_client::problems::list_problems(client, "")).await;
+    Some(list.ok()?.ok()?.problems)
+}
+
+/// Prints the table of services or stacks, with the state of each after its name.
+pub(super) async fn print_with_states(
+    client: &Client,
+    kind: Kind,
+    objects: &[Object],
+    wide: bool,
+) -> Result<()> {
+    let problems = read_problems(client).await;
+    let services = match kind {
+        Kind::Stack => into_services(client.get(&list_request(Kind::Service)).await?),
+        _ => Vec::new(),
+    };
+    let create_row = |object: &Object| -> Option<Row> {
+        let mut row = object.message()?.row();
+        let Some(problems) = &problems else { return Some(row) };
+        let (_, state) = match object.object.as_ref()? {
+            object::Object::Service(service) => judge_service(service, problems),
+            object::Object::Stack(stack) => {
+                let own = services.iter().filter(|service| {
+                    // Older controllers name no owner.
+                    service.owner == stack.name || service.owner.is_empty() && service.stack == stack.name
+                });
+                judge_stack(&stack.name, own, problems)
+            }
+            _ => return Some(row),
+        };
+        row.0.insert(1, Cell { heading: "STATE", is_wide: false, value: state.into() });
+        Some(row)
+    };
+    print_line(fit_rows(objects.iter().filter_map(create_row), wide).render().trim_end())
+}
+
+/// Returns the reason of a route's problem; empty if it has none.
+pub(super) fn explain_route(problems: &[Problem], name: &str) -> String {
+    let found = problems.iter().find(|problem| find_subject(problem) == Some(Subject::Route(name)));
+    found.map(|problem| problem.reason.clone()).unwrap_or_default()
+}
