@@ -43,9 +43,9 @@ function morph(element, wanted) {
     return;
   }
   if (wanted.hasAttribute("data-keep") || element.isEqualNode(wanted)) return;
-  // Users open details, and scripts set styles.
+  // Users open details, and scripts set styles and the focus.
   for (const name of element.getAttributeNames()) {
-    if (name !== "open" && !wanted.hasAttribute(name)) element.removeAttribute(name);
+    if (name !== "open" && name !== "tabindex" && !wanted.hasAttribute(name)) element.removeAttribute(name);
   }
   for (const { name, value } of wanted.attributes) {
     if (name === "style") element.style.cssText = value;
@@ -81,10 +81,18 @@ function patch(html, { append, prepare } = {}) {
   template.innerHTML = html;
   showTimes(template.content);
   prepare?.(template.content);
+  const focused = [];
+  for (let element = document.activeElement; element; element = element.parentElement) focused.push(element);
   for (const part of [...template.content.children]) {
     const target = find(part.id);
     if (target && part.hasAttribute("data-append")) append(target, [...part.children]);
     else if (target) morph(target, part);
+  }
+  // A button can disappear because it has worked. The keyboard then continues at its former place.
+  const heir = focused.find((element) => element.isConnected);
+  if (heir !== focused[0]) {
+    if (!heir.hasAttribute("tabindex")) heir.tabIndex = -1;
+    heir.focus({ preventScroll: true });
   }
 }
 
@@ -290,5 +298,7 @@ function goLive() {
 
 showTimes(document);
 setInterval(() => showTimes(document, "time[data-format=age]"), 15000);
-document.querySelector("nav [aria-current]")?.parentElement.parentElement.scrollTo(document.querySelector("nav [aria-current]").offsetLeft - 80, 0);
+find("open-menu")?.addEventListener("click", ({ target }) => (target.ariaExpanded = String(target.ariaExpanded !== "true")));
+// The first press of Tab leads into the content, and not through the navigation.
+if (!location.hash && document.activeElement === document.body) find("main").focus({ preventScroll: true });
 if (document.body.hasAttribute("data-live")) goLive();

@@ -1,30 +1,51 @@
-// The editor for Compose files: line numbers, checks while the user types, and opening a file.
+// The editor for Compose files: line numbers, colours, checks while the user types, and opening a file.
 "use strict";
 
 const form = find("deploy");
 const file = find("file");
-const numbers = find("numbers");
+// The text area is transparent. This element lies behind it, and has the same lines with their numbers and colours.
+const coloured = find("coloured");
+// Text of each of these lines, after a character that says whether it is coloured as YAML.
+let shownLines = [];
 let checkTimer = 0;
 let lastCheck = null;
 // Number of changes of the form. An answer for an earlier text is outdated.
 let revision = 0;
 let submittedRevision = 0;
 
-function showNumbers() {
-  const count = file.value.split("\n").length;
-  while (numbers.childElementCount > count) numbers.lastElementChild.remove();
-  for (let line = numbers.childElementCount + 1; line <= count; line++) numbers.appendChild(document.createElement("div")).textContent = line;
-  for (const marked of numbers.querySelectorAll("[class]")) marked.removeAttribute("class");
-  for (const button of find("findings").querySelectorAll("[data-line]")) {
-    numbers.children[button.dataset.line - 1]?.classList.add(button.closest(".bad") ? "bad" : "warning");
+function createLine(line) {
+  const element = document.createElement("div");
+  for (const [className, textContent] of line[0] === "y" ? splitYaml(line.slice(1)) : [["", line.slice(1)]]) {
+    element.append(className ? Object.assign(document.createElement("span"), { className, textContent }) : textContent);
   }
-  numbers.scrollTop = file.scrollTop;
+  element.normalize();
+  return element;
+}
+
+// Replaces the lines that have changed, and marks those with findings.
+function showLines() {
+  const texts = file.value.split("\n");
+  const blocks = coloured.hasAttribute("data-yaml") && findBlocks(texts);
+  const lines = texts.map((text, index) => (blocks && !blocks[index] ? "y" : "t") + text);
+  const common = Math.min(lines.length, shownLines.length);
+  let [head, tail] = [0, 0];
+  while (head < common && lines[head] === shownLines[head]) head++;
+  while (head + tail < common && lines.at(-1 - tail) === shownLines.at(-1 - tail)) tail++;
+  for (const outdated of [...coloured.children].slice(head, shownLines.length - tail)) outdated.remove();
+  const added = document.createDocumentFragment();
+  for (const line of lines.slice(head, lines.length - tail)) added.append(createLine(line));
+  coloured.insertBefore(added, coloured.children[head] ?? null);
+  shownLines = lines;
+  for (const marked of coloured.querySelectorAll("div[class]")) marked.removeAttribute("class");
+  for (const button of find("findings").querySelectorAll("[data-line]")) {
+    coloured.children[button.dataset.line - 1]?.classList.add(button.closest(".bad") ? "bad" : "warning");
+  }
 }
 
 function noteChange() {
   const checked = ++revision;
   find("plan").replaceChildren();
-  showNumbers();
+  showLines();
   clearTimeout(checkTimer);
   checkTimer = setTimeout(async () => {
     // A large file takes a while, so checks must not pile up.
@@ -35,7 +56,7 @@ function noteChange() {
       await lastCheck;
     }
     else find("findings").replaceChildren();
-    showNumbers();
+    showLines();
   }, 400);
 }
 
@@ -67,7 +88,7 @@ form.addEventListener("submit", () => {
 });
 form.addEventListener("answered", () => {
   if (submittedRevision !== revision) return noteChange();
-  showNumbers();
+  showLines();
   if (find("plan").hasChildNodes()) find("plan").focus();
   else find("findings").scrollIntoView({ block: "nearest" });
 });
@@ -76,7 +97,8 @@ find("open").addEventListener("change", async (event) => {
   // Otherwise, opening the same file again would be no change.
   event.target.value = "";
 });
-file.addEventListener("scroll", () => (numbers.scrollTop = file.scrollTop));
+// The text area is as high as its text, except in the moment in which a line is added.
+file.addEventListener("scroll", () => (file.scrollTop = 0));
 file.addEventListener("keydown", (event) => {
   if (event.key !== "Enter" || event.isComposing) return;
   event.preventDefault();
@@ -91,6 +113,6 @@ find("findings").addEventListener("click", (event) => {
   const start = file.value.split("\n", line - 1).reduce((length, text) => length + text.length + 1, column - 1);
   file.focus();
   file.setSelectionRange(start, start);
-  file.scrollTop = (line - 4) * numbers.firstElementChild.offsetHeight;
+  coloured.children[line - 1]?.scrollIntoView({ block: "center" });
 });
-showNumbers();
+showLines();

@@ -1,5 +1,6 @@
 //! Changes that the buttons of pages request.
 
+mod notifications;
 mod secrets;
 mod stacks;
 mod users;
@@ -65,6 +66,10 @@ pub(crate) fn execute<'a>(
         "remove-file" => Box::pin(secrets::remove(visitor, form)),
         "add-user" => Box::pin(users::add(visitor, form, registry)),
         "remove-user" => Box::pin(users::remove(visitor, name)),
+        "silence" => Box::pin(notifications::set_silence(visitor, form)),
+        "add-target" => Box::pin(notifications::add_target(visitor, form)),
+        "test-target" => Box::pin(notifications::test_target(visitor, name)),
+        "remove-target" => Box::pin(notifications::remove_target(visitor, name)),
         _ => Box::pin(make_call(visitor, action, form)),
     }
 }

@@ -10,7 +10,7 @@ use wharf_cluster::access::{Action, Rights};
 use wharf_identity::CaHash;
 use wharf_proto::kinds::FromObject;
 use wharf_proto::v1::{
-    self, GetRequest, Kind, proxy_api_client::ProxyApiClient, source_api_client::SourceApiClient,
+    self, GetRequest, Kind, notify_api_client::NotifyApiClient, proxy_api_client::ProxyApiClient, source_api_client::SourceApiClient,
 };
 
 /// Longest wait for nodes. A page is more important than the details that they know.
@@ -40,6 +40,10 @@ impl Visitor {
 
     pub(crate) fn source_api(&self) -> SourceApiClient<Transport> {
         SourceApiClient::new(self.transport.clone())
+    }
+
+    pub(crate) fn notify_api(&self) -> NotifyApiClient<Transport> {
+        NotifyApiClient::new(self.transport.clone())
     }
 
     pub(crate) fn client(&self) -> Client {

@@ -5,12 +5,13 @@ mod images;
 mod load;
 mod process;
 pub(crate) mod project;
+pub(crate) mod recent;
 
 use maud::html;
 use prost::Message;
 use ring::digest::{SHA256, digest};
 use tonic::{Code, Status};
-use wharf_client::{ErrorKind, decryption::Keys, project::StoredProject};
+use wharf_client::{ErrorKind, decryption::Keys};
 use wharf_cluster::access::Action;
 use wharf_proto::v1::StackSpec;
 
@@ -27,10 +28,9 @@ pub(crate) use images::pin_images;
 pub use process::{PARSER_COMMAND, run_parser};
 use process::{load_checked, parse_edit};
 
-/// Checks the text while the user types. Reading a stored project is too expensive for that, so the page only asks if the
-/// project has no other files.
+/// Checks the text while the user types.
 pub(crate) async fn check(visitor: &Visitor, form: &Fields) -> Result<Reply> {
-    let project = (!form.get("path").is_empty()).then(|| StoredProject::new(form.get("stack")).into());
+    let project = if form.get("path").is_empty() { None } else { recent::read_project(visitor, form).await? };
     Ok(Reply::Show(render_findings(&parse(visitor, &Edit { form: form.encode(), project }).await?.findings)))
 }
 

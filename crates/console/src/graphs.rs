@@ -5,16 +5,18 @@ mod chart;
 
 use std::{
     collections::BTreeMap,
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use maud::{Markup, html};
 use parking_lot::Mutex;
 use tokio::{sync::watch, time::timeout};
+use wharf_client::MAX_MESSAGE_BYTES;
 use wharf_cluster::access::Rights;
 use wharf_proto::{
     history::{DAY, HOUR},
-    v1::{Kind, NodeUse, NodeUseRequest, UsageHistory, UsageRequest, history_api_client::HistoryApiClient},
+    v1::{Kind, NodeUse, NodeUseRequest, UsageHistory, UsagePoint, UsageRequest, history_api_client::HistoryApiClient},
 };
 
 use crate::{
@@ -33,6 +35,9 @@ const MAX_AGE: Duration = Duration::from_secs(60);
 /// Largest number of graphs that are kept.
 const MAX_CACHED: usize = 128;
 
+/// Number of steps from which the requests of all routes in an hour are added up.
+const TRAFFIC_POINTS: u32 = 13;
+
 /// Graphs of the open pages, oldest first.
 static CACHE: Mutex<Vec<CachedGraphs>> = Mutex::new(Vec::new());
 
@@ -48,12 +53,24 @@ pub(crate) enum Subject<'a> {
     },
 }
 
+/// Amounts that an object can use at most; 0 without a limit. Memory and disk are in bytes.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Limits {
+    pub(crate) nano_cpus: u64,
+    pub(crate) memory: u64,
+    pub(crate) disk: u64,
+}
+
+/// Result of a read; `None` until the nodes have answered.
+type Answer = Option<Arc<Result<UsageHistory>>>;
+
 /// All that the graphs depend on, besides the time.
 #[derive(Clone, PartialEq)]
 struct Selection {
     rights: Rights,
     kind: Kind,
-    name: String,
+    /// `None` for a summary of all objects.
+    name: Option<String>,
     marked_service: Option<String>,
     millis: u64,
 }
@@ -61,11 +78,11 @@ struct Selection {
 struct CachedGraphs {
     selection: Selection,
     requested: Instant,
-    html: watch::Receiver<Option<Markup>>,
+    answer: watch::Receiver<Answer>,
 }
 
 /// Returns the section with the graphs, for a page whose address has the parameter `name`.
-pub(crate) async fn load(visitor: &Visitor, query: &Fields, subject: Subject<'_>) -> Markup {
+pub(crate) async fn load(visitor: &Visitor, query: &Fields, subject: Subject<'_>, limits: Limits) -> Markup {
     let (range, _, millis) =
         RANGES.into_iter().find(|(value, ..)| *value == query.get("range")).unwrap_or(RANGES[0]);
     let (kind, name, marked_service) = match subject {
@@ -74,13 +91,12 @@ pub(crate) async fn load(visitor: &Visitor, query: &Fields, subject: Subject<'_>
         Subject::Route { name, service } => (Kind::Route, name, Some(service.to_owned())),
     };
     let selection =
-        Selection { rights: visitor.rights.clone(), kind, name: name.to_owned(), marked_service, millis };
-    let (mut graphs, is_new) = request_graphs(visitor, selection);
-    if is_new {
-        // After a timeout, the next load of the page has them.
-        let _ = timeout(PAGE_TIMEOUT, graphs.changed()).await;
-    }
-    let graphs = graphs.borrow().clone();
+        Selection { rights: visitor.rights.clone(), kind, name: Some(name.to_owned()), marked_service, millis };
+    let graphs = match wait_for_history(visitor, selection).await.as_deref() {
+        Some(Ok(history)) => chart::render_history(kind, history, limits),
+        Some(Err(status)) => chart::render_note(&format!("The measurements cannot be read: {}", status.message())),
+        None => chart::render_note("The nodes are being asked…"),
+    };
     let address = link("", "name", query.get("name"));
     html! {
         section #history-graphs {
@@ -93,53 +109,71 @@ pub(crate) async fn load(visitor: &Visitor, query: &Fields, subject: Subject<'_>
                     }
                 }
             }
-            (graphs.unwrap_or_else(|| chart::render_note("The nodes are being asked…")))
+            (graphs)
         }
     }
 }
 
-/// Returns the latest graphs, and starts to read them if they are old. Also returns whether this is the first request for them.
-fn request_graphs(visitor: &Visitor, selection: Selection) -> (watch::Receiver<Option<Markup>>, bool) {
+/// Returns the sums of each route's requests in the last hour by its name, or `None` if they are not known.
+pub(crate) async fn load_traffic(visitor: &Visitor) -> Option<BTreeMap<String, UsagePoint>> {
+    let rights = visitor.rights.clone();
+    let selection = Selection { rights, kind: Kind::Route, name: None, marked_service: None, millis: HOUR };
+    let answer = wait_for_history(visitor, selection).await;
+    let history = answer.as_deref()?.as_ref().ok().filter(|history| !history.truncated)?;
+    let mut sums = BTreeMap::<String, UsagePoint>::new();
+    for series in &history.series {
+        let sum = sums.entry(series.name.clone()).or_default();
+        series.points.iter().for_each(|point| sum.add(point));
+    }
+    Some(sums)
+}
+
+async fn wait_for_history(visitor: &Visitor, selection: Selection) -> Answer {
+    let (mut answer, is_new) = request_graphs(visitor, selection);
+    if is_new {
+        // After a timeout, the next load of the page has it.
+        let _ = timeout(PAGE_TIMEOUT, answer.changed()).await;
+    }
+    answer.borrow().clone()
+}
+
+/// Returns the latest history, and starts to read it if it is old. Also returns whether this is the first request for it.
+fn request_graphs(visitor: &Visitor, selection: Selection) -> (watch::Receiver<Answer>, bool) {
     let mut cache = CACHE.lock();
     cache.retain(|cached| cached.requested.elapsed() < MAX_AGE);
     let previous = match cache.iter().position(|cached| cached.selection == selection) {
         Some(index) if cache[index].requested.elapsed() < REFRESH_AGE => {
-            return (cache[index].html.clone(), false);
+            return (cache[index].answer.clone(), false);
         }
-        Some(index) => cache.remove(index).html.borrow().clone(),
+        Some(index) => cache.remove(index).answer.borrow().clone(),
         None => None,
     };
     let is_new = previous.is_none();
-    let (sender, html) = watch::channel(previous);
+    let (sender, answer) = watch::channel(previous);
     if cache.len() == MAX_CACHED {
         cache.remove(0);
     }
-    cache.push(CachedGraphs { selection: selection.clone(), requested: Instant::now(), html: html.clone() });
+    cache.push(CachedGraphs { selection: selection.clone(), requested: Instant::now(), answer: answer.clone() });
     let visitor = visitor.clone();
     tokio::spawn(async move {
-        let graphs = match read_history(&visitor, &selection).await {
-            Ok(history) => chart::render_history(selection.kind, &history),
-            Err(status) => {
-                chart::render_note(&format!("The measurements cannot be read: {}", status.message()))
-            }
-        };
-        sender.send_replace(Some(graphs));
+        sender.send_replace(Some(Arc::new(read_history(&visitor, &selection).await)));
     });
-    (html, is_new)
+    (answer, is_new)
 }
 
 async fn read_history(visitor: &Visitor, selection: &Selection) -> Result<UsageHistory> {
-    let mut api = HistoryApiClient::new(visitor.transport.clone());
+    let mut api = HistoryApiClient::new(visitor.transport.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES);
     let now = read_clock();
-    let select = |kind: Kind, name: &str| UsageRequest {
+    let select = |kind: Kind, name: Option<&str>| UsageRequest {
         kind: kind.into(),
-        names: vec![name.to_owned()],
+        names: Vec::from_iter(name.map(str::to_owned)),
+        points: if name.is_some() { 0 } else { TRAFFIC_POINTS },
         since: now.saturating_sub(selection.millis),
         ..UsageRequest::default()
     };
-    let mut history = api.read_usage(select(selection.kind, &selection.name)).await?.into_inner();
+    let mut history = api.read_usage(select(selection.kind, selection.name.as_deref())).await?.into_inner();
     if let Some(service) = selection.marked_service.as_deref().filter(|service| !service.is_empty()) {
-        history.marks = api.read_usage(select(Kind::Service, service)).await?.into_inner().marks;
+        history.marks = api.read_usage(select(Kind::Service, Some(service))).await?.into_inner().marks;
     }
     Ok(history)
 }

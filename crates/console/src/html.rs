@@ -5,37 +5,23 @@ pub(crate) mod buttons;
 pub(crate) mod layout;
 pub(crate) mod objects;
 pub(crate) mod problems;
+mod remedies;
 pub(crate) mod table;
 
 use std::fmt::Display;
 
 use jiff::Timestamp;
 use maud::{Markup, html};
+pub(crate) use wharf_problems::Tone;
+use wharf_proto::display::format_bytes;
 
-/// Meaning of a state. Each has a colour and a shape of its own.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Tone {
-    Bad,
-    Warning,
-    Busy,
-    Good,
-    Quiet,
-}
+/// Shares of a resource in percent from which its bar is yellow, and red.
+const HIGH_PERCENT: u64 = 80;
+const FULL_PERCENT: u64 = 95;
 
-impl Tone {
-    pub(crate) fn class(self) -> &'static str {
-        match self {
-            Tone::Bad => "bad",
-            Tone::Warning => "warning",
-            Tone::Busy => "busy",
-            Tone::Good => "good",
-            Tone::Quiet => "quiet",
-        }
-    }
-}
-
+/// Renders a state. Each tone has a colour and a shape of its own.
 pub(crate) fn render_state(tone: Tone, text: &str) -> Markup {
-    html! { span class={ "state " (tone.class()) } { (text) } }
+    html! { span class={ "state " (tone.name()) } { (text) } }
 }
 
 /// Renders milliseconds since the Unix epoch. The script shows them as an age.
@@ -95,7 +81,7 @@ pub(crate) fn render_loader(action: &str, name: &str, version: &str) -> Markup {
 /// Renders the result of an action.
 pub(crate) fn render_notice(result: Result<&str, &str>) -> Markup {
     let (tone, text) = result.map_or_else(|text| (Tone::Bad, text), |text| (Tone::Good, text));
-    html! { div #notice role="status" { p class=(tone.class()) { span { (text) } button type="button" data-dismiss { "Close" } } } }
+    html! { div #notice role="status" { p class=(tone.name()) { span { (text) } button type="button" data-dismiss { "Close" } } } }
 }
 
 /// Returns a number with its noun: `1 task`, `2 tasks`.
@@ -104,7 +90,24 @@ pub(crate) fn count(number: impl Display, noun: &str) -> String {
     format!("{number} {noun}{}", if number == "1" { "" } else { "s" })
 }
 
+pub(crate) fn format_size(bytes: u64) -> String {
+    match bytes {
+        0..1024 => count(bytes, "byte"),
+        1024..1_048_576 => format!("{}KiB", bytes >> 10),
+        _ => format_bytes(bytes),
+    }
+}
+
 /// Renders the share of a total. The text beside it has the numbers.
-pub(crate) fn render_bar(part: u64, total: u64) -> Markup {
-    html! { progress aria-hidden="true" max=(total.max(1)) value=(part) {} }
+pub(crate) fn render_bar(part: u64, total: u64, tone: Option<Tone>) -> Markup {
+    html! { progress class=[tone.map(Tone::name)] aria-hidden="true" max=(total.max(1)) value=(part) {} }
+}
+
+/// Returns the tone of a resource of which little is left.
+pub(crate) fn judge_use(part: u64, total: u64) -> Option<Tone> {
+    match part.saturating_mul(100).checked_div(total)? {
+        FULL_PERCENT.. => Some(Tone::Bad),
+        HIGH_PERCENT.. => Some(Tone::Warning),
+        _ => None,
+    }
 }

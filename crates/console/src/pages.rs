@@ -6,6 +6,7 @@ mod jobs;
 mod lists;
 mod logs;
 mod nodes;
+mod notifications;
 mod routes;
 mod secrets;
 mod service;
@@ -84,6 +85,7 @@ pub(crate) fn load<'a>(visitor: &'a Visitor, route: &'a Route) -> BoxFuture<'a, 
         "routes" => Box::pin(routes::load_list(visitor, filter)),
         "route" => Box::pin(routes::load(visitor, query)),
         "jobs" => Box::pin(jobs::load(visitor, filter)),
+        "notifications" => Box::pin(notifications::load(visitor, filter)),
         "logs" => Box::pin(logs::load(visitor, query)),
         "shell" => Box::pin(shell::load(visitor, query.get("task"))),
         "deploy" => Box::pin(deploy::load(visitor, query)),

@@ -6,14 +6,17 @@ use std::{collections::BTreeMap, fmt::Write as _};
 use maud::{Markup, html};
 use wharf_proto::{
     history::{DEPLOYMENT, MINUTE, describe_missing_nodes, format_micros, format_size},
-    v1::{Kind, UsageHistory, UsageMark, UsagePoint},
+    v1::{Kind, UsageHistory, UsagePoint},
 };
 
+use super::Limits;
 use crate::html::{count, render_time};
 
 /// Size of the drawing.
 const WIDTH: u64 = 1000;
 const HEIGHT: f64 = 100.0;
+/// Largest ratio of a limit to the highest value at which the limit is drawn. A higher limit would flatten the line.
+const MAX_LIMIT_RATIO: f64 = 10.0;
 /// Largest number of marks that are listed as text.
 const MAX_LISTED_MARKS: usize = 30;
 
@@ -52,52 +55,74 @@ impl Unit {
     }
 }
 
-/// Name of a line, and its value at a point.
-type Line = (&'static str, fn(&UsagePoint) -> Option<f64>);
+/// Name of a line, the class with its colour, and its value at a point.
+type Line = (&'static str, &'static str, fn(&UsagePoint) -> Option<f64>);
 
 struct Graph {
     title: &'static str,
     unit: Unit,
     lines: &'static [Line],
+    /// Returns 0 without a limit.
+    find_limit: fn(Limits) -> f64,
 }
 
-const CPU: Graph =
-    Graph { title: "CPU", unit: Unit::Percent, lines: &[("Of one CPU", |at| Some(at.cpus * 100.0))] };
-const MEMORY: Graph =
-    Graph { title: "Memory", unit: Unit::Bytes, lines: &[("Used", |at| Some(at.memory as f64))] };
+const CPU: Graph = Graph {
+    title: "CPU",
+    unit: Unit::Percent,
+    lines: &[("Of one CPU", "line0", |at| Some(at.cpus * 100.0))],
+    find_limit: |limits| limits.nano_cpus as f64 / 1e7,
+};
+const MEMORY: Graph = Graph {
+    title: "Memory",
+    unit: Unit::Bytes,
+    lines: &[("Used", "line0", |at| Some(at.memory as f64))],
+    find_limit: |limits| limits.memory as f64,
+};
 const DISK_SPACE: Graph = Graph {
     title: "Disk space",
     unit: Unit::Bytes,
-    lines: &[("Used or reserved", |at| Some(at.disk_used as f64))],
+    lines: &[("Used or reserved", "line0", |at| Some(at.disk_used as f64))],
+    find_limit: |limits| limits.disk as f64,
 };
 const DISK: Graph = Graph {
     title: "Disk",
     unit: Unit::BytesPerSecond,
-    lines: &[("Read", |at| Some(at.read as f64)), ("Written", |at| Some(at.written as f64))],
+    lines: &[("Read", "line0", |at| Some(at.read as f64)), ("Written", "line1", |at| Some(at.written as f64))],
+    find_limit: |_| 0.0,
 };
 const NETWORK: Graph = Graph {
     title: "Network",
     unit: Unit::BytesPerSecond,
-    lines: &[("Received", |at| Some(at.received as f64)), ("Sent", |at| Some(at.sent as f64))],
+    lines: &[("Received", "line0", |at| Some(at.received as f64)), ("Sent", "line1", |at| Some(at.sent as f64))],
+    find_limit: |_| 0.0,
 };
-const REQUESTS: Graph =
-    Graph { title: "Requests", unit: Unit::Count, lines: &[("All", |at| Some(at.requests as f64))] };
+const REQUESTS: Graph = Graph {
+    title: "Requests",
+    unit: Unit::Count,
+    lines: &[("All", "line0", |at| Some(at.requests as f64))],
+    find_limit: |_| 0.0,
+};
 const ERRORS: Graph = Graph {
     title: "Errors and slow requests",
     unit: Unit::Count,
-    lines: &[("Status 5xx", |at| Some(at.errors as f64)), ("Over 1.2 s", |at| Some(at.slow_requests as f64))],
+    lines: &[
+        ("Status 5xx", "failures", |at| Some(at.errors as f64)),
+        ("Over 1.2 s", "line1", |at| Some(at.slow_requests as f64)),
+    ],
+    find_limit: |_| 0.0,
 };
 const TIMES: Graph = Graph {
     title: "Time of a request",
     unit: Unit::Micros,
-    lines: &[("Duration", |at| at.compute_mean_duration().map(|micros| micros as f64))],
+    lines: &[("Duration", "line0", |at| at.compute_mean_duration().map(|micros| micros as f64))],
+    find_limit: |_| 0.0,
 };
 
 pub(super) fn render_note(text: &str) -> Markup {
     html! { p .card .empty { (text) } }
 }
 
-pub(super) fn render_history(kind: Kind, history: &UsageHistory) -> Markup {
+pub(super) fn render_history(kind: Kind, history: &UsageHistory, limits: Limits) -> Markup {
     let graphs: &[Graph] = match kind {
         Kind::Node => &[CPU, MEMORY, DISK, NETWORK, DISK_SPACE],
         Kind::Route => &[REQUESTS, ERRORS, TIMES],
@@ -115,11 +140,11 @@ pub(super) fn render_history(kind: Kind, history: &UsageHistory) -> Markup {
         @if points.is_empty() {
             (render_note(if kind == Kind::Route { "No requests in this time." } else { "No measurements in this time." }))
         } @else {
-            div .graphs { @for graph in graphs { (render_graph(graph, history, &points)) } }
+            div .graphs { @for graph in graphs { (render_graph(graph, history, &points, limits)) } }
             ul .legend {
                 li { "Each step has " (count(history.step / MINUTE, "minute")) "." }
-                @if is_deployed { li .key .deployment { "Deployment" } }
-                @if has_restarted { li .key .restart { "Restart" } }
+                @if is_deployed { li .key .deployment { "Deployment (above a graph)" } }
+                @if has_restarted { li .key .restart { "Restart (below a graph)" } }
             }
         }
         @if !history.marks.is_empty() {
@@ -141,9 +166,9 @@ fn list_points(kind: Kind, history: &UsageHistory) -> Vec<UsagePoint> {
     for point in history.series.iter().flat_map(|series| &series.points) {
         points.entry(point.at).or_insert(UsagePoint { at: point.at, ..UsagePoint::default() }).add(point);
     }
-    // A route without requests has no points, but that is a measurement, too.
-    if kind == Kind::Route && !points.is_empty() {
-        for at in (history.since..history.until).step_by(history.step.max(1) as usize) {
+    // A route without requests has no points, but that is a measurement, too. Before its first request, it may not have existed.
+    if let Some(first) = points.keys().next().copied().filter(|_| kind == Kind::Route) {
+        for at in (first..history.until).step_by(history.step.max(1) as usize) {
             points.entry(at).or_insert(UsagePoint { at, ..UsagePoint::default() });
         }
     }
@@ -154,46 +179,77 @@ fn compute_x(history: &UsageHistory, at: u64) -> u64 {
     at.saturating_sub(history.since) * WIDTH / history.until.saturating_sub(history.since).max(1)
 }
 
-fn render_graph(graph: &Graph, history: &UsageHistory, points: &[UsagePoint]) -> Markup {
-    let read_line = |(name, read): &Line| {
-        (*name, Vec::from_iter(points.iter().filter_map(|point| Some((point.at, read(point)?)))))
-    };
-    let lines: Vec<(&str, Vec<(u64, f64)>)> = graph.lines.iter().map(read_line).collect();
-    let highest = lines.iter().flat_map(|(_, values)| values).map(|(_, value)| *value).fold(0.0, f64::max);
-    let top = graph.unit.choose_top(highest);
-    // One mark of each kind is enough for a place.
-    let marks: BTreeMap<(u64, bool), &UsageMark> = history
-        .marks
-        .iter()
-        .map(|mark| ((compute_x(history, mark.at), mark.kind == DEPLOYMENT), mark))
-        .collect();
+/// Returns the number of the step that contains a time.
+fn find_step(history: &UsageHistory, at: u64) -> u64 {
+    at.saturating_sub(history.since) / history.step.max(1)
+}
+
+fn render_graph(graph: &Graph, history: &UsageHistory, points: &[UsagePoint], limits: Limits) -> Markup {
+    let read_line = |(.., read): &Line| Vec::from_iter(points.iter().filter_map(|point| Some((point.at, read(point)?))));
+    let values: Vec<Vec<(u64, f64)>> = graph.lines.iter().map(read_line).collect();
+    let highest = values.iter().flatten().map(|(_, value)| *value).fold(0.0, f64::max);
+    let limit = (graph.find_limit)(limits);
+    let is_limit_drawn = limit > 0.0 && limit <= highest * MAX_LIMIT_RATIO;
+    let top = graph.unit.choose_top(if is_limit_drawn { highest.max(limit) } else { highest });
     html! {
         figure .card .graph {
-            figcaption { h3 { (graph.title) } span .muted { "0 to " (graph.unit.format(top)) } }
-            svg viewBox="0 0 1000 100" preserveAspectRatio="none" role="img" aria-label={ "Graph of " (graph.title) ". Its numbers follow." } {
-                path .grid d="M0 0H1000M0 50H1000M0 100H1000M500 0V100" {}
-                @for ((x, is_deployment), mark) in &marks {
-                    path class=(if *is_deployment { "deployment" } else { "restart" }) d={ "M" (x) " 0V100" } { title { (mark.describe()) } }
+            figcaption { h3 { (graph.title) } }
+            div .plot {
+                div .scale { @for value in [top, top / 2.0] { span { (graph.unit.format(value)) } } span { "0" } }
+                svg viewBox="0 0 1000 100" preserveAspectRatio="none" role="img" aria-label={ "Graph of " (graph.title) ". Its numbers follow." }
+                    data-since=(history.since) data-step=(history.step) data-steps=(find_step(history, history.until)) {
+                    path .grid d="M0 0H1000M0 50H1000M0 100H1000M500 0V100" {}
+                    (render_marks(history))
+                    @for (number, ((_, class, _), values)) in graph.lines.iter().zip(&values).enumerate() {
+                        @if number == 0 { path class={ "area " (class) } d=(draw_area(history, values, top)) {} }
+                        path class=(class) d=(draw_steps(history, values, top)) {}
+                    }
+                    @if is_limit_drawn { path .limit d=(format!("M0 {:.0}H1000", compute_y(limit, top))) {} }
                 }
-                @for (number, (_, values)) in lines.iter().enumerate() {
-                    path class={ "line" (number) } d=(draw_steps(history, values, top)) {}
-                }
+                p .axis { @for at in [history.since, history.since.midpoint(history.until), history.until] { (render_time(at, "weekday")) } }
             }
-            p .axis { @for at in [history.since, history.since.midpoint(history.until), history.until] { (render_time(at, "weekday")) } }
             ul .legend {
-                @for (number, (name, values)) in lines.iter().enumerate() {
-                    li class={ "key line" (number) } { (name) ": " (render_numbers(graph.unit, values)) }
+                @for ((name, class, _), values) in graph.lines.iter().zip(&values) {
+                    li class={ "key " (class) } data-name=(name) data-values=(list_values(graph.unit, history, values)) {
+                        (name) ": " (render_numbers(graph.unit, values))
+                    }
                 }
+                @if limit > 0.0 { li .key .limit { "Limit: " b { (graph.unit.format(limit)) } @if !is_limit_drawn { ", far above" } } }
             }
         }
     }
+}
+
+/// Renders short strokes outside the lines' area: deployments above it, and restarts below it.
+fn render_marks(history: &UsageHistory) -> Markup {
+    // One mark of each kind is enough for a step.
+    let marks =
+        BTreeMap::from_iter(history.marks.iter().map(|mark| ((find_step(history, mark.at), mark.kind == DEPLOYMENT), mark)));
+    html! {
+        @for (&(step, is_deployment), mark) in &marks {
+            @let (class, stroke) = if is_deployment { ("deployment", "-9v6") } else { ("restart", "103v6") };
+            @let x = compute_x(history, history.since + step * history.step + history.step / 2);
+            path class=(class) data-index=(step) d={ "M" (x) " " (stroke) } { title { (mark.describe()) } }
+        }
+    }
+}
+
+/// Returns the value of each step for the script, separated by `|`.
+fn list_values(unit: Unit, history: &UsageHistory, values: &[(u64, f64)]) -> String {
+    let by_step = BTreeMap::from_iter(values.iter().map(|(at, value)| (find_step(history, *at), *value)));
+    let format = |step| by_step.get(&step).map(|value| unit.format(*value)).unwrap_or_default();
+    Vec::from_iter((0..find_step(history, history.until)).map(format)).join("|")
+}
+
+fn compute_y(value: f64, top: f64) -> f64 {
+    HEIGHT * (1.0 - value / top)
 }
 
 /// Returns a path with a level for each value. A step without a value is a gap.
 fn draw_steps(history: &UsageHistory, values: &[(u64, f64)], top: f64) -> String {
     let (mut path, mut last_end) = (String::new(), None);
     for (at, value) in values {
-        let (end, y) = (at + history.step, HEIGHT * (1.0 - value / top));
+        let (end, y) = (at + history.step, compute_y(*value, top));
         // Writing to a string cannot fail.
         let _ = if last_end.replace(end) == Some(*at) {
             write!(path, "V{y:.0}H{}", compute_x(history, end))
@@ -202,6 +258,14 @@ fn draw_steps(history: &UsageHistory, values: &[(u64, f64)], top: f64) -> String
         };
     }
     path
+}
+
+/// Returns the outline of the area below the levels.
+fn draw_area(history: &UsageHistory, values: &[(u64, f64)], top: f64) -> String {
+    let outline = |run: &[(u64, f64)]| {
+        format!("{}V{HEIGHT}H{}z", draw_steps(history, run, top), compute_x(history, run[0].0))
+    };
+    values.chunk_by(|one, next| one.0 + history.step == next.0).map(outline).collect()
 }
 
 /// Renders what a line shows: its sum or mean, and its highest value.
@@ -218,7 +282,7 @@ fn render_numbers(unit: Unit, values: &[(u64, f64)]) -> Markup {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use wharf_proto::v1::UsageSeries;
+    use wharf_proto::v1::{UsageMark, UsageSeries};
 
     fn create_history(points: &[(u64, f64)]) -> UsageHistory {
         let create =
@@ -234,16 +298,18 @@ mod tests {
         let service = "<b>".to_owned();
         history.marks.push(UsageMark { at: 5 * MINUTE, kind: DEPLOYMENT.to_owned(), service, count: 0 });
         history.missing_nodes.push("a2".to_owned());
-        let html = render_history(Kind::Service, &history).into_string();
+        let html = render_history(Kind::Service, &history, Limits { nano_cpus: 1_600_000_000, ..Limits::default() }).into_string();
         for expected in [
             r#"d="M100 75H200V25H300M900 50H1000""#,
-            "0 to 200 %",
+            "<span>200 %</span><span>100 %</span>",
+            r#"class="limit" d="M0 20H1000""#,
+            r#"data-values="|50 %|150 %|||||||100 %""#,
             "mean <b>100 %</b>, highest <b>150 %</b>",
-            r#"d="M500 0V100"><title>&lt;b&gt; was deployed"#,
+            r#"d="M550 -9v6"><title>&lt;b&gt; was deployed"#,
             "node a2 does not answer",
         ] {
             assert!(html.contains(expected), "{expected} in {html}");
         }
-        assert!(render_history(Kind::Node, &create_history(&[])).into_string().contains("No measurements"));
+        assert!(render_history(Kind::Node, &create_history(&[]), Limits::default()).into_string().contains("No measurements"));
     }
 }

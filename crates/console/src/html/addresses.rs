@@ -37,6 +37,12 @@ impl Addresses<'_> {
         render_addresses(&self.list(service))
     }
 
+    /// Renders the first addresses of several services.
+    pub(crate) fn render_all(&self, services: &[&Service]) -> Markup {
+        let all = services.iter().flat_map(|service| self.list(service));
+        render_addresses(&Vec::from_iter(all.take(MAX_ADDRESSES + 1)))
+    }
+
     fn list(&self, service: &Service) -> Vec<Address> {
         let routes = self.routes.iter().filter(|route| route.service == service.name && !route.unusable);
         let mut addresses: Vec<Address> = routes.flat_map(list_route_addresses).collect();

@@ -26,6 +26,31 @@ pub(crate) fn render_backup(volume: &str) -> Markup {
     render_button("volume-job", &[("name", volume), ("job", "back-up")], "Back up now", &question)
 }
 
+pub(crate) fn render_resume(volume: &str) -> Markup {
+    let question = format!(
+        "The data of {volume} was replaced since its last backup. Go on with the present data? In time, new backups replace the old ones."
+    );
+    render_button("volume-job", &[("name", volume), ("job", "resume")], "Resume backups", &question)
+}
+
+pub(crate) fn render_renew(name: &str) -> Markup {
+    render_button("renew", &[("name", name)], "Renew", &format!("Request a new certificate for {name} now?"))
+}
+
+pub(crate) fn render_test(target: &str) -> Markup {
+    render_button("test-target", &[("name", target)], "Test", &format!("Send a test message to {target}?"))
+}
+
+pub(crate) fn render_silence(problem: &str, stack: &str) -> Markup {
+    let question = format!("Send no new message about {problem} for a day? The console still shows it.");
+    render_button("silence", &[("problem", problem), ("stack", stack), ("hours", "24")], "Silence", &question)
+}
+
+pub(crate) fn render_activate(node: &str) -> Markup {
+    let fields = [("name", node), ("availability", "active")];
+    render_button("set-availability", &fields, "Activate", &format!("Let {node} get new tasks?"))
+}
+
 pub(crate) fn render_restart(service: &str) -> Markup {
     render_button(
         "restart",
@@ -62,7 +87,6 @@ pub(crate) fn render_scale(service: &str, replicas: u32) -> Markup {
 /// Renders the buttons for the availabilities that a node does not have.
 pub(crate) fn render_availability(node: &str, current: &str) -> Markup {
     let choices = [
-        ("active", "Activate", format!("Let {node} get new tasks?")),
         ("cordoned", "Cordon", format!("Give {node} no new tasks? Its tasks keep running.")),
         (
             "drained",
@@ -73,6 +97,7 @@ pub(crate) fn render_availability(node: &str, current: &str) -> Markup {
         ),
     ];
     html! {
+        @if current != "active" { (render_activate(node)) }
         @for (availability, label, question) in choices.iter().filter(|(availability, ..)| *availability != current) {
             (render_button("set-availability", &[("name", node), ("availability", availability)], label, question))
         }

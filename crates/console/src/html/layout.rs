@@ -10,11 +10,12 @@ use crate::{api::Visitor, assets::link_asset, pages::View};
 type Section = (&'static str, &'static str, Action, &'static str);
 
 /// Entries before the lists that the descriptions of kinds have.
-const FIRST_SECTIONS: [Section; 7] = [
+const FIRST_SECTIONS: [Section; 8] = [
     ("./", "Overview", Action::Read, "M2 9h3l2-5 3 9 2-4h4"),
     ("stacks", "Stacks", Action::Read, "M9 2l7 3.5L9 9 2 5.5zM2 9l7 3.5L16 9M2 12.5L9 16l7-3.5"),
     ("routes", "Routes", Action::Read, "M2 9a7 7 0 1014 0A7 7 0 002 9h14M9 2c-4 4-4 10 0 14 4-4 4-10 0-14"),
     ("jobs", "Jobs and backups", Action::Read, "M2 9a7 7 0 1014 0A7 7 0 002 9M9 5v4l3 2"),
+    ("notifications", "Notifications", Action::Read, "M3 13h12l-1.5-2.5V7a4.5 4.5 0 00-9 0v3.5zM7.5 15.5h3"),
     ("logs", "Logs", Action::Logs, "M3 4h12M3 7.5h8M3 11h12M3 14.5h6"),
     ("deploy", "Deploy", Action::Deploy, "M9 12V3M5 7l4-4 4 4M3 12v3h12v-3"),
     ("nodes", "Nodes", Action::Read, "M3 3h12v5H3zM3 10h12v5H3zM5.5 5.5h1M5.5 12.5h1"),
@@ -36,7 +37,7 @@ pub(crate) fn render_page(visitor: Option<&Visitor>, view: &View) -> Markup {
                 (render_title(view))
                 link rel="icon" href=(link_asset("icon.svg"));
                 link rel="stylesheet" href=(link_asset("console.css"));
-                @for script in ["console.js"].into_iter().chain(view.script) { script defer src=(link_asset(script)) {} }
+                @for script in list_scripts(view) { script defer src=(link_asset(script)) {} }
             }
             body data-live[!view.section.is_empty() && view.script.is_none()] {
                 a .skip href="#main" { "Skip to the content" }
@@ -61,6 +62,14 @@ pub(crate) fn render_page(visitor: Option<&Visitor>, view: &View) -> Markup {
                 }
             }
         }
+    }
+}
+
+fn list_scripts(view: &View) -> Vec<&'static str> {
+    match view.script {
+        None => vec!["console.js", "graphs.js"],
+        Some("editor.js") => vec!["console.js", "yaml.js", "editor.js"],
+        Some(own) => vec!["console.js", own],
     }
 }
 
@@ -89,8 +98,9 @@ fn render_navigation(visitor: Option<&Visitor>, current: &str) -> Markup {
                     svg viewBox="0 0 18 18" aria-hidden="true" { path d="M3 8a5 5 0 1010 0A5 5 0 003 8M12 12l4 4" {} }
                     "Find" kbd aria-hidden="true" { "/" }
                 }
+                button #open-menu type="button" aria-expanded="false" aria-controls="menu" { "Menu" }
             }
-            ul {
+            ul #menu {
                 @for (address, name, _, icon) in sections {
                     li {
                         a href=(address) aria-current=[(address == current).then_some("page")] {

@@ -3,8 +3,9 @@
 use maud::{Markup, html};
 use wharf_cluster::{
     access::{Action, Rights},
-    model::{ContainerHealth, NodeState, RolloutState, TaskState},
+    model::{ContainerHealth, NodeState, TaskState},
 };
+pub(crate) use wharf_problems::judge_service;
 use wharf_proto::{
     display::{format_running, listed_task_state, service_image, strip_digest},
     v1::{Event, Problem, Service, Task},
@@ -13,7 +14,6 @@ use wharf_proto::{
 use super::{
     Tone,
     addresses::Addresses,
-    problems::find_tone,
     render_age, render_state,
     table::{
         Column::{Actions, Extra, Main},
@@ -35,36 +35,6 @@ pub(crate) fn link_services<'a>(names: impl IntoIterator<Item = &'a String>) -> 
 
 pub(crate) fn link_node(name: &str) -> Markup {
     html! { @if !name.is_empty() { a href=(link("node", "name", name)) { (name) } } }
-}
-
-/// Returns the state of a service in one word.
-pub(crate) fn judge_service(service: &Service, problems: &[Problem]) -> (Tone, &'static str) {
-    let worst = problems.iter().filter(|problem| problem.service == service.name).map(find_tone).min();
-    let rollout = service.rollout.as_ref().and_then(wharf_proto::v1::Rollout::state);
-    match (worst, rollout) {
-        _ if service.removing => (Tone::Busy, "removing"),
-        (Some(Tone::Bad), _) => (Tone::Bad, "failing"),
-        (Some(tone), _) => (tone, "needs attention"),
-        (_, Some(RolloutState::Updating)) => (Tone::Busy, "updating"),
-        (_, Some(RolloutState::RollingBack)) => (Tone::Busy, "rolling back"),
-        _ if !service.waiting.is_empty() => (Tone::Busy, "waiting"),
-        _ if service.desired == 0 && service.running == 0 => {
-            (Tone::Quiet, if service.is_job() { "idle" } else { "stopped" })
-        }
-        _ if service.running == 0 && service.finished.max(service.completed) >= service.desired => {
-            (Tone::Quiet, "done")
-        }
-        _ if service.running == 0 && service.stack == wharf_cluster::model::RUN_STACK => {
-            (Tone::Quiet, "stopped")
-        }
-        _ if service.running > service.desired => (Tone::Busy, "scaling"),
-        _ if service.running + service.finished >= service.desired
-            || service.is_job() && service.running > 0 =>
-        {
-            (Tone::Good, "running")
-        }
-        _ => (Tone::Busy, "starting"),
-    }
 }
 
 pub(crate) fn render_services(services: &[Service], problems: &[Problem], addresses: &Addresses) -> Markup {

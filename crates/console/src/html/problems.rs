@@ -1,43 +1,123 @@
-//! Problems, each with its reason, its remedies and its consequences.
+//! Problems, each with its reason, its remedies and its consequences. Those of one kind and severity form a group.
 
 use maud::{Markup, html};
 use wharf_cluster::access::{Action, Rights};
-use wharf_problems::{Kind, Severity, Subject, TypedProblem, find_subject, split_consequences};
-use wharf_proto::v1::{Problem, Remedy};
+pub(crate) use wharf_problems::find_tone;
+use wharf_problems::{Kind, Subject, TypedProblem, find_subject, split_consequences};
+use wharf_proto::v1::Problem;
 
-use super::{Tone, buttons, render_age, render_command, render_time};
+use super::{
+    buttons,
+    remedies::{Offer, choose_offer},
+    render_age, render_command, render_time,
+};
 use crate::route::link;
 
 /// Largest number of problems that a page shows, and of the consequences of each.
 const MAX_PROBLEMS: usize = 40;
 const MAX_CONSEQUENCES: usize = 10;
 
-pub(crate) fn find_tone(problem: &Problem) -> Tone {
-    if problem.severity() == Severity::Critical { Tone::Bad } else { Tone::Warning }
-}
+/// Problem without a cause, and its consequences.
+type Root<'a> = (&'a Problem, Vec<&'a Problem>);
 
 pub(crate) fn render_problems(problems: &[Problem], rights: &Rights) -> Markup {
-    let groups = split_consequences(problems);
+    let roots = split_consequences(problems);
+    let mut groups: Vec<Vec<&Root>> = Vec::new();
+    for root in roots.iter().take(MAX_PROBLEMS) {
+        match groups.iter_mut().find(|group| name_group(group[0].0) == name_group(root.0)) {
+            Some(group) => group.push(root),
+            None => groups.push(vec![root]),
+        }
+    }
     html! {
         @if !groups.is_empty() {
             section #problems aria-label="Problems" {
-                @for (problem, consequences) in groups.iter().take(MAX_PROBLEMS) {
-                    article class={ "card problem " (find_tone(problem).class()) } data-key=(problem.id) {
-                        h2 { (link_subject(problem)) }
-                        p .reason { (problem.reason) }
-                        @for line in &problem.details { p .muted { code { (line) } } }
-                        @if !consequences.is_empty() { (render_consequences(consequences)) }
-                        div .actions { @for remedy in &problem.remedies { (render_remedy(problem, remedy, rights)) } }
-                        (render_circumstances(problem))
-                    }
+                @for group in &groups {
+                    @if let [root] = group[..] { (render_single(root, rights)) } @else { (render_group(group, rights)) }
                 }
-                @if groups.len() > MAX_PROBLEMS { p .muted { "And " (groups.len() - MAX_PROBLEMS) " more. To see all: " (render_command("wharf status")) } }
+                @if roots.len() > MAX_PROBLEMS { p .muted { "And " (roots.len() - MAX_PROBLEMS) " more. To see all: " (render_command("wharf status")) } }
             }
         }
     }
 }
 
-fn link_subject(problem: &Problem) -> Markup {
+fn name_group(problem: &Problem) -> String {
+    format!("{} {}", problem.kind, problem.severity)
+}
+
+fn render_single((problem, consequences): &Root, rights: &Rights) -> Markup {
+    html! {
+        article class={ "card problem " (find_tone(problem).name()) } data-key=(problem.id) {
+            h2 { (link_subject(problem)) }
+            p .reason { (problem.reason) }
+            (render_details(problem))
+            (render_consequences(consequences))
+            div .actions { @for remedy in &problem.remedies { (choose_offer(problem, remedy, rights).render()) } }
+            (render_circumstances(problem, rights))
+        }
+    }
+}
+
+/// Renders a row for each problem. Advice that all of them have follows once.
+fn render_group(group: &[&Root], rights: &Rights) -> Markup {
+    let first = group[0].0;
+    let is_common = |remedy| group.iter().all(|(problem, _)| problem.remedies.contains(remedy));
+    html! {
+        article class={ "card problem " (find_tone(first).name()) } data-key=(name_group(first)) {
+            h2 { (group.len()) " " (describe_group(first)) }
+            @for (problem, consequences) in group {
+                div .member data-key=(problem.id) {
+                    div {
+                        p { strong { (link_subject(problem)) } " " span .reason { (problem.reason) } }
+                        (render_consequences(consequences))
+                        @if let Some(last) = problem.details.last() {
+                            details { summary { code { (last) } } (render_details(problem)) }
+                        }
+                        (render_circumstances(problem, rights))
+                    }
+                    div .actions {
+                        @for remedy in &problem.remedies {
+                            @match choose_offer(problem, remedy, rights) {
+                                Offer::Explained(text, button) => div title=(text.trim_end_matches(':')) { (button) },
+                                Offer::Advice(_) if is_common(remedy) => {},
+                                offer => (offer.render()),
+                            }
+                        }
+                    }
+                }
+            }
+            @for remedy in first.remedies.iter().filter(|remedy| is_common(remedy)) {
+                @if let Offer::Advice(advice) = choose_offer(first, remedy, rights) { p .muted .more { (advice) } }
+            }
+        }
+    }
+}
+
+/// Returns the words after the number of a group's problems.
+fn describe_group(problem: &Problem) -> String {
+    let text = match problem.kind() {
+        Some(Kind::ServiceFailing) => "services are failing",
+        Some(Kind::ContainerFailing) => "containers are failing",
+        Some(Kind::NoNode) => "services find no node",
+        Some(Kind::ServiceWaiting) => "services are waiting",
+        Some(Kind::SlowStart) => "services start slowly",
+        Some(Kind::UpdateStopped) => "updates have stopped",
+        Some(Kind::UpdateRolledBack) => "updates were rolled back",
+        Some(Kind::JobFailed) => "jobs have failed",
+        Some(Kind::JobOverdue) => "jobs do not end",
+        Some(Kind::RouteUnusable | Kind::RouteDown) => "routes serve nobody",
+        Some(Kind::RouteErrors) => "routes have failing requests",
+        Some(Kind::CertificateFailing) => "certificates need attention",
+        Some(Kind::BackupFailing) => "volumes have failing backups",
+        Some(Kind::BackupOverdue) => "backups are overdue",
+        Some(Kind::NodeLost) => "nodes are lost",
+        Some(Kind::DiskFilling) => "nodes have little disk space",
+        _ => return format!("problems of the kind {}", problem.kind),
+    };
+    text.to_owned()
+}
+
+pub(crate) fn link_subject(problem: &Problem) -> Markup {
     let address = match find_subject(problem) {
         Some(Subject::Service(name)) => link("service", "name", name),
         Some(Subject::Node(name)) => link("node", "name", name),
@@ -45,44 +125,44 @@ fn link_subject(problem: &Problem) -> Markup {
         Some(Subject::Volume(name)) => link("volume", "name", name),
         Some(Subject::Source(name)) => link("source", "name", name),
         Some(Subject::Certificate(_)) => "routes".to_owned(),
-        Some(Subject::Controller(_) | Subject::Target(_)) | None => return html! { (problem.title) },
+        Some(Subject::Target(_)) => "notifications".to_owned(),
+        Some(Subject::Controller(_)) | None => return html! { (problem.title) },
     };
     html! { a href=(address) { (problem.title) } }
 }
 
+fn render_details(problem: &Problem) -> Markup {
+    html! { @if !problem.details.is_empty() { code .excerpt { (problem.details.join("\n")) } } }
+}
+
 fn render_consequences(consequences: &[&Problem]) -> Markup {
     html! {
-        ul aria-label="Consequences" {
-            @for problem in consequences.iter().take(MAX_CONSEQUENCES) {
-                li data-key=(problem.id) { (link_subject(problem)) ": " (problem.reason) }
+        @if !consequences.is_empty() {
+            ul aria-label="Consequences" {
+                @for problem in consequences.iter().take(MAX_CONSEQUENCES) {
+                    li data-key=(problem.id) { (link_subject(problem)) ": " (problem.reason) }
+                }
+                @if consequences.len() > MAX_CONSEQUENCES { li { "And " (consequences.len() - MAX_CONSEQUENCES) " more." } }
             }
-            @if consequences.len() > MAX_CONSEQUENCES { li { "And " (consequences.len() - MAX_CONSEQUENCES) " more." } }
         }
     }
 }
 
-fn render_circumstances(problem: &Problem) -> Markup {
+/// Returns whether a visitor may set and end the silences of a stack, or with an empty name those of the cluster.
+pub(crate) fn may_silence(rights: &Rights, stack: &str) -> bool {
+    if stack.is_empty() { rights.is_admin() } else { rights.allows(Action::Restart, stack) }
+}
+
+fn render_circumstances(problem: &Problem, rights: &Rights) -> Markup {
     html! {
-        p .muted {
+        div .circumstances {
             small {
                 code { (problem.id) }
                 @if problem.since > 0 { " · began " (render_age(problem.since)) }
                 @if !problem.planned.is_empty() { " · planned work: " (problem.planned) }
-                @if problem.silenced_until > 0 { " · no messages until " (render_time(problem.silenced_until, "full")) }
+                @if problem.silenced_until > 0 { " · " a href="notifications" { "silenced" } " until " (render_time(problem.silenced_until, "full")) }
             }
-        }
-    }
-}
-
-fn render_remedy(problem: &Problem, remedy: &Remedy, rights: &Rights) -> Markup {
-    let (service, allows) = (&problem.service, |action| rights.allows(action, &problem.stack));
-    html! {
-        @match remedy.action.as_str() {
-            "logs" => a .button href=(link("logs", "of", &remedy.task)) { "Read its last log" },
-            "restart" if problem.kind() == Some(Kind::JobFailed) => @if allows(Action::Restart) { (buttons::render_run(service)) },
-            "restart" => @if allows(Action::Restart) { (buttons::render_restart(service)) },
-            "roll-back" => @if allows(Action::Deploy) { (buttons::render_rollback(service, remedy.version)) },
-            _ => p { (remedy.text) " " (render_command(&remedy.command)) },
+            @if problem.silenced_until == 0 && may_silence(rights, &problem.stack) { (buttons::render_silence(&problem.id, &problem.stack)) }
         }
     }
 }

@@ -5,15 +5,16 @@ use std::collections::BTreeMap;
 use maud::{Markup, html};
 use tonic::Status;
 use wharf_client::project::StoredProject;
-use wharf_cluster::access::Action;
-use wharf_proto::{plans::has_changes, v1::PlanStackResponse};
+use wharf_cluster::{access::Action, model::RolloutState};
+use wharf_proto::{plans::has_changes, v1::{GetRequest, Kind, PlanStackResponse, Service}};
 
 use super::{View, source::find_source};
 use crate::{
-    api::{Result, Visitor},
+    api::{Result, Visitor, read_clock, select},
     compose::{
         Finding,
         project::{MAX_FILE_BYTES, find_variables_file, hash_shown, read_text},
+        recent::MAX_CHECKED_BYTES,
     },
     html::{
         Tone, count, render_heading, render_state,
@@ -37,8 +38,9 @@ struct Start {
     variables: Option<String>,
     /// Variables of the shell in which the stack was applied.
     environment: BTreeMap<String, String>,
-    /// True if the text can be checked without reading the project.
-    is_alone: bool,
+    /// True if the project is small enough to be checked while the user types.
+    is_checked: bool,
+    is_yaml: bool,
 }
 
 pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
@@ -53,10 +55,12 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
         None => Start {
             head: html! { label .grow { "Stack name (default: from the file)" input name="stack" value=(stack) autocomplete="off"; } },
             variables: Some(String::new()),
-            is_alone: true,
+            is_checked: true,
+            is_yaml: true,
             ..Start::default()
         },
     };
+    let rolled_back = if project.is_some() { list_rolled_back(visitor, stack).await? } else { Vec::new() };
     let title = if stack.is_empty() { "Deploy".to_owned() } else { format!("Edit {stack}") };
     let summary = match (stack, &project) {
         ("", _) => "Paste or open a Compose file.",
@@ -71,14 +75,22 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
         @if source.is_some() {
             div .card .problem .warning { p { "This stack follows " a href=(link("source", "name", stack)) { "a repository" } ". A later commit replaces what you change here." } }
         }
-        form #deploy method="post" action="plan" autocomplete="off" data-checked[start.is_alone] {
+        @if !rolled_back.is_empty() {
+            div #rolled-back .card .problem .warning {
+                p { "Rolled back to an earlier version: " strong { (rolled_back.join(", ")) } ". This file may still have the change that was undone. Its plan shows the differences." }
+            }
+        }
+        form #deploy method="post" action="plan" autocomplete="off" data-checked[start.is_checked] {
             div .source {
                 div .filter { (start.head) label .button .file { "Open a file" input #open .unseen type="file"; } }
                 div .editor {
-                    div #numbers aria-hidden="true" {}
-                    textarea #file name="file" aria-label="Text of the file" aria-describedby="findings" placeholder=(EXAMPLE) wrap="off" spellcheck="false"
-                        autocapitalize="off" required { "\n" (start.text) }
+                    div .sheet {
+                        div #coloured aria-hidden="true" data-yaml[start.is_yaml] {}
+                        textarea #file name="file" aria-label="Text of the file" aria-describedby="findings" placeholder=(EXAMPLE) spellcheck="false"
+                            autocapitalize="off" required { "\n" (start.text) }
+                    }
                 }
+                (render_findings(&[]))
                 details {
                     summary { "Variables" }
                     @if let Some(variables) = &start.variables {
@@ -91,10 +103,20 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
                 }
                 div .actions { button .primary { "Show the plan" } }
             }
-            div .result { (render_findings(&[])) div #plan {} }
+            div #plan {}
         }
     };
     Ok(View { script: Some("editor.js"), ..View::new(&title, "deploy", content) })
+}
+
+/// Returns the services whose last change was undone. A rollback does not change the stored file.
+async fn list_rolled_back(visitor: &Visitor, stack: &str) -> Result<Vec<String>> {
+    let services: Vec<Service> = visitor.get(GetRequest { stack: stack.to_owned(), ..select(Kind::Service) }).await?;
+    let is_rolled_back = |service: &Service| {
+        let state = service.rollout.as_ref().and_then(wharf_proto::v1::Rollout::state);
+        matches!(state, Some(RolloutState::RollingBack | RolloutState::RolledBack | RolloutState::RollbackPaused))
+    };
+    Ok(services.into_iter().filter(is_rolled_back).map(|service| service.name).collect())
 }
 
 /// Returns the editor's content for one file of a project; without a name, for its main Compose file.
@@ -116,6 +138,7 @@ fn open_project(project: &StoredProject, stack: &str, file: &str) -> Result<Star
     files.sort_by_key(|other| !project.compose_files().iter().any(|known| known == other));
     let head = html! {
         input type="hidden" name="stack" value=(stack);
+        input type="hidden" name="opened" value=(read_clock());
         input type="hidden" name="path" value=(path);
         input type="hidden" name="shown" value=(hash_shown(project, stack, path));
         @if files.len() > 1 {
@@ -137,7 +160,8 @@ fn open_project(project: &StoredProject, stack: &str, file: &str) -> Result<Star
         text,
         variables: if has_variables { read_text(project, &variables_file) } else { Some(String::new()) },
         environment: project.variables().clone(),
-        is_alone: project.files().all(|(other, _)| other == path || other == variables_file),
+        is_checked: project.files().map(|(_, size)| size).sum::<u64>() <= MAX_CHECKED_BYTES,
+        is_yaml: project.compose_files().iter().any(|known| known == path) || path.ends_with(".yaml") || path.ends_with(".yml"),
     })
 }
 
@@ -146,7 +170,7 @@ pub(crate) fn render_findings(findings: &[Finding]) -> Markup {
         div #findings role="status" {
             @for finding in findings {
                 @let tone = if finding.is_error { Tone::Bad } else { Tone::Warning };
-                div class={ "card problem " (tone.class()) } {
+                div class={ "card problem " (tone.name()) } {
                     p {
                         @if finding.line > 0 {
                             button type="button" data-line=(finding.line) data-column=(finding.column) { "Line " (finding.line) } " "
@@ -172,7 +196,7 @@ pub(crate) fn render_plan(stack: &str, plan: &PlanStackResponse, fingerprint: &s
         (!removed.is_empty()).then(|| format!("This plan removes {}. Apply it?", removed.join(", ")));
     html! {
         div #plan tabindex="-1" {
-            h2 { "Plan for " (stack) " " span .tag { @if plan.version == 0 { "new" } @else { "version " (plan.version) } } }
+            h2 { "Plan for " (stack) " " @if plan.version == 0 { span .tag { "new" } } }
             (render_changes(plan))
             input type="hidden" name="version" value=(plan.version);
             input type="hidden" name="fingerprint" value=(fingerprint);

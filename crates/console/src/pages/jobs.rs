@@ -61,7 +61,7 @@ pub(super) async fn load(visitor: &Visitor, filter: &str) -> Result<View> {
         let earlier = html! {
             span .runs {
                 @for run in job.runs.iter().rev().skip(1).take(KEPT_EXECUTIONS - 1).rev() {
-                    span class={ "state " (judge_run(run).class()) } role="img" aria-label=(run.state) title={ "Run " (run.number) ": " (run.state) } {}
+                    span class={ "state " (judge_run(run).name()) } role="img" aria-label=(run.state) title={ "Run " (run.number) ": " (run.state) } {}
                 }
             }
         };

@@ -3,7 +3,7 @@
 use futures::future::try_join_all;
 use maud::{Markup, html};
 use wharf_proto::{
-    display::{format_bytes, strip_digest},
+    display::strip_digest,
     kinds::{Cell, Described, Page, Value},
     v1::Object,
 };
@@ -12,7 +12,7 @@ use super::View;
 use crate::{
     api::{Result, Visitor, select},
     html::{
-        count,
+        format_size,
         objects::link_services,
         render_age, render_commands, render_list_heading, render_time,
         table::{Column, Row, Table},
@@ -71,13 +71,5 @@ fn render_value(value: &Value) -> Markup {
         Value::Age(millis) => render_age(*millis),
         Value::Time(millis) | Value::Distance(millis) | Value::Due(millis) => render_time(*millis, "full"),
         Value::Joined(values) => html! { @for value in values { (render_value(value)) } },
-    }
-}
-
-pub(super) fn format_size(bytes: u64) -> String {
-    match bytes {
-        0..1024 => count(bytes, "byte"),
-        1024..1_048_576 => format!("{}KiB", bytes >> 10),
-        _ => format_bytes(bytes),
     }
 }

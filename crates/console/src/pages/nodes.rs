@@ -16,9 +16,9 @@ use wharf_proto::{
 use super::View;
 use crate::{
     api::{Result, Visitor, select},
-    graphs::{self, Subject},
+    graphs::{self, Limits, Subject},
     html::{
-        Tone, buttons,
+        Tone, buttons, judge_use,
         objects::{link_node, render_events, render_tasks},
         problems::{find_tone, render_problems},
         render_age, render_bar, render_commands, render_facts, render_list_heading, render_state,
@@ -75,7 +75,7 @@ pub(super) fn render_list(
     selection: Selection,
 ) -> Markup {
     let columns =
-        [Main("Node"), Main("State"), Main("Tasks"), Main("CPUs"), Main("Memory"), Extra("Disk"), Actions];
+        [Main("Node"), Main("State"), Main("Tasks"), Main("CPUs"), Main("Memory"), Main("Disk"), Actions];
     let columns = &columns[..columns.len() - usize::from(!rights.is_some_and(Rights::is_admin))];
     let mut nodes: Vec<_> = nodes.iter().map(|node| (judge_node(node), node)).collect();
     nodes.sort_by_key(|((tone, _), _)| *tone.min(&Tone::Busy));
@@ -100,7 +100,7 @@ fn render_use(node: &Node, used: Option<&NodeUse>) -> [Markup; 3] {
     let render = |part: Option<u64>, reserved: u64, total: u64, format: fn(u64) -> String| {
         html! {
             span .whole { strong { @if let Some(part) = part { (format(part)) } @else { "?" } } " of " (format(total)) }
-            @if let Some(part) = part { (render_bar(part, total)) }
+            @if let Some(part) = part { (render_bar(part, total, judge_use(part, total))) }
             @if reserved > 0 { small { (format(reserved)) " reserved" } }
         }
     };
@@ -136,11 +136,15 @@ fn render_controllers(controllers: &[Controller], filter: &str) -> Markup {
 pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
     let node: Node = visitor.find(Kind::Node, query.get("name")).await?;
     let own_tasks = GetRequest { node: node.id.clone(), ..select(Kind::Task) };
-    let (tasks, events, used, graphs) = tokio::try_join!(
+    let used = graphs::load_node_use(visitor).await;
+    let machine = node.description.clone().unwrap_or_default();
+    // The last disk has the volumes.
+    let disk = used.get(&node.id).and_then(|used| used.disks.last()).map_or(0, |disk| disk.size);
+    let limits = Limits { nano_cpus: machine.nano_cpus, memory: machine.memory, disk };
+    let (tasks, events, graphs) = tokio::try_join!(
         visitor.get::<Task>(own_tasks.clone()),
         visitor.get::<Event>(select(Kind::Event)),
-        async { Ok(graphs::load_node_use(visitor).await) },
-        async { Ok(graphs::load(visitor, query, Subject::Node(&node.name)).await) },
+        async { Ok(graphs::load(visitor, query, Subject::Node(&node.name), limits).await) },
     )?;
     let figures = ["CPUs in use", "Memory in use", "Disk in use"]
         .into_iter()
@@ -152,7 +156,7 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
         .map(|problem| problem.id.clone())
         .collect();
     problems.retain(|problem| own.contains(&problem.id) || own.contains(&problem.cause));
-    let ((tone, state), machine) = (judge_node(&node), node.description.clone().unwrap_or_default());
+    let (tone, state) = judge_node(&node);
     let facts = [
         ("Address", machine.address),
         ("Kernel", machine.kernel),

@@ -34,12 +34,13 @@ pub(super) async fn load_list(visitor: &Visitor, filter: &str) -> Result<View> {
         visitor.get::<SiteCertificate>(select(Kind::Certificate)),
         visitor.list_problems(""),
     )?;
+    let traffic = if routes.is_empty() { None } else { graphs::load_traffic(visitor).await };
     routes.sort_by_cached_key(|route| {
         (judge_route(route, &problems).0.min(Tone::Busy), route.name().into_owned())
     });
     let table = Table {
         name: "routes",
-        columns: &[Main("Route"), Main("Address"), Main("State"), Extra("Service"), Extra("Tasks")],
+        columns: &[Main("Route"), Main("Address"), Main("State"), Main("Requests, 1 h"), Main("Errors"), Extra("Service"), Extra("Tasks")],
         empty: "There are no routes. A service gets one with a line such as x-wharf-route: shop.example.org",
         command: "wharf get routes",
     };
@@ -53,7 +54,10 @@ pub(super) async fn load_list(visitor: &Visitor, filter: &str) -> Result<View> {
             true => Default::default(),
             false => (link_service(&route.service), wharf_proto::display::format_route_tasks(route)),
         };
-        (route.key().into_owned(), cells![name, address, state, service, tasks])
+        let sum = traffic.as_ref().map(|sums| sums.get(&*route.name()).copied().unwrap_or_default());
+        let requests = html! { @if let Some(sum) = sum { (sum.requests) } };
+        let errors = html! { @if let Some(sum) = sum { span .errors[sum.errors > 0] { (sum.errors) } } };
+        (route.key().into_owned(), cells![name, address, state, requests, errors, service, tasks])
     });
     let content = html! {
         (render_list_heading("Routes", "The proxy of every node serves these host names.", filter))
@@ -79,6 +83,7 @@ fn judge_route(route: &Route, problems: &[Problem]) -> (Tone, &'static str) {
         Some(tone) => (tone, "failing"),
         // The service may be starting, or stopped on purpose.
         None if !route.problem.is_empty() => (Tone::Warning, "not serving"),
+        None if route.asleep => (Tone::Quiet, "asleep"),
         None => (Tone::Good, "serving"),
     }
 }
@@ -110,7 +115,7 @@ fn render_certificates(certificates: &[SiteCertificate], rights: &Rights, filter
         let others: Vec<&str> = hosts.iter().filter(|host| *host != name).map(String::as_str).collect();
         let renew = html! {
             @if rights.is_admin() && issuer != "user" && state != "unused" {
-                (buttons::render_button("renew", &[("name", name)], "Renew", &format!("Request a new certificate for {name} now?")))
+                (buttons::render_renew(name))
             }
         };
         let cells = cells![
@@ -133,7 +138,7 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
     let (certificates, problems, graphs) = tokio::join!(
         visitor.get::<SiteCertificate>(select(Kind::Certificate)),
         visitor.list_problems(stack),
-        graphs::load(visitor, query, graphs::Subject::Route { name, service: &route.service }),
+        graphs::load(visitor, query, graphs::Subject::Route { name, service: &route.service }, graphs::Limits::default()),
     );
     let (mut certificates, mut problems) = (certificates?, problems?);
     certificates.retain(|certificate| certificate.hosts.iter().any(|host| is_served(&route, host)));

@@ -16,7 +16,7 @@ use wharf_proto::{
 use super::{View, jobs, select_kinds};
 use crate::{
     api::{Result, Visitor},
-    graphs::{self, Subject},
+    graphs::{self, Limits, Subject},
     html::{
         Tone,
         addresses::{Addresses, load_publishers},
@@ -40,7 +40,7 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
         visitor.get::<Task>(GetRequest { kind: Kind::Task.into(), all: true, ..scope.clone() }),
         visitor.get::<Event>(GetRequest { kind: Kind::Event.into(), ..scope.clone() }),
         load_publishers(visitor, std::slice::from_ref(&service)),
-        async { Ok(graphs::load(visitor, query, Subject::Service(&service.name)).await) },
+        async { Ok(graphs::load(visitor, query, Subject::Service(&service.name), sum_limits(&service)).await) },
     )?;
     let mut problems = visitor.list_problems(&service.owner).await?;
     let own = problems.iter().filter(|problem| problem.service == service.name);
@@ -79,6 +79,14 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
     };
     let watches = select_kinds(&scope, &[Kind::Service, Kind::Task]);
     Ok(View { watches, measured: select_measured(&current), ..View::new(&service.name, "stacks", content) })
+}
+
+/// Returns the limits of all tasks together, because the graphs show their sum.
+fn sum_limits(service: &Service) -> Limits {
+    let limits = service.spec.as_ref().and_then(|spec| spec.template.as_ref()?.resources?.limits);
+    let Reservation { nano_cpus, memory } = limits.unwrap_or_default();
+    let tasks = u64::from(service.desired.max(1));
+    Limits { nano_cpus: nano_cpus.saturating_mul(tasks), memory: memory.saturating_mul(tasks), disk: 0 }
 }
 
 fn render_actions(service: &Service, rights: &Rights) -> Markup {
@@ -126,7 +134,7 @@ pub(super) fn render_rollout(service: &Service) -> Markup {
                     (service.up_to_date) " of " (service.desired) " tasks are done"
                     @for note in [&rollout.message, &service.waiting] { @if !note.is_empty() { small { (note) } } }
                 }
-                (render_bar(service.up_to_date.into(), service.desired.into()))
+                (render_bar(service.up_to_date.into(), service.desired.into(), None))
             }
         }
     }

@@ -8,7 +8,8 @@ use wharf_cluster::{
     access::{Action, Rights},
     model::RUN_STACK,
 };
-use wharf_proto::v1::{Event, GetRequest, Kind, Problem, Service, Source, Stack, Task};
+use wharf_problems::judge_stack;
+use wharf_proto::v1::{Event, GetRequest, Kind, Node, Problem, Route, Service, Source, Stack, Task};
 
 use super::{View, select_kinds, source};
 use crate::{
@@ -17,8 +18,8 @@ use crate::{
         Tone,
         addresses::{Addresses, load_publishers},
         buttons, count,
-        objects::{judge_service, render_events, render_services, render_tasks},
-        problems::{find_tone, render_problems},
+        objects::{render_events, render_services, render_tasks},
+        problems::render_problems,
         render_age, render_commands, render_list_heading, render_state,
         table::{
             Column::{Extra, Main},
@@ -41,29 +42,22 @@ pub(super) async fn load_list(visitor: &Visitor, filter: &str) -> Result<View> {
         visitor.list_problems(""),
         source::list_sources(visitor, "")
     )?;
+    let (routes, nodes) = load_addresses(visitor, &services).await;
+    let addresses = Addresses { routes: &routes, nodes: &nodes, tasks: &[] };
     let sources: Vec<_> = sources.iter().map(|source| (source, source.name.as_str())).collect();
     let content = html! {
         (render_list_heading("Stacks", "A stack is everything that one Compose file declares.", filter))
-        section #stacks aria-label="Stacks" { (render_list(visitor, &services, &problems, Selection::Matching(filter))) }
+        section #stacks aria-label="Stacks" { (render_list(visitor, &services, &problems, &addresses, Selection::Matching(filter))) }
         @if !sources.is_empty() { section #sources { h2 { "From Git" } (source::render_list(&sources, filter)) } }
     };
     let watches = vec![select(Kind::Service), select(Kind::Source)];
     Ok(View { watches, ..View::new("Stacks", "stacks", content) })
 }
 
-/// Returns the state of the service that needs most attention. Backups, certificates and sources count, too.
-fn judge_stack<'a>(
-    name: &str,
-    services: impl Iterator<Item = &'a Service>,
-    problems: &[Problem],
-) -> (Tone, &'static str) {
-    let others = problems.iter().filter(|problem| problem.stack == name && problem.service.is_empty());
-    let others = others.map(|problem| (find_tone(problem), "needs attention"));
-    services
-        .map(|service| judge_service(service, problems))
-        .chain(others)
-        .min()
-        .unwrap_or((Tone::Quiet, "empty"))
+/// Returns the routes and the nodes for the addresses of all stacks. The list is more important, so a failure leaves them out.
+pub(super) async fn load_addresses(visitor: &Visitor, services: &[Service]) -> (Vec<Route>, Vec<Node>) {
+    let (routes, nodes) = tokio::join!(visitor.list_routes(""), load_publishers(visitor, services));
+    (routes.unwrap_or_default(), nodes.unwrap_or_default())
 }
 
 /// Renders the stacks of these services, those with problems first.
@@ -71,6 +65,7 @@ pub(super) fn render_list(
     visitor: &Visitor,
     services: &[Service],
     problems: &[Problem],
+    addresses: &Addresses,
     selection: Selection,
 ) -> Markup {
     let mut stacks: BTreeMap<&str, Vec<&Service>> = BTreeMap::new();
@@ -82,7 +77,7 @@ pub(super) fn render_list(
         .map(|(name, services)| (judge_stack(name, services.iter().copied(), problems), name, services))
         .collect();
     stacks.sort_by_key(|((tone, _), ..)| *tone.min(&Tone::Busy));
-    let columns = &[Main("Stack"), Main("State"), Extra("Services"), Main("Tasks"), Extra("Changed")];
+    let columns = &[Main("Stack"), Main("State"), Main("Address"), Extra("Services"), Main("Tasks"), Extra("Changed")];
     let table = Table {
         name: "stacks",
         columns,
@@ -104,7 +99,7 @@ pub(super) fn render_list(
         );
         (
             (*name).to_owned(),
-            cells![address, render_state(*tone, state), services.len(), tasks, render_age(changed)],
+            cells![address, render_state(*tone, state), addresses.render_all(services), services.len(), tasks, render_age(changed)],
         )
     })
 }
@@ -141,7 +136,7 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
                 h1 { (name) }
                 p .muted {
                     span role="status" { (render_state(tone, state)) } " · " (count(services.len(), "service"))
-                    @if let Some(stack) = declared { " · version " (stack.version) ", changed " (render_age(stack.updated)) }
+                    @if let Some(stack) = declared { " · changed " (render_age(stack.updated)) }
                     @if let Some(source) = &source { " · newest commit: " (source::render_progress(source, name)) }
                 }
             }

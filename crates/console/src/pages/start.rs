@@ -19,7 +19,9 @@ use crate::{
     api::{Result, Visitor, select},
     graphs::load_node_use,
     html::{
-        Tone, count,
+        Tone,
+        addresses::Addresses,
+        count, judge_use,
         objects::{judge_service, render_events},
         problems::{find_tone, render_problems},
         render_bar, render_command,
@@ -46,6 +48,8 @@ pub(super) async fn load(visitor: &Visitor) -> Result<View> {
         async { wharf_client::problems::list_problems(&client, "").await.map_err(tonic::Status::from) },
         async { Ok(load_node_use(visitor).await) },
     )?;
+    let (routes, publishers) = if stale { Default::default() } else { stack::load_addresses(visitor, &services).await };
+    let addresses = Addresses { routes: &routes, nodes: &publishers, tasks: &[] };
     let roots = split_consequences(&problems).len();
     let title = if roots == 0 { "Overview".to_owned() } else { count(roots, "problem") };
     let content = html! {
@@ -55,7 +59,7 @@ pub(super) async fn load(visitor: &Visitor) -> Result<View> {
         (render_figures(&services, &nodes, &used))
         section #stacks {
             h2 { a href="stacks" { "Stacks" } }
-            @if services.is_empty() { (render_first_steps(visitor, &nodes)) } @else { (stack::render_list(visitor, &services, &problems, ROWS)) }
+            @if services.is_empty() { (render_first_steps(visitor, &nodes)) } @else { (stack::render_list(visitor, &services, &problems, &addresses, ROWS)) }
         }
         section #nodes { h2 { a href="nodes" { "Nodes" } } (nodes::render_list(&nodes, &used, None, ROWS)) }
         (render_events("Recent changes", events.iter().filter(|event| event.kind() != Some(Kind::Task))))
@@ -80,7 +84,7 @@ fn render_verdict(services: &[Service], nodes: &[Node], problems: &[Problem], ro
             format!("{} {} changing", count(changing, "service"), if changing == 1 { "is" } else { "are" }),
         ),
     };
-    html! { header #heading { div role="status" { h1 class={ "state " (tone.class()) } { (verdict) } } } }
+    html! { header #heading { div role="status" { h1 class={ "state " (tone.name()) } { (verdict) } } } }
 }
 
 fn render_figures(services: &[Service], nodes: &[Node], used: &BTreeMap<String, NodeUse>) -> Markup {
@@ -107,16 +111,17 @@ fn render_figures(services: &[Service], nodes: &[Node], used: &BTreeMap<String, 
         memory = (part.1.saturating_add(memory.0), machine.memory.saturating_add(memory.1));
     }
     let format_number: fn(u64) -> String = |number| number.to_string();
+    let judge_count: fn(u64, u64) -> Option<Tone> = |part, total| (part < total).then_some(Tone::Warning);
     let figures = [
-        ("Tasks running", (running, desired), format_number),
-        ("Nodes ready", (ready().count() as u64, nodes.len() as u64), format_number),
-        (if is_measured { "CPUs in use" } else { "CPUs reserved" }, cpus, format_cpus),
-        (if is_measured { "Memory in use" } else { "Memory reserved" }, memory, format_bytes),
+        ("Tasks running", (running, desired), format_number, judge_count),
+        ("Nodes ready", (ready().count() as u64, nodes.len() as u64), format_number, judge_count),
+        (if is_measured { "CPUs in use" } else { "CPUs reserved" }, cpus, format_cpus, judge_use),
+        (if is_measured { "Memory in use" } else { "Memory reserved" }, memory, format_bytes, judge_use),
     ];
     html! {
         dl #figures {
-            @for (name, (part, total), format) in figures {
-                div .card { dt { (name) } dd { strong { (format(part)) } " of " (format(total)) (render_bar(part, total)) } }
+            @for (name, (part, total), format, judge) in figures {
+                div .card { dt { (name) } dd { strong { (format(part)) } " of " (format(total)) (render_bar(part, total, judge(part, total))) } }
             }
         }
     }

@@ -17,13 +17,13 @@ use wharf_proto::{
 
 use super::{
     View,
-    lists::{create_view, format_size, render_list},
+    lists::{create_view, render_list},
     volume::{link_volume, render_last_backup},
 };
 use crate::{
     api::{NODE_TIMEOUT, Result, Visitor, select},
     html::{
-        Tone, count,
+        Tone, count, format_size,
         objects::{link_node, link_services},
         render_age, render_state,
         table::{

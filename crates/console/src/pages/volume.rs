@@ -13,11 +13,11 @@ use wharf_proto::v1::{
     volume_job_request::What,
 };
 
-use super::{View, jobs::render_schedule, lists::format_size};
+use super::{View, jobs::render_schedule};
 use crate::{
     api::{Result, Visitor, read_clock, select},
     html::{
-        Tone, buttons,
+        Tone, buttons, format_size,
         objects::{link_node, link_services, render_events},
         problems::render_problems,
         render_age, render_bar, render_facts, render_loader, render_state, render_time,
@@ -111,12 +111,7 @@ pub(super) fn render_backup_button(volume: &Volume) -> Markup {
     let name = volume.name.as_str();
     html! {
         @if volume.backups_paused {
-            (buttons::render_button(
-                "volume-job",
-                &[("name", name), ("job", "resume")],
-                "Resume backups",
-                &format!("The data of {name} was replaced since its last backup. Go on with the present data? In time, new backups replace the old ones."),
-            ))
+            (buttons::render_resume(name))
         } @else if volume.backups_declared && !volume.homes.is_empty() {
             (buttons::render_backup(name))
         }
@@ -205,7 +200,7 @@ pub(super) fn render_jobs(work: &VolumeJobProgress, volumes: &[Volume], rights: 
                                 ))
                             }
                         }
-                        @if job.total > 0 { (render_bar(job.bytes, job.total)) }
+                        @if job.total > 0 { (render_bar(job.bytes, job.total, None)) }
                     }
                 }
                 @for job in ended {

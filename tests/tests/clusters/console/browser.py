@@ -17,11 +17,19 @@ PHONE = {"width": 375, "height": 760}
 expect.set_options(timeout=TIMEOUT)
 
 
-def wharf(*args, stdin=None, check=True):
+def wharf(*args, stdin=None, check=True, columns=""):
     """Runs the client, and returns its output. Without `check`, a failure returns None."""
-    done = subprocess.run([os.environ["WHARF"], "--timeout", "120s", *args], input=stdin or "", capture_output=True, text=True, check=False)
+    environment = {**os.environ, "COLUMNS": columns}
+    done = subprocess.run([os.environ["WHARF"], "--timeout", "120s", *args], env=environment, input=stdin or "", capture_output=True, text=True, check=False)
     assert done.returncode == 0 or not check, f"wharf {args}: {done.stdout}{done.stderr}"
     return done.stdout if done.returncode == 0 else None
+
+
+def read_narrow(*args):
+    """Checks that the client's output fits into 80 columns, and returns it."""
+    text = wharf(*args, columns="80")
+    assert max(map(len, text.splitlines())) <= 80, f"wharf {args}:\n{text}"
+    return text
 
 
 def wait_until(what, is_reached):

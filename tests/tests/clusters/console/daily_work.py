@@ -1,5 +1,6 @@
 """Steps of pages.py for what people otherwise do in a terminal."""
 
+import contextlib
 import http.client
 import http.server
 import json
@@ -107,6 +108,9 @@ def edit_project(console):
     console.open("stack?name=site")
     console.follow("Edit")
     expect(page.locator("#file")).to_have_value(SITE)
+    page.fill("#file", SITE + "servces:\n")
+    console.shows("#findings", re.compile("Line .*servces"))
+    page.fill("#file", SITE)
     console.press("Show the plan")
     console.shows("#plan", "Nothing changes")
     page.get_by_text("Variables", exact=True).click()
@@ -271,6 +275,23 @@ def stop_project(console):
         console.shows("#notice .good", "notes")
         expect(console.page.locator("#heading .state")).to_have_text(state)
     call("DELETE", "/containers/notes-web-1")
+
+
+@contextlib.contextmanager
+def serve(handler):
+    """Runs a web server that the cluster can reach, and yields its address."""
+    with http.server.ThreadingHTTPServer((OWN_ADDRESS, 0), handler) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        yield f"{OWN_ADDRESS}:{server.server_port}"
+        server.shutdown()
+
+
+class TargetHandler(http.server.BaseHTTPRequestHandler):
+    """Accepts every message."""
+
+    def do_POST(self):
+        self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        self.wfile.write(b"HTTP/1.0 200 OK\r\n\r\n")
 
 
 class GitHandler(http.server.BaseHTTPRequestHandler):

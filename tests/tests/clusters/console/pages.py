@@ -8,7 +8,7 @@ import time
 from playwright.sync_api import expect, sync_playwright
 
 import daily_work
-from browser import DESKTOP, Console, launch, wait_until, wharf
+from browser import DESKTOP, PHONE, Console, launch, read_narrow, wait_until, wharf
 
 DIRECTORY = sys.argv[1]
 HOSTILE = "\"'><marquee>x</marquee>"
@@ -42,6 +42,10 @@ services:
     environment: {NOTE: &hostile "\\"'><marquee>x</marquee>"}
     labels: {note: *hostile}
     deploy: {restart_policy: {condition: any, delay: 1s, max_attempts: 2}, placement: {constraints: [node.hostname == a1]}}
+  mailer:
+    image: busybox:1
+    command: [sh, -c, 'echo "cannot reach the mail server"; exit 1']
+    deploy: {restart_policy: {condition: any, delay: 1s, max_attempts: 1}, placement: {constraints: [node.hostname == a1]}}
   search:
     image: busybox:1
     deploy: {resources: {reservations: {memory: 9000G}}}
@@ -101,7 +105,9 @@ def deploy(console):
     console.follow("Deploy a stack")
     page.fill("#file", "name: shop\nservices:\n  web:\n    image: busybox:1\n    prots: [80]\n")
     console.shows("#findings", re.compile("Line 5.*prots.*ports"))
-    expect(page.locator("#numbers .bad")).to_have_text("5")
+    expect(page.locator("#coloured > .bad .name")).to_have_text("prots")
+    expect(page.locator("#coloured > .bad .literal")).to_have_text("80")
+    assert page.locator(".editor").bounding_box()["width"] == page.locator("#heading").bounding_box()["width"]
     console.inspect("deploy-error")
     # A short file for a huge stack ends only the parser.
     secrets = ", ".join(f"s{number}: {{environment: A}}" for number in range(5000))
@@ -116,11 +122,12 @@ def deploy(console):
     console.shows("#findings", re.compile("error: service web.*busybox:missing"))
     plan_shop(console, 1)
     expect(page.locator("#plan tr", has_text="shop/db.1")).to_contain_text("a1")
+    assert page.locator("#coloured > div").all_text_contents() == SHOP.split("\n")
     expect(page.locator("#plan")).to_contain_text("port 8080/tcp (to 80) of every node is open to everybody")
     console.inspect("deploy")
     console.follow("Apply this plan", "button")
     expect(page.locator("#tasks .state.good")).to_have_count(3)
-    expect(page.locator("#tasks .usage").first).to_contain_text(re.compile("%.*MiB"))
+    expect(page.locator("#tasks .usage").first).to_contain_text(re.compile("%.*[1-9][0-9]*[KM]iB"))
     console.inspect("stack")
 
 
@@ -150,6 +157,10 @@ def update(console):
     console.confirm("Return to version 1")
     expect(page.locator("#versions tr", has_text="current").locator("td").nth(2)).to_have_text("2")
     console.shows("#settings", "busybox:1")
+    # The button is gone, but the keyboard keeps its place.
+    assert page.evaluate("document.activeElement.closest('#versions') !== null")
+    assert "Rolled back" in console.window.request.get(console.base + "deploy?stack=shop").text()
+    assert "CHANGES" in read_narrow("rollout", "history", "shop/web")
     page.get_by_label("Tasks", exact=True).fill("3")
     console.confirm("Scale")
     console.shows("#heading", "tasks: 3/3")
@@ -243,7 +254,8 @@ def read_lists(console):
     expect(console.page.locator("#list")).not_to_contain_text(re.compile("docker/|not answered"))
     for name, expected in [
         ("Overview", "Memory in use"),
-        ("Stacks", "shop"),
+        ("Stacks", re.compile("shop.*:8080")),
+        ("Notifications", "There are no targets"),
         ("Volumes", "shop_data"),
         ("Networks", "shop_default"),
         ("Images", "busybox:1"),
@@ -257,6 +269,13 @@ def read_lists(console):
         if name == "Audit log":
             console.shows("main thead", "Stack")
         console.inspect(name.split()[0].lower())
+    # The first stop of the keyboard is in the content. A phone has all pages in its menu.
+    console.page.keyboard.press("Tab")
+    expect(console.page.get_by_label("Filter")).to_be_focused()
+    console.page.set_viewport_size(PHONE)
+    console.press("Menu")
+    expect(console.page.get_by_role("link", name="Audit log")).to_be_in_viewport()
+    console.inspect("menu")
     console.follow("a1")
     console.confirm("Cordon")
     console.shows("#heading", "ready, cordoned")
@@ -292,16 +311,50 @@ def find_problems(console):
     wharf("apply", "-f", "-", "--yes", "--detach", stdin=BLOG)
     console.shows("#problems", re.compile("blog/search finds no node.*memory"))
     console.shows("#problems", re.compile("blog/worker has failed.*code 3"))
+    console.shows("#problems", re.compile("2 services are failing.*blog/mailer has failed", re.S))
     request_fault("cut the power of a2")
     console.shows("#problems", "Node a2 is down")
     expect(console.page).to_have_title(re.compile("problems"))
     console.inspect("problems")
-    console.follow("Read its last log")
+    worker = "[data-key='service-failing:blog/worker']"
+    expect(console.page.locator(worker).get_by_role("link", name="Edit")).to_have_attribute("href", "deploy?stack=blog")
+    expect(console.page.locator("#problems")).not_to_contain_text("wharf apply")
+    console.confirm("Silence", within=worker)
+    console.shows(worker, "silenced until")
+    assert re.search(r"blog +failing", read_narrow("ls"))
+    console.follow("Read its last log", within=worker)
     console.shows("#lines", "cannot open config.toml " + HOSTILE)
     console.inspect("last-log")
     console.open("service?name=blog/worker")
     console.shows("#settings", "note=" + HOSTILE)
     console.inspect("failing")
+
+
+def manage_notifications(console):
+    page = console.page
+    console.follow("Notifications", within="nav")
+    console.shows("#silences", "service-failing:blog/worker")
+    wharf("rm", "service", "blog/mailer", "--yes", "--detach")
+    console.shows("#past", "blog/mailer")
+    with daily_work.serve(daily_work.TargetHandler) as address:
+        page.get_by_text("Add a target").click()
+        page.get_by_label("Name", exact=True).fill("ops")
+        page.get_by_label("URL", exact=True).fill(f"generic+http://{address}/hook")
+        console.press("Test and add")
+        console.shows("#targets tbody", re.compile("ops.*ok", re.S))
+        console.confirm("Test")
+        console.shows("#notice", "has accepted the test")
+        console.inspect("targets")
+        console.confirm("Remove")
+        console.shows("#targets", "There are no targets")
+    console.confirm("End")
+    console.shows("#silences", "Nothing is silenced")
+    page.get_by_text("Add a silence").click()
+    console.press("Silence")
+    console.shows("#notice", "name a problem")
+    page.get_by_label("Stack", exact=True).fill("blog")
+    console.press("Silence")
+    console.shows("#silences tbody", "blog")
 
 
 def check_viewer(browser):
@@ -316,9 +369,9 @@ def check_viewer(browser):
         expect(page.locator("main").get_by_role("button")).to_have_count(0)
         expect(page.get_by_role("link", name="Shell")).to_have_count(0)
         console.inspect("viewer")
-        for address in ("stack?name=shop", "volume?name=shop_data", "secrets", "jobs", "routes"):
+        for address in ("stack?name=shop", "volume?name=shop_data", "secrets", "jobs", "routes", "notifications"):
             text = console.window.request.get(console.base + address).text()
-            assert 'method="post"' not in text and "nightly" not in text, address
+            assert 'method="post"' not in text and "nightly" not in text and "blog" not in text, address
         page.evaluate("post('find', new URLSearchParams({name: 'o'}))")
         console.shows("#results", "shop/web")
         expect(page.locator("#results")).not_to_contain_text(re.compile("blog|someone"))
@@ -372,7 +425,7 @@ def main():
         with Console(browser, "test") as console:
             check_empty_cluster(console)
             check_strangers(console, browser)
-            for step in (deploy, update, read_logs, use_shell, read_lists, show_project_and_job, *daily_work.STEPS, find_problems):
+            for step in (deploy, update, read_logs, use_shell, read_lists, show_project_and_job, *daily_work.STEPS, find_problems, manage_notifications):
                 print(time.strftime("%T"), step.__name__)
                 step(console)
         check_viewer(browser)

@@ -1,0 +1,56 @@
+//! Changes targets of messages, and silences.
+
+use tonic::Status;
+use wharf_client::request_id;
+use wharf_proto::{
+    history::HOUR,
+    v1::{AddTargetRequest, SetSilenceRequest, TargetRequest},
+};
+
+use super::{Reply, parse_number};
+use crate::{
+    api::{Result, Visitor},
+    html::count,
+    route::Fields,
+};
+
+/// Sets a silence, or ends it with 0 hours.
+pub(super) async fn set_silence(visitor: &Visitor, form: &Fields) -> Result<Reply> {
+    let hours: u64 = parse_number(form, "hours")?;
+    let [problem, stack, node] = ["problem", "stack", "node"].map(|name| form.get(name).trim().to_owned());
+    if hours > 0 && problem.is_empty() && stack.is_empty() && node.is_empty() {
+        return Err(Status::invalid_argument(
+            "name a problem, a stack or a node; to silence everything, use: wharf notify silence --all",
+        ));
+    }
+    let duration = hours.saturating_mul(HOUR);
+    let request = SetSilenceRequest { request_id: request_id(), problem, stack, node, duration };
+    visitor.notify_api().set_silence(request).await?;
+    Ok(Reply::done(&match hours {
+        0 => "The silence has ended.".to_owned(),
+        _ => format!("Silenced for {}.", count(hours, "hour")),
+    }))
+}
+
+pub(super) async fn add_target(visitor: &Visitor, form: &Fields) -> Result<Reply> {
+    let name = form.get("name").trim();
+    let request = AddTargetRequest {
+        request_id: request_id(),
+        name: name.to_owned(),
+        url: form.get("url").trim().to_owned(),
+        critical_only: form.get("severity") == "critical",
+        ..AddTargetRequest::default()
+    };
+    visitor.notify_api().add_target(request).await?;
+    Ok(Reply::done(&format!("Target {name} is stored, and has accepted a test message.")))
+}
+
+pub(super) async fn test_target(visitor: &Visitor, name: &str) -> Result<Reply> {
+    visitor.notify_api().test_target(TargetRequest { request_id: request_id(), name: name.to_owned() }).await?;
+    Ok(Reply::done(&format!("Target {name} has accepted the test.")))
+}
+
+pub(super) async fn remove_target(visitor: &Visitor, name: &str) -> Result<Reply> {
+    visitor.notify_api().remove_target(TargetRequest { request_id: request_id(), name: name.to_owned() }).await?;
+    Ok(Reply::done(&format!("Target {name} is removed.")))
+}

@@ -1,0 +1,86 @@
+//! Remedies of problems. Where the console can do what a command does, it has a button or a link instead.
+
+use maud::{Markup, html};
+use wharf_cluster::{
+    access::{Action, Rights},
+    model::RUN_STACK,
+};
+use wharf_problems::{Kind, TypedProblem};
+use wharf_proto::v1::{Problem, Remedy};
+
+use super::{buttons, render_command};
+use crate::route::link;
+
+/// Form in which a page offers a remedy.
+pub(super) enum Offer {
+    /// A button whose label says everything.
+    Button(Markup),
+    /// A button, and the sentence that says when or why it helps.
+    Explained(String, Markup),
+    /// Text, such as a command for a terminal.
+    Advice(Markup),
+}
+
+impl Offer {
+    pub(super) fn render(&self) -> Markup {
+        match self {
+            Offer::Button(button) => button.clone(),
+            Offer::Explained(text, button) => html! { div .explained { span { (text) } (button) } },
+            Offer::Advice(advice) => html! { p { (advice) } },
+        }
+    }
+}
+
+pub(super) fn choose_offer(problem: &Problem, remedy: &Remedy, rights: &Rights) -> Offer {
+    let Problem { service, stack, .. } = problem;
+    let restrict = |action, purpose: &str, role: &str, button| match rights.allows(action, stack) {
+        true => Offer::Button(button),
+        false => Offer::Advice(html! { "To " (purpose) ", ask somebody with the role " (role) " in " (stack) "." }),
+    };
+    match remedy.action.as_str() {
+        "logs" => Offer::Button(render_link(&link("logs", "of", &remedy.task), "Read its last log")),
+        "restart" if problem.kind() == Some(Kind::JobFailed) => {
+            restrict(Action::Restart, "run it again", "operate", buttons::render_run(service))
+        }
+        "restart" => restrict(Action::Restart, "restart it", "operate", buttons::render_restart(service)),
+        "roll-back" => {
+            let purpose = format!("return to version {}", remedy.version);
+            restrict(Action::Deploy, &purpose, "deploy", buttons::render_rollback(service, remedy.version))
+        }
+        _ => match replace_command(&remedy.command, stack, rights) {
+            Some(button) => Offer::Explained(remedy.text.replace(", and run:", ":"), button),
+            None => Offer::Advice(html! { (remedy.text) " " (render_command(&remedy.command)) }),
+        },
+    }
+}
+
+/// Returns the button or link that does what a command does, if the console has one and the visitor may use it.
+fn replace_command(command: &str, stack: &str, rights: &Rights) -> Option<Markup> {
+    let words = Vec::from_iter(command.strip_prefix("wharf ")?.split(' ').map(|word| word.trim_matches('\'')));
+    let may_deploy = rights.allows(Action::Deploy, stack);
+    Some(match words[..] {
+        ["apply"] if may_deploy && stack != RUN_STACK => render_link(&link("deploy", "stack", stack), "Edit"),
+        ["logs", .., service] => render_link(&link("logs", "of", service), "Read the log"),
+        ["volume", "backup", volume] if may_deploy => buttons::render_backup(volume),
+        ["volume", "backup", volume, "--resume"] if may_deploy => buttons::render_resume(volume),
+        ["volume", "restore", volume, ..] if may_deploy => render_link(&link("volume", "name", volume), "Restore…"),
+        ["volume", "ls"] => render_link("volumes", "Show the volumes"),
+        ["volume", "jobs"] => render_link("jobs", "Show the backups"),
+        ["certificate", "renew", name] if rights.is_admin() => buttons::render_renew(name),
+        ["notify", "test", target] if rights.is_admin() => buttons::render_test(target),
+        ["node", "activate", node] if rights.is_admin() => buttons::render_activate(node),
+        ["source", "show" | "approve", _] | ["get", "sources"] => {
+            render_link(&link("source", "name", stack), "Show the commits")
+        }
+        ["get", "nodes", ..] => render_link("nodes", "Show the nodes"),
+        ["get", "routes", ..] => render_link("routes", "Show the routes"),
+        ["describe", service] | ["describe", "job", service] => {
+            render_link(&link("service", "name", service), "Show the service")
+        }
+        _ => return None,
+    })
+}
+
+fn render_link(address: &str, label: &str) -> Markup {
+    html! { a .button href=(address) { (label) } }
+}
