@@ -10,7 +10,8 @@ use wharf_cluster::access::{Action, Rights};
 use wharf_identity::CaHash;
 use wharf_proto::kinds::FromObject;
 use wharf_proto::v1::{
-    self, GetRequest, Kind, notify_api_client::NotifyApiClient, proxy_api_client::ProxyApiClient, source_api_client::SourceApiClient,
+    self, GetRequest, Kind, notify_api_client::NotifyApiClient, proxy_api_client::ProxyApiClient,
+    source_api_client::SourceApiClient,
 };
 
 /// Longest wait for nodes. A page is more important than the details that they know.

@@ -30,7 +30,8 @@ use process::{load_checked, parse_edit};
 
 /// Checks the text while the user types.
 pub(crate) async fn check(visitor: &Visitor, form: &Fields) -> Result<Reply> {
-    let project = if form.get("path").is_empty() { None } else { recent::read_project(visitor, form).await? };
+    let project =
+        if form.get("path").is_empty() { None } else { recent::read_project(visitor, form).await? };
     Ok(Reply::Show(render_findings(&parse(visitor, &Edit { form: form.encode(), project }).await?.findings)))
 }
 

@@ -16,7 +16,10 @@ use wharf_client::MAX_MESSAGE_BYTES;
 use wharf_cluster::access::Rights;
 use wharf_proto::{
     history::{DAY, HOUR},
-    v1::{Kind, NodeUse, NodeUseRequest, UsageHistory, UsagePoint, UsageRequest, history_api_client::HistoryApiClient},
+    v1::{
+        Kind, NodeUse, NodeUseRequest, UsageHistory, UsagePoint, UsageRequest,
+        history_api_client::HistoryApiClient,
+    },
 };
 
 use crate::{
@@ -90,11 +93,18 @@ pub(crate) async fn load(visitor: &Visitor, query: &Fields, subject: Subject<'_>
         Subject::Service(name) => (Kind::Service, name, None),
         Subject::Route { name, service } => (Kind::Route, name, Some(service.to_owned())),
     };
-    let selection =
-        Selection { rights: visitor.rights.clone(), kind, name: Some(name.to_owned()), marked_service, millis };
+    let selection = Selection {
+        rights: visitor.rights.clone(),
+        kind,
+        name: Some(name.to_owned()),
+        marked_service,
+        millis,
+    };
     let graphs = match wait_for_history(visitor, selection).await.as_deref() {
         Some(Ok(history)) => chart::render_history(kind, history, limits),
-        Some(Err(status)) => chart::render_note(&format!("The measurements cannot be read: {}", status.message())),
+        Some(Err(status)) => {
+            chart::render_note(&format!("The measurements cannot be read: {}", status.message()))
+        }
         None => chart::render_note("The nodes are being asked…"),
     };
     let address = link("", "name", query.get("name"));
@@ -153,7 +163,11 @@ fn request_graphs(visitor: &Visitor, selection: Selection) -> (watch::Receiver<A
     if cache.len() == MAX_CACHED {
         cache.remove(0);
     }
-    cache.push(CachedGraphs { selection: selection.clone(), requested: Instant::now(), answer: answer.clone() });
+    cache.push(CachedGraphs {
+        selection: selection.clone(),
+        requested: Instant::now(),
+        answer: answer.clone(),
+    });
     let visitor = visitor.clone();
     tokio::spawn(async move {
         sender.send_replace(Some(Arc::new(read_history(&visitor, &selection).await)));
@@ -162,7 +176,8 @@ fn request_graphs(visitor: &Visitor, selection: Selection) -> (watch::Receiver<A
 }
 
 async fn read_history(visitor: &Visitor, selection: &Selection) -> Result<UsageHistory> {
-    let mut api = HistoryApiClient::new(visitor.transport.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES);
+    let mut api =
+        HistoryApiClient::new(visitor.transport.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES);
     let now = read_clock();
     let select = |kind: Kind, name: Option<&str>| UsageRequest {
         kind: kind.into(),

@@ -122,7 +122,8 @@ impl Grid {
                 return;
             }
             let texts: Vec<&str> = self.rows.iter().map(|row| row[column].as_str()).collect();
-            let is_kept = KEPT_COLUMNS.iter().chain(&WRAPPED_COLUMNS).any(|kept| *kept == self.headers[column]);
+            let is_kept =
+                KEPT_COLUMNS.iter().chain(&WRAPPED_COLUMNS).any(|kept| *kept == self.headers[column]);
             if is_removed(&texts) && (!is_kept || texts.concat().is_empty()) {
                 self.headers.remove(column);
                 self.rows.iter_mut().for_each(|row| drop(row.remove(column)));

@@ -17,14 +17,18 @@ const SHORT_TIME: &str = "%b %d %H:%M %Z";
 pub fn job_table(jobs: &[Service], problems: &[Problem]) -> Table {
     let create_row = |job: &Service| {
         let mut row = job_row(job);
-        let is_own = |problem: &&Problem| problem.service == job.name && problem.kind() == Some(Kind::JobOverdue);
+        let is_own =
+            |problem: &&Problem| problem.service == job.name && problem.kind() == Some(Kind::JobOverdue);
         if let Some(problem) = problems.iter().find(is_own) {
             row.truncate(row.len() - 2);
             row.extend(["overdue".to_owned(), problem.reason.clone()]);
         }
         row
     };
-    fit_table(vec!["NAME", "SCHEDULE", "NEXT", "LAST", "RESULT", "MESSAGE"], jobs.iter().map(create_row).collect())
+    fit_table(
+        vec!["NAME", "SCHEDULE", "NEXT", "LAST", "RESULT", "MESSAGE"],
+        jobs.iter().map(create_row).collect(),
+    )
 }
 
 fn job_row(job: &Service) -> Vec<String> {

@@ -88,9 +88,8 @@ impl Table {
 fn state_colour(text: &str) -> Option<Color> {
     match text {
         "running" | "ready" | "complete" | "leader" => Some(Color::Green),
-        "failing" | "expired" | "failed" | "rejected" | "down" | "orphaned" | "paused" | "rolled back" | "rollback paused" => {
-            Some(Color::Red)
-        }
+        "failing" | "expired" | "failed" | "rejected" | "down" | "orphaned" | "paused" | "rolled back"
+        | "rollback paused" => Some(Color::Red),
         "pending" | "new" | "preparing" | "starting" | "assigned" | "accepted" | "drained" | "cordoned"
         | "troubled" | "shutting down" | "unknown" | "waiting" | "stopping" | "updating" | "rolling back"
         | "removing" | "needs attention" | "overdue" => Some(Color::Yellow),

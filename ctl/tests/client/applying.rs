@@ -49,7 +49,11 @@ fn apply_plans_a_stack_and_waits_until_it_runs() {
     let outcome = cluster.run(&["apply", "--yes", "-f", "stack.yaml"]);
     assert_eq!(outcome.code, 0, "{outcome:#?}");
     assert!(outcome.out.contains("+ create     shop/web  starts 1 task"), "{}", outcome.out);
-    assert!(outcome.out.contains("SERVICE   NODE  TASKS  SLOTS\n  shop/web  a1    1      1\n"), "{}", outcome.out);
+    assert!(
+        outcome.out.contains("SERVICE   NODE  TASKS  SLOTS\n  shop/web  a1    1      1\n"),
+        "{}",
+        outcome.out
+    );
     assert!(outcome.err.contains("shop/web: 1 of 1"), "{}", outcome.err);
     let applied = cluster.script.applied.lock().unwrap();
     assert_eq!(applied.len(), 1);

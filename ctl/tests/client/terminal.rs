@@ -34,22 +34,39 @@ fn expect_fit(cluster: &Cluster, line: &str, expected: &str) {
     let shown = show(cluster, line, "1");
     let is_narrow = shown.lines().all(|line| line.chars().count() <= usize::from(WIDTH));
     let words = Vec::from_iter(shown.split_whitespace()).join(" ");
-    assert!(is_narrow && !shown.contains('\u{1b}') && words.contains(expected), "{line}: {expected}\n{shown}");
+    assert!(
+        is_narrow && !shown.contains('\u{1b}') && words.contains(expected),
+        "{line}: {expected}\n{shown}"
+    );
 }
 
 #[test]
 fn problems_and_plans_have_colours_and_break_between_words() {
     let cluster = Cluster::start(1);
     let name = "a-node-with-a-name-that-is-long-enough-to-break".to_owned();
-    let lost = Node { name: name.clone(), state: "down".to_owned(), message: LONG_TEXT.to_owned(), ..Node::default() };
-    cluster.script.set_objects(vec![Object { object: Some(object::Object::Node(lost)) }, controller("c1", "leader")]);
+    let lost = Node {
+        name: name.clone(),
+        state: "down".to_owned(),
+        message: LONG_TEXT.to_owned(),
+        ..Node::default()
+    };
+    cluster
+        .script
+        .set_objects(vec![Object { object: Some(object::Object::Node(lost)) }, controller("c1", "leader")]);
     expect_fit(&cluster, "status", LONG_TEXT);
     let shown = show(&cluster, "status", "");
-    assert!(shown.contains(&format!("{RED}critical:")) && shown.contains(&format!("wharf node rm {name}")), "{shown}");
+    assert!(
+        shown.contains(&format!("{RED}critical:")) && shown.contains(&format!("wharf node rm {name}")),
+        "{shown}"
+    );
 
     cluster.write("compose.yaml", "name: shop\nservices:\n  web:\n    image: web:1\n");
     let mut planned = plan(0, "shop/web");
-    planned.notes.push(PlannedNote { service: "shop/web".to_owned(), text: LONG_TEXT.to_owned(), is_warning: true });
+    planned.notes.push(PlannedNote {
+        service: "shop/web".to_owned(),
+        text: LONG_TEXT.to_owned(),
+        is_warning: true,
+    });
     *cluster.script.plan.lock().unwrap() = planned;
     expect_fit(&cluster, "plan", LONG_TEXT);
     let shown = show(&cluster, "plan", "");
@@ -61,7 +78,8 @@ fn problems_and_plans_have_colours_and_break_between_words() {
 fn events_keep_their_action_and_their_message() {
     let cluster = Cluster::start(1);
     for name in ["shop/web", "a-stack-with-a-long-name/and-its-service"] {
-        let mut events = vec![event(1, 10, &format!("{name}.1"), "running"), event(2, 20, name, "rollout paused")];
+        let mut events =
+            vec![event(1, 10, &format!("{name}.1"), "running"), event(2, 20, name, "rollout paused")];
         if let Some(object::Object::Event(last)) = &mut events[1].object {
             last.kind = "service".to_owned();
             last.message = LONG_TEXT.to_owned();
@@ -100,6 +118,9 @@ fn a_missing_subcommand_prints_the_help_also_with_a_variable() {
     for (args, expected) in [(&[][..], "Run and manage containers"), (&["notify"], "List silences")] {
         let output = command(cluster.directory.path(), args).env("WHARF_CONTEXT", "test").output().unwrap();
         let help = String::from_utf8(output.stderr).unwrap();
-        assert!(output.status.code() == Some(2) && help.contains(expected) && !help.contains("__complete"), "{help}");
+        assert!(
+            output.status.code() == Some(2) && help.contains(expected) && !help.contains("__complete"),
+            "{help}"
+        );
     }
 }

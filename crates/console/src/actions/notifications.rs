@@ -46,11 +46,17 @@ pub(super) async fn add_target(visitor: &Visitor, form: &Fields) -> Result<Reply
 }
 
 pub(super) async fn test_target(visitor: &Visitor, name: &str) -> Result<Reply> {
-    visitor.notify_api().test_target(TargetRequest { request_id: request_id(), name: name.to_owned() }).await?;
+    visitor
+        .notify_api()
+        .test_target(TargetRequest { request_id: request_id(), name: name.to_owned() })
+        .await?;
     Ok(Reply::done(&format!("Target {name} has accepted the test.")))
 }
 
 pub(super) async fn remove_target(visitor: &Visitor, name: &str) -> Result<Reply> {
-    visitor.notify_api().remove_target(TargetRequest { request_id: request_id(), name: name.to_owned() }).await?;
+    visitor
+        .notify_api()
+        .remove_target(TargetRequest { request_id: request_id(), name: name.to_owned() })
+        .await?;
     Ok(Reply::done(&format!("Target {name} is removed.")))
 }

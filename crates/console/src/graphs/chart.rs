@@ -87,13 +87,19 @@ const DISK_SPACE: Graph = Graph {
 const DISK: Graph = Graph {
     title: "Disk",
     unit: Unit::BytesPerSecond,
-    lines: &[("Read", "line0", |at| Some(at.read as f64)), ("Written", "line1", |at| Some(at.written as f64))],
+    lines: &[
+        ("Read", "line0", |at| Some(at.read as f64)),
+        ("Written", "line1", |at| Some(at.written as f64)),
+    ],
     find_limit: |_| 0.0,
 };
 const NETWORK: Graph = Graph {
     title: "Network",
     unit: Unit::BytesPerSecond,
-    lines: &[("Received", "line0", |at| Some(at.received as f64)), ("Sent", "line1", |at| Some(at.sent as f64))],
+    lines: &[
+        ("Received", "line0", |at| Some(at.received as f64)),
+        ("Sent", "line1", |at| Some(at.sent as f64)),
+    ],
     find_limit: |_| 0.0,
 };
 const REQUESTS: Graph = Graph {
@@ -185,7 +191,8 @@ fn find_step(history: &UsageHistory, at: u64) -> u64 {
 }
 
 fn render_graph(graph: &Graph, history: &UsageHistory, points: &[UsagePoint], limits: Limits) -> Markup {
-    let read_line = |(.., read): &Line| Vec::from_iter(points.iter().filter_map(|point| Some((point.at, read(point)?))));
+    let read_line =
+        |(.., read): &Line| Vec::from_iter(points.iter().filter_map(|point| Some((point.at, read(point)?))));
     let values: Vec<Vec<(u64, f64)>> = graph.lines.iter().map(read_line).collect();
     let highest = values.iter().flatten().map(|(_, value)| *value).fold(0.0, f64::max);
     let limit = (graph.find_limit)(limits);
@@ -223,8 +230,9 @@ fn render_graph(graph: &Graph, history: &UsageHistory, points: &[UsagePoint], li
 /// Renders short strokes outside the lines' area: deployments above it, and restarts below it.
 fn render_marks(history: &UsageHistory) -> Markup {
     // One mark of each kind is enough for a step.
-    let marks =
-        BTreeMap::from_iter(history.marks.iter().map(|mark| ((find_step(history, mark.at), mark.kind == DEPLOYMENT), mark)));
+    let marks = BTreeMap::from_iter(
+        history.marks.iter().map(|mark| ((find_step(history, mark.at), mark.kind == DEPLOYMENT), mark)),
+    );
     html! {
         @for (&(step, is_deployment), mark) in &marks {
             @let (class, stroke) = if is_deployment { ("deployment", "-9v6") } else { ("restart", "103v6") };
@@ -298,7 +306,9 @@ mod tests {
         let service = "<b>".to_owned();
         history.marks.push(UsageMark { at: 5 * MINUTE, kind: DEPLOYMENT.to_owned(), service, count: 0 });
         history.missing_nodes.push("a2".to_owned());
-        let html = render_history(Kind::Service, &history, Limits { nano_cpus: 1_600_000_000, ..Limits::default() }).into_string();
+        let html =
+            render_history(Kind::Service, &history, Limits { nano_cpus: 1_600_000_000, ..Limits::default() })
+                .into_string();
         for expected in [
             r#"d="M100 75H200V25H300M900 50H1000""#,
             "<span>200 %</span><span>100 %</span>",
@@ -310,6 +320,10 @@ mod tests {
         ] {
             assert!(html.contains(expected), "{expected} in {html}");
         }
-        assert!(render_history(Kind::Node, &create_history(&[]), Limits::default()).into_string().contains("No measurements"));
+        assert!(
+            render_history(Kind::Node, &create_history(&[]), Limits::default())
+                .into_string()
+                .contains("No measurements")
+        );
     }
 }

@@ -35,7 +35,9 @@ pub(super) fn choose_offer(problem: &Problem, remedy: &Remedy, rights: &Rights) 
     let Problem { service, stack, .. } = problem;
     let restrict = |action, purpose: &str, role: &str, button| match rights.allows(action, stack) {
         true => Offer::Button(button),
-        false => Offer::Advice(html! { "To " (purpose) ", ask somebody with the role " (role) " in " (stack) "." }),
+        false => {
+            Offer::Advice(html! { "To " (purpose) ", ask somebody with the role " (role) " in " (stack) "." })
+        }
     };
     match remedy.action.as_str() {
         "logs" => Offer::Button(render_link(&link("logs", "of", &remedy.task), "Read its last log")),
@@ -56,14 +58,17 @@ pub(super) fn choose_offer(problem: &Problem, remedy: &Remedy, rights: &Rights) 
 
 /// Returns the button or link that does what a command does, if the console has one and the visitor may use it.
 fn replace_command(command: &str, stack: &str, rights: &Rights) -> Option<Markup> {
-    let words = Vec::from_iter(command.strip_prefix("wharf ")?.split(' ').map(|word| word.trim_matches('\'')));
+    let words =
+        Vec::from_iter(command.strip_prefix("wharf ")?.split(' ').map(|word| word.trim_matches('\'')));
     let may_deploy = rights.allows(Action::Deploy, stack);
     Some(match words[..] {
         ["apply"] if may_deploy && stack != RUN_STACK => render_link(&link("deploy", "stack", stack), "Edit"),
         ["logs", .., service] => render_link(&link("logs", "of", service), "Read the log"),
         ["volume", "backup", volume] if may_deploy => buttons::render_backup(volume),
         ["volume", "backup", volume, "--resume"] if may_deploy => buttons::render_resume(volume),
-        ["volume", "restore", volume, ..] if may_deploy => render_link(&link("volume", "name", volume), "Restore…"),
+        ["volume", "restore", volume, ..] if may_deploy => {
+            render_link(&link("volume", "name", volume), "Restore…")
+        }
         ["volume", "ls"] => render_link("volumes", "Show the volumes"),
         ["volume", "jobs"] => render_link("jobs", "Show the backups"),
         ["certificate", "renew", name] if rights.is_admin() => buttons::render_renew(name),

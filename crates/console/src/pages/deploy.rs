@@ -6,7 +6,10 @@ use maud::{Markup, html};
 use tonic::Status;
 use wharf_client::project::StoredProject;
 use wharf_cluster::{access::Action, model::RolloutState};
-use wharf_proto::{plans::has_changes, v1::{GetRequest, Kind, PlanStackResponse, Service}};
+use wharf_proto::{
+    plans::has_changes,
+    v1::{GetRequest, Kind, PlanStackResponse, Service},
+};
 
 use super::{View, source::find_source};
 use crate::{
@@ -111,10 +114,14 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
 
 /// Returns the services whose last change was undone. A rollback does not change the stored file.
 async fn list_rolled_back(visitor: &Visitor, stack: &str) -> Result<Vec<String>> {
-    let services: Vec<Service> = visitor.get(GetRequest { stack: stack.to_owned(), ..select(Kind::Service) }).await?;
+    let services: Vec<Service> =
+        visitor.get(GetRequest { stack: stack.to_owned(), ..select(Kind::Service) }).await?;
     let is_rolled_back = |service: &Service| {
         let state = service.rollout.as_ref().and_then(wharf_proto::v1::Rollout::state);
-        matches!(state, Some(RolloutState::RollingBack | RolloutState::RolledBack | RolloutState::RollbackPaused))
+        matches!(
+            state,
+            Some(RolloutState::RollingBack | RolloutState::RolledBack | RolloutState::RollbackPaused)
+        )
     };
     Ok(services.into_iter().filter(is_rolled_back).map(|service| service.name).collect())
 }
@@ -161,7 +168,9 @@ fn open_project(project: &StoredProject, stack: &str, file: &str) -> Result<Star
         variables: if has_variables { read_text(project, &variables_file) } else { Some(String::new()) },
         environment: project.variables().clone(),
         is_checked: project.files().map(|(_, size)| size).sum::<u64>() <= MAX_CHECKED_BYTES,
-        is_yaml: project.compose_files().iter().any(|known| known == path) || path.ends_with(".yaml") || path.ends_with(".yml"),
+        is_yaml: project.compose_files().iter().any(|known| known == path)
+            || path.ends_with(".yaml")
+            || path.ends_with(".yml"),
     })
 }
 

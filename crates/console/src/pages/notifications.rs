@@ -33,7 +33,8 @@ pub(super) async fn load(visitor: &Visitor, filter: &str) -> Result<View> {
         Ok(()) => Some(visitor.notify_api().list_targets(ListNotifyRequest {}).await?.into_inner().targets),
         Err(_) => None,
     };
-    let mut api = ProblemApiClient::new(visitor.transport.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES);
+    let mut api =
+        ProblemApiClient::new(visitor.transport.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES);
     let request = ListProblemsRequest { stack: String::new(), past: true };
     let mut past = api.list_problems(request).await?.into_inner().problems;
     // An older leader answers with the present problems.

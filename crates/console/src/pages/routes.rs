@@ -40,7 +40,15 @@ pub(super) async fn load_list(visitor: &Visitor, filter: &str) -> Result<View> {
     });
     let table = Table {
         name: "routes",
-        columns: &[Main("Route"), Main("Address"), Main("State"), Main("Requests, 1 h"), Main("Errors"), Extra("Service"), Extra("Tasks")],
+        columns: &[
+            Main("Route"),
+            Main("Address"),
+            Main("State"),
+            Main("Requests, 1 h"),
+            Main("Errors"),
+            Extra("Service"),
+            Extra("Tasks"),
+        ],
         empty: "There are no routes. A service gets one with a line such as x-wharf-route: shop.example.org",
         command: "wharf get routes",
     };
@@ -138,7 +146,12 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
     let (certificates, problems, graphs) = tokio::join!(
         visitor.get::<SiteCertificate>(select(Kind::Certificate)),
         visitor.list_problems(stack),
-        graphs::load(visitor, query, graphs::Subject::Route { name, service: &route.service }, graphs::Limits::default()),
+        graphs::load(
+            visitor,
+            query,
+            graphs::Subject::Route { name, service: &route.service },
+            graphs::Limits::default()
+        ),
     );
     let (mut certificates, mut problems) = (certificates?, problems?);
     certificates.retain(|certificate| certificate.hosts.iter().any(|host| is_served(&route, host)));

@@ -40,7 +40,9 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
         visitor.get::<Task>(GetRequest { kind: Kind::Task.into(), all: true, ..scope.clone() }),
         visitor.get::<Event>(GetRequest { kind: Kind::Event.into(), ..scope.clone() }),
         load_publishers(visitor, std::slice::from_ref(&service)),
-        async { Ok(graphs::load(visitor, query, Subject::Service(&service.name), sum_limits(&service)).await) },
+        async {
+            Ok(graphs::load(visitor, query, Subject::Service(&service.name), sum_limits(&service)).await)
+        },
     )?;
     let mut problems = visitor.list_problems(&service.owner).await?;
     let own = problems.iter().filter(|problem| problem.service == service.name);

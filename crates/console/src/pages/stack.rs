@@ -77,7 +77,8 @@ pub(super) fn render_list(
         .map(|(name, services)| (judge_stack(name, services.iter().copied(), problems), name, services))
         .collect();
     stacks.sort_by_key(|((tone, _), ..)| *tone.min(&Tone::Busy));
-    let columns = &[Main("Stack"), Main("State"), Main("Address"), Extra("Services"), Main("Tasks"), Extra("Changed")];
+    let columns =
+        &[Main("Stack"), Main("State"), Main("Address"), Extra("Services"), Main("Tasks"), Extra("Changed")];
     let table = Table {
         name: "stacks",
         columns,
@@ -99,7 +100,14 @@ pub(super) fn render_list(
         );
         (
             (*name).to_owned(),
-            cells![address, render_state(*tone, state), addresses.render_all(services), services.len(), tasks, render_age(changed)],
+            cells![
+                address,
+                render_state(*tone, state),
+                addresses.render_all(services),
+                services.len(),
+                tasks,
+                render_age(changed)
+            ],
         )
     })
 }

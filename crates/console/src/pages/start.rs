@@ -48,7 +48,8 @@ pub(super) async fn load(visitor: &Visitor) -> Result<View> {
         async { wharf_client::problems::list_problems(&client, "").await.map_err(tonic::Status::from) },
         async { Ok(load_node_use(visitor).await) },
     )?;
-    let (routes, publishers) = if stale { Default::default() } else { stack::load_addresses(visitor, &services).await };
+    let (routes, publishers) =
+        if stale { Default::default() } else { stack::load_addresses(visitor, &services).await };
     let addresses = Addresses { routes: &routes, nodes: &publishers, tasks: &[] };
     let roots = split_consequences(&problems).len();
     let title = if roots == 0 { "Overview".to_owned() } else { count(roots, "problem") };

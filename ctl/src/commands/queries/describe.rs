@@ -9,8 +9,8 @@ use crate::{
     failure::{Failure, Result},
     names::{self, ResolvedName},
     output::{
-        Ink, Style, describe_schedule, fit_rows, fit_table, format_value, object_table, run_table, sanitize, service_image,
-        time::format_timestamp,
+        Ink, Style, describe_schedule, fit_rows, fit_table, format_value, object_table, run_table, sanitize,
+        service_image, time::format_timestamp,
     },
 };
 use std::io::{Write, stdout};
@@ -166,7 +166,8 @@ fn format_settings(service: &Service) -> String {
     let style = Style::detect();
     for (name, values) in &settings {
         let label = format!("  {}:", sanitize(name));
-        let wrap = |start: &str, value: &String| style.wrap(start, 6, &[(Ink::Plain, &sanitize(value))]) + "\n";
+        let wrap =
+            |start: &str, value: &String| style.wrap(start, 6, &[(Ink::Plain, &sanitize(value))]) + "\n";
         if let [value] = &values[..] {
             text += &wrap(&format!("{label} "), value);
         } else {

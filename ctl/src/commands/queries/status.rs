@@ -69,7 +69,11 @@ fn print_list(list: &Problems, args: &Status) -> Result<()> {
                 for consequence in &consequences[..shown] {
                     print_line(&match is_wide {
                         true => format_problem(consequence, "    ", ""),
-                        false => Style::detect().wrap("    causes: ", 6, &[(Ink::Plain, &sanitize(&consequence.title))]),
+                        false => Style::detect().wrap(
+                            "    causes: ",
+                            6,
+                            &[(Ink::Plain, &sanitize(&consequence.title))],
+                        ),
                     })?;
                 }
                 if shown < consequences.len() {
@@ -95,7 +99,11 @@ fn print_change(before: &Problems, after: &Problems, args: &Status) -> Result<()
     // An incomplete list says nothing about the problems that it lacks.
     for ended in before.problems.iter().filter(|old| after.problems.iter().all(|new| new.id != old.id)) {
         let verb = if after.incomplete.is_empty() { "ended" } else { "unknown" };
-        lines.push(Style::detect().wrap(&format!("{time} {verb}: "), 2, &[(Ink::Plain, &sanitize(&ended.title))]));
+        lines.push(Style::detect().wrap(
+            &format!("{time} {verb}: "),
+            2,
+            &[(Ink::Plain, &sanitize(&ended.title))],
+        ));
     }
     let is_same = |old: &Problem, new: &Problem| {
         old.id == new.id && old.title == new.title && old.severity == new.severity

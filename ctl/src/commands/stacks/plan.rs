@@ -82,7 +82,8 @@ pub fn print_plan(stack: &str, plan: &PlanStackResponse) -> Result<()> {
 }
 
 fn format_plan(style: Style, stack: &str, plan: &PlanStackResponse) -> String {
-    let remark = |ink, head: &str, text: &str| style.wrap("", 2, &[(ink, head), (Ink::Plain, &sanitize(text))]) + "\n";
+    let remark =
+        |ink, head: &str, text: &str| style.wrap("", 2, &[(ink, head), (Ink::Plain, &sanitize(text))]) + "\n";
     let mut text = match plan.version {
         0 => format!("Stack {stack} is new.\n"),
         version => format!("Stack {stack}, version {version}:\n"),
@@ -175,7 +176,8 @@ fn format_placements(style: Style, placements: &[PlannedPlacement]) -> String {
     if by_location.is_empty() {
         return String::new();
     }
-    let service_width = by_location.keys().map(|(service, _)| service.len()).fold("SERVICE".len(), usize::max);
+    let service_width =
+        by_location.keys().map(|(service, _)| service.len()).fold("SERVICE".len(), usize::max);
     let node_width = by_location.keys().map(|(_, node)| node.len()).fold("NODE".len(), usize::max);
     let align = |service: &str, node: &str, tasks: &str| {
         format!("  {service:service_width$}  {node:node_width$}  {tasks:5}  ")
@@ -183,7 +185,8 @@ fn format_placements(style: Style, placements: &[PlannedPlacement]) -> String {
     let heading = align("SERVICE", "NODE", "TASKS") + "SLOTS";
     let mut text = format!("Placement of new tasks:\n{}\n", style.paint(Ink::Faint, &heading));
     for ((service, node), tasks) in by_location {
-        let slot = |task: &&str| task.strip_prefix(service).unwrap_or(task).trim_start_matches('.').to_owned();
+        let slot =
+            |task: &&str| task.strip_prefix(service).unwrap_or(task).trim_start_matches('.').to_owned();
         let mut slots: Vec<String> = tasks.iter().take(MAX_TASKS).map(slot).collect();
         if tasks.len() > MAX_TASKS {
             slots.push(format!("and {} more", tasks.len() - MAX_TASKS));
@@ -287,7 +290,10 @@ Note on shop/api: each task stops before its successor starts
         let plan = PlanStackResponse { objects: vec![object("network", "remove")], ..plan };
         assert!(has_changes(&plan));
         assert!(format_plan(Style::default(), "shop", &plan).ends_with("  - remove     network shop_x\n"));
-        assert!(format_plan(Style::default(), "shop", &PlanStackResponse::default()).starts_with("Stack shop is new.\n"));
+        assert!(
+            format_plan(Style::default(), "shop", &PlanStackResponse::default())
+                .starts_with("Stack shop is new.\n")
+        );
     }
 
     #[test]
