@@ -49,7 +49,7 @@ mod notify;
 mod outgoing;
 mod peer_search;
 pub mod peer_status;
-mod problems;
+pub mod problems;
 pub mod program;
 mod projects;
 pub mod propose;

@@ -19,6 +19,7 @@ mod tests;
 mod timing;
 
 pub(crate) use api::{ProblemService, collect_problems, read_own_problems};
+pub use examiner::{Examiner, Facts, Measurements};
 pub(crate) use rounds::run;
 pub(crate) use wharf_problems::ProblemList;
 

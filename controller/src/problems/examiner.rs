@@ -7,7 +7,7 @@ use super::{
     routes::RouteIndex,
     services::{AGE_INTERVAL, examine_service, find_absent_node},
 };
-use crate::{history::Recent, proxy::list_certificates, views::convert_node};
+use crate::{history::Recent, proxy::list_certificates, replica::Change, views::convert_node};
 use wharf_cluster::{
     access::Rights,
     ids::{NodeId, Timestamp},
@@ -32,22 +32,25 @@ const CERTIFICATE_INTERVAL: u64 = 60_000;
 const MIN_TREND_SECONDS: u64 = 1800;
 
 /// Input of one round.
-pub(super) struct Facts {
-    pub(super) state: Arc<State>,
-    pub(super) routing: Arc<Routing>,
-    pub(super) controllers: Vec<v1::Controller>,
-    pub(super) timing: Timing,
+#[expect(missing_docs, reason = "only fields whose names do not tell enough have a comment")]
+pub struct Facts {
+    pub state: Arc<State>,
+    pub routing: Arc<Routing>,
+    pub controllers: Vec<v1::Controller>,
+    pub timing: Timing,
     /// `None` in most rounds.
-    pub(super) measurements: Option<Measurements>,
+    pub measurements: Option<Measurements>,
     /// True once agents and controllers have had the time to connect to this leader, and to send their measurements.
-    pub(super) has_connections: bool,
-    pub(super) has_measurements: bool,
-    pub(super) now: Timestamp,
+    pub has_connections: bool,
+    pub has_measurements: bool,
+    pub now: Timestamp,
 }
 
 /// Reports of the agents that are not replicated.
-pub(super) struct Measurements {
-    pub(super) recent: Recent,
+#[derive(Default)]
+pub struct Measurements {
+    /// Use of the nodes, and results of the routes.
+    pub recent: Recent,
     pub(super) proxy_failures: Vec<(NodeId, String)>,
     /// Results of the simulated loss of each node.
     pub(super) loss_risks: Vec<Problem>,
@@ -71,7 +74,7 @@ impl From<Vec<Problem>> for Examination {
 
 /// State of the search for problems during one term.
 #[derive(Default)]
-pub(super) struct Examiner {
+pub struct Examiner {
     pub(super) queue: Queue,
     ledger: Ledger<Part>,
     routes: RouteIndex,
@@ -82,8 +85,13 @@ pub(super) struct Examiner {
 }
 
 impl Examiner {
+    /// Records a change for the next round. `state` includes it.
+    pub fn observe(&mut self, state: &State, change: &Change) {
+        self.queue.observe(state, change);
+    }
+
     /// Runs one round. Returns the list, unless it is certainly the same as before.
-    pub(super) fn examine(&mut self, facts: &Facts) -> Option<ProblemList> {
+    pub fn examine(&mut self, facts: &Facts) -> Option<ProblemList> {
         self.fill_queue(facts);
         let mut of_controllers = find_controller_problems(&facts.controllers);
         of_controllers.extend(find_timing_problems(facts.timing, facts.now.0));

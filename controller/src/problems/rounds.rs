@@ -60,7 +60,7 @@ pub(crate) async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), 
     loop {
         let (round, readers) = (Instant::now(), std::mem::take(&mut *core.problems.readers.lock()));
         while let Some(change) = changes.try_next() {
-            examiner.queue.observe(&core.published.state(), &change);
+            examiner.observe(&core.published.state(), &change);
         }
         let routing = sessions.with_dispatcher(|dispatcher, state, _| dispatcher.find_routing(state));
         let state = core.published.state();
@@ -125,7 +125,7 @@ async fn wait_for_round(
         tokio::select! {
             () = &mut due => return Ok(()),
             change = changes.next() => {
-                examiner.queue.observe(&core.published.state(), &change.ok_or(ProposeError::Stopped)?);
+                examiner.observe(&core.published.state(), &change.ok_or(ProposeError::Stopped)?);
             }
         }
     }

@@ -96,6 +96,24 @@ pub enum Check {
     MovedInVain,
     /// Scaling, rebalancing or displacing go on although nothing changes any more.
     NoRest,
+    /// A wanted service answers no request, although nothing keeps it from running.
+    RequestUnanswered,
+    /// A task runs although a service that it needs sleeps.
+    NeedAsleep,
+    /// A task runs a release that its dependency should have got first, or has given up.
+    WrongVersion,
+    /// A rollback ran a job of an earlier release again.
+    MigrationRepeated,
+    /// A due backup was not made, although nothing prevents it.
+    BackupLost,
+    /// A canary passed although most of its requests failed.
+    CanaryUnproven,
+    /// A change had other effects than its plan.
+    PlanWrong,
+    /// Something does not work, and the list of problems does not say so.
+    ProblemMissed,
+    /// A problem is listed or reported although everything works.
+    FalseAlarm,
     /// A replica lost entries that it had acknowledged.
     LogLost,
     /// A replica stopped because of an error.
@@ -137,6 +155,15 @@ impl fmt::Display for Check {
             Check::DeploymentLost => "the deployment of a commit was lost",
             Check::MovedInVain => "a task was moved in vain",
             Check::NoRest => "the cluster did not come to rest",
+            Check::RequestUnanswered => "a request was not answered",
+            Check::NeedAsleep => "a service sleeps although it is needed",
+            Check::WrongVersion => "a task has a dependency of the wrong version",
+            Check::MigrationRepeated => "a rollback ran a job again",
+            Check::BackupLost => "a backup was not made",
+            Check::CanaryUnproven => "a canary passed without proof",
+            Check::PlanWrong => "a plan was wrong",
+            Check::ProblemMissed => "a problem is not listed",
+            Check::FalseAlarm => "a false alarm",
             Check::LogLost => "a replica lost its log",
             Check::ReplicaStopped => "a replica stopped by itself",
             Check::Panic => "a panic",

@@ -4,11 +4,12 @@
 //!
 //! * [`run`]: one run of a seed; [`scenario`]: runs with chosen faults; [`checks`]: rules that hold after
 //!   every event; [`convergence`]: the expected state after the faults
+//! * [`features`]: runs with all features at once, and checks of what users see
 //! * [`world`]: all machines and pending events; [`queue`], [`time`], [`rng`], [`trace`], [`stats`],
 //!   [`options`], [`setup`]: its parts
 //! * [`net`], [`packets`], [`stream`], [`agent_disk`]: connections and disks that can lose data
 //! * [`controller`], [`observed_replica`], [`calls`], [`leader`], [`status_exchange`]: a controller;
-//!   [`node`], [`node_task`], [`session`]: an agent
+//!   [`node`], [`node_task`], [`session`]: an agent; [`program`]: what containers do
 //! * [`client`], [`workload`]: requests of clients; [`faults`]: faults; [`volumes`], [`moves`]: data of volumes, and moves of volumes and tasks
 
 pub mod agent_disk;
@@ -18,6 +19,7 @@ pub mod client;
 pub mod controller;
 pub mod convergence;
 pub mod faults;
+pub mod features;
 pub mod leader;
 pub mod moves;
 pub mod net;
@@ -26,6 +28,7 @@ pub mod node_task;
 pub mod observed_replica;
 pub mod options;
 pub mod packets;
+pub mod program;
 pub mod queue;
 pub mod rng;
 pub mod run;

@@ -2,16 +2,19 @@
 //!
 //! `cargo run --release -p wharf-sim -- --minutes 60`
 
-use clap::Parser;
+use clap::{Parser, ValueEnum};
 use nix::sys::{
     resource::{UsageWho, getrusage},
     time::TimeValLike,
 };
 use std::{
+    collections::BTreeMap,
     process::ExitCode,
     time::{Duration, Instant},
 };
 use wharf_sim::{
+    checks::Violation,
+    features::{Variant, run_features},
     run::{run_seed, run_seed_with_trace},
     stats::Stats,
     trace::TraceMode,
@@ -20,6 +23,9 @@ use wharf_sim::{
 #[derive(Parser)]
 #[command(about = "Simulate the control plane with faults")]
 struct Cli {
+    /// Run all features at once, and check what users see
+    #[arg(long, conflicts_with = "threads")]
+    features: Option<Features>,
     /// Run only this seed
     #[arg(long)]
     seed: Option<u64>,
@@ -43,8 +49,56 @@ struct Cli {
     keep_going: bool,
 }
 
+/// Kind of the runs with all features.
+#[derive(Clone, Copy, ValueEnum)]
+enum Features {
+    /// With Raft, sessions, agents and all faults
+    Full,
+    /// With simple nodes and no Raft
+    Quick,
+    /// A day without faults
+    Healthy,
+}
+
+fn simulate_features(cli: &Cli, features: Features) -> ExitCode {
+    let variant = match features {
+        Features::Full => Variant::Full,
+        Features::Quick => Variant::Quick,
+        Features::Healthy => Variant::Healthy(24),
+    };
+    let first = cli.seed.or(cli.first).unwrap_or_else(|| fastrand::u32(..).into());
+    let (start, trace) = (Instant::now(), if cli.trace { TraceMode::Print } else { TraceMode::Off });
+    let mut counts = BTreeMap::from([("seeds", 0), ("failed seeds", 0)]);
+    for (done, seed) in (first..=u64::MAX).enumerate() {
+        let is_finished = match cli.seed.map(|_| 1).or(cli.seeds) {
+            Some(seeds) => done as u64 >= seeds,
+            None => start.elapsed().as_secs_f64() >= cli.minutes * 60.0,
+        };
+        if is_finished || counts["failed seeds"] > 0 && !cli.keep_going {
+            break;
+        }
+        let findings = run_features(seed, variant, trace);
+        for Violation { check, detail } in &findings.violations {
+            println!("seed {seed}: {check}: {detail}\n");
+        }
+        let totals = [("seeds", 1), ("failed seeds", u64::from(!findings.violations.is_empty()))];
+        for (kind, count) in findings.counts.into_iter().chain(totals) {
+            *counts.entry(kind).or_default() += count;
+        }
+    }
+    println!("{:<26} {first}", "first seed");
+    for (kind, count) in &counts {
+        println!("{kind:<26} {count}");
+    }
+    println!("{:<26} {:.1}", "elapsed seconds", start.elapsed().as_secs_f64());
+    if counts["failed seeds"] == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
 fn main() -> ExitCode {
     let cli = Cli::parse();
+    if let Some(features) = cli.features {
+        return simulate_features(&cli, features);
+    }
     if let Some(seed) = cli.seed {
         let outcome = if cli.trace { run_seed_with_trace(seed, TraceMode::Print) } else { run_seed(seed) };
         println!("{}", outcome.stats);

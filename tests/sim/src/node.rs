@@ -246,7 +246,7 @@ impl World {
             let is_done = self.rng.chance(0.5);
             match node_task.work {
                 Some((_, Work::Prepare)) if is_done => drop(self.nodes[node].prepared.insert(*task)),
-                Some((_, Work::Start)) if is_done => self.start_container(node, *task, &node_task.image()),
+                Some((_, Work::Start)) if is_done => self.start_container(node, *task, node_task.program()),
                 Some((_, Work::Stop)) if is_done => {
                     self.record_container_exit(node, *task, SIGTERM_EXIT_CODE);
                 }

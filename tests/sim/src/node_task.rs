@@ -5,6 +5,7 @@ mod moving;
 use super::{
     agent_disk::Write,
     node::{Container, FlushPurpose, NodeEvent, SIGTERM_EXIT_CODE},
+    program::Program,
     time::{MILLI, Micros, SECOND},
     world::{Event, World, trace},
 };
@@ -50,12 +51,11 @@ impl NodeTask {
         self.assignment.as_ref().map(|task| task.desired)
     }
 
-    /// Returns the image, which determines what the container does: `bad…` fails, `job…` completes, all
-    /// others keep running.
+    /// Returns what the container does.
     #[must_use]
-    pub fn image(&self) -> String {
+    pub fn program(&self) -> Program {
         let spec = self.assignment.as_ref().and_then(|task| task.container.as_ref().ok());
-        spec.map(|spec| spec.image.clone()).unwrap_or_default()
+        spec.map(Program::of).unwrap_or_default()
     }
 
     fn has_volume(&self, name: &str) -> bool {
@@ -184,7 +184,7 @@ impl World {
         let Some(node_task) = self.node_task(node, task) else { return };
         // An operation that was cancelled before its end has no effect.
         let Some((_, work)) = node_task.work.take_if(|(current, _)| *current == number) else { return };
-        let image = node_task.image();
+        let program = node_task.program();
         match work {
             Work::Prepare if has_failed => {
                 let status = Status { never_started: true, ..Status::new(TaskState::Failed, "") };
@@ -196,7 +196,7 @@ impl World {
                 self.report_state(node, task, TaskState::Ready, None);
             }
             Work::Start => {
-                self.start_container(node, task, &image);
+                self.start_container(node, task, program);
                 let exit_code =
                     self.nodes[node].containers.get(&task).and_then(|container| container.exit_code);
                 if let Some(node_task) = self.node_task(node, task) {
@@ -240,7 +240,7 @@ impl World {
     }
 
     /// Starts a container unless the task has one already.
-    pub fn start_container(&mut self, node: usize, task: TaskId, image: &str) {
+    pub fn start_container(&mut self, node: usize, task: TaskId, program: Program) {
         if self.nodes[node].containers.contains_key(&task) {
             return;
         }
@@ -248,7 +248,7 @@ impl World {
         self.nodes[node].containers.insert(task, Container { number, exit_code: None, standstill: None });
         trace!(self, "machine {node}: container of task {task} starts");
         self.stats.containers += 1;
-        self.run_program(node, task, image);
+        self.run_program(node, task, program);
         let checked = self.checks.runs.check_container_start(task);
         self.record_check(checked);
     }
@@ -264,7 +264,7 @@ impl World {
     }
 
     /// Checks the program of a container that starts or continues, and schedules its end.
-    fn run_program(&mut self, node: usize, task: TaskId, image: &str) {
+    fn run_program(&mut self, node: usize, task: TaskId, program: Program) {
         let Some(number) = self.nodes[node].containers.get(&task).map(|container| container.number) else {
             return;
         };
@@ -278,13 +278,7 @@ impl World {
             self.report_volumes(node);
         }
         self.record_check(slot_checked.and(writers_checked).and(directories_checked).and(volume_checked));
-        let exit = if image.starts_with("job") {
-            Some((self.rng.exponential(3 * SECOND), 0))
-        } else if image.starts_with("bad") && self.options.failures_enabled {
-            Some((self.rng.exponential(SECOND), 1))
-        } else {
-            None
-        };
+        let exit = program.draw_exit(&mut self.rng, self.options.failures_enabled);
         if let Some((delay, exit_code)) = exit {
             self.schedule(delay, Event::ContainerExit { node, task, container: number, exit_code });
         }

@@ -39,6 +39,11 @@ impl Rng {
         if from.is_empty() { None } else { from.get(self.index(from.len())) }
     }
 
+    /// Returns one of some values. Those that are listed several times are more likely.
+    pub fn pick<T: Copy, const N: usize>(&mut self, values: [T; N]) -> T {
+        values[self.index(N)]
+    }
+
     /// Returns an exponentially distributed time with this mean, limited to eight times the mean.
     pub fn exponential(&mut self, mean: u64) -> u64 {
         // The logarithm of 0 would be infinite.

@@ -48,3 +48,9 @@ fn scale(value: u64, numerator: i64, denominator: i64) -> u64 {
     let scaled = i128::from(value) * i128::from(numerator) / i128::from(denominator);
     u64::try_from(scaled).unwrap_or(0)
 }
+
+/// Returns the seconds from the start of the simulation to a time of day.
+#[must_use]
+pub fn count_seconds(time: Timestamp) -> u64 {
+    time.0.saturating_sub(EPOCH_MILLIS) / 1_000
+}

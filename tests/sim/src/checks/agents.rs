@@ -29,7 +29,9 @@ pub struct Agents {
 
 /// Returns whether an update or rollback of the service can start a new task before it stops the old one.
 fn may_start_first(spec: &ServiceSpec) -> bool {
-    spec.update.order == Order::StartFirst || spec.rollback.order == Order::StartFirst
+    spec.canary.is_some()
+        || spec.update.order == Order::StartFirst
+        || spec.rollback.order == Order::StartFirst
 }
 
 impl Agents {

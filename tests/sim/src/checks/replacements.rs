@@ -26,7 +26,10 @@ pub fn check_replacements(state: &State, commands: &[Command]) -> Checked {
     let stopped: BTreeSet<TaskId> = stopping.collect();
     for id in &stopped {
         let Some(task) = state.task(*id) else { continue };
-        if !task.is_wanted() || task.status.state != TaskState::Running || must_move(state, task) {
+        // A canary has no successor, because the old task of its slot stays.
+        let is_canary = state.service(task.service).is_some_and(|service| service.is_canary(task));
+        if !task.is_wanted() || is_canary || task.status.state != TaskState::Running || must_move(state, task)
+        {
             continue;
         }
         for template in successor_templates(state, task, &stopped, commands) {
@@ -48,7 +51,11 @@ fn must_move(state: &State, task: &Task) -> bool {
         check_placement_rules(Candidate { template, service: task.service, slot: task.slot }, node).is_err()
     });
     let is_paused = state.service(task.service).is_some_and(|service| service.is_paused());
+    // Such a task stops with the task whose namespaces it uses.
+    let is_guest =
+        state.template_of(task).is_some_and(|template| !template.container.shared_namespaces.is_empty());
     node.status.state != NodeState::Ready
+        || is_guest
         || node.must_release_tasks()
         || misplaced && (state.level() < Level::FOURTH || is_paused || matches!(task.slot, Slot::Node(_)))
 }

@@ -93,7 +93,8 @@ pub fn check_batches(state: &State, commands: &[Command], now: Timestamp) -> Che
     for (id, slots) in started {
         let Some(service) = state.service(id) else { continue };
         let config = service.active_update_config();
-        let is_limited = config.parallelism > 0 && config.has_chosen_monitor();
+        // The number of canaries follows their share.
+        let is_limited = !service.runs_canary() && config.parallelism > 0 && config.has_chosen_monitor();
         if !is_limited || !matches!(service.spec.mode, Mode::Replicated { .. }) {
             continue;
         }

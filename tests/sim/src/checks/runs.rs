@@ -3,7 +3,7 @@
 //! For a job without a schedule, each version of the service counts as one run.
 
 use super::{Check, Checked, ensure};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use wharf_cluster::{
     event::Event,
     ids::{ServiceId, TaskId, Timestamp},
@@ -43,6 +43,8 @@ pub struct Runs {
     single_attempts: BTreeMap<TaskId, RunSlot>,
     /// Tasks whose containers have started.
     started: BTreeMap<RunSlot, TaskId>,
+    /// All tasks whose containers have started.
+    containers: BTreeSet<TaskId>,
     /// Number of runs that have started at a due time.
     pub count: u64,
 }
@@ -79,7 +81,12 @@ impl Runs {
                         && job.spec.schedule.is_none()
                         && *template_version == job.template_version
                         && state.level() >= Level::SIXTH;
-                    let run = match job.running_execution() {
+                    // A job with parameters has a run in each slot.
+                    let is_own = |run: &&Execution| {
+                        run.state == ExecutionState::Running
+                            && run.slot.is_none_or(|own| *slot == Slot::Replica(own))
+                    };
+                    let run = match job.executions.iter().find(is_own) {
                         // The numbers of runs begin again with a new schedule, so the first task identifies the run.
                         Some(run) => Run::Scheduled(run.first_task.unwrap_or(*id)),
                         None if is_plain_job => Run::OfVersion(job.version),
@@ -124,11 +131,18 @@ impl Runs {
     /// # Errors
     /// If the program has started before in the same slot of the same run.
     pub fn check_container_start(&mut self, task: TaskId) -> Checked {
+        self.containers.insert(task);
         let Some(slot) = self.single_attempts.get(&task) else { return Ok(()) };
         let earlier = self.started.insert(*slot, task);
         ensure(earlier.is_none(), Check::RunRepeated, || {
             format!("task {task} starts the program of {slot:?} again, after {earlier:?}")
         })
+    }
+
+    /// Returns whether the container of a task has ever started.
+    #[must_use]
+    pub fn has_started(&self, task: TaskId) -> bool {
+        self.containers.contains(&task)
     }
 
     /// Returns whether a job has a due time up to `now` that has no run yet.

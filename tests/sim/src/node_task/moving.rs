@@ -85,8 +85,8 @@ impl World {
         let container = self.nodes[node].containers.get_mut(&task);
         if container.and_then(|container| container.standstill.take()).is_some() {
             trace!(self, "machine {node}: container of task {task} continues");
-            let image = self.node_task(node, task).map(|task| task.image()).unwrap_or_default();
-            self.run_program(node, task, &image);
+            let program = self.node_task(node, task).map(|task| task.program()).unwrap_or_default();
+            self.run_program(node, task, program);
         }
     }
 }

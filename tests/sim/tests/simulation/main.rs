@@ -2,6 +2,9 @@
 //!
 //! `WHARF_SIM_SEEDS` sets the number of seeds, `WHARF_SIM_FIRST` the first one, and `WHARF_SIM_SEED` a single one.
 
+mod features;
+mod keys;
+
 use std::num::NonZero;
 use wharf_sim::{
     run::{run_seed, run_seed_with_trace},

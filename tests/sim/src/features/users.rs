@@ -1,0 +1,226 @@
+//! Changes that users make.
+
+use super::{
+    Climate, Scenario,
+    projects::{MAIN_BRANCH, PREVIEW_BRANCH},
+    release::{DEFECTS, Defect},
+    visitors::has_route,
+};
+use std::collections::{BTreeMap, BTreeSet};
+use wharf_cluster::{
+    command::{Command, SourceChange},
+    ids::Timestamp,
+    image_updates::keep_followed_images,
+    model::{Availability, BackupResult, Service, Source},
+    preview::{Fate, plan_drain},
+};
+
+impl Scenario {
+    /// Labels the nodes, and deploys all projects.
+    pub(super) fn deploy_projects(&mut self) {
+        for (position, node) in self.state.nodes().enumerate() {
+            let set = BTreeMap::from([("zone".to_owned(), ["a", "b"][position % 2].to_owned())]);
+            self.platform.request(Command::SetNodeLabels { node: node.id, set, remove: Vec::new() });
+        }
+        for index in 0..self.projects.len() {
+            self.projects[index].release(Defect::None, |_| true);
+            self.deliver(index);
+            self.change_preview(index);
+            let blueprint = &self.projects[index].blueprint;
+            if let Some(spec) = blueprint.source.clone() {
+                let keep_preview_data = Some(self.climate.stretch(20) * 1_000);
+                let source = Box::new(Source {
+                    name: blueprint.project.into(),
+                    spec,
+                    keep_preview_data,
+                    ..Source::default()
+                });
+                self.platform.request(SourceChange::Set { source }.into());
+            }
+        }
+    }
+
+    /// Pushes or applies the latest content of a project.
+    pub(super) fn deliver(&mut self, index: usize) {
+        let project = &mut self.projects[index];
+        if project.blueprint.source.is_some() {
+            return project.commit(MAIN_BRANCH);
+        }
+        let spec = project.blueprint.create_spec(&self.state, project.blueprint.project);
+        self.platform.request(Command::ApplyStack { spec, expected_version: None });
+    }
+
+    /// Makes a random change.
+    pub(super) fn act(&mut self) {
+        let (state, index) = (self.state.clone(), self.rng.index(self.projects.len()));
+        let services = Vec::from_iter(state.services().filter(|service| !service.removing));
+        let Some(service) = self.rng.choose(&services).copied() else { return };
+        let is_healthy = self.climate == Climate::Healthy;
+        match self.rng.index(20) {
+            0..=2 => self.release(index),
+            3 => self.change_settings(index),
+            4 => self.change_preview(index),
+            5..=8 => (0..self.rng.pick([1, 1, 3])).for_each(|_| self.queue_runs()),
+            9 => self.change_availability(),
+            12 => self.write_to_directories(),
+            10 if !is_healthy => self.visitors.has_outage = self.rng.chance(0.6),
+            11 if !service.spec.mode.is_job() => self.change_service(service),
+            _ => {
+                for service in services.into_iter().filter(|service| has_route(service)) {
+                    match self.rng.index(6) {
+                        0 | 1 => drop(self.visitors.rates.remove(&service.id)),
+                        2 => drop(self.visitors.rates.insert(service.id, self.rng.pick([4, 4, 25]))),
+                        _ => {}
+                    }
+                }
+            }
+        }
+    }
+
+    /// Makes a release, which may have a defect.
+    pub(super) fn release(&mut self, index: usize) {
+        let is_faulty = self.climate != Climate::Healthy && self.rng.chance(0.5);
+        let defect = if is_faulty { DEFECTS[self.rng.pick([1, 2, 2, 3, 3, 4, 5])] } else { Defect::None };
+        let project = &mut self.projects[index];
+        let follows_images = project.blueprint.image_policy.is_some();
+        let is_for_all = follows_images || self.rng.chance(0.6);
+        project.release(defect, |_| is_for_all || self.rng.chance(0.5));
+        if !follows_images {
+            self.deliver(index);
+        }
+    }
+
+    fn change_settings(&mut self, index: usize) {
+        let blueprint = &mut self.projects[index].blueprint;
+        let position = self.rng.index(blueprint.services.len());
+        if let Some(plan) = blueprint.services.values_mut().nth(position) {
+            plan.seed = self.rng.range(0..=u64::MAX);
+        }
+        if blueprint.image_policy.is_none() {
+            return self.deliver(index);
+        }
+        let mut spec = blueprint.create_spec(&self.state, blueprint.project);
+        keep_followed_images(&self.state, &mut spec);
+        self.platform.request(Command::ApplyStack { spec, expected_version: None });
+    }
+
+    fn change_preview(&mut self, index: usize) {
+        let project = &mut self.projects[index];
+        if self.rng.chance(0.75) {
+            project.commit(PREVIEW_BRANCH);
+        } else {
+            project.listing.commits.remove(PREVIEW_BRANCH);
+        }
+    }
+
+    /// Starts a run of each job with parameters.
+    pub(super) fn queue_runs(&mut self) {
+        for job in self.state.services().filter(|job| !job.removing && !job.spec.parameters.is_empty()) {
+            let values = job.spec.parameters.iter().map(|name| (name.clone(), "a".to_owned())).collect();
+            self.platform.request(Command::QueueRun { service: job.name.clone(), values });
+        }
+    }
+
+    /// Drains a node, or ends the drain. In a healthy cluster, users first make sure that nothing depends on the node.
+    fn change_availability(&mut self) {
+        let state = self.state.clone();
+        if state.nodes().any(|node| node.availability != Availability::Active) {
+            return self.activate_nodes();
+        }
+        let nodes = Vec::from_iter(state.nodes().map(|node| node.id));
+        let Some(node) = self.rng.choose(&nodes).copied() else { return };
+        let has_data = state.volumes().any(|volume| volume.nodes.contains_key(&node))
+            || state.directories_on(node).next().is_some();
+        let strands_task = || {
+            let plan = plan_drain(&state, node, false);
+            plan.is_ok_and(|plan| plan.tasks.iter().any(|task| matches!(task.fate, Fate::Stranded(_))))
+        };
+        if self.climate != Climate::Healthy || !has_data && !strands_task() {
+            self.findings.count("drains");
+            self.platform.request(Command::SetAvailability { node, availability: Availability::Drained });
+        }
+    }
+
+    /// Lets a container make the first write to each directory that has no node yet, and its agent report that.
+    fn write_to_directories(&mut self) {
+        let state = &*self.state;
+        for volume in state.volumes().filter(|volume| volume.is_unwritten_directory()) {
+            let writer =
+                state.tasks_using_volume(&volume.name).find(|task| self.platform.is_running(task.id));
+            // An earlier report may still be on its way.
+            let Some(node) = writer.and_then(|task| task.node).filter(|_| self.platform.has_answered())
+            else {
+                continue;
+            };
+            let own = state.volumes().filter(|other| other.nodes.contains_key(&node));
+            let held = Some(own.chain([volume]).map(|held| held.name.to_string()).collect());
+
+            self.findings.count("first writes to directories");
+            self.platform.request(Command::ReportVolumes { node, held });
+        }
+    }
+
+    pub(super) fn activate_nodes(&mut self) {
+        for node in self.state.nodes().filter(|node| node.availability != Availability::Active) {
+            self.platform
+                .request(Command::SetAvailability { node: node.id, availability: Availability::Active });
+        }
+    }
+
+    fn change_service(&mut self, service: &Service) {
+        let name = service.name.clone();
+        let command = match self.rng.index(3) {
+            0 if self.climate != Climate::Healthy => Command::ScaleServices { replicas: vec![(name, 0)] },
+            1 if self.climate != Climate::Healthy => Command::UndoRollout { service: name, to: None },
+            _ => return self.platform.request(Command::RestartService { service: name }),
+        };
+        self.observer.changed_by_hand.insert(service.name.clone());
+        self.platform.request(command);
+    }
+
+    /// Promotes the canaries that have run for `age` milliseconds.
+    pub(super) fn promote_canaries(&mut self, age: u64) {
+        for service in self.state.services().filter(|service| service.runs_canary()) {
+            let is_old =
+                service.rollout.as_ref().is_some_and(|rollout| rollout.started.plus(age) <= self.time);
+            if is_old && self.platform.has_answered() {
+                self.platform.request(Command::PromoteRollout { service: service.name.clone() });
+            }
+        }
+    }
+
+    /// Mends all that a user can mend: deploys a good release with new tasks, and deletes the previews.
+    pub(super) fn repair(&mut self) {
+        for index in 0..self.projects.len() {
+            let project = &mut self.projects[index];
+            project.listing.commits.remove(PREVIEW_BRANCH);
+            project.release(Defect::None, |_| true);
+            project.blueprint.revision += 1;
+            self.deliver(index);
+        }
+    }
+
+    /// Follows the remedy of failed backups, which would otherwise be tried again only after minutes.
+    pub(super) fn repeat_backups(&mut self) {
+        let failed = BTreeSet::from_iter(
+            self.state
+                .volumes()
+                .filter(|volume| volume.backups.failure.is_some())
+                .map(|volume| volume.name.to_string()),
+        );
+        for name in failed {
+            // It does not count as the backup that the next check waits for.
+            let result = BackupResult {
+                at: Timestamp(self.calm_since.0 - 1),
+                id: Some("id".into()),
+                message: "".into(),
+            };
+            self.platform.request(Command::RecordBackup {
+                name,
+                due: None,
+                result,
+                repository: String::new(),
+            });
+        }
+    }
+}
