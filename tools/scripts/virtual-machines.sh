@@ -31,10 +31,10 @@ create_disk() {
     # A busy computer must not make the boot fail.
     mkdir -p "$root/etc/systemd/system.conf.d"
     printf '[Manager]\nDefaultTimeoutStartSec=10min\n' >"$root/etc/systemd/system.conf.d/slow.conf"
-    # An emulated controller can stall for longer than the five seconds after which a node counts as down.
+    # In the emulator, a TLS handshake takes seconds. Heartbeats get more time, and other threads answer them meanwhile.
     if [ ! -w /dev/kvm ]; then
-        mkdir -p "$root/etc/systemd/system/wharf-controller.service.d"
-        printf '[Service]\nEnvironment=WHARF_HEARTBEAT=10s\n' >"$root/etc/systemd/system/wharf-controller.service.d/slow.conf"
+        mkdir -p "$root/etc/systemd/system/wharf-.service.d"
+        printf '[Service]\nEnvironment=WHARF_HEARTBEAT=10s TOKIO_WORKER_THREADS=4\n' >"$root/etc/systemd/system/wharf-.service.d/slow.conf"
     fi
     "$3" "$root"
     mkfs.ext4 -q -O ^has_journal,^metadata_csum -d "$root" "$work/$1/disk" 12G >/dev/null
