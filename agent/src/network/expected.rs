@@ -92,12 +92,15 @@ pub(super) fn list_container_entries(link: u32, address: IpAddr, mac_address: [u
     ]
 }
 
-/// Returns the node's addresses on the WireGuard device, and the route to those of other nodes.
+/// Returns the node's addresses on the WireGuard device, and the routes to the addresses of other nodes.
 pub(super) fn list_wireguard_entries(device: WireguardDevice, link: u32) -> Vec<Entry> {
     let route =
         Route { source: Some(device.source.into()), ..Route::on_link(wireguard::node_addresses(), link) };
+    // Nothing is sent to these addresses. But a reverse path filter, as firewalld has by default, drops packets from an address
+    // to which no route leads back.
+    let way_back = Route::on_link(wireguard::key_addresses(), link);
     let addresses = [device.address, device.source].map(|address| Entry::host_address(link, address.into()));
-    addresses.into_iter().chain([Entry::Route(route)]).collect()
+    addresses.into_iter().chain([route, way_back].map(Entry::Route)).collect()
 }
 
 /// Purpose of a link, with what is needed to create it.

@@ -54,6 +54,11 @@ pub(super) fn node_addresses() -> Cidr {
     Cidr { address: derive_tunnel_address(NodeId(0)).into(), prefix_length: 64 }
 }
 
+/// Returns the range of all addresses of [`derive_key_address`].
+pub(super) fn key_addresses() -> Cidr {
+    Cidr { address: derive_key_address(Key([0; 32])).into(), prefix_length: 64 }
+}
+
 /// Returns the source address that a node with the kernel's WireGuard uses while it has this key. Each key needs an
 /// address of its own, because the kernel accepts an address from one key only, and other nodes learn late which key a
 /// node uses.
