@@ -126,6 +126,13 @@ fn reconcile_service(context: &Context<'_>, changes: &mut ReconciliationBuilder)
         if let Some(successor) = context.state.service_named(&context.service.name) {
             changes.reconcile_at(successor.id, context.now);
         }
+        // So may those of a service with its directories, which can be the same service with another name.
+        if context.service.has_directories() {
+            let others = context.state.services_of(&context.service.name.stack);
+            for other in others.filter(|other| !other.removing && other.shares_directory(context.service)) {
+                changes.reconcile_at(other.id, context.now);
+            }
+        }
         return;
     }
     if let Some(run) = context.service.spec.run {

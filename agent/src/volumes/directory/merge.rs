@@ -228,7 +228,10 @@ impl Merge<'_> {
             return Ok(());
         }
         match found {
-            Found::Nothing if has_new_content && !is_in_use => self.install(path, entry, (0, 0)),
+            Found::Nothing if has_new_content && !is_in_use => {
+                self.remove_conflict(path);
+                self.install(path, entry, (0, 0))
+            }
             Found::Entry(file) if !is_in_use && self.is_untouched(path, &file)? => {
                 if file.metadata().is_dir() {
                     self.unlink(path, &file)?;

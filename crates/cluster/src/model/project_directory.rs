@@ -1,6 +1,6 @@
 //! Writable relative paths of a stack, such as `./data`. Each is a volume that also gets the project's files.
 
-use super::{ContainerSpec, MountKind, Volume, is_default};
+use super::{ContainerSpec, MountKind, Service, Volume, is_default};
 use crate::ids::NodeId;
 use serde::{Deserialize, Serialize};
 
@@ -53,6 +53,20 @@ impl ContainerSpec {
         self.mounts.iter().filter_map(|mount| match &mount.kind {
             MountKind::Directory(directory) => Some(directory),
             _ => None,
+        })
+    }
+}
+
+impl Service {
+    /// Returns whether the service mounts a directory of its project.
+    pub(crate) fn has_directories(&self) -> bool {
+        self.spec.template.container.directory_mounts().next().is_some()
+    }
+
+    /// Returns whether both services mount the same directory of their project.
+    pub(crate) fn shares_directory(&self, other: &Service) -> bool {
+        self.spec.template.container.directory_mounts().any(|own| {
+            other.spec.template.container.directory_mounts().any(|mount| mount.volume == own.volume)
         })
     }
 }

@@ -49,7 +49,7 @@ impl State {
     ///
     /// * another task of the slot, unless the update's order is start-first
     /// * a task that may write to the same data as the task of `claim`. It belongs to the same slot, or to a removed
-    ///   service with the same name
+    ///   service with the same name or the same directory of their project
     ///
     /// A task whose node is down may still run, but nobody can tell when it ends. It counts only if it could write to
     /// the same data.
@@ -66,8 +66,13 @@ impl State {
             is_blocking || self.level() < Level::FOURTH && self.blocks_below_level_4(service, task, claim.id)
         });
         let writes_data = service.writes_data(claim.template_version);
-        let removed_service_tasks =
-            self.removing_services_named(&service.name).filter(|_| writes_data).flat_map(move |removed| {
+        let renamed = service.has_directories().then(|| self.removing_services_in(&service.name.stack));
+        let renamed = renamed.into_iter().flatten().filter(|removed| removed.shares_directory(service));
+        let removed_service_tasks = self
+            .removing_services_named(&service.name)
+            .chain(renamed)
+            .filter(|_| writes_data)
+            .flat_map(move |removed| {
                 let tasks =
                     self.tasks_of(removed.id).filter(move |task| removed.writes_data(task.template_version));
                 tasks.filter(move |task| !task.is_final() && self.may_share_data(removed, task, &claim))

@@ -37,8 +37,8 @@ pub(super) async fn upload_data(
     }
     for upload in uploads {
         let PlannedUpload { source, volume, node, .. } = upload.planned.clone();
-        let (bytes, style) =
-            (upload.bytes, ProgressStyle::with_template("{msg} [{bar:24}] {bytes}/{total_bytes} {eta}"));
+        let bytes = upload.bytes;
+        let style = ProgressStyle::with_template("{msg} [{bar:24}] {bytes}/{total_bytes} {eta}");
         let style = style.unwrap_or_else(|_| ProgressStyle::default_bar()).progress_chars("=> ");
         let bar =
             ProgressBar::new(bytes).with_style(style).with_message(sanitize(&format!("uploading {source}")));
