@@ -19,6 +19,7 @@ mod console_host;
 mod controllers;
 mod csi_drivers;
 mod descriptions;
+mod directories;
 mod disaster_recovery;
 mod docker_builds;
 mod docker_cluster;

@@ -113,6 +113,20 @@ services:
     deploy: { mode: global }
 "#;
 
+/// Services with paths that `split_paths` gives two places.
+const SPLIT: &str = r#"name: split
+x-base: &base { image: IMAGE, init: true, command: [sleep, "1000000"] }
+services:
+  one:
+    <<: *base
+    volumes: [./files:/files, REPOSITORY-split:/data]
+    deploy: { placement: { constraints: [node.hostname == a1] } }
+  two:
+    <<: *base
+    volumes: [REPOSITORY-split:/data]
+    deploy: { placement: { constraints: [node.hostname == a2] } }
+"#;
+
 /// The first repository does not exist.
 const SOURCES: [&str; 3] = ["unread", "refused", "held"];
 
@@ -245,6 +259,7 @@ fn each_kind_of_problem_is_listed_and_reported_and_ends() {
     check_other_readers(&cluster, &observer);
     observer.expect(&cluster, &["node-needed:a3"]);
     cluster.run_line("node check-loss off");
+    split_paths(&cluster, &observer, &image);
 
     // Problems end with their stacks, and the others with their causes.
     for name in SOURCES {
@@ -253,7 +268,7 @@ fn each_kind_of_problem_is_listed_and_reported_and_ends() {
     cluster.run_line("notify rm gone");
     cluster.docker().run_ok(&["rm", "blog-web-1"]);
     fs::write(cluster.agent_dirs(0).1.join("volumes/late_data/_data/go"), "").expect("the volume exists");
-    cluster.run_line("down bad late --yes --detach");
+    cluster.run_line("down bad late split --yes --detach");
     wait_until("all problems end", 120, || read_output(&cluster, "status"), is_well);
     assert!(
         cluster.run(&["status"]).status.success()
@@ -368,6 +383,24 @@ fn lose_node(cluster: &Cluster, observer: &Observer) {
     // Consequences have no messages of their own.
     observer.seen.borrow_mut().retain(|id| !id.ends_with(":shop/db"));
     cluster.agent_host(2).reconnect();
+}
+
+/// Gives two nodes data for the same paths, and lets a container and the project change the same file.
+fn split_paths(cluster: &Cluster, observer: &Observer, image: &str) {
+    apply_detached(cluster, SPLIT, image);
+    for service in ["split/one", "split/two"] {
+        cluster.wait_for_running(service, 1, 120);
+    }
+    cluster.run_line("exec split/one.1 -- cp /etc/version /files/page");
+    fs::create_dir_all(cluster.path("files")).expect("a directory can be created");
+    cluster.write_file("files/page", "page");
+    apply_detached(cluster, &SPLIT.replace("node.hostname == a2", ""), image);
+    let copy = cluster.agent_dirs(1).1.join("volumes/split_dir.files/_data/content");
+    fs::create_dir_all(copy).expect("a directory can be created");
+    observer.expect(
+        cluster,
+        &["data-split:split_dir.files", "file-conflict:split_dir.files", "path-split:split/two"],
+    );
 }
 
 /// A network avoids the subnet that a node routes elsewhere. A later route to addresses of containers is a problem.

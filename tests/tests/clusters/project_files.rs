@@ -17,19 +17,19 @@ const PASSWORD: &str = "a-password-in-a-mounted-file";
 /// Settings of a service that only waits.
 const IDLE: &str = "image: $IMAGE, command: [sleep, '1000000'], init: true, restart: always, deploy: {update_config: {monitor: 1s}}";
 
-struct Project<'a> {
-    cluster: &'a Cluster,
-    directory: PathBuf,
+pub(crate) struct Project<'a> {
+    pub(crate) cluster: &'a Cluster,
+    pub(crate) directory: PathBuf,
 }
 
 impl<'a> Project<'a> {
-    fn create(cluster: &'a Cluster, name: &str, image: &str) -> Self {
+    pub(crate) fn create(cluster: &'a Cluster, name: &str, image: &str) -> Self {
         let project = Project { cluster, directory: cluster.path(&format!("projects/{name}")).into() };
         project.write(".env", &format!("IMAGE={image}\n"));
         project
     }
 
-    fn write(&self, path: &str, content: &str) {
+    pub(crate) fn write(&self, path: &str, content: &str) {
         let path = self.directory.join(path);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, content).unwrap();
@@ -44,12 +44,12 @@ impl<'a> Project<'a> {
         self.directory.join("compose.yaml").display().to_string()
     }
 
-    fn apply(&self, options: &[&str]) -> String {
+    pub(crate) fn apply(&self, options: &[&str]) -> String {
         self.cluster.run_ok(&[options, &["apply", "--yes", "-f", &self.file()]].concat())
     }
 }
 
-fn run_in(cluster: &Cluster, task: &str, script: &str) -> String {
+pub(crate) fn run_in(cluster: &Cluster, task: &str, script: &str) -> String {
     cluster.run_ok(&["exec", task, "--", "sh", "-c", script])
 }
 
@@ -66,7 +66,7 @@ fn count_sent_bytes(cluster: &Cluster) -> usize {
 }
 
 #[track_caller]
-fn assert_contains(text: &str, parts: &[&str]) {
+pub(crate) fn assert_contains(text: &str, parts: &[&str]) {
     for part in parts {
         assert!(text.contains(part), "{part:?} is missing in:\n{text}");
     }
@@ -118,14 +118,11 @@ fn check_travelling_files(shop: &Project<'_>) {
     }
     symlink("a.conf", shop.directory.join("conf/link")).unwrap();
     shop.declare(&[
-        ("web", "user: nobody, volumes: ['./conf:/etc/app'], tmpfs: [/etc/app/inner/cache]"),
+        ("web", "user: nobody, volumes: ['./conf:/etc/app:ro'], tmpfs: [/etc/app/inner/cache]"),
         ("job", "volumes: ['./run.sh:/run.sh:ro']"),
     ]);
     let plan = shop.apply(&as_anna);
-    assert_contains(
-        &plan,
-        &["./conf (a.conf, large, link, private) travels with the stack, and is mounted read-only"],
-    );
+    assert_contains(&plan, &["./conf (a.conf, large, link, private) travels with the stack"]);
     assert_eq!(run_in(cluster, "shop/job.1", "/run.sh; stat -c %a /run.sh"), "ran\n750\n");
 
     let moved = shop.directory.with_extension("moved");
@@ -203,44 +200,53 @@ fn check_download(shop: &Project<'_>) {
     cluster.run_line("down --yes other");
 }
 
-/// Directories to which a service writes belong to its node, whatever the project has there later.
+/// A writable directory keeps its data, whatever the project has there later. Its node maps the users of containers.
 fn check_data(blog: &Project<'_>) {
     let cluster = blog.cluster;
     blog.write("data/seed", "seed");
-    blog.declare(&[("db", "volumes: ['./data:/data', './files:/files']")]);
+    blog.declare(&[("db", "user: nobody, volumes: ['./data:/data', './files:/files']")]);
     // The task waits until the project is gone, as if it were on another machine.
     cluster.run_ok(&["node", "cordon", "a1"]);
     cluster.run_ok(&["node", "cordon", "a2"]);
     let plan = cluster.run_ok(&["apply", "--yes", "--detach", "-f", &blog.file()]);
     assert_contains(
         &plan,
-        &[
-            "because programs write to /data. A node that lacks it gets a copy",
-            "because it does not exist in the project",
-        ],
+        &["./data (seed) is in volume blog_dir.data", "./files is in volume blog_dir.files"],
     );
     fs::remove_dir_all(blog.directory.join("data")).unwrap();
-    cluster.run_ok(&["node", "activate", "a1"]);
+    cluster.run_ok(&["node", "activate", "a2"]);
     cluster.wait_for_running("blog/db", 1, 60);
     assert_eq!(
         run_in(cluster, "blog/db.1", "cat /data/seed; printf changed >/data/seed; printf row >/files/table"),
         "seed"
     );
 
-    // The client now sees what the container has written.
+    cluster.run_ok(&["node", "activate", "a1"]);
     assert_contains(&blog.apply(&[]), &["Nothing changes."]);
     cluster.run_ok(&["restart", "blog/db"]);
     let script = "cat /data/seed /files/table; touch /files/more";
     assert_eq!(run_in(cluster, "blog/db.1", script), "changedrow");
     cluster.run_ok(&["down", "blog", "--yes"]);
-    assert_contains(&blog.apply(&[]), &["of the node, as before"]);
-    assert_eq!(run_in(cluster, "blog/db.1", script), "changedrow");
+    // Files also arrive in a directory that was empty at first.
+    blog.write("files/page", "page");
+    blog.apply(&[]);
+    assert_eq!(run_in(cluster, "blog/db.1", &format!("{script}; cat /files/page")), "changedrowpage");
 
-    blog.declare(&[(
-        "db",
-        "volumes: [{type: bind, source: ./files, target: /files, x-wharf-from: project}]",
-    )]);
-    assert_contains(&blog.apply(&[]), &["./files (more, table) travels"]);
+    let chosen =
+        |from| format!("volumes: [{{type: bind, source: ./files, target: /files, x-wharf-from: {from}}}]");
+    blog.declare(&[("db", &chosen("project"))]);
+    assert_contains(&blog.apply(&[]), &["./files (page) travels"]);
     assert_contains(&run_in(cluster, "blog/db.1", "touch /files/new 2>&1; true"), &["Read-only"]);
-    assert_eq!(fs::read_to_string(blog.directory.join("data/seed")).unwrap(), "changed");
+
+    // A path of a node stays one, as in stacks from earlier versions. That also holds for another service.
+    cluster.run_ok(&["node", "cordon", "a2"]);
+    blog.declare(&[("old", &chosen("node").replace("./files", "./old"))]);
+    blog.apply(&[]);
+    run_in(cluster, "blog/old.1", "printf row >/files/table");
+    blog.declare(&[("old", "volumes: ['./old:/files']")]);
+    assert_contains(&blog.apply(&[]), &["Nothing changes."]);
+    blog.declare(&[("new", "volumes: ['./old:/files']")]);
+    blog.apply(&[]);
+    run_in(cluster, "blog/new.1", "printf s >>/files/table");
+    assert_eq!(fs::read_to_string(blog.directory.join("old/table")).unwrap(), "rows");
 }

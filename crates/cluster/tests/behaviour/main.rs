@@ -48,6 +48,7 @@ mod placeholders;
 mod placement;
 mod preview;
 mod priorities;
+mod project_directories;
 mod projects;
 mod random;
 mod rebalance;

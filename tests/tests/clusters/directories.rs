@@ -1,0 +1,200 @@
+//! Tests with real programs that a relative path is one directory for a stack. No node uses a path of the client's machine.
+
+#![allow(clippy::unwrap_used, reason = "a test may panic")]
+
+use std::{collections::BTreeSet, fs, process::Command};
+
+use crate::project_files::{Project, assert_contains, run_in};
+use wharf_tests::{Cluster, GitServer, Options, wait_until};
+
+const DATABASE: &str = r#"name: shop
+services:
+  db:
+    image: $IMAGE
+    command:
+      - sh
+      - -ec
+      - |
+        if [ ! -e /pg/PG_VERSION ]; then
+          initdb --username=shop --auth=trust --no-locale --no-sync --wal-segsize=1 /pg
+          postgres --single -D /pg postgres </initdb/schema.sql
+          rm -r /pg/base/[14]
+        fi
+        exec postgres -D /pg -k /tmp
+    user: nobody
+    stop_signal: SIGINT
+    stop_grace_period: 60s
+    volumes: [./initdb:/initdb, ./pgdata:/pg]
+    deploy: {update_config: {monitor: 1s}}
+"#;
+const SCHEMA: &str = "CREATE TABLE orders (name text)\n";
+
+/// Two services with the whole project and its database, and nginx with a directory that one of them writes.
+const NOTES: &str = r"name: notes
+x-base: &base {image: $IMAGE, command: [sleep, '1000000'], init: true, deploy: {update_config: {monitor: 1s}}}
+services:
+  app: {<<: *base, user: nobody, volumes: ['.:/app']}
+  worker: {<<: *base, user: nobody, volumes: ['.:/app', './public:/out']}
+  web: {<<: *base, command: [nginx, -c, /nginx.conf], volumes: ['./public:/www:ro', './nginx.conf:/nginx.conf:ro']}
+";
+
+/// Replicas with mounts that lack `:ro`.
+const SITE: &str = r"name: site
+services:
+  web:
+    image: $IMAGE
+    command: [nginx, -c, /nginx.conf]
+    volumes: ['./public:/www', './nginx.conf:/nginx.conf']
+    deploy: {replicas: 2, update_config: {monitor: 1s}}
+volumes:
+  dir.public: {labels: {team: editors}}
+";
+
+const NGINX: &str = "daemon off; user root; pid /tmp/pid; error_log /dev/stderr; events {}
+http {
+    access_log off;
+    client_body_temp_path /tmp/1; proxy_temp_path /tmp/2; fastcgi_temp_path /tmp/3; uwsgi_temp_path /tmp/4; scgi_temp_path /tmp/5;
+    server { listen 8080; root /www; }
+}
+";
+
+/// Adds its arguments to a database, and prints its version and all rows.
+const PROGRAM: &str = "import sqlite3, sys
+with sqlite3.connect('/app/db.sqlite3') as db:
+    db.execute('CREATE TABLE IF NOT EXISTS notes (text)')
+    db.executemany('INSERT INTO notes VALUES (?)', [[text] for text in sys.argv[1:]])
+    print('VERSION', *[row[0] for row in db.execute('SELECT * FROM notes')])
+";
+
+#[test]
+fn a_relative_path_is_one_directory_for_real_programs() {
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::default() });
+    let (database, web) = (cluster.import_server("database"), cluster.import_server("web"));
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            let shop = Project::create(&cluster, "shop", &database);
+            check_database(&shop, &database);
+            check_upload(&cluster, &Project::create(&cluster, "old", &database));
+        });
+        scope.spawn(|| check_shared_files(&cluster, &Project::create(&cluster, "notes", &web)));
+        check_unwritten_files(&cluster, &Project::create(&cluster, "site", &web));
+    });
+}
+
+/// Runs a script in a task until it succeeds, because its server may still be starting.
+fn run_when_ready(cluster: &Cluster, task: &str, script: &str) -> String {
+    let run = || cluster.run(&["exec", task, "--", "sh", "-c", script]);
+    String::from_utf8(wait_until(script, 180, run, |output| output.status.success()).stdout).unwrap()
+}
+
+fn query(cluster: &Cluster, task: &str, statement: &str) -> String {
+    run_when_ready(cluster, task, &format!("psql -h /tmp -U shop -d postgres -Atc \"{statement}\""))
+}
+
+fn list_nodes(cluster: &Cluster, service: &str) -> BTreeSet<String> {
+    cluster.running_tasks(service).into_iter().map(|task| task.node).collect()
+}
+
+/// The data stays the same with another name of the service, on another node, and from Git.
+fn check_database(shop: &Project<'_>, image: &str) {
+    let cluster = shop.cluster;
+    shop.write("compose.yaml", DATABASE);
+    shop.write("initdb/schema.sql", SCHEMA);
+    assert_contains(&shop.apply(&[]), &["./pgdata is in volume shop_dir.pgdata"]);
+    query(cluster, "shop/db.1", "INSERT INTO orders VALUES ('tea')");
+    assert!(!shop.directory.join("pgdata").exists());
+
+    let other = if list_nodes(cluster, "shop/db").contains("a1") { "a2" } else { "a1" };
+    cluster.run_ok(&["volume", "move", "shop_dir.pgdata", "--to", other, "--detach"]);
+    assert_eq!(cluster.wait_for_running("shop/db", 1, 120)[0].node, other);
+
+    let server = GitServer::start(cluster);
+    let repository = server.create("shop");
+    let renamed = DATABASE.replace("  db:", "  store:").replace("$IMAGE", image);
+    repository.commit(&[("compose.yaml", &renamed), ("initdb/schema.sql", SCHEMA)]);
+    cluster.run_line(&format!(
+        "source add shop {} --token-file {}",
+        server.http_url("shop"),
+        server.token_file()
+    ));
+    assert_eq!(query(cluster, "shop/store.1", "TABLE orders"), "tea\n");
+
+    let large = "x".repeat(11 << 20);
+    repository.commit(&[("compose.yaml", &renamed.replace("./initdb:", "./large:")), ("large/file", &large)]);
+    cluster.expect_refusal("source deploy shop", "10 MiB");
+    cluster.run_line("source rm shop");
+    cluster.run_line("down shop --yes");
+
+    let content =
+        cluster.agent_dirs(usize::from(other == "a2")).1.join("volumes/shop_dir.pgdata/_data/content");
+    let copied = Command::new("cp").arg("-a").arg(content).arg(cluster.path("projects/old/pgdata")).status();
+    assert!(copied.unwrap().success());
+    cluster.run_line("volume rm shop_dir.pgdata --yes");
+}
+
+/// A database that the client has comes along once.
+fn check_upload(cluster: &Cluster, old: &Project<'_>) {
+    old.write("compose.yaml", &DATABASE.replace("name: shop", "name: old"));
+    assert_contains(&old.apply(&[]), &["./pgdata is uploaded once"]);
+    query(cluster, "old/db.1", "INSERT INTO orders VALUES ('rice')");
+    assert_contains(&old.apply(&[]), &["Nothing changes."]);
+    cluster.run_line("restart old/db");
+    assert_eq!(query(cluster, "old/db.1", "TABLE orders"), "tea\nrice\n");
+}
+
+/// Services see what the others write. New code arrives beside the data, and a rollback leaves the data.
+fn check_shared_files(cluster: &Cluster, notes: &Project<'_>) {
+    let add_note = |task, text| run_in(cluster, task, &format!("python3.11 /app/main.py {text}"));
+    for (path, text) in
+        [("compose.yaml", NOTES), ("nginx.conf", NGINX), ("main.py", PROGRAM), ("settings", "1")]
+    {
+        notes.write(path, text);
+    }
+    notes.apply(&[]);
+    add_note("notes/app.1", "one");
+    assert_eq!(add_note("notes/worker.1", "two"), "VERSION one two\n");
+    run_in(cluster, "notes/worker.1", "printf a >/out/a; printf mine >/app/settings");
+    run_in(cluster, "notes/app.1", "printf b >/app/public/b");
+    assert_eq!(
+        run_when_ready(cluster, "notes/web.1", "wget -qO- http://127.0.0.1:8080/a && cat /www/b"),
+        "ab"
+    );
+
+    notes.write("main.py", &PROGRAM.replace("VERSION", "NEW"));
+    notes.write("settings", "2");
+    assert_contains(&notes.apply(&[]), &["./main.py: changed"]);
+    assert_eq!(add_note("notes/app.1", "three"), "NEW one two three\n");
+    let read_status = || String::from_utf8(cluster.run(&["status", "notes"]).stdout).unwrap();
+    wait_until("the conflict is listed", 60, read_status, |text| text.contains("have changed ./settings"));
+    let data = |index| cluster.agent_dirs(index).1.join("volumes/notes_project.dir/_data");
+    let kept =
+        (0..2).find_map(|index| fs::read_to_string(data(index).join("conflicts/content/settings")).ok());
+    assert_eq!(
+        (run_in(cluster, "notes/app.1", "cat /app/settings").as_str(), kept.as_deref()),
+        ("mine", Some("2"))
+    );
+
+    cluster.run_line("rollout undo notes/app");
+    assert_eq!(add_note("notes/app.1", ""), "VERSION one two three\n");
+
+    cluster.run_line("volume snapshot notes_project.dir --name before");
+    add_note("notes/app.1", "four");
+    cluster.run_line("volume restore notes_project.dir --snapshot before --yes");
+    assert!(run_when_ready(cluster, "notes/app.1", "python3.11 /app/main.py").ends_with(" one two three\n"));
+}
+
+/// Files that nobody writes are the same on all nodes. The first write brings all tasks to its node.
+fn check_unwritten_files(cluster: &Cluster, site: &Project<'_>) {
+    for (path, text) in [("compose.yaml", SITE), ("nginx.conf", NGINX), ("public/index.html", "hello")] {
+        site.write(path, text);
+    }
+    site.apply(&[]);
+    assert_eq!(list_nodes(cluster, "site/web").len(), 2);
+    let read_tag = |task| run_when_ready(cluster, task, "wget -SO- http://127.0.0.1:8080/ 2>&1 | grep ETag");
+    assert_eq!(read_tag("site/web.1"), read_tag("site/web.2"));
+    assert_contains(&cluster.run_line("volume ls"), &["site_dir.public", "unwritten"]);
+    assert_contains(&cluster.run_line("volume inspect site_dir.public"), &["editors"]);
+
+    run_in(cluster, "site/web.1", "printf new >/www/new");
+    assert_eq!(run_when_ready(cluster, "site/web.2", "cat /www/new"), "new");
+}
