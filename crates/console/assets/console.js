@@ -90,8 +90,8 @@ function patch(html, { append, prepare } = {}) {
   }
   // A button can disappear because it has worked. The keyboard then continues at its former place.
   const heir = focused.find((element) => element.isConnected);
-  if (heir !== focused[0]) {
-    if (!heir.hasAttribute("tabindex")) heir.tabIndex = -1;
+  if (heir && heir !== document.activeElement) {
+    if (heir.tabIndex < 0) heir.tabIndex = -1;
     heir.focus({ preventScroll: true });
   }
 }

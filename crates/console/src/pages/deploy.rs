@@ -93,7 +93,6 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
                             autocapitalize="off" required { "\n" (start.text) }
                     }
                 }
-                (render_findings(&[]))
                 details {
                     summary { "Variables" }
                     @if let Some(variables) = &start.variables {
@@ -105,6 +104,7 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
                     }
                 }
                 div .actions { button .primary { "Show the plan" } }
+                (render_findings(&[]))
             }
             div #plan {}
         }
