@@ -105,7 +105,7 @@ fn check_private_authority(cluster: &Cluster, server: &GitServer) {
     );
     let mut python = server.host().command("python3");
     python.args(["-B", "-u", concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clusters/sources/tls_proxy.py")]);
-    python.args([&address.to_string(), &certificate, &key]);
+    python.args([address, &certificate, &key]);
     let proxy = Process::spawn(python, Path::new(&cluster.path("tls_proxy.log")));
     wait_until("the proxy listens", 60, || proxy.output(), |output| output.contains("ready"));
     let (url, token) = (format!("https://{address}:8443/cgi-bin/git/library"), server.token_file());
