@@ -40,7 +40,7 @@ mod locations;
 mod namespaces;
 pub(crate) mod networks;
 mod node_subnets;
-pub(crate) mod node_trust;
+mod node_trust;
 pub(crate) mod nodes;
 pub(crate) mod notify;
 pub(crate) mod priorities;
