@@ -31,10 +31,10 @@ create_disk() {
     # A busy computer must not make the boot fail.
     mkdir -p "$root/etc/systemd/system.conf.d"
     printf '[Manager]\nDefaultTimeoutStartSec=10min\n' >"$root/etc/systemd/system.conf.d/slow.conf"
-    # In the emulator, a TLS handshake takes seconds. Heartbeats get more time, and other threads answer them meanwhile.
+    # In the emulator, a TLS handshake takes seconds. So heartbeats get more time.
     if [ ! -w /dev/kvm ]; then
         mkdir -p "$root/etc/systemd/system/wharf-.service.d"
-        printf '[Service]\nEnvironment=WHARF_HEARTBEAT=10s TOKIO_WORKER_THREADS=4\n' >"$root/etc/systemd/system/wharf-.service.d/slow.conf"
+        printf '[Service]\nEnvironment=WHARF_HEARTBEAT=10s\n' >"$root/etc/systemd/system/wharf-.service.d/slow.conf"
     fi
     "$3" "$root"
     mkfs.ext4 -q -O ^has_journal,^metadata_csum -d "$root" "$work/$1/disk" 12G >/dev/null
@@ -43,8 +43,9 @@ create_disk() {
 
 # boot_machine NAME NUMBER: starts a machine, and does not wait for it.
 boot_machine() {
-    # An emulated processor computes checksums and ciphers faster without vector instructions.
-    local processor=(-accel tcg -cpu qemu64) options
+    # An emulated processor computes checksums faster without AVX. But without the instructions for AES, a program that is not optimised
+    # encrypts so slowly that it misses the pings of its connections during a push.
+    local processor=(-accel tcg -cpu 'qemu64,+ssse3,+sse4.1,+aes,+pclmulqdq') options
     [ ! -w /dev/kvm ] || processor=(-accel kvm -cpu host)
     # These options turn off work that only costs time here.
     options='mitigations=off init_on_alloc=0 norandmaps cryptomgr.notests no_timer_check tsc=reliable nowatchdog'
