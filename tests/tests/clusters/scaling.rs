@@ -242,9 +242,9 @@ volumes:
     };
     let node = &cluster.agent_host(0).address;
     wait_until_asleep();
-    let ask_monitor = || exchange(cluster.client_host(), node, "/health");
+    let ask_monitor = || exchange(cluster.client_host(), node, "/health").unwrap_or_else(|error| error);
     wait_until("the proxy answers the monitor", 120, ask_monitor, |answer| {
-        answer.as_ref().is_ok_and(|answer| answer.starts_with("HTTP/1.1 200") && answer.contains("asleep"))
+        answer.starts_with("HTTP/1.1 200") && answer.contains("asleep")
     });
     for (line, expected) in [
         ("get stacks", "asleep"),
@@ -272,7 +272,5 @@ volumes:
     request(cluster.client_host(), node).unwrap();
 
     cluster.run_line("scale site/web=0");
-    wait_until("the stop is known", 60, ask_monitor, |answer| {
-        answer.as_ref().is_ok_and(|answer| answer.starts_with("HTTP/1.1 503"))
-    });
+    wait_until("the stop is known", 60, ask_monitor, |answer| answer.starts_with("HTTP/1.1 503"));
 }

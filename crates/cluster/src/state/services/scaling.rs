@@ -104,7 +104,7 @@ impl Domain for Scaling {
                     let history = Arc::make_mut(&mut service.scaling);
                     history.obstacle = *obstacle;
                     history.awake_reason.clone_from(awake_reason);
-                })
+                });
             }
             _ => {}
         }
