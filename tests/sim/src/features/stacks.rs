@@ -1,6 +1,7 @@
 //! Generates stacks. A blueprint has the services of a project and their dependencies, which stay for a whole run. The other
 //! settings of each service follow from a seed, which a change can replace.
 
+mod open_faults;
 mod settings;
 
 use super::{Climate, release::Release};
@@ -197,6 +198,7 @@ impl Blueprint {
         let data = VolumeSpec { backup: self.backup.clone().map(Arc::new), ..VolumeSpec::default() };
         spec.volumes.extend(["data", "files"].map(|name| (format!("{stack}_{name}"), data.clone())));
         self.add_directory(state, &mut spec);
+        open_faults::avoid(&mut spec);
         spec
     }
 
@@ -215,7 +217,7 @@ impl Blueprint {
         for (name, directory) in arrangement.list_volumes() {
             spec.volumes.insert(
                 name.to_owned(),
-                VolumeSpec { directory: Some(directory.clone()), ..VolumeSpec::default() },
+                VolumeSpec { directory: Some(Arc::new(directory.clone())), ..VolumeSpec::default() },
             );
         }
         for used in &uses {
