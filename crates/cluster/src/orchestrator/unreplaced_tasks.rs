@@ -9,9 +9,10 @@ use super::{
 };
 use crate::{
     ids::TaskId,
-    model::{RestartCondition, Service, Slot, Task, TaskState},
+    model::{Mode, RestartCondition, Service, Slot, Task, TaskState},
     state::State,
 };
+use std::sync::Arc;
 
 /// Number of failures of one slot after which further attempts are expected to fail as well.
 const MAX_SLOT_FAILURES: usize = 3;
@@ -64,7 +65,10 @@ pub fn find_unreplaced_tasks(state: &State, service: &Service) -> Vec<TaskId> {
             return context.current.is_equivalent_version(task.template_version).then_some(task.id);
         }
         // A task that ended by itself and has no successor.
-        let ended = slot.unreplaced().next()?;
+        // A drain gives up the failed task of a global job, which does not run again when the node returns.
+        let is_of_global_job = |task: &&Arc<Task>| service.spec.mode == Mode::GlobalJob && task.is_final();
+        let ended =
+            slot.unreplaced().next().or_else(|| slot.tasks.last().copied().filter(is_of_global_job))?;
         let policy = &context.template(ended.template_version)?.restart;
         let has_failed = match ended.status.state {
             TaskState::Failed | TaskState::Rejected => true,
