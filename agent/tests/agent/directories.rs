@@ -169,7 +169,7 @@ fn compare_with_model(steps: Vec<Step>) {
                 match &text {
                     Some(text) => node.write(path, text),
                     None if model.disk.contains_key(path) => {
-                        fs::remove_file(node.locate("content").join(path)).unwrap()
+                        fs::remove_file(node.locate("content").join(path)).unwrap();
                     }
                     None => continue,
                 }

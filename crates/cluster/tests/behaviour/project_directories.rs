@@ -144,7 +144,8 @@ impl Shop {
         let world = &self.world;
         let name = format!("shop/{name}");
         let service = world.service(&name);
-        let is_current = |task: &Task| world.state.template_of(task) == Some(&service.spec.template);
+        let is_current =
+            |task: &Task| world.state.template_of(task).is_some_and(|own| **own == service.spec.template);
         world.running(&name).into_iter().filter(is_current).collect()
     }
 
