@@ -19,7 +19,7 @@ pub(crate) async fn collect_garbage(builder: Builder, thresholds: DiskThresholds
                 Ok(0) => {}
                 Ok(bytes) => tracing::info!(bytes, "deleted the caches of builds to free disk space"),
                 Err(error) => {
-                    tracing::warn!(%error, "cannot free disk space by deleting the caches of builds")
+                    tracing::warn!(%error, "cannot free disk space by deleting the caches of builds");
                 }
             }
         }

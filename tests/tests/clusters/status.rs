@@ -206,6 +206,6 @@ fn check_hanging_site(cluster: &Cluster) {
         "{problem}"
     );
     run_remedy(cluster, &problem, "wharf restart");
-    let visit = || (cluster.fetch_route(0, "http://site.test/", &[]), list_problems(cluster));
+    let visit = || (cluster.fetch_route(0, "http://site.test/", &[]).ok(), list_problems(cluster));
     wait_until("it ends", 120, visit, |(_, all)| !all.iter().any(|problem| has_id(problem, "route-errors")));
 }

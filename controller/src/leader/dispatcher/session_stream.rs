@@ -100,7 +100,7 @@ impl Sessions {
             }
             match message {
                 Message::RecentUsage(usage) => {
-                    self.reported.set_usage(key.node, usage, self.core.proposer.read_clocks())
+                    self.reported.set_usage(key.node, usage, self.core.proposer.read_clocks());
                 }
                 Message::LoadReport(report) => {
                     self.loads.set_report(&self.core.published.state(), key, report);
