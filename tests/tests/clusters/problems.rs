@@ -256,6 +256,7 @@ fn each_kind_of_problem_is_listed_and_reported_and_ends() {
     cluster.run_line("node check-loss on");
     request_errors(&cluster);
     observer.expect(&cluster, STACK_PROBLEMS);
+    check_tables(&cluster);
     check_other_readers(&cluster, &observer);
     observer.expect(&cluster, &["node-needed:a3"]);
     cluster.run_line("node check-loss off");
@@ -343,6 +344,21 @@ fn break_services(cluster: &Cluster, image: &str) {
     import_busybox(cluster, "1.1");
     cluster.run_err(&["volume", "backup", "bad_lost"]);
     request_errors(cluster);
+}
+
+/// Tables say what the list of problems says.
+fn check_tables(cluster: &Cluster) {
+    for (args, expected) in
+        [(["get", "routes", "bad/errors"], "requests"), (["get", "jobs", "bad/stuck"], "overdue")]
+    {
+        let read = || {
+            let output =
+                cluster.client_command(&args).env("COLUMNS", "80").output().expect("wharf can be run");
+            String::from_utf8_lossy(&output.stdout).into_owned()
+        };
+        let table = wait_until("the table has the problem", 60, read, |table| table.contains(expected));
+        assert!(table.lines().all(|line| line.chars().count() <= 80), "{table}");
+    }
 }
 
 /// The task of this route runs, but does not listen.

@@ -160,7 +160,8 @@ async fn list_routes(client: &Client, stack: &str) -> Vec<Route> {
 /// Returns the settings that have no line of their own. The controller has hidden the values that the user may not read.
 fn format_settings(service: &Service) -> String {
     let Some(settings) = list_further_settings(service) else {
-        return format!("\nFor all its settings, use: wharf inspect {}\n", service.name);
+        let hint = format!("For all its settings, use: wharf inspect {}", service.name);
+        return format!("\n{}\n", Style::detect().wrap("", 2, &[(Ink::Plain, &hint)]));
     };
     let mut text = String::new();
     let style = Style::detect();
