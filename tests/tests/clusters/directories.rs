@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
-use std::{collections::BTreeSet, fs, process::Command};
+use std::{collections::BTreeSet, fs, path::Path, process::Command};
 
 use crate::project_files::{Project, assert_contains, run_in};
 use wharf_tests::{Cluster, GitServer, Options, wait_until};
@@ -73,8 +73,9 @@ fn a_relative_path_is_one_directory_for_real_programs() {
     std::thread::scope(|scope| {
         scope.spawn(|| {
             let shop = Project::create(&cluster, "shop", &database);
-            check_database(&shop, &database);
-            check_upload(&cluster, &Project::create(&cluster, "old", &database));
+            let old = Project::create(&cluster, "old", &database);
+            check_database(&shop, &database, &old.directory.join("pgdata"));
+            check_upload(&cluster, &old);
         });
         scope.spawn(|| check_shared_files(&cluster, &Project::create(&cluster, "notes", &web)));
         check_unwritten_files(&cluster, &Project::create(&cluster, "site", &web));
@@ -95,8 +96,8 @@ fn list_nodes(cluster: &Cluster, service: &str) -> BTreeSet<String> {
     cluster.running_tasks(service).into_iter().map(|task| task.node).collect()
 }
 
-/// The data stays the same with another name of the service, on another node, and from Git.
-fn check_database(shop: &Project<'_>, image: &str) {
+/// The data stays the same with another name of the service, on another node, and from Git. At the end, `copy` gets it.
+fn check_database(shop: &Project<'_>, image: &str, copy: &Path) {
     let cluster = shop.cluster;
     shop.write("compose.yaml", DATABASE);
     shop.write("initdb/schema.sql", SCHEMA);
@@ -127,7 +128,7 @@ fn check_database(shop: &Project<'_>, image: &str) {
 
     let content =
         cluster.agent_dirs(usize::from(other == "a2")).1.join("volumes/shop_dir.pgdata/_data/content");
-    let copied = Command::new("cp").arg("-a").arg(content).arg(cluster.path("projects/old/pgdata")).status();
+    let copied = Command::new("cp").arg("-a").arg(content).arg(copy).status();
     assert!(copied.unwrap().success());
     cluster.run_line("volume rm shop_dir.pgdata --yes");
 }
