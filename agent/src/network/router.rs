@@ -13,6 +13,7 @@ mod repair;
 mod script;
 mod state;
 mod taken_ports;
+mod ticks;
 mod underlay;
 mod view_file;
 

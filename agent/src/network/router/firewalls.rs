@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::Router;
 use super::damage::Part;
+use super::ticks::wait_for_tick;
 
-/// Interval between checks. A repair runs several programs, and should be complete 5 s after the change.
-const CHECK_INTERVAL: Duration = Duration::from_millis(3500);
+/// Interval between checks. It leaves a second for a repair, which is then complete 5 s after a change.
+const CHECK_INTERVAL: Duration = Duration::from_secs(4);
 /// Pause after a comparison of the agent's whole table, as a multiple of its duration. It limits the cost on a large node on which
 /// another program changes its own rules all the time.
 const PAUSE_FACTOR: u32 = 20;
@@ -28,7 +29,7 @@ impl Router {
         let mut compared_at = Instant::now();
         let mut pause = Duration::ZERO;
         loop {
-            sleep(CHECK_INTERVAL).await;
+            wait_for_tick(CHECK_INTERVAL).await;
             self.packet_filter.check_guard_chain().await;
             let restored = self.apply_firewall_rules().await;
             self.record_repair(Part::PacketFilter, restored.as_ref().err()).await;

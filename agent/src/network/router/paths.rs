@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{MissedTickBehavior, interval_at};
 use wharf_cluster::ids::NodeId;
 
 use super::Router;
+use super::ticks::find_next_tick;
 use crate::network::NetworkError;
 use crate::network::paths::ping::check_path;
 use crate::network::paths::{Path, PathFault, Schedule, list_targets};
@@ -20,8 +21,8 @@ impl Router {
     /// Checks the paths in turn, and tells `report` the nodes that this one does not reach. Never returns.
     pub async fn watch_paths(&self, report: impl Fn(BTreeSet<NodeId>)) {
         let (mut schedule, mut checks, mut rounds) =
-            (Schedule::default(), FuturesUnordered::new(), interval(ROUND));
-        rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
+            (Schedule::default(), FuturesUnordered::new(), interval_at(find_next_tick(ROUND), ROUND));
+        rounds.set_missed_tick_behavior(MissedTickBehavior::Skip);
         let mut faults = self.state.lock().view().path_faults.clone();
         loop {
             tokio::select! {

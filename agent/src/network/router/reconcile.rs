@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use tokio::sync::OnceCell;
-use tokio::time::sleep;
 use wharf_proto::v1::NetworkNews;
 
+use super::ticks::wait_for_tick;
 use super::{Router, Underlay};
 use crate::network::address::{Cidr, dual_stack_addresses, ipv6_of};
 use crate::network::expected::{
@@ -75,13 +75,13 @@ impl Router {
     async fn maintain_plugins(&self) {
         loop {
             self.cni.remove_leftovers().await;
-            sleep(RETRY_INTERVAL).await;
+            wait_for_tick(RETRY_INTERVAL).await;
         }
     }
 
     async fn maintain_networks(&self) {
         loop {
-            sleep(RETRY_INTERVAL).await;
+            wait_for_tick(RETRY_INTERVAL).await;
             self.log_missing_keys();
             let reconciled = self.reconcile_encryption(&mut *self.configured_networks.lock().await).await;
             // This is no damage. A network that no node can set up must not keep all nodes from running the other stacks.

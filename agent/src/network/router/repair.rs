@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep};
 use wharf_cluster::ids::TaskId;
 
 use super::damage::Part;
+use super::ticks::wait_for_tick;
 use super::{LINK_PREFIX, Router};
 use crate::network::expected::{Comparison, ContainerEnd, Difference, Findings, LinkRole};
 use crate::network::netlink::{KernelConfig, Netlink, Notifications, derive_mac_address};
@@ -77,7 +78,7 @@ impl KernelWatch {
     async fn wait_for_change(&self, last: &Findings) {
         let poll_sysctls = async {
             for _ in 0..CHECKS_PER_COMPARISON {
-                sleep(SYSCTL_INTERVAL).await;
+                wait_for_tick(SYSCTL_INTERVAL).await;
                 if !last.sysctls.iter().all(Sysctl::is_set) {
                     break;
                 }

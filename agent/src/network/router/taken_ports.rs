@@ -5,10 +5,10 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use tokio::time::sleep;
 use wharf_files::{Durability, write_atomically};
 
 use super::Router;
+use super::ticks::wait_for_tick;
 use crate::network::NetworkError;
 use crate::network::ports::NodePort;
 
@@ -27,7 +27,7 @@ impl Router {
     pub(super) async fn maintain_ports(&self) {
         loop {
             self.publish_taken_ports();
-            sleep(CHECK_INTERVAL).await;
+            wait_for_tick(CHECK_INTERVAL).await;
             let has_changed = self.state.lock().check_ports();
             if has_changed && let Err(error) = self.apply_firewall_rules().await.and(self.save_view()) {
                 tracing::warn!(%error, "cannot change the published ports; retrying soon");
