@@ -116,5 +116,6 @@ pub(crate) fn list_own_services(core: &Arc<Core>) -> Routes {
         .add_service(crate::sources::SourceService::server(core.clone()))
         .add_service(crate::proxy::ProxyService::server(core.clone()))
         .add_service(crate::problems::ProblemService::server(core.clone()))
+        .add_service(crate::notify::NotifyService::server(core.clone()))
         .prepare()
 }
