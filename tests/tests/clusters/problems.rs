@@ -463,7 +463,7 @@ fn check_other_readers(cluster: &Cluster, observer: &Observer) {
     cluster.run_line("notify silence no-node:bad/huge --for 1h");
     let printed = read_output(cluster, "status bad");
     assert_eq!(printed.matches("silence ends in").count(), 1, "{printed}");
-    assert!(observer.read_page(cluster).contains("no messages until"));
+    assert!(observer.read_page(cluster).contains("silenced</a> until"));
     let crash = printed.split("\n\n").find(|problem| problem.contains("bad/crash")).unwrap_or_default();
     let command = crash.lines().find_map(|line| line.split_once("last log: wharf ")).unwrap_or_default().1;
     assert!(cluster.run_line(command).contains("no settings"), "{printed}");
