@@ -396,7 +396,8 @@ fn find_unmet_dependency(state: &State, service: &model::Service) -> Option<Stri
     let mut tasks = state.tasks_of(service.id);
     let is_current = |version| service.has_equivalent_templates(version, service.template_version);
     let has_started = tasks.any(|task| task.node.is_some() && is_current(task.template_version));
-    let needs_no_start = has_started || service.removing || service.spec.is_asleep();
+    let is_between_runs = service.spec.has_runs() && service.running_execution().is_none();
+    let needs_no_start = has_started || is_between_runs || service.removing || service.spec.is_asleep();
     if needs_no_start { None } else { dependency::find_unmet(state, service) }
 }
 

@@ -122,7 +122,7 @@ pub fn find_next_deadline(service: &Service, tasks: &[Task], now: u64) -> Option
         .chain(find_run_deadline(service))
         .chain(list_interrupted_runs(service).map(|(_, until)| until))
         .chain(find_canary_deadline(service))
-        .chain([service.updated + SETTLING_TIME]);
+        .chain([find_wait_start(service, tasks) + SETTLING_TIME]);
     all.filter(|time| *time >= now).min().map(|time| time.saturating_add(1))
 }
 
@@ -136,7 +136,7 @@ fn find_problem(service: &Service, tasks: &[Task], now: u64) -> Option<Problem> 
         .or_else(|| find_slow_start(service, tasks, now))
         .or_else(|| find_overdue_run(service, now))
         .or_else(|| find_waiting_canary(service, now))
-        .or_else(|| find_long_wait(service, now))
+        .or_else(|| find_long_wait(service, tasks, now))
         .or_else(|| find_automatic_rollback(service, now))?;
     let Some(rollout) = &service.rollout else { return Some(problem) };
     if matches!(rollout.state(), Some(RolloutState::Updating | RolloutState::Paused)) {
@@ -219,10 +219,17 @@ fn find_missing_node(service: &Service) -> Option<Problem> {
     Some(describe(service, Kind::NoNode, format!("{} finds no node", service.name), reason, remedies))
 }
 
+/// Returns the time since which a service waits. A run, or a service that wakes, begins to wait long after the last change.
+fn find_wait_start(service: &Service, tasks: &[Task]) -> u64 {
+    let last_placed = tasks.iter().filter(|task| !task.node.is_empty()).map(|task| task.created).max();
+    let unplaced = tasks.iter().filter(|task| task.node.is_empty() && Some(task.created) >= last_placed);
+    service.updated.max(unplaced.map(|task| task.created).min().unwrap_or(0))
+}
+
 /// Finds a service that waits for a dependency, or a global one that waits for its first node.
-fn find_long_wait(service: &Service, now: u64) -> Option<Problem> {
+fn find_long_wait(service: &Service, tasks: &[Task], now: u64) -> Option<Problem> {
     let name = &service.name;
-    (!service.waiting.is_empty() && service.updated + SETTLING_TIME < now).then(|| {
+    (!service.waiting.is_empty() && find_wait_start(service, tasks) + SETTLING_TIME < now).then(|| {
         let remedies = vec![advise("For details:", format!("wharf describe {name}"))];
         let title = format!("{name} is still waiting");
         let dependencies = service.spec.iter().flat_map(|spec| spec.depends_on.keys());
