@@ -210,7 +210,6 @@ impl Scenario {
             if let Some(message) = reporter.decide(&target, situation).and_then(|update| update.message) {
                 let detail = format!("{}: {}", message.title, message.text.replace('\n', " "));
                 self.findings.add(Check::FalseAlarm, "", detail);
-                break;
             }
         }
         Ok(())
