@@ -445,12 +445,26 @@ fn break_machines(cluster: &mut Cluster, observer: &Observer) {
     let name = format!("c{}", follower + 1);
     let shrunk = Command::new("mount").args(["-o", "remount,size=96m", &cluster.path(&name)]).status();
     assert!(shrunk.expect("mount can be run").success());
+    let [volume, cache] =
+        ["volumes/large/_data", "build/mounts/cache"].map(|path| cluster.agent_dirs(1).1.join(path));
+    for (directory, bytes) in [(&volume, 1 << 20), (&cache, 1)] {
+        fs::create_dir_all(directory)
+            .and_then(|()| fs::write(directory.join("file"), vec![7; bytes]))
+            .expect("the disk has room");
+    }
     let mut files = vec![fill_until(cluster, &name, 3), fill_until(cluster, "a2", 8)];
     let others = [0, 2].map(|index| cluster.agent_host(index).address.as_str());
     cluster.agent_host(1).drop_packets(Direction::Both, &others, ALL_PACKETS);
     observer
         .expect(cluster, &[&format!("controller-troubled:{name}"), "disk-filling:a2", "nodes-unreached:a2"]);
     cluster.agent_host(1).accept_packets();
+    wait_until(
+        "the volume is named",
+        60,
+        || read_output(cluster, "status"),
+        |text| text.contains("> volume large has"),
+    );
+    wait_for("the node deletes the caches of builds", 90, || (!cache.exists()).then_some(()));
     files.push(fill_until(cluster, "a2", 1));
     cluster.kill_controller(follower);
     observer.expect(cluster, &[&format!("controller-unreachable:{name}"), "node-troubled:a2"]);

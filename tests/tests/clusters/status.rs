@@ -153,6 +153,10 @@ fn ordinary_work_causes_no_message_and_remedies_help_as_they_are_printed() {
     assert!(cluster.run_line("get certificates").contains("The certificate for old.test has expired"));
     run_remedy(&cluster, &expired, "wharf certificate rm");
     wait_for_end(&cluster, "certificate-failing");
+    let cache = cluster.agent_dirs(0).1.join("build/mounts/cache");
+    fs::create_dir_all(&cache).expect("a directory can be created");
+    cluster.run_line("image prune --all --node a1 --yes");
+    assert!(!cache.exists(), "the remedy of a full disk deletes the caches of builds");
 
     wait_for("a route without tasks would be reported", 120, || {
         (asleep.elapsed() > ROUTE_DELAY).then_some(())
