@@ -38,7 +38,7 @@ BLOG = """name: blog
 services:
   worker:
     image: busybox:1
-    command: [sh, -c, 'echo "cannot open config.toml $$NOTE"; exit 3']
+    command: [sh, -c, 'echo "cannot open config.toml $$NOTE"; echo "no settings, giving up"; exit 3']
     environment: {NOTE: &hostile "\\"'><marquee>x</marquee>"}
     labels: {note: *hostile}
     deploy: {restart_policy: {condition: any, delay: 1s, max_attempts: 2}, placement: {constraints: [node.hostname == a1]}}
