@@ -192,7 +192,7 @@ services:
     deploy: {{replicas: 2, x-wharf-scale: {{max: 2, cpus: 0.5, cooldown: 3s}}}}
   reader:
     image: {image}
-    command: [sh, -c, 'dd if=/dev/zero of=/big bs=1M count=24; cat /big /big /big > /dev/null; touch /read; exec sleep 1000']
+    command: [sh, -c, 'dd if=/dev/zero of=/big bs=1M count=24; sync /big; cat /big /big /big > /dev/null; touch /read; exec sleep 1000']
     init: true
     healthcheck: {{test: [CMD, test, -e, /read], start_period: 5m, start_interval: 1s}}
     deploy: {{replicas: 2, x-wharf-scale: {{max: 2, memory: 16m, cooldown: 3s}}}}

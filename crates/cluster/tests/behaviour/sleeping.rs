@@ -318,6 +318,9 @@ fn plans_of_a_loss_and_of_a_drain_count_sleeping_services() {
     );
     let home = *rig.world.state.volume("shop_data").unwrap().nodes.keys().next().unwrap();
     let other = rig.world.agents.keys().copied().find(|node| *node != home).unwrap();
+    for node in [home, other] {
+        rig.world.propose(Command::ReportVolumes { node, held: Some(Vec::new()) }).unwrap();
+    }
     let state = &rig.world.state;
     let loss = plan_node_loss(state, &BTreeSet::from([home])).unwrap().sleepers;
     for sleepers in [loss, plan_drain(state, home, false).unwrap().sleepers] {
@@ -328,11 +331,12 @@ fn plans_of_a_loss_and_of_a_drain_count_sleeping_services() {
     assert_eq!(plan_node_loss(state, &BTreeSet::from([other])).unwrap().sleepers, []);
     assert_eq!(preview_drain(state, home).unwrap()[0].service.to_string(), DB);
     let moved = Sleeper { service: DB.parse().unwrap(), node: home, fate: Fate::Restarts(other) };
-    assert_eq!(plan_drain(state, home, true).unwrap().sleepers, [moved]);
+    let plan = plan_drain(state, home, true).unwrap();
+    assert_eq!(plan.sleepers, [moved], "{plan:?}");
 
     rig.apply("batch", vec![("filler", reserve(replicated("web:1", 1), 600))]);
     let moves = plan_drain(&rig.world.state, home, true).unwrap().moves;
-    assert!(moves[0].to.is_err(), "the other node has no room: {moves:?}");
+    assert!(moves[0].to.as_ref().is_err_and(|reason| reason.0.contains("not enough memory")), "{moves:?}");
 
     // Its pending task shows users that it could not wake.
     rig.world.request(Command::SetAvailability { node: home, availability: Availability::Cordoned }).unwrap();
