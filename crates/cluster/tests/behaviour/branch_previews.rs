@@ -10,6 +10,7 @@ use crate::{
 use wharf_cluster::{
     access::{Rights, SocketUpdate, check_command, record_author},
     command::{Command, DeploymentStep, Preparation, SourceChange},
+    docker_socket::CLUSTER_SOCKET,
     model::{
         Delegate, FileSpec, Grant, Mount, MountKind, NetworkSpec, NetworkUse, RestartCondition, ServiceSpec,
         Source, SourceSpec, StackSpec, VolumeSpec,
@@ -98,9 +99,13 @@ fn has_data_after(world: &mut World, days: u64) -> bool {
     world.state.volume(VOLUME).is_some_and(|volume| !volume.removing)
 }
 
-fn with_labels(labels: &[(&str, &str)]) -> ServiceSpec {
-    let labels = labels.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-    modify(replicated("web:1", 1), |spec| spec.labels = labels.collect())
+fn create_routed(name: &str, labels: &[(&str, &str)]) -> StackSpec {
+    let network = format!("{name}_default");
+    let web = modify(replicated("web:1", 1), |web| {
+        web.labels = labels.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+        web.template.container.networks.insert(network.clone(), NetworkUse::default());
+    });
+    StackSpec { networks: [(network, NetworkSpec::default())].into(), ..create_spec(name, web) }
 }
 
 #[test]
@@ -141,7 +146,7 @@ fn the_preview_of_an_admins_source_has_no_rights_beyond_its_stack() {
         ..plain.clone()
     };
     for (spec, reason) in [
-        (bind("/var/run/docker.sock"), "through Docker's socket"),
+        (bind(CLUSTER_SOCKET), "through Docker's socket"),
         (bind("/etc"), "bind-ro:/etc"),
         (with(&|web| web.template.container.isolation.privileged = true), "privileged"),
         (with_secret("shop_key", FileSpec { external: true, ..FileSpec::default() }), "secret:shop_key"),
@@ -184,13 +189,15 @@ fn a_preview_joins_a_shared_network_only_with_a_permit() {
 fn a_preview_gets_names_below_the_main_stacks_and_changes_no_other_route() {
     let mut world = start(None);
     let middleware = ("traefik.http.middlewares.strip.stripprefix.prefixes", "/a");
-    world.apply("shop", vec![("web", with_labels(&[("wharf.route", "shop.test:80"), middleware]))]).unwrap();
+    let main = create_routed("shop", &[("wharf.route", "shop.test:80"), middleware]);
     let borrower = [
         ("traefik.http.routers.blog.rule", "Host(`blog.test`)"),
         ("traefik.http.routers.blog.middlewares", "strip"),
         ("traefik.http.services.blog.loadbalancer.server.port", "80"),
     ];
-    world.apply("blog", vec![("web", with_labels(&borrower))]).unwrap();
+    for spec in [main, create_routed("blog", &borrower)] {
+        world.request(Command::ApplyStack { spec, expected_version: None }).unwrap();
+    }
     let list_routes = |world: &World, is_of_preview: bool| {
         let routes = Routing::derive(&world.state).table.routes.into_iter();
         routes.filter(|route| (route.stack == PREVIEW) == is_of_preview).collect::<Vec<_>>()
@@ -198,7 +205,7 @@ fn a_preview_gets_names_below_the_main_stacks_and_changes_no_other_route() {
     let before = list_routes(&world, false);
     assert!(before.iter().any(|route| route.stack == "blog" && route.steps.len() == 1), "{before:?}");
 
-    let routed = |host: &str| create_spec(PREVIEW, with_labels(&[("wharf.route", host), middleware]));
+    let routed = |host: &str| create_routed(PREVIEW, &[("wharf.route", host), middleware]);
     let refusal = deploy(&mut world, routed("blog.test:80")).unwrap_err();
     assert!(refusal.contains("host:preview-f-x.blog.test"), "{refusal}");
     deploy(&mut world, routed("shop.test:80")).unwrap();
