@@ -22,6 +22,11 @@ fn read_number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().expect("the value is a number"))
 }
 
+/// Returns the number of seeds for a scenario with few features. The runs with all features take the time of the other seeds.
+fn count_scenario_seeds(least: u64) -> u64 {
+    (read_number("WHARF_SIM_SEEDS").unwrap_or(0) / 3).max(least)
+}
+
 #[test]
 fn the_control_plane_survives_faults() {
     let (first, count) = match read_number("WHARF_SIM_SEED") {
@@ -56,7 +61,7 @@ fn the_control_plane_survives_faults() {
 #[test]
 fn faults_repeat_no_deployment_of_a_source_and_lose_none() {
     let first = read_number("WHARF_SIM_FIRST").unwrap_or(1);
-    let seeds = first..first + read_number("WHARF_SIM_SEEDS").unwrap_or(0).max(8);
+    let seeds = first..first + count_scenario_seeds(8);
     let (mut deployed, mut rolled_back, mut takeovers) = (0, 0, 0);
     for seed in seeds {
         let results =
@@ -75,7 +80,7 @@ fn faults_repeat_no_deployment_of_a_source_and_lose_none() {
 fn scaling_rebalancing_and_displacing_come_to_rest() {
     let (first, none) = (read_number("WHARF_SIM_FIRST").unwrap_or(1), Automation::default());
     let (mut scalings, mut moves, mut reliefs, mut displacements) = (0, 0, 0, 0);
-    for seed in first..first + read_number("WHARF_SIM_SEEDS").unwrap_or(0).max(6) {
+    for seed in first..first + count_scenario_seeds(6) {
         let automation = match seed % 6 {
             1 => Automation { scales: true, ..none },
             3 => Automation { rebalances: true, ..none },
