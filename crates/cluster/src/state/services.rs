@@ -32,7 +32,10 @@ use crate::{
 };
 use changes::{Cause, extend_rollback};
 use runs::check_not_a_run;
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 fn find_service<'a>(state: &'a State, name: &ServiceName) -> Result<&'a Arc<Service>, Rejection> {
     state.service_named(name).ok_or_else(|| Rejection::missing("service", name))
@@ -216,12 +219,22 @@ pub(super) fn restart_dependents(state: &State, stack: &str, events: &mut Vec<Ev
             _ => None,
         })
         .collect();
+    // All services of a stack can change at once, so the loop below must not search the events or visit each service.
+    let mut positions = BTreeMap::new();
+    for (position, event) in events.iter().enumerate() {
+        if let Event::ServiceUpdated { id, .. } | Event::ServiceRemoving { id, .. } = event {
+            positions.entry(*id).or_insert(position);
+        }
+    }
+    let may_restart = |service: &&Arc<Service>| {
+        positions.get(&service.id).map_or(!service.spec.depends_on.is_empty(), |position| {
+            matches!(events[*position], Event::ServiceUpdated { rollout: None, .. })
+        })
+    };
+    let candidates: Vec<&Arc<Service>> = state.services_of(stack).filter(may_restart).collect();
     while let Some(name) = updated.pop() {
-        for service in state.services_of(stack) {
-            let position = events.iter().position(|event| match event {
-                Event::ServiceUpdated { id, .. } | Event::ServiceRemoving { id, .. } => *id == service.id,
-                _ => false,
-            });
+        for service in &candidates {
+            let position = positions.get(&service.id).copied();
             let spec = match position.map(|position| &events[position]) {
                 // The tasks of this service are replaced or removed anyway.
                 Some(Event::ServiceUpdated { rollout: Some(_), .. } | Event::ServiceRemoving { .. }) => {
@@ -236,7 +249,10 @@ pub(super) fn restart_dependents(state: &State, stack: &str, events: &mut Vec<Ev
             let restart = derive_restart(service, spec);
             match position {
                 Some(position) => events[position] = restart,
-                None => events.push(restart),
+                None => {
+                    positions.insert(service.id, events.len());
+                    events.push(restart);
+                }
             }
             // Services that depend on this one may restart too.
             updated.push(service.name.clone());
