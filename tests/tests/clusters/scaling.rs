@@ -195,7 +195,7 @@ services:
     command: [sh, -c, 'dd if=/dev/zero of=/big bs=1M count=24; sync /big; cat /big /big /big > /dev/null; touch /read; exec sleep 1000']
     init: true
     healthcheck: {{test: [CMD, test, -e, /read], start_period: 5m, start_interval: 1s}}
-    deploy: {{replicas: 2, x-wharf-scale: {{max: 2, memory: 16m, cooldown: 3s}}}}
+    deploy: {{replicas: 2, x-wharf-scale: {{max: 2, memory: 16m, cooldown: 14s}}}}
 "
     ));
     for (service, number, reason) in [
