@@ -1,7 +1,10 @@
 //! Rebuilds the spec of a stack from its objects. The cluster does not store it as a whole.
 
 use super::State;
-use crate::model::{FileSpec, NetworkSpec, ServiceSpec, Stack, StackSpec};
+use crate::{
+    level::Level,
+    model::{FileSpec, NetworkSpec, ServiceSpec, Stack, StackSpec},
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 impl State {
@@ -45,7 +48,20 @@ impl State {
             spec.files_mut(file.kind).insert(file.name.to_string(), declared);
         }
         declare_external_objects(&mut spec);
+        // Sources store this spec, so all controllers have to agree on it.
+        if self.level() >= Level::SEVENTH {
+            declare_backup_secrets(&mut spec);
+        }
         spec
+    }
+}
+
+/// Declares the external secrets of the volumes' backups. Without them, the spec would be rejected.
+fn declare_backup_secrets(spec: &mut StackSpec) {
+    let policies = spec.volumes.values().filter_map(|volume| volume.backup.as_ref());
+    for name in policies.flat_map(|policy| policy.secrets.values()) {
+        let external = || FileSpec { external: true, ..FileSpec::default() };
+        spec.secrets.entry(name.clone()).or_insert_with(external);
     }
 }
 
