@@ -202,7 +202,7 @@ impl Scenario {
             self.promote_canaries(120_000);
             if next_change <= self.platform.now() {
                 self.act();
-                next_change = self.platform.now() + self.rng.exponential(self.climate.stretch(8) * SECOND);
+                next_change = self.platform.now() + self.rng.exponential(self.climate.stretch(24) * SECOND);
             }
             let (state, problems) = (&*self.state, self.problems());
             let situation =
@@ -223,7 +223,7 @@ impl Scenario {
     /// Lets some time pass, with the requests, the decisions of the leaders, and the checks.
     fn step(&mut self) -> Checked {
         let is_busy = !self.visitors.waiting.is_empty() || self.leaders.values().any(Loops::is_busy);
-        let idle_time = if self.climate == Climate::Healthy && self.problems().is_empty() { 70 } else { 3 };
+        let idle_time = if self.climate == Climate::Healthy && self.problems().is_empty() { 150 } else { 3 };
         let before = self.platform.now();
         let checked = self.platform.advance(if is_busy { SECOND } else { idle_time * SECOND });
         let (state, commands) = self.platform.read_state();

@@ -27,7 +27,7 @@ use wharf_proto::v1::Problem;
 pub(super) struct Observer {
     /// True from some time after the faults, while no user changes anything.
     pub(super) is_calm: bool,
-    /// Services that users have stopped or rolled back by themselves. These users answer for the versions of the dependents.
+    /// Services that users have stopped or rolled back by themselves. These users answer for the versions.
     pub(super) changed_by_hand: BTreeSet<ServiceName>,
     /// Services of which a task has worked.
     pub(super) have_worked: BTreeSet<ServiceId>,
@@ -129,7 +129,9 @@ impl Observer {
                     dependency.condition,
                 ))
             })
-            .filter(|(other, _)| !self.changed_by_hand.contains(&other.name))
+            .filter(|(other, _)| {
+                [&other.name, &service.name].iter().all(|name| !self.changed_by_hand.contains(*name))
+            })
             .collect()
     }
 

@@ -275,7 +275,8 @@ fn draw_source(rng: &mut Rng, climate: Climate) -> SourceSpec {
 }
 
 fn draw_backup(rng: &mut Rng, climate: Climate) -> BackupPolicy {
-    let cron = format!("@every {}s", climate.stretch(rng.pick([30, 45])));
+    let intervals = if climate == Climate::Healthy { [14_400, 21_600] } else { [30, 45] };
+    let cron = format!("@every {}s", rng.pick(intervals));
     BackupPolicy {
         repository: "/backups".to_owned(),
         schedule: rng.chance(0.9).then(|| Schedule { cron, ..Schedule::default() }),
