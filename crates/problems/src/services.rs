@@ -147,7 +147,8 @@ fn find_problem(service: &Service, tasks: &[Task], now: u64) -> Option<Problem> 
             .insert(0, Remedy { action: "roll-back".to_owned(), version: rollout.from, ..advice });
     }
     // An update that leaves no task running is an outage, and nobody may be watching it.
-    let is_harmless = problem.kind() == Some(Kind::SlowStart) && service.running > 0;
+    let is_harmless =
+        matches!(problem.kind(), Some(Kind::SlowStart | Kind::ServiceWaiting)) && service.running > 0;
     if is_harmless && rollout.state().is_some_and(RolloutState::is_active) {
         Work::Rollout.name().clone_into(&mut problem.planned);
     }
