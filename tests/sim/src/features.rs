@@ -199,7 +199,7 @@ impl Scenario {
         let mut next_change = 0;
         while self.platform.now() < hours * 3_600 * SECOND {
             self.step()?;
-            self.promote_canaries(120_000);
+            self.promote_canaries(15_000);
             if next_change <= self.platform.now() {
                 self.act();
                 next_change = self.platform.now() + self.rng.exponential(self.climate.stretch(24) * SECOND);
@@ -210,6 +210,7 @@ impl Scenario {
             if let Some(message) = reporter.decide(&target, situation).and_then(|update| update.message) {
                 let detail = format!("{}: {}", message.title, message.text.replace('\n', " "));
                 self.findings.add(Check::FalseAlarm, "", detail);
+                break;
             }
         }
         Ok(())
@@ -223,7 +224,17 @@ impl Scenario {
     /// Lets some time pass, with the requests, the decisions of the leaders, and the checks.
     fn step(&mut self) -> Checked {
         let is_busy = !self.visitors.waiting.is_empty() || self.leaders.values().any(Loops::is_busy);
-        let idle_time = if self.climate == Climate::Healthy && self.problems().is_empty() { 150 } else { 3 };
+        let has_canary = || self.state.services().any(|service| service.runs_canary());
+        let idle_time = match self.climate {
+            Climate::Healthy if !has_canary() => {
+                if self.problems().is_empty() {
+                    150
+                } else {
+                    15
+                }
+            }
+            _ => 3,
+        };
         let before = self.platform.now();
         let checked = self.platform.advance(if is_busy { SECOND } else { idle_time * SECOND });
         let (state, commands) = self.platform.read_state();
