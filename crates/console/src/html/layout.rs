@@ -37,7 +37,7 @@ pub(crate) fn render_page(visitor: Option<&Visitor>, view: &View) -> Markup {
                 (render_title(view))
                 link rel="icon" href=(link_asset("icon.svg"));
                 link rel="stylesheet" href=(link_asset("console.css"));
-                @for script in list_scripts(view) { script defer src=(link_asset(script)) {} }
+                @for script in ["console.js", view.script.unwrap_or("graphs.js")] { script defer src=(link_asset(script)) {} }
             }
             body data-live[!view.section.is_empty() && view.script.is_none()] {
                 a .skip href="#main" { "Skip to the content" }
@@ -62,14 +62,6 @@ pub(crate) fn render_page(visitor: Option<&Visitor>, view: &View) -> Markup {
                 }
             }
         }
-    }
-}
-
-fn list_scripts(view: &View) -> Vec<&'static str> {
-    match view.script {
-        None => vec!["console.js", "graphs.js"],
-        Some("editor.js") => vec!["console.js", "yaml.js", "editor.js"],
-        Some(own) => vec!["console.js", own],
     }
 }
 
