@@ -203,7 +203,8 @@ fn a_preview_gets_names_below_the_main_stacks_and_changes_no_other_route() {
         routes.filter(|route| (route.stack == PREVIEW) == is_of_preview).collect::<Vec<_>>()
     };
     let before = list_routes(&world, false);
-    assert!(before.iter().any(|route| route.stack == "blog" && route.steps.len() == 1), "{before:?}");
+    // The steps are the redirect to HTTPS and the borrowed middleware.
+    assert!(before.iter().any(|route| route.stack == "blog" && route.steps.len() == 2), "{before:?}");
 
     let routed = |host: &str| create_routed(PREVIEW, &[("wharf.route", host), middleware]);
     let refusal = deploy(&mut world, routed("blog.test:80")).unwrap_err();
