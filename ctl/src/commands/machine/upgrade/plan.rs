@@ -77,41 +77,41 @@ mod tests {
 
     fn plan(changes: &str, version: &str) -> Result<[bool; 3]> {
         let work =
-            find_work(&Facts::example(&format!("{changes}\ninstallation=deb\nversion=1.1"), &[]), version)?;
+            find_work(&Facts::example(&format!("{changes}\ninstallation=deb\nversion=1.1.0"), &[]), version)?;
         Ok([work.installs, work.restarts, work.finishes])
     }
 
     #[test]
     fn the_work_follows_from_the_state_after_any_interruption() {
-        assert_eq!(plan("", "1.1").unwrap(), [false, false, false]);
-        assert_eq!(plan("", "1.2").unwrap(), [true, true, true]);
-        assert_eq!(plan("version=\nupgraded_from=1.0", "1.0").unwrap(), [true, true, true]);
-        assert_eq!(plan("outdated=agent", "1.1").unwrap(), [false, true, true]);
+        assert_eq!(plan("", "1.1.0").unwrap(), [false, false, false]);
+        assert_eq!(plan("", "1.2.0").unwrap(), [true, true, true]);
+        assert_eq!(plan("version=\nupgraded_from=1.0.0", "1.0.0").unwrap(), [true, true, true]);
+        assert_eq!(plan("outdated=agent", "1.1.0").unwrap(), [false, true, true]);
         assert_eq!(
-            plan("controller.state=failed\ncontroller.program=/usr/bin/wharf-controller", "1.1").unwrap(),
+            plan("controller.state=failed\ncontroller.program=/usr/bin/wharf-controller", "1.1.0").unwrap(),
             [false, true, true]
         );
-        assert_eq!(plan("outdated=registry", "1.1").unwrap(), [false, false, true]);
-        assert_eq!(plan("upgraded_from=", "1.1").unwrap(), [false, false, true]);
+        assert_eq!(plan("outdated=registry", "1.1.0").unwrap(), [false, false, true]);
+        assert_eq!(plan("upgraded_from=", "1.1.0").unwrap(), [false, false, true]);
     }
 
     #[test]
     fn a_machine_goes_back_only_to_where_its_unfinished_upgrade_began() {
-        assert_eq!(plan("upgraded_from=1.0", "1.0").unwrap(), [true, true, true]);
-        assert!(plan("upgraded_from=1.0", "0.9").unwrap_err().to_string().contains("only to 1.0"));
-        assert!(plan("upgraded_from=", "1.0").unwrap_err().to_string().contains("only during an upgrade"));
-        assert!(plan("", "1.0").is_err());
+        assert_eq!(plan("upgraded_from=1.0.0", "1.0.0").unwrap(), [true, true, true]);
+        assert!(plan("upgraded_from=1.0.0", "0.9.0").unwrap_err().to_string().contains("only to 1.0.0"));
+        assert!(plan("upgraded_from=", "1.0.0").unwrap_err().to_string().contains("only during an upgrade"));
+        assert!(plan("", "1.0.0").is_err());
     }
 
     #[test]
     fn programs_outside_of_the_package_are_refused() {
         assert!(
-            plan("agent.state=active\nagent.program=/opt/wharf-agent", "1.2")
+            plan("agent.state=active\nagent.program=/opt/wharf-agent", "1.2.0")
                 .unwrap_err()
                 .to_string()
                 .contains("/opt/wharf-agent")
         );
-        assert!(plan("installation=", "1.2").unwrap_err().to_string().contains("by hand"));
+        assert!(plan("installation=", "1.2.0").unwrap_err().to_string().contains("by hand"));
     }
 
     #[test]
