@@ -239,8 +239,8 @@ class Console(unittest.TestCase):
         start = browser.open(console.stdout.readline().strip()).url
         for page in "./", "stack?name=site", "service?name=site/app":
             text = browser.open(urllib.parse.urljoin(start, page)).read().decode()
-            self.assertIn("Route broken of site/app serves nobody", text)
-            self.assertNotIn("Route shop of", text)
+            self.assertIn("shop.test (route broken of site/app) serves nobody", text)
+            self.assertNotIn("route shop of", text.lower())
 
 
 class Balancers(unittest.TestCase):
