@@ -67,7 +67,7 @@ fn first_seed(bug: Bug) -> u64 {
         Bug::ReportsGoBack => 32,
         Bug::LostRunRepeated => 66,
         Bug::VoteForgotten => 39,
-        Bug::NodeLossIgnored => 75,
+        Bug::NodeLossIgnored => 41,
         Bug::ArrivalUnmarked => 84,
         _ => 1,
     }
