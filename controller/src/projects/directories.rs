@@ -28,7 +28,7 @@ use wharf_proto::{
     },
 };
 
-/// What the project has at a source.
+/// Content of the project at a source.
 #[derive(Clone)]
 enum Offered<'a> {
     Files(Arc<ProjectListing>),

@@ -1,4 +1,4 @@
-//! Common beat of the router's periodic checks. Waking up costs an idle agent more than its checks do, so they wake up together.
+//! Common beat of the router's periodic checks, so that an idle agent wakes up once for all of them.
 
 use std::sync::LazyLock;
 use std::time::Duration;

@@ -27,7 +27,7 @@ const QUEUED_REQUESTS: usize = 4;
 /// Existing data that a plan needs.
 #[derive(Debug)]
 pub struct Upload {
-    /// What the plan says about it.
+    /// Note about it in the plan.
     pub planned: PlannedUpload,
     /// Size of all files.
     pub bytes: u64,
