@@ -3,6 +3,7 @@
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::process::Command;
+use std::time::Duration;
 
 use wharf_tests::{Cluster, Options, Process, import_busybox, wait_for};
 
@@ -38,7 +39,15 @@ secrets: {{word: {{file: {password}}}}}
     symlink(format!("{root}/marker"), data.join("outer")).expect("create a link");
     symlink("file", data.join("inner")).expect("create a link");
 
-    cluster.run_ok(&["volume", "backup", "shop_data"]);
+    // The files that restic gets of the node may be replaced at any moment. This one stands for /etc/group.
+    std::thread::scope(|scope| {
+        let backup = scope.spawn(|| cluster.run_ok(&["volume", "backup", "shop_data"]));
+        while !backup.is_finished() {
+            fs::write(format!("{root}/new"), "").expect("write a file");
+            fs::rename(format!("{root}/new"), format!("{root}/ssh")).expect("replace a file");
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    });
     fs::remove_file(data.join("inner")).expect("remove a link");
     cluster.run_ok(&["volume", "restore", "shop_data", "--backup", "latest", "--yes", "--detach"]);
     let seen = fs::read_to_string(format!("{root}/repository/seen")).expect("the script has run");

@@ -9,7 +9,7 @@ use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
@@ -19,6 +19,7 @@ use rustix::fs::{CWD, FileType, fstat};
 use rustix::mount::{MoveMountFlags, OpenTreeFlags, move_mount, open_tree};
 use tokio::process::Command;
 use wharf_cluster::backup::Repository;
+use wharf_files::if_exists;
 use wharf_image::rootfs::mounts::make_mounts_read_only;
 use wharf_runtime::namespace_thread::run_on_new_thread;
 
@@ -110,8 +111,15 @@ impl Confinement {
         unshare(CloneFlags::CLONE_NEWNS)?;
         mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NONE)?;
         let namespace = File::open("/proc/thread-self/ns/mnt")?;
-        let mut copies = Vec::new();
+        let (mut copies, mut files) = (Vec::new(), Vec::new());
         for path in self.select_readable() {
+            // Programs replace files such as /etc/group and /etc/resolv.conf at any time. The kernel then refuses to mount the
+            // old file, but it can still be read. A copied program could not start while a forked child still has it open.
+            if fs::metadata(&path).is_ok_and(|found| found.is_file() && found.mode() & 0o111 == 0) {
+                let file = if_exists(File::open(&path)).map_err(name_path(&path))?;
+                files.extend(file.map(|file| (path, file)));
+                continue;
+            }
             let copy = copy_mounts(&path).map_err(name_path(&path))?;
             make_mounts_read_only(copy.as_fd()).map_err(name_path(&path))?;
             copies.push((path, copy));
@@ -127,13 +135,14 @@ impl Confinement {
         pivot_root(".", ".")?;
         umount2(".", MntFlags::MNT_DETACH)?;
         chdir("/")?;
+        for (path, file) in &files {
+            write_file(file, path).map_err(name_path(path))?;
+        }
         for (path, copy) in &copies {
             attach(copy, path).map_err(name_path(path))?;
         }
-        fs::create_dir(SECRETS_DIR)?;
         for (path, content) in &self.secrets {
-            let mut file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
-            io::Write::write_all(&mut file, content)?;
+            write_file(content.as_slice(), Path::new(path))?;
         }
         Ok(namespace)
     }
@@ -172,6 +181,12 @@ fn copy_without_links(directory: &Path) -> io::Result<OwnedFd> {
         }
     }
     copy_mounts(&directory)
+}
+
+fn write_file(mut content: impl io::Read, path: &Path) -> io::Result<()> {
+    fs::create_dir_all(path.parent().unwrap_or(path))?;
+    let mut file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
+    io::copy(&mut content, &mut file).map(drop)
 }
 
 fn attach(copy: &OwnedFd, path: &Path) -> io::Result<()> {
