@@ -72,7 +72,7 @@ impl Controllers {
                 Ok(Err(error)) => last_error = error,
                 Err(_) => {}
             }
-            self.disconnect().await;
+            self.disconnect();
             if Instant::now() + RETRY_DELAY >= deadline {
                 self.is_unreachable.store(true, Ordering::Relaxed);
                 return Err(last_error);
@@ -90,7 +90,7 @@ impl Controllers {
                 Ok(response)
             }
             Err(error) => {
-                self.disconnect().await;
+                self.disconnect();
                 Err(error)
             }
         }
@@ -112,8 +112,9 @@ impl Controllers {
     }
 
     /// Starts with another controller next time.
-    async fn disconnect(&self) {
-        if let Some(connected) = self.connected.lock().await.take() {
+    fn disconnect(&self) {
+        // A call that holds the lock is connecting already, which takes seconds for each controller that drops packets.
+        if let Some(connected) = self.connected.try_lock().ok().and_then(|mut connected| connected.take()) {
             self.dialer.demote(&connected.address);
         }
     }
