@@ -135,6 +135,9 @@ impl Examiner {
             queue.add(Part::Certificates);
         }
         let has_node_changed = std::mem::take(&mut queue.has_node_changed);
+        if (needs_all || has_new_routes || has_node_changed) && self.routes.update_proxies(state) {
+            self.routes.list_names().for_each(|name| queue.add(Part::Route(name.clone())));
+        }
         if has_node_changed {
             let global = state.services().filter(|service| service.spec.mode.is_global());
             global.for_each(|service| queue.add(Part::Service(service.id)));

@@ -9,11 +9,11 @@ use super::examiner::Examination;
 use crate::proxy::describe_route;
 use wharf_cluster::{
     ids::{ServiceId, Timestamp},
-    model::{Activity, Service, TaskState},
+    model::{Activity, NodeState, Service, TaskState},
     routing::{Routing, certificates::list_entrances, describe_shadow},
     state::State,
 };
-use wharf_problems::{Traffic, Work, find_route_errors, find_route_problem};
+use wharf_problems::{Traffic, Work, describe_lost_proxies, find_route_errors, find_route_problem};
 use wharf_proto::v1;
 use wharf_routes::{
     control::Entrance,
@@ -28,6 +28,8 @@ pub(super) struct RouteIndex {
     /// By `STACK/NAME`: the positions in the table, each with the reason why another route gets its requests.
     by_name: BTreeMap<String, Vec<(usize, Option<String>)>>,
     by_service: BTreeMap<ServiceId, BTreeSet<String>>,
+    /// Name of the first node with a proxy, if all such nodes are down.
+    lost_proxy: Option<String>,
 }
 
 impl RouteIndex {
@@ -58,6 +60,16 @@ impl RouteIndex {
         true
     }
 
+    /// Follows the states of the nodes with a proxy. Returns whether the routes have lost their last proxy, or got one back.
+    pub(super) fn update_proxies(&mut self, state: &State) -> bool {
+        let with_proxy = || state.nodes().filter(|node| !self.routing.list_ports(state, node).is_empty());
+        let are_all_down = with_proxy().all(|node| node.status.state == NodeState::Down);
+        let lost = with_proxy().next().filter(|_| are_all_down).map(|node| node.name.clone());
+        let has_changed = self.lost_proxy != lost;
+        self.lost_proxy = lost;
+        has_changed
+    }
+
     pub(super) fn list_names(&self) -> impl Iterator<Item = &String> {
         self.by_name.keys()
     }
@@ -82,7 +94,11 @@ impl RouteIndex {
                 .filter_map(|service| service.rollout.as_ref())
                 .any(|rollout| rollout.state.is_active());
             let planned = if is_rollout && !view.unusable { Work::Rollout.name() } else { "" };
-            let problem = find_route_problem(&view, needs_tasks);
+            let problem = find_route_problem(&view, needs_tasks).or_else(|| {
+                let node = self.lost_proxy.as_deref()?;
+                let is_wanted = is_served && services().any(|service| is_meant_to_run(state, service));
+                is_wanted.then(|| describe_lost_proxies(&view, node))
+            });
             examination
                 .problems
                 .extend(problem.map(|problem| v1::Problem { planned: planned.to_owned(), ..problem }));

@@ -70,7 +70,7 @@ impl<'a> CauseFinder<'a> {
                 find(&[Kind::ImageUpdateFailing], &problem.service)
                     .or_else(|| find(&[Kind::CommitFailed], &problem.stack))
             }
-            (Kind::RouteDown, _) => of_service(&problem.service),
+            (Kind::RouteDown, _) => of_node().or_else(|| of_service(&problem.service)),
             (Kind::CertificateFailing, _) => {
                 self.certificates.get(find_host(problem)?).copied().filter(|first| first.id != problem.id)
             }

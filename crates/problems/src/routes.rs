@@ -59,6 +59,16 @@ pub fn find_route_problem(route: &Route, needs_tasks: bool) -> Option<Problem> {
     })
 }
 
+/// Returns the problem of a route if all nodes with a proxy are down. `node` is the name of the first of them.
+#[must_use]
+pub fn describe_lost_proxies(route: &Route, node: &str) -> Problem {
+    let reason = format!("No proxy serves it: node {node} is down, and no other node that is up runs one.");
+    let remedies = vec![advise("See why the other nodes run none:", "wharf proxy show")];
+    let problem =
+        describe(route, Kind::RouteDown, Severity::Critical, "cannot be reached", &reason, remedies);
+    Problem { node: node.to_owned(), ..problem }
+}
+
 /// Returns a problem if the last requests of a route have all failed, or many of the last minutes.
 #[must_use]
 pub fn find_route_errors(route: &Route, traffic: Traffic<'_>, now: u64) -> Option<Problem> {

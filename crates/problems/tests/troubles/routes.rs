@@ -1,8 +1,10 @@
 //! Routes, judged by the answers that their visitors get.
 
 use crate::{HOUR, MINUTE, NOW, list_commands};
-use wharf_problems::{Traffic, find_route_errors, find_route_problem};
-use wharf_proto::v1::{Problem, Route, RouteOutcomes, RouteRequests};
+use wharf_problems::{
+    Traffic, describe_lost_proxies, find_node_problem, find_route_errors, find_route_problem, list_at_once,
+};
+use wharf_proto::v1::{Node, Problem, Route, RouteOutcomes, RouteRequests};
 
 fn judge(counts: RouteRequests, outcomes: &RouteOutcomes, replaced: u64, is_listed: bool) -> Problem {
     let route = Route {
@@ -73,4 +75,13 @@ fn no_problem_begins_after_a_repair_and_none_ends_without_a_success() {
     assert!(!is_problem(fail(0, MINUTE), 0, true));
     assert!(!is_problem(fail(5, MINUTE), NOW, false), "nobody has visited the new tasks");
     assert!(is_problem(fail(5, MINUTE), NOW, true));
+}
+
+#[test]
+fn the_loss_of_the_last_node_with_a_proxy_causes_the_problems_of_routes() {
+    let node = Node { name: "a1".to_owned(), state: "down".to_owned(), since: 1, ..Node::default() };
+    let problems =
+        list_at_once(&[describe_lost_proxies(&Route::default(), "a1"), find_node_problem(&node).unwrap()]);
+    let route = &problems[1];
+    assert_eq!([&route.kind, &route.severity, &route.cause], ["route-down", "critical", "node-lost:a1"]);
 }
