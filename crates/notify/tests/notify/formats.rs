@@ -293,3 +293,16 @@ fn responses_tell_when_to_try_again() {
         );
     }
 }
+
+#[test]
+fn a_login_page_confirms_no_message() {
+    for url in ["gotify://a/b", "mattermost://a/b", "ntfy://a/b"] {
+        let endpoint = Endpoint::parse(url).unwrap();
+        let Transport::Http(hook) = &endpoint.transport else { panic!("no hook") };
+        let check = |body: &str| {
+            check_response(hook, &Response { status: 200, retry_after: None, body: body.into() }, NOW)
+        };
+        assert_eq!(check(r#"{"id": 1}"#), Ok(()), "{url}");
+        assert!(check("\n<!DOCTYPE html>").unwrap_err().reason.contains("web page"), "{url}");
+    }
+}
