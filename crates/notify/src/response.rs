@@ -101,8 +101,12 @@ pub fn check_response(hook: &Hook, response: &Response, now: Timestamp) -> Resul
         Format::Slack => check_slack_body(&response.parse_json()),
         Format::Call => check_ping_body(&response.body),
         // People run these servers themselves, often behind a proxy with a login.
-        Format::Gotify | Format::Mattermost | Format::Ntfy if response.body.trim_ascii().starts_with(b"<") => {
-            Err(Failure::new("the server responds with a web page; check the URL, and that no login page is before it"))
+        Format::Gotify | Format::Mattermost | Format::Ntfy
+            if response.body.trim_ascii().starts_with(b"<") =>
+        {
+            Err(Failure::new(
+                "the server responds with a web page; check the URL, and that no login page is before it",
+            ))
         }
         _ => Ok(()),
     }

@@ -125,7 +125,7 @@ impl Described for Source {
             ("Interval", format!("{}s", settings.interval / 1000)),
             ("Approval", if settings.needs_approval { "needed" } else { "" }.to_owned()),
             ("Previews", previews),
-            ("Data of previews", self.describe_preview_data()),
+            ("Preview data", self.describe_preview_data()),
             ("No preview", self.skipped_branches.join("; ")),
             ("Rights of", self.author.clone()),
             ("State", self.describe_state().to_owned()),
