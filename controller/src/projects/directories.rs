@@ -15,7 +15,7 @@ use super::{
     versions::has_same_files,
 };
 use wharf_cluster::{
-    directories::{Arrangement, PathUse, arrange, find_inner_path, name_volume},
+    directories::{Arrangement, PathUse, arrange, find_inner_path, has_data, name_volume},
     level::Level,
     model::{Binding, DirectoryMount, DirectorySpec, Mount, MountKind},
 };
@@ -128,7 +128,50 @@ impl<'a> Staging<'a> {
         for bind in &binds {
             self.add_inner_directories(spec, bind, &mut directories)?;
         }
+        self.warn_about_backups(spec, &binds, &directories.arrangement);
+        self.warn_about_left_data(spec);
         Ok(!has_guesses)
+    }
+
+    /// Warns if a directory has backups, but a volume within it has none. Its containers see both as one.
+    fn warn_about_backups(
+        &mut self,
+        spec: &v1::StackSpec,
+        binds: &[OfferedBind<'a>],
+        arrangement: &Arrangement,
+    ) {
+        let has_backups = |name: &str| spec.volumes.get(name).is_some_and(|volume| volume.backup.is_some());
+        for (name, directory) in arrangement.list_volumes().filter(|(name, _)| has_backups(name)) {
+            let user =
+                binds.iter().find(|bind| find_inner_path(&directory.path, &bind.offer.source).is_some());
+            let service = self.staged.name_service(user.map_or("", |bind| &bind.offer.service));
+            for (_, DirectoryMount { source, volume, .. }) in arrangement.list_inner(&directory.path) {
+                if !has_backups(&volume) {
+                    let text = format!(
+                        "the backups of {name} leave out {source}; give volume {volume} x-wharf-backup, too"
+                    );
+                    self.warn(service.clone(), text);
+                }
+            }
+        }
+    }
+
+    /// Warns about the data that the services no longer mount, as after a Compose file has moved to another directory.
+    fn warn_about_left_data(&mut self, spec: &v1::StackSpec) {
+        let state = self.contents.state;
+        for volume in state.list_directory_volumes(self.contents.stack) {
+            if !spec.volumes.contains_key(&*volume.name)
+                && has_data(state, volume)
+                && let Some(directory) = &volume.spec.directory
+                && let Some(service) = state.services_using_volume(&volume.name).iter().next()
+            {
+                let text = format!(
+                    "no service mounts {} any more; its data stays in volume {}, and another path does not get it",
+                    directory.path, volume.name
+                );
+                self.warn(service.to_string(), text);
+            }
+        }
     }
 
     /// Splits off the mounts that `x-wharf-from` decides, and those that are paths of nodes already. The latter get that path,
@@ -355,10 +398,15 @@ impl<'a> Staging<'a> {
         }
         let OfferedMount { source, reason, .. } = data;
         let cause = if reason.is_empty() { "it contains a database" } else { reason };
-        let has_data = state.nodes_with_volume_data(&mount.volume).next().is_some()
+        let is_filled = state.nodes_with_volume_data(&mount.volume).next().is_some()
             || state.volume(&mount.volume).is_some_and(|volume| state.is_volume_lost(volume));
-        if has_data {
-            self.remind(offer, format!("{source} has its data in volume {}. The files of this machine do not reach it, because {cause}", mount.volume));
+        if is_filled {
+            let volume = &mount.volume;
+            let text = format!(
+                "no file of {source} on this machine reaches volume {volume}, because {cause}. Move the data out of the project, \
+                 so that the other files travel. To upload it instead, stop the stack and run: wharf volume rm {volume}"
+            );
+            self.warn(self.staged.name_service(&offer.service), text);
         } else if mount.subpath.is_empty() {
             self.remind(offer, format!("{source} is uploaded once, because {cause}. Later changes on this machine do not reach it"));
             let upload = PlannedUpload {
@@ -451,6 +499,11 @@ impl<'a> Staging<'a> {
     fn remind(&mut self, offer: &OfferedMount, text: String) {
         let service = self.staged.name_service(&offer.service);
         self.staged.reminders.push(PlannedNote { service, text, is_warning: false });
+    }
+
+    /// Adds a warning for the service with this full name.
+    fn warn(&mut self, service: String, text: String) {
+        self.staged.reminders.push(PlannedNote { service, text, is_warning: true });
     }
 }
 

@@ -138,9 +138,12 @@ fn check_upload(cluster: &Cluster, old: &Project<'_>) {
     old.write("compose.yaml", &DATABASE.replace("name: shop", "name: old"));
     assert_contains(&old.apply(&[]), &["./pgdata is uploaded once"]);
     query(cluster, "old/db.1", "INSERT INTO orders VALUES ('rice')");
-    assert_contains(&old.apply(&[]), &["Nothing changes."]);
+    assert_contains(&old.apply(&[]), &["Nothing changes.", "Warning on old/db: no file of ./pgdata"]);
     cluster.run_line("restart old/db");
     assert_eq!(query(cluster, "old/db.1", "TABLE orders"), "tea\nrice\n");
+    old.write("compose.yaml", &DATABASE.replace("name: shop", "name: old").replace("./pgdata", "./other"));
+    let plan = cluster.run_ok(&["plan", "-f", &old.file()]);
+    assert_contains(&plan, &["its data stays in volume old_dir.pgdata"]);
 }
 
 /// Services see what the others write. New code arrives beside the data, and a rollback leaves the data.
@@ -178,7 +181,9 @@ fn check_shared_files(cluster: &Cluster, notes: &Project<'_>) {
     cluster.run_line("rollout undo notes/app");
     assert_eq!(add_note("notes/app.1", ""), "VERSION one two three\n");
 
-    cluster.run_line("volume snapshot notes_project.dir --name before");
+    let output = cluster.run(&["volume", "snapshot", "notes_project.dir", "--name", "before"]);
+    let warnings = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && warnings.contains("also name notes_dir.public"), "{warnings}");
     add_note("notes/app.1", "four");
     cluster.run_line("volume restore notes_project.dir --snapshot before --yes");
     assert!(run_when_ready(cluster, "notes/app.1", "python3.11 /app/main.py").ends_with(" one two three\n"));

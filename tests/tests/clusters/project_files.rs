@@ -40,7 +40,7 @@ impl<'a> Project<'a> {
         self.write("compose.yaml", &format!("services:\n{}", lines.collect::<Vec<_>>().concat()));
     }
 
-    fn file(&self) -> String {
+    pub(crate) fn file(&self) -> String {
         self.directory.join("compose.yaml").display().to_string()
     }
 

@@ -14,7 +14,7 @@ use crate::{
     },
 };
 use std::{collections::BTreeSet, time::Duration};
-use wharf_cluster::backup::describe_pause;
+use wharf_cluster::{backup::describe_pause, directories::find_inner_path};
 use wharf_proto::v1::{
     BackupPolicy, Kind, NoArguments, SavedCopy, Volume, VolumeJobRequest, volume_job_request::What,
 };
@@ -196,7 +196,35 @@ async fn create_request(
         Some(stack) => find_volumes_of_stack(client, stack, purpose).await?,
         None => volumes.names,
     };
+    if matches!(
+        what,
+        What::CreateBackup(_) | What::CreateSnapshot(_) | What::RestoreBackup(_) | What::RestoreSnapshot(_)
+    ) {
+        warn_about_inner_volumes(client, &names).await?;
+    }
     Ok(VolumeJobRequest { names, backup, what: Some(what), ..VolumeJobRequest::default() })
+}
+
+/// Names the volumes that containers see within these directories of a project, but that the command leaves out.
+async fn warn_about_inner_volumes(client: &Client, names: &[String]) -> Result<()> {
+    fn find_path(volume: &Volume) -> Option<&str> {
+        Some(&volume.spec.as_ref()?.directory.as_ref()?.path)
+    }
+    let volumes = into_volumes(client.get(&list_request(Kind::Volume)).await?);
+    for outer in volumes.iter().filter(|volume| names.contains(&volume.name)) {
+        let Some(outer_path) = find_path(outer) else { continue };
+        for inner in volumes.iter().filter(|inner| inner.stack == outer.stack && !names.contains(&inner.name))
+        {
+            if let Some(path) = find_path(inner).filter(|path| find_inner_path(outer_path, path).is_some()) {
+                let text = format!(
+                    "{} does not contain {path}; to include it, also name {}",
+                    outer.name, inner.name
+                );
+                eprintln!("warning: {}", sanitize(&text));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Returns the volumes of a stack that can be copied, and tells the user about the others.
