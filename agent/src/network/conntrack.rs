@@ -100,11 +100,17 @@ impl ConntrackCleaner {
         pending.stopped.extend(stopped);
     }
 
+    /// Returns whether the kernel may still have outdated entries, also if another caller is deleting them.
+    pub(super) fn has_work(&self) -> bool {
+        // A run locks the socket before it takes the changes.
+        !self.pending.lock().is_empty() || self.socket.is_locked()
+    }
+
     /// Deletes the outdated entries. Blocks the thread. Only the first failure is logged.
     pub(super) fn delete_outdated_entries(&self) {
         let mut socket = self.socket.lock();
         let changes = std::mem::take(&mut *self.pending.lock());
-        if changes.targets.is_empty() && changes.stopped.is_empty() {
+        if changes.is_empty() {
             return;
         }
         if let Err(error) = delete_entries(&mut socket, &changes)
@@ -156,6 +162,10 @@ fn create_deletion(family: u8, entry: &[u8]) -> Option<Message> {
 }
 
 impl Changes {
+    fn is_empty(&self) -> bool {
+        self.targets.is_empty() && self.stopped.is_empty()
+    }
+
     fn is_outdated(&self, entry: &Entry, node_addresses: &BTreeSet<IpAddr>) -> bool {
         let is_stopped = self.stopped.contains(&(entry.protocol, entry.target));
         let targets = self.targets.get(&entry.port).filter(|_| node_addresses.contains(&entry.destination));

@@ -335,16 +335,19 @@ impl Router {
     async fn apply_firewall_rules(&self) -> Result<(), NetworkError> {
         let changed_targets =
             self.packet_filter.apply(|| self.state.lock().collect_inputs(self.node)).await?;
-        self.delete_outdated_connections(changed_targets, StoppedTasks::new()).await;
+        if !changed_targets.is_empty() {
+            self.delete_outdated_connections(changed_targets, StoppedTasks::new()).await;
+        }
         Ok(())
     }
 
     /// Makes UDP clients reach the current targets of published ports, and no `stopped` tasks. Waits for that, because such a
-    /// task is stopped as soon as all nodes have confirmed that they do not use it any more.
+    /// task is stopped as soon as all nodes have confirmed that they do not use it any more. The start or the end of a local task
+    /// may have applied the new targets first, so this also waits for the deletions of other callers.
     async fn delete_outdated_connections(&self, changed_targets: UdpTargets, stopped: StoppedTasks) {
-        if !changed_targets.is_empty() || !stopped.is_empty() {
+        self.conntrack.add_changes(changed_targets, stopped);
+        if self.conntrack.has_work() {
             let conntrack = self.conntrack.clone();
-            conntrack.add_changes(changed_targets, stopped);
             let deletion = tokio::task::spawn_blocking(move || conntrack.delete_outdated_entries());
             // Reading a large table takes long, so the rest may happen in the background.
             let _ = timeout(CONNTRACK_TIMEOUT, deletion).await;
