@@ -12,6 +12,7 @@ use crate::{
 use std::{
     cell::RefCell,
     collections::{BTreeMap, BTreeSet},
+    ops::Bound,
     sync::Arc,
 };
 
@@ -33,14 +34,15 @@ impl<'a> SharedPaths<'a> {
         SharedPaths { state, stacks: RefCell::default() }
     }
 
-    /// Rejects a node for a slot that has no directory yet, if another service has this path on another node.
+    /// Rejects a node for a slot that has no directory yet, if another service has this path, or one around or within it, on
+    /// another node.
     pub(super) fn check(&self, candidate: Candidate<'_>, node: &Node) -> Result<(), Reason> {
         let state = self.state;
         for key in self.list_new_keys(candidate) {
-            let elsewhere = self.use_users(&key, |users| {
+            let elsewhere = self.use_paths(&key, |paths| {
                 let others = || {
-                    users
-                        .iter()
+                    list_overlapping(paths, &key.source)
+                        .flatten()
                         .filter(|(service, _)| **service != key.service.service)
                         .map(|(_, nodes)| nodes)
                 };
@@ -65,7 +67,9 @@ impl<'a> SharedPaths<'a> {
             let node_name = self.state.node_name(node).into();
             let directory =
                 SlotDirectory { key: key.clone(), node, node_name, evidence: DirectoryEvidence::Placed };
-            self.use_users(&key, |users| add_user(users, Arc::new(directory)));
+            self.use_paths(&key, |paths| {
+                add_user(paths.entry(key.source.clone()).or_default(), Arc::new(directory));
+            });
         }
     }
 
@@ -83,7 +87,7 @@ impl<'a> SharedPaths<'a> {
         keys
     }
 
-    fn use_users<T>(&self, key: &DirectoryKey, work: impl FnOnce(&mut Users) -> T) -> T {
+    fn use_paths<T>(&self, key: &DirectoryKey, work: impl FnOnce(&mut StackPaths) -> T) -> T {
         let mut stacks = self.stacks.borrow_mut();
         let paths = stacks.entry(key.service.stack.clone()).or_insert_with(|| {
             let mut paths = StackPaths::new();
@@ -93,8 +97,17 @@ impl<'a> SharedPaths<'a> {
             }
             paths
         });
-        work(paths.entry(key.source.clone()).or_default())
+        work(paths)
     }
+}
+
+/// Returns the users of a path, and those of the paths around and within it.
+fn list_overlapping<'a>(paths: &'a StackPaths, path: &'a str) -> impl Iterator<Item = &'a Users> {
+    let outer = std::iter::successors(Some(path), |path| Some(path.rsplit_once('/')?.0));
+    let longer = paths.range::<str, _>((Bound::Excluded(path), Bound::Unbounded));
+    let inner = longer.map_while(move |(other, users)| Some((other.strip_prefix(path)?, users)));
+    let inner = inner.filter(|(rest, _)| rest.starts_with('/')).map(|(_, users)| users);
+    outer.filter_map(|path| paths.get(path)).chain(inner)
 }
 
 fn add_user(users: &mut Users, directory: Arc<SlotDirectory>) {

@@ -358,18 +358,37 @@ fn different_paths_have_different_volumes_whose_names_stay() {
     assert_eq!(BTreeSet::from_iter(paths.map(|path| name_volume("shop", path))).len(), paths.len());
 }
 
+fn create_path_writer(source: &str) -> ServiceSpec {
+    let kind = MountKind::Bind {
+        source: source.to_owned(),
+        create_host_path: true,
+        propagation: None,
+        submounts: Submounts::Included,
+    };
+    modify(replicated("app:1", 1), |spec| {
+        spec.template.container.mounts = vec![Mount { kind, target: "/data".to_owned(), read_only: false }];
+    })
+}
+
+#[test]
+fn writers_of_absolute_paths_within_one_another_run_together() {
+    for (first, second, are_together) in
+        [("/srv/a", "/srv/a/in", true), ("/srv/a/in", "/srv/a", true), ("/srv/a", "/srv/a-in", false)]
+    {
+        let mut world = World::at_newest_level(2);
+        world
+            .apply("shop", vec![("app", create_path_writer(first)), ("worker", create_path_writer(second))])
+            .unwrap();
+        world.run_until_idle();
+        let nodes = ["shop/app", "shop/worker"].map(|service| world.running(service)[0].node);
+        assert_eq!(nodes[0] == nodes[1], are_together, "{first} and {second}");
+    }
+}
+
 #[test]
 fn writers_of_an_absolute_path_run_together_unless_their_rules_part_them() {
-    let create_writer = |constraint: Option<NodeId>| -> ServiceSpec {
-        let kind = MountKind::Bind {
-            source: "/srv/data".to_owned(),
-            create_host_path: true,
-            propagation: None,
-            submounts: Submounts::Included,
-        };
-        modify(replicated("app:1", 1), |spec| {
-            spec.template.container.mounts =
-                vec![Mount { kind, target: "/data".to_owned(), read_only: false }];
+    let create_writer = |constraint: Option<NodeId>| {
+        modify(create_path_writer("/srv/data"), |spec| {
             let constraint = constraint.map(|node| format!("node.id=={node}").parse().unwrap());
             spec.template.placement.constraints.extend(constraint);
         })
