@@ -263,7 +263,9 @@ fn find_failures(service: &Service, tasks: &[Task], now: u64) -> Option<Problem>
     if !has_given_up && list_crash_loop_ends(service, tasks).into_iter().all(|end| end < now) {
         return None;
     }
-    let last = find_last_end(service, tasks);
+    // During a canary, the failed task may have an older version.
+    let last = find_last_end(service, tasks)
+        .or_else(|| tasks.iter().find(|task| service.given_up.contains(&task.id)));
     let reason = last.map_or_else(|| "Its tasks end soon after their start.".to_owned(), describe_end);
     let mut remedies: Vec<Remedy> = last.and_then(offer_any_log).into_iter().collect();
     if has_given_up {

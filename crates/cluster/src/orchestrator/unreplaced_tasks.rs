@@ -28,7 +28,8 @@ pub(crate) fn explain_lasting_failure(state: &State, service: &Service) -> Optio
             && ended_by_itself(task)
             && !task.status.node_trouble
     };
-    let given_up = find_unreplaced_tasks(state, service).first().and_then(|id| state.task(*id));
+    let mut unreplaced = find_unreplaced_tasks(state, service).into_iter().filter_map(|id| state.task(id));
+    let given_up = unreplaced.find(|task| !service.runs_canary() || service.is_canary(task));
     let task = given_up.or_else(|| {
         state.slots_of(service.id).find_map(|(_, mut attempts)| {
             attempts.retain(|task| is_attempt(task));
@@ -55,6 +56,9 @@ pub fn find_unreplaced_tasks(state: &State, service: &Service) -> Vec<TaskId> {
         Slot::Replica(_) => true,
         Slot::Node(node) => state.node(node).is_some_and(|node| global::can_get_task(&context, node)),
     };
+    // An update replaces the tasks of older versions, but not before its canary has passed.
+    let stays =
+        |task: &Task| context.current.is_equivalent_version(task.template_version) || service.runs_canary();
     let unreplaced = context.slots().filter_map(|slot| {
         // A recoverable task is on a node that is down, and can continue if the node returns.
         let is_continuing = slot.tasks.iter().any(|task| task.is_wanted() || task.is_recoverable());
@@ -62,7 +66,7 @@ pub fn find_unreplaced_tasks(state: &State, service: &Service) -> Vec<TaskId> {
             return None;
         }
         if let Some(task) = slot.tasks.iter().find(|task| task.is_final() && state.is_interrupted(task)) {
-            return context.current.is_equivalent_version(task.template_version).then_some(task.id);
+            return stays(task).then_some(task.id);
         }
         // A task that ended by itself and has no successor.
         // A drain gives up the failed task of a global job, which does not run again when the node returns.
@@ -76,9 +80,7 @@ pub fn find_unreplaced_tasks(state: &State, service: &Service) -> Vec<TaskId> {
             TaskState::Complete => policy.condition == RestartCondition::Any && !service.spec.mode.is_job(),
             _ => false,
         };
-        // Tasks of an older version are replaced by the update.
-        let is_current = context.current.is_equivalent_version(ended.template_version);
-        (has_failed && is_current && next_start_time(&context, &slot, ended).is_none()).then_some(ended.id)
+        (has_failed && stays(ended) && next_start_time(&context, &slot, ended).is_none()).then_some(ended.id)
     });
     unreplaced.collect()
 }

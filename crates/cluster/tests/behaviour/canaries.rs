@@ -10,8 +10,11 @@ use wharf_cluster::{
     canary::{Measurements, awaits_promotion, judge},
     command::Command,
     ids::TaskId,
-    model::{Availability, Canary, CanaryVerdict, Quota, RolloutState, ServiceSpec, StackSpec, Task},
-    orchestrator::{ReconcileQueue, Scope, reconcile},
+    model::{
+        Availability, Canary, CanaryVerdict, Quota, RestartCondition, RolloutState, ServiceSpec, StackSpec,
+        Task,
+    },
+    orchestrator::{ReconcileQueue, Scope, find_unreplaced_tasks, reconcile},
     preview::preview,
 };
 use wharf_routes::control::Answers;
@@ -379,4 +382,17 @@ proptest! {
 fn set_availability(world: &mut World, index: usize, availability: Availability) {
     let node = world.node(index);
     world.request(Command::SetAvailability { node, availability }).unwrap();
+}
+
+#[test]
+fn an_old_task_without_restarts_is_reported_while_the_canary_runs() {
+    let create =
+        |image| modify(create_web(image, 3), |spec| spec.template.restart.condition = RestartCondition::None);
+    let mut world = start(create("web:1"), create("web:2"));
+    let slot = find_canary(&world).slot;
+    let old = world.running(WEB).into_iter().find(|task| task.slot != slot).unwrap();
+    fail(&mut world, old.id);
+    world.run_for(1_000);
+    assert_eq!(read_rollout(&world).0, RolloutState::Updating);
+    assert_eq!(find_unreplaced_tasks(&world.state, world.service(WEB)), [old.id]);
 }

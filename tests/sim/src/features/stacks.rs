@@ -1,7 +1,6 @@
 //! Generates stacks. A blueprint has the services of a project and their dependencies, which stay for a whole run. The other
 //! settings of each service follow from a seed, which a change can replace.
 
-mod open_faults;
 mod settings;
 
 use super::{Climate, release::Release};
@@ -198,7 +197,6 @@ impl Blueprint {
         let data = VolumeSpec { backup: self.backup.clone().map(Arc::new), ..VolumeSpec::default() };
         spec.volumes.extend(["data", "files"].map(|name| (format!("{stack}_{name}"), data.clone())));
         self.add_directory(state, &mut spec);
-        open_faults::avoid(&mut spec);
         spec
     }
 
