@@ -13,7 +13,7 @@ x-app: &app
   environment: [{variable}=1]
   volumes: ["data:/data"]
 x-fast: &fast
-  update_config: {{monitor: 3s, failure_action: rollback}}
+  update_config: {{monitor: 8s, failure_action: rollback}}
   rollback_config: {{monitor: 1s}}
 volumes: {{data: {{}}}}
 services:
