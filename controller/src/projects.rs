@@ -2,12 +2,14 @@
 //!
 //! * `contents`: encrypts and decrypts the chunks and listings of a stack
 //! * `limits`: limits the files that nodes keep in memory
-//! * `directories`: turns writable relative paths into volumes; `uploads`: their existing data
+//! * `directories`: turns writable relative paths into volumes; `existing_data` plans the upload of their data, and `uploads`
+//!   receives it
 //! * `meaning`: decides about the other mounts, and about those of older stacks; `versions`: compares and dates their files
 //! * `staging`: prepares the project of a request for a plan, or for applying it
 
 mod contents;
 mod directories;
+mod existing_data;
 mod limits;
 mod meaning;
 mod staging;

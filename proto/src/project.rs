@@ -36,6 +36,8 @@ pub const RELOCATED_ROOTS: &str = "/var/lib/wharf/projects";
 pub const CONTENT_NAME: &str = "content";
 /// Name of the directory beside it with the project's versions of the files that a container has changed, too.
 pub const CONFLICTS_NAME: &str = "conflicts";
+/// Ends of the names of the files that SQLite keeps beside a database. They only fit that very database.
+pub const JOURNAL_ENDS: [&str; 3] = ["-wal", "-shm", "-journal"];
 /// Permissions that are kept. Set-id bits would be those of another user on the node.
 pub const MODE_MASK: u32 = 0o777;
 /// Mode of a directory that only leads to others.

@@ -10,19 +10,20 @@ use std::{
 use tonic::Status;
 
 use super::{
+    existing_data::{is_within_data, refuse_large_files},
     meaning::Past,
-    staging::{OfferedBind, Staging, find_container, name_files, refuse_lost_files},
+    staging::{OfferedBind, Staging, find_container, name_files},
     versions::has_same_files,
 };
 use wharf_cluster::{
-    directories::{Arrangement, PathUse, arrange, find_inner_path, has_data, name_volume},
+    directories::{Arrangement, PathUse, arrange, find_inner_path, name_volume},
     level::Level,
     model::{Binding, DirectoryMount, DirectorySpec, Mount, MountKind},
 };
 use wharf_proto::{
     project::join_paths,
     v1::{
-        self, OfferedMount, PlannedNote, PlannedUpload, ProjectEntry, ProjectLayout, ProjectListing, mount,
+        self, OfferedMount, ProjectEntry, ProjectLayout, ProjectListing, mount,
         offered_mount::{Content, Meaning},
         project_entry::Kind,
     },
@@ -51,7 +52,7 @@ fn is_explicit(offer: &OfferedMount) -> bool {
     offer.is_chosen && offer.reason.is_empty()
 }
 
-fn locate_project(layout: &ProjectLayout) -> PathBuf {
+pub(super) fn locate_project(layout: &ProjectLayout) -> PathBuf {
     Path::new(&layout.root).join(&layout.directory)
 }
 
@@ -85,14 +86,20 @@ impl<'a> Staging<'a> {
             let offer = bind.offer;
             let is_guessed = bind.is_writable && stored.is_some_and(|layout| !layout.has_directories);
             let service = spec.services.get(&offer.service);
+            let is_global = service.is_some_and(is_global);
+            // Read-only files that are too large to travel need a volume, too. A global service needs them on each node.
+            let needs_upload = (offer.meaning(), offer.content()) == (Meaning::Node, Content::Data)
+                && !self.project.is_relocated
+                && !is_global;
             uses.push(PathUse {
                 service: &offer.service,
                 source: &offer.source,
-                is_writable: bind.is_writable
+                is_writable: !bind.is_writable && needs_upload
+                    || bind.is_writable
                     && !(is_guessed && self.keeps_travelling(past, offer, &mut comparisons)?)
                     // Such a client could not upload the data of a new directory.
                     && offer.content() != Content::Unknown,
-                is_global: service.is_some_and(is_global),
+                is_global,
                 is_file: self
                     .find_tree(offer)
                     .and_then(|tree| tree.entries.first())
@@ -117,6 +124,7 @@ impl<'a> Staging<'a> {
             let binding = if needs_node { Binding::AtStart } else { directory.binding };
             declared.directory = Some((&DirectorySpec { binding, ..directory.clone() }).into());
         }
+        share_backups(spec, &directories.arrangement);
         let mut has_guesses = false;
         for bind in &binds {
             if let Some(mount) = directories.arrangement.find_mount(&bind.offer.source) {
@@ -128,50 +136,8 @@ impl<'a> Staging<'a> {
         for bind in &binds {
             self.add_inner_directories(spec, bind, &mut directories)?;
         }
-        self.warn_about_backups(spec, &binds, &directories.arrangement);
-        self.warn_about_left_data(spec);
+        self.check_left_data(spec, past, &binds, stored)?;
         Ok(!has_guesses)
-    }
-
-    /// Warns if a directory has backups, but a volume within it has none. Its containers see both as one.
-    fn warn_about_backups(
-        &mut self,
-        spec: &v1::StackSpec,
-        binds: &[OfferedBind<'a>],
-        arrangement: &Arrangement,
-    ) {
-        let has_backups = |name: &str| spec.volumes.get(name).is_some_and(|volume| volume.backup.is_some());
-        for (name, directory) in arrangement.list_volumes().filter(|(name, _)| has_backups(name)) {
-            let user =
-                binds.iter().find(|bind| find_inner_path(&directory.path, &bind.offer.source).is_some());
-            let service = self.staged.name_service(user.map_or("", |bind| &bind.offer.service));
-            for (_, DirectoryMount { source, volume, .. }) in arrangement.list_inner(&directory.path) {
-                if !has_backups(&volume) {
-                    let text = format!(
-                        "the backups of {name} leave out {source}; give volume {volume} x-wharf-backup, too"
-                    );
-                    self.warn(service.clone(), text);
-                }
-            }
-        }
-    }
-
-    /// Warns about the data that the services no longer mount, as after a Compose file has moved to another directory.
-    fn warn_about_left_data(&mut self, spec: &v1::StackSpec) {
-        let state = self.contents.state;
-        for volume in state.list_directory_volumes(self.contents.stack) {
-            if !spec.volumes.contains_key(&*volume.name)
-                && has_data(state, volume)
-                && let Some(directory) = &volume.spec.directory
-                && let Some(service) = state.services_using_volume(&volume.name).iter().next()
-            {
-                let text = format!(
-                    "no service mounts {} any more; its data stays in volume {}, and another path does not get it",
-                    directory.path, volume.name
-                );
-                self.warn(service.to_string(), text);
-            }
-        }
     }
 
     /// Splits off the mounts that `x-wharf-from` decides, and those that are paths of nodes already. The latter get that path,
@@ -290,7 +256,13 @@ impl<'a> Staging<'a> {
                 // A reader of a path within uploaded data must not merge this machine's files into it.
                 let place = arrangement.find_mount(&offer.source).map(|mount| mount.volume);
                 let is_around = |outer: &&OfferedMount| {
-                    find_inner_path(&outer.source, &offer.source).is_some()
+                    let is_data = |inner: &str| {
+                        inner.is_empty()
+                            || self
+                                .find_partial_tree(outer)
+                                .is_none_or(|(_, data)| is_within_data(inner, data))
+                    };
+                    find_inner_path(&outer.source, &offer.source).is_some_and(is_data)
                         && arrangement.find_mount(&outer.source).map(|mount| mount.volume) == place
                 };
                 match (data.iter().map(|bind| bind.offer).find(is_around), self.find_tree(offer)) {
@@ -316,8 +288,8 @@ impl<'a> Staging<'a> {
         }
         let is_guess = self.add_other_mount(spec, past, bind)? && bind.is_writable;
         if is_guess {
-            self.remind(
-                offer,
+            self.staged.remind(
+                &offer.service,
                 format!(
                     "{} stays read-only until its files change; if the service writes there, add :rw",
                     offer.source
@@ -337,8 +309,12 @@ impl<'a> Staging<'a> {
     ) -> Result<(), Status> {
         let offer = bind.offer;
         let offered = directories.offered.get(&offer.source).cloned().unwrap_or(Offered::Nothing);
+        let binding = directories.arrangement.find_binding(&offer.source);
         match &offered {
-            Offered::Data(data) if data.source == offer.source => self.check_data(bind, data, &mount)?,
+            Offered::Data(data) if data.source == offer.source => {
+                self.check_data(bind, data, &mount, binding)?;
+                self.mounted.extend(self.find_partial_tree(data).map(|_| data.path()));
+            }
             Offered::Files(_) => _ = self.mounted.insert(offer.path()),
             Offered::Data(_) | Offered::Nothing => {}
         }
@@ -349,11 +325,6 @@ impl<'a> Staging<'a> {
             } else {
                 offer.source.clone()
             };
-            let binding = directories
-                .arrangement
-                .list_volumes()
-                .find(|(name, _)| *name == mount.volume)
-                .map(|(_, spec)| spec.binding);
             let has_node =
                 self.contents.state.volume(&mount.volume).is_some_and(|volume| !volume.nodes.is_empty());
             let place = match binding {
@@ -380,52 +351,6 @@ impl<'a> Staging<'a> {
         Ok(())
     }
 
-    /// Decides about content that cannot travel with the project: it is uploaded once.
-    fn check_data(
-        &mut self,
-        bind: &OfferedBind<'a>,
-        data: &OfferedMount,
-        mount: &DirectoryMount,
-    ) -> Result<(), Status> {
-        let (offer, state) = (bind.offer, self.contents.state);
-        if let Some((version, _)) = self.find_previous(&offer.service, &offer.source)
-            && !self.versions.read_stored(version)?.has_only_placeholders()
-        {
-            return Err(refuse_lost_files(data));
-        }
-        if self.project.is_relocated {
-            return Err(refuse_large_files(data));
-        }
-        let OfferedMount { source, reason, .. } = data;
-        let cause = if reason.is_empty() { "it contains a database" } else { reason };
-        let is_filled = state.nodes_with_volume_data(&mount.volume).next().is_some()
-            || state.volume(&mount.volume).is_some_and(|volume| state.is_volume_lost(volume));
-        if is_filled {
-            let volume = &mount.volume;
-            let text = format!(
-                "no file of {source} on this machine reaches volume {volume}, because {cause}. Move the data out of the project, \
-                 so that the other files travel. To upload it instead, stop the stack and run: wharf volume rm {volume}"
-            );
-            self.warn(self.staged.name_service(&offer.service), text);
-        } else if mount.subpath.is_empty() {
-            self.remind(offer, format!("{source} is uploaded once, because {cause}. Later changes on this machine do not reach it"));
-            let upload = PlannedUpload {
-                source: source.clone(),
-                path: bind.path.clone(),
-                volume: mount.volume.clone(),
-                node: String::new(),
-            };
-            let service = self.staged.name_service(&offer.service);
-            self.staged.uploads.entry(source.clone()).or_insert((service, upload));
-        } else {
-            return Err(Status::failed_precondition(format!(
-                "services.{}: {source} cannot be added to volume {}, because {cause}; move it out of that directory",
-                offer.service, mount.volume
-            )));
-        }
-        Ok(())
-    }
-
     /// Returns a mount with the version of its files. If the project has none there, the previous ones stay.
     fn add_files(
         &mut self,
@@ -435,15 +360,22 @@ impl<'a> Staging<'a> {
         mount: DirectoryMount,
     ) -> Result<DirectoryMount, Status> {
         let previous = self.find_previous(&offer.service, &mount.source);
-        let Offered::Files(tree) = offered else {
+        let files = match offered {
+            Offered::Files(tree) => Some((&**tree, &[][..])),
+            Offered::Data(data) if data.source == mount.source => self.find_partial_tree(data),
+            Offered::Data(_) | Offered::Nothing => None,
+        };
+        let Some((tree, data)) = files else {
             let (version, lineage) = previous.unwrap_or_default();
             return Ok(DirectoryMount { version: version.to_owned(), lineage: lineage.to_owned(), ..mount });
         };
         let version = self.versions.add_files(&mount.source, tree, previous.map(|(version, _)| version))?;
         self.staged.add_differences(&offer.service, &version.changes);
         // A checkout, or the directory of another computer, lacks files that are data.
-        let keeps_files = has_moved && version.has_removals;
-        if keeps_files
+        let lacks_data = has_moved && !version.removed.is_empty();
+        // A small database travels, and is left out once it has grown.
+        let keeps_files = lacks_data || version.removed.iter().any(|path| is_within_data(path, data));
+        if lacks_data
             && self.contents.state.volume(&mount.volume).is_some_and(|volume| !volume.nodes.is_empty())
         {
             let text = format!(
@@ -494,29 +426,21 @@ impl<'a> Staging<'a> {
         }
         Ok(())
     }
+}
 
-    /// Adds a note that the plan has also if the service stays as it is.
-    fn remind(&mut self, offer: &OfferedMount, text: String) {
-        let service = self.staged.name_service(&offer.service);
-        self.staged.reminders.push(PlannedNote { service, text, is_warning: false });
-    }
-
-    /// Adds a warning for the service with this full name.
-    fn warn(&mut self, service: String, text: String) {
-        self.staged.reminders.push(PlannedNote { service, text, is_warning: true });
+/// Gives the volumes within a directory its backups, unless they have their own. Containers see all of them as one directory.
+fn share_backups(spec: &mut v1::StackSpec, arrangement: &Arrangement) {
+    // The nearest directory comes first.
+    for (name, directory) in arrangement.list_volumes().rev() {
+        let Some(backup) = spec.volumes.get(name).and_then(|volume| volume.backup.clone()) else { continue };
+        for (_, inner) in arrangement.list_inner(&directory.path) {
+            spec.volumes.entry(inner.volume).or_default().backup.get_or_insert_with(|| backup.clone());
+        }
     }
 }
 
 fn is_global(service: &v1::ServiceSpec) -> bool {
     matches!(service.mode, Some(v1::service_spec::Mode::Global(_) | v1::service_spec::Mode::GlobalJob(_)))
-}
-
-fn refuse_large_files(offer: &OfferedMount) -> Status {
-    let OfferedMount { service, source, reason, .. } = offer;
-    Status::failed_precondition(format!(
-        "services.{service}: {source} cannot travel with the project, because {reason}; put its files into an image, or remove \
-         them from the project; nothing was changed"
-    ))
 }
 
 /// Returns only the directories of a tree that has nothing but placeholders. PostgreSQL and others refuse a new directory with one.

@@ -15,8 +15,9 @@ use wharf_cluster::{
     state::{State, reject_missing_files},
 };
 use wharf_proto::{
+    convert::check_text,
     project::{MAX_MOUNT_BYTES, MAX_MOUNT_ENTRIES, MAX_PROJECT_BYTES, MAX_PROJECT_ENTRIES},
-    v1::ProjectListing,
+    v1::{Project, ProjectListing},
 };
 
 /// Largest size of the files of one container with their listings. The mounts of a whole project fit.
@@ -39,10 +40,21 @@ fn check_size(subject: &str, size: (u64, usize), limit: (u64, usize)) -> Result<
     )))
 }
 
-/// Checks the files that a request offers for its mounts, by their paths.
-pub(super) fn check_trees(trees: &BTreeMap<String, ProjectListing>) -> Result<(), Status> {
+/// Checks the files that a request offers for its mounts.
+pub(super) fn check_trees(project: &Project) -> Result<(), Status> {
     let (mut bytes, mut entries) = (0, 0);
-    for (path, tree) in trees {
+    for (path, partial) in &project.partial_trees {
+        check_size(
+            &format!("project: the data of {path:.200?} has"),
+            (0, partial.data.len()),
+            (MAX_MOUNT_BYTES, MAX_MOUNT_ENTRIES),
+        )?;
+        partial.data.iter().try_for_each(|path| check_text("project.partial_trees", path))?;
+    }
+    let partial =
+        project.partial_trees.iter().filter_map(|(path, tree)| Some((path, tree.listing.as_ref()?)));
+    for (path, tree) in project.trees.iter().chain(partial) {
+        tree.check()?;
         let size = (measure_files(tree), tree.entries.len());
         check_size(&format!("project: {path:.200?} has"), size, (MAX_MOUNT_BYTES, MAX_MOUNT_ENTRIES))?;
         bytes += size.0;

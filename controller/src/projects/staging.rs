@@ -46,7 +46,7 @@ pub(crate) struct StagedProject {
     /// Notes for services that change.
     notes: Vec<PlannedNote>,
     /// Notes that every plan has.
-    pub(super) reminders: Vec<PlannedNote>,
+    reminders: Vec<PlannedNote>,
     /// Existing data that no node has yet, by source. Each has the full name of a service that mounts it.
     pub(super) uploads: BTreeMap<String, (String, PlannedUpload)>,
     /// Changed files, by the full name of their service.
@@ -189,6 +189,15 @@ impl StagedProject {
         self.notes.push(PlannedNote { service: self.name_service(&offer.service), text, is_warning: false });
     }
 
+    /// Adds a note that the plan has also if the service stays as it is.
+    pub(super) fn remind(&mut self, service: &str, text: String) {
+        self.reminders.push(PlannedNote { service: self.name_service(service), text, is_warning: false });
+    }
+
+    pub(super) fn warn(&mut self, service: &str, text: String) {
+        self.reminders.push(PlannedNote { service: self.name_service(service), text, is_warning: true });
+    }
+
     pub(super) fn add_differences(&mut self, service: &str, lines: &[String]) {
         let service = self.name_service(service);
         self.differences.entry(service).or_default().extend_from_slice(lines);
@@ -205,8 +214,7 @@ fn check_project(project: &v1::Project) -> Result<(), Status> {
         let texts = [offer.source.as_str(), offer.path(), offer.reason.as_str()];
         texts.into_iter().try_for_each(|text| check_text("project.mounts", text))?;
     }
-    project.trees.values().try_for_each(ProjectListing::check)?;
-    super::limits::check_trees(&project.trees)?;
+    super::limits::check_trees(project)?;
     match &project.listing {
         Some(listing) if listing.layout.is_some() => Ok(listing.check()?),
         _ => Err(Status::invalid_argument("project.listing: is missing, or has no layout")),
@@ -293,7 +301,9 @@ impl<'a> Staging<'a> {
         entries.sort_by_key(|entry| entry.kind() == Kind::Directory);
         let directories = entries.split_off(entries.partition_point(|entry| entry.kind() != Kind::Directory));
         for path in &self.mounted {
-            entries.extend(project.trees.get(*path).into_iter().flat_map(|tree| move_entries(tree, path)));
+            let partial = || project.partial_trees.get(*path)?.listing.as_ref();
+            let tree = project.trees.get(*path).or_else(partial);
+            entries.extend(tree.into_iter().flat_map(|tree| move_entries(tree, path)));
         }
         for (path, version) in std::mem::take(&mut self.kept) {
             entries.extend(move_entries(&*self.versions.read_stored(&version)?, path));
@@ -375,6 +385,15 @@ impl<'a> Staging<'a> {
         self.project.trees.get(offer.path.as_deref()?)
     }
 
+    /// Returns the files that a mount has beside its data, and the paths of the data.
+    pub(super) fn find_partial_tree(
+        &self,
+        offer: &OfferedMount,
+    ) -> Option<(&'a ProjectListing, &'a [String])> {
+        let partial = self.project.partial_trees.get(offer.path.as_deref()?)?;
+        Some((partial.listing.as_ref()?, &partial.data))
+    }
+
     /// Returns the offered files of a mount that needs them, and adds them to the stored project.
     fn use_tree(&mut self, offer: &'a OfferedMount) -> Result<&'a ProjectListing, Status> {
         let tree = self.find_tree(offer).ok_or_else(|| refuse_lost_files(offer))?;
@@ -403,11 +422,17 @@ fn move_entries(listing: &ProjectListing, path: &str) -> Vec<ProjectEntry> {
 /// Returns a source with the names of its first files.
 pub(super) fn name_files(source: &str, tree: &ProjectListing) -> String {
     let files = tree.entries.iter().skip(1).filter(|entry| entry.kind() != Kind::Directory);
-    let mut names: Vec<&str> = files.map(|entry| entry.path.as_str()).collect();
-    let more = names.split_off(names.len().min(MAX_NAMED_FILES)).len();
-    match (names.join(", "), more) {
-        (names, _) if names.is_empty() => source.to_owned(),
-        (names, 0) => format!("{source} ({names})"),
-        (names, more) => format!("{source} ({names} and {more} more)"),
+    match name_first(files.map(|entry| &entry.path)) {
+        names if names.is_empty() => source.to_owned(),
+        names => format!("{source} ({names})"),
+    }
+}
+
+/// Returns the first paths of a list, and the number of the others.
+pub(super) fn name_first<'a>(mut paths: impl Iterator<Item = &'a String>) -> String {
+    let names = Vec::from_iter(paths.by_ref().take(MAX_NAMED_FILES).map(String::as_str)).join(", ");
+    match paths.count() {
+        0 => names,
+        more => format!("{names} and {more} more"),
     }
 }

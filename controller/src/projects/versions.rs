@@ -29,8 +29,8 @@ pub(super) struct Version {
     pub(super) id: String,
     /// Lines for the plan.
     pub(super) changes: Vec<String>,
-    /// True if the previous version has a file that this one lacks.
-    pub(super) has_removals: bool,
+    /// Files of the previous version that this version lacks.
+    pub(super) removed: Vec<String>,
 }
 
 /// Versions of one request.
@@ -69,7 +69,7 @@ impl<'a> Versions<'a> {
         }
         let before = previous.map(|version| self.read_stored(version)).transpose()?.unwrap_or_default();
         let version = match previous.filter(|_| has_same_files(&before, tree)) {
-            Some(previous) => Version { id: previous.to_owned(), changes: Vec::new(), has_removals: false },
+            Some(previous) => Version { id: previous.to_owned(), changes: Vec::new(), removed: Vec::new() },
             None => {
                 // Controllers of a lower level would give the same files another version.
                 let listing = match self.contents.state.level() < Level::SEVENTH {
@@ -80,7 +80,7 @@ impl<'a> Versions<'a> {
                     false => add_times(&before, tree, self.now),
                 };
                 listing.check()?;
-                let is_removed = |entry: &ProjectEntry| {
+                let is_removed = |entry: &&ProjectEntry| {
                     entry.kind() != Kind::Directory && find_entry(tree, &entry.path).is_none()
                 };
                 Version {
@@ -90,7 +90,12 @@ impl<'a> Versions<'a> {
                     } else {
                         Vec::new()
                     },
-                    has_removals: before.entries.iter().any(is_removed),
+                    removed: before
+                        .entries
+                        .iter()
+                        .filter(is_removed)
+                        .map(|entry| entry.path.clone())
+                        .collect(),
                 }
             }
         };

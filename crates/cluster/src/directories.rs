@@ -130,8 +130,14 @@ fn choose_binding(path: &str, users: &[&PathUse<'_>], previous: Binding) -> Bind
 }
 
 impl Arrangement {
-    /// Returns the names and settings of the volumes.
-    pub fn list_volumes(&self) -> impl Iterator<Item = (&str, &DirectorySpec)> {
+    /// Returns the binding of the volume that contains a source.
+    #[must_use]
+    pub fn find_binding(&self, source: &str) -> Option<Binding> {
+        Some(self.volumes.get(self.find_path(source)?)?.1.binding)
+    }
+
+    /// Returns the names and settings of the volumes, sorted by their paths.
+    pub fn list_volumes(&self) -> impl DoubleEndedIterator<Item = (&str, &DirectorySpec)> {
         self.volumes.values().map(|(name, spec)| (name.as_str(), spec))
     }
 

@@ -2,6 +2,7 @@
 
 mod copies;
 mod csi;
+mod directories;
 mod jobs;
 mod sizes;
 
@@ -15,10 +16,10 @@ use super::{
 use crate::{
     cli::{Format, VolumeCommand},
     client::{Api, Client, into_volumes, list_request, request_id},
-    failure::Result,
+    failure::{Failure, Result},
     output::{self, print_line},
 };
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 use wharf_proto::v1::{
     CreateVolumeRequest, GetRequest, Kind, MoveVolumeRequest, RemoveVolumeRequest, UseVolumeRequest,
     VolumeJobRequest, VolumeSpec,
@@ -132,18 +133,36 @@ async fn move_volume(
     wait_timeout: Duration,
 ) -> Result<()> {
     let request = GetRequest { names: vec![name.clone()], ..list_request(Kind::Volume) };
-    let services: Vec<String> =
-        into_volumes(client.get(&request).await?).into_iter().flat_map(|volume| volume.used_by).collect();
+    let named = into_volumes(client.get(&request).await?);
+    let volumes = into_volumes(client.get(&list_request(Kind::Volume)).await?);
+    let followers = directories::list_followers(&volumes, &name, &to);
+    let users =
+        named.iter().chain(followers.iter().copied()).flat_map(|volume| volume.used_by.iter().cloned());
+    let services = Vec::from_iter(users.collect::<BTreeSet<String>>());
     let before = follow::record_state_of_services(client, &services).await?;
-    let request = MoveVolumeRequest { request_id: request_id(), name: name.clone(), to: to.clone() };
-    let call = |mut api: Api, request| async move { api.move_volume(request).await };
-    let progress = client.write(request, call).await?;
-    move_progress::follow(progress, &format!("volume {name}"), "wharf volume ls").await?;
-    print_line(&format!("volume {name} is now on {to}"))?;
+    request_move(client, &name, &to).await?;
+    for follower in followers {
+        let other = &follower.name;
+        request_move(client, other, &to).await.map_err(|failure| {
+            Failure::failed(format!(
+                "{}\nservices that need both {name} and {other} wait; to try again: wharf volume move {other} --to {to}",
+                failure.message
+            ))
+        })?;
+    }
     if detach || services.is_empty() {
         return Ok(());
     }
     follow::wait_until_running(client, &Scope::Services(services), &before, wait_timeout).await
+}
+
+/// Moves one volume and shows the progress.
+pub(super) async fn request_move(client: &Client, name: &str, to: &str) -> Result<()> {
+    let request = MoveVolumeRequest { request_id: request_id(), name: name.to_owned(), to: to.to_owned() };
+    let call = |mut api: Api, request| async move { api.move_volume(request).await };
+    let progress = client.write(request, call).await?;
+    move_progress::follow(progress, &format!("volume {name}"), "wharf volume ls").await?;
+    print_line(&format!("volume {name} is now on {to}"))
 }
 
 /// Removes volumes with their data on all nodes, or only the unused copies on `node`. With `force`, the cluster does not

@@ -4,12 +4,16 @@ use std::{
     fs,
     os::unix::fs::{MetadataExt, symlink},
     path::{Path, PathBuf},
+    process::Command,
 };
 use tempfile::TempDir;
 use wharf_client::{
     LoadInput,
     project::{Directory, Loader, StoredProject},
-    v1::{Project, ProjectEntry, ProjectListing, offered_mount::Meaning},
+    v1::{
+        Project, ProjectEntry, ProjectListing,
+        offered_mount::{Content, Meaning},
+    },
 };
 
 /// Directory with the project `shop`, and with room for files beside it.
@@ -131,6 +135,30 @@ fn the_files_of_a_mount_suggest_its_meaning() {
         (Meaning::Project, "../beside")
     );
     assert_eq!(project.listing.unwrap().layout.unwrap().directory, "shop");
+}
+
+#[test]
+fn the_code_beside_data_travels() {
+    let machine = Machine::with(&[
+        (".gitignore", "media"),
+        ("main.py", "PROGRAM"),
+        ("media/photo", "PRIVATE"),
+        ("var/app.db-wal", "PRIVATE"),
+        ("var/pg/PG_VERSION", "PRIVATE"),
+    ]);
+    fs::File::create(machine.path("var/app.db")).unwrap().set_len(11 << 20).unwrap();
+    assert!(Command::new("git").args(["init", "--quiet"]).arg(machine.path("")).status().unwrap().success());
+    let project = machine.load(&mount(".:/app"), &[]).unwrap();
+    assert_eq!(project.mounts[0].content(), Content::Data);
+    assert_eq!(project.partial_trees[""].data, ["media", "var/app.db", "var/app.db-wal", "var/pg"]);
+    assert!(contains(&project, "PROGRAM") && !contains(&project, "PRIVATE"));
+
+    // These directories have nothing but data.
+    fs::File::create(machine.path("media/video")).unwrap().set_len(11 << 20).unwrap();
+    for volume in ["./var:/a", "./var/pg:/a", "./media:/a"] {
+        let project = machine.load(&mount(volume), &[]).unwrap();
+        assert!(project.mounts[0].content() == Content::Data && project.partial_trees.is_empty(), "{volume}");
+    }
 }
 
 #[test]

@@ -5,7 +5,7 @@
 use std::{collections::BTreeSet, fs, path::Path, process::Command};
 
 use crate::project_files::{Project, assert_contains, run_in};
-use wharf_tests::{Cluster, GitServer, Options, wait_until};
+use wharf_tests::{Cluster, GitServer, Options, import_busybox, wait_until};
 
 const DATABASE: &str = r#"name: shop
 services:
@@ -50,6 +50,25 @@ volumes:
   dir.public: {labels: {team: editors}}
 ";
 
+const LARGE: &str = r"name: large
+services:
+  app:
+    image: $IMAGE
+    command: [sleep, '1000000']
+    init: true
+    volumes: ['./app:/app', './videos:/videos:ro']
+    deploy: {update_config: {monitor: 1s}}
+";
+
+/// Directory with backups, and another volume within it.
+const NESTED: &str = r"name: shop
+services:
+  app: {image: $IMAGE, command: [sleep, '1000000'], init: true, volumes: ['./data:/data', './data/db:/db']}
+volumes:
+  dir.data: {x-wharf-backup: {repository: REPOSITORY, secrets: {password: word}}}
+secrets: {word: {file: ./password}}
+";
+
 const NGINX: &str = "daemon off; user root; pid /tmp/pid; error_log /dev/stderr; events {}
 http {
     access_log off;
@@ -79,6 +98,7 @@ fn a_relative_path_is_one_directory_for_real_programs() {
         });
         scope.spawn(|| check_shared_files(&cluster, &Project::create(&cluster, "notes", &web)));
         check_unwritten_files(&cluster, &Project::create(&cluster, "site", &web));
+        check_large_files(&cluster, &Project::create(&cluster, "large", &web));
     });
 }
 
@@ -138,12 +158,18 @@ fn check_upload(cluster: &Cluster, old: &Project<'_>) {
     old.write("compose.yaml", &DATABASE.replace("name: shop", "name: old"));
     assert_contains(&old.apply(&[]), &["./pgdata is uploaded once"]);
     query(cluster, "old/db.1", "INSERT INTO orders VALUES ('rice')");
-    assert_contains(&old.apply(&[]), &["Nothing changes.", "Warning on old/db: no file of ./pgdata"]);
+    assert_contains(&old.apply(&[]), &["Nothing changes.", "No file of this machine reaches it"]);
     cluster.run_line("restart old/db");
     assert_eq!(query(cluster, "old/db.1", "TABLE orders"), "tea\nrice\n");
     old.write("compose.yaml", &DATABASE.replace("name: shop", "name: old").replace("./pgdata", "./other"));
     let plan = cluster.run_ok(&["plan", "-f", &old.file()]);
-    assert_contains(&plan, &["its data stays in volume old_dir.pgdata"]);
+    assert_contains(&plan, &["does not get its data, which stays in volume old_dir.pgdata"]);
+
+    // The same directory has another relative path now.
+    old.write("deploy/compose.yaml", &DATABASE.replace("name: shop", "name: old").replace("./", "../"));
+    fs::copy(old.directory.join(".env"), old.directory.join("deploy/.env")).unwrap();
+    let moved = old.directory.join("deploy/compose.yaml");
+    cluster.expect_refusal(&format!("plan -f {}", moved.display()), "the Compose file has moved");
 }
 
 /// Services see what the others write. New code arrives beside the data, and a rollback leaves the data.
@@ -181,12 +207,60 @@ fn check_shared_files(cluster: &Cluster, notes: &Project<'_>) {
     cluster.run_line("rollout undo notes/app");
     assert_eq!(add_note("notes/app.1", ""), "VERSION one two three\n");
 
-    let output = cluster.run(&["volume", "snapshot", "notes_project.dir", "--name", "before"]);
-    let warnings = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success() && warnings.contains("also name notes_dir.public"), "{warnings}");
+    let created = cluster.run_line("volume snapshot notes_project.dir --name before");
+    assert_contains(&created, &["of notes_project.dir, notes_dir.public"]);
     add_note("notes/app.1", "four");
     cluster.run_line("volume restore notes_project.dir --snapshot before --yes");
     assert!(run_when_ready(cluster, "notes/app.1", "python3.11 /app/main.py").ends_with(" one two three\n"));
+
+    let other = if list_nodes(cluster, "notes/app").contains("a1") { "a2" } else { "a1" };
+    cluster.run_line(&format!("volume move notes_dir.public --to {other}"));
+    assert_eq!(cluster.wait_for_running("notes/app", 1, 120)[0].node, other);
+}
+
+/// Code arrives beside a database that is too large to travel. So do large files that are only read.
+fn check_large_files(cluster: &Cluster, large: &Project<'_>) {
+    let size = 11 << 20;
+    for (path, text) in
+        [("compose.yaml", LARGE), ("app/main.py", "1"), ("app/old.py", ""), ("app/app.db", "seed")]
+    {
+        large.write(path, text);
+    }
+    large.write("videos/first", &"v".repeat(size));
+    assert_contains(&large.apply(&[]), &["./videos is uploaded once"]);
+    assert_eq!(run_in(cluster, "large/app.1", "wc -c </videos/first; touch /app/log"), format!("{size}\n"));
+
+    // The database has travelled while it was small, and stays.
+    large.write("app/app.db", &"d".repeat(size));
+    large.write("app/main.py", "2");
+    assert_contains(&large.apply(&[]), &["./app/main.py: changed", "do not reach it: app.db"]);
+    assert_eq!(run_in(cluster, "large/app.1", "cat /app/main.py /app/app.db"), "2seed");
+    fs::remove_file(large.directory.join("app/old.py")).unwrap();
+    large.apply(&[]);
+    assert_eq!(run_in(cluster, "large/app.1", "echo /app/*"), "/app/app.db /app/log /app/main.py\n");
+
+    // A new stack begins with the database.
+    assert_contains(&large.apply_as("second"), &["reach it, except those of app.db"]);
+    large.write("app/main.py", "3");
+    large.apply_as("second");
+    assert_eq!(run_in(cluster, "second/app.1", "cat /app/main.py; wc -c </app/app.db"), format!("3{size}\n"));
+    assert!(!cluster.run_line("volume inspect second_dir.app").contains("main.py"), "it is no conflict");
+}
+
+#[test]
+fn the_backup_of_a_directory_has_the_volumes_within_it() {
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
+    let shop = Project::create(&cluster, "shop", &import_busybox(&cluster, "1"));
+    let repository = cluster.path("repository");
+    fs::create_dir(&repository).unwrap();
+    shop.write("password", "word");
+    shop.write("compose.yaml", &NESTED.replace("REPOSITORY", &repository));
+    shop.apply(&[]);
+    run_in(&cluster, "shop/app.1", "printf rows >/data/db/table");
+    assert_contains(&cluster.run_line("volume backup shop_dir.data"), &["of shop_dir.data--db"]);
+    run_in(&cluster, "shop/app.1", "rm /data/db/table");
+    cluster.run_line("volume restore shop_dir.data shop_dir.data--db --backup latest --yes");
+    assert_eq!(run_when_ready(&cluster, "shop/app.1", "cat /db/table"), "rows");
 }
 
 /// Files that nobody writes are the same on all nodes. The first write brings all tasks to its node.

@@ -47,6 +47,10 @@ impl<'a> Project<'a> {
     pub(crate) fn apply(&self, options: &[&str]) -> String {
         self.cluster.run_ok(&[options, &["apply", "--yes", "-f", &self.file()]].concat())
     }
+
+    pub(crate) fn apply_as(&self, stack: &str) -> String {
+        self.cluster.run_ok(&["apply", "--yes", "-p", stack, "-f", &self.file()])
+    }
 }
 
 pub(crate) fn run_in(cluster: &Cluster, task: &str, script: &str) -> String {

@@ -11,15 +11,13 @@ use std::time::{Duration, UNIX_EPOCH};
 use rustix::io::Errno;
 use wharf_files::if_exists;
 use wharf_image::rootfs::file_copy::FileHandle;
-use wharf_proto::project::{CHUNK_BYTES, CONFLICTS_NAME, digest_chunk, join_paths};
+use wharf_proto::project::{CHUNK_BYTES, CONFLICTS_NAME, JOURNAL_ENDS, digest_chunk, join_paths};
 use wharf_proto::v1::{ProjectEntry, ProjectListing, project_entry::Kind};
 
 use super::{Content, DataRoot, Delivered, DirectoryCopy, RECORD_NAME, Record, is_mount_point};
 
 /// File in `_data` that gets its final name when it is complete.
 const INCOMING_NAME: &str = ".incoming";
-/// Ends of the names of the files that SQLite keeps beside a database. They only fit that very database.
-const JOURNAL_ENDS: [&str; 3] = ["-wal", "-shm", "-journal"];
 
 /// Function that returns the chunk with a digest.
 pub type Reader<'a> = &'a dyn Fn(&str) -> io::Result<Vec<u8>>;

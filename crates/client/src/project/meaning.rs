@@ -2,7 +2,10 @@
 //! Clusters below feature level 7 cannot observe writes, and take them as the meaning of the mount.
 
 use std::path::Path;
-use wharf_proto::v1::{ProjectListing, offered_mount::Meaning, project_entry::Kind};
+use wharf_proto::{
+    project::JOURNAL_ENDS,
+    v1::{ProjectListing, offered_mount::Meaning, project_entry::Kind},
+};
 
 /// Files by which the data directory of a database server is recognized.
 const SERVER_FILES: [&str; 8] = [
@@ -15,8 +18,8 @@ const SERVER_FILES: [&str; 8] = [
     "ib_buffer_pool",
     "ibdata1",
 ];
-/// Ends of the names of files that programs change.
-const WRITTEN_FILES: [&str; 4] = [".db", ".sqlite", ".sqlite3", "acme.json"];
+/// Usual ends of the names of SQLite's databases.
+const SQLITE_ENDS: [&str; 3] = [".db", ".sqlite", ".sqlite3"];
 /// Last parts of paths in containers to which programs write.
 const DATA_TARGETS: [&str; 15] = [
     "backup",
@@ -76,10 +79,21 @@ fn find_name(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or(path)
 }
 
-/// Returns whether a directory has a database whose files only fit together. Redis has its snapshot in a single file.
+/// Returns whether a directory has a database whose files only fit together.
 pub(super) fn has_database(listing: &ProjectListing) -> bool {
-    let mut names = listing.entries.iter().map(|entry| find_name(&entry.path));
-    names.any(|name| SERVER_FILES.contains(&name) && name != "dump.rdb")
+    listing.entries.iter().any(|entry| is_server_file(find_name(&entry.path)))
+}
+
+/// Returns whether a name shows that all of its directory is a database. Redis has its snapshot in a single file.
+pub(super) fn is_server_file(name: &str) -> bool {
+    SERVER_FILES.contains(&name) && name != "dump.rdb"
+}
+
+/// Returns whether a name is usual for a database of SQLite, or for its journal.
+pub(super) fn is_sqlite_file(name: &str) -> bool {
+    let database = JOURNAL_ENDS.iter().find_map(|end| name.strip_suffix(end)).unwrap_or(name);
+    // Windows leaves this file beside pictures.
+    database != "Thumbs.db" && SQLITE_ENDS.iter().any(|end| database.ends_with(end))
 }
 
 /// Returns the directory of a placeholder such as `logs/.gitkeep`, if it is kept for a program's data.
@@ -90,8 +104,7 @@ fn find_prepared_directory(path: &str) -> Option<&str> {
 }
 
 fn is_written_file(name: &str) -> bool {
-    // Windows leaves this file beside pictures.
-    name != "Thumbs.db" && WRITTEN_FILES.iter().any(|end| name.ends_with(end))
+    is_sqlite_file(name) || name.ends_with("acme.json")
 }
 
 fn is_data_target(target: &Path) -> bool {

@@ -1,8 +1,9 @@
 //! Collects what the cluster gets of a loaded project: the files that were read, and those that services mount.
 
 use super::{
+    data::list_data,
     meaning::{guess_meaning, has_database},
-    scan::{self, Chunks},
+    scan::{self, Chunks, Obstacle},
     tree::{self, FileTree, GIT_DIRECTORY, Resolved, TreeEntry},
 };
 use crate::{Error, ErrorKind, Result};
@@ -15,9 +16,9 @@ use std::{
 use wharf_cluster::{docker_socket::is_docker_socket, expand::has_placeholder};
 use wharf_compose::{LoadInput, Mount, MountFrom, MountKind};
 use wharf_proto::{
-    project::{MAX_PROJECT_BYTES, MAX_PROJECT_ENTRIES},
+    project::{MAX_MOUNT_ENTRIES, MAX_PROJECT_BYTES, MAX_PROJECT_ENTRIES},
     v1::{
-        OfferedMount, Project, ProjectEntry, ProjectLayout, ProjectListing,
+        OfferedMount, PartialTree, Project, ProjectEntry, ProjectLayout, ProjectListing,
         offered_mount::{Content, Meaning},
     },
 };
@@ -72,6 +73,7 @@ struct Collection<'a> {
     /// Files that were read, and links on the way to files and mounts. Their entries have no paths yet.
     entries: BTreeMap<PathBuf, ProjectEntry>,
     trees: BTreeMap<PathBuf, ProjectListing>,
+    partial_trees: BTreeMap<PathBuf, PartialTree>,
     /// Sources of mounts that are data of nodes. They do not travel as a part of another mount either.
     data: BTreeSet<PathBuf>,
     chunks: Chunks,
@@ -103,6 +105,7 @@ pub(super) fn collect_project(
         directory,
         entries: BTreeMap::new(),
         trees: BTreeMap::new(),
+        partial_trees: BTreeMap::new(),
         data: BTreeSet::new(),
         chunks: Chunks::new(),
     };
@@ -120,7 +123,8 @@ pub(super) fn collect_project(
     }
     let offers = collection.add_mounts(project)?;
 
-    let paths = collection.entries.keys().chain(collection.trees.keys());
+    let paths =
+        collection.entries.keys().chain(collection.trees.keys()).chain(collection.partial_trees.keys());
     let top = paths.fold(collection.directory.as_path(), |top, path| find_common_ancestor(top, path));
     let name = |path: &Path| path.strip_prefix(top).unwrap_or(path).to_string_lossy().into_owned();
     let layout = ProjectLayout {
@@ -142,10 +146,13 @@ pub(super) fn collect_project(
     });
     let mounts = mounts.collect();
     let trees = collection.trees.iter().map(|(path, tree)| (name(path), tree.clone())).collect();
+    let partial_trees =
+        collection.partial_trees.iter().map(|(path, tree)| (name(path), tree.clone())).collect();
     Ok(Project {
         listing: Some(listing),
         mounts,
         trees,
+        partial_trees,
         chunks: collection.chunks,
         is_relocated: !origin.is_local,
     })
@@ -210,6 +217,10 @@ impl Collection<'_> {
         for candidate in &candidates {
             let (meaning, reason, content) = self.add_mount(candidate)?;
             let path = candidate.found.as_ref().ok().map(|found| found.path.clone());
+            if let Some(path) = path.as_ref().filter(|_| (meaning, content) == (Meaning::Node, Content::Data))
+            {
+                self.add_partial_tree(candidate, path);
+            }
             if meaning != Meaning::Project {
                 self.data.extend(path.clone());
             }
@@ -256,17 +267,50 @@ impl Collection<'_> {
                     self.name_source(candidate)
                 ),
             )),
-            (_, Err(reason)) => Ok((Meaning::Node, reason, self.classify_remaining(candidate))),
+            (_, Err(reason)) => {
+                Ok((Meaning::Node, reason.to_string(), self.classify_remaining(candidate, &reason)))
+            }
         }
     }
 
+    /// Adds the files that a directory has beside its data, if these are few enough to travel.
+    fn add_partial_tree(&mut self, candidate: &Candidate<'_>, top: &Path) {
+        let Origin { tree, root, is_local, .. } = *self.origin;
+        // An earlier mount of the same source has done this.
+        if !is_local || !self.is_inside(top) || self.data.contains(top) {
+            return;
+        }
+        let data = list_data(tree, root, top, &self.data);
+        if data.is_empty() || data.contains(top) || data.len() > MAX_MOUNT_ENTRIES {
+            return;
+        }
+        // If the remaining files cannot travel either, the plan says that none does.
+        let Ok(mut listing) = scan::list_entries(tree, top, &(&self.data | &data)) else { return };
+        if listing.has_only_placeholders() || self.check_room(&listing).is_err() {
+            return;
+        }
+        let Ok(chunks) = scan::read_files(tree, top, &mut listing) else { return };
+        self.chunks.extend(chunks);
+        candidate.found.iter().for_each(|found| self.add_links(found));
+        let names = data.iter().filter_map(|path| Some(path.strip_prefix(top).ok()?.to_str()?.to_owned()));
+        let data = Vec::from_iter(names.collect::<BTreeSet<String>>());
+        self.partial_trees.insert(top.to_owned(), PartialTree { listing: Some(listing), data });
+    }
+
     /// Returns what a source contains whose files cannot travel.
-    fn classify_remaining(&self, candidate: &Candidate<'_>) -> Content {
+    fn classify_remaining(&self, candidate: &Candidate<'_>, obstacle: &Obstacle) -> Content {
         let tree = self.origin.tree;
         match &candidate.found {
             // Nothing outside of a repository belongs to it.
             Err(error) if error.kind() == io::ErrorKind::NotFound || !self.origin.is_local => {
                 Content::Missing
+            }
+            // A reader of sockets, or of files that are not the project's, means those of the node.
+            _ if self.origin.is_local
+                && candidate.mount.read_only
+                && !matches!(obstacle, Obstacle::Size { .. }) =>
+            {
+                Content::Unknown
             }
             Err(_) => Content::Data,
             Ok(found) => match tree.describe(&found.path) {
@@ -281,17 +325,17 @@ impl Collection<'_> {
         }
     }
 
-    fn try_add_mount(&mut self, candidate: &Candidate<'_>) -> Result<(Meaning, String, Content), String> {
+    fn try_add_mount(&mut self, candidate: &Candidate<'_>) -> Result<(Meaning, String, Content), Obstacle> {
         let Candidate { mount, source, .. } = *candidate;
         if mount.from == Some(MountFrom::Node) {
             return Ok((Meaning::Node, String::new(), Content::Unknown));
         }
         let found = candidate.found.as_ref().map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound => "it does not exist in the project".to_owned(),
-            _ => format!("it cannot be read: {error}"),
+            io::ErrorKind::NotFound => Obstacle::new("it does not exist in the project"),
+            _ => Obstacle::new(format!("it cannot be read: {error}")),
         })?;
         if mount.from.is_none() && !self.is_inside(&found.path) {
-            return Err("it is outside of the project".to_owned());
+            return Err(Obstacle::new("it is outside of the project"));
         }
         let mut scanned = None;
         let listing = match self.trees.get(&found.path) {
@@ -326,7 +370,9 @@ impl Collection<'_> {
             .filter(|candidate| !candidate.mount.read_only && candidate.mount.from.is_none());
         let written: BTreeSet<&PathBuf> =
             writers.filter_map(|candidate| Some(&candidate.found.as_ref().ok()?.path)).collect();
-        for (path, listing) in &mut self.trees {
+        let partial =
+            self.partial_trees.iter_mut().filter_map(|(path, tree)| Some((path, tree.listing.as_mut()?)));
+        for (path, listing) in self.trees.iter_mut().chain(partial) {
             for entry in &mut listing.entries {
                 let owner = tree.find_owner(&entry.locate(path));
                 entry.owner = owner
@@ -335,14 +381,16 @@ impl Collection<'_> {
         }
     }
 
-    fn check_room(&self, added: &ProjectListing) -> Result<(), String> {
-        let trees = self.trees.values().chain([added]).flat_map(|tree| &tree.entries);
+    fn check_room(&self, added: &ProjectListing) -> Result<(), Obstacle> {
+        let subject = "with it, the project would have";
+        let partial = self.partial_trees.values().filter_map(|tree| tree.listing.as_ref());
+        let trees = self.trees.values().chain(partial).chain([added]).flat_map(|tree| &tree.entries);
         let sizes: Vec<u64> = self.entries.values().chain(trees).map(|entry| entry.size).collect();
         if sizes.len() > MAX_PROJECT_ENTRIES {
-            return Err(format!("the project would have more than {MAX_PROJECT_ENTRIES} entries with it"));
+            return Err(Obstacle::Size { subject, limit: format!("{MAX_PROJECT_ENTRIES} entries") });
         }
         if sizes.iter().sum::<u64>() > MAX_PROJECT_BYTES {
-            return Err(format!("the project would have more than {} MiB with it", MAX_PROJECT_BYTES >> 20));
+            return Err(Obstacle::Size { subject, limit: format!("{} MiB", MAX_PROJECT_BYTES >> 20) });
         }
         Ok(())
     }

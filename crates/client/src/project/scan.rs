@@ -17,13 +17,27 @@ use wharf_proto::{
 /// Contents of files, by digest.
 pub(super) type Chunks = BTreeMap<String, Bytes>;
 
-/// Lists a file or a directory of a tree without reading its files. Leaves out `.git` and the paths in `excluded`. The error is a
-/// clause for users.
+/// Reason why the files of a mount cannot travel, as a clause for users.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Obstacle {
+    #[error("{subject} more than {limit}")]
+    Size { subject: &'static str, limit: String },
+    #[error("{0}")]
+    Other(String),
+}
+
+impl Obstacle {
+    pub(super) fn new(reason: impl Into<String>) -> Self {
+        Obstacle::Other(reason.into())
+    }
+}
+
+/// Lists a file or a directory of a tree without reading its files. Leaves out `.git` and the paths in `excluded`.
 pub(super) fn list_entries(
     tree: &dyn FileTree,
     root: &Path,
     excluded: &BTreeSet<PathBuf>,
-) -> Result<ProjectListing, String> {
+) -> Result<ProjectListing, Obstacle> {
     let (mut entries, mut waiting, mut bytes) = (Vec::new(), vec![(root.to_owned(), String::new())], 0_u64);
     while let Some((location, path)) = waiting.pop() {
         let entry = match tree.describe(&location).map_err(|error| explain_failure(&path, &error))? {
@@ -35,42 +49,48 @@ pub(super) fn list_entries(
                 for name in tree.list(&location).map_err(|error| explain_failure(&path, &error))? {
                     let inner = location.join(&name);
                     if !name.to_str().is_some_and(is_git_directory) && !excluded.contains(&inner) {
-                        let name = name.to_str().ok_or("it contains a name that is not UTF-8")?;
+                        let name = name
+                            .to_str()
+                            .ok_or_else(|| Obstacle::new("it contains a name that is not UTF-8"))?;
                         waiting.push((inner, join_paths(&path, name)));
                     }
                 }
                 ProjectEntry::directory(path, mode)
             }
-            TreeEntry::Link(target) => {
-                create_link(path, &target).ok_or("it contains a link that is not UTF-8")?
+            TreeEntry::Link(target) => create_link(path, &target)
+                .ok_or_else(|| Obstacle::new("it contains a link that is not UTF-8"))?,
+            TreeEntry::Other => {
+                return Err(Obstacle::new(format!("{} is a socket, a pipe or a device", name_entry(&path))));
             }
-            TreeEntry::Other => return Err(format!("{} is a socket, a pipe or a device", name_entry(&path))),
         };
         entries.push(entry);
         if bytes > MAX_MOUNT_BYTES {
-            return Err(format!("it has more than {} MiB", MAX_MOUNT_BYTES >> 20));
+            return Err(Obstacle::Size {
+                subject: "it has",
+                limit: format!("{} MiB", MAX_MOUNT_BYTES >> 20),
+            });
         }
         if entries.len() + waiting.len() > MAX_MOUNT_ENTRIES {
-            return Err(format!("it has more than {MAX_MOUNT_ENTRIES} entries"));
+            return Err(Obstacle::Size { subject: "it has", limit: format!("{MAX_MOUNT_ENTRIES} entries") });
         }
     }
     entries.sort_by(|first, second| first.path.cmp(&second.path));
     Ok(ProjectListing { entries, layout: None })
 }
 
-/// Reads the files of a listing, and sets their digests. The error is a clause for users.
+/// Reads the files of a listing, and sets their digests.
 pub(super) fn read_files(
     tree: &dyn FileTree,
     root: &Path,
     listing: &mut ProjectListing,
-) -> Result<Chunks, String> {
+) -> Result<Chunks, Obstacle> {
     let mut chunks = Chunks::new();
     for entry in listing.entries.iter_mut().filter(|entry| entry.kind() == Kind::File) {
         // One more byte shows that the file has grown.
         let content = tree.read(&entry.locate(root), entry.size + 1);
         let content = content.map_err(|error| explain_failure(&entry.path, &error))?;
         if content.len() as u64 != entry.size {
-            return Err(format!("{} has changed while it was read", name_entry(&entry.path)));
+            return Err(Obstacle::new(format!("{} has changed while it was read", name_entry(&entry.path))));
         }
         *entry = create_file(std::mem::take(&mut entry.path), entry.mode, &content, &mut chunks);
     }
@@ -101,6 +121,6 @@ fn name_entry(path: &str) -> &str {
     if path.is_empty() { "it" } else { path }
 }
 
-fn explain_failure(path: &str, error: &std::io::Error) -> String {
-    format!("{} cannot be read: {error}", name_entry(path))
+fn explain_failure(path: &str, error: &std::io::Error) -> Obstacle {
+    Obstacle::new(format!("{} cannot be read: {error}", name_entry(path)))
 }

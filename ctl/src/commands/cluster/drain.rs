@@ -4,16 +4,15 @@
 //! The node is not cordoned meanwhile. A task whose volume stays there could not start again after a failed move or a crash.
 
 use crate::{
-    client::{Api, Client, explain_unknown_call, request_id},
-    commands::{move_progress, tasks::moves},
+    client::{Client, explain_unknown_call},
+    commands::{tasks::moves, volume::request_move},
     failure::{Failure, Result},
     output::{print_line, sanitize},
 };
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use wharf_proto::v1::{
-    DrainedTask, MoveVolumeRequest, PlanDrainRequest, PlanDrainResponse, PlannedVolumeMove,
-    drained_task::Fate,
+    DrainedTask, PlanDrainRequest, PlanDrainResponse, PlannedVolumeMove, drained_task::Fate,
 };
 
 /// Time in which a node deletes its copy of a volume that has left. The volume cannot return before.
@@ -97,7 +96,7 @@ impl Drain<'_> {
     /// Moves all volumes of a set. After a failure, those that have moved return, because a task needs them on one node.
     async fn move_together(&self, planned: &PlannedVolumeMove) -> Result<()> {
         for (index, name) in planned.volumes.iter().enumerate() {
-            let Err(failure) = self.move_volume(name, &planned.to).await else { continue };
+            let Err(failure) = request_move(self.client, name, &planned.to).await else { continue };
             let mut message = format!("{} is not drained: {}", self.node, failure.message);
             for moved in &planned.volumes[..index] {
                 eprintln!("{}; moving volume {moved} back", sanitize(&failure.message));
@@ -117,20 +116,11 @@ impl Drain<'_> {
     async fn move_back(&self, name: &str) -> Result<()> {
         let deadline = Instant::now() + DELETION_TIME;
         loop {
-            match self.move_volume(name, self.node).await {
+            match request_move(self.client, name, self.node).await {
                 Err(_) if Instant::now() < deadline => sleep(RETRY_INTERVAL).await,
                 result => return result,
             }
         }
-    }
-
-    async fn move_volume(&self, name: &str, to: &str) -> Result<()> {
-        let request =
-            MoveVolumeRequest { request_id: request_id(), name: name.to_owned(), to: to.to_owned() };
-        let call = |mut api: Api, request| async move { api.move_volume(request).await };
-        let progress = self.client.write(request, call).await?;
-        move_progress::follow(progress, &format!("volume {name}"), "wharf volume ls").await?;
-        print_line(&format!("volume {name} is now on {to}"))
     }
 
     fn describe_move(&self, PlannedVolumeMove { volumes, to, reason }: &PlannedVolumeMove) -> String {

@@ -1,8 +1,11 @@
 //! Commands of `wharf volume` for snapshots and backups. The leader runs each as a job, and sends its progress.
 
-use super::super::{
-    confirm,
-    stacks::follow::{self, Scope},
+use super::{
+    super::{
+        confirm,
+        stacks::follow::{self, Scope},
+    },
+    directories::list_inner,
 };
 use crate::{
     cli::{CopyArgs, Format, RepositoryArgs, RestoreVolume, VolumeSelection},
@@ -14,7 +17,7 @@ use crate::{
     },
 };
 use std::{collections::BTreeSet, time::Duration};
-use wharf_cluster::{backup::describe_pause, directories::find_inner_path};
+use wharf_cluster::backup::describe_pause;
 use wharf_proto::v1::{
     BackupPolicy, Kind, NoArguments, SavedCopy, Volume, VolumeJobRequest, volume_job_request::What,
 };
@@ -147,6 +150,13 @@ pub(super) async fn restore(client: &Client, args: RestoreVolume, wait_timeout: 
     };
     let request = create_request(client, args.volumes, args.repository, what).await?;
     let volumes = into_volumes(client.get(&list_request(Kind::Volume)).await?);
+    // Only the user knows whether their data is to be replaced, too.
+    for inner in list_inner(&volumes, &request.names) {
+        let name = sanitize(&inner.name);
+        eprintln!(
+            "warning: volume {name} lies within this directory, and keeps its data unless you name it, too"
+        );
+    }
     let restored = || volumes.iter().filter(|volume| request.names.contains(&volume.name));
     // The cluster knows only the backups that it has made with a volume's own settings.
     let is_own_latest = matches!(&request.what, Some(What::RestoreBackup(id)) if id == "latest")
@@ -194,37 +204,24 @@ async fn create_request(
     };
     let names = match volumes.stack {
         Some(stack) => find_volumes_of_stack(client, stack, purpose).await?,
+        None if matches!(what, What::CreateBackup(_) | What::CreateSnapshot(_)) => {
+            add_inner_volumes(client, volumes.names, purpose).await?
+        }
         None => volumes.names,
     };
-    if matches!(
-        what,
-        What::CreateBackup(_) | What::CreateSnapshot(_) | What::RestoreBackup(_) | What::RestoreSnapshot(_)
-    ) {
-        warn_about_inner_volumes(client, &names).await?;
-    }
     Ok(VolumeJobRequest { names, backup, what: Some(what), ..VolumeJobRequest::default() })
 }
 
-/// Names the volumes that containers see within these directories of a project, but that the command leaves out.
-async fn warn_about_inner_volumes(client: &Client, names: &[String]) -> Result<()> {
-    fn find_path(volume: &Volume) -> Option<&str> {
-        Some(&volume.spec.as_ref()?.directory.as_ref()?.path)
-    }
+/// Adds the volumes that containers see within the directories of a project, because a copy would silently lack their files.
+async fn add_inner_volumes(client: &Client, mut names: Vec<String>, purpose: Purpose) -> Result<Vec<String>> {
     let volumes = into_volumes(client.get(&list_request(Kind::Volume)).await?);
-    for outer in volumes.iter().filter(|volume| names.contains(&volume.name)) {
-        let Some(outer_path) = find_path(outer) else { continue };
-        for inner in volumes.iter().filter(|inner| inner.stack == outer.stack && !names.contains(&inner.name))
-        {
-            if let Some(path) = find_path(inner).filter(|path| find_inner_path(outer_path, path).is_some()) {
-                let text = format!(
-                    "{} does not contain {path}; to include it, also name {}",
-                    outer.name, inner.name
-                );
-                eprintln!("warning: {}", sanitize(&text));
-            }
+    for inner in list_inner(&volumes, &names) {
+        match find_reason_to_omit(inner, &inner.stack, purpose) {
+            Some(reason) => eprintln!("leaving out {}: {reason}", sanitize(&inner.name)),
+            None => names.push(inner.name.clone()),
         }
     }
-    Ok(())
+    Ok(names)
 }
 
 /// Returns the volumes of a stack that can be copied, and tells the user about the others.

@@ -1,0 +1,60 @@
+//! Finds the data in a directory of this machine that cannot travel as a whole. Its other files still can, so that new code
+//! arrives beside a large database.
+
+use super::{
+    meaning::{is_server_file, is_sqlite_file},
+    tree::{FileTree, TreeEntry},
+};
+use std::{
+    collections::BTreeSet,
+    ffi::OsStr,
+    os::unix::ffi::OsStrExt,
+    path::{Path, PathBuf},
+    process::Command,
+};
+use wharf_proto::project::{MAX_MOUNT_ENTRIES, is_git_directory};
+
+/// Returns the paths below `top` that Git ignores, and the databases. `root` is the absolute path of the tree. The result
+/// contains `top` if all of it is data. Paths in `excluded` are not examined.
+pub(super) fn list_data(
+    tree: &dyn FileTree,
+    root: &Path,
+    top: &Path,
+    excluded: &BTreeSet<PathBuf>,
+) -> BTreeSet<PathBuf> {
+    let mut data: BTreeSet<PathBuf> =
+        list_ignored(&root.join(top)).iter().map(|path| top.join(path)).collect();
+    let (mut waiting, mut count) = (vec![top.to_owned()], 0);
+    // With more entries, the remaining files cannot travel either.
+    while let Some(path) = waiting.pop().filter(|_| count <= MAX_MOUNT_ENTRIES) {
+        let name = path.file_name().and_then(OsStr::to_str).unwrap_or_default();
+        if data.contains(&path) || excluded.contains(&path) || is_git_directory(name) {
+            continue;
+        }
+        match tree.describe(&path) {
+            Ok(TreeEntry::File { .. }) if is_sqlite_file(name) => _ = data.insert(path),
+            Ok(TreeEntry::Directory { .. }) => {
+                let names = tree.list(&path).unwrap_or_default();
+                if names.iter().filter_map(|name| name.to_str()).any(is_server_file) {
+                    data.insert(path);
+                } else {
+                    waiting.extend(names.iter().map(|name| path.join(name)));
+                    count += 1;
+                }
+            }
+            _ => count += 1,
+        }
+    }
+    data
+}
+
+/// Returns the paths in a directory that Git ignores. There are none without a repository, or without the program.
+fn list_ignored(directory: &Path) -> Vec<PathBuf> {
+    let mut git = Command::new("git");
+    // This setting of a repository names a program.
+    git.args(["-c", "core.fsmonitor=false", "-C"]).arg(directory);
+    let find_ignored = ["ls-files", "-z", "--others", "--ignored", "--exclude-standard", "--directory"];
+    let Ok(output) = git.args(find_ignored).output() else { return Vec::new() };
+    let paths = output.stdout.split(|byte| *byte == 0).filter(|path| !path.is_empty());
+    paths.map(|path| Path::new(OsStr::from_bytes(path)).components().collect()).collect()
+}
