@@ -369,12 +369,13 @@ impl<'a> Staging<'a> {
             let (version, lineage) = previous.unwrap_or_default();
             return Ok(DirectoryMount { version: version.to_owned(), lineage: lineage.to_owned(), ..mount });
         };
-        let version = self.versions.add_files(&mount.source, tree, previous.map(|(version, _)| version))?;
+        let version =
+            self.versions.add_files(&mount.source, tree, data, previous.map(|(version, _)| version))?;
         self.staged.add_differences(&offer.service, &version.changes);
         // A checkout, or the directory of another computer, lacks files that are data.
-        let lacks_data = has_moved && !version.removed.is_empty();
+        let lacks_data = has_moved && version.has_removals;
         // A small database travels, and is left out once it has grown.
-        let keeps_files = lacks_data || version.removed.iter().any(|path| is_within_data(path, data));
+        let keeps_files = lacks_data || version.has_new_data;
         if lacks_data
             && self.contents.state.volume(&mount.volume).is_some_and(|volume| !volume.nodes.is_empty())
         {

@@ -26,13 +26,16 @@ impl<'a> Staging<'a> {
         binding: Option<Binding>,
     ) -> Result<(), Status> {
         let (offer, state, volume) = (bind.offer, self.contents.state, &mount.volume);
+        let previous = self.find_previous(&offer.service, &offer.source);
+        let previous = previous.map(|(version, _)| self.versions.read_stored(version)).transpose()?;
+        let has_travelled = previous.is_some_and(|files| !files.has_only_placeholders());
+        // A node reports a new volume only some seconds after it has put the project's files there.
         let is_filled = state.nodes_with_volume_data(volume).next().is_some()
-            || state.volume(volume).is_some_and(|volume| state.is_volume_lost(volume));
+            || state.volume(volume).is_some_and(|volume| {
+                state.is_volume_lost(volume) || has_travelled && has_data(state, volume)
+            });
         let left_out = self.find_partial_tree(data).map(|(_, paths)| name_first(paths.iter()));
-        if let Some((version, _)) = self.find_previous(&offer.service, &offer.source)
-            && !(is_filled && left_out.is_some())
-            && !self.versions.read_stored(version)?.has_only_placeholders()
-        {
+        if has_travelled && !(is_filled && left_out.is_some()) {
             return Err(refuse_lost_files(data));
         }
         if self.project.is_relocated {

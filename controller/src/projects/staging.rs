@@ -334,7 +334,7 @@ impl<'a> Staging<'a> {
                 let tree = self.use_tree(offer)?;
                 // A new service gets the same times as the others.
                 let base = previous.or_else(|| Some(self.find_previous(&offer.service, &offer.source)?.0));
-                let version = self.versions.add_files(&offer.source, tree, base)?;
+                let version = self.versions.add_files(&offer.source, tree, &[], base)?;
                 if previous.is_some() {
                     self.staged.add_differences(&offer.service, &version.changes);
                 } else {
@@ -357,7 +357,7 @@ impl<'a> Staging<'a> {
                     Initial::Nothing => None,
                     Initial::Offered => {
                         let tree = self.use_tree(offer)?;
-                        Some(self.versions.add_files(&offer.source, tree, None)?.id.clone())
+                        Some(self.versions.add_files(&offer.source, tree, &[], None)?.id.clone())
                     }
                     Initial::Kept(version) => {
                         self.kept.extend(offer.path.as_deref().map(|path| (path, version.to_owned())));

@@ -8,7 +8,7 @@ use std::{
 use prost::Message;
 use tonic::Status;
 
-use super::contents::Contents;
+use super::{contents::Contents, existing_data::is_within_data};
 use wharf_cluster::{level::Level, model::ProjectContent};
 use wharf_proto::v1::{ProjectEntry, ProjectListing, project_entry::Kind};
 
@@ -29,8 +29,10 @@ pub(super) struct Version {
     pub(super) id: String,
     /// Lines for the plan.
     pub(super) changes: Vec<String>,
-    /// Files of the previous version that this version lacks.
-    pub(super) removed: Vec<String>,
+    /// True if the previous version has a file that this one lacks.
+    pub(super) has_removals: bool,
+    /// True if such a file is only left out, because it counts as data now.
+    pub(super) has_new_data: bool,
 }
 
 /// Versions of one request.
@@ -56,11 +58,13 @@ impl<'a> Versions<'a> {
         }
     }
 
-    /// Returns the version of a source's files. It is `previous` if they differ at most in their owners and times.
+    /// Returns the version of a source's files. It is `previous` if they differ at most in their owners and times. `data` are
+    /// the paths that `tree` leaves out.
     pub(super) fn add_files(
         &mut self,
         source: &str,
         tree: &ProjectListing,
+        data: &[String],
         previous: Option<&str>,
     ) -> Result<Arc<Version>, Status> {
         let key = (source.to_owned(), tree.entries.len(), previous.map(str::to_owned));
@@ -69,7 +73,12 @@ impl<'a> Versions<'a> {
         }
         let before = previous.map(|version| self.read_stored(version)).transpose()?.unwrap_or_default();
         let version = match previous.filter(|_| has_same_files(&before, tree)) {
-            Some(previous) => Version { id: previous.to_owned(), changes: Vec::new(), removed: Vec::new() },
+            Some(previous) => Version {
+                id: previous.to_owned(),
+                changes: Vec::new(),
+                has_removals: false,
+                has_new_data: false,
+            },
             None => {
                 // Controllers of a lower level would give the same files another version.
                 let listing = match self.contents.state.level() < Level::SEVENTH {
@@ -83,19 +92,16 @@ impl<'a> Versions<'a> {
                 let is_removed = |entry: &&ProjectEntry| {
                     entry.kind() != Kind::Directory && find_entry(tree, &entry.path).is_none()
                 };
+                let removed = || before.entries.iter().filter(is_removed);
                 Version {
                     id: self.add_listing(&listing)?.to_string(),
                     changes: if previous.is_some() {
-                        describe_changes(source, &before, tree)
+                        describe_changes(source, &before, tree, data)
                     } else {
                         Vec::new()
                     },
-                    removed: before
-                        .entries
-                        .iter()
-                        .filter(is_removed)
-                        .map(|entry| entry.path.clone())
-                        .collect(),
+                    has_removals: removed().next().is_some(),
+                    has_new_data: removed().any(|entry| is_within_data(&entry.path, data)),
                 }
             }
         };
@@ -177,10 +183,15 @@ fn add_times(before: &ProjectListing, tree: &ProjectListing, now: u64) -> Projec
 }
 
 /// Returns a line for each entry below the root that differs.
-fn describe_changes(source: &str, before: &ProjectListing, after: &ProjectListing) -> Vec<String> {
+fn describe_changes(
+    source: &str,
+    before: &ProjectListing,
+    after: &ProjectListing,
+    data: &[String],
+) -> Vec<String> {
     let mut pairs: BTreeMap<&str, [Option<&ProjectEntry>; 2]> = BTreeMap::new();
     for (side, listing) in [before, after].into_iter().enumerate() {
-        for entry in listing.entries.iter().skip(1) {
+        for entry in listing.entries.iter().skip(1).filter(|entry| !is_within_data(&entry.path, data)) {
             pairs.entry(&entry.path).or_default()[side] = Some(entry);
         }
     }

@@ -1,28 +1,26 @@
-//! `wharf volume`: manages volumes, and moves them to other nodes. `copies` has the commands for snapshots and backups.
+//! `wharf volume`: manages volumes. `copies` has the commands for snapshots and backups, and `moves` those for other nodes.
 
 mod copies;
 mod csi;
 mod directories;
 mod jobs;
+mod moves;
 mod sizes;
 
+pub(super) use moves::move_together;
 pub(super) use sizes::add_sizes;
 
-use super::{
-    confirm, move_progress,
-    queries::get,
-    stacks::follow::{self, Scope},
-};
+use super::{confirm, queries::get};
 use crate::{
     cli::{Format, VolumeCommand},
-    client::{Api, Client, into_volumes, list_request, request_id},
-    failure::{Failure, Result},
+    client::{Client, into_volumes, list_request, request_id},
+    failure::Result,
     output::{self, print_line},
 };
-use std::{collections::BTreeSet, time::Duration};
+use std::time::Duration;
 use wharf_proto::v1::{
-    CreateVolumeRequest, GetRequest, Kind, MoveVolumeRequest, RemoveVolumeRequest, UseVolumeRequest,
-    VolumeJobRequest, VolumeSpec,
+    CreateVolumeRequest, GetRequest, Kind, RemoveVolumeRequest, UseVolumeRequest, VolumeJobRequest,
+    VolumeSpec,
 };
 
 /// Runs a subcommand of `wharf volume`.
@@ -75,7 +73,9 @@ pub(crate) async fn run(client: &Client, command: VolumeCommand, wait_timeout: D
             client.write(request, async |mut api, request| api.create_volume(request).await).await?;
             print_line(&format!("volume {name} created"))
         }
-        VolumeCommand::Move { name, to, detach } => move_volume(client, name, to, detach, wait_timeout).await,
+        VolumeCommand::Move { name, to, detach } => {
+            moves::move_volume(client, name, to, detach, wait_timeout).await
+        }
         // Selects the copy that already exists on the node. No data is copied.
         VolumeCommand::Use { name, node } => {
             let request =
@@ -122,47 +122,6 @@ pub(crate) async fn run(client: &Client, command: VolumeCommand, wait_timeout: D
         }
         VolumeCommand::Prune { yes } => prune(client, yes).await,
     }
-}
-
-/// Moves a volume and shows the progress, then waits for the services that use it.
-async fn move_volume(
-    client: &Client,
-    name: String,
-    to: String,
-    detach: bool,
-    wait_timeout: Duration,
-) -> Result<()> {
-    let request = GetRequest { names: vec![name.clone()], ..list_request(Kind::Volume) };
-    let named = into_volumes(client.get(&request).await?);
-    let volumes = into_volumes(client.get(&list_request(Kind::Volume)).await?);
-    let followers = directories::list_followers(&volumes, &name, &to);
-    let users =
-        named.iter().chain(followers.iter().copied()).flat_map(|volume| volume.used_by.iter().cloned());
-    let services = Vec::from_iter(users.collect::<BTreeSet<String>>());
-    let before = follow::record_state_of_services(client, &services).await?;
-    request_move(client, &name, &to).await?;
-    for follower in followers {
-        let other = &follower.name;
-        request_move(client, other, &to).await.map_err(|failure| {
-            Failure::failed(format!(
-                "{}\nservices that need both {name} and {other} wait; to try again: wharf volume move {other} --to {to}",
-                failure.message
-            ))
-        })?;
-    }
-    if detach || services.is_empty() {
-        return Ok(());
-    }
-    follow::wait_until_running(client, &Scope::Services(services), &before, wait_timeout).await
-}
-
-/// Moves one volume and shows the progress.
-pub(super) async fn request_move(client: &Client, name: &str, to: &str) -> Result<()> {
-    let request = MoveVolumeRequest { request_id: request_id(), name: name.to_owned(), to: to.to_owned() };
-    let call = |mut api: Api, request| async move { api.move_volume(request).await };
-    let progress = client.write(request, call).await?;
-    move_progress::follow(progress, &format!("volume {name}"), "wharf volume ls").await?;
-    print_line(&format!("volume {name} is now on {to}"))
 }
 
 /// Removes volumes with their data on all nodes, or only the unused copies on `node`. With `force`, the cluster does not

@@ -207,15 +207,15 @@ fn check_shared_files(cluster: &Cluster, notes: &Project<'_>) {
     cluster.run_line("rollout undo notes/app");
     assert_eq!(add_note("notes/app.1", ""), "VERSION one two three\n");
 
+    let other = if list_nodes(cluster, "notes/app").contains("a1") { "a2" } else { "a1" };
+    cluster.run_line(&format!("volume move notes_dir.public --to {other}"));
+    assert_eq!(cluster.wait_for_running("notes/app", 1, 120)[0].node, other);
+
     let created = cluster.run_line("volume snapshot notes_project.dir --name before");
     assert_contains(&created, &["of notes_project.dir, notes_dir.public"]);
     add_note("notes/app.1", "four");
     cluster.run_line("volume restore notes_project.dir --snapshot before --yes");
     assert!(run_when_ready(cluster, "notes/app.1", "python3.11 /app/main.py").ends_with(" one two three\n"));
-
-    let other = if list_nodes(cluster, "notes/app").contains("a1") { "a2" } else { "a1" };
-    cluster.run_line(&format!("volume move notes_dir.public --to {other}"));
-    assert_eq!(cluster.wait_for_running("notes/app", 1, 120)[0].node, other);
 }
 
 /// Code arrives beside a database that is too large to travel. So do large files that are only read.
@@ -233,7 +233,9 @@ fn check_large_files(cluster: &Cluster, large: &Project<'_>) {
     // The database has travelled while it was small, and stays.
     large.write("app/app.db", &"d".repeat(size));
     large.write("app/main.py", "2");
-    assert_contains(&large.apply(&[]), &["./app/main.py: changed", "do not reach it: app.db"]);
+    let plan = large.apply(&[]);
+    assert_contains(&plan, &["./app/main.py: changed", "do not reach it: app.db"]);
+    assert!(!plan.contains("removed"), "{plan}");
     assert_eq!(run_in(cluster, "large/app.1", "cat /app/main.py /app/app.db"), "2seed");
     fs::remove_file(large.directory.join("app/old.py")).unwrap();
     large.apply(&[]);

@@ -5,19 +5,13 @@
 
 use crate::{
     client::{Client, explain_unknown_call},
-    commands::{tasks::moves, volume::request_move},
+    commands::{tasks::moves, volume::move_together},
     failure::{Failure, Result},
     output::{print_line, sanitize},
 };
-use std::time::Duration;
-use tokio::time::{Instant, sleep};
 use wharf_proto::v1::{
     DrainedTask, PlanDrainRequest, PlanDrainResponse, PlannedVolumeMove, drained_task::Fate,
 };
-
-/// Time in which a node deletes its copy of a volume that has left. The volume cannot return before.
-const DELETION_TIME: Duration = Duration::from_secs(30);
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Drain of one node, with the options of the command.
 pub(crate) struct Drain<'a> {
@@ -80,7 +74,9 @@ impl Drain<'_> {
     /// Moves the volumes that services use, and that fit on another node.
     pub(crate) async fn move_volumes(&self) -> Result<()> {
         for planned in self.request_plan(true).await?.moves.iter().filter(|planned| !planned.to.is_empty()) {
-            self.move_together(planned).await?;
+            move_together(self.client, &planned.volumes, self.node, &planned.to).await.map_err(
+                |failure| Failure::failed(format!("{} is not drained: {}", self.node, failure.message)),
+            )?;
         }
         Ok(())
     }
@@ -91,36 +87,6 @@ impl Drain<'_> {
         self.client
             .call(|mut api| async move { api.plan_drain(request.clone()).await.map_err(explain) })
             .await
-    }
-
-    /// Moves all volumes of a set. After a failure, those that have moved return, because a task needs them on one node.
-    async fn move_together(&self, planned: &PlannedVolumeMove) -> Result<()> {
-        for (index, name) in planned.volumes.iter().enumerate() {
-            let Err(failure) = request_move(self.client, name, &planned.to).await else { continue };
-            let mut message = format!("{} is not drained: {}", self.node, failure.message);
-            for moved in &planned.volumes[..index] {
-                eprintln!("{}; moving volume {moved} back", sanitize(&failure.message));
-                if let Err(failure) = self.move_back(moved).await {
-                    message = format!(
-                        "{message}\nvolume {moved} has not returned, so its tasks wait ({}); to try again: wharf volume move \
-                         {moved} --to {}",
-                        failure.message, self.node
-                    );
-                }
-            }
-            return Err(Failure::failed(message));
-        }
-        Ok(())
-    }
-
-    async fn move_back(&self, name: &str) -> Result<()> {
-        let deadline = Instant::now() + DELETION_TIME;
-        loop {
-            match request_move(self.client, name, self.node).await {
-                Err(_) if Instant::now() < deadline => sleep(RETRY_INTERVAL).await,
-                result => return result,
-            }
-        }
     }
 
     fn describe_move(&self, PlannedVolumeMove { volumes, to, reason }: &PlannedVolumeMove) -> String {

@@ -1,0 +1,82 @@
+//! Moves volumes to another node.
+
+use super::directories::list_followers;
+use crate::{
+    client::{Api, Client, into_volumes, list_request, request_id},
+    commands::{
+        move_progress,
+        stacks::follow::{self, Scope},
+    },
+    failure::{Failure, Result},
+    output::{print_line, sanitize},
+};
+use std::{collections::BTreeSet, time::Duration};
+use tokio::time::{Instant, sleep};
+use wharf_proto::v1::{GetRequest, Kind, MoveVolumeRequest};
+
+/// Time in which a node deletes its copy of a volume that has left. The volume cannot return before.
+const DELETION_TIME: Duration = Duration::from_secs(30);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Moves a volume with the directories around and within it, then waits for the services that use them.
+pub(super) async fn move_volume(
+    client: &Client,
+    name: String,
+    to: String,
+    detach: bool,
+    wait_timeout: Duration,
+) -> Result<()> {
+    let request = GetRequest { names: vec![name.clone()], ..list_request(Kind::Volume) };
+    let named = into_volumes(client.get(&request).await?);
+    let volumes = into_volumes(client.get(&list_request(Kind::Volume)).await?);
+    let followers = list_followers(&volumes, &name, &to);
+    let moved = || named.iter().chain(followers.iter().copied());
+    let services = Vec::from_iter(moved().flat_map(|volume| volume.used_by.clone()).collect::<BTreeSet<_>>());
+    let before = follow::record_state_of_services(client, &services).await?;
+    let from = moved().find_map(|volume| volume.homes.first()).map_or("", |home| home.node.as_str());
+    let names = Vec::from_iter([name].into_iter().chain(followers.iter().map(|volume| volume.name.clone())));
+    move_together(client, &names, from, &to).await?;
+    if detach || services.is_empty() {
+        return Ok(());
+    }
+    follow::wait_until_running(client, &Scope::Services(services), &before, wait_timeout).await
+}
+
+/// Moves all volumes of a set. After a failure, the moved volumes return, because a task needs all of them on one node.
+pub(crate) async fn move_together(client: &Client, names: &[String], from: &str, to: &str) -> Result<()> {
+    for (index, name) in names.iter().enumerate() {
+        let Err(failure) = request_move(client, name, to).await else { continue };
+        let mut message = failure.message.clone();
+        for moved in &names[..index] {
+            eprintln!("{}; moving volume {moved} back", sanitize(&failure.message));
+            if let Err(failure) = move_back(client, moved, from).await {
+                message = format!(
+                    "{message}\nvolume {moved} has not returned, so its tasks wait ({}); to try again: wharf volume move {moved} \
+                     --to {from}",
+                    failure.message
+                );
+            }
+        }
+        return Err(Failure { message, ..failure });
+    }
+    Ok(())
+}
+
+async fn move_back(client: &Client, name: &str, to: &str) -> Result<()> {
+    let deadline = Instant::now() + DELETION_TIME;
+    loop {
+        match request_move(client, name, to).await {
+            Err(_) if Instant::now() < deadline => sleep(RETRY_INTERVAL).await,
+            result => return result,
+        }
+    }
+}
+
+/// Moves one volume and shows the progress.
+async fn request_move(client: &Client, name: &str, to: &str) -> Result<()> {
+    let request = MoveVolumeRequest { request_id: request_id(), name: name.to_owned(), to: to.to_owned() };
+    let call = |mut api: Api, request| async move { api.move_volume(request).await };
+    let progress = client.write(request, call).await?;
+    move_progress::follow(progress, &format!("volume {name}"), "wharf volume ls").await?;
+    print_line(&format!("volume {name} is now on {to}"))
+}
