@@ -54,7 +54,12 @@ fn must_move(state: &State, task: &Task) -> bool {
     // Such a task stops with the task whose namespaces it uses.
     let is_guest =
         state.template_of(task).is_some_and(|template| !template.container.shared_namespaces.is_empty());
+    // Such a task would go on with a copy of data that another node has.
+    let lacks_directory = state
+        .template_of(task)
+        .is_some_and(|template| state.find_directory_elsewhere(&template.container, node.id).is_some());
     node.status.state != NodeState::Ready
+        || lacks_directory
         || is_guest
         || node.must_release_tasks()
         || misplaced && (state.level() < Level::FOURTH || is_paused || matches!(task.slot, Slot::Node(_)))

@@ -58,7 +58,14 @@ impl Observer {
         for task in state.tasks() {
             let is_new_start = !self.started.contains(&task.id) && platform.has_started(task.id);
             let is_new_end = (task.is_final() || task.stop_reason.is_some()) && self.ended.insert(task.id);
-            let Some(service) = state.service(task.service).filter(|_| is_new_start || is_new_end) else {
+            // A task can complete after it was told to stop.
+            let has_completed = |state: &State| {
+                state.task(task.id).is_some_and(|task| task.status.state == TaskState::Complete)
+            };
+            let is_news = is_new_start
+                || is_new_end
+                || task.stop_reason.is_some() && has_completed(state) && !has_completed(&self.previous);
+            let Some(service) = state.service(task.service).filter(|_| is_news) else {
                 continue;
             };
             let release = Release::of_task(state, task);
