@@ -360,3 +360,25 @@ fn a_plan_wakes_what_its_tasks_need_and_names_what_a_job_does_not_wake() {
     assert!(plan.placements.iter().any(|task| task.service.to_string() == WEB), "{plan:?}");
     assert!(plan.notes.iter().any(|(_, note)| note.starts_with("its runs do not wake web;")), "{plan:?}");
 }
+
+#[test]
+fn a_service_stays_awake_if_a_run_begins_after_the_decision_to_sleep() {
+    let mut world = World::at_newest_level(1);
+    world
+        .apply("shop", vec![("db", sleeper("db:1")), ("dump", depend(yearly(), "db", Condition::Started))])
+        .unwrap();
+    world.run_for(1000);
+    let db = world.service(DB);
+    let sleep = Command::ScaleByLoad {
+        service: db.id,
+        version: db.version,
+        replicas: 0,
+        reason: "it was idle".into(),
+    };
+    world.request(Command::RestartService { service: "shop/dump".parse().unwrap() }).unwrap();
+    while world.tasks("shop/dump").is_empty() {
+        assert!(world.run_round());
+    }
+    world.propose(sleep).unwrap();
+    assert_eq!(world.state.activity(world.service(DB)), Running);
+}

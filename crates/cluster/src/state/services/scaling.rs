@@ -7,6 +7,7 @@ use crate::{
     model::{Mode, ScalingChange, ScalingObstacle, Service, ServiceName, ServiceSpec, TaskState},
     orchestrator::ReconcileQueue,
     scaling::count_replicas,
+    sleep::{find_needed, has_users},
     state::{
         Rejection, State,
         domain::{Domain, change},
@@ -28,9 +29,17 @@ pub(crate) fn scale(id: ServiceId, version: u64, replicas: u32, reason: &Arc<str
                 && !service.removing
                 && service.spec.active_scale().is_some_and(|policy| policy.limit(replicas) == replicas)
                 && count_replicas(&service.spec) != replicas
+                && (replicas > 0 || !has_become_needed(state, service))
         });
         Vec::from_iter(is_possible.then(|| Event::ServiceScaled { id, replicas, reason: reason.clone() }))
     })
+}
+
+/// Returns whether another service needs a service that is about to sleep. A run may have begun since the decision.
+fn has_become_needed(state: &State, service: &Service) -> bool {
+    state.level() >= Level::SEVENTH
+        && has_users(state, service)
+        && find_needed(state).contains_key(&service.id)
 }
 
 pub(crate) fn explain(id: ServiceId, obstacle: Option<ScalingObstacle>, awake_reason: &str) -> Handler<'_> {
