@@ -63,6 +63,16 @@ pub(crate) fn list_crash_loop_ends(service: &Service, tasks: &[Task]) -> Vec<u64
         };
         Some(settled.min(last.since.saturating_add(MAX_SETTLING_TIME)))
     };
-    let current = tasks.iter().filter(|task| !task.must_stop() && task.state() != Some(TaskState::Complete));
+    // A task that has failed on a lost node is never told to stop, although it has a successor.
+    let mut newest = BTreeMap::<&str, u64>::new();
+    for task in tasks {
+        let created = newest.entry(&task.name).or_default();
+        *created = task.created.max(*created);
+    }
+    let is_replaced =
+        |task: &Task| has_ended_by_itself(task) && newest.get(&*task.name) > Some(&task.created);
+    let current = tasks
+        .iter()
+        .filter(|task| !task.must_stop() && task.state() != Some(TaskState::Complete) && !is_replaced(task));
     current.filter_map(find_end).collect()
 }

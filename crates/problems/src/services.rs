@@ -312,7 +312,14 @@ fn find_automatic_rollback(service: &Service, now: u64) -> Option<Problem> {
         .filter(|rollout| rollout.automatic && rollout.since + ROLLBACK_MEMORY > now)?;
     let remedies = vec![advise("Correct the Compose file, and run:", APPLY)];
     let title = format!("The update of {} was rolled back", service.name);
-    let problem = describe(service, Kind::UpdateRolledBack, title, &rollout.message, remedies);
+    // A service that sleeps or has completed works, too.
+    let severity = if service.running + service.finished >= service.desired {
+        Severity::Warning
+    } else {
+        Severity::Critical
+    };
+    let problem =
+        create_problem(Kind::UpdateRolledBack, &service.name, severity, title, &rollout.message, remedies);
     Some(Problem { since: rollout.since, ..problem })
 }
 

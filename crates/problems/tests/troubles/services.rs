@@ -5,7 +5,7 @@ use wharf_problems::{
     NodeAbsence, StrandedVolume, explain_stranded_volume, find_ended_server, find_next_deadline,
     find_service_problem,
 };
-use wharf_proto::v1::{JobRun, Problem, Schedule, Service, ServiceSpec, Task};
+use wharf_proto::v1::{JobRun, Problem, Rollout, Schedule, Service, ServiceSpec, Task};
 
 fn create_service() -> Service {
     Service { name: "shop/web".to_owned(), stack: "shop".to_owned(), desired: 1, ..Service::default() }
@@ -152,4 +152,24 @@ fn an_interrupted_run_is_a_problem_until_a_run_has_its_values() {
     assert_eq!((deadline, find_service_problem(&job, &[], deadline)), (NOW + 23 * HOUR + 1, None));
     job.runs[1].values = job.runs[0].values.clone();
     assert_eq!(find_service_problem(&job, &[], NOW), None);
+}
+
+#[test]
+fn a_task_that_has_failed_on_a_lost_node_does_not_count_against_its_successor() {
+    let tasks = [
+        create_task("failed", 1, 6 * MINUTE, 1000),
+        Task { desired: "running".to_owned(), ..create_task("failed", 2, 5 * MINUTE, 1000) },
+        create_task("running", 0, 4 * MINUTE, 0),
+    ];
+    assert_eq!(find_service_problem(&create_service(), &tasks, NOW), None);
+}
+
+#[test]
+fn a_rollback_is_critical_only_while_tasks_are_missing() {
+    let rollout =
+        Some(Rollout { state: "rolled-back".to_owned(), automatic: true, since: NOW, ..Rollout::default() });
+    for (desired, finished, severity) in [(0, 0, "warning"), (1, 1, "warning"), (1, 0, "critical")] {
+        let service = Service { rollout: rollout.clone(), desired, finished, ..create_service() };
+        assert_eq!(find_service_problem(&service, &[], NOW).unwrap().severity, severity);
+    }
 }
