@@ -63,7 +63,10 @@ pub fn find_route_problem(route: &Route, needs_tasks: bool) -> Option<Problem> {
 #[must_use]
 pub fn describe_lost_proxies(route: &Route, node: &str) -> Problem {
     let reason = format!("No proxy serves it: node {node} is down, and no other node that is up runs one.");
-    let remedies = vec![advise("See why the other nodes run none:", "wharf proxy show")];
+    let remedies = vec![
+        advise("See why the other nodes run none:", "wharf proxy show"),
+        advise("If they are not trusted, trust one:", "wharf node label NODE wharf.trusted=true"),
+    ];
     let problem =
         describe(route, Kind::RouteDown, Severity::Critical, "cannot be reached", &reason, remedies);
     Problem { node: node.to_owned(), ..problem }

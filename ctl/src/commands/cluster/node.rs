@@ -16,9 +16,12 @@ use std::{
     time::Duration,
 };
 use tokio::time::timeout;
-use wharf_cluster::model::{NodeState, RUN_STACK};
+use wharf_cluster::{
+    model::{NodeState, RUN_STACK},
+    trust::{TRUST_LABEL, is_labelled_trusted},
+};
 use wharf_proto::v1::{
-    DeclareNodesDownRequest, GetRequest, Kind, Object, RemoveNodeRequest, ReplaceNodeRequest, Service,
+    DeclareNodesDownRequest, GetRequest, Kind, Node, Object, RemoveNodeRequest, ReplaceNodeRequest, Service,
     SetAvailabilityRequest, SetNodeLabelsRequest, StrandedService, Task, Volume, object,
 };
 
@@ -82,10 +85,26 @@ pub(crate) async fn run(client: &Client, command: NodeCommand, wait_timeout: Dur
         }
         NodeCommand::Rm { node, force, yes } => {
             report_volumes(client, &node).await?;
+            let nodes = into_nodes(client.get(&list_request(Kind::Node)).await?);
+            if is_last_trusted(&nodes, &node) {
+                eprintln!(
+                    "warning: without {node}, all nodes without the label {TRUST_LABEL} are trusted; to prevent that, first run: \
+                     wharf node label NODE {TRUST_LABEL}=true"
+                );
+            }
             confirm(&format!("Remove node {node}?"), yes).await?;
             remove(client, &node, force).await
         }
     }
+}
+
+/// Returns whether the removal of a node would make the cluster trust nodes that it does not trust now.
+fn is_last_trusted(nodes: &[Node], name: &str) -> bool {
+    let (removed, others): (Vec<_>, Vec<_>) =
+        nodes.iter().partition(|node| node.name == name || node.id == name);
+    removed.iter().any(|node| is_labelled_trusted(&node.labels))
+        && !others.iter().any(|node| is_labelled_trusted(&node.labels))
+        && others.iter().any(|node| !node.labels.contains_key(TRUST_LABEL))
 }
 
 /// Lists the volumes and bind mounts with data on a node that will be removed, because the cluster cannot access this data afterwards.
@@ -327,6 +346,22 @@ mod tests {
         );
         let fewer = StrandedService { running: 2, reason: "no room".to_owned(), ..lost };
         assert_eq!(describe_impact(&fewer), "shop/db lost 1 of 3 tasks: no room");
+    }
+
+    #[test]
+    fn only_the_last_trusted_node_leaves_its_trust_to_others() {
+        let judge = |values: [Option<&str>; 2]| {
+            let nodes = [("a1", values[0]), ("a2", values[1])].map(|(name, value)| Node {
+                name: name.to_owned(),
+                labels: value.iter().map(|value| (TRUST_LABEL.to_owned(), (*value).to_owned())).collect(),
+                ..Node::default()
+            });
+            is_last_trusted(&nodes, "a1")
+        };
+        assert!(judge([Some("true"), None]));
+        for values in [[None, None], [Some("true"), Some("true")], [Some("true"), Some("false")]] {
+            assert!(!judge(values), "{values:?}");
+        }
     }
 
     #[test]
