@@ -34,6 +34,21 @@ pub(crate) fn find_baseline(state: &State, service: &Service) -> Option<Baseline
     }
 }
 
+/// Returns whether a job has done its part of a change that other services have not finished. If they return, the job returns as
+/// far as they do.
+pub(crate) fn is_ahead_of_its_change(state: &State, job: &Service) -> bool {
+    // Without an earlier run, a rollback would have to run the job.
+    let has_baseline = match job.change.baseline {
+        Baseline::Completed(_) => true,
+        Baseline::Running(_) => job.spec.has_runs(),
+        Baseline::Unknown | Baseline::Absent => false,
+    };
+    has_baseline
+        && state
+            .services_of(&job.name.stack)
+            .any(|other| other.has_open_update() && other.change.overlaps(&job.change))
+}
+
 /// Returns what has to follow if `failed` gives up its unfinished change.
 pub(crate) fn plan_joint_rollback<'a>(state: &'a State, failed: &Service) -> JointRollback<'a> {
     let is_unfinished = failed.has_open_update() || find_baseline(state, failed).is_none();

@@ -32,6 +32,13 @@ pub fn find_unmet_for_version(state: &State, service: &Service, version: u64) ->
     if service.skips_run() && !service.spec.mode.is_global() {
         return None;
     }
+    // The rollback is about to replace this task, and its migration may have failed.
+    if !service.spec.depends_on.is_empty()
+        && is_restored(state, service)
+        && is_untried(state, service, version)
+    {
+        return Some("waiting for the rollback".to_owned());
+    }
     service.spec.depends_on.iter().find_map(|(short, dependency)| {
         let name = ServiceName::new(&service.name.stack, short);
         let Some(other) = state.service_named(&name) else {
@@ -57,9 +64,22 @@ fn is_restored(state: &State, service: &Service) -> bool {
         && service.change.baseline != Baseline::Absent
 }
 
+/// Returns whether a template version was replaced before any of its tasks has started.
+fn is_untried(state: &State, service: &Service, version: u64) -> bool {
+    let is_other = |other: u64| !service.has_equivalent_templates(version, other);
+    version != service.template_version
+        && is_other(service.template_version)
+        && service.change.baseline.version().is_some_and(|baseline| baseline != version && is_other(baseline))
+        && !state
+            .tasks_of(service.id)
+            .any(|task| task.template_version == version && task.status.has_started())
+}
+
 /// Returns the versions of `other` with which this template version of `service` may start.
 fn select_versions(state: &State, service: &Service, version: u64, other: &Service) -> Versions {
-    let has_worked = version != service.template_version && service.change.baseline != Baseline::Absent;
+    let has_worked = version != service.template_version
+        && service.change.baseline != Baseline::Absent
+        && !is_untried(state, service, version);
     let is_declared_later =
         other.change.numbers.first().is_some_and(|first| service.change.numbers.last() >= Some(first));
     let is_new = !has_worked && (service.has_open_update() || is_declared_later);

@@ -206,7 +206,7 @@ pub fn list_volumes_to_back_up(state: &State, service: &Service) -> Vec<Arc<str>
 
 /// Assesses a service without regard to failed backups.
 fn assess_images(state: &State, service: &Service, policy: &ImagePolicy, now: Timestamp) -> Assessment {
-    let (history, name) = (&service.image_history, &service.name);
+    let history = &service.image_history;
     if let Some(installed) = history.installed.as_ref().filter(|_| service.is_installing_image()) {
         return Assessment::new(Stage::Updating, &installed.image, installed.at, "");
     }
@@ -225,13 +225,13 @@ fn assess_images(state: &State, service: &Service, policy: &ImagePolicy, now: Ti
             usable.push(candidate);
         }
     }
-    let Some(best) = usable.first() else { return assess_without_update(service, skipped) };
+    let Some(best) = usable.first() else { return assess_without_update(state, service, skipped) };
     let label = &history.restraining_label;
     if policy.report_only || !label.is_empty() {
         let message =
             if label.is_empty() { String::new() } else { format!("the image has the label {label}") };
         return Assessment::new(Stage::Available, &best.image, best.seen, message)
-            .with_remedy(format!("wharf update {name} --image {}", best.image));
+            .with_remedy(write_update_command(state, service, &best.image));
     }
     let find_start = |candidate: &ImageCandidate| candidate.seen.plus(policy.min_age);
     let Some(next) = usable.iter().find(|candidate| find_start(candidate) <= now) else {
@@ -251,7 +251,7 @@ fn assess_images(state: &State, service: &Service, policy: &ImagePolicy, now: Ti
 }
 
 /// Assesses a service whose registry offers nothing new, or only the image `skipped`.
-fn assess_without_update(service: &Service, skipped: Option<&ImageCandidate>) -> Assessment {
+fn assess_without_update(state: &State, service: &Service, skipped: Option<&ImageCandidate>) -> Assessment {
     let Some(ImageCandidate { image, .. }) = skipped else {
         return match &service.image_history.excluded {
             Some(excluded) => assess_excluded(service, excluded),
@@ -270,9 +270,19 @@ fn assess_without_update(service: &Service, skipped: Option<&ImageCandidate>) ->
         }
     };
     found.with_remedy(format!(
-        "wait for a newer image, or try again: wharf update {} --image {image}",
-        service.name
+        "wait for a newer image, or try again: {}",
+        write_update_command(state, service, image)
     ))
+}
+
+/// Returns the command with which a user installs an image. It runs the migrations first.
+fn write_update_command(state: &State, service: &Service, image: &str) -> String {
+    let mut jobs = list_preceding_jobs(state, service);
+    // A job needs more services than each job before it.
+    jobs.sort_by_cached_key(|job| state.list_needed_services(job).len());
+    let commands =
+        jobs.into_iter().chain([service]).map(|next| format!("wharf update {} --image {image}", next.name));
+    Vec::from_iter(commands).join(" && ")
 }
 
 fn assess_excluded(service: &Service, ExcludedImage { image, reason }: &ExcludedImage) -> Assessment {

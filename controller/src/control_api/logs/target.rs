@@ -67,6 +67,13 @@ impl ServiceOrTask {
                 let text = "the service is asleep; a request wakes it, and so does wharf exec";
                 Some(note(&state.service(id)?.name.to_string(), "", text))
             }
+            ServiceOrTask::Service(id) if state.service(id)?.skips_run() => {
+                let name = state.service(id)?.name.to_string();
+                let text = format!(
+                    "a rollback has removed its tasks; for their logs: wharf logs --since 24h {name}"
+                );
+                Some(note(&name, "", &text))
+            }
             ServiceOrTask::Service(id) => {
                 let newest = state.tasks_of(id).max_by_key(|task| task.id);
                 let reason =

@@ -3,7 +3,7 @@
 //! Clients pin each tag to its present digest. So the same file can name an older version than the service has, an image that has
 //! failed, or one that still waits for its age.
 
-use super::{companions::list_preceding_jobs, find_policy, list_volumes_to_back_up};
+use super::{companions::list_companions, find_policy, list_volumes_to_back_up};
 use crate::{
     dependency::is_one_shot,
     model::{ImageParts, ImagePolicy, Rollout, RolloutState, Service, ServiceName, StackSpec},
@@ -15,6 +15,8 @@ use std::collections::BTreeMap;
 /// come too early. The names must have their registries. Returns notes for the plan.
 pub fn keep_followed_images(state: &State, spec: &mut StackSpec) -> Vec<(ServiceName, String)> {
     let (mut notes, jobs) = (Vec::new(), list_following_jobs(state, spec));
+    // Services that keep their image, by this image and by that of the file.
+    let mut keepers: BTreeMap<(String, String), Vec<&Service>> = BTreeMap::new();
     for (name, wanted) in &mut spec.services {
         let Some(policy) = find_policy(state, wanted) else { continue };
         let unset =
@@ -31,6 +33,21 @@ pub fn keep_followed_images(state: &State, spec: &mut StackSpec) -> Vec<(Service
             "it keeps its image, because {reason}; to take that of the file: wharf update {name} --image {image}"
         );
         notes.push((name.clone(), note));
+        keepers.entry((current.clone(), image.clone())).or_default().push(service);
+        image.clone_from(current);
+    }
+    for (name, wanted) in spec.services.iter_mut().filter(|(name, _)| !jobs.contains_key(*name)) {
+        let found = state.service_named(&ServiceName::new(&spec.name, name));
+        let Some(service) = found.filter(|_| find_policy(state, wanted).is_some()) else { continue };
+        let (current, image) = (&service.spec.template.container.image, &mut wanted.template.container.image);
+        let Some(keepers) = keepers.get(&(current.clone(), image.clone())) else { continue };
+        let is_leader =
+            |keeper: &&&Service| list_companions(state, keeper).iter().any(|other| other.id == service.id);
+        let Some(keeper) = keepers.iter().find(is_leader) else { continue };
+        notes.push((
+            service.name.clone(),
+            format!("it keeps its image, because it changes together with {}", keeper.name),
+        ));
         image.clone_from(current);
     }
     for (job, server) in jobs {
@@ -43,17 +60,16 @@ pub fn keep_followed_images(state: &State, spec: &mut StackSpec) -> Vec<(Service
 }
 
 /// Returns the jobs that have to keep the image of a service that waits for them, each with this service. They have the same
-/// image now, and the same image in `spec`.
+/// image in `spec`.
 fn list_following_jobs(state: &State, spec: &StackSpec) -> BTreeMap<String, String> {
     let mut jobs = BTreeMap::new();
     for (name, wanted) in spec.services.iter().filter(|(_, wanted)| find_policy(state, wanted).is_some()) {
         let found = state.service_named(&ServiceName::new(&spec.name, name));
         let Some(service) = found.filter(|service| !is_one_shot(state, service)) else { continue };
-        for job in list_preceding_jobs(state, service) {
+        let needed = state.list_needed_services(service).into_iter().filter_map(|id| state.service(id));
+        for job in needed.filter(|job| job.name.stack == service.name.stack && is_one_shot(state, job)) {
             let in_file = spec.services.get(&*job.name.service);
-            if job.spec.template.container.image == service.spec.template.container.image
-                && in_file.is_some_and(|job| job.template.container.image == wanted.template.container.image)
-            {
+            if in_file.is_some_and(|job| job.template.container.image == wanted.template.container.image) {
                 jobs.insert(job.name.service.to_string(), name.clone());
             }
         }

@@ -15,8 +15,8 @@ use wharf_cluster::{
     event::Event,
     image_updates::{Stage, assess, create_update, keep_followed_images, list_volumes_to_back_up},
     model::{
-        Canary, Condition, FailureAction, ImagePolicy, Mode, RestartCondition, RolloutState, ServiceSpec,
-        StackSpec, TaskState,
+        BackupPolicy, Canary, Condition, FailureAction, ImagePolicy, Mode, RestartCondition, RolloutState,
+        Schedule, ServiceSpec, StackSpec, TaskState, VolumeSpec,
     },
     preview::preview,
     state::State,
@@ -76,6 +76,11 @@ fn with_rollback(spec: ServiceSpec) -> ServiceSpec {
 
 fn after(other: &str, image: &str) -> ServiceSpec {
     add_dependency(replicated(image, 1), other, Condition::Started)
+}
+
+fn create_scheduled_job(image: &str) -> ServiceSpec {
+    let schedule = Some(Schedule { cron: "0 0 1 1 *".to_owned(), ..Schedule::default() });
+    ServiceSpec { schedule, ..job(image, 1, 1) }
 }
 
 fn after_migration(spec: ServiceSpec) -> ServiceSpec {
@@ -354,4 +359,79 @@ fn the_volume_of_a_migration_gets_a_backup_before_a_new_image() {
     let spec = world.state.complete_spec(world.state.stack("shop").unwrap(), services);
     request(&mut world, Command::ApplyStack { spec, expected_version: None });
     assert_eq!(list_volumes_to_back_up(&world.state, world.service("shop/web")).join(" "), "shop_data");
+}
+
+#[test]
+fn a_file_gives_no_service_the_image_for_which_its_companion_waits() {
+    let create_stack = |image: &str| {
+        let follow = |spec| ServiceSpec { image_policy: Some(Box::default()), ..spec };
+        let services = [
+            ("web", follow(with_volume(replicated(image, 1)))),
+            ("worker", follow(after("web", image))),
+            ("cron", follow(create_scheduled_job(image))),
+        ];
+        let volume = services[0].1.template.container.volume_names().next().unwrap().to_owned();
+        let backup = BackupPolicy { repository: "/backups".to_owned(), ..BackupPolicy::default() };
+        StackSpec {
+            name: "shop".to_owned(),
+            services: services.map(|(name, spec)| (name.to_owned(), spec)).into(),
+            volumes: [(volume, VolumeSpec { backup: Some(backup.into()), ..VolumeSpec::default() })].into(),
+            ..StackSpec::default()
+        }
+    };
+    let mut world = World::at_newest_level(1);
+    request(&mut world, Command::ApplyStack { spec: create_stack("app:1@a"), expected_version: None });
+    let mut spec = create_stack("app:1@b");
+    keep_followed_images(&world.state, &mut spec);
+    assert_eq!(
+        ["web", "worker", "cron"].map(|name| &*spec.services[name].template.container.image),
+        ["app:1@a"; 3]
+    );
+}
+
+#[test]
+fn a_scheduled_job_returns_as_far_as_the_service_that_it_needs() {
+    let create_stack = |version: u32| {
+        let cron = add_dependency(create_scheduled_job(&format!("job:{version}")), "api", Condition::Started);
+        vec![("api", with_canary(replicated(&format!("api:{version}"), 1))), ("cron", cron)]
+    };
+    let mut world = World::at_newest_level(2);
+    (1..=3).for_each(|version| apply(&mut world, create_stack(version)));
+    request(&mut world, undo("shop/api"));
+    assert_eq!(list_images(&world), "api:1");
+    assert_eq!(world.service("shop/cron").spec.template.container.image, "job:1");
+}
+
+#[test]
+fn a_migration_returns_as_far_as_the_service_that_waits_for_it() {
+    let create_stack = |version: u32| {
+        let [migration, _] = list_migrations(&format!("job:{version}"));
+        vec![
+            ("api", after_migration(with_canary(replicated(&format!("api:{version}"), 1)))),
+            ("migrate", migration),
+        ]
+    };
+    let mut world = World::at_newest_level(2);
+    (1..=3).for_each(|version| apply(&mut world, create_stack(version)));
+    request(&mut world, undo("shop/api"));
+    apply(&mut world, create_stack(1));
+    assert_eq!(list_started_images(&world, "shop/migrate"), ["job:1", "job:2", "job:3"]);
+}
+
+#[test]
+fn the_file_gives_a_migration_that_is_behind_the_image_of_its_service() {
+    let follow = |image: &str| {
+        let image_policy = Some(Box::new(ImagePolicy { follow: "^1".to_owned(), ..ImagePolicy::default() }));
+        ServiceSpec { image_policy, ..after_migration(replicated(image, 1)) }
+    };
+    let create_stack =
+        |job: &str, web: &str| vec![("migrate", list_migrations(job)[0].clone()), ("web", follow(web))];
+    let mut world = World::at_newest_level(1);
+    apply(&mut world, create_stack("job:1.1@b", "job:1.2@c"));
+    let services =
+        create_stack("job:1.0@a", "job:1.0@a").into_iter().map(|(name, spec)| (name.to_owned(), spec));
+    let mut spec =
+        StackSpec { name: "shop".to_owned(), services: services.collect(), ..StackSpec::default() };
+    keep_followed_images(&world.state, &mut spec);
+    assert_eq!(spec.services["migrate"].template.container.image, "job:1.2@c");
 }

@@ -3,7 +3,7 @@
 
 use super::{derive_automatic_rollback, restore_template};
 use crate::{
-    change::{find_baseline, plan_joint_rollback},
+    change::{find_baseline, is_ahead_of_its_change, plan_joint_rollback},
     dependency::is_one_shot,
     event::{Event, NewRollout},
     level::Level,
@@ -52,7 +52,9 @@ pub(super) fn record_update(
     match rollout.filter(|_| state.level() >= Level::SEVENTH) {
         None => {}
         Some(NewRollout::Update) => {
-            if let Some(baseline) = find_baseline(state, service) {
+            if let Some(baseline) =
+                find_baseline(state, service).filter(|_| !is_ahead_of_its_change(state, service))
+            {
                 record.baseline = baseline;
                 record.numbers.clear();
             }
