@@ -108,7 +108,9 @@ pub(super) fn examine_service(
 
 /// Returns a volume of a task that is only on a node which runs no tasks.
 fn find_stranded_volume<'a>(state: &'a State, task: &Task) -> Option<StrandedVolume<'a>> {
-    state.volumes_of(task).iter().filter_map(|name| state.volume(name)).find_map(|volume| {
+    let names = state.volumes_of(task);
+    let volumes = || names.iter().filter_map(|name| state.volume(name));
+    volumes().find_map(|volume| {
         let is_local = volume.nodes.len() == 1 && !volume.is_shared() && volume.csi.is_none();
         let (id, node) = volume.nodes.iter().next().filter(|_| is_local)?;
         let absence = match state.node(*id) {
@@ -120,12 +122,14 @@ fn find_stranded_volume<'a>(state: &'a State, task: &Task) -> Option<StrandedVol
         let is_usable = |node: &&Arc<Node>| {
             node.status.state == NodeState::Ready && node.availability == Availability::Active
         };
+        // The task needs all its volumes on one node.
+        let homes = volumes().flat_map(|other| other.nodes.keys()).filter_map(|id| state.node(*id));
         Some(StrandedVolume {
             name: &volume.name,
             node: state.node(*id).map_or(&**node, |node| node.name.as_str()),
             absence,
             last_backup: volume.backups.last_good.as_ref().map(|backup| backup.at.0),
-            other_node: state.nodes().find(is_usable).map(|node| node.name.as_str()),
+            other_node: homes.chain(state.nodes()).find(is_usable).map(|node| node.name.as_str()),
         })
     })
 }

@@ -128,6 +128,7 @@ impl<'a> Staging<'a> {
         let mut has_guesses = false;
         for bind in &binds {
             if let Some(mount) = directories.arrangement.find_mount(&bind.offer.source) {
+                check_declaration(spec, &mount)?;
                 self.add_directory(spec, past, bind, &directories, mount)?;
             } else if self.add_read_only(spec, past, bind)? {
                 has_guesses = true;
@@ -136,7 +137,7 @@ impl<'a> Staging<'a> {
         for bind in &binds {
             self.add_inner_directories(spec, bind, &mut directories)?;
         }
-        self.check_left_data(spec, past, &binds, stored)?;
+        self.check_left_data(spec, past, &binds, &directories.arrangement, stored)?;
         Ok(!has_guesses)
     }
 
@@ -427,6 +428,19 @@ impl<'a> Staging<'a> {
         }
         Ok(())
     }
+}
+
+/// Fails if the stack has settings for a path that is only a part of another volume. Its backups would silently never run.
+fn check_declaration(spec: &v1::StackSpec, mount: &DirectoryMount) -> Result<(), Status> {
+    let DirectoryMount { source, volume, subpath, .. } = mount;
+    let name = name_volume(&spec.name, source);
+    if subpath.is_empty() || !spec.volumes.contains_key(&name) {
+        return Ok(());
+    }
+    Err(Status::failed_precondition(format!(
+        "volumes: the settings of {name} would have no effect, because {source} is a part of volume {volume}; give them to that \
+         volume; nothing was changed"
+    )))
 }
 
 /// Gives the volumes within a directory its backups, unless they have their own. Containers see all of them as one directory.

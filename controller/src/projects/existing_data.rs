@@ -1,7 +1,7 @@
 //! Keeps services from starting without their data: plans the upload of what the client's machine has, and notices the data that a
 //! changed path leaves behind.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use tonic::Status;
 
@@ -11,7 +11,7 @@ use super::{
     staging::{OfferedBind, Staging, name_first, refuse_lost_files},
 };
 use wharf_cluster::{
-    directories::has_data,
+    directories::{Arrangement, find_inner_path, has_data},
     model::{Binding, DirectoryMount, MountKind},
 };
 use wharf_proto::v1::{self, OfferedMount, PlannedUpload, ProjectLayout};
@@ -36,7 +36,13 @@ impl<'a> Staging<'a> {
             });
         let left_out = self.find_partial_tree(data).map(|(_, paths)| name_first(paths.iter()));
         if has_travelled && !(is_filled && left_out.is_some()) {
-            return Err(refuse_lost_files(data));
+            let refusal = refuse_lost_files(data);
+            let remedy = if is_filled || self.project.is_relocated {
+                ""
+            } else {
+                ". To upload it once instead, remove the stack first"
+            };
+            return Err(Status::failed_precondition(format!("{}{remedy}", refusal.message())));
         }
         if self.project.is_relocated {
             return Err(refuse_large_files(data));
@@ -52,8 +58,8 @@ impl<'a> Staging<'a> {
                 ),
                 None => {
                     let text = format!(
-                        "{has}. No file of this machine reaches it, because {cause}. To replace that data by these files, \
-                         remove the stack, and run: wharf volume rm {volume}"
+                        "{has}. No file of this machine reaches it, because {cause}. To delete that data, with all \
+                         that containers have written, and upload these files, remove the stack, and run: wharf volume rm {volume}"
                     );
                     self.staged.warn(&offer.service, text);
                 }
@@ -89,47 +95,58 @@ impl<'a> Staging<'a> {
         Ok(())
     }
 
-    /// Warns if a service gets another directory in the place of one with data. Fails if it still means the same directory of
-    /// the project, and only the Compose file has moved. `stored` is the layout of the previous project.
+    /// Warns if a new directory takes the place of one with data. Fails if it means the same directory, and only the Compose file
+    /// has moved. `stored` is the layout of the previous project.
     pub(super) fn check_left_data(
         &mut self,
         spec: &v1::StackSpec,
         past: &Past<'_>,
         binds: &[OfferedBind<'a>],
+        arrangement: &Arrangement,
         stored: Option<&ProjectLayout>,
     ) -> Result<(), Status> {
         let state = self.contents.state;
+        let is_mounted =
+            |name: &str| spec.volumes.get(name).is_some_and(|declared| declared.directory.is_some());
+        let left = state.list_directory_volumes(self.contents.stack);
+        let left =
+            left.filter(|volume| !volume.removing && !is_mounted(&volume.name) && has_data(state, volume));
+        let left = Vec::from_iter(
+            left.filter_map(|volume| Some((&*volume.name, &*volume.spec.directory.as_ref()?.path))),
+        );
+        let previous_directory = stored.map(locate_project);
         for OfferedBind { offer, path, .. } in binds {
             let OfferedMount { service, source, .. } = offer;
-            let Some(MountKind::Directory(old)) = past.find_mount(offer).map(|mount| &mount.kind) else {
-                continue;
-            };
-            let DirectoryMount { source: old_source, volume, .. } = old;
-            if old_source == source
-                || spec.volumes.get(volume).is_some_and(|declared| declared.directory.is_some())
-                || !state.volume(volume).is_some_and(|volume| has_data(state, volume))
-            {
-                continue;
+            let Some(mount) = arrangement.find_mount(source) else { continue };
+            let is_new = state.volume(&mount.volume).is_none();
+            for (volume, old) in &left {
+                // After `wharf down`, the previous place of the Compose file is unknown.
+                let is_same = match &previous_directory {
+                    Some(directory) => Path::new(path).starts_with(locate_source(directory, old)),
+                    None => remove_dots(source) == remove_dots(old),
+                };
+                if is_new && is_same && find_inner_path(old, source).is_none() {
+                    return Err(Status::failed_precondition(format!(
+                        "services.{service}: {source} would lack the data of {old} in volume {volume}, because the Compose file \
+                         has moved; keep a Compose file in the previous directory, which can name the new file in `include`; to \
+                         start without this data, remove the stack and the volume; nothing was changed"
+                    )));
+                }
+                let is_replaced = matches!(past.find_mount(offer).map(|old| &old.kind), Some(MountKind::Directory(old)) if old.volume == *volume);
+                if is_replaced || is_new && Path::new(source).file_name() == Path::new(old).file_name() {
+                    self.staged.warn(
+                        service,
+                        format!("{source} does not get the data of {old}, which stays in volume {volume}"),
+                    );
+                }
             }
-            if stored.is_some_and(|layout| is_same_path(&locate_project(layout), old_source, Path::new(path)))
-            {
-                return Err(Status::failed_precondition(format!(
-                    "services.{service}: {source} was {old_source} before the Compose file has moved, and would lack the data of \
-                     volume {volume}; keep a Compose file in the previous directory, which can name the new file in `include`; \
-                     nothing was changed"
-                )));
-            }
-            let text = format!(
-                "{source} replaces {old_source}, but does not get its data, which stays in volume {volume}"
-            );
-            self.staged.warn(service, text);
         }
         Ok(())
     }
 }
 
-/// Returns whether a source of the project in `directory` is at an absolute path.
-fn is_same_path(directory: &Path, source: &str, path: &Path) -> bool {
+/// Returns the absolute path of a source of the project in `directory`.
+fn locate_source(directory: &Path, source: &str) -> PathBuf {
     let mut located = directory.to_owned();
     for name in source.split('/') {
         match name {
@@ -138,7 +155,11 @@ fn is_same_path(directory: &Path, source: &str, path: &Path) -> bool {
             _ => located.push(name),
         }
     }
-    located == path
+    located
+}
+
+fn remove_dots(source: &str) -> Vec<&str> {
+    source.split('/').filter(|name| !matches!(*name, "." | "..")).collect()
 }
 
 /// Returns whether a path is one of the sorted paths in `data`, or lies within one.

@@ -163,13 +163,16 @@ fn check_upload(cluster: &Cluster, old: &Project<'_>) {
     assert_eq!(query(cluster, "old/db.1", "TABLE orders"), "tea\nrice\n");
     old.write("compose.yaml", &DATABASE.replace("name: shop", "name: old").replace("./pgdata", "./other"));
     let plan = cluster.run_ok(&["plan", "-f", &old.file()]);
-    assert_contains(&plan, &["does not get its data, which stays in volume old_dir.pgdata"]);
+    assert_contains(&plan, &["does not get the data of ./pgdata, which stays in volume old_dir.pgdata"]);
 
     // The same directory has another relative path now.
     old.write("deploy/compose.yaml", &DATABASE.replace("name: shop", "name: old").replace("./", "../"));
     fs::copy(old.directory.join(".env"), old.directory.join("deploy/.env")).unwrap();
     let moved = old.directory.join("deploy/compose.yaml");
-    cluster.expect_refusal(&format!("plan -f {}", moved.display()), "the Compose file has moved");
+    let plan_moved = format!("plan -f {}", moved.display());
+    cluster.expect_refusal(&plan_moved, "the Compose file has moved");
+    cluster.run_line("down old --yes");
+    cluster.expect_refusal(&plan_moved, "the Compose file has moved");
 }
 
 /// Services see what the others write. New code arrives beside the data, and a rollback leaves the data.
@@ -263,6 +266,11 @@ fn the_backup_of_a_directory_has_the_volumes_within_it() {
     run_in(&cluster, "shop/app.1", "rm /data/db/table");
     cluster.run_line("volume restore shop_dir.data shop_dir.data--db --backup latest --yes");
     assert_eq!(run_when_ready(&cluster, "shop/app.1", "cat /db/table"), "rows");
+
+    // A path that is added later stays a part of the volume around it.
+    let added = NESTED.replace("./data/db:", "./data/new:").replace("dir.data:", "dir.data--new:");
+    shop.write("compose.yaml", &added.replace("REPOSITORY", &repository));
+    cluster.expect_refusal(&format!("plan -f {}", shop.file()), "is a part of volume shop_dir.data");
 }
 
 /// Files that nobody writes are the same on all nodes. The first write brings all tasks to its node.

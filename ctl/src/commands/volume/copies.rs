@@ -5,7 +5,7 @@ use super::{
         confirm,
         stacks::follow::{self, Scope},
     },
-    directories::list_inner,
+    directories::{find_path, list_inner},
 };
 use crate::{
     cli::{CopyArgs, Format, RepositoryArgs, RestoreVolume, VolumeSelection},
@@ -215,7 +215,15 @@ async fn create_request(
 /// Adds the volumes that containers see within the directories of a project, because a copy would silently lack their files.
 async fn add_inner_volumes(client: &Client, mut names: Vec<String>, purpose: Purpose) -> Result<Vec<String>> {
     let volumes = into_volumes(client.get(&list_request(Kind::Volume)).await?);
-    for inner in list_inner(&volumes, &names) {
+    let inner_volumes = list_inner(&volumes, &names);
+    if !inner_volumes.is_empty() {
+        // A directory around them has no data until a container writes there.
+        let is_unwritten = |volume: &&Volume| volume.homes.is_empty() && find_path(volume).is_some();
+        for outer in volumes.iter().filter(is_unwritten) {
+            names.retain(|name| *name != outer.name);
+        }
+    }
+    for inner in inner_volumes {
         match find_reason_to_omit(inner, &inner.stack, purpose) {
             Some(reason) => eprintln!("leaving out {}: {reason}", sanitize(&inner.name)),
             None => names.push(inner.name.clone()),

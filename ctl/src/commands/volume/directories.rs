@@ -3,7 +3,7 @@
 use wharf_cluster::directories::find_inner_path;
 use wharf_proto::v1::Volume;
 
-fn find_path(volume: &Volume) -> Option<&str> {
+pub(super) fn find_path(volume: &Volume) -> Option<&str> {
     Some(&volume.spec.as_ref()?.directory.as_ref()?.path)
 }
 

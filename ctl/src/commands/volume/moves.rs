@@ -33,9 +33,14 @@ pub(super) async fn move_volume(
     let moved = || named.iter().chain(followers.iter().copied());
     let services = Vec::from_iter(moved().flat_map(|volume| volume.used_by.clone()).collect::<BTreeSet<_>>());
     let before = follow::record_state_of_services(client, &services).await?;
-    let from = moved().find_map(|volume| volume.homes.first()).map_or("", |home| home.node.as_str());
-    let names = Vec::from_iter([name].into_iter().chain(followers.iter().map(|volume| volume.name.clone())));
-    move_together(client, &names, from, &to).await?;
+    let from = moved().flat_map(|volume| &volume.homes).find(|home| home.node != to);
+    let mut names = Vec::from_iter(followers.iter().map(|volume| volume.name.clone()));
+    // The same command continues after an interruption between two volumes.
+    let has_arrived = named.iter().flat_map(|volume| &volume.homes).any(|home| home.node == to);
+    if names.is_empty() || !has_arrived {
+        names.insert(0, name);
+    }
+    move_together(client, &names, from.map_or("", |home| &home.node), &to).await?;
     if detach || services.is_empty() {
         return Ok(());
     }
