@@ -182,6 +182,8 @@ impl Cluster {
         let token = self.token("agent");
         for index in 0..self.agents.len() {
             self.start_agent_with_token(index, &token);
+            // The cluster prefers the lower id among equal nodes, so the order of the ids must not be left to chance.
+            wait_until("the agent has joined", 60, || self.nodes().len(), |count| *count > index);
         }
         let expected = self.agents.len();
         wait_until(
