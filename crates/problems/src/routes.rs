@@ -96,10 +96,13 @@ pub fn find_route_errors(route: &Route, traffic: Traffic<'_>, now: u64) -> Optio
     let mut remedies = vec![advise("Read the log of its tasks:", format!("wharf logs --tail 50 {service}"))];
     if outcomes.is_unanswered {
         reason += " Visitors give up before they get an answer.";
-        let restart = advise("If its program hangs:", format!("wharf restart {service}"));
-        remedies.push(Remedy { action: "restart".to_owned(), ..restart });
     } else if !outcomes.cause.is_empty() {
         reason += &format!(" The proxy says: {}", outcomes.cause);
+    }
+    // Once the queue of a hanging program is full, the proxy can no longer connect to it.
+    if outcomes.is_unanswered || !outcomes.cause.is_empty() {
+        let restart = advise("If its program hangs:", format!("wharf restart {service}"));
+        remedies.push(Remedy { action: "restart".to_owned(), ..restart });
     }
     let title = if outcomes.is_unanswered { "does not answer" } else { "answers with errors" };
     Some(describe(route, Kind::RouteErrors, severity, title, &reason, remedies))
