@@ -16,9 +16,13 @@ use std::{collections::BTreeMap, sync::Arc};
 
 type Labels = BTreeMap<String, String>;
 
-/// Returns the current and the next public key of a node.
+/// Number of characters that tell two keys apart. Agents derive an address from the first 8 bytes of a key, and the kernel accepts
+/// each address from one peer only.
+const DISTINCT_KEY_LENGTH: usize = 10;
+
+/// Returns the beginnings of the current and the next public key of a node.
 fn list_wireguard_keys(description: &NodeDescription) -> impl Iterator<Item = &str> {
-    description.wireguard_key.split_whitespace()
+    description.wireguard_key.split_whitespace().map(|key| key.get(..DISTINCT_KEY_LENGTH).unwrap_or(key))
 }
 
 impl State {

@@ -124,6 +124,10 @@ fn a_node_cannot_claim_the_wireguard_key_of_another() {
     };
     assert_eq!(world.state.node(new).unwrap().description.wireguard_key, "");
 
+    // These keys would lead to the same address.
+    claim(&mut world, owner, "a 0123456789own");
+    assert_eq!(claim(&mut world, thief, "0123456789other"), "x y");
+
     // A key is free once its node has replaced it, or was removed.
     assert_eq!(claim(&mut world, owner, "b c"), "b c");
     assert_eq!(claim(&mut world, thief, "a"), "a");
