@@ -129,7 +129,19 @@ pub fn choose_images(
                 continue;
             };
             let current = answers.find_variants(running)?;
-            if let Some(reason) = find_exclusion(platforms, current, next) {
+            // If the registry no longer has the running image, the present image of its tag comes closest.
+            let mut reference = current;
+            if reference.is_none()
+                && let Some(image) = answers.find_image(&format!("{}:{}", own.repository, own.tag))?
+            {
+                reference = answers.find_variants(&image)?;
+            }
+            // Without both, only a higher major version is suspect: a registry can have an abandoned line with high numbers.
+            let find_build_time = |platform: &str| match reference {
+                Some(variants) => Some(variants.get(platform)?.created),
+                None => (find_major(tag) != find_major(own.tag)).then_some(service.created),
+            };
+            if let Some(reason) = find_exclusion(platforms, current, next, find_build_time) {
                 // A line of versions whose last image is old has no newer one.
                 let is_old_line = |other: &str| {
                     matches!(reason, Exclusion::Older(_))
@@ -183,14 +195,20 @@ fn add_candidate(
     Ok(())
 }
 
-fn find_exclusion(platforms: &[String], current: Option<&Variants>, next: &Variants) -> Option<Exclusion> {
+/// `find_build_time` returns when the running image of a platform was built.
+fn find_exclusion(
+    platforms: &[String],
+    current: Option<&Variants>,
+    next: &Variants,
+    find_build_time: impl Fn(&str) -> Option<Timestamp>,
+) -> Option<Exclusion> {
     platforms.iter().find_map(|platform| {
         let current = current.and_then(|variants| variants.get(platform));
         let fits = |next: &&ImageVariant| next.is_native || current.is_some_and(|current| !current.is_native);
         let Some(next) = next.get(platform).filter(fits) else {
             return Some(Exclusion::MissingPlatform(platform.clone()));
         };
-        let step_back = current?.created.millis_since(next.created);
+        let step_back = find_build_time(platform)?.millis_since(next.created);
         (next.created >= FIRST_REAL_TIME && step_back > MAX_STEP_BACK)
             .then_some(Exclusion::Older(step_back / DAY))
     })

@@ -126,6 +126,24 @@ fn an_old_image_with_a_high_number_is_passed_over() {
 }
 
 #[test]
+fn an_old_image_is_also_passed_over_if_the_running_image_is_unknown() {
+    let old = offer("web:20.04.1@b", "b", 2021);
+    let mut world = start("web:5.1.2@gone", &[("follow", "*")]);
+    assert_eq!(
+        describe(&check(&mut world, &[offer("web:5.1.2@a", "a", 2026), old.clone()])),
+        "due web:5.1.2@a"
+    );
+
+    let mut world = World::at_newest_level(1);
+    world.now = Timestamp((2026 - 1970) * 365 * 24 * HOUR);
+    let image_policy = Some(Box::new(ImagePolicy { follow: "*".to_owned(), ..ImagePolicy::default() }));
+    world
+        .apply("shop", vec![("web", ServiceSpec { image_policy, ..replicated("web:5.1.2@gone", 1) })])
+        .unwrap();
+    assert_eq!(describe(&check(&mut world, &[old])), "ignored web:20.04.1@b");
+}
+
+#[test]
 fn a_higher_tag_of_another_form_is_shown() {
     let mut world = start("web:1.2-alpine3.20@a", &[("follow", "1.x")]);
     let offers = [offer("web:1.2-alpine3.20@a", "a", 2026), offer("web:1.3-alpine3.21@b", "b", 2026)];
