@@ -86,6 +86,7 @@ impl Stack {
     pub(crate) fn convert(loaded: Loaded, read_file: convert::ReadFile<'_>) -> Result<Self> {
         let Loaded { project, completing_services, mut warnings, .. } = loaded;
         warnings.extend(convert::find_unknown_placeholders(&project));
+        crate::decryption::reject_ciphertext(&project)?;
         let invalid = |message| Error::new(ErrorKind::Invalid, message);
         let mut spec = convert::to_stack_spec(&project).map_err(|error| invalid(format!("{error:#}")))?;
         convert::add_file_contents(&project, &mut spec, read_file)

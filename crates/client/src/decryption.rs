@@ -8,7 +8,7 @@ use wharf_proto::{
     project::join_paths,
     v1::{FileSpec, Project, ProjectEntry, SopsKey, UnlockFileRequest, offered_mount::Meaning},
 };
-use wharf_sops::{DataKey, EncryptedFile, Identity};
+use wharf_sops::{DataKey, EncryptedFile, Identity, is_encrypted_value};
 
 /// Keys with which files are decrypted.
 #[derive(Clone, Debug)]
@@ -75,7 +75,31 @@ fn create_error(name: &str, cause: impl std::fmt::Display) -> Error {
     Error::new(ErrorKind::Invalid, format!("cannot decrypt {name}: {cause}"))
 }
 
+/// Fails if a secret would be one value of an encrypted file. The reader of a secret's `file` finds that by itself.
+pub(crate) fn reject_ciphertext(project: &wharf_compose::Project) -> Result<()> {
+    for secret in project.secrets.values() {
+        if let Origin::Content(value) | Origin::Environment { value, .. } = &secret.origin
+            && is_encrypted_value(value.trim_start())
+        {
+            let cause =
+                "it is one value of an encrypted file; put the whole file into .env, or name it in `file`";
+            return Err(create_error(&format!("secret {}", secret.name), cause));
+        }
+    }
+    Ok(())
+}
+
 impl Stack {
+    /// Returns a warning for each encrypted file that containers get as it is.
+    #[must_use]
+    pub fn describe_undecrypted_files(&self) -> Vec<String> {
+        let configs = self.spec.configs.iter().filter(|(_, config)| has_encrypted_content(config));
+        let of_configs = configs.map(|(name, _)| {
+            format!("config {name} stays encrypted, because configs are not secret; to decrypt it, declare it in secrets")
+        });
+        self.spec.project.iter().flat_map(describe_encrypted_mounts).chain(of_configs).collect()
+    }
+
     /// Returns whether [`Client::decrypt_stack`] needs a key.
     #[must_use]
     pub fn needs_key(&self) -> bool {
@@ -102,20 +126,13 @@ impl Client {
     /// # Errors
     /// As [`Client::call`]. The kind is [`ErrorKind::Invalid`] if a file is damaged, or no key fits.
     pub async fn decrypt_stack(&self, stack: &mut Stack, keys: &Keys) -> Result<Vec<String>> {
+        let mut warnings = stack.describe_undecrypted_files();
         let Stack { spec, project, .. } = stack;
         for secret in project.secrets.values() {
             if let Origin::File(path) = &secret.origin
                 && let Some(FileSpec { data: Some(data), .. }) = spec.secrets.get_mut(&secret.name)
             {
                 *data = self.decrypt_file(path, data.to_vec(), keys).await?.into();
-            }
-        }
-        let mut warnings: Vec<String> = spec.project.iter().flat_map(describe_encrypted_mounts).collect();
-        for (name, config) in &spec.configs {
-            if has_encrypted_content(config) {
-                warnings.push(format!(
-                    "config {name} stays encrypted, because configs are not secret; to decrypt it, declare it in secrets"
-                ));
             }
         }
         if !convert::uses_encrypted_variables(project) {

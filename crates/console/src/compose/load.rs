@@ -35,8 +35,12 @@ fn fail(message: impl Into<String>) -> Vec<Finding> {
 }
 
 pub(super) fn load_draft(edit: Edit) -> Result<Draft, Vec<Finding>> {
-    let (stack, findings) = load_stack(edit)?;
+    let (stack, mut findings) = load_stack(edit)?;
     let needs_key = stack.needs_key();
+    // Otherwise, the decryption adds these warnings.
+    if !needs_key {
+        findings.extend(stack.describe_undecrypted_files().into_iter().map(Finding::warning));
+    }
     Ok(Draft { spec: stack.spec, completing_services: stack.completing_services, findings, needs_key })
 }
 
@@ -191,6 +195,20 @@ mod tests {
         assert_eq!(errors[0].line, 2);
         let errors = edit("web.env", "A='").unwrap_err();
         assert_eq!(errors[0].line, 1, "{errors:?}");
+    }
+
+    #[test]
+    fn encrypted_values_do_not_reach_a_container_silently() {
+        let service = "name: shop\nservices: {web: {image: web, secrets: [a], configs: [a]}}";
+        let write = |secret: &str, config: &str| {
+            format!(
+                "{service}\nsecrets: {{a: {{content: '{secret}'}}}}\nconfigs: {{a: {{content: '{config}'}}}}"
+            )
+        };
+        let value = "ENC[AES256_GCM,data:YQ==,iv:YQ==,tag:YQ==,type:str]";
+        assert!(load(&write(value, "plain")).err().unwrap().contains("one value of an encrypted file"));
+        let findings = load(&write("plain", value)).unwrap().findings;
+        assert!(findings.iter().any(|finding| finding.message.contains("stays encrypted")), "{findings:?}");
     }
 
     #[test]
