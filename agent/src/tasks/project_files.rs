@@ -32,6 +32,9 @@ const MAX_PROJECT_OWNER: u32 = 65_535;
 /// Time between attempts, unless the agent has a new connection earlier.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
+/// Space in bytes that the files of projects leave to secrets, unless that is more than a quarter of the file system.
+const SECRETS_RESERVE: u64 = 64 << 20;
+
 /// User of a container, from whom the owners of its files follow.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Owner {
@@ -143,8 +146,26 @@ impl ProjectFiles {
 
     fn store(&self, name: &str, content: &[u8]) -> Result<()> {
         let path = self.directory.join(name);
+        self.check_room(content.len() as u64)?;
         write_atomically(&path, content, 0o600, Durability::None)
             .with_context(|| format!("cannot write {}", path.display()))
+    }
+
+    /// Fails unless there is room for more files. The secrets of all stacks are in the same file system, and the limits of the
+    /// controllers count each container alone.
+    fn check_room(&self, bytes: u64) -> io::Result<()> {
+        let space = rustix::fs::statvfs(&self.directory)?;
+        let [free, total] =
+            [space.f_bavail, space.f_blocks].map(|blocks| blocks.saturating_mul(space.f_frsize));
+        // A tmpfs without a limit reports no size.
+        if total == 0 || free.saturating_sub(bytes) >= SECRETS_RESERVE.min(total / 4) {
+            return Ok(());
+        }
+        let message = format!(
+            "the files of projects have filled {}, which is in memory; put large files into images, or enlarge that file system",
+            self.directory.display()
+        );
+        Err(io::Error::new(io::ErrorKind::StorageFull, message))
     }
 
     /// Returns a chunk that was downloaded. Blocks.
@@ -173,6 +194,7 @@ impl ProjectFiles {
             if shared.exists() {
                 return fs::hard_link(&shared, path);
             }
+            self.check_room(entry.size)?;
             self.write_file(entry, path, owner, Durability::None)?;
             fs::hard_link(path, &shared)
         })?;
@@ -269,4 +291,40 @@ fn set_owner(listing: &ProjectListing, root: &Path, owner: Owner) -> io::Result<
         let (user, group) = owner.find_ids(entry);
         lchown(entry.locate(root), Some(user), Some(group))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use nix::mount::{MsFlags, mount};
+    use nix::sched::{CloneFlags, unshare};
+    use wharf_runtime::namespace_thread::run_on_new_thread;
+
+    use super::*;
+
+    #[test]
+    fn the_copies_for_many_users_leave_room_for_secrets() {
+        let directory = tempfile::tempdir().unwrap();
+        let (files, chunk) = (ProjectFiles::new(directory.path().to_owned()), vec![7; 128 << 10]);
+        let entry = ProjectEntry {
+            path: "file".to_owned(),
+            size: chunk.len() as u64,
+            chunks: vec![digest_chunk(&chunk)],
+            ..ProjectEntry::default()
+        };
+        run_on_new_thread(|| {
+            unshare(CloneFlags::CLONE_NEWNS)?;
+            mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>)?;
+            mount(Some("test"), directory.path(), Some("tmpfs"), MsFlags::empty(), Some("size=2m"))?;
+            files.store(&digest_chunk(&chunk), &chunk).unwrap();
+            files.store("version", &ProjectListing::from_entries([entry]).encode_to_vec()).unwrap();
+            let link = |user: u32| {
+                let owner = Owner { user: (user, user), first_id: 0 };
+                files.link_files("version", &directory.path().join(user.to_string()), owner)
+            };
+            let error = (0..20).try_for_each(link).unwrap_err();
+            assert!(error.to_string().contains("files of projects have filled"), "{error}");
+            fs::write(directory.path().join("secret"), vec![7; 500 << 10])
+        })
+        .unwrap();
+    }
 }
