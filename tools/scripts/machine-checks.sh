@@ -138,6 +138,7 @@ test_final_reject() {
         '-A INPUT -i lo -j ACCEPT' '-A INPUT -p tcp -m state --state NEW --dport 22 -j ACCEPT' "-A INPUT $end" "-A FORWARD $end" COMMIT |
         run_on mb sh -c 'tee "$1" | iptables-restore' sh "$rules"
     succeed wharf node label md wharf.ssh=md
+    refuse "need 2 more machines" wharf machine add ann@mb --controllers 3 --yes
     succeed wharf machine add ann@mb --yes
     expect "ann@mb: in iptables ($rules), allow .*7481/udp.* from $subnet.13 (mc), $subnet.14 (md)"
     expect "containers on mb, .* reach each other"

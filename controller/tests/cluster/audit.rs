@@ -42,10 +42,15 @@ pub async fn wait_for_audit(cluster: &Cluster) {
 
 /// Creates the user `alice`, who may view the stack `shop`, and returns her connection.
 pub async fn connect_viewer(cluster: &Cluster, member: usize) -> Channel {
+    connect_user(cluster, member, "view:shop").await
+}
+
+/// Creates the user `alice` with a role, and returns her connection.
+pub async fn connect_user(cluster: &Cluster, member: usize, role: &str) -> Channel {
     let account = v1::Account {
         id: "0123456789abcdef".repeat(2),
         kind: "user".to_owned(),
-        roles: vec!["view:shop".to_owned()],
+        roles: vec![role.to_owned()],
         ..Default::default()
     };
     let record = v1::AccessRecord {

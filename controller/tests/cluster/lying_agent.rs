@@ -12,6 +12,7 @@ use tonic::Code;
 
 use crate::{
     agent::{Agent, describe_node, report},
+    audit::{connect_user, wait_for_audit},
     harness::{
         Client, Cluster, apply, create_web_stack, list_nodes, list_services, new_request_id, wait_for,
         wait_for_running,
@@ -26,7 +27,7 @@ fn create_digest(digit: char) -> String {
     format!("sha256:{}", digit.to_string().repeat(64))
 }
 
-/// Registry in which every tag has one digest.
+/// Registry in which every tag has one digest, and which cannot list its tags.
 struct Registry {
     host: String,
     /// With `None`, the registry answers with status 503.
@@ -44,7 +45,7 @@ impl Registry {
             while let Ok((stream, _)) = listener.accept().await {
                 let (mut stream, mut head) = (BufReader::new(stream), String::new());
                 while stream.read_line(&mut head).await.is_ok_and(|length| length > "\r\n".len()) {}
-                let start = match served.lock().as_ref() {
+                let start = match served.lock().as_ref().filter(|_| !head.contains("/tags/list")) {
                     Some(digest) => format!("200 OK\r\nDocker-Content-Digest: {digest}"),
                     None => "503 Service Unavailable".to_owned(),
                 };
@@ -65,19 +66,16 @@ impl Registry {
 
     /// Returns the first reply to the request with which sources, the console and clients pin a tag.
     async fn resolve(&self, client: &Client) -> Option<Reply> {
-        let what = Some(What::Resolve(ResolveImage { name: format!("{}/app:1", self.host) }));
-        let replies = client.clone().node_images(NodeImagesRequest { nodes: Vec::new(), what }).await;
-        replies.unwrap().into_inner().message().await.unwrap()?.reply
+        resolve_at(client, &self.host).await
     }
 
     /// Deploys a service that follows its tag and runs on the liar, and returns the digest of its first update.
-    async fn follow_tag(&self, client: &mut Client, stack: &str) -> String {
+    async fn follow_tag(&self, client: &mut Client, stack: &str, follow: &str) -> String {
         let image = format!("{}/app:1@{}", self.host, create_digest('0'));
         let mut spec = create_stack(stack, "liar");
         let service = spec.services.get_mut("web").unwrap();
         service.template.as_mut().unwrap().container.as_mut().unwrap().image.clone_from(&image);
-        let policy =
-            v1::ImagePolicy { follow: "digest".to_owned(), interval: 3_600_000, ..Default::default() };
+        let policy = v1::ImagePolicy { follow: follow.to_owned(), interval: 3_600_000, ..Default::default() };
         service.image_policy = Some(policy);
         apply(client, spec).await.unwrap();
         wait_for("an update of the image", || async {
@@ -86,6 +84,12 @@ impl Registry {
         })
         .await
     }
+}
+
+async fn resolve_at(client: &Client, host: &str) -> Option<Reply> {
+    let what = Some(What::Resolve(ResolveImage { name: format!("{host}/app:1") }));
+    let replies = client.clone().node_images(NodeImagesRequest { nodes: Vec::new(), what }).await;
+    replies.unwrap().into_inner().message().await.unwrap()?.reply
 }
 
 fn create_stack(name: &str, node: &str) -> v1::StackSpec {
@@ -124,7 +128,7 @@ async fn an_agent_that_lies_in_every_answer_decides_nothing_for_other_nodes() {
         (registry.resolve(&client).await == real).then_some(())
     })
     .await;
-    assert_eq!(registry.follow_tag(&mut client, "first").await, create_digest('1'));
+    assert_eq!(registry.follow_tag(&mut client, "first", "digest").await, create_digest('1'));
 
     let label = |value: &str| v1::SetNodeLabelsRequest {
         request_id: new_request_id(),
@@ -139,7 +143,7 @@ async fn an_agent_that_lies_in_every_answer_decides_nothing_for_other_nodes() {
     *registry.digest.lock() = None;
     honest.state.lock().digest = Some(create_digest('2'));
     assert_eq!(registry.resolve(&client).await, Some(Reply::Resolved(create_digest('2'))));
-    assert_eq!(registry.follow_tag(&mut client, "second").await, create_digest('2'));
+    assert_eq!(registry.follow_tag(&mut client, "second", "digest").await, create_digest('2'));
 
     builds_go_to_the_trusted_node(&client, &liar, &honest).await;
     reports_change_no_tasks_and_no_replicas(&mut client, &liar, &honest).await;
@@ -214,4 +218,33 @@ async fn reports_change_no_tasks_and_no_replicas(client: &mut Client, liar: &Age
     });
     assert_eq!(replicas.await, 2);
     assert!(wait_for_running(client, 4).await.iter().any(|running| running.id == task.id));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_service_follows_its_tag_although_the_registry_lists_no_tags() {
+    let cluster = Cluster::start(1).await;
+    cluster.wait_for_newest_level().await;
+    let mut client = cluster.any_client().await;
+    let agent = Agent::start(&cluster, "liar").await;
+    agent.state.lock().digest = Some(create_digest('1'));
+    let registry = Registry::start(&mut client, create_digest('1')).await;
+    assert_eq!(registry.follow_tag(&mut client, "shop", "1.x").await, create_digest('1'));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_leader_calls_no_registry_that_only_a_user_has_named() {
+    let cluster = Cluster::start(1).await;
+    cluster.wait_for_newest_level().await;
+    wait_for_audit(&cluster).await;
+    let agent = Agent::start(&cluster, "a1").await;
+    agent.state.lock().digest = Some(create_digest('2'));
+    let user = Client::new(connect_user(&cluster, 0, "deploy:shop").await);
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    listener.set_nonblocking(true).unwrap();
+    let host = listener.local_addr().unwrap().to_string();
+    wait_for("the answer of the node", || async {
+        (resolve_at(&user, &host).await == Some(Reply::Resolved(create_digest('2')))).then_some(())
+    })
+    .await;
+    assert_eq!(listener.accept().unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
 }

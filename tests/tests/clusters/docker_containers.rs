@@ -135,6 +135,13 @@ fn a_container_is_created_used_and_removed() {
     assert!(docker.run_err(&["inspect", "site"]).1.contains("No such object: site"));
 }
 
+/// Prints whether the log arrives, and whether it comes late enough for docker-py, which drops what follows the headers at once.
+const ATTACH_WITH_LOGS: &str = "import docker, time
+api, start = docker.from_env().api, time.monotonic()
+body = api.post(api.base_url + '/containers/talk/attach?logs=1&stdout=1').content
+print(b'third' in body, time.monotonic() - start >= 0.1)
+";
+
 #[test]
 fn output_and_input_reach_the_container() {
     let (cluster, image) = start_cluster();
@@ -146,6 +153,8 @@ fn output_and_input_reach_the_container() {
     assert_eq!((text(&run.stdout), text(&run.stderr)), ("first\nthird".to_owned(), "second\n".to_owned()));
     let logs = docker.run(&["logs", "talk"]);
     assert_eq!((text(&logs.stdout), text(&logs.stderr)), ("first\nthird".to_owned(), "second\n".to_owned()));
+    let attach = cluster.write_file("attach.py", ATTACH_WITH_LOGS);
+    assert_eq!(docker.run_python(attach.as_ref(), &[]).trim_end(), "True True");
     // The streams have separate pipes, so a late reader can get the end of either one last. Each line begins with its time.
     let read_both = |args: &[&str]| {
         let output = docker.run(args);
