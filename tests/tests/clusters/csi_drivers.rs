@@ -80,7 +80,7 @@ fn volumes_keep_the_order_of_their_calls_after_each_failure() {
     let mut cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::default() });
     let image = import_busybox(&cluster, "1");
     let driver = Driver::deploy(&cluster, 2, &image, directory.path());
-    driver.storage().faults.insert((String::new(), "Probe"), vec![Code::FailedPrecondition]);
+    fail_probes(&cluster, &driver);
     inject_errors(&cluster, &driver, &image);
     check_defaults(&cluster, &driver, &image);
 
@@ -144,6 +144,24 @@ fn volumes_keep_the_order_of_their_calls_after_each_failure() {
     for text in [events, cluster.read_log("c1"), cluster.read_log("a1"), cluster.read_log("a2")] {
         assert!(!text.contains(SECRET), "{text}");
     }
+}
+
+/// Lets the driver be unready for a while. This must be over before other errors are injected, because a failed call is repeated
+/// when another instance of the driver takes over.
+fn fail_probes(cluster: &Cluster, driver: &Driver) {
+    let probe = (String::new(), "Probe");
+    let list_problems = || {
+        let nodes = cluster.read_json(&["get", "nodes"]);
+        [0, 1].map(|node| nodes[node]["description"]["csi_plugins"][0]["problem"].as_str().map(str::to_owned))
+    };
+    driver.storage().faults.insert(probe.clone(), vec![Code::FailedPrecondition; 1000]);
+    wait_until("no instance is ready", 60, list_problems, |problems| {
+        problems.iter().all(|problem| problem.as_ref().is_some_and(|text| text.contains("injected")))
+    });
+    driver.storage().faults.remove(&probe);
+    wait_until("both instances are ready", 60, list_problems, |problems| {
+        problems.iter().all(|problem| problem.as_deref() == Some(""))
+    });
 }
 
 /// Gives each error a volume of its own. Every call for it fails once, or its creation fails for good.
