@@ -7,6 +7,7 @@ mod backup;
 mod balance;
 mod cluster;
 mod command;
+mod help;
 #[cfg(test)]
 mod help_snapshot;
 mod image;
@@ -39,6 +40,7 @@ pub use backup::{Backup, InspectFormat, Restore};
 pub use balance::{Rebalance, Switch};
 pub use cluster::{ContextCommand, ControllerCommand, NodeCommand, TokenCommand, TokenRole};
 pub use command::Command;
+pub use help::build_parser;
 pub use image::{
     BuildImage, ImageCommand, ImageUpdates, Import, InspectImage, ListImages, Load, NodeSelection, PullImage,
     PushImage, RegistryArgs, Save,
@@ -78,29 +80,8 @@ pub const CONTROLLER_ADDRESSES_ID: &str = "controller_addresses";
 const GLOBAL_HEADING: &str = "Global options";
 
 /// Run and manage containers on a Wharf cluster
-///
-/// Common commands:
-///   wharf apply -f stack.yaml    Create or update a stack, after showing a plan
-///   wharf status                 Show what is wrong, and what helps
-///   wharf get tasks -w           List tasks and watch for changes
-///   wharf scale shop/web=20      Set the number of replicas of a service
-///   wharf logs -f shop           Follow the logs of a stack
-///
-/// Services are named STACK/SERVICE, and tasks STACK/SERVICE.SLOT.
-/// STACK/ can be omitted if only one stack has a service of that name.
-///
-/// Exit codes:
-///   0 success, 1 failure, 2 usage error, 3 no controller reachable,
-///   4 not found, 5 conflict
 #[derive(Debug, Parser)]
-#[command(
-    name = "wharf",
-    version,
-    verbatim_doc_comment,
-    after_help = "\
-Shortcuts for users of docker, compose and kubectl, each with its own --help:
-  ps, ls, build, pull, push, images, service, stack"
-)]
+#[command(name = "wharf", version)]
 pub struct Cli {
     /// Context (cluster) to use instead of the current one
     #[arg(long, global = true, env = "WHARF_CONTEXT", value_name = "NAME", help_heading = GLOBAL_HEADING)]

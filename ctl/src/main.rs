@@ -38,7 +38,7 @@ mod trace;
 mod tunnel;
 
 use clap::{
-    CommandFactory, FromArgMatches,
+    FromArgMatches,
     error::{ContextKind, ContextValue, ErrorKind},
 };
 use std::process::ExitCode;
@@ -50,11 +50,11 @@ fn get_version() -> &'static str {
 }
 
 fn main() -> ExitCode {
-    let parsed = cli::Cli::command().version(get_version()).try_get_matches().and_then(|mut matches| {
+    let parsed = cli::build_parser().version(get_version()).try_get_matches().and_then(|mut matches| {
         let name = matches.subcommand_name().unwrap_or_default().to_owned();
         Ok((
             cli::Cli::from_arg_matches_mut(&mut matches)
-                .map_err(|error| error.format(&mut cli::Cli::command()))?,
+                .map_err(|error| error.format(&mut cli::build_parser()))?,
             name,
         ))
     });
@@ -109,7 +109,7 @@ fn print_usage_error(error: &clap::Error) -> ExitCode {
     }
     // clap prints the help only without any argument, and counts a variable such as WHARF_CONTEXT as one.
     if error.kind() == ErrorKind::MissingSubcommand
-        && let Err(help) = cli::Cli::command().try_get_matches_from(std::env::args_os().chain(["-h".into()]))
+        && let Err(help) = cli::build_parser().try_get_matches_from(std::env::args_os().chain(["-h".into()]))
         && help.kind() == ErrorKind::DisplayHelp
     {
         eprint!("{help}");

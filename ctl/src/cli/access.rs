@@ -31,6 +31,9 @@ pub struct RoleChanges {
 #[derive(Debug, Subcommand)]
 pub enum UserCommand {
     /// Create a user, and print a one-time code for wharf auth login
+    #[command(after_help = "\
+Example:
+  wharf user add ann --role deploy:shop")]
     Add {
         #[command(flatten)]
         invitation: Invitation,
@@ -41,10 +44,16 @@ pub enum UserCommand {
     ///
     /// The roles stay. Containers that the user has given Docker's socket lose their access until somebody applies their stack
     /// again.
+    #[command(after_help = "\
+Example:
+  wharf user reset ann")]
     Reset(Invitation),
     /// List users, including those who have logged in through a provider
     Ls(ListAccess),
     /// Change the roles or groups of a user
+    #[command(after_help = "\
+Example:
+  wharf user set ann --add-role 'view:*' --add-group team-a")]
     Set {
         /// Name of the user
         name: String,
@@ -61,6 +70,9 @@ pub enum UserCommand {
     ///
     /// Their open shells, logs and watches end. Their stacks keep running, but containers that they have given Docker's
     /// socket lose their access until somebody applies the stack again.
+    #[command(after_help = "\
+Example:
+  wharf user rm ann")]
     Rm {
         /// Names of the users
         #[arg(required = true, value_name = "NAME")]
@@ -71,6 +83,9 @@ pub enum UserCommand {
 #[derive(Debug, Subcommand)]
 pub enum GroupCommand {
     /// Create a group
+    #[command(after_help = "\
+Example:
+  wharf group add team-a --role 'deploy:team-a-*'")]
     Add {
         /// Name of the group
         name: String,
@@ -81,6 +96,9 @@ pub enum GroupCommand {
     /// List groups
     Ls(ListAccess),
     /// Change the roles of a group
+    #[command(after_help = "\
+Example:
+  wharf group set team-a --add-role view:shop")]
     Set {
         /// Name of the group
         name: String,
@@ -88,6 +106,9 @@ pub enum GroupCommand {
         roles: RoleChanges,
     },
     /// Remove groups; their members lose the groups' roles
+    #[command(after_help = "\
+Example:
+  wharf group rm team-a")]
     Rm {
         /// Names of the groups
         #[arg(required = true, value_name = "NAME")]
@@ -99,6 +120,9 @@ pub enum GroupCommand {
 pub enum PermitCommand {
     /// Allow settings or objects for some stacks
     #[command(after_help = list_privileges())]
+    #[command(after_help = "\
+Example:
+  wharf permit add 'team-a-*' network:proxy bind-ro:/etc/localtime")]
     Add {
         /// Stacks: a name, its beginning with a star, or *
         stacks: StackPattern,
@@ -109,6 +133,9 @@ pub enum PermitCommand {
     /// List permits
     Ls(ListAccess),
     /// Take permits away; running containers keep their settings
+    #[command(after_help = "\
+Example:
+  wharf permit rm shop host-network")]
     Rm {
         /// Stacks, as they were added
         stacks: StackPattern,
@@ -133,6 +160,9 @@ pub enum QuotaCommand {
     /// Create a quota, or change its limits
     ///
     /// Options that are not given keep their values. A limit of "none" is removed.
+    #[command(after_help = "\
+Example:
+  wharf quota set team-a --stacks 'team-a-*' --cpus 8 --memory 16g")]
     Set(SetQuota),
     /// List quotas with their usage
     Ls(ListAccess),
@@ -142,6 +172,9 @@ pub enum QuotaCommand {
         name: String,
     },
     /// Remove quotas
+    #[command(after_help = "\
+Example:
+  wharf quota rm team-a")]
     Rm {
         /// Names of the quotas
         #[arg(required = true, value_name = "NAME")]
@@ -180,6 +213,10 @@ pub enum AuthCommand {
     ///
     /// Without arguments, it repeats the current context's login through a provider. If there is none, it asks for a one-time
     /// code. The private key is created on this machine.
+    #[command(after_help = "\
+Examples:
+  wharf auth login                               Ask for a one-time code
+  wharf auth login wharf://10.0.0.11:7400/HASH   Log in through a provider")]
     Login(AuthLogin),
     /// Print the public URL with which people and jobs log in through a provider
     Url,

@@ -6,6 +6,11 @@ use std::path::PathBuf;
 
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
+#[command(after_help = "\
+Examples:
+  wharf audit
+  wharf audit --user alice --stack shop --since 24h
+  wharf audit -f -o json")]
 pub struct Audit {
     #[command(subcommand)]
     pub command: Option<AuditCommand>,

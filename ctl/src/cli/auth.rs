@@ -64,6 +64,9 @@ pub struct AuthLogin {
 #[derive(Debug, Subcommand)]
 pub enum AccessTokenCommand {
     /// Create a token and print it; it cannot be shown again
+    #[command(after_help = "\
+Example:
+  wharf auth token add ci --role deploy:shop --expires 30d")]
     Add {
         /// Name of the token
         name: String,
@@ -77,6 +80,9 @@ pub enum AccessTokenCommand {
     ///
     /// The token keeps its roles, and containers keep the rights that it has given them. Certificates from the old text last up
     /// to 12 hours, so remove a token that has leaked.
+    #[command(after_help = "\
+Example:
+  wharf auth token reset ci")]
     Reset {
         /// Name of the token
         name: String,
@@ -87,6 +93,9 @@ pub enum AccessTokenCommand {
     /// List tokens, without their secrets
     Ls(ListAccess),
     /// Remove tokens; their certificates end at once
+    #[command(after_help = "\
+Example:
+  wharf auth token rm ci")]
     Rm {
         /// Names of the tokens
         #[arg(required = true, value_name = "NAME")]
@@ -98,6 +107,10 @@ pub enum AccessTokenCommand {
 pub enum ProviderCommand {
     /// Add a provider; nobody can log in until it has a rule
     #[command(group = ArgGroup::new("source").required(true).args(["issuer", "github"]))]
+    #[command(after_help = "\
+Examples:
+  wharf auth provider add corp --issuer https://id.example.com --client-id wharf
+  wharf auth provider add github --github")]
     Add {
         #[command(flatten)]
         settings: ProviderSettings,
@@ -109,10 +122,16 @@ pub enum ProviderCommand {
         github: bool,
     },
     /// Change a provider; another issuer, client id or authority ends its logins
+    #[command(after_help = "\
+Example:
+  wharf auth provider set corp --lifetime 8h")]
     Set(ProviderSettings),
     /// List providers
     Ls(ListAccess),
     /// Remove providers, and end their logins
+    #[command(after_help = "\
+Example:
+  wharf auth provider rm corp")]
     Rm {
         /// Names of the providers
         #[arg(required = true, value_name = "NAME")]
@@ -156,6 +175,9 @@ pub struct ProviderSettings {
 #[derive(Debug, Subcommand)]
 pub enum RuleCommand {
     /// Give roles to the logins with certain claims
+    #[command(after_help = "\
+Example:
+  wharf auth rule add corp --claim groups=shop-team --role deploy:shop")]
     Add {
         /// Name of the provider
         provider: String,
@@ -173,6 +195,9 @@ pub enum RuleCommand {
         list: ListAccess,
     },
     /// Remove a rule, and end the logins that have one of its roles or groups
+    #[command(after_help = "\
+Example:
+  wharf auth rule rm corp 2")]
     Rm {
         /// Name of the provider
         provider: String,

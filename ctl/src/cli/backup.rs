@@ -4,6 +4,11 @@ use clap::{Args, ValueEnum};
 use std::path::PathBuf;
 
 #[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  wharf backup wharf-monday.bak
+  wharf backup - | gpg --encrypt -r ops > wharf.bak.gpg
+  wharf backup --inspect wharf-monday.bak")]
 pub struct Backup {
     /// File to write, or - for standard output
     #[arg(value_name = "FILE")]
@@ -29,6 +34,12 @@ pub enum InspectFormat {
 }
 
 #[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  wharf-controller --bootstrap --advertise 10.0.0.1:7400       On the controller's machine
+  wharf context add admin.json --name home --use
+  wharf restore wharf-monday.bak
+  wharf get nodes")]
 pub struct Restore {
     /// Backup file
     #[arg(value_name = "FILE")]

@@ -13,6 +13,9 @@ pub enum NodeCommand {
         output: Format,
     },
     /// Mark a node as unschedulable: it gets no new tasks
+    #[command(after_help = "\
+Example:
+  wharf node cordon a1")]
     Cordon {
         /// Name or ID of the node
         node: String,
@@ -22,6 +25,10 @@ pub enum NodeCommand {
     /// Lists the services whose tasks fit on no other node, with the reason, and the standalone containers (those of
     /// docker run), which stay on the node. With --live or --volumes, such tasks keep running instead, and the node is not
     /// drained.
+    #[command(after_help = "\
+Examples:
+  wharf node drain a1 --dry-run
+  wharf node drain a1 --volumes")]
     Drain {
         /// Name or ID of the node
         node: String,
@@ -39,6 +46,9 @@ pub enum NodeCommand {
         dry_run: bool,
     },
     /// Make a cordoned or drained node schedulable again
+    #[command(after_help = "\
+Example:
+  wharf node activate a1")]
     Activate {
         /// Name or ID of the node
         node: String,
@@ -57,6 +67,9 @@ pub enum NodeCommand {
     /// Make sure that the nodes are really down: tasks on a node that is only disconnected run twice until the node
     /// reconnects. The command refuses nodes that respond. A node that returns becomes ready again, and one of each pair of
     /// duplicate tasks is stopped.
+    #[command(after_help = "\
+Example:
+  wharf node down a3")]
     Down {
         /// Names or IDs of the nodes
         #[arg(required = true, value_name = "NODE")]
@@ -68,11 +81,18 @@ pub enum NodeCommand {
     /// Set whether it is a problem that the cluster would not survive the loss of a node
     ///
     /// While this is on, wharf status lists each node with tasks that would find no other place.
+    #[command(after_help = "\
+Example:
+  wharf node check-loss on")]
     CheckLoss {
         /// New setting; without one, the present one is shown
         switch: Option<super::Switch>,
     },
     /// Set or remove labels of a node
+    #[command(after_help = "\
+Examples:
+  wharf node label a1 disk=ssd
+  wharf node label a1 zone-        Remove the label zone")]
     Label {
         /// Name or ID of the node
         node: String,
@@ -107,6 +127,9 @@ Examples:
     ///
     /// Lists the volumes that have data on the node, also with --yes. Their data is not deleted: it stays on the machine and
     /// is found again if the machine rejoins the cluster.
+    #[command(after_help = "\
+Example:
+  wharf node rm a3")]
     Rm {
         /// Name or ID of the node
         node: String,
@@ -147,6 +170,9 @@ Examples:
         yes: bool,
     },
     /// Make a non-voting controller a voter, and wait until its log is up to date
+    #[command(after_help = "\
+Example:
+  wharf controller promote c1")]
     Promote {
         /// Name or ID of the controller
         controller: String,
@@ -155,12 +181,18 @@ Examples:
     ///
     /// The controller keeps a copy of the state and serves requests. If it is the leader, it transfers its leadership
     /// first. The command fails if the remaining reachable voters would not form a majority.
+    #[command(after_help = "\
+Example:
+  wharf controller demote c1")]
     Demote {
         /// Name or ID of the controller
         controller: String,
     },
     /// Transfer leadership to a controller
     #[command(alias = "transfer")]
+    #[command(after_help = "\
+Example:
+  wharf controller transfer-leader c2")]
     TransferLeader {
         /// Name or ID of the new leader, which must be a voter
         controller: String,
@@ -189,6 +221,9 @@ pub enum TokenCommand {
     /// Replace a join token, and print the new one
     ///
     /// Machines that have already joined are not affected.
+    #[command(after_help = "\
+Example:
+  wharf token rotate --role agent --ttl 1h")]
     Rotate {
         /// Role of the machines that join with the token
         #[arg(long)]
@@ -208,6 +243,9 @@ pub enum ContextCommand {
         output: Format,
     },
     /// Set the current context
+    #[command(after_help = "\
+Example:
+  wharf context use home")]
     Use {
         /// Name of the context
         name: String,
@@ -218,6 +256,9 @@ pub enum ContextCommand {
         name: Option<String>,
     },
     /// Add a context from the file that wharf-controller --bootstrap created
+    #[command(after_help = "\
+Example:
+  wharf context add admin.json --name home --use")]
     Add {
         /// Context file
         file: PathBuf,
@@ -232,6 +273,9 @@ pub enum ContextCommand {
         force: bool,
     },
     /// Set the registry or the controllers of a context
+    #[command(after_help = "\
+Example:
+  wharf context set home --addresses 10.0.0.11:7400,10.0.0.12:7400")]
     Set {
         /// Name of the context
         name: String,
@@ -262,6 +306,9 @@ Examples:
         host: Option<String>,
     },
     /// Remove a context
+    #[command(after_help = "\
+Example:
+  wharf context rm home")]
     Rm {
         /// Name of the context
         name: String,

@@ -1,4 +1,5 @@
-//! Commands of `wharf`, with their descriptions and examples. The doc comments of the variants are the help that users see.
+//! Commands of `wharf`. The doc comments of the variants are the help that users see. A command's examples are next to
+//! its arguments, and its place in `wharf --help` is in `help.rs`.
 
 use super::{
     Apply, Attach, Backup, Commit, Config, ContextCommand, ControllerCommand, Cp, Describe, Diff, Down,
@@ -25,77 +26,33 @@ Examples:
     )]
     Apply(Apply),
     /// Preview the changes that apply would make
-    #[command(after_help = "\
-Examples:
-  wharf plan -f stack.yaml
-  wharf plan -f stack.yaml -o json
-  wharf plan --without-node a1      What would happen if a1 were lost")]
     Plan(Plan),
     /// Validate and print a Compose file, or manage configs
     ///
     /// Without a subcommand, prints the resolved Compose file: all files merged, variables replaced, and short forms expanded.
     /// The subcommands manage configs: files that the cluster stores and provides to containers.
-    #[command(after_help = "\
-Examples:
-  wharf config -f stack.yaml                    Print the resolved Compose file
-  wharf config -f stack.yaml --quiet            Validate the Compose file
-  wharf config create nginx-conf nginx.conf     Store a file as a config
-  wharf config ls                               List configs")]
     Config(Config),
     /// Show what is wrong in the cluster, why, and what helps
     ///
     /// The exit code is 1 if there are problems.
-    #[command(after_help = "\
-Examples:
-  wharf status
-  wharf status shop -o json
-  wharf status -w")]
     Status(super::Status),
     /// List stacks, services, tasks, nodes and other objects
-    #[command(after_help = "\
-Examples:
-  wharf get tasks -w
-  wharf get tasks shop/web --all -o wide
-  wharf get services shop/web shop/db -o json
-  wharf get nodes")]
     Get(Get),
-    /// Show details of a stack, service, task, node, controller or network
-    #[command(after_help = "\
-Examples:
-  wharf describe shop/web
-  wharf describe task web.3
-  wharf describe node a1
-  wharf describe network shop_back")]
+    /// Show details of a stack, service, task, node or other object
     Describe(Describe),
     /// Set the number of replicas of services
-    #[command(after_help = "\
-Examples:
-  wharf scale shop/web=20
-  wharf scale web=3 db=1 --detach")]
     Scale(Scale),
     /// Update the image or environment variables of a service
     ///
     /// Shows a plan first, as apply does. The next apply restores the values of the Compose file.
-    #[command(after_help = "\
-Examples:
-  wharf update shop/web --image web:2
-  wharf update shop/web --env LEVEL=debug --env-rm TRACE --yes")]
     Update(Update),
     /// Remove stacks by name, or the stack of a Compose file
     ///
     /// Volumes are kept unless --volumes is given.
-    #[command(after_help = "\
-Examples:
-  wharf down
-  wharf down shop --volumes")]
     Down(Down),
     /// Download the project of a stack as it was last applied
     ///
     /// Writes its Compose files, env files, secrets and mounted files to a new directory.
-    #[command(after_help = "\
-Examples:
-  wharf download shop
-  wharf download shop shop-as-applied")]
     Download(super::Download),
     /// Remove stacks, services or nodes
     #[command(
@@ -129,12 +86,6 @@ Examples:
     ///
     /// Standard output and standard error of the containers are both printed to standard output, so that filters such as
     /// grep see all lines.
-    #[command(after_help = "\
-Examples:
-  wharf logs shop/web shop/db
-  wharf logs -f shop
-  wharf logs -f --tail 10 -t shop/web.3
-  wharf logs --since 10m web")]
     Logs(Logs),
     /// Run a command in a running task
     ///
@@ -142,42 +93,21 @@ Examples:
     /// keeps running if this client is killed or disconnected.
     ///
     /// The exit code is that of the command, 126 if the command cannot be executed, or 127 if it is not found.
-    #[command(after_help = "\
-Examples:
-  wharf exec -it shop/web sh
-  wharf exec shop/web.3 cat /etc/hosts
-  wharf exec -i shop/db psql -U shop < dump.sql
-  wharf exec -d -e DEBUG=1 shop/web touch /tmp/reload")]
     Exec(Exec),
     /// Run a one-off task from an image
     ///
     /// Creates the service run/NAME with a single task that is never restarted. All output of the task is shown, and its
     /// exit code is returned. The task keeps running if this client is killed, or if you detach with ctrl-p ctrl-q
     /// (requires --tty).
-    #[command(after_help = "\
-Examples:
-  wharf run --rm -it alpine:3 sh
-  wharf run --rm -m 256m --cpus 1 -e MODE=fast registry:5000/report:7 --all > report.txt
-  wharf run --rm -it --network shop_back busybox nslookup db
-  wharf run -d --name db-check --node a3 -v data:/data busybox du -s /data
-  wharf logs run/db-check; wharf rm run/db-check")]
     Run(Box<Run>),
     /// Attach to the standard input and output of a running task
     ///
     /// Shows output that is written from now on; wharf logs prints earlier output. Input is only sent to tasks with
     /// stdin_open.
-    #[command(after_help = "\
-Examples:
-  wharf attach run/db-check
-  wharf attach --no-stdin shop/web.2")]
     Attach(Attach),
     /// Send a signal to the main process of running tasks
     ///
     /// A task that exits is restarted according to the restart policy of its service.
-    #[command(after_help = "\
-Examples:
-  wharf kill -s HUP shop/web.2
-  wharf kill run/db-check")]
     Kill(Kill),
     /// Copy files between a running task and the local file system
     ///
@@ -191,38 +121,20 @@ Examples:
     /// Volumes and other mounts are included as the task sees them. Symbolic links cannot lead out of the task or out of
     /// the destination directory. Files copied into a task belong to its root user, and files copied from a task belong to
     /// you, unless --archive is given.
-    #[command(after_help = "\
-Examples:
-  wharf cp shop/web.3:/var/log/nginx/error.log .
-  wharf cp nginx.conf shop/web.3:/etc/nginx/
-  wharf cp -a shop/db.1:/var/lib/data/. backup/
-  wharf cp shop/web.3:/etc - | tar tv
-  tar c assets | wharf cp - shop/web.3:/srv")]
     Cp(Cp),
     /// Forward local ports to a task
     ///
     /// Connections pass through the controllers, so the task needs no published port. This needs the same rights as exec,
     /// and each connection is in the audit log. The command runs until Ctrl+C.
-    #[command(after_help = "Examples:
-  wharf port-forward shop/db 5432
-  wharf port-forward shop/web.3 8080:80 9090")]
     PortForward(PortForward),
     /// List changes to the root file system of a running task
     ///
     /// Each path is marked A (added), C (changed) or D (deleted). Volumes and other mounts are not included.
-    #[command(after_help = "\
-Example:
-  wharf diff shop/web.3")]
     Diff(Diff),
     /// Print all fields of objects as JSON or YAML
     ///
     /// A running task has an additional field "live" with its process, address, cgroup, mounts, root file system and
     /// image digest, as reported by its node.
-    #[command(after_help = "\
-Examples:
-  wharf inspect shop/web
-  wharf inspect service/shop/web node/a1
-  wharf inspect web.3 | jq -r .[0].live.address")]
     Inspect(Inspect),
     /// Restart tasks, services or stacks
     ///
@@ -231,20 +143,12 @@ Examples:
     /// container of docker run keeps its root file system and its node.
     ///
     /// A job with a schedule runs now if you name it, but not if you name its stack.
-    #[command(after_help = "\
-Examples:
-  wharf restart shop/web.3
-  wharf restart shop/web shop/db --detach")]
     Restart(Restart),
     /// Move a running task to another node, with its memory
     ///
     /// The programs continue where they were, with their files and volumes. They keep their addresses and their open
     /// connections in the cluster's networks. The task pauses twice, each time for about as long as writing its memory
     /// to a file takes. If anything fails, it continues on its old node. Both nodes need the program CRIU.
-    #[command(after_help = "\
-Examples:
-  wharf move shop/cache.1 --to a2
-  wharf move shop/web.3 --to a2 --restart     Stop the task, and start it on a2")]
     Move(Move),
     /// Move the fewest tasks that even out the load of the nodes
     ///
@@ -257,18 +161,10 @@ Examples:
     /// The image adds one layer to the task's image, with the changes that wharf diff lists. Volumes and other mounts are
     /// not included. The image keeps the configuration of the task's image, as modified by --change. The task's node
     /// creates and pushes the image.
-    #[command(after_help = "\
-Examples:
-  wharf commit shop/web.3 web-debug:1
-  wharf commit -m 'with tools' -a ops -c 'CMD [\"sh\"]' -c 'ENV DEBUG=1' shop/web.3 10.0.0.20:5000/web:debug")]
     Commit(Box<Commit>),
-    /// Export the root file system of a running task as a tar archive
+    /// Export the root file system of a task as a tar archive
     ///
     /// Volumes and other mounts are empty in the archive. Use wharf import to create an image from it.
-    #[command(after_help = "\
-Examples:
-  wharf export shop/web.3 > web.tar
-  wharf export shop/web.3 | wharf import - web-flat:1 --cmd 'nginx -g \"daemon off;\"'")]
     Export(Export),
     /// Create an image from a root file system and push it
     #[command(after_help = "\
@@ -291,23 +187,12 @@ Example:
   wharf unpause shop/web.3 shop/db")]
     Unpause(Pause),
     /// List the processes of a running task
-    #[command(after_help = "\
-Example:
-  wharf top shop/web.3")]
     Top(Top),
-    /// Show live CPU and memory usage of tasks, or the history of services, nodes and routes
-    #[command(after_help = "\
-Examples:
-  wharf stats
-  wharf stats --no-stream shop
-  wharf stats --since 12h shop/db
-  wharf stats --since 7d --nodes
-  wharf stats -o json shop/db.1 > usage.jsonl")]
+    /// Show the usage of CPU and memory, live or in the past
+    ///
+    /// The live view lists tasks. With --since, prints the history of services, nodes or routes.
     Stats(Stats),
     /// Wait until tasks exit, then print their exit codes
-    #[command(after_help = "\
-Example:
-  wharf wait run/db-check.1")]
     Wait(Wait),
     /// Manage nodes
     #[command(
@@ -341,36 +226,21 @@ Examples:
   wharf machine rm a3 --volumes"
     )]
     Machine(super::MachineCommand),
-    /// Upgrade all machines of the cluster through SSH, one after the other
+    /// Upgrade all machines through SSH, one after the other
     ///
     /// Shows a plan, backs up the cluster, and restarts a controller only while all others are healthy. No container stops.
     /// The command stops at the first trouble, and continues when you run it again. Until its last step, you can go back: run
     /// it with the previous release.
-    #[command(after_help = "\
-Examples:
-  wharf upgrade --from releases/new
-  wharf upgrade --from releases/new --no-finish    Try the new version first
-  wharf upgrade --from releases/old                Go back")]
     Upgrade(super::Upgrade),
-    /// Check the cluster or machines, and say how to correct each problem
+    /// Check the cluster or machines, and suggest corrections
     ///
     /// Without a machine, checks the controllers and nodes, and starts a small container on the nodes to test their network.
     /// Exits with 1 if it finds a problem.
-    #[command(after_help = "\
-Examples:
-  wharf doctor
-  wharf doctor a1 root@203.0.113.9
-  wharf doctor --all --archive report.tar")]
     Doctor(super::Doctor),
     /// Back up the state of the running cluster to a file
     ///
     /// The file contains the private key of the cluster's certificate authority: anyone who can read it can control the
     /// cluster.
-    #[command(after_help = "\
-Examples:
-  wharf backup wharf-monday.bak
-  wharf backup - | gpg --encrypt -r ops > wharf.bak.gpg
-  wharf backup --inspect wharf-monday.bak")]
     Backup(Backup),
     /// Restore a cluster from a backup
     ///
@@ -379,12 +249,6 @@ Examples:
     /// know; otherwise restart them with --join.
     ///
     /// To restore without a running cluster, use wharf-controller --restore FILE. See docs/disaster.md for all steps.
-    #[command(after_help = "\
-Examples:
-  wharf-controller --bootstrap --advertise 10.0.0.1:7400       On the controller's machine
-  wharf context add admin.json --name home --use
-  wharf restore wharf-monday.bak
-  wharf get nodes")]
     Restore(Restore),
     /// Manage join tokens, which machines need to join the cluster
     #[command(
@@ -418,13 +282,8 @@ Examples:
         user: Option<String>,
     },
     /// Show who has done what in the cluster
-    #[command(after_help = "\
-Examples:
-  wharf audit
-  wharf audit --user alice --stack shop --since 24h
-  wharf audit -f -o json")]
     Audit(Audit),
-    /// Send messages about problems and deployments to mail, chats and webhooks
+    /// Report problems and deployments to mail, chats and webhooks
     #[command(
         subcommand,
         after_help = "\
@@ -444,7 +303,7 @@ Examples:
   wharf proxy logs --problems"
     )]
     Proxy(ProxyCommand),
-    /// Manage certificates: those for host names, and those of the cluster's members
+    /// Manage the certificates of host names and of cluster members
     #[command(
         subcommand,
         after_help = "\
@@ -526,11 +385,6 @@ Examples:
     ///
     /// Commands that access the registry from this machine, such as wharf image push, use the credentials of docker login
     /// or --user-name instead.
-    #[command(after_help = "\
-Examples:
-  wharf login registry.example.com:5000 -u deploy
-  pass show registry | wharf login registry.example.com -u deploy --password-stdin
-  wharf login docker.io -u ann")]
     Login(Login),
     /// Log the cluster out of a registry
     ///
@@ -575,7 +429,7 @@ Example:
   wharf group add team-a --role 'deploy:team-a-*'"
     )]
     Group(super::GroupCommand),
-    /// Allow stacks what only admins may use otherwise
+    /// Allow stacks to use settings that are reserved for admins
     ///
     /// Most of these settings give root on a node to everybody who may deploy or enter these stacks.
     #[command(
@@ -617,10 +471,6 @@ Examples:
     )]
     Context(ContextCommand),
     /// Print recent events
-    #[command(after_help = "\
-Examples:
-  wharf events -f --stack shop
-  wharf events --since 10m --tail 20 shop/web")]
     Events(Events),
     /// Generate a shell completion script
     ///
@@ -641,7 +491,7 @@ Examples:
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         words: Vec<String>,
     },
-    /// Print the versions of this client, and of the cluster's controllers and nodes
+    /// Print the versions of this client, the controllers and nodes
     Version,
     // Other names of commands above for users of docker, compose and kubectl, such as `wharf ps`.
     #[command(flatten)]

@@ -33,11 +33,18 @@ Examples:
   wharf image import app.tar.gz app:2 --entrypoint /app --env PORT=80 --user 1000")]
     Import(Box<Import>),
     /// Push an image from the local store to a registry
+    #[command(after_help = "\
+Example:
+  wharf image push nginx:1.27 10.0.0.20:5000/nginx:1.27")]
     Push(PushImage),
     /// Pull an image into the local store, or to nodes
     ///
     /// The local store belongs to the current user of this machine. From there, the image can be pushed to another registry.
     /// With --node or --nodes, nodes pull the image before tasks need it.
+    #[command(after_help = "\
+Examples:
+  wharf image pull nginx:1.27
+  wharf image pull nginx:1.27 --node a1")]
     Pull(PullImage),
     /// List the images of a registry, of the local store or of nodes
     Ls(ListImages),
@@ -46,6 +53,9 @@ Examples:
     /// Show the history of an image in a registry
     History(InspectImage),
     /// Create a tag that refers to an existing image, in the same or another registry
+    #[command(after_help = "\
+Example:
+  wharf image tag app:2 app:stable")]
     Tag {
         /// Name of the existing image
         source: String,
@@ -55,13 +65,22 @@ Examples:
         registry: RegistryArgs,
     },
     /// Save images from registries to an archive that Docker and OCI tools can load
+    #[command(after_help = "\
+Example:
+  wharf image save app:2 -o app.tar")]
     Save(Save),
     /// Load images from an archive (docker save, OCI layout) and push them
+    #[command(after_help = "\
+Example:
+  wharf image load app.tar")]
     Load(Load),
     /// Remove unused image data from nodes
     ///
     /// Removes data that belongs to no tagged image and that no task uses. With --all, also removes tagged images that no
     /// task uses, and, without --unused-for, the caches of builds.
+    #[command(after_help = "\
+Example:
+  wharf image prune --node a1")]
     Prune {
         /// Also remove tagged images that no task uses
         #[arg(short, long)]
@@ -87,6 +106,9 @@ Examples:
   wharf image updates --label shepherd.autodeploy=true --interval 5m")]
     Updates(ImageUpdates),
     /// Remove an image from its registry or from the local store
+    #[command(after_help = "\
+Example:
+  wharf image rm app:1")]
     Rm {
         /// Name of the image
         name: String,

@@ -15,6 +15,9 @@ pub enum JobCommand {
     /// Start a run of a job with parameters, and wait for its result
     ///
     /// The run waits for its turn if the job has its largest number of runs. It continues if this command is interrupted.
+    #[command(after_help = "\
+Example:
+  wharf job start media/convert FILE=intro.mov")]
     Start {
         /// Print the number of the run and exit, instead of waiting for its result
         #[arg(short, long)]
@@ -26,6 +29,9 @@ pub enum JobCommand {
         values: Vec<String>,
     },
     /// End runs that wait or run
+    #[command(after_help = "\
+Example:
+  wharf job cancel media/convert 7 8")]
     Cancel {
         /// Job
         job: String,

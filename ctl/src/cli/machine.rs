@@ -36,6 +36,10 @@ Examples:
     /// Refuses to leave data behind, to stop tasks that cannot run elsewhere, and to endanger the majority of the
     /// controllers. It deletes the machine's containers, images and keys, but no volume.
     #[command(visible_alias = "remove")]
+    #[command(after_help = "\
+Examples:
+  wharf machine rm a3 --dry-run
+  wharf machine rm a3")]
     Rm(RemoveMachine),
 }
 
@@ -93,6 +97,11 @@ pub struct RemoveMachine {
 }
 
 #[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  wharf upgrade --from releases/new
+  wharf upgrade --from releases/new --no-finish    Try the new version first
+  wharf upgrade --from releases/old                Go back")]
 pub struct Upgrade {
     /// Release to install: a directory on this computer, or a URL that the machines can reach
     #[arg(long, env = "WHARF_RELEASE", value_name = "DIR|URL", default_value = PUBLISHED_RELEASE,
@@ -119,6 +128,11 @@ pub struct Upgrade {
 }
 
 #[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  wharf doctor
+  wharf doctor a1 root@203.0.113.9
+  wharf doctor --all --archive report.tar")]
 pub struct Doctor {
     /// Machines to check through SSH instead of the cluster: names of nodes, or as ssh names them
     #[arg(value_name = "NODE")]

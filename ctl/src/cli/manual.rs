@@ -1,7 +1,8 @@
-//! Checks the manual against this program: its command lines must parse, and its Compose files must be valid.
+//! Checks the manual and the examples of the help against this program: their command lines must parse, and the
+//! manual's Compose files must be valid.
 
 use super::Cli;
-use clap::{Parser, error::ErrorKind};
+use clap::{Command, CommandFactory, Parser, error::ErrorKind};
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -9,6 +10,9 @@ use std::{
 
 /// Files that the manual's commands create for its Compose files.
 const CREATED_FILES: [&str; 5] = ["index.html", "key.txt", "password.txt", "token.txt", "user.txt"];
+/// Last words of the commands that change nothing, and so need no example.
+const READING_COMMANDS: &str = "backups can-i check describe get history inspect jobs ls show silences snapshots status url \
+                                version whoami";
 
 /// Returns the path and the text of each page of the manual.
 fn read_pages() -> Vec<(PathBuf, String)> {
@@ -70,6 +74,40 @@ fn commands_and_options_in_sentences_exist() {
         spans.map(|span| span.split_whitespace().collect::<Vec<_>>().join(" ")).collect()
     };
     check_calls(list_spans, |kind| matches!(kind, ErrorKind::UnknownArgument | ErrorKind::InvalidSubcommand));
+}
+
+/// Returns a command and its subcommands, each with the words that call it. Leaves out shortcuts and second names.
+fn list_commands<'a>(command: &'a Command, name: &str) -> Vec<(String, &'a Command)> {
+    let mut commands = vec![(name.to_owned(), command)];
+    for subcommand in command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set()) {
+        if subcommand.get_name() != "config-object" {
+            commands.extend(list_commands(subcommand, &format!("{name} {}", subcommand.get_name())));
+        }
+    }
+    commands
+}
+
+#[test]
+fn each_command_that_changes_something_has_an_example_that_parses() {
+    let root = Cli::command();
+    let mut faults = Vec::new();
+    for (name, command) in list_commands(&root, "wharf") {
+        let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+        // Examples are indented. Two spaces separate an example from its explanation.
+        let lines = help.lines().filter_map(|line| line.strip_prefix("  ")?.split("  ").next());
+        let calls = Vec::from_iter(lines.flat_map(|line| line.split("; ")).flat_map(find_calls));
+        for words in &calls {
+            if let Err(error) = Cli::try_parse_from(words) {
+                faults.push(format!("an example of {name} is wrong: {}\n{error}", words.join(" ")));
+            }
+        }
+        let only_reads = READING_COMMANDS.split(' ').any(|word| word == command.get_name());
+        let has_example = calls.iter().any(|words| words.join(" ").starts_with(&name));
+        if !command.has_subcommands() && !only_reads && !has_example {
+            faults.push(format!("{name} has no example; give it #[command(after_help = ...)]"));
+        }
+    }
+    assert!(faults.is_empty(), "{}", faults.join("\n"));
 }
 
 /// The book has only the pages of its contents, and nothing outside of `docs`.

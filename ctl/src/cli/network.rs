@@ -62,6 +62,9 @@ Examples:
     /// Disconnect a running task from a network
     ///
     /// Open connections of the task in this network break.
+    #[command(after_help = "\
+Example:
+  wharf network disconnect lab shop/web.1")]
     Disconnect {
         /// Name of the network
         network: String,
@@ -84,12 +87,18 @@ Examples:
         pool: Option<Subnet>,
     },
     /// Remove networks that no service uses
+    #[command(after_help = "\
+Example:
+  wharf network rm lab")]
     Rm {
         /// Names of the networks
         #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,
     },
     /// Remove all networks that no service uses
+    #[command(after_help = "\
+Example:
+  wharf network prune")]
     Prune {
         /// Do not prompt for confirmation
         #[arg(short, long)]

@@ -38,12 +38,18 @@ Examples:
         output: Format,
     },
     /// Send a test message to a target
+    #[command(after_help = "\
+Example:
+  wharf notify test ops")]
     Test {
         /// Name of the target
         name: String,
     },
     /// Remove a target and its waiting messages
     #[command(alias = "remove")]
+    #[command(after_help = "\
+Example:
+  wharf notify rm ops")]
     Rm {
         /// Name of the target
         name: String,
@@ -64,6 +70,9 @@ Examples:
         duration: Duration,
     },
     /// End a silence
+    #[command(after_help = "\
+Example:
+  wharf notify unsilence --node a1")]
     Unsilence(SilencedProblems),
     /// List silences
     Silences {

@@ -8,6 +8,12 @@ use clap::{
 use wharf_proto::kinds::{Description, KINDS};
 
 #[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  wharf get tasks -w
+  wharf get tasks shop/web --all -o wide
+  wharf get services shop/web shop/db -o json
+  wharf get nodes")]
 pub struct Get {
     /// Kind of objects to list
     #[arg(value_parser = create_kind_parser())]
@@ -54,6 +60,12 @@ impl Get {
 }
 
 #[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  wharf describe shop/web
+  wharf describe task web.3
+  wharf describe node a1
+  wharf describe network shop_back")]
 pub struct Describe {
     /// Kind and name (or ID) of the object; without a kind, SHOP is a stack, SHOP/WEB a service and SHOP/WEB.1 a task
     #[arg(required = true, num_args = 1..=2, value_name = "[KIND] NAME")]
@@ -61,6 +73,12 @@ pub struct Describe {
 }
 
 #[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  wharf logs shop/web shop/db
+  wharf logs -f shop
+  wharf logs -f --tail 10 -t shop/web.3
+  wharf logs --since 10m web")]
 pub struct Logs {
     /// Stacks, services or tasks
     #[arg(required = true, value_name = "STACK|SERVICE|TASK")]
@@ -86,6 +104,11 @@ pub struct Logs {
 }
 
 #[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  wharf status
+  wharf status shop -o json
+  wharf status -w")]
 pub struct Status {
     /// Only show the problems of this stack, and their causes
     pub stack: Option<String>,
@@ -98,6 +121,10 @@ pub struct Status {
 }
 
 #[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  wharf events -f --stack shop
+  wharf events --since 10m --tail 20 shop/web")]
 pub struct Events {
     /// Only show events of these stacks, services, tasks, nodes or other objects, and of the objects that belong to them
     #[arg(value_name = "NAME")]

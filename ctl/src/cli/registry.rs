@@ -4,6 +4,11 @@ use super::{Format, RegistryUserCommand};
 use clap::{Args, Subcommand};
 
 #[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  wharf login registry.example.com:5000 -u deploy
+  pass show registry | wharf login registry.example.com -u deploy --password-stdin
+  wharf login docker.io -u ann")]
 pub struct Login {
     /// Registry, as HOST or HOST:PORT [default: the cluster's default registry]
     pub registry: Option<String>,
@@ -26,8 +31,15 @@ pub enum RegistryCommand {
     /// Set the options of a registry
     ///
     /// Options that are not given keep their values.
+    #[command(after_help = "\
+Examples:
+  wharf registry set 10.0.0.20:5000 --default
+  wharf registry set docker.io --mirror mirror.lan:5000")]
     Set(SetRegistry),
     /// Remove registries with their settings and logins
+    #[command(after_help = "\
+Example:
+  wharf registry rm 10.0.0.20:5000")]
     Rm {
         /// Registries, as HOST or HOST:PORT
         #[arg(required = true, value_name = "REGISTRY")]

@@ -8,6 +8,9 @@ pub enum RegistryUserCommand {
     /// Create an account and print its password
     ///
     /// The password is not shown again. It is the only text on standard output.
+    #[command(after_help = "\
+Example:
+  wharf registry user add ci --push 'shop/*' --pull '*'")]
     Add {
         /// Name of the account
         name: String,
@@ -30,6 +33,9 @@ pub enum RegistryUserCommand {
         output: Format,
     },
     /// Replace the repositories that an account may use
+    #[command(after_help = "\
+Example:
+  wharf registry user set ci --pull 'shop/*'")]
     Set {
         /// Name of the account
         name: String,
@@ -40,6 +46,9 @@ pub enum RegistryUserCommand {
         registry: Option<String>,
     },
     /// Replace the password of an account and print the new one
+    #[command(after_help = "\
+Example:
+  wharf registry user password ci")]
     Password {
         /// Name of the account
         name: String,
@@ -53,6 +62,9 @@ pub enum RegistryUserCommand {
     /// Remove accounts
     ///
     /// Clients that are logged in with them lose access within seconds.
+    #[command(after_help = "\
+Example:
+  wharf registry user rm ci")]
     Rm {
         /// Names of the accounts
         #[arg(required = true, value_name = "ACCOUNT")]

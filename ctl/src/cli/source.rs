@@ -18,6 +18,9 @@ pub enum SourceCommand {
     /// Let a stack follow a repository, and print its deploy key
     ///
     /// The source has your rights. So has everybody who can push to its branch.
+    #[command(after_help = "\
+Example:
+  wharf source add shop git@git.example.org:team/shop.git --branch main")]
     Add {
         /// Name of the stack
         #[arg(value_name = "STACK")]
@@ -30,6 +33,9 @@ pub enum SourceCommand {
     /// Change the settings of a source
     ///
     /// Options that are not given keep their values, and an empty text removes one. From then on, the source has your rights.
+    #[command(after_help = "\
+Example:
+  wharf source set shop --branch stable")]
     Set {
         /// Name of the source
         #[arg(value_name = "SOURCE")]
@@ -64,6 +70,9 @@ pub enum SourceCommand {
     /// Deploy the newest commit now
     ///
     /// This also repeats a commit that has failed, undoes changes by hand, and looks for new images under the same tags.
+    #[command(after_help = "\
+Example:
+  wharf source deploy shop")]
     Deploy {
         /// Name of the source, or of one of its previews
         #[arg(value_name = "SOURCE")]
@@ -73,6 +82,9 @@ pub enum SourceCommand {
         detach: bool,
     },
     /// Show the plan that waits for approval, and apply it
+    #[command(after_help = "\
+Example:
+  wharf source approve shop")]
     Approve {
         /// Name of the source, or of one of its previews
         #[arg(value_name = "SOURCE")]
@@ -88,6 +100,9 @@ pub enum SourceCommand {
         detach: bool,
     },
     /// Stop following a repository; its stacks keep running
+    #[command(after_help = "\
+Example:
+  wharf source rm shop")]
     Rm {
         /// Name of the source
         #[arg(value_name = "SOURCE")]

@@ -54,6 +54,11 @@ pub enum ResolveImage {
 }
 
 #[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  wharf plan -f stack.yaml
+  wharf plan -f stack.yaml -o json
+  wharf plan --without-node a1      What would happen if a1 were lost")]
 pub struct Plan {
     #[command(flatten)]
     pub files: ComposeFileArgs,
@@ -70,6 +75,12 @@ pub struct Plan {
 
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
+#[command(after_help = "\
+Examples:
+  wharf config -f stack.yaml                    Print the resolved Compose file
+  wharf config -f stack.yaml --quiet            Validate the Compose file
+  wharf config create nginx-conf nginx.conf     Store a file as a config
+  wharf config ls                               List configs")]
 pub struct Config {
     /// Operation on stored configs; without one, the resolved Compose file is printed.
     #[command(subcommand)]
@@ -95,6 +106,10 @@ pub enum ConfigFormat {
 }
 
 #[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  wharf scale shop/web=20
+  wharf scale web=3 db=1 --detach")]
 pub struct Scale {
     /// Services with their number of replicas
     #[arg(required = true, value_name = "SERVICE=N")]
@@ -105,6 +120,10 @@ pub struct Scale {
 }
 
 #[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  wharf download shop
+  wharf download shop shop-as-applied")]
 pub struct Download {
     /// Stack whose project to download
     #[arg(value_name = "STACK")]
@@ -115,6 +134,10 @@ pub struct Download {
 }
 
 #[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  wharf down
+  wharf down shop --volumes")]
 pub struct Down {
     /// Stacks to remove [default: the stack of the Compose file]
     #[arg(value_name = "STACK")]
@@ -134,6 +157,10 @@ pub struct Down {
 }
 
 #[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  wharf update shop/web --image web:2
+  wharf update shop/web --env LEVEL=debug --env-rm TRACE --yes")]
 pub struct Update {
     /// Service to update
     #[arg(value_name = "SERVICE")]
@@ -201,6 +228,9 @@ pub enum RolloutCommand {
     /// Let an update continue after its canary
     ///
     /// The new version then replaces all tasks, whatever its figures are. To reject it: wharf rollout undo
+    #[command(after_help = "\
+Example:
+  wharf rollout promote shop/web")]
     Promote {
         /// Service, as STACK/SERVICE
         service: String,
@@ -209,6 +239,10 @@ pub enum RolloutCommand {
         detach: bool,
     },
     /// Roll back a service to an earlier version
+    #[command(after_help = "\
+Examples:
+  wharf rollout undo shop/web
+  wharf rollout undo shop/web --to 3")]
     Undo {
         /// Service, as STACK/SERVICE
         service: String,
@@ -220,6 +254,9 @@ pub enum RolloutCommand {
         detach: bool,
     },
     /// Replace all tasks of a service without changing it
+    #[command(after_help = "\
+Example:
+  wharf rollout restart shop/web")]
     Restart {
         /// Service, as STACK/SERVICE
         service: String,

@@ -11,6 +11,9 @@ pub enum SecretCommand {
     /// Print the recipient of age for which SOPS encrypts the files of a stack
     ///
     /// The first call creates the stack's key. It stays in the cluster as the secret STACK/sops-key.
+    #[command(after_help = "\
+Example:
+  wharf secret recipient shop")]
     Recipient(Recipient),
 }
 
@@ -29,6 +32,10 @@ pub struct Recipient {
 #[derive(Debug, Subcommand)]
 pub enum StoredFileCommand {
     /// Create a secret or config from a file or standard input
+    #[command(after_help = "\
+Examples:
+  wharf secret create site-key site.key
+  wharf config create nginx-conf nginx.conf")]
     Create(CreateFile),
     /// List secrets or configs
     Ls {
@@ -55,6 +62,10 @@ pub enum StoredFileCommand {
         names: Vec<String>,
     },
     /// Remove secrets or configs that no service uses
+    #[command(after_help = "\
+Examples:
+  wharf secret rm site-key
+  wharf config rm nginx-conf")]
     Rm {
         /// Names of the secrets or configs
         #[arg(required = true, value_name = "NAME")]

@@ -5,6 +5,12 @@ use clap::Args;
 use std::{ffi::OsString, net::IpAddr, path::PathBuf};
 
 #[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  wharf exec -it shop/web sh
+  wharf exec shop/web.3 cat /etc/hosts
+  wharf exec -i shop/db psql -U shop < dump.sql
+  wharf exec -d -e DEBUG=1 shop/web touch /tmp/reload")]
 pub struct Exec {
     /// Keep standard input open
     #[arg(short, long)]
@@ -39,6 +45,10 @@ pub struct Exec {
 }
 
 #[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  wharf port-forward shop/db 5432
+  wharf port-forward shop/web.3 8080:80 9090")]
 pub struct PortForward {
     /// Local address to listen on; everybody who reaches it can connect to the task
     #[arg(long, value_name = "IP", default_value = "127.0.0.1")]
@@ -84,6 +94,10 @@ pub struct DetachArgs {
 }
 
 #[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  wharf attach run/db-check
+  wharf attach --no-stdin shop/web.2")]
 pub struct Attach {
     /// Do not attach standard input
     #[arg(long)]
@@ -96,6 +110,13 @@ pub struct Attach {
 }
 
 #[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  wharf run --rm -it alpine:3 sh
+  wharf run --rm -m 256m --cpus 1 -e MODE=fast registry:5000/report:7 --all > report.txt
+  wharf run --rm -it --network shop_back busybox nslookup db
+  wharf run -d --name db-check --node a3 -v data:/data busybox du -s /data
+  wharf logs run/db-check; wharf rm run/db-check")]
 pub struct Run {
     /// Remove the service and its task after the task exits
     #[arg(long)]
@@ -231,6 +252,10 @@ pub struct Run {
 }
 
 #[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  wharf kill -s HUP shop/web.2
+  wharf kill run/db-check")]
 pub struct Kill {
     /// Signal to send, by name or number
     #[arg(short, long, default_value = "KILL", value_name = "SIGNAL")]
@@ -241,6 +266,13 @@ pub struct Kill {
 }
 
 #[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  wharf cp shop/web.3:/var/log/nginx/error.log .
+  wharf cp nginx.conf shop/web.3:/etc/nginx/
+  wharf cp -a shop/db.1:/var/lib/data/. backup/
+  wharf cp shop/web.3:/etc - | tar tv
+  tar c assets | wharf cp - shop/web.3:/srv")]
 pub struct Cp {
     /// Copy the target of a symbolic link instead of the link
     #[arg(short = 'L', long)]
@@ -257,6 +289,9 @@ pub struct Cp {
 }
 
 #[derive(Debug, Args)]
+#[command(after_help = "\
+Example:
+  wharf diff shop/web.3")]
 pub struct Diff {
     /// Task; for a service, its first running task is used
     #[arg(value_name = "TASK|SERVICE")]
@@ -267,6 +302,11 @@ pub struct Diff {
 }
 
 #[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  wharf inspect shop/web
+  wharf inspect service/shop/web node/a1
+  wharf inspect web.3 | jq -r .[0].live.address")]
 pub struct Inspect {
     /// Name of an object, or KIND/NAME if the name is ambiguous: node/a1, volume/data, task/shop/web.3
     #[arg(required = true, value_name = "[KIND/]NAME")]
@@ -277,6 +317,10 @@ pub struct Inspect {
 }
 
 #[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  wharf restart shop/web.3
+  wharf restart shop/web shop/db --detach")]
 pub struct Restart {
     /// Exit immediately instead of waiting until the new tasks run
     #[arg(short, long)]
@@ -290,6 +334,10 @@ pub struct Restart {
 }
 
 #[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  wharf move shop/cache.1 --to a2
+  wharf move shop/web.3 --to a2 --restart     Stop the task, and start it on a2")]
 pub struct Move {
     /// Task, or a service or container with one task
     #[arg(value_name = "TASK|SERVICE")]
@@ -303,6 +351,10 @@ pub struct Move {
 }
 
 #[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  wharf commit shop/web.3 web-debug:1
+  wharf commit -m 'with tools' -a ops -c 'CMD [\"sh\"]' -c 'ENV DEBUG=1' shop/web.3 10.0.0.20:5000/web:debug")]
 pub struct Commit {
     /// Commit message, for the history of the image
     #[arg(short, long, default_value = "", hide_default_value = true, value_name = "TEXT")]
@@ -338,6 +390,10 @@ pub struct Commit {
 }
 
 #[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  wharf export shop/web.3 > web.tar
+  wharf export shop/web.3 | wharf import - web-flat:1 --cmd 'nginx -g \"daemon off;\"'")]
 pub struct Export {
     /// File to write [default: standard output]
     #[arg(short, long, value_name = "FILE")]
@@ -355,6 +411,9 @@ pub struct Pause {
 }
 
 #[derive(Debug, Args)]
+#[command(after_help = "\
+Example:
+  wharf top shop/web.3")]
 pub struct Top {
     /// Task; for a service, its first running task is used
     #[arg(value_name = "TASK|SERVICE")]
@@ -365,6 +424,9 @@ pub struct Top {
 }
 
 #[derive(Debug, Args)]
+#[command(after_help = "\
+Example:
+  wharf wait run/db-check.1")]
 pub struct Wait {
     /// Tasks, or services that are jobs or were created by wharf run
     #[arg(required = true, value_name = "TASK")]
@@ -372,6 +434,13 @@ pub struct Wait {
 }
 
 #[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  wharf stats
+  wharf stats --no-stream shop
+  wharf stats --since 12h shop/db
+  wharf stats --since 7d --nodes
+  wharf stats -o json shop/db.1 > usage.jsonl")]
 pub struct Stats {
     /// Print the usage once and exit
     #[arg(long)]

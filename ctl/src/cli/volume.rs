@@ -24,6 +24,9 @@ pub enum VolumeCommand {
         names: Vec<String>,
     },
     /// Create a volume, for stacks that declare it as external
+    #[command(after_help = "\
+Example:
+  wharf volume create archive --node a1")]
     Create {
         /// Name of the volume
         name: String,
@@ -120,6 +123,9 @@ Examples:
     /// End a snapshot, backup, restore, check or move
     ///
     /// The volumes keep their data and their nodes, and stopped tasks start again.
+    #[command(after_help = "\
+Example:
+  wharf volume cancel 5c0e91b7")]
     Cancel {
         /// ID from wharf volume jobs
         id: String,
@@ -158,6 +164,9 @@ Examples:
     ///
     /// The data of a bind mount belongs to a task such as shop/db.1. After you have copied the directory to another node, use
     /// this command with the name of the task.
+    #[command(after_help = "\
+Example:
+  wharf volume use shop_data --node a2")]
     Use {
         /// Name of the volume, or of a task with bind mounts
         name: String,
@@ -172,6 +181,9 @@ Examples:
     ///
     /// With the name of a task such as shop/db.1, it may start on any node again, without the data of its bind mounts. This
     /// deletes no data.
+    #[command(after_help = "\
+Example:
+  wharf volume rm shop_data")]
     Rm {
         /// Names of the volumes, or of tasks with bind mounts
         #[arg(required = true, value_name = "NAME")]
@@ -195,6 +207,9 @@ Examples:
     /// Remove all unused volumes with their data
     ///
     /// Volumes that were found on a node and have not been used since are kept. Remove them by name.
+    #[command(after_help = "\
+Example:
+  wharf volume prune")]
     Prune {
         /// Do not prompt for confirmation
         #[arg(short, long)]
