@@ -16,7 +16,7 @@ use wharf_cluster::{
     access::{Action, Rights, check_connection},
     command::Command,
     level::Level,
-    model::{NotifyChange, Silence, StackPattern, Target, TargetSpec},
+    model::{NotifyChange, SentMessage, Silence, StackPattern, Target, TargetSpec},
     state::{State, derive_events},
 };
 use wharf_notify::{DeliveryState, write_test};
@@ -191,6 +191,16 @@ fn convert_target(state: &State, target: &Target) -> v1::Target {
             "its owner may no longer deploy".to_owned()
         },
         failing_since: target.failing_since.unwrap_or_default().0,
+        sent: target.sent.iter().map(|message| convert_sent(message)).collect(),
+    }
+}
+
+fn convert_sent(message: &SentMessage) -> v1::SentMessage {
+    v1::SentMessage {
+        number: message.number,
+        at: message.at.0,
+        kind: message.kind.to_string(),
+        title: message.title.clone(),
     }
 }
 

@@ -112,8 +112,8 @@ pub use node::{
     Availability, CgroupMode, Node, NodeDescription, NodeState, NodeStatus, Platform, TroubleCause,
 };
 pub use notify::{
-    MAX_WAITING_MESSAGES, Message, MessageKind, NotifyChange, ReportedProblem, Silence, Target, TargetSpec,
-    TargetUpdate,
+    MAX_SENT_MESSAGES, MAX_WAITING_MESSAGES, Message, MessageKind, NotifyChange, ReportedProblem,
+    SentMessage, Silence, Target, TargetSpec, TargetUpdate,
 };
 pub use parameters::{KEPT_PARAMETER_RUNS, MAX_WAITING_RUNS, Values, check_parameter_name, check_values};
 pub use placement::{

@@ -8,6 +8,8 @@ use std::sync::Arc;
 
 /// Largest number of messages that wait for one target. The oldest are dropped.
 pub const MAX_WAITING_MESSAGES: usize = 200;
+/// Number of a target's last messages whose titles are kept.
+pub const MAX_SENT_MESSAGES: usize = 20;
 
 /// Receiver of messages, as a user has set it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,6 +58,22 @@ pub struct Target {
     pub failure: String,
     /// Time since which all attempts have failed, for at least one recipient.
     pub failing_since: Option<Timestamp>,
+    /// Last messages that it has accepted, the oldest first. (Since feature level 7.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub sent: Vector<Arc<SentMessage>>,
+}
+
+/// Record of a message that a target has accepted. It has no text, because that can contain lines of logs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SentMessage {
+    /// Number of the message.
+    pub number: u64,
+    /// Time at which the target has accepted it.
+    pub at: Timestamp,
+    /// Occasion.
+    pub kind: MessageKind,
+    /// One line.
+    pub title: String,
 }
 
 /// Problem of which a target was told.

@@ -11,7 +11,8 @@ use crate::{
     event::Event,
     level::Level,
     model::{
-        AuditEntry, MAX_WAITING_MESSAGES, Message, NotifyChange, Silence, Target, TargetSpec, TargetUpdate,
+        AuditEntry, MAX_SENT_MESSAGES, MAX_WAITING_MESSAGES, Message, NotifyChange, SentMessage, Silence,
+        Target, TargetSpec, TargetUpdate,
     },
 };
 use imbl::OrdMap;
@@ -173,9 +174,21 @@ fn change_entries<T: Clone>(entries: &mut OrdMap<String, T>, changes: &[(String,
 /// `done` is the number of the message that needs no repetition.
 fn record_attempt(state: &State, name: &str, done: Option<u64>, failure: Option<&str>) -> EventsResult {
     let mut target = copy_target(state, name)?;
-    if target.waiting.front().is_some_and(|oldest| Some(oldest.number) == done) {
+    if let Some(oldest) = target.waiting.front().filter(|oldest| Some(oldest.number) == done).cloned() {
         target.waiting.pop_front();
         target.dropped = 0;
+        if state.level() >= Level::SEVENTH {
+            let sent = SentMessage {
+                number: oldest.number,
+                at: state.now,
+                kind: oldest.kind,
+                title: oldest.title.clone(),
+            };
+            target.sent.push_back(Arc::new(sent));
+        }
+        if target.sent.len() > MAX_SENT_MESSAGES {
+            target.sent.pop_front();
+        }
     }
     failure.unwrap_or_default().clone_into(&mut target.failure);
     target.failing_since = failure.map(|_| target.failing_since.unwrap_or(state.now));

@@ -38,6 +38,13 @@ fn a_full_queue_drops_the_oldest_messages_and_outlasts_a_new_url() {
     );
     let target = leader.state.target("ops").unwrap();
     assert_eq!((target.waiting.len(), target.dropped, target.failing_since), (0, 0, None));
+    // The last 20 stay on record, also for another leader.
+    leader.fail_over();
+    let sent = &leader.state.target("ops").unwrap().sent;
+    assert_eq!(
+        Vec::from_iter(sent.iter().map(|message| (message.number, &message.title))),
+        Vec::from_iter(messages[180..].iter().map(|message| (message.number, &message.title)))
+    );
 }
 
 #[test]
