@@ -11,8 +11,9 @@ use maud::Markup;
 use tonic::Status;
 use wharf_client::request_id;
 use wharf_proto::v1::{
-    ApproveSourceRequest, RestartServiceRequest, ScaleServicesRequest, SetAvailabilityRequest,
-    SiteCertificateRequest, SourceRequest, UndoRolloutRequest, proxy_api_client::ProxyApiClient,
+    ApproveSourceRequest, PromoteRolloutRequest, RestartServiceRequest, ScaleServicesRequest,
+    SetAvailabilityRequest, SiteCertificateRequest, SourceRequest, UndoRolloutRequest,
+    proxy_api_client::ProxyApiClient,
 };
 
 use crate::{
@@ -105,6 +106,10 @@ async fn make_call(visitor: &Visitor, action: &str, form: &Fields) -> Result<Rep
         "restart" | "run" => {
             api.restart_service(RestartServiceRequest { request_id, service: name.clone() }).await?;
             if action == "run" { format!("Running {name}.") } else { format!("Restarting {name}.") }
+        }
+        "promote" => {
+            api.promote_rollout(PromoteRolloutRequest { request_id, service: name.clone() }).await?;
+            format!("The update of {name} continues.")
         }
         "roll-back" => {
             let version = parse_number(form, "version")?;

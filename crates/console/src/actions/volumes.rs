@@ -31,6 +31,7 @@ pub(super) async fn start_job(visitor: &Visitor, form: &Fields) -> Result<Reply>
     let (name, id) = (form.get("name"), form.get("id").to_owned());
     let (what, noun) = match form.get("job") {
         "back-up" | "resume" => (What::CreateBackup(NoArguments {}), "backup"),
+        "check" => (What::CheckRepository(NoArguments {}), "check of the backups"),
         "snapshot" => {
             (What::CreateSnapshot(jiff::Timestamp::now().strftime("%Y%m%dT%H%M%SZ").to_string()), "snapshot")
         }

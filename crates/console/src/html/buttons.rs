@@ -33,6 +33,11 @@ pub(crate) fn render_resume(volume: &str) -> Markup {
     render_button("volume-job", &[("name", volume), ("job", "resume")], "Resume backups", &question)
 }
 
+pub(crate) fn render_check(volume: &str) -> Markup {
+    let question = format!("Search the repository of {volume} for damage now?");
+    render_button("volume-job", &[("name", volume), ("job", "check")], "Check the backups", &question)
+}
+
 pub(crate) fn render_renew(name: &str) -> Markup {
     render_button("renew", &[("name", name)], "Renew", &format!("Request a new certificate for {name} now?"))
 }
@@ -58,6 +63,11 @@ pub(crate) fn render_restart(service: &str) -> Markup {
         "Restart",
         &format!("Replace all tasks of {service} with new ones?"),
     )
+}
+
+pub(crate) fn render_promote(service: &str) -> Markup {
+    let question = format!("Replace all other tasks of {service} with the version of its canary?");
+    render_button("promote", &[("name", service)], "Promote", &question)
 }
 
 /// A restart of a job runs it.

@@ -49,7 +49,7 @@ pub(super) fn choose_offer(problem: &Problem, remedy: &Remedy, rights: &Rights) 
             let purpose = format!("return to version {}", remedy.version);
             restrict(Action::Deploy, &purpose, "deploy", buttons::render_rollback(service, remedy.version))
         }
-        _ => match replace_command(&remedy.command, stack, rights) {
+        _ => match replace_command(&remedy.command, problem, rights) {
             Some(button) => Offer::Explained(remedy.text.replace(", and run:", ":"), button),
             None => Offer::Advice(html! { (remedy.text) " " (render_command(&remedy.command)) }),
         },
@@ -57,7 +57,8 @@ pub(super) fn choose_offer(problem: &Problem, remedy: &Remedy, rights: &Rights) 
 }
 
 /// Returns the button or link that does what a command does, if the console has one and the visitor may use it.
-fn replace_command(command: &str, stack: &str, rights: &Rights) -> Option<Markup> {
+fn replace_command(command: &str, problem: &Problem, rights: &Rights) -> Option<Markup> {
+    let stack = problem.stack.as_str();
     let words =
         Vec::from_iter(command.strip_prefix("wharf ")?.split(' ').map(|word| word.trim_matches('\'')));
     let may_deploy = rights.allows(Action::Deploy, stack);
@@ -69,6 +70,9 @@ fn replace_command(command: &str, stack: &str, rights: &Rights) -> Option<Markup
         ["volume", "restore", volume, ..] if may_deploy => {
             render_link(&link("volume", "name", volume), "Restore…")
         }
+        ["volume", "check", volume] if may_deploy => buttons::render_check(volume),
+        ["volume", "rm", volume] if may_deploy => render_link(&link("volume", "name", volume), "Delete…"),
+        ["rollout", "promote", service] if may_deploy => buttons::render_promote(service),
         ["volume", "ls"] => render_link("volumes", "Show the volumes"),
         ["volume", "jobs"] => render_link("jobs", "Show the backups"),
         ["certificate", "renew", name] if rights.is_admin() => buttons::render_renew(name),
@@ -79,6 +83,9 @@ fn replace_command(command: &str, stack: &str, rights: &Rights) -> Option<Markup
         }
         ["get", "nodes", ..] => render_link("nodes", "Show the nodes"),
         ["get", "routes", ..] => render_link("routes", "Show the routes"),
+        ["describe", "task", _] if !problem.service.is_empty() => {
+            render_link(&link("service", "name", &problem.service), "Show the service")
+        }
         ["describe", service] | ["describe", "job", service] => {
             render_link(&link("service", "name", service), "Show the service")
         }
@@ -88,4 +95,32 @@ fn replace_command(command: &str, stack: &str, rights: &Rights) -> Option<Markup
 
 fn render_link(address: &str, label: &str) -> Markup {
     html! { a .button href=(address) { (label) } }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_command_becomes_a_button_for_those_who_may_use_it() {
+        let problem =
+            Problem { stack: "shop".to_owned(), service: "shop/web".to_owned(), ..Problem::default() };
+        let operator: Rights = ["operate:shop".parse().unwrap()].into_iter().collect();
+        for (command, expected, is_for_operators) in [
+            ("wharf rollout promote shop/web", r#"action="promote""#, false),
+            ("wharf volume check shop_data", r#"value="check""#, false),
+            ("wharf volume rm shop_data", r#"href="volume?name="#, false),
+            ("wharf describe task shop/web.1", r#"href="service?name="#, true),
+        ] {
+            let button = replace_command(command, &problem, &Rights::ADMIN).unwrap_or_default().into_string();
+            assert!(button.contains(expected), "{command}: {button}");
+            assert_eq!(
+                replace_command(command, &problem, &operator).is_some(),
+                is_for_operators,
+                "{command}"
+            );
+        }
+        // The console would delete the data on all nodes.
+        assert!(replace_command("wharf volume rm shop_data --node a2", &problem, &Rights::ADMIN).is_none());
+    }
 }

@@ -1,8 +1,12 @@
-//! Targets of messages, silences, and the problems that have ended.
+//! Targets with their sent messages, silences, and the problems that have ended.
 
 use maud::{Markup, html};
 use wharf_client::MAX_MESSAGE_BYTES;
-use wharf_cluster::access::{Action, Rights};
+use wharf_cluster::{
+    access::{Action, Rights},
+    keywords::Keyword,
+    model::{MAX_SENT_MESSAGES, MessageKind},
+};
 use wharf_problems::{Kind, MAX_PAST_PROBLEMS};
 use wharf_proto::v1::{
     ListNotifyRequest, ListProblemsRequest, Problem, Silence, Target, problem_api_client::ProblemApiClient,
@@ -48,6 +52,13 @@ pub(super) async fn load(visitor: &Visitor, filter: &str) -> Result<View> {
             h2 { "Silences" }
             @if rights.check_anywhere(Action::Restart).is_ok() { (render_silence_form()) }
             (render_silences(&silences, rights, filter))
+        }
+        @if let Some(targets) = targets.as_ref().filter(|targets| !targets.is_empty()) {
+            section #sent {
+                h2 { "Sent messages" }
+                (render_sent(targets, filter))
+                p .muted .more { "The cluster remembers the last " (MAX_SENT_MESSAGES) " of each target, without tests." }
+            }
         }
         section #past {
             h2 { "Past problems" }
@@ -102,6 +113,32 @@ fn render_targets(targets: &[Target], filter: &str) -> Markup {
         };
         let owner = if owner.is_empty() { "admins" } else { owner.as_str() };
         (name.clone(), cells![html! { (name) small { (target.service) } }, state, gets, owner, actions])
+    })
+}
+
+fn render_sent(targets: &[Target], filter: &str) -> Markup {
+    let mut messages = Vec::from_iter(
+        targets.iter().flat_map(|target| target.sent.iter().map(move |message| (&target.name, message))),
+    );
+    messages.sort_by_key(|(_, message)| std::cmp::Reverse((message.at, message.number)));
+    let table = Table {
+        name: "sent messages",
+        columns: &[Main("Message"), Main("Kind"), Main("Target"), Main("Sent")],
+        empty: "No message has been sent.",
+        command: "wharf notify ls -o json",
+    };
+    table.render_matching(filter, &messages, |(target, message)| {
+        let tone = match MessageKind::from_keyword(&message.kind) {
+            Some(MessageKind::Critical) => Tone::Bad,
+            Some(MessageKind::Warning) => Tone::Warning,
+            Some(MessageKind::Resolved) => Tone::Good,
+            Some(MessageKind::Deployment | MessageKind::Test) | None => Tone::Quiet,
+        };
+        let title = html! { span .subject { (message.title) } };
+        (
+            message.number.to_string(),
+            cells![title, render_state(tone, &message.kind), target.as_str(), render_age(message.at)],
+        )
     })
 }
 

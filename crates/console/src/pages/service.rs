@@ -67,7 +67,7 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
             div .actions { a .button href=(link("logs", "of", &service.name)) { "Logs" } (render_actions(&service, rights)) }
         }
         (render_problems(&problems, rights))
-        (render_rollout(&service))
+        (render_rollout(&service, rights))
         @if service.has_runs() { section #runs { h2 { "Runs" } (jobs::render_runs(&service)) } }
         section #tasks {
             h2 { "Tasks" }
@@ -124,8 +124,8 @@ fn render_image_form(service: &Service, rights: &Rights) -> Markup {
     }
 }
 
-/// Renders the progress of a rollout that is running.
-pub(super) fn render_rollout(service: &Service) -> Markup {
+/// Renders the progress of a rollout that is running, and the choices for its canary.
+pub(super) fn render_rollout(service: &Service, rights: &Rights) -> Markup {
     let active =
         service.rollout.as_ref().filter(|rollout| rollout.state().is_some_and(RolloutState::is_active));
     html! {
@@ -137,6 +137,9 @@ pub(super) fn render_rollout(service: &Service) -> Markup {
                     @for note in [&rollout.message, &service.waiting] { @if !note.is_empty() { small { (note) } } }
                 }
                 (render_bar(service.up_to_date.into(), service.desired.into(), None))
+                @if rollout.canary && rights.allows(Action::Deploy, &service.stack) {
+                    div .actions { (buttons::render_promote(&service.name)) (buttons::render_rollback(&service.name, rollout.from)) }
+                }
             }
         }
     }

@@ -155,7 +155,7 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
             }
         }
         (render_problems(&problems, &visitor.rights))
-        @for service in &services { (super::service::render_rollout(service)) }
+        @for service in &services { (super::service::render_rollout(service, &visitor.rights)) }
         section #services { h2 { "Services" } (render_services(&services, &problems, &addresses)) }
         section #tasks { h2 { "Tasks" } (render_tasks(&tasks, &visitor.rights)) }
         (render_events("Events", events.iter()))

@@ -154,6 +154,10 @@ def back_up_and_restore(console):
     console.open("jobs")
     console.shows("#backups", "saved")
     console.inspect("jobs")
+    # A damaged repository has this button as its remedy.
+    page.evaluate("post('volume-job', new URLSearchParams({name: 'site_data', job: 'check'}))")
+    console.shows("#notice", "The check of the backups of site_data")
+    wait_until("the check ends", lambda: "site_data" not in wharf("volume", "jobs"))
     wait_for_output("echo damaged >/data/state; cat /data/state", "damaged")
     console.follow("Restore site_data")
     console.shows("#backups", "a user")

@@ -57,6 +57,14 @@ services:
     command: ["true"]
     deploy: {x-wharf-schedule: "0 3 1 1 *"}
 """
+CANARY = """name: trial
+services:
+  web:
+    image: busybox:%d
+    command: [sleep, 1h]
+    stop_signal: SIGKILL
+    deploy: {x-wharf-canary: {share: 0%%}, update_config: {monitor: 1s}}
+"""
 
 
 def request_fault(fault):
@@ -306,6 +314,17 @@ def show_project_and_job(console):
     wharf("kill", "run/wiki-web-1")
 
 
+def promote_canary(console):
+    wharf("apply", "-f", "-", "--yes", stdin=CANARY % 1)
+    wharf("apply", "-f", "-", "--yes", stdin=CANARY % 2)
+    console.open("service?name=trial/web")
+    console.inspect("canary")
+    console.confirm("Promote")
+    console.shows("#notice", "The update of trial/web continues")
+    expect(console.page.locator("#tasks > .card tbody td:nth-child(4)")).to_have_text(["2"])
+    wharf("rm", "trial", "--yes")
+
+
 def find_problems(console):
     console.open("")
     wharf("apply", "-f", "-", "--yes", "--detach", stdin=BLOG)
@@ -344,6 +363,9 @@ def manage_notifications(console):
         console.shows("#targets tbody", re.compile("ops.*ok", re.S))
         console.confirm("Test")
         console.shows("#notice", "has accepted the test")
+        # The target learns of the problems that are not silenced.
+        console.shows("#sent", re.compile("Node a2 is down|blog/search finds no node"))
+        expect(page.locator("#sent")).not_to_contain_text("blog/worker")
         console.inspect("targets")
         console.confirm("Remove")
         console.shows("#targets", "There are no targets")
@@ -425,7 +447,7 @@ def main():
         with Console(browser, "test") as console:
             check_empty_cluster(console)
             check_strangers(console, browser)
-            for step in (deploy, update, read_logs, use_shell, read_lists, show_project_and_job, *daily_work.STEPS, find_problems, manage_notifications):
+            for step in (deploy, update, read_logs, use_shell, read_lists, show_project_and_job, promote_canary, *daily_work.STEPS, find_problems, manage_notifications):
                 print(time.strftime("%T"), step.__name__)
                 step(console)
         check_viewer(browser)
