@@ -128,10 +128,11 @@ impl Outcome {
         }
         match (failed.first(), detail, pid) {
             (None, _, Some(pid)) => Self::Started(pid),
-            (Some(reason), Some(detail), _) if !reason.contains(detail) => {
-                Self::Failed(format!("{reason}: {detail}"))
+            (Some(&reason), ..) => {
+                // libcontainer often logs the error that it returns, after the name of the step.
+                let added = detail.unwrap_or_default().split(": ").filter(|part| !reason.contains(part));
+                Self::Failed(Vec::from_iter([reason].into_iter().chain(added)).join(": "))
             }
-            (Some(reason), ..) => Self::Failed((*reason).to_owned()),
             (None, Some(detail), None) => Self::Failed(detail.to_owned()),
             (None, None, None) => {
                 Self::Failed("the process that creates the container was killed".to_owned())
@@ -161,6 +162,8 @@ mod tests {
         let text = "detail cannot open /x\nfailed to create\nfailed mount failed\n";
         assert_eq!(Outcome::parse(text), Outcome::Failed("to create: cannot open /x".into()));
         assert!(matches!(Outcome::parse(""), Outcome::Failed(_)));
+        let text = "detail cannot wait: broken channel\nfailed to create: broken channel\n";
+        assert_eq!(Outcome::parse(text), Outcome::Failed("to create: broken channel: cannot wait".into()));
     }
 
     #[test]
