@@ -11,7 +11,7 @@ pub use fit::{find_terminal_width, fit_table};
 pub use jobs::{describe_next_run, describe_schedule, job_table, run_table};
 pub use rows::{fit_rows, format_value, object_table};
 pub use style::{Ink, Style};
-pub use table::Table;
+pub use table::{Layout, Table};
 pub use wharf_proto::display::{format_bytes, format_cpus, service_image, strip_digest};
 
 use crate::{
@@ -132,13 +132,13 @@ pub fn print_list<T: Serialize>(
 /// Printer for objects that arrive over time: aligned table rows, one JSON document per line, YAML documents or names.
 pub struct ObjectPrinter {
     format: Format,
-    /// Column widths of the printed table; empty before its first row.
-    widths: Vec<u16>,
+    /// Layout of the printed table; `None` before its first row.
+    layout: Option<Layout>,
 }
 
 impl ObjectPrinter {
     pub fn new(format: Format) -> Self {
-        ObjectPrinter { format, widths: Vec::new() }
+        ObjectPrinter { format, layout: None }
     }
 
     /// Prints the initial objects, with the headers of the table.
@@ -152,9 +152,13 @@ impl ObjectPrinter {
         if objects.is_empty() {
             return Ok(());
         }
+        self.layout = None;
+        self.print_rows(objects)
+    }
+
+    fn print_rows(&mut self, objects: &[Object]) -> Result<()> {
         let table = rows::row_table(rows::list_rows(objects), self.format == Format::Wide);
-        self.widths = table.widths();
-        Ok(write!(stdout().lock(), "{}", table.render())?)
+        Ok(write!(stdout().lock(), "{}", table.render_after(&mut self.layout))?)
     }
 
     /// Prints a new or changed object.
@@ -163,14 +167,7 @@ impl ObjectPrinter {
     /// If standard output cannot be written.
     pub fn print_change(&mut self, object: &Object) -> Result<()> {
         match self.format {
-            Format::Table | Format::Wide if self.widths.is_empty() => {
-                self.print_list(std::slice::from_ref(object))
-            }
-            Format::Table | Format::Wide => {
-                let mut table = rows::headless_table(object, self.format == Format::Wide);
-                table.set_min_widths(&self.widths);
-                Ok(write!(stdout().lock(), "{}", table.render())?)
-            }
+            Format::Table | Format::Wide => self.print_rows(std::slice::from_ref(object)),
             Format::Json => {
                 let text = serde_json::to_string(&to_message(object));
                 print_line(&text.map_err(|error| Failure::failed(error.to_string()))?)

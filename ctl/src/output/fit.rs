@@ -5,7 +5,7 @@ use std::io::{IsTerminal, stdout};
 /// Width of the tables that people read, if standard output is no terminal.
 pub(super) const DEFAULT_WIDTH: usize = 100;
 /// Spaces between two columns.
-const SPACING: usize = 2;
+pub(super) const SPACING: usize = 2;
 /// Columns that are never left out: they identify a row, or are what people look for.
 const KEPT_COLUMNS: [&str; 9] =
     ["NAME", "NODE", "STATE", "PORTS", "TIME", "ACTION", "RUNNING", "RULE", "RESULT"];

@@ -20,7 +20,7 @@ pub fn object_table(objects: &[Object], wide: bool) -> Table {
     build_table(objects, wide, find_terminal_width())
 }
 
-/// Returns the table of some rows in its full width.
+/// Returns the table of some rows with all its columns, because later rows may need them.
 pub(super) fn row_table(rows: impl IntoIterator<Item = Row>, wide: bool) -> Table {
     create_grid(rows, wide).map_or_else(Table::without_headers, |grid| grid.into_table(None))
 }
@@ -28,13 +28,6 @@ pub(super) fn row_table(rows: impl IntoIterator<Item = Row>, wide: bool) -> Tabl
 /// Returns the table of some rows, which fits into the terminal.
 pub fn fit_rows(rows: impl IntoIterator<Item = Row>, wide: bool) -> Table {
     create_grid(rows, wide).map_or_else(Table::without_headers, |grid| fit_table(grid.headers, grid.rows))
-}
-
-/// Returns a table with the row of one object, without headers.
-pub(super) fn headless_table(object: &Object, wide: bool) -> Table {
-    let mut table = Table::without_headers();
-    object.message().into_iter().for_each(|message| table.add_row(format_row(message.row(), wide)));
-    table
 }
 
 pub(super) fn list_rows(objects: &[Object]) -> impl Iterator<Item = Row> {

@@ -1,87 +1,171 @@
 //! Tables without borders, in the style of kubectl.
 
-use super::{Ink, Style, sanitize, use_colours};
+use super::{Ink, Style, find_terminal_width, fit::SPACING, sanitize, use_colours};
 use comfy_table::{Cell, Color, ColumnConstraint, ContentArrangement, Width, presets::NOTHING};
 
-/// Spaces that comfy-table adds to the content of each column, one on each side.
-const PADDING: u16 = 2;
+/// Start of the lines below a row.
+const NOTE_INDENT: &str = "    ";
 
-/// Table for the terminal.
+/// Table for the terminal. Cells for which the terminal is too narrow are printed below their row.
 pub struct Table {
-    table: comfy_table::Table,
+    headers: Vec<String>,
+    rows: Vec<Vec<String>>,
     /// Text below each row; empty if the table has none.
     notes: Vec<String>,
+    /// Width at which the texts of the last column are wrapped.
+    wrapped_width: Option<usize>,
+    /// Layout of the printed table that this table continues.
+    continued: Option<Layout>,
+    terminal_width: Option<usize>,
+}
+
+/// Index and width of each column that stands in the rows.
+#[derive(Clone)]
+pub struct Layout(Vec<(usize, usize)>);
+
+impl Layout {
+    fn is_too_wide(&self, terminal_width: Option<usize>) -> bool {
+        let needed: usize = self.0.iter().map(|(_, width)| width + SPACING).sum();
+        self.0.len() > 1 && terminal_width.is_some_and(|width| needed > width + SPACING)
+    }
 }
 
 impl Table {
     /// Returns an empty table with these column headers.
     pub fn new(headers: &[&str]) -> Self {
-        let mut table = Table::without_headers();
-        table.table.set_header(headers.iter().map(Cell::new));
-        table
+        Table {
+            headers: headers.iter().map(ToString::to_string).collect(),
+            rows: Vec::new(),
+            notes: Vec::new(),
+            wrapped_width: None,
+            continued: None,
+            terminal_width: find_terminal_width(),
+        }
     }
 
     /// Returns an empty table without headers.
     pub fn without_headers() -> Self {
-        let mut table = comfy_table::Table::new();
-        table.load_style(NOTHING);
-        table.set_content_arrangement(ContentArrangement::Disabled);
-        Table { table, notes: Vec::new() }
+        Table::new(&[])
     }
 
     /// Adds a row. On a terminal, cells that hold a known state are coloured.
     pub fn add_row(&mut self, cells: Vec<String>) {
-        let use_colours = use_colours();
-        // A green word beside a red or yellow one would say that all is well.
-        let is_well = cells.iter().filter_map(|text| state_colour(text)).all(|colour| colour == Color::Green);
-        self.table.add_row(cells.into_iter().map(|text| {
-            let cell = Cell::new(sanitize(&text));
-            match state_colour(&text).filter(|colour| use_colours && (is_well || *colour != Color::Green)) {
-                Some(colour) => cell.fg(colour),
-                None => cell,
-            }
-        }));
+        self.rows.push(cells.into_iter().map(|text| sanitize(&text)).collect());
     }
 
-    /// Sets a text for each row, which is printed below it. The table must have headers, and no wrapped column.
+    /// Sets a text for each row, which is printed below it. The table must have no wrapped column.
     pub(super) fn set_notes(&mut self, notes: Vec<String>) {
         self.notes = notes;
     }
 
-    /// Returns the widths of the columns, without padding.
-    pub fn widths(&self) -> Vec<u16> {
-        self.table.column_max_content_widths()
-    }
-
-    /// Sets minimum column widths, to align the table with a previous one.
-    pub fn set_min_widths(&mut self, widths: &[u16]) {
-        let constraint = |width: &u16| ColumnConstraint::LowerBoundary(Width::Fixed(width + PADDING));
-        self.table.set_constraints(widths.iter().map(constraint));
-    }
-
-    /// Wraps the texts in the last column between words, if they are longer than `width`.
+    /// Wraps the texts in the last column between words, if they are longer than `width`. The caller has made the other
+    /// columns fit.
     pub fn wrap_last_column(&mut self, width: usize) {
-        let width = u16::try_from(width).unwrap_or(u16::MAX).saturating_add(PADDING);
-        let last = self.table.column_count().saturating_sub(1);
-        if let Some(column) = self.table.column_mut(last) {
-            column.set_constraint(ColumnConstraint::UpperBoundary(Width::Fixed(width)));
+        self.wrapped_width = Some(width);
+    }
+
+    /// Returns the text of one of several tables that look like a single table. The first has the headers, and sets `first`.
+    pub fn render_after(mut self, first: &mut Option<Layout>) -> String {
+        self.continued.clone_from(first);
+        first.get_or_insert_with(|| self.choose_layout());
+        self.render()
+    }
+
+    /// Returns the columns that fit into the terminal. The first column always stays, and the widest leave first.
+    fn choose_layout(&self) -> Layout {
+        let measure = |column: usize| {
+            let texts = self.rows.iter().chain([&self.headers]).filter_map(|row| row.get(column));
+            texts.map(|text| text.chars().count()).max().unwrap_or(0)
+        };
+        if let Some(Layout(columns)) = &self.continued {
+            let mut layout =
+                Layout(columns.iter().map(|&(column, width)| (column, width.max(measure(column)))).collect());
+            // Only the last columns can leave without a shift of the others.
+            while layout.is_too_wide(self.terminal_width) {
+                layout.0.pop();
+            }
+            return layout;
         }
+        let count = self.rows.iter().chain([&self.headers]).map(Vec::len).max().unwrap_or(0);
+        let mut layout = Layout((0..count).map(|column| (column, measure(column))).collect());
+        while self.wrapped_width.is_none() && layout.is_too_wide(self.terminal_width) {
+            let widest = (1..layout.0.len()).max_by_key(|position| layout.0[*position].1).unwrap_or(1);
+            layout.0.remove(widest);
+        }
+        layout
     }
 
     /// Returns the text of the table, without trailing spaces.
     pub fn render(&self) -> String {
+        let layout = self.choose_layout();
+        let has_headers = !self.headers.is_empty() && self.continued.is_none();
+        let mut table = comfy_table::Table::new();
+        table.load_style(NOTHING);
+        table.set_content_arrangement(ContentArrangement::Disabled);
+        if has_headers {
+            table.set_header(
+                layout.0.iter().filter_map(|(column, _)| self.headers.get(*column)).map(Cell::new),
+            );
+        }
+        let has_colours = use_colours();
+        for row in &self.rows {
+            table.add_row(create_cells(row, &layout, has_colours));
+        }
+        // comfy-table counts the spaces beside a text.
+        let convert = |width: usize| Width::Fixed(u16::try_from(width + SPACING).unwrap_or(u16::MAX));
+        if self.continued.is_some() {
+            table.set_constraints(
+                layout.0.iter().map(|(_, width)| ColumnConstraint::LowerBoundary(convert(*width))),
+            );
+        }
+        if let Some(width) = self.wrapped_width
+            && let Some(column) = table.column_mut(layout.0.len().saturating_sub(1))
+        {
+            column.set_constraint(ColumnConstraint::UpperBoundary(convert(width)));
+        }
         let mut text = String::new();
-        let mut notes = std::iter::once("").chain(self.notes.iter().map(String::as_str));
-        for line in self.table.to_string().lines() {
+        for (number, line) in table.to_string().lines().enumerate() {
             // The first character of each line is the left padding of the first column.
             text.extend([line.strip_prefix(' ').unwrap_or(line).trim_end(), "\n"]);
-            if let Some(note) = notes.next().filter(|note| !note.is_empty()) {
-                text += &Style::detect().wrap("    ", 4, &[(Ink::Plain, &sanitize(note))]);
-                text.push('\n');
+            if let Some(index) = number.checked_sub(usize::from(has_headers)) {
+                text += &self.render_notes(index, &layout);
             }
         }
         text
     }
+
+    /// Returns the lines below a row: its cells that are not in the layout, each after its header, and its note.
+    fn render_notes(&self, index: usize, layout: &Layout) -> String {
+        let cells = self.rows.get(index).into_iter().flatten().enumerate();
+        let moved = cells.filter(|(column, _)| layout.0.iter().all(|(shown, _)| shown != column));
+        let labelled = moved.map(|(column, text)| {
+            let label = self.headers.get(column).map(|header| format!("{}:", header.to_lowercase()));
+            (label.unwrap_or_default(), text.clone())
+        });
+        let note = self.notes.get(index).map(|note| (String::new(), sanitize(note)));
+        let notes = Vec::from_iter(labelled.chain(note).filter(|(_, text)| !text.is_empty()));
+        if notes.is_empty() {
+            return String::new();
+        }
+        let parts = Vec::from_iter(
+            notes
+                .iter()
+                .flat_map(|(label, text)| [(Ink::Faint, label.as_str()), (Ink::Plain, text.as_str())]),
+        );
+        Style::detect().wrap(NOTE_INDENT, NOTE_INDENT.len(), &parts) + "\n"
+    }
+}
+
+fn create_cells(row: &[String], layout: &Layout, has_colours: bool) -> Vec<Cell> {
+    // A green word beside a red or yellow one would say that all is well.
+    let is_well = row.iter().filter_map(|text| state_colour(text)).all(|colour| colour == Color::Green);
+    let create_cell = |text: &String| match state_colour(text)
+        .filter(|colour| has_colours && (is_well || *colour != Color::Green))
+    {
+        Some(colour) => Cell::new(text).fg(colour),
+        None => Cell::new(text),
+    };
+    layout.0.iter().filter_map(|(column, _)| row.get(*column)).map(create_cell).collect()
 }
 
 /// Returns the colour of a cell that holds a known state.
@@ -124,8 +208,27 @@ a           failed   no such image
         row(&mut first, ["shop/web.1", "running", ""]);
         let mut later = Table::without_headers();
         row(&mut later, ["b", "down", "x"]);
-        later.set_min_widths(&first.widths());
-        assert_eq!(later.render(), "b           down     x\n");
+        assert_eq!(later.render_after(&mut Some(first.choose_layout())), "b           down     x\n");
+    }
+
+    #[test]
+    fn cells_that_do_not_fit_go_below_their_row() {
+        let create = |cells| {
+            let mut table = Table { terminal_width: Some(20), ..Table::new(&["NAME", "IMAGE", "STATE"]) };
+            row(&mut table, cells);
+            table
+        };
+        let mut layout = None;
+        for (cells, expected) in [
+            (
+                ["web.1", "example.org/web:1", "running"],
+                "NAME   STATE\nweb.1  running\n    image: example.org/web:1\n",
+            ),
+            (["db.1", "", "new"], "db.1   new\n"),
+            (["db.1", "db:2", "waiting for a node"], "db.1\n    image: db:2 state: waiting for a node\n"),
+        ] {
+            assert_eq!(create(cells).render_after(&mut layout), expected);
+        }
     }
 
     #[test]

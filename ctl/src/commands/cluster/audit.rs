@@ -4,7 +4,7 @@ use crate::{
     cli::{Audit, AuditCommand, AuditFormat, AuditServer},
     client::{Client, is_transient, request_id},
     failure::{Failure, Result},
-    output::{Table, print_line, time::parse_time},
+    output::{Layout, Table, print_line, time::parse_time},
 };
 use std::{path::Path, time::Duration};
 use wharf_proto::v1::{
@@ -43,7 +43,7 @@ pub(crate) async fn run(client: &Client, args: Audit) -> Result<()> {
         after: 0,
         follow: args.follow,
     };
-    let mut widths = None;
+    let mut layout = None;
     loop {
         let open = |channel| {
             let request = request.clone();
@@ -55,7 +55,7 @@ pub(crate) async fn run(client: &Client, args: Audit) -> Result<()> {
                 Ok(Some(message)) => {
                     (request.after, request.tail) = (message.position, None);
                     if is_table {
-                        print_table(message.entries, &mut widths)?;
+                        print_table(message.entries, &mut layout)?;
                     } else {
                         print_lines(&message.entries)?;
                     }
@@ -76,12 +76,12 @@ fn print_lines(entries: &[AuditEntry]) -> Result<()> {
     })
 }
 
-/// Prints entries as rows. `widths` are those of the rows that were printed before, if there are any.
-fn print_table(entries: Vec<AuditEntry>, widths: &mut Option<Vec<u16>>) -> Result<()> {
-    if entries.is_empty() && widths.is_some() {
+/// Prints entries as rows. `layout` is that of the rows that were printed before, if there are any.
+fn print_table(entries: Vec<AuditEntry>, layout: &mut Option<Layout>) -> Result<()> {
+    if entries.is_empty() && layout.is_some() {
         return Ok(());
     }
-    let mut table = if widths.is_some() { Table::without_headers() } else { Table::new(&HEADERS) };
+    let mut table = Table::new(&HEADERS);
     for AuditEntry { time, user, address, action, stack, object, result, count, detail, .. } in entries {
         let time = time.split_once('.').map_or_else(|| time.clone(), |(seconds, _)| format!("{seconds}Z"));
         let result = if count > 1 { format!("{result} ({count} times)") } else { result };
@@ -94,8 +94,7 @@ fn print_table(entries: Vec<AuditEntry>, widths: &mut Option<Vec<u16>>) -> Resul
                 .collect(),
         );
     }
-    table.set_min_widths(widths.get_or_insert_with(|| table.widths()));
-    print_line(table.render().trim_end())
+    print_line(table.render_after(layout).trim_end())
 }
 
 async fn show_server(client: &Client) -> Result<()> {

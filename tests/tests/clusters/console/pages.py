@@ -250,6 +250,8 @@ def read_lists(console):
     wharf("context", "add", f"{DIRECTORY}/ann.json", "--name", "ann")
     wharf("group", "add", "readers", "--role", "view:blog")
     wharf("user", "add", "someone-with-a-very-long-name-from-a-provider-of-logins-0123456", "--group", "readers")
+    assert "view:shop" in read_narrow("user", "ls")
+    assert "service.scale" in read_narrow("audit")
     console.open("users")
     expect(console.page.locator("#accounts tr", has_text="someone-with")).to_contain_text("view:blog")
     os.mkdir(f"{DIRECTORY}/empty")
