@@ -60,6 +60,9 @@ impl Orders {
                 ),
             };
         }
+        if self.table.is_draining != news.is_draining {
+            self.table = Arc::new(Table { is_draining: news.is_draining, ..Table::clone(&self.table) });
+        }
         let mut known: BTreeMap<String, Certificate> =
             self.certificates.0.iter().map(|known| (known.id.clone(), known.clone())).collect();
         for new in news.certificates {

@@ -120,7 +120,9 @@ impl Processes {
             );
         }
         problems.retain(|problem| !problem.is_empty());
-        (self.listening.keys().map(|port| u32::from(*port)).collect(), problems.join("; "))
+        // Without a process, connections only wait at the sockets.
+        let served = self.listening.keys().filter(|_| !self.known.is_empty());
+        (served.map(|port| u32::from(*port)).collect(), problems.join("; "))
     }
 
     fn forget_ended(&mut self) {

@@ -29,6 +29,8 @@ use crate::{
 };
 
 const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
+/// Path for the health checks of load balancers, with any host.
+const HEALTH_PATH: &str = "/.well-known/wharf/health";
 
 /// Request on its way to a task.
 pub(crate) struct Exchange<'a> {
@@ -99,6 +101,9 @@ async fn answer(
         head.uri.path().strip_prefix(CHALLENGE_PATH).and_then(|token| proxy.certificates.find_answer(token))
     {
         return Ok(create_response(StatusCode::OK, "text/plain", text));
+    }
+    if head.uri.path() == HEALTH_PATH {
+        return Ok(pages::report_health(routes.find_unhealthy_reason()));
     }
     routes.handshakes.check(record.client(), &origin)?;
     let Some(route) = find_route(routes, &mut head, &origin, record.client())? else {

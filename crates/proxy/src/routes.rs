@@ -31,6 +31,7 @@ const MAX_REGEX_BYTES: usize = 1 << 20;
 pub(crate) struct Routes {
     pub(crate) options: Options,
     pub(crate) handshakes: Handshakes,
+    is_draining: bool,
     /// In the order in which they are tried.
     all: Vec<Arc<Route>>,
     /// Positions of the routes that are limited to some hosts, by each of these.
@@ -130,7 +131,9 @@ impl Routes {
     ) -> (Routes, Vec<String>) {
         let mut known: HashMap<(&str, &str), &Arc<Route>> =
             previous.all.iter().map(|route| ((&*route.stack, &*route.name), route)).collect();
-        let (mut routes, mut problems) = (Routes { options: table.options, ..Routes::default() }, Vec::new());
+        let mut routes =
+            Routes { options: table.options, is_draining: table.is_draining, ..Routes::default() };
+        let mut problems = Vec::new();
         let unchanged: Vec<_> = table
             .routes
             .iter()
@@ -152,6 +155,11 @@ impl Routes {
             );
         }
         (routes, problems)
+    }
+
+    /// Returns why load balancers should send no requests to this node. A table that cannot be read leaves no routes.
+    pub(crate) fn find_unhealthy_reason(&self) -> Option<&'static str> {
+        if self.is_draining { Some("draining") } else { self.all.is_empty().then_some("no routes") }
     }
 
     /// Returns the first matching route among those for HTTPS, or among those for HTTP.

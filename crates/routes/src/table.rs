@@ -41,6 +41,9 @@ pub struct Table {
     /// Settings for the handshakes of TLS.
     #[serde(skip_serializing_if = "Handshakes::is_empty")]
     pub handshakes: Handshakes,
+    /// True if the node is drained or shuts down. Its agent sets this, because an older proxy could not read a new request.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_draining: bool,
 }
 
 impl Table {

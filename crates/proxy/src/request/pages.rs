@@ -56,6 +56,15 @@ pub(crate) fn create_response(
     response
 }
 
+/// Answers the health check of a load balancer.
+pub(super) fn report_health(unhealthy_reason: Option<&str>) -> Response<ResponseBody> {
+    let status = if unhealthy_reason.is_some() { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::OK };
+    let mut response =
+        create_response(status, "text/plain", format!("{}\n", unhealthy_reason.unwrap_or("ok")));
+    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    response
+}
+
 /// Returns a redirect that keeps the method of the request.
 pub(crate) fn create_redirect(
     head: &Parts,

@@ -4,10 +4,22 @@ use regex::Regex;
 use wharf_routes::{
     control::{Request, RouteCounters},
     rule::check_regex,
-    table::Scheme,
+    table::{Scheme, Table},
 };
 
 use crate::bench::{Bench, echo};
+
+#[test]
+fn the_health_check_fails_without_routes_and_during_a_drain() {
+    let bench = Bench::start(Scheme::Http, echo);
+    let check = || bench.exchange(b"GET /.well-known/wharf/health HTTP/1.0\r\n\r\n");
+    bench.set_tasks(&[]);
+    assert!(check().contains(" 200 OK") && check().ends_with("ok\n"), "{}", check());
+    for (is_draining, reason) in [(true, "draining\n"), (false, "no routes\n")] {
+        bench.call(&Request::SetTable(Table { is_draining, ..Table::default() }), &[]);
+        assert!(check().contains(" 503 ") && check().ends_with(reason), "{}", check());
+    }
+}
 
 #[test]
 fn regular_expressions_mean_what_they_mean_in_go() {

@@ -73,6 +73,7 @@ pub(super) struct SentToProxy {
     sequence: u64,
     /// Ports of the last message; `None` if the agent runs a proxy for an earlier session.
     ports: Option<Vec<(Entrance, u16)>>,
+    is_draining: bool,
     table: Bytes,
     certificates: BTreeSet<String>,
     /// Number of each challenge, with the sequence number of its first message.
@@ -88,7 +89,8 @@ impl SentToProxy {
         data: &ProxyData,
         node: NodeId,
     ) -> Option<ProxyNews> {
-        let ports = data.routing.list_ports(state, state.node(node)?);
+        let node = state.node(node)?;
+        let ports = data.routing.list_ports(state, node);
         let may_run = self.ports.as_ref().map_or(self.status.is_some(), |ports| !ports.is_empty());
         let sequence = self.sequence + 1;
         if ports.is_empty() {
@@ -107,6 +109,7 @@ impl SentToProxy {
             sequence,
             http_port: find_port(Entrance::Http),
             https_port: find_port(Entrance::Https),
+            is_draining: node.must_release_tasks(),
             ..ProxyNews::default()
         };
         for known in state.site_certificates().filter(|known| is_served(state, &data.private_hosts, known)) {
@@ -130,6 +133,7 @@ impl SentToProxy {
         }
         let certificates: BTreeSet<String> = news.certificate_ids.iter().cloned().collect();
         let is_unchanged = self.ports.as_ref() == Some(&ports)
+            && self.is_draining == news.is_draining
             && self.table == data.table
             && self.certificates == certificates
             && self.challenges.keys().eq(data.challenges.keys());
@@ -148,6 +152,7 @@ impl SentToProxy {
             .map(|id| (*id, self.challenges.get(id).copied().unwrap_or(sequence)))
             .collect();
         (self.sequence, self.ports, self.certificates) = (sequence, Some(ports), certificates);
+        self.is_draining = news.is_draining;
         Some(news)
     }
 }
@@ -170,6 +175,8 @@ impl DispatcherState {
         if is_affected || is_certificate {
             self.proxies.is_current &= !is_affected;
             self.update_all_outboxes(|outbox| outbox.proxy = true);
+        } else if let Event::AvailabilityChanged { node, .. } = event {
+            self.update_outbox(*node, |outbox| outbox.proxy = true);
         }
     }
 
