@@ -63,6 +63,7 @@ pub(crate) async fn run(core: Arc<Core>, stop: CancellationToken) {
         loops.spawn(orchestrate::run(core.clone()));
         loops.spawn(crate::problems::run(core.clone(), sessions.clone()));
         loops.spawn(crate::proxy::extend_networks(core.clone(), sessions.clone()));
+        loops.spawn(crate::proxy::keep_addresses(core.clone(), sessions.clone()));
         loops.spawn(crate::proxy::keep_certificates(core.clone(), sessions.clone()));
         loops.spawn(reachability::run(core.clone(), sessions.clone()));
         loops.spawn(crate::scaling::run(core.clone(), sessions.clone()));

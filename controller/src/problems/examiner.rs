@@ -12,13 +12,14 @@ use wharf_cluster::{
     access::Rights,
     ids::{NodeId, Timestamp},
     model::Volume,
-    routing::Routing,
+    routing::{Routing, addresses::list_managed_hosts},
     state::State,
 };
 use wharf_problems::{
     Disk, Kind, Ledger, ProblemList, Timing, describe_proxy_failure, find_backup_problem,
     find_certificate_problems, find_clock_problem, find_controller_problems, find_disk_problem,
-    find_node_problem, find_overdue_time, find_source_problems, find_target_problem, find_timing_problems,
+    find_node_problem, find_overdue_time, find_record_problem, find_source_problems, find_target_problem,
+    find_timing_problems,
 };
 use wharf_proto::v1::{self, Problem};
 
@@ -171,7 +172,9 @@ impl Examiner {
             Part::Certificates => {
                 let real_time = facts.timing.clocks.map_or(*now, |clocks| Timestamp(clocks).min(*now));
                 let listed = list_certificates(state, routing, &Rights::ADMIN, real_time).certificates;
-                let problems = listed.iter().flat_map(find_certificate_problems).collect();
+                let of_records = (list_managed_hosts(state, routing).into_iter())
+                    .filter_map(|host| find_record_problem(&host, &state.host_records(&host.name)?.status));
+                let problems = listed.iter().flat_map(find_certificate_problems).chain(of_records).collect();
                 let deadline = (!listed.is_empty()).then(|| now.plus(CERTIFICATE_INTERVAL));
                 Examination { problems, deadline, tasks: listed.len() }
             }

@@ -18,6 +18,7 @@ pub(super) enum Part {
     Controllers,
     /// All that agents report in their sessions.
     Measurements,
+    /// The certificates and the DNS records of host names.
     Certificates,
     Node(NodeId),
     Service(ServiceId),

@@ -158,7 +158,11 @@ impl ProxyApi for ProxyService {
             .map(|node| listings::describe_proxy(&state, &routing, node, find_status(node.id)))
             .collect();
         nodes.sort_by(|one, other| one.name.cmp(&other.name));
-        Ok(Response::new(ProxyDescription { settings: settings::describe(state.proxy_settings()), nodes }))
+        Ok(Response::new(ProxyDescription {
+            settings: settings::describe(state.proxy_settings()),
+            nodes,
+            dns_records: listings::list_dns_records(&state, &routing),
+        }))
     }
 
     async fn set_proxy(&self, request: Request<SetProxyRequest>) -> Result<Response<WriteResponse>, Status> {
@@ -177,6 +181,7 @@ impl ProxyApi for ProxyService {
         let changed = settings::change(state.proxy_settings().clone(), &request.settings, &encrypt)
             .and_then(|changed| settings::check_floating_address(&state, &changed).map(|()| changed))
             .and_then(|changed| settings::check_console_host(&state, &changed).map(|()| changed))
+            .and_then(|changed| settings::check_takeovers(&state, &changed).map(|()| changed))
             .map_err(|error| Status::invalid_argument(format!("{error:#}")))?;
         write(
             &call,

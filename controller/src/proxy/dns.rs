@@ -1,26 +1,34 @@
-//! Creates and removes the TXT records of the challenge DNS-01 at the cluster's DNS provider.
+//! Changes records at the cluster's DNS provider: the TXT records of the challenge DNS-01, and the addresses of host names.
 
 mod aliases;
+mod cloudflare;
 mod updates;
 
+pub(super) use cloudflare::RateLimit;
 pub(super) use updates::UpdateKey;
 
-use std::{net::SocketAddr, time::Duration};
+use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
-use anyhow::{Context, Error, Result, anyhow};
+use anyhow::{Error, Result, anyhow};
+use parking_lot::Mutex;
 use reqwest::{Client, Method, RequestBuilder};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::{core::Core, keys::vault::ProxySecret};
 use aliases::follow_aliases;
 use updates::AddedRecord;
-use wharf_cluster::model::{AcmeSettings, DnsApi, DnsProvider};
-use wharf_tls::http::{HttpError, create_internet_client, deliver};
+use wharf_cluster::{
+    model::{AcmeSettings, DnsApi, DnsProvider},
+    routing::addresses::{FoundRecords, ManagedHost, RecordPlan},
+};
+use wharf_tls::http::{create_internet_client, deliver};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// Lifetime of a record in caches, in seconds.
+/// Lifetime of a challenge's record in caches, in seconds.
 const RECORD_TTL: u32 = 120;
 pub(super) const DNS_PORT: u16 = 53;
+/// Beginning of the text that marks an address as that of a cluster. The id of the cluster follows.
+const MARK_PREFIX: &str = "wharf-cluster=";
 
 /// Way to remove a created record.
 enum Removal {
@@ -28,12 +36,14 @@ enum Removal {
     Update(Box<AddedRecord>),
 }
 
-/// Client for the records of one request for a certificate.
+/// Client for the provider. Each request for a certificate has its own.
 pub(super) struct DnsClient {
     client: Client,
     provider: DnsProvider,
     credentials: String,
     resolvers: Vec<SocketAddr>,
+    /// Paths of Cloudflare's zones, by the names for which they were looked up.
+    zones: Mutex<BTreeMap<String, String>>,
     removals: Vec<Removal>,
     /// Name of the last created record.
     record: String,
@@ -59,6 +69,7 @@ impl DnsClient {
             provider: provider.clone(),
             credentials: String::from_utf8_lossy(&credentials).into_owned(),
             resolvers: settings.resolvers.clone(),
+            zones: Mutex::default(),
             removals: Vec::new(),
             record: String::new(),
             lookup_note: String::new(),
@@ -96,7 +107,7 @@ impl DnsClient {
                 })
             }
             DnsApi::Cloudflare => self
-                .add_cloudflare_record(&record, value)
+                .add_cloudflare_text(&record, value)
                 .await
                 .map(|request| Removal::Request(Box::new(request))),
             DnsApi::Rfc2136 => {
@@ -113,34 +124,21 @@ impl DnsClient {
         Ok(())
     }
 
-    /// Returns the request that removes the record.
-    async fn add_cloudflare_record(&self, record: &str, value: &str) -> Result<RequestBuilder> {
-        // An alias can lead to the top of a zone.
-        let domains =
-            std::iter::once(record).chain(record.match_indices('.').map(|(index, _)| &record[index + 1..]));
-        for domain in domains.filter(|domain| domain.contains('.')) {
-            let zones =
-                call_cloudflare(self.create_request(Method::GET, "zones").query(&[("name", domain)])).await?;
-            let Some(zone) = zones[0]["id"].as_str() else { continue };
-            let body = json!({ "type": "TXT", "name": record, "content": format!("\"{value}\""), "ttl": RECORD_TTL });
-            let path = format!("zones/{zone}/dns_records");
-            // An interrupted attempt leaves its record behind. The authority asks for the same value again, and Cloudflare
-            // refuses a second record with it.
-            let query = [("type", "TXT"), ("name", record)];
-            let listed = call_cloudflare(self.create_request(Method::GET, &path).query(&query)).await?;
-            let has_value = |found: &&Value| {
-                found["content"].as_str().is_some_and(|text| text.trim_matches('"') == value)
-            };
-            let created = match listed.as_array().into_iter().flatten().find(has_value) {
-                Some(existing) => existing.clone(),
-                None => call_cloudflare(self.create_request(Method::POST, &path).json(&body)).await?,
-            };
-            let id = created["id"].as_str().context("its answer has no id")?;
-            return Ok(self.create_request(Method::DELETE, &format!("{path}/{id}")));
+    /// Reads the A and AAAA records of a name, and changes them as `decide` says. New records get the `mark`.
+    pub(super) async fn change_addresses(
+        &self,
+        host: &ManagedHost,
+        mark: &str,
+        decide: impl FnOnce(&FoundRecords) -> RecordPlan,
+    ) -> Result<RecordPlan> {
+        match self.provider.api {
+            DnsApi::Cloudflare => self.change_cloudflare_addresses(host, mark, decide).await,
+            DnsApi::Rfc2136 => {
+                let key = self.credentials.parse()?;
+                updates::change_addresses(&self.provider.url, key, &host.name, mark, decide).await
+            }
+            DnsApi::Httpreq => Err(anyhow!("httpreq can only create TXT records")),
         }
-        Err(anyhow!(
-            "the token may read no zone with this name; it needs the permissions Zone:Read and DNS:Edit"
-        ))
     }
 
     fn create_request(&self, method: Method, path: &str) -> RequestBuilder {
@@ -166,18 +164,5 @@ impl DnsClient {
                 );
             }
         }
-    }
-}
-
-/// Returns the field `result` of the answer.
-async fn call_cloudflare(request: RequestBuilder) -> Result<Value> {
-    let response = request.send().await.map_err(HttpError::from)?;
-    let (status, mut body) = (response.status(), response.json::<Value>().await.unwrap_or_default());
-    match body.get_mut("result").filter(|_| status.is_success()) {
-        Some(result) => Ok(result.take()),
-        None => Err(anyhow!(
-            "it answers with {status}: {}",
-            body["errors"][0]["message"].as_str().unwrap_or("no reason")
-        )),
     }
 }

@@ -9,6 +9,7 @@ use wharf_cluster::{
     model::{Activity, Issuer, IssuerKey, Node, NodeState, Task, TaskState},
     routing::{
         RouteSource, Routing,
+        addresses::{list_managed_hosts, list_public_addresses},
         certificates::{
             FALLBACK_NAME, check_renewal, choose_challenge, expires_soon, lacks_certificate,
             list_deprived_stacks, list_entrances, list_wanted,
@@ -151,6 +152,8 @@ pub(crate) fn describe_route(
             .map(|host| format!("{host} has no certificate; see: wharf get certificates {host}"))
             .unwrap_or_default(),
     };
+    let records = source.router.rule.list_hosts().into_iter().filter_map(|host| state.host_records(host));
+    let addresses = BTreeSet::from_iter(records.flat_map(|records| &records.addresses));
     v1::Route {
         stack: route.stack.clone(),
         name: route.name.clone(),
@@ -169,6 +172,7 @@ pub(crate) fn describe_route(
         problem,
         unusable,
         asleep,
+        dns_addresses: addresses.into_iter().map(ToString::to_string).collect(),
     }
 }
 
@@ -232,6 +236,25 @@ pub(crate) fn list_certificates(
     }
 }
 
+/// Returns the A and AAAA records that the cluster keeps, also for names that were not checked yet.
+pub(super) fn list_dns_records(state: &State, routing: &Routing) -> Vec<v1::DnsRecords> {
+    let ttl = state.proxy_settings().acme.dns.as_ref().map(|dns| dns.api.address_ttl()).unwrap_or_default();
+    let mut listed = Vec::new();
+    for host in list_managed_hosts(state, routing) {
+        let stored = state.host_records(&host.name);
+        listed.push(v1::DnsRecords {
+            host: host.name,
+            stack: host.stack.unwrap_or_default(),
+            addresses: stored.iter().flat_map(|stored| &stored.addresses).map(ToString::to_string).collect(),
+            ttl_seconds: ttl.as_secs(),
+            note: stored
+                .map_or_else(|| "it was not checked yet".to_owned(), |stored| stored.status.to_string()),
+        });
+    }
+    listed.sort_by(|one, other| one.host.cmp(&other.host));
+    listed
+}
+
 /// Describes the proxy of a node. `status` is what its agent has reported.
 pub(super) fn describe_proxy(
     state: &State,
@@ -278,7 +301,9 @@ pub(super) fn describe_proxy(
     problems.retain(|problem| !problem.is_empty());
     ProxyNode {
         name: node.name.clone(),
+        id: node.id.to_string(),
         address: node.description.address.clone(),
+        public_addresses: list_public_addresses(state, node).iter().map(ToString::to_string).collect(),
         ports: status.map(|status| status.ports).unwrap_or_default(),
         problem: problems.join("; "),
         has_floating_address: node.status.state != NodeState::Down && has_floating_address(state, node),

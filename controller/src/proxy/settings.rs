@@ -16,7 +16,10 @@ use wharf_cluster::model::{
     Blob, ChallengeKind, DnsApi, DnsProvider, ExternalAccount, LETS_ENCRYPT, LETS_ENCRYPT_STAGING, Node,
     NodeState, ProxySettings,
 };
-use wharf_cluster::{routing::Routing, state::State};
+use wharf_cluster::{
+    routing::{Routing, addresses::find_domain},
+    state::State,
+};
 use wharf_routes::{host::parse_host, labels::FileDeclarations, rule::parse_range, table::AccessLog};
 use wharf_tls::parse_authorities;
 
@@ -56,6 +59,8 @@ pub(super) fn describe(settings: &ProxySettings) -> BTreeMap<String, String> {
         floating_address,
         console_host,
         acme,
+        record_domains,
+        takeovers,
     } = settings;
     let all = [
         ("http-port", options.http_port.to_string()),
@@ -76,6 +81,8 @@ pub(super) fn describe(settings: &ProxySettings) -> BTreeMap<String, String> {
         ("email", acme.email.clone()),
         ("challenges", join(acme.challenges.iter().map(|kind| name_choice(&CHALLENGES, kind)))),
         ("dns-provider", name_choice(&DNS_APIS, &acme.dns.as_ref().map(|dns| dns.api))),
+        ("dns-records", join(record_domains)),
+        ("dns-take-over", join(takeovers)),
         ("dns-resolvers", join(&acme.resolvers)),
         ("dns-url", join(acme.dns.iter().map(|dns| &dns.url))),
         (
@@ -122,6 +129,12 @@ pub(super) fn change(
     if settings.options.http_port == settings.options.https_port && settings.options.http_port != 0 {
         bail!("--http-port and --https-port must differ");
     }
+    let has_provider = settings.acme.dns.as_ref().is_some_and(|dns| dns.api != DnsApi::Httpreq);
+    if !settings.record_domains.is_empty() && !has_provider {
+        bail!(
+            "--dns-records needs --dns-provider cloudflare or rfc2136; to keep no records: --dns-records \"\""
+        );
+    }
     Ok(settings)
 }
 
@@ -155,6 +168,20 @@ pub(super) fn check_console_host(state: &State, changed: &ProxySettings) -> Resu
         }
         None => Ok(()),
     }
+}
+
+/// Refuses the takeover of a name that has no route. It would wait for whoever adds a route later.
+pub(super) fn check_takeovers(state: &State, changed: &ProxySettings) -> Result<()> {
+    for host in changed.takeovers.difference(&state.proxy_settings().takeovers) {
+        if find_domain(&changed.record_domains, host).is_none() {
+            bail!("--dns-take-over: {host} is in no domain of --dns-records");
+        }
+        let routing = Routing::derive(state);
+        if !routing.sources.iter().any(|source| source.router.rule.list_hosts().contains(&host.as_str())) {
+            bail!("--dns-take-over: no route has {host}; apply its stack first");
+        }
+    }
+    Ok(())
 }
 
 fn change_one(settings: &mut ProxySettings, name: &str, value: &str) -> Result<()> {
@@ -234,6 +261,20 @@ fn change_one(settings: &mut ProxySettings, name: &str, value: &str) -> Result<(
                 .context("must be a duration up to 1h, such as 2m")?;
             acme.dns.as_mut().context("needs --dns-provider")?.delay =
                 u64::try_from(delay.as_millis()).unwrap_or(u64::MAX);
+        }
+        "dns-records" => {
+            let is_domain = |host: &String| {
+                host.contains('.') && !host.starts_with('*') && host.parse::<IpAddr>().is_err()
+            };
+            let domains: Option<_> = items().map(|item| parse_host(item).ok().filter(is_domain)).collect();
+            settings.record_domains = domains.context("must be domains, such as example.org")?;
+            settings.takeovers.retain(|host| find_domain(&settings.record_domains, host).is_some());
+        }
+        "dns-take-over" if value.is_empty() => settings.takeovers.clear(),
+        "dns-take-over" => {
+            for item in items() {
+                settings.takeovers.insert(parse_host(item)?);
+            }
         }
         "dns-resolvers" => {
             let parse =

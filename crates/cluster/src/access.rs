@@ -35,6 +35,7 @@ pub(crate) use authors::{
 };
 pub(crate) use commands::User;
 pub use commands::{check_command, find_operation};
+pub(crate) use connections::is_public;
 pub use connections::{Reach, check_connection, suggest_connection_permit};
 pub use containers::check_entry;
 pub use images::{ImageWrite, check_image_write, find_image_store, may_refresh_image};

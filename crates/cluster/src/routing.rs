@@ -5,9 +5,10 @@
 //! * `helpers`: the services and files that middlewares need; `entry_points`, `handshakes`: what routers get from Traefik's options and files
 //! * `barriers`: keep the requests of unreadable routers closed; `shadows`: routes that get no requests
 //! * `reach`: the network in which proxies reach a service; `ports`: the ports that services leave to the proxies
-//! * `console`: the route of the console's host name
+//! * `console`: the route of the console's host name; [`addresses`]: the DNS records of host names
 //! * [`certificates`]: the certificates that routes need; `notes`: what a plan says about routes
 
+pub mod addresses;
 mod barriers;
 mod builder;
 pub mod certificates;

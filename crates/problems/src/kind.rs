@@ -63,6 +63,7 @@ define_kinds! {
     RouteUnusable: "route-unusable", Route;
     RouteDown: "route-down", Route;
     RouteErrors: "route-errors", Route;
+    DnsFailing: "dns-failing", Host;
     CertificateFailing: "certificate-failing", Certificate;
     BackupFailing: "backup-failing", Volume;
     BackupOverdue: "backup-overdue", Volume;
@@ -83,6 +84,8 @@ pub enum Subject<'a> {
     Service(&'a str),
     /// A route: `STACK/NAME`.
     Route(&'a str),
+    /// A host name of a route.
+    Host(&'a str),
     /// A certificate that a stack needs: `STACK/HOST`.
     Certificate(&'a str),
     /// A volume.
@@ -112,6 +115,8 @@ impl Kind {
             Kind::ControllerUnreachable | Kind::NodesUnreached | Kind::ProxyFailing | Kind::CommitDelayed => {
                 10_000
             }
+            // The leader repeats a failed request after a few seconds.
+            Kind::DnsFailing => 10_000,
             // An update needs more room for a while.
             Kind::NodeNeeded => 10_000,
             // A single report can have waited in a queue.

@@ -3,7 +3,7 @@
 //!
 //! * `kind`: kinds, severities and ids; `problem`: their common parts, and who may read them
 //! * `machines`, `disks`, `clocks`, `services`, `jobs`, `containers`, `routes`, `certificates`, `backups`, `delivery`,
-//!   `directories`: the problems of these objects; `crash_loops`: decides for how long a service keeps failing
+//!   `directories`, `dns_records`: the problems of these objects; `crash_loops`: decides for how long a service keeps failing
 //! * `states`: the state of a service or a stack in one word
 //! * `causes`: finds the problem of which another one is a consequence
 //! * `ledger`: joins the problems of all objects to one list, and remembers when each began; `past`: those that have ended
@@ -17,6 +17,7 @@ mod crash_loops;
 mod delivery;
 mod directories;
 mod disks;
+mod dns_records;
 mod jobs;
 mod kind;
 mod ledger;
@@ -38,6 +39,7 @@ pub use crash_loops::is_settled;
 pub use delivery::{find_image_problem, find_source_problems, find_target_problem};
 pub use directories::{describe_split_path, find_conflict_problem, find_split_problem};
 pub use disks::{Disk, find_disk_problem};
+pub use dns_records::find_record_problem;
 pub use kind::{Kind, ProblemId, Severity, Subject, TypedProblem, find_subject};
 pub use ledger::{Ledger, ProblemList, list_at_once};
 pub use machines::{

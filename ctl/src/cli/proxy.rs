@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 #[derive(Debug, Subcommand)]
 pub enum ProxyCommand {
-    /// Show the settings, and the ports at which each node listens
+    /// Show the settings, the ports at which each node listens, and the DNS records
     #[command(after_help = "\
 Examples:
   wharf proxy show
@@ -113,6 +113,12 @@ pub struct ProxySettings {
     /// File with Cloudflare's API token, USER:PASSWORD for httpreq, or ALGORITHM:NAME:SECRET for rfc2136
     #[arg(long, value_name = "FILE", requires = "dns_provider")]
     pub dns_credentials_file: Option<PathBuf>,
+    /// Domains in which that service keeps the A and AAAA records of routes on the nodes that serve, separated by commas; "" for none
+    #[arg(long, value_name = "DOMAINS")]
+    pub dns_records: Option<String>,
+    /// Host names of routes whose existing A and AAAA records are replaced, separated by commas
+    #[arg(long, value_name = "NAMES")]
+    pub dns_take_over: Option<String>,
     /// Name servers to ask for a CNAME of _acme-challenge, separated by commas; "" for those of the leader
     #[arg(long, value_name = "ADDRESSES")]
     pub dns_resolvers: Option<String>,

@@ -5,6 +5,7 @@ pub(super) mod backup;
 pub(super) mod certificate;
 pub(super) mod context;
 pub(super) mod controller;
+mod dns_withdrawal;
 pub(super) mod drain;
 pub(super) mod node;
 pub(super) mod node_loss;

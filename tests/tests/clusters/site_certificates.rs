@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "this is a test; clippy only sees that of test functions")]
 
 mod company;
+mod dns_records;
 mod pebble;
 
 use pebble::{DIRECTORY, add_address, create_certificate, start_authority, start_name_server};

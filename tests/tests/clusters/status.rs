@@ -77,7 +77,7 @@ fn list_problems(cluster: &Cluster) -> Vec<Value> {
 }
 
 /// Waits for a problem whose id begins with `id`, and whose JSON contains `text`.
-fn wait_for_problem(cluster: &Cluster, id: &str, text: &str) -> Value {
+pub(crate) fn wait_for_problem(cluster: &Cluster, id: &str, text: &str) -> Value {
     let is_wanted = |problem: &Value| has_id(problem, id) && problem.to_string().contains(text);
     let what = format!("{id} is listed with {text}");
     let problems = wait_until(&what, 150, || list_problems(cluster), |all| all.iter().any(is_wanted));
@@ -88,13 +88,13 @@ fn has_id(problem: &Value, start: &str) -> bool {
     problem["id"].as_str().is_some_and(|id| id.starts_with(start))
 }
 
-fn wait_for_end(cluster: &Cluster, id: &str) {
+pub(crate) fn wait_for_end(cluster: &Cluster, id: &str) {
     let has_ended = |all: &Vec<Value>| !all.iter().any(|problem| has_id(problem, id));
     wait_until(&format!("{id} ends"), 120, || list_problems(cluster), has_ended);
 }
 
 /// Runs the remedy that begins like this, as it is printed. Returns its output.
-fn run_remedy(cluster: &Cluster, problem: &Value, start: &str) -> String {
+pub(crate) fn run_remedy(cluster: &Cluster, problem: &Value, start: &str) -> String {
     let mut commands =
         problem["remedies"].as_array().into_iter().flatten().filter_map(|remedy| remedy["command"].as_str());
     let command = commands.find(|command| command.starts_with(start)).unwrap_or_else(|| panic!("{problem}"));

@@ -1,4 +1,8 @@
-//! Changes TXT records at a name server with dynamic updates (RFC 2136), which are signed with TSIG (RFC 8945).
+//! Changes records at a name server with dynamic updates (RFC 2136), which are signed with TSIG (RFC 8945).
+
+mod addresses;
+
+pub(super) use addresses::change_addresses;
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -60,66 +64,97 @@ impl std::str::FromStr for UpdateKey {
     }
 }
 
-/// Record that was created at a name server.
-pub(super) struct AddedRecord {
+/// Zone at its primary server.
+struct Zone {
     /// `HOST:PORT`.
     server: String,
     key: UpdateKey,
-    zone: Name,
+    name: Name,
+}
+
+/// Record that was created at a name server.
+pub(super) struct AddedRecord {
+    zone: Zone,
     records: RecordSet,
 }
 
 impl AddedRecord {
     /// Creates a TXT record at the server with a URL such as `dns://ns1.example.org`. Other values of the name stay.
     pub(super) async fn add(url: &str, key: UpdateKey, name: &str, value: &str) -> Result<Self> {
-        let url = Url::parse(url).map_err(|error| anyhow!("{error}"))?;
-        let server = format!("{}:{}", url.host_str().unwrap_or_default(), url.port().unwrap_or(DNS_PORT));
-        let name = Name::from_ascii(format!("{name}.")).map_err(|error| anyhow!("{error}"))?;
-        let zone = find_zone(&server, &name).await?;
-        let text = TXT::try_from(value.to_owned()).map_err(|error| anyhow!("{error}"))?;
-        let record = Record::from_rdata(name, RECORD_TTL, RData::TXT(text));
-        let added = AddedRecord { server, key, zone, records: record.into() };
-        added.send(update_message::append(added.records.clone(), added.zone.clone(), false, false)).await?;
+        let name = parse_name(name)?;
+        let zone = Zone::find(url, key, &name).await?;
+        let record = Record::from_rdata(name, RECORD_TTL, create_text(value.to_owned())?);
+        let added = AddedRecord { zone, records: record.into() };
+        added
+            .send(update_message::append(added.records.clone(), added.zone.name.clone(), false, false))
+            .await?;
         Ok(added)
     }
 
     pub(super) async fn remove(self) -> Result<()> {
-        self.send(update_message::delete_by_rdata(self.records.clone(), self.zone.clone(), false)).await
+        self.send(update_message::delete_by_rdata(self.records.clone(), self.zone.name.clone(), false)).await
     }
 
-    /// Signs and sends an update. The signature of the answer is not checked: a forged success only lets the challenge fail.
-    async fn send(&self, mut update: Message) -> Result<()> {
-        let AddedRecord { server, key, zone, .. } = self;
+    async fn send(&self, update: Message) -> Result<()> {
+        match self.zone.send(update).await? {
+            ResponseCode::NoError => Ok(()),
+            code => Err(self.zone.explain_refusal(code, "TXT")),
+        }
+    }
+}
+
+impl Zone {
+    /// Returns the innermost zone of a name that the server has.
+    async fn find(url: &str, key: UpdateKey, name: &Name) -> Result<Zone> {
+        let url = Url::parse(url).map_err(|error| anyhow!("{error}"))?;
+        let server = format!("{}:{}", url.host_str().unwrap_or_default(), url.port().unwrap_or(DNS_PORT));
+        let mut zone = name.clone();
+        while !zone.is_root() {
+            let answer = ask(&server, &zone, RecordType::SOA).await?;
+            let is_start = |record: &Record| record.record_type() == RecordType::SOA && record.name == zone;
+            if answer.metadata.authoritative && answer.answers.iter().any(is_start) {
+                return Ok(Zone { server, key, name: zone });
+            }
+            zone = zone.base_name();
+        }
+        Err(anyhow!("{server} has no zone with this name; --dns-url must name the zone's primary server"))
+    }
+
+    /// Signs and sends an update. The signature of the answer is not checked: a forged success changes no record.
+    async fn send(&self, mut update: Message) -> Result<ResponseCode> {
+        let Zone { server, key, .. } = self;
         let (now, id) = (UNIX_EPOCH.elapsed().unwrap_or_default().as_secs(), update.metadata.id);
         let fields = TSIG::new(key.algorithm.clone(), now, CLOCK_TOLERANCE, Vec::new(), id, None, Vec::new());
         let signed = message_tbs(&update, &fields, &key.name).map_err(|error| anyhow!("{error}"))?;
         let fields = fields.set_mac(hmac::sign(&key.secret, &signed).as_ref().to_vec());
         update.signature = Some(Box::new(make_tsig_record(key.name.clone(), fields)));
-        match exchange(server, &update).await?.metadata.response_code {
-            ResponseCode::NoError => Ok(()),
-            code => Err(anyhow!(
-                "{server} answers {code:?}; check the key {}, that it may update TXT records in the zone {zone}, and the clocks",
-                key.name
-            )),
-        }
+        Ok(exchange(server, &update).await?.metadata.response_code)
+    }
+
+    /// Returns the error for a refused update of records with these types.
+    fn explain_refusal(&self, code: ResponseCode, types: &str) -> Error {
+        let Zone { server, key, name } = self;
+        anyhow!(
+            "{server} answers {code:?}; check the key {}, that it may update {types} records in the zone {name}, and the clocks",
+            key.name
+        )
     }
 }
 
-/// Returns the innermost zone of a name that the server has.
-async fn find_zone(server: &str, name: &Name) -> Result<Name> {
-    let mut zone = name.clone();
-    while !zone.is_root() {
-        let mut question = Message::query();
-        question.metadata.recursion_desired = false;
-        question.add_query(Query::query(zone.clone(), RecordType::SOA));
-        let answer = exchange(server, &question).await?;
-        let is_start = |record: &Record| record.record_type() == RecordType::SOA && record.name == zone;
-        if answer.metadata.authoritative && answer.answers.iter().any(is_start) {
-            return Ok(zone);
-        }
-        zone = zone.base_name();
-    }
-    Err(anyhow!("{server} has no zone with this name; --dns-url must name the zone's primary server"))
+fn parse_name(name: &str) -> Result<Name> {
+    Name::from_ascii(format!("{name}.")).map_err(|error| anyhow!("{error}"))
+}
+
+fn create_text(text: String) -> Result<RData> {
+    TXT::try_from(text).map(RData::TXT).map_err(|error| anyhow!("{error}"))
+}
+
+/// Asks a server for its own records.
+async fn ask(server: &str, name: &Name, kind: RecordType) -> Result<Message> {
+    let mut question = Message::query();
+    question.metadata.recursion_desired = false;
+    question.add_query(Query::query(name.clone(), kind));
+    exchange(server, &question).await
 }
 
 /// Sends a message over TCP, and returns the answer.

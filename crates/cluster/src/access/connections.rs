@@ -122,7 +122,8 @@ fn normalize_host(host: &str) -> String {
     host.parse::<IpAddr>().map_or_else(|_| host.to_ascii_lowercase(), |address| address.to_string())
 }
 
-fn is_public(address: IpAddr) -> bool {
+/// Returns whether an address can be reached from the internet.
+pub(crate) fn is_public(address: IpAddr) -> bool {
     match address {
         IpAddr::V4(address) => !SPECIAL_NETWORKS.iter().any(|(network, length)| {
             (address.to_bits() ^ Ipv4Addr::from(*network).to_bits()) >> (32 - length) == 0

@@ -4,9 +4,11 @@ use super::{Blob, is_default};
 use crate::ids::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::{
-    collections::BTreeMap,
-    net::{Ipv4Addr, SocketAddr},
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::Arc,
+    time::Duration,
 };
 use wharf_routes::table::Options;
 
@@ -24,6 +26,13 @@ pub enum ProxyRecord {
     Certificate(Arc<SiteCertificate>),
     /// A key with which the leader gets certificates.
     Key(Arc<IssuerKey>),
+    /// The A and AAAA records of a name. (Since feature level 7.)
+    Addresses {
+        /// Host name or wildcard.
+        host: Arc<str>,
+        /// `None` removes the name from the state.
+        records: Option<Arc<HostRecords>>,
+    },
 }
 
 /// Settings of the proxies.
@@ -50,6 +59,64 @@ pub struct ProxySettings {
     pub console_host: String,
     /// Settings for public certificates.
     pub acme: AcmeSettings,
+    /// Domains in which the leader keeps the A and AAAA records of routes. (Since feature level 7.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub record_domains: BTreeSet<String>,
+    /// Names whose records the leader replaces once, whoever has made them. (Since feature level 7.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub takeovers: BTreeSet<String>,
+}
+
+/// A and AAAA records of a host name, as the leader has last seen them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HostRecords {
+    /// Addresses of the records that belong to this cluster.
+    pub addresses: BTreeSet<IpAddr>,
+    /// Result of the last check.
+    pub status: RecordStatus,
+}
+
+/// Result of a check of [`HostRecords`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RecordStatus {
+    /// The records lead to the nodes that serve.
+    Kept,
+    /// The name is a CNAME with this target, which the cluster never changes.
+    Alias(String),
+    /// The name has only records that no cluster has made.
+    Foreign,
+    /// The name has records of another cluster.
+    OtherCluster,
+    /// No node with a public address serves at present.
+    NoServingNode,
+    /// No node with a proxy has a public address.
+    NoPublicAddress,
+    /// The provider has failed, for this reason.
+    Failed(String),
+}
+
+impl RecordStatus {
+    /// Returns whether the leader has nothing left to do for the name.
+    #[must_use]
+    pub fn is_settled(&self) -> bool {
+        matches!(self, RecordStatus::Kept | RecordStatus::Alias(_))
+    }
+}
+
+impl fmt::Display for RecordStatus {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            RecordStatus::Kept => Ok(()),
+            RecordStatus::Alias(target) => write!(f, "it is a CNAME for {target}"),
+            RecordStatus::Foreign => f.write_str("it has records that Wharf has not made"),
+            RecordStatus::OtherCluster => f.write_str("it has records of another cluster"),
+            RecordStatus::NoServingNode => {
+                f.write_str("no node with a public address serves, so the records stay")
+            }
+            RecordStatus::NoPublicAddress => f.write_str("no node with a proxy has a public address"),
+            RecordStatus::Failed(reason) => write!(f, "the DNS provider has failed: {reason}"),
+        }
+    }
 }
 
 /// Settings for certificates of an authority that speaks ACME.
@@ -118,7 +185,7 @@ pub enum ChallengeKind {
     Dns,
 }
 
-/// Server that creates and removes TXT records.
+/// Server that creates and removes DNS records.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DnsProvider {
     /// Its API.
@@ -140,6 +207,14 @@ pub enum DnsApi {
     Cloudflare,
     /// Dynamic updates of DNS. (Since feature level 6.)
     Rfc2136,
+}
+
+impl DnsApi {
+    /// Returns the time for which resolvers may keep an A or AAAA record. Cloudflare accepts less only from enterprises.
+    #[must_use]
+    pub fn address_ttl(self) -> Duration {
+        Duration::from_secs(if self == DnsApi::Cloudflare { 60 } else { 30 })
+    }
 }
 
 /// Source of a [`SiteCertificate`], in the order of preference, the highest last.

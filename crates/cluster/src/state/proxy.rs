@@ -12,7 +12,9 @@ use crate::{
     event::Event,
     ids::{NodeId, Timestamp},
     level::Level,
-    model::{AuditEntry, Issuer, IssuerKey, ProxyRecord, ProxySettings, Service, SiteCertificate},
+    model::{
+        AuditEntry, HostRecords, Issuer, IssuerKey, ProxyRecord, ProxySettings, Service, SiteCertificate,
+    },
 };
 use imbl::OrdMap;
 use std::sync::{Arc, LazyLock};
@@ -26,6 +28,7 @@ pub(super) struct ProxyRecords {
     settings: Option<Arc<ProxySettings>>,
     certificates: OrdMap<(Issuer, Arc<str>), Arc<SiteCertificate>>,
     keys: OrdMap<Arc<str>, Arc<IssuerKey>>,
+    addresses: OrdMap<Arc<str>, Arc<HostRecords>>,
 }
 
 impl ProxyRecords {
@@ -36,6 +39,10 @@ impl ProxyRecords {
                 self.certificates.insert((new.issuer, new.name.clone()), new);
             }
             ProxyRecord::Key(key) => drop(self.keys.insert(key.name.clone(), key)),
+            ProxyRecord::Addresses { host, records: Some(records) } => {
+                drop(self.addresses.insert(host, records))
+            }
+            ProxyRecord::Addresses { host, records: None } => drop(self.addresses.remove(&host)),
         }
     }
 
@@ -46,7 +53,11 @@ impl ProxyRecords {
     pub(super) fn list(&self) -> impl Iterator<Item = ProxyRecord> {
         let settings = self.settings.iter().cloned().map(ProxyRecord::Settings);
         let certificates = self.certificates.values().cloned().map(ProxyRecord::Certificate);
-        settings.chain(certificates).chain(self.keys.values().cloned().map(ProxyRecord::Key))
+        let addresses = (self.addresses.iter()).map(|(host, records)| ProxyRecord::Addresses {
+            host: host.clone(),
+            records: Some(records.clone()),
+        });
+        settings.chain(certificates).chain(self.keys.values().cloned().map(ProxyRecord::Key)).chain(addresses)
     }
 }
 
@@ -68,6 +79,17 @@ impl State {
         self.proxy.certificates.get(&(issuer, Arc::from(name)))
     }
 
+    /// Returns the host names whose A and AAAA records the leader has checked, each with the result.
+    pub fn all_host_records(&self) -> impl Iterator<Item = (&Arc<str>, &Arc<HostRecords>)> {
+        self.proxy.addresses.iter()
+    }
+
+    /// Returns the A and AAAA records of a host name.
+    #[must_use]
+    pub fn host_records(&self, host: &str) -> Option<&HostRecords> {
+        self.proxy.addresses.get(host).map(|records| &**records)
+    }
+
     /// Returns a key with which the leader gets certificates.
     #[must_use]
     pub fn issuer_key(&self, name: &str) -> Option<&Arc<IssuerKey>> {
@@ -77,6 +99,12 @@ impl State {
 
 pub(crate) fn store(record: &ProxyRecord) -> Handler<'_> {
     let level = match record {
+        ProxyRecord::Addresses { .. } => Level::SEVENTH,
+        ProxyRecord::Settings(settings)
+            if !settings.record_domains.is_empty() || !settings.takeovers.is_empty() =>
+        {
+            Level::SEVENTH
+        }
         ProxyRecord::Settings(settings)
             if settings.acme.needs_sixth_level()
                 || settings.prefers_https
@@ -96,6 +124,7 @@ pub(crate) fn store(record: &ProxyRecord) -> Handler<'_> {
         }
         ProxyRecord::Certificate(new) => AuditEntry::new("certificate.renew", &*new.name),
         ProxyRecord::Key(key) => AuditEntry::new("certificate.create-key", &*key.name),
+        ProxyRecord::Addresses { host, .. } => AuditEntry::new("proxy.record", &**host),
     };
     let guard = move |user: User| match record {
         ProxyRecord::Settings(settings) => check_proxy_ports(user.state, settings),
@@ -222,6 +251,7 @@ pub(super) fn redact_proxy_record(record: &mut ProxyRecord) {
             Arc::make_mut(known).issued.iter_mut().for_each(|issued| redact_blob(&mut issued.key));
         }
         ProxyRecord::Key(key) => redact_blob(&mut Arc::make_mut(key).secret),
+        ProxyRecord::Addresses { .. } => {}
     }
 }
 

@@ -25,6 +25,7 @@ mod device_shares;
 mod devices;
 mod differences;
 mod directories;
+mod dns_records;
 mod docker_socket;
 mod drain;
 mod feasibility;

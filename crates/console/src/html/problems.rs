@@ -107,6 +107,7 @@ fn describe_group(problem: &Problem) -> String {
         Some(Kind::JobOverdue) => "jobs do not end",
         Some(Kind::RouteUnusable | Kind::RouteDown) => "routes serve nobody",
         Some(Kind::RouteErrors) => "routes have failing requests",
+        Some(Kind::DnsFailing) => "host names do not follow the nodes",
         Some(Kind::CertificateFailing) => "certificates need attention",
         Some(Kind::BackupFailing) => "volumes have failing backups",
         Some(Kind::BackupOverdue) => "backups are overdue",
@@ -124,7 +125,7 @@ pub(crate) fn link_subject(problem: &Problem) -> Markup {
         Some(Subject::Route(name)) => link("route", "name", name),
         Some(Subject::Volume(name)) => link("volume", "name", name),
         Some(Subject::Source(name)) => link("source", "name", name),
-        Some(Subject::Certificate(_)) => "routes".to_owned(),
+        Some(Subject::Certificate(_) | Subject::Host(_)) => "routes".to_owned(),
         Some(Subject::Target(_)) => "notifications".to_owned(),
         Some(Subject::Controller(_)) | None => return html! { (problem.title) },
     };

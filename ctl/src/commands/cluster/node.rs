@@ -1,6 +1,6 @@
 //! `wharf node`: changes the availability and the labels of nodes, and replaces or removes nodes.
 
-use super::drain::Drain;
+use super::{dns_withdrawal::Withdrawal, drain::Drain};
 use crate::commands::{confirm, queries::get};
 use crate::{
     cli::NodeCommand,
@@ -53,12 +53,16 @@ pub(crate) async fn run(client: &Client, command: NodeCommand, wait_timeout: Dur
                 drain.prepare().await?;
             }
             report_jobs(client, &node).await;
+            let withdrawal = Withdrawal::expect(client, &node).await;
             let stranded = set_availability(client, &node, "drained").await?;
             stranded.iter().try_for_each(|service| print_line(&describe_impact(service)))?;
             if detach {
                 return print_line(&format!(
                     "draining {node}; to follow it: wharf get tasks --node {node} -w"
                 ));
+            }
+            if let Some(withdrawal) = withdrawal {
+                withdrawal.wait(wait_timeout).await?;
             }
             wait_until_drained(client, &node, wait_timeout).await
         }

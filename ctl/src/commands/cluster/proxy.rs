@@ -8,7 +8,9 @@ use crate::{
     stored_files::read_text,
 };
 use serde_json::Value;
-use wharf_proto::v1::{GetProxyRequest, ProxyDescription, ProxyLog, ReadProxyLogRequest, SetProxyRequest};
+use wharf_proto::v1::{
+    DnsRecords, GetProxyRequest, ProxyDescription, ProxyLog, ProxyNode, ReadProxyLogRequest, SetProxyRequest,
+};
 
 /// Runs a subcommand.
 ///
@@ -30,7 +32,7 @@ pub(crate) async fn run(client: &Client, command: ProxyCommand) -> Result<()> {
     }
 }
 
-async fn fetch_proxy(client: &Client) -> Result<ProxyDescription> {
+pub(super) async fn fetch_proxy(client: &Client) -> Result<ProxyDescription> {
     client.call_proxy(async |mut api| api.get_proxy(GetProxyRequest {}).await).await
 }
 
@@ -57,6 +59,7 @@ async fn show(client: &Client, format: Format) -> Result<()> {
     {
         settings.add_row(vec![name, value]);
     }
+    let records = render_records(&proxy.dns_records, &proxy.nodes);
     let mut nodes = Table::new(&["NODE", "ADDRESS", "PORTS", "NOTE"]);
     for node in proxy.nodes {
         let ports: Vec<String> = node.ports.iter().map(u32::to_string).collect();
@@ -67,7 +70,26 @@ async fn show(client: &Client, format: Format) -> Result<()> {
             node.problem,
         ]);
     }
-    print_line(format!("{}\n{}", settings.render(), nodes.render()).trim_end())
+    print_line(format!("{}\n{}\n{records}", settings.render(), nodes.render()).trim_end())
+}
+
+fn render_records(all: &[DnsRecords], nodes: &[ProxyNode]) -> String {
+    if all.is_empty() {
+        return String::new();
+    }
+    let mut table = Table::new(&["HOST", "STACK", "DNS RECORDS", "NODES", "NOTE"]);
+    for DnsRecords { host, stack, addresses, note, .. } in all {
+        let listed =
+            nodes.iter().filter(|node| node.public_addresses.iter().any(|own| addresses.contains(own)));
+        table.add_row(vec![
+            host.clone(),
+            if stack.is_empty() { "(no route)".to_owned() } else { stack.clone() },
+            addresses.join(","),
+            Vec::from_iter(listed.map(|node| node.name.as_str())).join(","),
+            note.clone(),
+        ]);
+    }
+    table.render()
 }
 
 async fn set(client: &Client, args: ProxySettings) -> Result<()> {
@@ -98,6 +120,8 @@ async fn set(client: &Client, args: ProxySettings) -> Result<()> {
         ("dns-provider", args.dns_provider),
         ("dns-url", args.dns_url),
         ("dns-credentials-file", args.dns_credentials_file.as_deref().map(read_text).transpose()?),
+        ("dns-records", args.dns_records),
+        ("dns-take-over", args.dns_take_over),
         ("dns-resolvers", args.dns_resolvers),
         ("dns-delay", args.dns_delay),
     ];

@@ -10,9 +10,9 @@ use std::{path::Path, time::UNIX_EPOCH};
 use wharf_tests::{Cluster, Options, Process, directory_contains, import_busybox, wait_until};
 
 const ACCOUNT_KEY: &str = "zWNDZM6eQGHWpSRTPal5eIUYFTu7EajVIoguysqZ9wG44nMEtx3MUAsUDkMTQ12W";
-const UPDATE_KEY: &str = "c2VjcmV0IG9mIHRoZSBuYW1lIHNlcnZlciBpbiB0ZXN0cw==";
+pub(super) const UPDATE_KEY: &str = "c2VjcmV0IG9mIHRoZSBuYW1lIHNlcnZlciBpbiB0ZXN0cw==";
 
-fn start_tool(cluster: &Cluster, name: &str, args: &[&str], ready: &str) -> Process {
+pub(super) fn start_tool(cluster: &Cluster, name: &str, args: &[&str], ready: &str) -> Process {
     let program = format!("{}/../target/acme-tools/{name}", env!("CARGO_MANIFEST_DIR"));
     assert!(Path::new(&program).exists(), "deploy/test creates {program}");
     let mut command = cluster.client_host().command(&program);

@@ -1,0 +1,231 @@
+//! Decides which A and AAAA records the host names of routes get (docs/dns.md).
+//!
+//! Each record carries the id of the cluster that has made it, so ownership is stored in the zone and not in a leader.
+
+use super::Routing;
+use crate::{
+    access::is_public,
+    ids::NodeId,
+    model::{HostRecords, Node, NodeState, RecordStatus},
+    state::State,
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+};
+use wharf_routes::host::is_within;
+
+/// Label of nodes with the addresses at which visitors reach them, separated by commas. Any other value means none.
+pub const PUBLIC_ADDRESS_LABEL: &str = "wharf.public-address";
+/// Largest number of A records of a name, and of its AAAA records. An answer with more may not fit into a packet.
+const MAX_RECORDS: usize = 8;
+
+/// Host name whose records the leader checks.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ManagedHost {
+    /// Host name or wildcard.
+    pub name: String,
+    /// Domain of the settings that contains it.
+    pub domain: String,
+    /// Stack of its first route; `None` if it has no route any more.
+    pub stack: Option<String>,
+    /// True if an admin has asked to replace the records of other owners.
+    pub takes_over: bool,
+}
+
+/// Report of an agent about its proxy.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ProxyReport {
+    /// Ports at which the proxy listens.
+    pub ports: Vec<u32>,
+    /// True if the agent names a problem.
+    pub has_problem: bool,
+}
+
+/// Public addresses of the nodes, by what is known about their proxies.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct NodeAddresses {
+    serving: BTreeSet<IpAddr>,
+    /// Addresses of nodes that have not reported yet, as after a change of leader. They are neither added nor removed.
+    uncertain: BTreeSet<IpAddr>,
+    all: BTreeSet<IpAddr>,
+    /// True if nodes run a proxy, and none of them has a public address.
+    are_all_private: bool,
+}
+
+/// Records of a name at the DNS provider.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct FoundRecords {
+    /// Addresses, each with the id of the cluster whose mark it has.
+    pub addresses: BTreeMap<IpAddr, Option<String>>,
+    /// Target of its CNAME record.
+    pub alias: Option<String>,
+}
+
+/// Change of the records of a name.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RecordPlan {
+    /// Addresses that get a record with this cluster's mark. After a takeover, the record may exist.
+    pub add: BTreeSet<IpAddr>,
+    /// Addresses whose records are removed.
+    pub remove: BTreeSet<IpAddr>,
+    /// Records after the change; `None` if the cluster forgets the name.
+    pub result: Option<HostRecords>,
+}
+
+/// Returns the domain of the settings in which the cluster may keep the records of a name.
+#[must_use]
+pub fn find_domain<'a>(domains: &'a BTreeSet<String>, host: &str) -> Option<&'a String> {
+    // Labels such as `_acme-challenge` and the marks of ownership belong to other protocols.
+    let is_site = host.parse::<IpAddr>().is_err() && !host.split('.').any(|label| label.starts_with('_'));
+    domains.iter().filter(|domain| is_site && is_within(host, domain)).max_by_key(|domain| domain.len())
+}
+
+/// Returns the names to check, first those with routes. Routers that lack a permit are not among the routes.
+#[must_use]
+pub fn list_managed_hosts(state: &State, routing: &Routing) -> Vec<ManagedHost> {
+    let settings = state.proxy_settings();
+    let routed = routing.table.routes.iter().zip(&routing.sources).flat_map(|(route, source)| {
+        source.router.rule.list_hosts().into_iter().map(move |host| (host, Some(&route.stack)))
+    });
+    let earlier = state.all_host_records().map(|(host, _)| &**host);
+    let earlier = earlier.chain(settings.takeovers.iter().map(String::as_str)).map(|host| (host, None));
+    let mut seen = BTreeSet::new();
+    let hosts = routed.chain(earlier).filter(|(host, _)| seen.insert(*host));
+    hosts
+        .filter_map(|(host, stack)| {
+            Some(ManagedHost {
+                name: host.to_owned(),
+                domain: find_domain(&settings.record_domains, host)?.clone(),
+                stack: stack.cloned(),
+                takes_over: settings.takeovers.contains(host),
+            })
+        })
+        .collect()
+}
+
+/// Returns the addresses at which visitors reach a node. That of a NAT gateway is left out, because it may forward no port.
+#[must_use]
+pub fn list_public_addresses(state: &State, node: &Node) -> BTreeSet<IpAddr> {
+    if let Some(label) = node.labels.get(PUBLIC_ADDRESS_LABEL) {
+        return label.split(',').filter_map(|item| item.trim().parse().ok()).collect();
+    }
+    let floating = state.proxy_settings().floating_address.map(IpAddr::V4);
+    let parse = |text: &String| {
+        text.parse::<IpAddr>().ok().filter(|address| is_public(*address) && Some(*address) != floating)
+    };
+    let advertised = parse(&node.description.address);
+    let own: Vec<IpAddr> = node.description.addresses.iter().filter_map(parse).collect();
+    // A gateway that translates IPv4 usually blocks incoming connections of IPv6, too.
+    let is_exposed = own.iter().any(IpAddr::is_ipv4);
+    let candidates = || advertised.into_iter().chain(own.iter().copied().filter(|_| is_exposed));
+    candidates().find(IpAddr::is_ipv4).into_iter().chain(candidates().find(IpAddr::is_ipv6)).collect()
+}
+
+impl NodeAddresses {
+    /// Judges all nodes. `find_report` returns what an agent has reported in its current session.
+    pub fn observe(
+        state: &State,
+        routing: &Routing,
+        find_report: impl Fn(NodeId) -> Option<ProxyReport>,
+    ) -> NodeAddresses {
+        let mut result = NodeAddresses::default();
+        let mut has_proxy = false;
+        let mut has_public_proxy = false;
+        for node in state.nodes() {
+            let addresses = list_public_addresses(state, node);
+            let ports = routing.list_ports(state, node);
+            result.all.extend(&addresses);
+            has_proxy |= !ports.is_empty();
+            has_public_proxy |= !ports.is_empty() && !addresses.is_empty();
+            if ports.is_empty() || node.status.state == NodeState::Down || node.must_release_tasks() {
+                continue;
+            }
+            let listens =
+                |report: &ProxyReport| ports.iter().all(|(_, port)| report.ports.contains(&u32::from(*port)));
+            // A problem alone does not count: the route of any user can cause one on all nodes.
+            match find_report(node.id).filter(|_| node.status.state == NodeState::Ready) {
+                Some(report) if listens(&report) => result.serving.extend(addresses),
+                Some(report) if report.has_problem => {}
+                _ => result.uncertain.extend(addresses),
+            }
+        }
+        result.are_all_private = has_proxy && !has_public_proxy;
+        result
+    }
+
+    /// Returns the addresses for a name that has the `present` ones. These stay as long as they serve.
+    ///
+    /// # Errors
+    /// Returns the reason if there is no address.
+    pub fn choose(&self, present: &BTreeSet<IpAddr>) -> Result<BTreeSet<IpAddr>, RecordStatus> {
+        let staying = present
+            .iter()
+            .filter(|address| self.serving.contains(*address) || self.uncertain.contains(*address));
+        let candidates = staying.chain(self.serving.difference(present)).copied();
+        let (ipv4, ipv6): (Vec<IpAddr>, Vec<IpAddr>) = candidates.partition(IpAddr::is_ipv4);
+        let chosen: BTreeSet<IpAddr> =
+            ipv4.into_iter().take(MAX_RECORDS).chain(ipv6.into_iter().take(MAX_RECORDS)).collect();
+        if !chosen.is_empty() {
+            Ok(chosen)
+        } else if self.are_all_private {
+            Err(RecordStatus::NoPublicAddress)
+        } else {
+            Err(RecordStatus::NoServingNode)
+        }
+    }
+}
+
+/// Returns the id with which this cluster marks its records.
+#[must_use]
+pub fn find_mark(state: &State) -> &str {
+    state.cluster().map_or("", |cluster| cluster.id.as_str())
+}
+
+/// Decides how the records of a name change.
+#[must_use]
+pub fn plan_records(
+    state: &State,
+    nodes: &NodeAddresses,
+    host: &ManagedHost,
+    found: &FoundRecords,
+) -> RecordPlan {
+    let stored = state.host_records(&host.name);
+    // A cluster that was restored from a backup has the same mark. If both run, neither touches the other's new addresses.
+    let is_familiar = |address: &IpAddr| {
+        nodes.all.contains(address) || stored.is_some_and(|stored| stored.addresses.contains(address))
+    };
+    let present: BTreeSet<IpAddr> = found.addresses.keys().copied().collect();
+    let own: BTreeSet<IpAddr> = (found.addresses.iter())
+        .filter(|(address, mark)| mark.as_deref() == Some(find_mark(state)) && is_familiar(address))
+        .map(|(address, _)| *address)
+        .collect();
+    let leave = |status| RecordPlan {
+        result: Some(HostRecords { addresses: own.clone(), status }),
+        ..RecordPlan::default()
+    };
+    if host.stack.is_none() && own.is_empty() {
+        return RecordPlan::default();
+    }
+    if let Some(target) = &found.alias {
+        return leave(RecordStatus::Alias(target.clone()));
+    }
+    let changeable = if host.takes_over && host.stack.is_some() { &present } else { &own };
+    let foreign = &present - changeable;
+    let has_other_cluster =
+        foreign.iter().any(|address| matches!(found.addresses.get(address), Some(Some(_))));
+    if changeable.is_empty() && !foreign.is_empty() {
+        return leave(if has_other_cluster { RecordStatus::OtherCluster } else { RecordStatus::Foreign });
+    }
+    // Without a successor, the addresses stay: the leader may be wrong about the nodes, and resolvers cache a missing name.
+    let wanted = match nodes.choose(changeable) {
+        Ok(wanted) => &wanted - &foreign,
+        Err(status) => return leave(status),
+    };
+    let status = if has_other_cluster { RecordStatus::OtherCluster } else { RecordStatus::Kept };
+    RecordPlan {
+        add: &wanted - &own,
+        remove: changeable - &wanted,
+        result: Some(HostRecords { addresses: wanted, status }),
+    }
+}

@@ -1,0 +1,37 @@
+//! Problems of the A and AAAA records that the cluster keeps for host names.
+
+use wharf_cluster::{
+    model::RecordStatus,
+    routing::addresses::{ManagedHost, PUBLIC_ADDRESS_LABEL},
+};
+use wharf_proto::v1::Problem;
+
+use crate::{
+    Kind, Severity,
+    problem::{advise, create_problem},
+};
+
+/// Returns the problem of a name that has a route. If no node serves it, the nodes and the route have the problem.
+#[must_use]
+pub fn find_record_problem(host: &ManagedHost, status: &RecordStatus) -> Option<Problem> {
+    let name = &host.name;
+    let stack = host.stack.clone()?;
+    let remedy = match status {
+        RecordStatus::Kept | RecordStatus::Alias(_) | RecordStatus::NoServingNode => return None,
+        RecordStatus::Foreign | RecordStatus::OtherCluster => advise(
+            &format!("If stack {stack} should get the visitors of this name, replace its records:"),
+            format!("wharf proxy set --dns-take-over '{name}'"),
+        ),
+        RecordStatus::NoPublicAddress => advise(
+            "Name the address at which visitors reach each node:",
+            format!("wharf node label NODE {PUBLIC_ADDRESS_LABEL}=ADDRESS"),
+        ),
+        RecordStatus::Failed(_) => {
+            advise("The leader keeps trying. Check the provider and the domains in:", "wharf proxy show")
+        }
+    };
+    let title = format!("The DNS records of {name} do not follow the nodes");
+    let reason = status.to_string();
+    let problem = create_problem(Kind::DnsFailing, name, Severity::Warning, title, &reason, vec![remedy]);
+    Some(Problem { stack, ..problem })
+}
