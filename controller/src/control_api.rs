@@ -35,6 +35,7 @@ mod node_images;
 mod nodes;
 mod plan;
 mod registries;
+mod registry_refill;
 mod restart;
 mod run_owner;
 mod selection;

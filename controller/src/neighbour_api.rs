@@ -127,11 +127,11 @@ impl NeighbourApi for NeighbourService {
         let reader = find_node_id(&request)?;
         let sessions = find_sessions(&self.core)?;
         let RelayBlobRequest { node, request } = request.into_inner();
-        let BlobRequest { blob, offset, .. } = request.unwrap_or_default();
+        let BlobRequest { blob, offset, is_complaint, .. } = request.unwrap_or_default();
         check_blob(&self.core.published.state(), reader, blob.as_ref())?;
         let source: NodeId =
             node.parse().map_err(|_| Status::invalid_argument("the request names no node"))?;
-        let request = BlobRequest { blob, offset, ..BlobRequest::default() };
+        let request = BlobRequest { blob, offset, is_complaint, ..BlobRequest::default() };
         let (sender, chunks) = mpsc::channel(QUEUE_LENGTH);
         spawn_answer(self.core.clone(), sender.clone(), relay(sessions, source, request, sender));
         Ok(Response::new(ReceiverStream::new(chunks)))

@@ -3,6 +3,7 @@
 //! * `queue`: the parts of the cluster that have to be examined, because of events or because their time has come
 //! * `examiner`: examines these parts; `services`, `routes`, `timing`: collect the facts about them
 //! * `node_loss`: simulates the loss of each node; `log_tails`: reads the logs of failed tasks
+//! * `registries`: checks the cluster's registries; `removed_nodes`: those that still try to connect
 //! * `rounds`: the leader's loop; `api`: serves the list on every controller
 
 mod api;
@@ -11,6 +12,8 @@ mod examiner;
 mod log_tails;
 mod node_loss;
 mod queue;
+mod registries;
+mod removed_nodes;
 mod rounds;
 mod routes;
 mod services;
@@ -36,6 +39,7 @@ pub(crate) struct PublishedProblems {
     /// Readers that wait for the end of the next round.
     readers: Mutex<Vec<oneshot::Sender<()>>>,
     reader_arrived: Notify,
+    pub(crate) removed_nodes: removed_nodes::RemovedNodes,
 }
 
 impl PublishedProblems {

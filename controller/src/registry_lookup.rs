@@ -15,7 +15,7 @@ use crate::{
 };
 use wharf_cluster::{
     ids::NodeId,
-    model::{DOCKER_HUB, NodeState, Service, image_registry},
+    model::{DOCKER_HUB, NodeState, PROBED_REPOSITORY, Service, image_registry},
     state::State,
     trust::choose_trusted_nodes,
     versions::VersionRange,
@@ -35,6 +35,8 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 const DIGEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Longest time for one attempt to list tags. A list can have hundreds of pages.
 const TAGS_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+/// Longest time for one attempt to check that a registry answers.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(4);
 /// Largest number of nodes that are tried for an image update.
 const MAX_NODES: usize = 3;
 
@@ -156,7 +158,7 @@ pub(crate) async fn probe(
     let nodes: Vec<NodeId> = trusted.filter(|node| sessions.is_responding(*node)).take(MAX_NODES).collect();
     let mut first_error = None;
     for node in nodes {
-        match limit_time(limit, ask_node(sessions, node, request.clone())).await {
+        match limit_time(limit, ask_node(sessions, node, What::Probe(request.clone()))).await {
             Ok(reply) => return Ok(reply),
             Err(error) => first_error = first_error.or(Some(error)),
         }
@@ -164,9 +166,29 @@ pub(crate) async fn probe(
     Err(first_error.unwrap_or_else(|| anyhow!("{own_error}; no trusted node is ready to ask the registry")))
 }
 
+/// Fails unless a registry answers the leader or a trusted node. A refusal is an answer.
+pub(crate) async fn check_registry(core: &Core, sessions: &Sessions, host: &str) -> Result<()> {
+    let name = format!("{host}/{PROBED_REPOSITORY}");
+    let ask_itself = async {
+        sessions.registries.prepare(core, &name, NamedBy::Admin)?;
+        match sessions.registries.0.check_credentials(host, None).await {
+            Err(error) if !error.denies_image() => Err(anyhow::Error::from(error)),
+            _ => Ok(()),
+        }
+    };
+    let Err(own_error) = limit_time(CHECK_TIMEOUT, ask_itself).await else { return Ok(()) };
+    let trusted = choose_nodes(&core.published.state(), None);
+    let Some(node) = trusted.into_iter().find(|node| sessions.is_responding(*node)) else {
+        return Err(own_error);
+    };
+    let probe = What::Probe(ProbeImage { name, ..ProbeImage::default() });
+    // A node repeats its request, so the leader's error says more than this timeout.
+    limit_time(CHECK_TIMEOUT, ask_node(sessions, node, probe)).await.map(drop).map_err(|_| own_error)
+}
+
 /// Fails unless the node has an answer of the registry, which other nodes would get too.
-async fn ask_node(sessions: &Sessions, node: NodeId, probe: ProbeImage) -> Result<NodeImagesReply> {
-    let request = NodeImagesRequest { nodes: Vec::new(), what: Some(What::Probe(probe)) };
+pub(crate) async fn ask_node(sessions: &Sessions, node: NodeId, what: What) -> Result<NodeImagesReply> {
+    let request = NodeImagesRequest { nodes: Vec::new(), what: Some(what) };
     let mut stream = sessions.open_stream(node, open_stream::What::Images(request)).await?;
     let message = stream.inbound.message().await.map_err(|status| anyhow!(describe_interruption(&status)))?;
     match message.and_then(|message| message.data).context("the node has not answered")? {

@@ -22,6 +22,7 @@ pub(crate) use account::convert_record;
 pub(crate) use controller::convert_controllers;
 pub(crate) use filter::{Filter, SortKey};
 pub(crate) use node::convert_node;
+pub(crate) use registry::convert_registry;
 pub(crate) use service::{convert_service, count_tasks};
 pub(crate) use task::convert_task;
 pub(crate) use visibility::is_visible;

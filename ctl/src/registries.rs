@@ -13,10 +13,18 @@ use std::{
     borrow::Cow,
     collections::{BTreeMap, BTreeSet},
 };
-use wharf_client::images::{PreferredRegistry, Unresolved, find_default_registry};
-use wharf_cluster::model::qualify_image_name;
+use wharf_client::images::{PreferredRegistry, Reason, Resolver, Unresolved, find_default_registry};
+use wharf_cluster::model::{PROBED_REPOSITORY, qualify_image_name};
 use wharf_image::{ImageName, RegistrySettings};
 use wharf_proto::v1::{Kind, Registry};
+
+/// Fails unless a registry or its mirror answers the cluster. A refusal is an answer.
+pub(crate) async fn check_registry(client: &Client, host: &str) -> std::result::Result<(), Unresolved> {
+    match client.has_image(&format!("{host}/{PROBED_REPOSITORY}")).await {
+        Err(cause) if cause.reason != Reason::Denied => Err(cause),
+        _ => Ok(()),
+    }
+}
 
 /// Registries that are configured in the cluster, by host.
 #[derive(Clone, Debug, Default)]
@@ -34,6 +42,11 @@ impl Registries {
             objects => into_registries(objects?),
         };
         Ok(Registries(found.into_iter().map(|registry| (registry.host.clone(), registry)).collect()))
+    }
+
+    /// Returns the settings of all registries.
+    pub fn list(&self) -> impl Iterator<Item = &Registry> + Clone {
+        self.0.values()
     }
 
     /// Returns the registry for image names without a registry.

@@ -42,6 +42,8 @@ pub type Transport =
 pub const NEEDS_LEADER_HEADER: &str = "wharf-needs-leader";
 /// Header in which a controller tells an agent from which address its session comes.
 pub const SEEN_ADDRESS_HEADER: &str = "wharf-seen-address";
+/// Header of a refused session, with which the leader tells an agent that its node was removed, and is not merely unknown.
+pub const NODE_REMOVED_HEADER: &str = "wharf-node-removed";
 /// Header in which `wharf console` names the registry of its context, so that image names mean the same as in `wharf apply`.
 pub const CONTEXT_REGISTRY_HEADER: &str = "wharf-context-registry";
 /// Header in which a client names the registry to which a controller carries its connection.

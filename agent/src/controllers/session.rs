@@ -18,9 +18,11 @@ use thiserror::Error;
 use tokio::sync::watch;
 use tonic::Code;
 use wharf_identity::{DialError, Dialer, explain};
-use wharf_proto::v1::NodeDescription;
+use wharf_proto::NODE_REMOVED_HEADER;
+use wharf_proto::v1::{NetworkNews, NodeDescription, ProxyNews};
 
 use crate::controllers::streams::Streams;
+use crate::error::format_error;
 use crate::network::floating::FloatingAddress;
 use crate::store::Store;
 use crate::tasks::reports::Reports;
@@ -78,6 +80,11 @@ pub enum SessionError {
         /// Description for users.
         message: String,
     },
+    /// The leader knows that this node was removed from the cluster.
+    #[error(
+        "this node was removed from the cluster; to use its machine again, run `wharf-agent reset`, and join it with a token"
+    )]
+    Removed,
     /// The controller closed the stream without an error.
     #[error("the controller closed the session")]
     Closed,
@@ -101,7 +108,9 @@ impl SessionError {
         match self {
             SessionError::Redirected(leader) if !leader.is_empty() => dialer.prefer(leader),
             // This controller is not moved to the end of the list: it may still lead, and only a new session is needed.
-            SessionError::Gap(_) | SessionError::Failed { code: Code::AlreadyExists, .. } => {}
+            SessionError::Gap(_)
+            | SessionError::Removed
+            | SessionError::Failed { code: Code::AlreadyExists, .. } => {}
             _ => dialer.demote(address),
         }
     }
@@ -109,6 +118,10 @@ impl SessionError {
 
 impl From<tonic::Status> for SessionError {
     fn from(status: tonic::Status) -> Self {
+        // Sessions are only opened with controllers that have a certificate of this node's cluster.
+        if status.code() == Code::PermissionDenied && status.metadata().contains_key(NODE_REMOVED_HEADER) {
+            return SessionError::Removed;
+        }
         let message = explain(&status).unwrap_or_else(|| status.message().to_owned());
         SessionError::Failed { code: status.code(), message }
     }
@@ -130,7 +143,11 @@ impl Session {
                     tracing::debug!(%end, "no leader yet");
                 }
                 SessionError::Redirected(_) => tracing::debug!(%end, "connecting to the leader"),
-                // The node was removed from the cluster.
+                SessionError::Removed => {
+                    tracing::error!(%end, "stopping routes, published ports and the tasks of services");
+                    self.stop_serving().await;
+                }
+                // The cluster does not know the node. It may have been restored from an older backup, so the tasks continue.
                 SessionError::Failed { code: Code::PermissionDenied, .. } => {
                     self.worker.mark_refused();
                     self.floating_address.resign().await;
@@ -152,6 +169,23 @@ impl Session {
                 None => self.add_join_addresses(),
             }
             tokio::time::sleep(delay).await;
+        }
+    }
+
+    /// Stops what the cluster may run elsewhere by now. Each step is idempotent, and stores its result for the next agent. A
+    /// cluster that accepts the node again, after a restore, sends everything anew.
+    async fn stop_serving(&self) {
+        self.worker.mark_refused();
+        self.floating_address.resign().await;
+        if let Err(error) = self.worker.stop_service_tasks().await {
+            tracing::error!(error = format_error(&error), "cannot stop the tasks of services; retrying");
+        }
+        if let Some(proxy) = &self.proxy {
+            proxy.apply_news(ProxyNews::default()).await;
+        }
+        let no_networks = NetworkNews { full: true, ..NetworkNews::default() };
+        if let Err(error) = self.worker.apply_network_update(no_networks).await {
+            tracing::error!(%error, "cannot close the published ports; retrying");
         }
     }
 

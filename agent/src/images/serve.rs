@@ -8,13 +8,13 @@ use tokio::sync::mpsc;
 use wharf_build::exec::Builder;
 use wharf_cluster::model::PullPolicy;
 use wharf_cluster::versions::VersionRange;
-use wharf_image::StoredImage;
+use wharf_image::{ImageName, ImagesError, PushError, StoredImage};
 use wharf_proto::v1::node_images_reply::Reply;
 use wharf_proto::v1::node_images_request::What;
 use wharf_proto::v1::stream_data::Data;
 use wharf_proto::v1::{
-    ImageTags, ImageVariant, ImageVariants, NodeImage, NodeImageList, NodeImagesPruned, NodeImagesReply,
-    NodeImagesRequest, ProbeImage, StreamData,
+    CopyImage, ImageTags, ImageVariant, ImageVariants, NodeImage, NodeImageList, NodeImagesPruned,
+    NodeImagesReply, NodeImagesRequest, ProbeImage, StreamData,
 };
 
 use super::garbage_collection::CONTEXT_RETENTION;
@@ -40,7 +40,8 @@ pub(crate) async fn serve(
             images.resolve(&request.name).await.map(|digest| Reply::Resolved(digest.to_string()))
         }
         Some(What::Probe(request)) => probe(images, &request).await,
-        None => Ok(Reply::Error(
+        Some(What::Copy(request)) => return send(sender, copy(builder, request).await).await,
+        Some(What::Refill(_)) | None => Ok(Reply::Error(
             "this version of the agent does not support the request: upgrade the node".into(),
         )),
     };
@@ -83,6 +84,25 @@ async fn probe(images: &Arc<dyn ImageSource>, request: &ProbeImage) -> Result<Re
     };
     let all = images.probe_tags(&request.name).await?;
     Ok(Reply::Tags(ImageTags::select(&range, &request.name, &all)))
+}
+
+/// Pushes an image to the replacement of its registry. `missing` is set if this node does not have the image.
+async fn copy(builder: Option<&Builder>, CopyImage { name, target }: CopyImage) -> NodeImagesReply {
+    let mut missing = false;
+    let reply = match (builder, name.parse::<ImageName>(), target.parse::<ImageName>()) {
+        (Some(builder), Ok(source), Ok(destination)) => {
+            match Box::pin(builder.images().refill(&source, &destination)).await {
+                Ok(()) => Reply::Copied(target),
+                Err(error) => {
+                    missing = matches!(error, PushError::Local(ImagesError::NotFound(_)));
+                    Reply::Error(error.to_string())
+                }
+            }
+        }
+        (None, ..) => Reply::Error("this node has no image store".to_owned()),
+        (_, Err(error), _) | (_, _, Err(error)) => Reply::Error(error.to_string()),
+    };
+    NodeImagesReply { missing, reply: Some(reply), ..NodeImagesReply::default() }
 }
 
 async fn list(images: &Arc<dyn ImageSource>) -> Result<Reply, ImageError> {

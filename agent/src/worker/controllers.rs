@@ -1,9 +1,15 @@
 //! State of the session with the leading controller, as the worker needs it. The node's tasks continue without one.
 
-use tokio::time::{Instant, sleep_until};
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
-use super::Worker;
+use tokio::time::{Instant, sleep_until};
+use wharf_cluster::keywords::Keyword;
+use wharf_cluster::model::DesiredState;
+use wharf_proto::v1::AssignedTask;
+
 use super::runner::Runner;
+use super::{AssignmentChange, Worker};
 use crate::tasks::next_step::Step;
 
 /// State of the session with the leading controller.
@@ -44,6 +50,29 @@ impl Worker {
     /// Records that a controller has refused the node. Its tasks may run elsewhere.
     pub fn mark_refused(&self) {
         self.session.send_modify(|session| session.is_refused = true);
+    }
+
+    /// Stops the tasks of services, because the node was removed from the cluster. They stay assigned, so their logs and
+    /// anonymous volumes are kept. Standalone containers continue, because no other node replaces them.
+    pub(crate) async fn stop_service_tasks(self: &Arc<Self>) -> anyhow::Result<()> {
+        let assigned = self.assignments();
+        let active = assigned
+            .iter()
+            .filter(|task| task.desired <= DesiredState::Running && task.lifecycle().is_none());
+        let ids: BTreeSet<String> = active.map(|task| task.id.to_string()).collect();
+        if ids.is_empty() {
+            return Ok(());
+        }
+        let records = self.components.store.tasks()?.into_iter().filter(|record| ids.contains(&record.id));
+        let stop = |record: AssignedTask| AssignedTask {
+            desired: DesiredState::Shutdown.keyword().to_owned(),
+            // No leader is going to release the task.
+            awaits_release: false,
+            ..record
+        };
+        let tasks = records.map(stop).collect();
+        let change = AssignmentChange { generation: self.generation(), tasks, ..AssignmentChange::default() };
+        Ok(self.assign(change).await?)
     }
 
     /// Returns whether there is a session with a controller.

@@ -73,7 +73,8 @@ pub(crate) fn describe_node_images(request: &NodeImagesRequest) -> Option<AuditE
     let entry = match request.what.as_ref()? {
         What::Pull(pull) => describe("image.pull", &pull.name),
         What::Prune(_) => describe("image.prune", ""),
-        What::List(_) | What::Resolve(_) | What::Probe(_) => return None,
+        What::Refill(refill) => describe("registry.refill", &refill.replacement),
+        What::List(_) | What::Resolve(_) | What::Probe(_) | What::Copy(_) => return None,
     };
     Some(entry.with_detail(request.nodes.join(",")))
 }

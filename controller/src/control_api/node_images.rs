@@ -37,8 +37,8 @@ pub(super) async fn send_to_nodes(
     let action = match request.what {
         Some(What::List(_)) => Action::Read,
         Some(What::Pull(_) | What::Resolve(_)) => Action::Deploy,
-        Some(What::Prune(_)) => Action::Manage,
-        Some(What::Probe(_)) => {
+        Some(What::Prune(_) | What::Refill(_)) => Action::Manage,
+        Some(What::Probe(_) | What::Copy(_)) => {
             return Err(Status::permission_denied("only the leader sends this request to nodes"));
         }
         None => {
@@ -52,6 +52,9 @@ pub(super) async fn send_to_nodes(
     }
     let core = &call.core;
     let sessions = core.dispatcher.current_sessions().ok_or_else(agent_errors::not_leader_error)?;
+    if let Some(What::Refill(refill)) = &request.what {
+        return super::registry_refill::refill(core.clone(), sessions, refill);
+    }
     let mut nodes = select_nodes(core, &request.nodes)?;
     if let Some(What::Resolve(image)) = &request.what {
         if request.nodes.is_empty() {

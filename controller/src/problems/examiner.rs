@@ -53,8 +53,8 @@ pub struct Measurements {
     /// Use of the nodes, and results of the routes.
     pub recent: Recent,
     pub(super) proxy_failures: Vec<(NodeId, String)>,
-    /// Results of the simulated loss of each node.
-    pub(super) loss_risks: Vec<Problem>,
+    /// Problems that were found beside the rounds: of registries, of removed nodes, and by the simulated loss of each node.
+    pub(super) observed: Vec<Problem>,
 }
 
 /// Result of the examination of a part.
@@ -225,7 +225,7 @@ impl Examiner {
             .chain(of_clocks)
             .chain(of_proxies)
             .chain(of_routes)
-            .chain(measurements.loss_risks.iter().cloned())
+            .chain(measurements.observed.iter().cloned())
             .collect()
     }
 }

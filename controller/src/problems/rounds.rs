@@ -12,6 +12,7 @@ use super::{
     examiner::{Examiner, Facts, Measurements},
     log_tails::LogTails,
     node_loss::{self, LossRisks},
+    registries::{self, RegistryOutages},
     timing::update_timing,
 };
 use crate::{
@@ -54,9 +55,12 @@ pub(crate) async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), 
     let mut timing = Timing::default();
     let mut compiled = ProblemList::default();
     let mut tails = LogTails::default();
-    // The set ends its task together with this loop.
-    let (risks, mut simulations) = (LossRisks::default(), JoinSet::new());
-    simulations.spawn(node_loss::watch(core.clone(), risks.clone()));
+    let risks = LossRisks::default();
+    let outages = RegistryOutages::default();
+    // The set ends its tasks together with this loop.
+    let mut watchers = JoinSet::new();
+    watchers.spawn(node_loss::watch(core.clone(), risks.clone()));
+    watchers.spawn(registries::watch(core.clone(), sessions.clone(), outages.clone()));
     loop {
         let (round, readers) = (Instant::now(), std::mem::take(&mut *core.problems.readers.lock()));
         while let Some(change) = changes.try_next() {
@@ -72,7 +76,7 @@ pub(crate) async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), 
         let facts = Facts {
             timing,
             controllers: convert_controllers(&core, &state),
-            measurements: is_measurement_due.then(|| read_measurements(&sessions, &risks)),
+            measurements: is_measurement_due.then(|| read_measurements(&core, &sessions, &risks, &outages)),
             has_connections: started.elapsed() >= CONNECT_TIME,
             has_measurements: started.elapsed() >= MEASUREMENT_TIME,
             now: core.proposer.now(),
@@ -131,8 +135,15 @@ async fn wait_for_round(
     }
 }
 
-fn read_measurements(sessions: &Sessions, risks: &LossRisks) -> Measurements {
+fn read_measurements(
+    core: &Core,
+    sessions: &Sessions,
+    risks: &LossRisks,
+    outages: &RegistryOutages,
+) -> Measurements {
     let proxy_failures = sessions.with_dispatcher(|dispatcher, _, _| dispatcher.list_proxy_failures());
-    let loss_risks = risks.lock().values().cloned().collect();
-    Measurements { recent: sessions.reported.read_recent(), proxy_failures, loss_risks }
+    let mut observed = core.problems.removed_nodes.list_problems();
+    observed.extend(risks.lock().values().cloned());
+    observed.extend(outages.lock().iter().cloned());
+    Measurements { recent: sessions.reported.read_recent(), proxy_failures, observed }
 }

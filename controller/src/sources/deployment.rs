@@ -28,7 +28,7 @@ use wharf_client::{
     Client, ErrorKind,
     apply::Stack,
     decryption::Keys,
-    images::{self, CurrentImages, Image, PreferredRegistry},
+    images::{self, CurrentImages, Image, PreferredRegistry, ShortNames},
 };
 use wharf_cluster::{
     access::find_image_store,
@@ -214,11 +214,15 @@ impl Attempt<'_> {
     async fn pin_images(&self, client: &Client, spec: &mut v1::StackSpec) -> Result<(), Trouble> {
         let (state, current) = (self.core.published.state(), CurrentImages::fetch(client, self.name).await?);
         let (default_registry, mut problems) = (state.default_registry(), Vec::new());
+        let short_names = ShortNames::find(spec);
         if let Some(host) = find_image_store(&state) {
             let preferred = PreferredRegistry { host, default_registry, built: BTreeSet::new() };
             problems = preferred.apply(images::list_images(spec), &current, client).await;
         }
         images::qualify_images(images::list_images(spec), default_registry);
+        let registries: Vec<v1::Registry> =
+            state.registries().map(|registry| crate::views::convert_registry(registry)).collect();
+        problems.extend(short_names.list_moves(spec, &current, &registries));
         let mut unpinned = images::list_unpinned(spec);
         unpinned.retain_mut(|Image { service, container }| {
             let kept = current.find(service, &container.image).filter(|_| !self.deployment.is_requested);

@@ -23,7 +23,7 @@ impl View for v1::Registry {
 }
 
 /// Converts the settings of a registry, without the password.
-fn convert_registry(registry: &model::Registry) -> v1::Registry {
+pub(crate) fn convert_registry(registry: &model::Registry) -> v1::Registry {
     v1::Registry {
         host: registry.host.to_string(),
         mirrors: registry.mirrors.clone(),

@@ -146,7 +146,12 @@ impl Client {
     pub async fn pin_stack(&self, spec: &mut StackSpec) -> Result<Vec<ImageProblem>> {
         let registries: Vec<Registry> = self.list(&list_request(Kind::Registry)).await?;
         let current = CurrentImages::fetch(self, &spec.name).await?;
+        let short_names = images::ShortNames::find(spec);
         images::qualify_images(images::list_images(spec), images::find_default_registry(&registries));
+        let moves = short_names.list_moves(spec, &current, &registries);
+        if !moves.is_empty() {
+            return Ok(moves);
+        }
         Ok(images::pin_images(images::list_unpinned(spec), &current, self).await)
     }
 

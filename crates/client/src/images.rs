@@ -10,7 +10,7 @@ use std::{
 use tokio::time::timeout;
 use wharf_cluster::{
     keywords::Keyword,
-    model::{DOCKER_HUB, PullPolicy, explicit_registry, qualify_image_name},
+    model::{DOCKER_HUB, ImageParts, PullPolicy, explicit_registry, image_registry, qualify_image_name},
 };
 use wharf_proto::{
     display::{service_image, strip_digest},
@@ -32,6 +32,8 @@ pub enum Reason {
     Missing,
     /// The registry refuses to deliver the image, which may exist.
     Denied,
+    /// A name without a registry would lead to another registry than the one that the service uses.
+    Moved,
     /// No node is ready to ask the registry.
     NoNode,
     /// The registry gave no usable answer, so the image may exist.
@@ -248,6 +250,61 @@ impl PreferredRegistry<'_> {
         }
         problems
     }
+}
+
+/// Services whose image is written without a registry. Such a name can lead to a stranger's image when a registry is lost or a
+/// setting changes.
+pub struct ShortNames(BTreeSet<String>);
+
+impl ShortNames {
+    /// Finds the services of a stack whose names have not got their registries yet.
+    pub fn find(spec: &mut StackSpec) -> Self {
+        let short =
+            list_images(spec).into_iter().filter(|image| explicit_registry(&image.container.image).is_none());
+        ShortNames(short.map(|image| image.service.to_owned()).collect())
+    }
+
+    /// Returns an error for each of these services that uses the same repository of another registry than `spec` has now. A
+    /// mirror does not count, because an admin has declared that it has the same images.
+    pub fn list_moves<'a>(
+        &self,
+        spec: &mut StackSpec,
+        current: &CurrentImages,
+        registries: impl IntoIterator<Item = &'a Registry>,
+    ) -> Vec<ImageProblem> {
+        let mut mirrors = BTreeSet::new();
+        for registry in registries {
+            mirrors.extend(registry.mirrors.iter().map(|mirror| (registry.host.as_str(), mirror.as_str())));
+        }
+        let mut problems = Vec::new();
+        for Image { service, container } in list_images(spec) {
+            let Some(before) = current.0.get(service).filter(|_| self.0.contains(service)) else { continue };
+            let (from, to) = (image_registry(before), image_registry(&container.image));
+            let name = strip_registry(&container.image);
+            let is_same_repository =
+                ImageParts::split(strip_registry(before)).repository == ImageParts::split(name).repository;
+            if from != to && is_same_repository && !mirrors.contains(&(from, to)) {
+                let message = format!(
+                    "its image would move from the registry {from} to {to}, where {name} may be somebody else's image; to \
+                     agree, write it as {to}/{name}, or else as {from}/{name}"
+                );
+                problems.push(ImageProblem {
+                    service: service.to_owned(),
+                    image: container.image.clone(),
+                    cause: Unresolved::new(Reason::Moved, message),
+                    keeps_current: false,
+                    is_error: true,
+                });
+            }
+        }
+        problems
+    }
+}
+
+/// Returns the name of an image as it is written without its registry.
+fn strip_registry(image: &str) -> &str {
+    let path = explicit_registry(image).and_then(|host| image.get(host.len() + 1..)).unwrap_or(image);
+    path.strip_prefix("library/").filter(|_| image_registry(image) == DOCKER_HUB).unwrap_or(path)
 }
 
 /// Adds digests to images, and returns the services whose image has none. These keep the digest that they have in the

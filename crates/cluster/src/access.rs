@@ -38,7 +38,7 @@ pub use commands::{check_command, find_operation};
 pub(crate) use connections::is_public;
 pub use connections::{Reach, check_connection, suggest_connection_permit};
 pub use containers::check_entry;
-pub use images::{ImageWrite, check_image_write, find_image_store, may_refresh_image};
+pub use images::{ImageWrite, check_image_write, find_image_store, is_own_registry, may_refresh_image};
 pub use objects::{Subject, check_backup_policy};
 pub(crate) use objects::{check_adopted_volumes, check_existing_ids, check_network, check_volume};
 pub use owners::{

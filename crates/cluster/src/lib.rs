@@ -28,6 +28,7 @@
 //! * [`trust`]: decides which nodes may speak for the cluster
 //! * [`backup`]: decisions about snapshots and backups of volumes
 //! * [`image_updates`]: decides when services get new images; [`versions`]: ranges of versions in tags
+//! * [`registry_refill`]: the images that the replacement of a lost registry needs
 //! * [`scaling`]: decides how many tasks the load of a service needs; [`sleep`]: which sleeping services are needed
 //! * [`csi`]: decisions about the volumes of CSI drivers
 //! * [`routing`]: the routes that services declare, and the certificates that they need
@@ -63,6 +64,7 @@ pub mod orchestrator;
 pub mod planted_bugs;
 pub mod preview;
 pub mod rebalance;
+pub mod registry_refill;
 pub mod routing;
 pub mod scaling;
 pub mod scheduler;

@@ -109,7 +109,8 @@ pub use network::{
     NetworkUse, parse_mtu,
 };
 pub use node::{
-    Availability, CgroupMode, Node, NodeDescription, NodeState, NodeStatus, Platform, TroubleCause,
+    Availability, CgroupMode, Node, NodeDescription, NodeState, NodeStatus, Platform, RemovedNode,
+    TroubleCause,
 };
 pub use notify::{
     MAX_SENT_MESSAGES, MAX_WAITING_MESSAGES, Message, MessageKind, NotifyChange, ReportedProblem,
@@ -130,7 +131,8 @@ pub use proxy::{
 };
 pub use published_port::{PortBinding, PublishedPort};
 pub use registry::{
-    DOCKER_HUB, Registry, RegistryLogin, explicit_registry, image_registry, qualify_image_name,
+    DOCKER_HUB, PROBED_REPOSITORY, Registry, RegistryLogin, explicit_registry, image_registry,
+    qualify_image_name,
 };
 pub use rollout::{FailureAction, Order, Rollout, RolloutState, UpdateConfig};
 pub use scaling::{Activity, ScalePolicy, ScalingChange, ScalingHistory, ScalingObstacle};

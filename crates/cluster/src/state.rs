@@ -83,8 +83,8 @@ use crate::{
     model::{
         AccessRecord, AuditRecord, AuditServer, CertificateHolder, ClusterInfo, Controller, DirectoryKey,
         FileKind, FileVersion, HolderRole, INGRESS_NETWORK, JoinRole, Network, NetworkSpec, Node, Protocol,
-        ProxyRecord, Registry, RemovedAccount, Service, ServiceName, Slot, SlotDirectory, Stack, StoredFile,
-        Task, Token, Volume,
+        ProxyRecord, Registry, RemovedAccount, RemovedNode, Service, ServiceName, Slot, SlotDirectory, Stack,
+        StoredFile, Task, Token, Volume,
     },
     planted_bugs::{self, Bug},
 };
@@ -108,6 +108,8 @@ pub struct State {
     tokens: OrdMap<JoinRole, Token>,
     controllers: OrdMap<ControllerId, Controller>,
     nodes: OrdMap<NodeId, Arc<Node>>,
+    /// The oldest removal first.
+    removed_nodes: imbl::Vector<Arc<RemovedNode>>,
     stacks: OrdMap<Arc<str>, Arc<Stack>>,
     services: OrdMap<ServiceId, Arc<Service>>,
     tasks: OrdMap<TaskId, Arc<Task>>,
@@ -228,6 +230,8 @@ pub enum SnapshotItem {
     Controller(Controller),
     /// Node.
     Node(Arc<Node>),
+    /// Node that was removed. (Since feature level 7.)
+    RemovedNode(Arc<RemovedNode>),
     /// Stack.
     Stack(Arc<Stack>),
     /// Service.
@@ -311,6 +315,7 @@ impl SnapshotItem {
             | SnapshotItem::Project(..)
             | SnapshotItem::ProjectContent(..)
             | SnapshotItem::RemovedAccount(_)
+            | SnapshotItem::RemovedNode(_)
             | SnapshotItem::Audit(_)
             | SnapshotItem::AuditServer(_)
             | SnapshotItem::Silence(_)
@@ -344,6 +349,7 @@ impl SnapshotItem {
             SnapshotItem::Counters { .. }
             | SnapshotItem::Controller(_)
             | SnapshotItem::Node(_)
+            | SnapshotItem::RemovedNode(_)
             | SnapshotItem::Service(_)
             | SnapshotItem::Task(_)
             | SnapshotItem::File(_)
@@ -368,6 +374,7 @@ impl State {
             .chain(self.tokens.iter().map(|(role, token)| SnapshotItem::Token(*role, token.clone())))
             .chain(self.controllers.values().cloned().map(SnapshotItem::Controller))
             .chain(self.nodes.values().cloned().map(SnapshotItem::Node))
+            .chain(self.removed_nodes.iter().cloned().map(SnapshotItem::RemovedNode))
             .chain(self.stacks.values().cloned().map(SnapshotItem::Stack))
             .chain(self.services.values().cloned().map(SnapshotItem::Service))
             .chain(self.tasks.values().cloned().map(SnapshotItem::Task))
@@ -412,6 +419,7 @@ impl State {
             + self.tokens.len()
             + self.controllers.len()
             + self.nodes.len()
+            + self.removed_nodes.len()
             + self.stacks.len()
             + self.services.len()
             + self.tasks.len()
@@ -448,6 +456,7 @@ impl State {
             SnapshotItem::Token(role, token) => drop(self.tokens.insert(role, token)),
             SnapshotItem::Controller(controller) => drop(self.controllers.insert(controller.id, controller)),
             SnapshotItem::Node(node) => nodes::restore(self, node),
+            SnapshotItem::RemovedNode(node) => self.removed_nodes.push_back(node),
             SnapshotItem::Stack(stack) => drop(self.stacks.insert(stack.name.as_str().into(), stack)),
             SnapshotItem::Service(service) => services::restore(self, service),
             SnapshotItem::Task(task) => tasks::restore(self, task),

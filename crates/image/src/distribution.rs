@@ -6,4 +6,5 @@ pub mod neighbours;
 pub mod progress;
 pub mod pull;
 pub mod push;
+mod refill;
 pub mod transfer;

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use wharf_proto::v1::Problem;
 
-use crate::{Kind, Subject, TypedProblem, find_subject, machines::CLUSTER};
+use crate::{Kind, Subject, TypedProblem, find_subject, machines::CLUSTER, registries::is_failed_pull};
 
 /// Largest number of causes between a problem and the first one.
 const MAX_CHAIN: usize = 32;
@@ -19,6 +19,8 @@ pub(crate) struct CauseFinder<'a> {
     problems: &'a ProblemsById<'a>,
     /// For each host name, the first problem of its certificate.
     certificates: BTreeMap<&'a str, &'a Problem>,
+    /// Problems of registries.
+    outages: Vec<&'a Problem>,
 }
 
 impl<'a> CauseFinder<'a> {
@@ -29,7 +31,12 @@ impl<'a> CauseFinder<'a> {
                 certificates.entry(host).or_insert(problem);
             }
         }
-        CauseFinder { problems, certificates }
+        let is_outage = |problem: &&Problem| problem.kind() == Some(Kind::RegistryUnreachable);
+        CauseFinder {
+            problems,
+            certificates,
+            outages: problems.values().copied().filter(is_outage).collect(),
+        }
     }
 
     /// Returns the cause that has no cause itself. Services that wait for each other have none.
@@ -39,6 +46,9 @@ impl<'a> CauseFinder<'a> {
     }
 
     fn find_cause(&self, problem: &'a Problem) -> Option<&'a Problem> {
+        if let Some(outage) = self.outages.iter().copied().find(|outage| is_failed_pull(problem, outage)) {
+            return Some(outage);
+        }
         let find = |kinds: &[Kind], name: &str| {
             kinds.iter().find_map(|kind| self.problems.get(&*kind.create_id(name)).copied())
         };

@@ -47,6 +47,8 @@ define_kinds! {
     DiskFilling: "disk-filling", Node;
     ProxyFailing: "proxy-failing", Node;
     NodeNeeded: "node-needed", Node;
+    NodeRemoved: "node-removed", RemovedNode;
+    RegistryUnreachable: "registry-unreachable", Registry;
     SourceFailing: "source-failing", Source;
     CommitFailed: "commit-failed", Source;
     CommitDelayed: "commit-delayed", Source;
@@ -80,6 +82,10 @@ pub enum Subject<'a> {
     Controller(&'a str),
     /// A node.
     Node(&'a str),
+    /// A node that is no longer in the cluster.
+    RemovedNode(&'a str),
+    /// A registry: `HOST:PORT`.
+    Registry(&'a str),
     /// A service or a standalone container: `STACK/NAME`.
     Service(&'a str),
     /// A route: `STACK/NAME`.
@@ -119,11 +125,15 @@ impl Kind {
             Kind::DnsFailing => 10_000,
             // An update needs more room for a while.
             Kind::NodeNeeded => 10_000,
+            // Longer than the leader remembers one attempt: an agent that is stopped right after its removal is no problem.
+            Kind::NodeRemoved => 30_000,
             // A single report can have waited in a queue.
             Kind::NodeClockWrong => 20_000,
             // The errors of the moment in which a node is lost count for 15 seconds.
             Kind::RouteErrors => 25_000,
             Kind::BackupOverdue | Kind::SourceFailing | Kind::TargetFailing => 30_000,
+            // A restart or an upgrade of the registry takes seconds.
+            Kind::RegistryUnreachable => 30_000,
             // A slow start is listed before, and explains it.
             Kind::RouteDown => 75_000,
             _ => 0,
@@ -132,7 +142,15 @@ impl Kind {
 
     /// Returns whether the problem follows from measurements, which a new leader does not have yet.
     pub(crate) fn is_measured(self) -> bool {
-        matches!(self, Kind::DiskFilling | Kind::RouteErrors | Kind::NodeNeeded | Kind::NodeClockWrong)
+        matches!(
+            self,
+            Kind::DiskFilling
+                | Kind::RouteErrors
+                | Kind::NodeNeeded
+                | Kind::NodeClockWrong
+                | Kind::NodeRemoved
+                | Kind::RegistryUnreachable
+        )
     }
 }
 

@@ -10,6 +10,7 @@ use wharf_proto::v1::Problem;
 use crate::{
     Kind, ProblemId, Severity, TypedProblem,
     causes::{CauseFinder, ProblemsById},
+    registries::explain_failed_pull,
 };
 
 /// Time for which a consequence keeps a cause that has ended. Tasks need a while after their node has returned.
@@ -115,6 +116,9 @@ impl<Part: Ord> Ledger<Part> {
             let (root, mut problem) = (causes.find_root(found), found.clone());
             let memory = self.memories.entry(found.id.clone()).or_insert_with(|| Memory::begin(found, now));
             memory.follow_cause(root, now);
+            if let Some(root) = root {
+                explain_failed_pull(&mut problem, root);
+            }
             (problem.since, problem.cause) = (memory.since, memory.cause.clone());
             if memory.since + PLANNED_TIME <= now {
                 problem.planned.clear();

@@ -4,6 +4,7 @@
 //! * `kind`: kinds, severities and ids; `problem`: their common parts, and who may read them
 //! * `machines`, `disks`, `clocks`, `services`, `jobs`, `containers`, `routes`, `certificates`, `backups`, `delivery`,
 //!   `directories`, `dns_records`: the problems of these objects; `crash_loops`: decides for how long a service keeps failing
+//! * `registries`: the cluster's registry, and tasks that cannot pull from it; `removed_nodes`: those that still connect
 //! * `states`: the state of a service or a stack in one word
 //! * `causes`: finds the problem of which another one is a consequence
 //! * `ledger`: joins the problems of all objects to one list, and remembers when each began; `past`: those that have ended
@@ -24,6 +25,8 @@ mod ledger;
 mod machines;
 mod past;
 mod problem;
+mod registries;
+mod removed_nodes;
 mod routes;
 mod services;
 mod states;
@@ -48,6 +51,8 @@ pub use machines::{
 };
 pub use past::{MAX_PAST_PROBLEMS, PastProblems};
 pub use problem::{Work, find_logged_task, may_read, may_read_details, select_problems, split_consequences};
+pub use registries::describe_unreachable_registry;
+pub use removed_nodes::describe_removed_node;
 pub use routes::{Traffic, describe_lost_proxies, find_route_errors, find_route_problem};
 pub use services::{find_ended_server, find_next_deadline, find_service_problem, select_suspects};
 pub use states::{Tone, find_tone, judge_service, judge_stack};

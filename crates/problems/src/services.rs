@@ -21,7 +21,7 @@ use crate::{
 /// Shortest time for which a task has to run until its earlier failures no longer count, and which a start may take.
 pub(crate) const SETTLING_TIME: u64 = 60_000;
 /// Command that deploys a changed Compose file.
-const APPLY: &str = "wharf apply";
+pub(crate) const APPLY: &str = "wharf apply";
 /// Time for which an automatic rollback is shown.
 const ROLLBACK_MEMORY: u64 = 24 * 3_600_000;
 /// Time after its duration at which a canary needs a person.

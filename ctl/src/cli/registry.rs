@@ -45,6 +45,15 @@ Example:
         #[arg(required = true, value_name = "REGISTRY")]
         registries: Vec<String>,
     },
+    /// Replace a lost registry, and fill the new one from the nodes
+    ///
+    /// Nodes push the images of all services, with the same digests and tags. The new registry takes over the settings of the
+    /// lost one, and becomes its mirror, so that no service has to change. Running the command again is safe.
+    #[command(after_help = "\
+Examples:
+  wharf registry replace 192.0.2.1:5000 --machine web2
+  wharf registry replace 192.0.2.1:5000 --with 192.0.2.2:5000")]
+    Replace(ReplaceRegistry),
     /// Print a password for docker login at the cluster's registry
     ///
     /// The password has your roles. It ends after 8 hours, or earlier with your login or access. Any user name works with it.
@@ -71,6 +80,22 @@ Examples:
   wharf registry user rm ci"
     )]
     User(RegistryUserCommand),
+}
+
+#[derive(Debug, Args)]
+pub struct ReplaceRegistry {
+    /// Lost registry, as HOST:PORT
+    #[arg(value_name = "REGISTRY")]
+    pub lost: String,
+    /// Start the new registry on this machine, through SSH: the name of a node, or as ssh names it
+    #[arg(long, value_name = "NODE", required_unless_present = "with", conflicts_with = "with")]
+    pub machine: Option<String>,
+    /// Use a registry that runs already; it can have the address of the lost one
+    #[arg(long, value_name = "HOST:PORT")]
+    pub with: Option<String>,
+    /// Do not prompt for confirmation
+    #[arg(short, long)]
+    pub yes: bool,
 }
 
 #[derive(Debug, Args)]

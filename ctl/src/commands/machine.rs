@@ -13,6 +13,7 @@ mod members;
 mod open_ports;
 mod probe;
 mod proof;
+pub(super) mod registry;
 mod release;
 mod remove;
 mod shell;

@@ -1,5 +1,6 @@
 //! `wharf registry`: manages the settings of the registries that the cluster uses.
 
+mod replace;
 mod user;
 
 use super::{login::parse_host, queries::get, stacks::rm::remove_object};
@@ -22,6 +23,7 @@ pub(crate) async fn run(client: &Client, command: RegistryCommand) -> Result<()>
     match command {
         RegistryCommand::Ls { output } => get::list(client, &list_request(Kind::Registry), output).await,
         RegistryCommand::Set(args) => set(client, args).await,
+        RegistryCommand::Replace(args) => replace::replace(client, &args).await,
         RegistryCommand::User(command) => user::run(client, command).await,
         RegistryCommand::Password { registry } => user::print_own_password(client, registry).await,
         RegistryCommand::Rm { registries } => {

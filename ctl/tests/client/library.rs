@@ -130,6 +130,42 @@ fn images_get_a_registry_and_a_digest() {
 }
 
 #[test]
+fn a_short_name_does_not_move_a_service_to_another_registry() {
+    let cluster = Cluster::start(1);
+    let create = |name: &str, image: &str| {
+        let mut running = service(name, 1, 1);
+        let Some(object::Object::Service(found)) = &mut running.object else { panic!("it is a service") };
+        let container = Some(ContainerSpec { image: image.to_owned(), ..ContainerSpec::default() });
+        let template = Some(TaskTemplate { container, ..TaskTemplate::default() });
+        found.spec = Some(ServiceSpec { template, ..ServiceSpec::default() });
+        running
+    };
+    let own =
+        ["shop/moved", "shop/agreed", "shop/other"].map(|name| create(name, "own.example/mine:1@sha256:old"));
+    let others =
+        [create("shop/public", "docker.io/library/redis:7"), create("shop/mirrored", "lost.example/mine:1")];
+    cluster.script.set_objects(own.into_iter().chain(others).collect());
+    let Stack { mut spec, .. } = parse(
+        "{moved: {image: 'mine:2'}, agreed: {image: 'docker.io/mine:1'}, other: {image: nginx}, public: {image: redis}, \
+         mirrored: {image: 'mine:1'}, new: {image: 'mine:1'}}",
+    );
+    run(&cluster, |client| async move {
+        let current = CurrentImages::fetch(&client, "shop").await.unwrap();
+        let short_names = images::ShortNames::find(&mut spec);
+        let (host, mirrors) = ("lost.example".to_owned(), vec!["new.example".to_owned()]);
+        let registries = [wharf_proto::v1::Registry { host, mirrors, ..Default::default() }];
+        for (default_registry, expected) in
+            [("docker.io", ["mirrored", "moved"]), ("new.example", ["moved", "public"])]
+        {
+            let mut spec = spec.clone();
+            images::qualify_images(images::list_images(&mut spec), default_registry);
+            let moves = short_names.list_moves(&mut spec, &current, &registries);
+            assert_eq!(moves.iter().map(|found| found.service.as_str()).collect::<Vec<_>>(), expected);
+        }
+    });
+}
+
+#[test]
 fn settings_that_older_controllers_would_ignore_are_refused() {
     let job = |rest: &str| {
         parse(&format!("{{a: {{image: a, deploy: {{x-wharf-schedule: {{cron: '@daily'{rest}}}}}}}}}")).spec

@@ -1,30 +1,47 @@
 //! Registry of a test cluster.
 
 use super::Cluster;
-use crate::{process::Process, wait::wait_for};
+use crate::{host::Host, process::Process, wait::wait_for};
 use std::fs;
 
 impl Cluster {
     /// Starts the registry with a join token, and waits until it responds. It logs every request, because tests read
     /// them.
     pub(super) fn start_registry(&mut self, token: &str) {
+        let process = self.run_registry(&self.registry.host, "registry", token);
+        self.registry.process = Some(process);
+        wait_for("the registry responds", 30, || self.run(&["image", "ls"]).status.success().then_some(()));
+    }
+
+    /// Starts an empty registry on a host with this last number of its address. It has its own log and data, by its name.
+    #[must_use]
+    pub fn start_other_registry(&self, name: &str, last: u8) -> (Host, Process) {
+        let host = self.add_host(name, last);
+        let process = self.run_registry(&host, name, &self.token("registry"));
+        (host, process)
+    }
+
+    fn run_registry(&self, host: &Host, name: &str, token: &str) -> Process {
         let args = [
             "--join",
             &format!("{}:7400", self.controllers[0].host.address),
             "--listen",
             "0.0.0.0:5000",
             "--advertise",
-            &self.registry.host.address,
+            &host.address,
             "--data-dir",
-            &self.path("registry"),
+            &self.path(name),
             "--log",
             "info,wharf_registry::api=debug",
         ]
         .map(str::to_owned);
-        let (bin, log) = (self.bin.join("wharf-registry"), self.log_path("registry"));
-        let process = Process::start(&self.registry.host, &bin, &args, &[("WHARF_TOKEN", token)], &log);
-        self.registry.process = Some(process);
-        wait_for("the registry responds", 30, || self.run(&["image", "ls"]).status.success().then_some(()));
+        Process::start(
+            host,
+            &self.bin.join("wharf-registry"),
+            &args,
+            &[("WHARF_TOKEN", token)],
+            &self.log_path(name),
+        )
     }
 
     /// Kills the registry. It cannot be started again.

@@ -49,6 +49,7 @@ fn nodes_get_images_from_each_other() {
     start_on(&cluster, "a2", &second);
     assert!(has_logged(&cluster, "a2", &["has not delivered", &layer, "digest mismatch"]));
     assert_eq!(cluster.count_blob_downloads(&layer), 2);
+    wait_until("the first node deletes its damaged blob", 60, || blob.exists(), |exists| !exists);
 
     // A new leader learns who has which image. A digest opens nothing under another name.
     cluster.kill_registry();

@@ -294,7 +294,15 @@ fn each_kind_of_problem_is_listed_and_reported_and_ends() {
     lose_leader(&mut cluster, &observer);
     let seen = observer.seen.borrow();
     // All hosts share one clock, and `lose_node` has seen the route. The test with a name server causes `DnsFailing`.
-    let others = [Kind::DnsFailing, Kind::ClusterTimeWrong, Kind::NodeClockWrong, Kind::RouteDown];
+    // The modules `removed_nodes` and `lost_registry` cause the last two.
+    let others = [
+        Kind::DnsFailing,
+        Kind::ClusterTimeWrong,
+        Kind::NodeClockWrong,
+        Kind::RouteDown,
+        Kind::NodeRemoved,
+        Kind::RegistryUnreachable,
+    ];
     let is_untested = |kind: &&Kind| {
         !others.contains(kind) && !seen.iter().any(|id| id.starts_with(&format!("{}:", kind.name())))
     };

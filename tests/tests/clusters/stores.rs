@@ -268,7 +268,7 @@ fn a_volume_moves_with_its_data_and_survives_a_reset_of_its_node() {
 }
 
 /// Resets a stopped agent, and returns what that prints.
-fn reset_agent(cluster: &Cluster, index: usize) -> String {
+pub(crate) fn reset_agent(cluster: &Cluster, index: usize) -> String {
     let (run, data) = cluster.agent_dirs(index);
     let program = cluster.program_path("wharf-agent");
     let mut reset = cluster.agent_host(index).command(program.to_str().expect("the path is valid UTF-8"));

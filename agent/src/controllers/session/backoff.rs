@@ -42,7 +42,7 @@ impl Backoff {
             self.redirects += 1;
             return Duration::ZERO;
         }
-        if let SessionError::Failed { code: Code::PermissionDenied, .. } = end {
+        if let SessionError::Removed | SessionError::Failed { code: Code::PermissionDenied, .. } = end {
             return add_jitter(REMOVED_NODE_DELAY);
         }
         let (first, longest) = match end {

@@ -1,11 +1,12 @@
 //! Asks the leader from where the blobs of one pull are to come.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use futures::FutureExt;
 use futures::future::BoxFuture;
+use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
@@ -41,6 +42,15 @@ pub(super) struct PullNeighbours {
     answers: tokio::sync::Mutex<Option<Streaming<FoundNeighbour>>>,
     /// Set if the leader has refused or has not answered, so that further layers do not wait for it.
     has_given_up: AtomicBool,
+    /// Latest source of each blob.
+    sources: Mutex<HashMap<Digest, Source>>,
+}
+
+/// Neighbour that the leader has named for a blob.
+struct Source {
+    found: FoundNeighbour,
+    leader: Channel,
+    blob: Option<ImageBlob>,
 }
 
 impl PullNeighbours {
@@ -52,6 +62,7 @@ impl PullNeighbours {
             news: Mutex::default(),
             answers: tokio::sync::Mutex::default(),
             has_given_up: AtomicBool::new(false),
+            sources: Mutex::default(),
         }
     }
 
@@ -65,19 +76,42 @@ impl PullNeighbours {
             self.has_given_up.store(true, Ordering::Relaxed);
             return None;
         };
-        let FoundNeighbour { node: id, name, address, ticket, is_complete } = found;
-        if id.is_empty() {
+        if found.node.is_empty() {
             return None;
         }
-        let pace = Pace::new(is_complete, request.lacks_registry);
-        let blob = BlobRequest { blob: question.blob, offset: request.offset, ticket };
-        let is_relayed = address.is_empty();
-        let chunks = if is_relayed {
-            transfer::read_through_leader(leader, id.clone(), blob, pace)
-        } else {
-            transfer::read_directly(self.node.clone(), id.clone(), address, blob, pace)
+        let pace = Pace::new(found.is_complete, request.lacks_registry);
+        let neighbour = Neighbour {
+            id: found.node.clone(),
+            name: found.name.clone(),
+            is_relayed: found.address.is_empty(),
         };
-        Some((Neighbour { id, name, is_relayed }, chunks))
+        let source = Source { found, leader, blob: question.blob };
+        let chunks = self.request_blob(
+            &source,
+            BlobRequest { offset: request.offset, ..BlobRequest::default() },
+            pace,
+        );
+        self.sources.lock().insert(request.digest, source);
+        Some((neighbour, chunks))
+    }
+
+    /// Adds the blob and the ticket to a request, and sends it.
+    fn request_blob(&self, source: &Source, request: BlobRequest, pace: Pace) -> BlobChunks {
+        let FoundNeighbour { node, address, ticket, .. } = source.found.clone();
+        let request = BlobRequest { blob: source.blob.clone(), ticket, ..request };
+        if address.is_empty() {
+            transfer::read_through_leader(source.leader.clone(), node, request, pace)
+        } else {
+            transfer::read_directly(self.node.clone(), node, address, request, pace)
+        }
+    }
+
+    /// Waits a while for the neighbour's check, so that the next attempt does not get the same bytes through the leader.
+    async fn complain(&self, digest: Digest) {
+        let Some(source) = self.sources.lock().remove(&digest) else { return };
+        let complaint = BlobRequest { is_complaint: true, ..BlobRequest::default() };
+        // The pull continues whatever the answer is. An older agent sends the blob again.
+        let _ = self.request_blob(&source, complaint, Pace::new(true, false)).next().await;
     }
 
     /// Returns `None` if all attempts are used up.
@@ -190,6 +224,10 @@ impl Neighbours for PullNeighbours {
 
     fn open<'a>(&'a self, request: &'a NeighbourRequest) -> BoxFuture<'a, Option<(Neighbour, BlobChunks)>> {
         self.find_and_open(request).boxed()
+    }
+
+    fn report_damage(&self, digest: Digest) -> BoxFuture<'_, ()> {
+        self.complain(digest).boxed()
     }
 
     fn report_layer(&self, digest: &Digest) {

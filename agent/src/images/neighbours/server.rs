@@ -81,7 +81,7 @@ impl NodeNeighbours {
         let blob = request.blob.as_ref().context("the request names no blob")?;
         ensure!(is_valid_ticket(&self.ticket_key, &reader, blob, &request.ticket), "the ticket is not valid");
         let _turn = timeout(READER_TIMEOUT, transfers.acquire()).await??;
-        let mut chunks = self.read_blob(&request)?;
+        let mut chunks = self.read_blob(&request).await?;
         while let Some(chunk) = chunks.try_next().await? {
             timeout(READER_TIMEOUT, frames.send(chunk)).await??;
         }
@@ -94,7 +94,7 @@ impl NodeNeighbours {
         request: &BlobRequest,
         sender: &mpsc::Sender<StreamData>,
     ) -> Result<()> {
-        let mut chunks = self.read_blob(request)?;
+        let mut chunks = self.read_blob(request).await?;
         while let Some(chunk) = chunks.try_next().await? {
             if sender.send(StreamData { data: Some(Data::Bytes(chunk)) }).await.is_err() {
                 // The other node no longer waits.
@@ -104,11 +104,22 @@ impl NodeNeighbours {
         Ok(())
     }
 
-    fn read_blob(&self, request: &BlobRequest) -> Result<BlobChunks> {
+    /// Returns the requested bytes. A complaint gets none.
+    async fn read_blob(&self, request: &BlobRequest) -> Result<BlobChunks> {
         let blob = request.blob.as_ref().context("the request names no blob")?;
         let name: ImageName = blob.image.parse()?;
-        let chunks =
-            self.images.read_offered(&name, blob.target.parse()?, blob.digest.parse()?, request.offset);
+        let (target, digest) = (blob.target.parse()?, blob.digest.parse()?);
+        if request.is_complaint {
+            if self.images.remove_if_damaged(&name, target, digest).await? {
+                tracing::warn!(
+                    image = blob.image,
+                    blob = blob.digest,
+                    "deleted a damaged blob; check this machine's disk"
+                );
+            }
+            return Ok(futures::stream::empty().boxed());
+        }
+        let chunks = self.images.read_offered(&name, target, digest, request.offset);
         chunks.context("this node does not have the blob any more")
     }
 }

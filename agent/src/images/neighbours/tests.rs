@@ -66,7 +66,12 @@ async fn only_the_node_in_a_ticket_gets_the_blob_and_only_from_the_expected_node
     let blob = ImageBlob { image: "app".to_owned(), target: digest.clone(), digest };
     let ticket = sign_ticket(&holder.ticket_key, "2", &blob);
     let read = async |from: &Arc<NodeNeighbours>, expected: &str, ticket: &[u8]| -> io::Result<Vec<u8>> {
-        let request = BlobRequest { blob: Some(blob.clone()), offset: 2, ticket: ticket.to_vec().into() };
+        let request = BlobRequest {
+            blob: Some(blob.clone()),
+            offset: 2,
+            ticket: ticket.to_vec().into(),
+            is_complaint: false,
+        };
         let pace = Pace::new(true, true);
         let chunks =
             transfer::read_directly(from.clone(), expected.to_owned(), address.clone(), request, pace);

@@ -4,7 +4,7 @@
 use std::{pin::pin, time::Duration};
 
 use tokio::sync::{SemaphorePermit, mpsc};
-use tonic::{Status, Streaming};
+use tonic::{Status, Streaming, metadata::MetadataValue};
 
 use super::{
     super::decide::dispatcher::{EndReason, SessionKey, SessionRefusal},
@@ -13,6 +13,7 @@ use super::{
 use wharf_cluster::ids::NodeId;
 use wharf_identity::TcpMonitor;
 use wharf_proto::{
+    NODE_REMOVED_HEADER,
     convert::parse_file_kind,
     v1::{
         AgentMessage, ControllerMessage, Hello, OpenStream, Registries, agent_message::Message,
@@ -63,14 +64,17 @@ impl Sessions {
             // as the leader without noticing. Without the latest state, the agent has to try another controller.
             Err(refusal) if refusal.needs_confirmation() => {
                 let confirmed = self.core.read_latest().await.ok();
-                return convert_refusal(&refusal.confirm(confirmed.as_ref().map(|view| &*view.state)));
+                let refusal = refusal.confirm(confirmed.as_ref().map(|view| &*view.state));
+                return convert_refusal(&refusal).map_err(|status| self.mark_removal(node, status));
             }
             Err(refusal) => return convert_refusal(&refusal),
         };
         let result = tokio::select! {
             reason = session.wait_for_end() => match reason {
                 EndReason::Deposed => Ok(()),
-                EndReason::Removed => convert_refusal(&SessionRefusal::Removed(node)),
+                EndReason::Removed => {
+                    convert_refusal(&SessionRefusal::Removed(node)).map_err(|status| self.mark_removal(node, status))
+                }
                 EndReason::Replaced => Err(Status::aborted("another session of this node has started")),
                 EndReason::TimedOut => Err(Status::unavailable("no heartbeat arrived in time: start a new session")),
             },
@@ -80,6 +84,15 @@ impl Sessions {
         self.close_session(key);
         self.loads.remove_report(key);
         result
+    }
+
+    /// Tells an agent to stop serving, if the state records the removal of its node.
+    fn mark_removal(&self, node: NodeId, mut refusal: Status) -> Status {
+        if let Some(removed) = self.core.published.state().find_removed_node(node) {
+            self.core.problems.removed_nodes.record_attempt(removed);
+            refusal.metadata_mut().insert(NODE_REMOVED_HEADER, MetadataValue::from_static("yes"));
+        }
+        refusal
     }
 
     /// Handles the agent's messages until its stream ends.

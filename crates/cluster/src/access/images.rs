@@ -77,7 +77,8 @@ fn shorten(repository: &str) -> &str {
 }
 
 /// Returns whether a registry belongs to the cluster. Nodes need no login for such a registry.
-fn is_own_registry(state: &State, host: &str) -> bool {
+#[must_use]
+pub fn is_own_registry(state: &State, host: &str) -> bool {
     host != DOCKER_HUB
         && state
             .registry(host)

@@ -31,6 +31,17 @@ pub struct Node {
     pub encrypts_outside_site: bool,
 }
 
+/// Node that was removed from the cluster. A node without this record may have joined after the backup of a restored cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RemovedNode {
+    /// Id, as in the node's certificate.
+    pub id: NodeId,
+    /// Last name. Another node may have it now.
+    pub name: String,
+    /// Last address of its machine.
+    pub address: String,
+}
+
 impl Node {
     /// Returns whether the agent has had no session since the node joined, and the node was not declared
     /// down.

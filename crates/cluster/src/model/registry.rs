@@ -8,6 +8,8 @@ pub use wharf_units::explicit_registry;
 
 /// Registry of images whose names contain no registry, unless the cluster has another default.
 pub const DOCKER_HUB: &str = "docker.io";
+/// Repository that is requested to check whether a registry answers. It need not exist.
+pub const PROBED_REPOSITORY: &str = "wharf-check";
 
 /// Registry as stored by the cluster. A registry without settings is reached over TLS and without a login.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -15,12 +15,34 @@ use crate::{
     local_name::is_created_on,
     model::{
         AuditEntry, Availability, INGRESS_NETWORK, Node, NodeDescription, NodeState, NodeStatus, NodeVolumes,
-        RUN_STACK, Volume,
+        RUN_STACK, RemovedNode, Volume,
     },
     orchestrator::ReconcileQueue,
     planted_bugs::{self, Bug},
 };
 use std::{collections::BTreeMap, sync::Arc};
+
+/// Largest number of removed nodes that the state remembers.
+const MAX_REMOVED_NODES: usize = 5000;
+
+impl State {
+    /// Returns the record of a node that was certainly removed from this cluster.
+    #[must_use]
+    pub fn find_removed_node(&self, id: NodeId) -> Option<&Arc<RemovedNode>> {
+        self.removed_nodes.iter().rev().find(|node| node.id == id)
+    }
+
+    fn record_removal(&mut self, node: &Node) {
+        if self.level < Level::SEVENTH {
+            return;
+        }
+        let (name, address) = (node.name.clone(), node.description.address.clone());
+        self.removed_nodes.push_back(Arc::new(RemovedNode { id: node.id, name, address }));
+        if self.removed_nodes.len() > MAX_REMOVED_NODES {
+            self.removed_nodes.pop_front();
+        }
+    }
+}
 
 pub(super) fn find_node(state: &State, id: NodeId) -> Result<&Arc<Node>, Rejection> {
     state.node(id).ok_or_else(|| Rejection::missing("node", id))
@@ -253,6 +275,7 @@ impl Domain for Nodes {
                     state.node_names.remove(node.name.as_str());
                     state.index_node_labels(node.id, &BTreeMap::new());
                     state.remove_wireguard_keys(node.id, &node.description);
+                    state.record_removal(&node);
                 }
             }
             Event::NodeRenamed { node: id, name } => {

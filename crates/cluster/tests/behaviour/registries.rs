@@ -149,3 +149,36 @@ fn image_names_contain_registries_as_in_docker() {
     assert_eq!(qualify_image_name("nginx", DOCKER_HUB), "nginx");
     assert_eq!(qualify_image_name("", "r:5000"), "");
 }
+
+#[test]
+fn a_new_registry_needs_all_versions_and_the_current_one_gets_the_tag() {
+    let mut world = World::at_newest_level(1);
+    let mut apply = |web: &str| {
+        let images = [
+            ("web", web),
+            ("db", "older.lan/db@sha256:d"),
+            ("cache", "redis:7"),
+            ("tool", "r.lan:5000/tool"),
+        ];
+        let services = images.map(|(name, image)| (name.to_owned(), replicated(image, 1))).into();
+        let spec = StackSpec { name: "shop".to_owned(), services, ..StackSpec::default() };
+        world.request(Command::ApplyStack { spec, expected_version: None }).unwrap();
+    };
+    apply("r.lan:5000/web:1@sha256:b");
+    apply("r.lan:5000/web:1@sha256:a");
+    for host in ["older.lan", DOCKER_HUB] {
+        world.request(set(host, &Changes { mirrors: Some(&[REGISTRY]), ..Changes::default() })).unwrap();
+    }
+    let images = wharf_cluster::registry_refill::plan_refill(&world.state, REGISTRY, "new.lan");
+    let targets: Vec<(&str, bool)> =
+        images.iter().map(|image| (image.target.as_str(), image.is_current)).collect();
+    assert_eq!(
+        targets,
+        [
+            ("new.lan/db@sha256:d", true),
+            ("new.lan/web:1", true),
+            ("new.lan/tool:latest", true),
+            ("new.lan/web@sha256:b", false)
+        ]
+    );
+}

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use wharf_client::images::{self, CurrentImages, ImageProblem, PreferredRegistry, list_unpinned};
+use wharf_client::images::{self, CurrentImages, ImageProblem, PreferredRegistry, ShortNames, list_unpinned};
 use wharf_proto::v1::{Kind, Registry, StackSpec};
 
 use super::draft::Finding;
@@ -18,9 +18,10 @@ pub(crate) async fn pin_images(
     let (registries, current) =
         tokio::try_join!(client.list::<Registry>(&request), CurrentImages::fetch(&client, &spec.name))?;
     let default_registry = images::find_default_registry(&registries);
+    let short_names = ShortNames::find(spec);
     if let Some(host) = context_registry {
         let preferred = PreferredRegistry { host, default_registry, built: BTreeSet::new() };
-        let problems = preferred.apply(list_unpinned(spec), &current, &client).await;
+        let problems = preferred.apply(images::list_images(spec), &current, &client).await;
         let describe = |ImageProblem { service, image, cause, .. }: &ImageProblem| {
             Finding::error(format!(
                 "service {service}: cannot check for {image}: {cause}; try again, or write the image with its registry"
@@ -31,8 +32,9 @@ pub(crate) async fn pin_images(
             return Ok(errors);
         }
     }
-    images::qualify_images(list_unpinned(spec), default_registry);
-    let problems = images::pin_images(list_unpinned(spec), &current, &client).await;
+    images::qualify_images(images::list_images(spec), default_registry);
+    let mut problems = short_names.list_moves(spec, &current, &registries);
+    problems.extend(images::pin_images(list_unpinned(spec), &current, &client).await);
     Ok(problems.iter().map(describe_problem).collect())
 }
 

@@ -127,7 +127,9 @@ pub(crate) fn link_subject(problem: &Problem) -> Markup {
         Some(Subject::Source(name)) => link("source", "name", name),
         Some(Subject::Certificate(_) | Subject::Host(_)) => "routes".to_owned(),
         Some(Subject::Target(_)) => "notifications".to_owned(),
-        Some(Subject::Controller(_)) | None => return html! { (problem.title) },
+        Some(Subject::Controller(_) | Subject::RemovedNode(_) | Subject::Registry(_)) | None => {
+            return html! { (problem.title) };
+        }
     };
     html! { a href=(address) { (problem.title) } }
 }

@@ -1,7 +1,7 @@
 //! Images that machines get from each other. The caller finds the neighbours and carries the bytes. This crate trusts none of
 //! them, and decides what this machine passes on.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::sync::{Arc, Weak};
@@ -15,9 +15,11 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use crate::distribution::pull::PullError;
 use crate::formats::digest::Digest;
 use crate::formats::reference::ImageName;
 use crate::images::{Images, ImagesError};
+use crate::registry::RegistryError;
 use crate::storage::content::GrowingBlob;
 use crate::storage::store::ImageRecord;
 
@@ -38,6 +40,9 @@ pub trait Neighbours: Send + Sync {
     /// must be `None` after some failures.
     fn open<'a>(&'a self, request: &'a NeighbourRequest) -> BoxFuture<'a, Option<(Neighbour, BlobChunks)>>;
 
+    /// Tells the neighbour from which a blob has last come that its bytes were wrong.
+    fn report_damage(&self, digest: Digest) -> BoxFuture<'_, ()>;
+
     /// Learns that a layer for which [`Neighbours::open`] was called is complete.
     fn report_layer(&self, digest: &Digest);
 
@@ -54,6 +59,31 @@ pub struct Neighbour {
     pub name: String,
     /// True if the bytes pass a third machine.
     pub is_relayed: bool,
+}
+
+/// Neighbours that have not delivered a blob.
+#[derive(Debug, Default)]
+pub(crate) struct NeighbourFailures(BTreeMap<String, String>);
+
+impl NeighbourFailures {
+    /// Adds a failure. The first one of a neighbour tells most: it no longer has a blob that it has found damaged.
+    pub(crate) fn add(&mut self, neighbour: &Neighbour, error: String) {
+        self.0.entry(neighbour.name.clone()).or_insert(error);
+    }
+
+    /// Returns the error of a pull for which the registry has failed, too.
+    pub(crate) fn into_error(self, registry: RegistryError) -> PullError {
+        if self.0.is_empty() {
+            return registry.into();
+        }
+        let describe = |(name, error): (String, String)| {
+            format!("neighbour {name} has not delivered it either: {error}")
+        };
+        PullError::Undelivered {
+            registry: Box::new(registry),
+            failures: self.0.into_iter().map(describe).collect(),
+        }
+    }
 }
 
 /// Blob that a pull needs.
@@ -153,13 +183,7 @@ impl Images {
     ) -> Option<BlobChunks> {
         // A pull stores its record before it ends, so this order misses nothing.
         let download = self.inner.sharing_pulls.find_layer(name, target, digest);
-        let has_blob = |image: &ImageRecord| {
-            image.is_offered
-                && image.target == target
-                && image.name.is_same_repository(name)
-                && image.blobs().any(|blob| blob == digest)
-        };
-        if download.is_none() && self.inner.records.find_by_digest(&target, has_blob).is_none() {
+        if download.is_none() && !self.is_offered(name, target, digest) {
             return None;
         }
         let blob = match self.inner.content.open_blob(&digest) {
@@ -170,6 +194,30 @@ impl Images {
             Err(_) => OfferedBlob::Growing(download?.open_at(offset)),
         };
         Some(futures::stream::try_unfold(blob, read_next).boxed())
+    }
+
+    /// Verifies an offered blob about which a neighbour has complained, and deletes it if it is damaged. Returns whether it was.
+    /// Containers use the unpacked layers, so they are not affected.
+    pub async fn remove_if_damaged(
+        &self,
+        name: &ImageName,
+        target: Digest,
+        digest: Digest,
+    ) -> Result<bool, ImagesError> {
+        if !self.is_offered(name, target, digest) {
+            return Ok(false);
+        }
+        self.run_blocking(move |inner| Ok(inner.content.remove_if_corrupt(&digest)?)).await
+    }
+
+    fn is_offered(&self, name: &ImageName, target: Digest, digest: Digest) -> bool {
+        let has_blob = |image: &ImageRecord| {
+            image.is_offered
+                && image.target == target
+                && image.name.is_same_repository(name)
+                && image.blobs().any(|blob| blob == digest)
+        };
+        self.inner.records.find_by_digest(&target, has_blob).is_some()
     }
 }
 

@@ -64,6 +64,9 @@ pub enum PullError {
     /// The registry returned an error or is unreachable.
     #[error(transparent)]
     Registry(#[from] RegistryError),
+    /// The registry has failed, and so have the neighbours that offer the image.
+    #[error("{registry}; {}", failures.join("; "))]
+    Undelivered { registry: Box<RegistryError>, failures: Vec<String> },
     /// The image does not support the platform.
     #[error("image {name} does not support {wanted}, only {}", format_platforms(available))]
     WrongPlatform { name: String, wanted: Platform, available: Vec<Platform> },
@@ -101,7 +104,12 @@ pub enum PullError {
 impl PullError {
     /// Returns whether a later attempt may succeed without any changes on this node.
     pub fn is_retryable(&self) -> bool {
-        matches!(self, PullError::Registry(RegistryError::Unreachable { .. }) | PullError::Stopped)
+        matches!(
+            self,
+            PullError::Registry(RegistryError::Unreachable { .. })
+                | PullError::Undelivered { .. }
+                | PullError::Stopped
+        )
     }
 }
 
@@ -167,7 +175,7 @@ struct Pull {
     sharing: Option<Arc<SharingPull>>,
     /// Digest that the name refers to, once it is known.
     target: Mutex<Option<Digest>>,
-    /// Set once the registry has turned out to be unreachable. Everything has to come from neighbours then.
+    /// Set once the registry has turned out to be unreachable, or to lack a pinned image. Everything has to come from neighbours then.
     registry_error: Option<RegistryError>,
 }
 
@@ -195,6 +203,12 @@ impl Pull {
                     is_refused |= matches!(error, RegistryError::Unauthorized { .. });
                 }
                 Err(PullError::Registry(error @ RegistryError::Unreachable { .. })) if !is_refused => {
+                    return self.pull_without_registry(error, check_tag).boxed().await;
+                }
+                // A registry that has lost its data must not be worse than none. A digest means the same image everywhere.
+                Err(PullError::Registry(error @ RegistryError::NotFound { .. }))
+                    if !is_refused && self.name.digest().is_some() =>
+                {
                     return self.pull_without_registry(error, check_tag).boxed().await;
                 }
                 outcome => return outcome,

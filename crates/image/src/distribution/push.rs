@@ -48,9 +48,19 @@ impl Images {
     /// Pushes an image to the registry in its name: first the missing blobs, then the manifest. Returns the manifest's
     /// digest.
     pub async fn push(&self, name: &ImageName, options: &PushOptions) -> Result<Digest, PushError> {
+        self.push_as(name, name, options).await
+    }
+
+    /// Pushes the image that is stored as `local` under another name.
+    pub(super) async fn push_as(
+        &self,
+        local: &ImageName,
+        name: &ImageName,
+        options: &PushOptions,
+    ) -> Result<Digest, PushError> {
         let credentials = self.push_client().credentials_or_stored(options.credentials.as_ref(), name).await;
         let options = &PushOptions { credentials, ..options.clone() };
-        let requested = name.clone();
+        let requested = local.clone();
         let (record, pinned) = self
             .run_blocking(move |inner| {
                 let record = inner

@@ -38,6 +38,8 @@ struct TestNeighbours {
     /// Offsets of the requests for layers.
     offsets: Mutex<Vec<u64>>,
     asked: Notify,
+    /// Position of the neighbour that was last asked, and the target of that request.
+    latest: Mutex<Option<(usize, Digest)>>,
 }
 
 impl Neighbours for TestNeighbours {
@@ -47,6 +49,7 @@ impl Neighbours for TestNeighbours {
 
     fn open<'a>(&'a self, request: &'a NeighbourRequest) -> BoxFuture<'a, Option<(Neighbour, BlobChunks)>> {
         self.offsets.lock().extend(request.is_layer.then_some(request.offset));
+        *self.latest.lock() = Some((request.failed.len(), request.target));
         let found = self.nodes.get(request.failed.len()).map(|(images, conduct)| {
             let chunks = images.read_offered(&self.name, request.target, request.digest, request.offset);
             let chunks = chunks.unwrap_or_else(|| futures::stream::empty().boxed());
@@ -60,10 +63,23 @@ impl Neighbours for TestNeighbours {
                     futures::stream::repeat_with(|| Ok(Bytes::from(vec![0; 100_001]))).boxed()
                 }
             };
-            (Neighbour { id: String::new(), name: String::new(), is_relayed: false }, chunks)
+            (
+                Neighbour {
+                    id: String::new(),
+                    name: format!("n{}", request.failed.len()),
+                    is_relayed: false,
+                },
+                chunks,
+            )
         });
         self.asked.notify_one();
         std::future::ready(found).boxed()
+    }
+
+    fn report_damage(&self, digest: Digest) -> BoxFuture<'_, ()> {
+        let (position, target) = self.latest.lock().unwrap();
+        async move { _ = self.nodes[position].0.remove_if_damaged(&self.name, target, digest).await.unwrap() }
+            .boxed()
     }
 
     fn report_layer(&self, _: &Digest) {}
@@ -116,6 +132,7 @@ fn list_neighbours_with_pin(
         pinned,
         offsets: Mutex::default(),
         asked: Notify::new(),
+        latest: Mutex::default(),
     })
 }
 
@@ -176,7 +193,7 @@ async fn a_layer_is_passed_on_while_it_arrives() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn neighbours_replace_a_registry_that_is_unreachable_but_not_one_that_refuses() {
+async fn neighbours_replace_a_registry_that_is_unreachable_or_lacks_a_pinned_image() {
     let (registry, holder) = (Registry::start().await, Node::new());
     let (own, foreign) = (publish(&registry, "amd64"), publish(&registry, "riscv64"));
     let index = publish_index(&registry, "app", "1", &[&own, &foreign]);
@@ -186,7 +203,8 @@ async fn neighbours_replace_a_registry_that_is_unreachable_but_not_one_that_refu
     let nodes = [(&holder, Conduct::Lying), (&holder, Conduct::Endless), (&holder, Conduct::Honest)];
 
     registry.state.manifests.lock().clear();
-    let error = Node::new().pull(&list_neighbours(&pinned, &nodes)).await.unwrap_err();
+    assert_eq!(Node::new().pull(&list_neighbours(&pinned, &nodes)).await.unwrap().target, index);
+    let error = Node::new().pull(&list_neighbours_with_pin(&tag, &nodes, Some(index))).await.unwrap_err();
     assert!(matches!(error, PullError::Registry(RegistryError::NotFound { .. })), "{error}");
 
     let other_repository = registry.name("other").with_digest(index);
@@ -202,8 +220,47 @@ async fn neighbours_replace_a_registry_that_is_unreachable_but_not_one_that_refu
         (list_neighbours(&pinned, &nodes), Platform::linux("riscv64"), PullPolicy::IfMissing),
     ] {
         let error = Node::new().pull_with(&neighbours, &platform, policy).await.unwrap_err();
-        assert!(matches!(error, PullError::Registry(RegistryError::Unreachable { .. })), "{error}");
+        assert!(error.is_retryable() && error.to_string().contains("is unreachable"), "{error}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_damaged_blob_is_deleted_after_a_complaint_and_the_error_names_its_neighbour() {
+    let (registry, holder) = (Registry::start().await, Node::new());
+    let published = publish(&registry, "amd64");
+    let (name, layer) = (registry.name("app:amd64").with_digest(published.manifest), published.layers[0]);
+    holder.pull(&list_neighbours(&name, &[])).await.unwrap();
+    registry.state.is_down.store(true, Ordering::Relaxed);
+    Node::new().pull(&list_neighbours(&name, &[(&holder, Conduct::Lying)])).await.unwrap_err();
+    assert!(!holder.images.remove_if_damaged(&name, published.manifest, layer).await.unwrap());
+    assert!(holder.images.content().contains(&published.manifest), "a complaint alone deletes nothing");
+
+    let path = holder.images.content().path(&layer);
+    let mut bytes = std::fs::read(&path).unwrap();
+    bytes[1000] ^= 1;
+    std::fs::remove_file(&path).unwrap();
+    std::fs::write(&path, bytes).unwrap();
+    let error = Node::new().pull(&list_neighbours(&name, &[(&holder, Conduct::Honest)])).await.unwrap_err();
+    assert!(
+        error.to_string().contains("neighbour n0 has not delivered it either: digest mismatch"),
+        "{error}"
+    );
+    assert!(holder.images.read_offered(&name, published.manifest, layer, 0).is_none());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn another_registry_gets_an_image_with_its_digest_and_keeps_its_own_tags() {
+    let (lost, new, holder) = (Registry::start().await, Registry::start().await, Node::new());
+    let index = publish_index(&lost, "app", "1", &[&publish(&lost, "amd64")]);
+    let name = lost.name("app:1").with_digest(index);
+    holder.images.refill(&name, &new.name("app:1")).await.unwrap_err();
+    holder.pull(&list_neighbours(&name, &[])).await.unwrap();
+    let newer = publish(&new, "riscv64");
+    for (tag, expected) in [("app:1", index), ("app:riscv64", newer.manifest)] {
+        holder.images.refill(&name, &new.name(tag)).await.unwrap();
+        assert_eq!(holder.images.registry().resolve_digest(&new.name(tag), None).await.unwrap(), expected);
+    }
+    assert_eq!(Node::new().pull(&list_neighbours(&new.name("app:1"), &[])).await.unwrap().target, index);
 }
 
 #[tokio::test(flavor = "multi_thread")]

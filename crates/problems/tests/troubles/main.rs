@@ -2,6 +2,7 @@
 
 mod machines;
 mod past;
+mod registries;
 mod routes;
 mod services;
 

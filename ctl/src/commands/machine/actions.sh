@@ -101,7 +101,7 @@ print_admin_context() { cat "$data/controller/admin.json"; }
 # join_cluster ROLE TOKEN CONTROLLERS ADDRESS
 join_cluster() {
     local options=(${4:+--address "$4"})
-    [ "$1" = agent ] || options+=(--controller)
+    [ "$1" = agent ] || options+=("--$1")
     WHARF_TOKEN=$2 wharf-setup join "$3" "${options[@]}" </dev/null
 }
 

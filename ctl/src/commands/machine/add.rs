@@ -156,7 +156,7 @@ fn check(additions: &[Addition], members: Option<&Members>) -> Vec<Finding> {
 }
 
 /// Prints the warnings, and fails with the problems.
-fn reject_problems(findings: &[Finding]) -> Result<()> {
+pub(super) fn reject_problems(findings: &[Finding]) -> Result<()> {
     let (problems, warnings): (Vec<_>, Vec<_>) = findings.iter().partition(|finding| finding.is_problem);
     warnings.iter().for_each(|warning| eprintln!("{warning}"));
     let problems: Vec<&str> = problems.iter().map(|problem| problem.text.as_str()).collect();

@@ -14,8 +14,10 @@ use crate::{
     failure::{Failure, Result},
     login::GlobalOptions,
     output::{print_line, sanitize, time::now_millis},
+    registries::{Registries, check_registry},
 };
-use std::{cmp::Reverse, fs::OpenOptions, os::unix::fs::OpenOptionsExt, path::Path};
+use std::{cmp::Reverse, collections::BTreeSet, fs::OpenOptions, os::unix::fs::OpenOptionsExt, path::Path};
+use wharf_client::images::Reason;
 use wharf_proto::v1::{Node, ProxyDescription};
 
 /// Largest number of nodes whose network is tested.
@@ -113,6 +115,7 @@ impl Report {
             members.nodes.len()
         );
         self.add(checks::check_cluster(&members), Some(success))?;
+        self.check_registries(client).await?;
 
         let mut nodes: Vec<&Node> = members.nodes.iter().filter(|node| probe::can_test(node)).collect();
         if nodes.len() > MAX_TESTED_NODES {
@@ -142,6 +145,31 @@ impl Report {
         let state = serde_json::json!({"controllers": members.controllers, "nodes": nodes});
         self.files.push(("cluster.json".to_owned(), format!("{state:#}\n")));
         Ok(members)
+    }
+
+    /// Checks the cluster's own registries, and that of the context.
+    async fn check_registries(&mut self, client: &Client) -> Result<()> {
+        let registries = Registries::fetch(client).await?;
+        let own = registries
+            .list()
+            .filter(|registry| registry.cache || (registry.default && registry.user.is_empty()));
+        let hosts: BTreeSet<&String> = own.map(|registry| &registry.host).chain(&client.registry).collect();
+        for host in hosts {
+            let place = format!("registry {host}");
+            let finding = check_registry(client, host).await.err().map(|cause| match cause.reason {
+                Reason::NoNode => Finding::warning(&place, &format!("it was not checked: {cause}")),
+                _ => Finding::problem(
+                    &place,
+                    &format!(
+                        "{cause}; on its machine, check: systemctl status wharf-registry. If it is lost: wharf registry \
+                         replace {host} --machine NODE"
+                    ),
+                ),
+            });
+            let success = finding.is_none().then(|| format!("{place} answers"));
+            self.add(Vec::from_iter(finding), success)?;
+        }
+        Ok(())
     }
 
     async fn check_machine(

@@ -5,7 +5,7 @@ use crate::commands::{
     confirm,
     stacks::{
         follow::{self, Scope},
-        pin, plan, published,
+        image_names, pin, plan, published,
     },
 };
 use crate::{
@@ -17,6 +17,7 @@ use crate::{
     registries::Registries,
 };
 use std::time::Duration;
+use wharf_client::images::{CurrentImages, ShortNames};
 use wharf_proto::v1::{
     ApplyStackRequest, ContainerSpec, GetRequest, Kind, PlanStackRequest, PlanStackResponse, StackSpec,
 };
@@ -44,8 +45,20 @@ pub(crate) async fn update(client: &Client, args: Update, wait_timeout: Duration
     if let Some(image) = &args.image {
         let registries = Registries::fetch(client).await?;
         let full_name = registries.resolve_image(client, image).await?;
-        for image in wharf_client::images::list_images(&mut changed) {
-            image.container.image.clone_from(&full_name);
+        let set_image = |changed: &mut StackSpec, name: &String| {
+            for image in wharf_client::images::list_images(changed) {
+                image.container.image.clone_from(name);
+            }
+        };
+        set_image(&mut changed, image);
+        let short_names = ShortNames::find(&mut changed);
+        set_image(&mut changed, &full_name);
+        let current = CurrentImages::fetch(client, stack).await?;
+        let moves = short_names.list_moves(&mut changed, &current, registries.list());
+        if args.plan {
+            image_names::warn_about_moves(&moves);
+        } else {
+            image_names::confirm_moves(&moves, args.yes).await?;
         }
         // Adds the digest of the tag, so that all tasks run the same image.
         let unpinned = pin::pin_images(client, &registries, &mut changed, args.resolve_image).await?;

@@ -26,7 +26,16 @@ pub(crate) async fn apply<'a>(
         crate::decryption::decrypt_stack(client, stack).await?;
     client.check_stack_level(&spec).await?;
     let registries = Registries::fetch(client).await?;
-    image_names::resolve_image_names(client, &registries, &mut spec, &project).await?;
+    let mut moves = image_names::resolve_image_names(client, &registries, &mut spec, &project).await?;
+    // An image that this command builds is nobody else's.
+    moves.retain(|moved| {
+        !args.build || project.services.get(&moved.service).is_none_or(|service| service.build.is_none())
+    });
+    if args.plan {
+        image_names::warn_about_moves(&moves);
+    } else {
+        image_names::confirm_moves(&moves, args.yes).await?;
+    }
     if args.build {
         builds::build_images(client, &registries, &mut spec, &project).await?;
     }

@@ -35,7 +35,8 @@ pub(crate) async fn plan<'a>(open_client: impl Fn() -> Result<&'a Client>, args:
         crate::decryption::decrypt_stack(client, stack).await?;
     client.check_stack_level(&spec).await?;
     let registries = Registries::fetch(client).await?;
-    image_names::resolve_image_names(client, &registries, &mut spec, &project).await?;
+    let moves = image_names::resolve_image_names(client, &registries, &mut spec, &project).await?;
+    image_names::warn_about_moves(&moves);
     // Like `wharf apply`, sends the digests to which the tags of the images refer now.
     let pin::Unpinned { missing, notes } =
         pin::pin_images(client, &registries, &mut spec, args.resolve_image).await?;

@@ -246,6 +246,10 @@ impl Objects {
                 node_images(node_images_request::What::Pull(v1::PullNodeImage { name: image }))
             }
             "NodeImages/probe" => node_images(node_images_request::What::Probe(v1::ProbeImage::default())),
+            "NodeImages/copy" => node_images(node_images_request::What::Copy(v1::CopyImage::default())),
+            "NodeImages/refill" => {
+                node_images(node_images_request::What::Refill(v1::RefillRegistry::default()))
+            }
             "NodeImages/resolve" => {
                 node_images(node_images_request::What::Resolve(v1::ResolveImage { name: image }))
             }

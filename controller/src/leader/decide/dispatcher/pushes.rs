@@ -1,12 +1,18 @@
 //! Images that an agent pushes to handle a request. Registries accept no other pushes from agents.
 
 use wharf_proto::v1::{
-    Build, BuildImage, Commit, ImageAction, PushRequest, StoreAccess, image_action, interaction, open_stream,
+    Build, BuildImage, Commit, ImageAction, PushRequest, StoreAccess, image_action, interaction,
+    node_images_request, open_stream,
 };
 
 /// Returns the images that an agent pushes to handle a request, or `None` if it pushes nothing.
 #[must_use]
 pub fn find_pushes(request: &open_stream::What) -> Option<PushRequest> {
+    if let open_stream::What::Images(request) = request
+        && let Some(node_images_request::What::Copy(copy)) = &request.what
+    {
+        return push(vec![copy.target.clone()]);
+    }
     let (open_stream::What::Interaction(request) | open_stream::What::LimitedInteraction(request)) = request
     else {
         return None;

@@ -89,7 +89,8 @@ pub fn select_stream_logins(state: &State, stream: &OpenStream) -> Vec<RegistryL
             Some(Images::Pull(pull)) => vec![image_registry(&pull.name)],
             Some(Images::Resolve(resolve)) => vec![image_registry(&resolve.name)],
             Some(Images::Probe(probe)) => vec![image_registry(&probe.name)],
-            Some(Images::List(_) | Images::Prune(_)) | None => Vec::new(),
+            Some(Images::Copy(copy)) => vec![image_registry(&copy.target)],
+            Some(Images::List(_) | Images::Prune(_) | Images::Refill(_)) | None => Vec::new(),
         },
         Some(open_stream::What::Interaction(request) | open_stream::What::LimitedInteraction(request)) => {
             match request.interaction.as_ref().and_then(|interaction| interaction.what.as_ref()) {

@@ -1,14 +1,14 @@
 //! Gets the manifests and the configuration of an image.
 //!
 //! They come from the registry as long as it answers, so that it decides who may have the image. Neighbours replace it only when
-//! it is unreachable.
+//! it is unreachable, or lacks a pinned image.
 
 use std::io;
 
 use bytes::Bytes;
 use futures::TryStreamExt;
 
-use crate::distribution::neighbours::{BlobChunks, NeighbourRequest};
+use crate::distribution::neighbours::{BlobChunks, NeighbourFailures, NeighbourRequest};
 use crate::distribution::pull::{Pull, PullResult};
 use crate::formats::digest::Digest;
 use crate::formats::manifest::{Descriptor, Document, MAX_DOCUMENT_SIZE};
@@ -26,7 +26,7 @@ impl Pull {
             return Ok(self.images.registry().fetch_manifest(name, self.credentials.as_ref()).await?);
         };
         let bytes = self.ask_neighbours(index.unwrap_or(digest), digest, digest).await;
-        let bytes = bytes.ok_or_else(|| error.clone())?;
+        let bytes = bytes.map_err(|failures| failures.into_error(error.clone()))?;
         let document = Document::parse(&bytes, None)
             .map_err(|cause| RegistryError::BadManifest { name: self.name.familiar(), cause })?;
         let descriptor = Descriptor::new(document.media_type(), digest, bytes.len() as u64);
@@ -44,11 +44,20 @@ impl Pull {
             let credentials = self.credentials.as_ref();
             return Ok(self.images.registry().fetch_small_blob(&self.source, config, credentials).await?);
         };
-        Ok(self.ask_neighbours(target, manifest, config.digest).await.ok_or_else(|| error.clone())?)
+        self.ask_neighbours(target, manifest, config.digest)
+            .await
+            .map_err(|failures| failures.into_error(error.clone()))
     }
 
-    async fn ask_neighbours(&self, target: Digest, manifest: Digest, digest: Digest) -> Option<Bytes> {
-        let neighbours = &self.sharing.as_ref()?.neighbours;
+    async fn ask_neighbours(
+        &self,
+        target: Digest,
+        manifest: Digest,
+        digest: Digest,
+    ) -> Result<Bytes, NeighbourFailures> {
+        let mut failures = NeighbourFailures::default();
+        let Some(sharing) = &self.sharing else { return Err(failures) };
+        let neighbours = &sharing.neighbours;
         let mut request = NeighbourRequest {
             target,
             manifest,
@@ -59,11 +68,15 @@ impl Pull {
             failed: Vec::new(),
         };
         loop {
-            let (neighbour, chunks) = neighbours.open(&request).await?;
+            let Some((neighbour, chunks)) = neighbours.open(&request).await else { return Err(failures) };
             match receive_document(chunks, digest).await {
-                Ok(bytes) => return Some(bytes),
+                Ok(bytes) => return Ok(bytes),
                 Err(error) => {
                     tracing::warn!(node = neighbour.name, %digest, %error, "a neighbour has not delivered a document");
+                    if error.kind() == io::ErrorKind::InvalidData {
+                        neighbours.report_damage(digest).await;
+                    }
+                    failures.add(&neighbour, error.to_string());
                     request.failed.push(neighbour);
                 }
             }
@@ -82,6 +95,8 @@ async fn receive_document(mut chunks: BlobChunks, digest: Digest) -> io::Result<
     if bytes.is_empty() {
         return Err(io::Error::other("it has sent nothing"));
     }
-    digest.check(&bytes).map_err(|mismatch| io::Error::other(mismatch.to_string()))?;
+    digest
+        .check(&bytes)
+        .map_err(|mismatch| io::Error::new(io::ErrorKind::InvalidData, mismatch.to_string()))?;
     Ok(bytes.into())
 }

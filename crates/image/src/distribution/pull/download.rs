@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures::StreamExt;
 use tokio::sync::oneshot;
 
-use crate::distribution::neighbours::{BlobChunks, NeighbourRequest, SharingPull};
+use crate::distribution::neighbours::{BlobChunks, NeighbourFailures, NeighbourRequest, SharingPull};
 use crate::distribution::progress::{LayerPhase, Listeners};
 use crate::distribution::pull::{PullError, PullResult};
 use crate::formats::digest::Digest;
@@ -57,10 +57,11 @@ impl Download {
         self.listeners.layer(digest, LayerPhase::Downloading, ingest.received(), size);
         let _ = started.send(ingest.reader());
         let Some(sharing) = &self.sharing else { return self.fetch_from_registry(ingest).await };
-        if let Some(ingest) = self.fetch_from_neighbours(sharing, ingest).await? {
+        let mut failures = NeighbourFailures::default();
+        if let Some(ingest) = self.fetch_from_neighbours(sharing, ingest, &mut failures).await? {
             if let Some(error) = &sharing.registry_error {
                 ingest.stop().await;
-                return Err(error.clone().into());
+                return Err(failures.into_error(error.clone()));
             }
             self.fetch_from_registry(ingest).await?;
         }
@@ -81,6 +82,7 @@ impl Download {
         &self,
         sharing: &LayerSharing,
         mut ingest: Ingest,
+        failures: &mut NeighbourFailures,
     ) -> PullResult<Option<Ingest>> {
         let layer = self.layer.digest;
         let mut request = NeighbourRequest {
@@ -111,12 +113,14 @@ impl Download {
                             // The wrong bytes may be those of an earlier source.
                             continue;
                         }
+                        sharing.pull.neighbours.report_damage(layer).await;
                         mismatch.to_string()
                     }
                     Err(cause) => return Err(self.convert_error(cause)),
                 },
             };
             tracing::warn!(node = neighbour.name, %layer, error, "a neighbour has not delivered a layer");
+            failures.add(&neighbour, error);
             request.failed.push(neighbour);
         }
     }

@@ -1,0 +1,49 @@
+//! Copies a pulled image to a registry that replaces the one from which it came. Its digest stays the same.
+
+use bytes::Bytes;
+
+use crate::distribution::push::{PushError, PushOptions};
+use crate::formats::manifest::{Descriptor, Document, MAX_DOCUMENT_SIZE};
+use crate::formats::reference::ImageName;
+use crate::images::{Images, ImagesError};
+use crate::registry::RegistryError;
+use crate::storage::store::ImageRecord;
+
+impl Images {
+    /// Pushes the offered image `name` to the repository of `target`. If `target` has a tag that does not exist there, the image
+    /// gets it. An existing tag may be newer.
+    ///
+    /// An image for several platforms is complete only when machines have pushed each of them.
+    pub async fn refill(&self, name: &ImageName, target: &ImageName) -> Result<(), PushError> {
+        let is_usable = |image: &ImageRecord| image.is_offered && image.name.is_same_repository(name);
+        let image = match name.digest() {
+            Some(digest) => {
+                self.inner.records.find_by_digest(digest, |image| is_usable(image) && image.target == *digest)
+            }
+            None => self.inner.records.get(name).filter(|image| is_usable(image)),
+        };
+        let image = image.ok_or_else(|| ImagesError::NotFound(name.familiar()))?;
+        let (client, digest) = (self.push_client(), image.target);
+        let credentials = client.stored_credentials(target.registry()).await;
+        let options = PushOptions { credentials: credentials.clone(), ..PushOptions::default() };
+        self.push_as(&image.name, &target.with_digest(image.manifest.digest).without_tag(), &options).await?;
+
+        let mut destination = target.with_digest(digest).without_tag();
+        if let Some(tagged) = target.tag().and_then(|tag| target.with_tag(tag).ok()) {
+            match client.resolve(&tagged, credentials.as_ref()).await {
+                Ok(_) => {}
+                Err(RegistryError::NotFound { .. }) => destination = tagged,
+                Err(error) => return Err(error.into()),
+            }
+        }
+        let read = self.run_blocking(move |inner| Ok(inner.content.read(&digest, MAX_DOCUMENT_SIZE))).await?;
+        let bytes = Bytes::from(read.map_err(PushError::MissingBlob)?);
+        let descriptor = if digest == image.manifest.digest {
+            image.manifest.clone()
+        } else {
+            let index = Document::parse(&bytes, None).map_err(PushError::BadManifest)?;
+            Descriptor::new(index.media_type(), digest, bytes.len() as u64)
+        };
+        Ok(client.push_manifest(&destination, &descriptor, bytes, credentials.as_ref()).await?)
+    }
+}

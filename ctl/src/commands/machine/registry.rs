@@ -1,0 +1,85 @@
+//! Starts a registry on the machine of a node.
+
+use super::{
+    add::reject_problems,
+    checks,
+    facts::{AGENT, Machine, REGISTRY},
+    firewall::{
+        self, Gaps,
+        needs::{Host, REGISTRY_PORT},
+    },
+    members::{Members, fetch_token},
+    proof,
+};
+use crate::{
+    client::Client,
+    failure::{Failure, Result},
+    output::sanitize,
+};
+use wharf_cluster::trust::{TRUST_LABEL, is_labelled_trusted, is_trusted};
+
+/// Machine that can run the cluster's registry.
+pub(crate) struct RegistryMachine {
+    machine: Machine,
+    host: Host,
+    members: Members,
+}
+
+impl RegistryMachine {
+    /// Logs in to the machine of a trusted node, and checks it. `word` is the node's name, or a destination of `ssh`.
+    pub(crate) async fn inspect(client: &Client, word: &str) -> Result<Self> {
+        let members = Members::fetch(client).await?;
+        let machine = Machine::inspect(members.find_destination(word), &members.list_addresses()).await?;
+        let Machine { shell, facts } = &machine;
+        let Some((node, host)) = members.find_node(facts).zip(firewall::find_host(facts, &members, None))
+        else {
+            return Err(Failure::failed(format!(
+                "{0} is not a node of this cluster; first run: wharf machine add {0}",
+                shell.name
+            )));
+        };
+        if !is_trusted(&node.labels, members.nodes.iter().any(|node| is_labelled_trusted(&node.labels))) {
+            return Err(Failure::failed(format!(
+                "{}: its node is not trusted; to change that, run: wharf node label {} {TRUST_LABEL}=true",
+                shell.name,
+                sanitize(&node.name)
+            )));
+        }
+        // The machine is going to get a join token.
+        proof::verify(shell, facts, AGENT, &client.credentials.get()).await?;
+        reject_problems(&checks::check_system(&shell.name, facts, &[REGISTRY]))?;
+        Ok(RegistryMachine { host: Host { roles: vec![REGISTRY], ..host }, machine, members })
+    }
+
+    /// Returns `HOST:PORT` of the registry.
+    pub(crate) fn name_registry(&self) -> String {
+        format!("{}:{}", self.host.address, REGISTRY_PORT.number)
+    }
+
+    pub(crate) fn describe_plan(&self) -> Vec<String> {
+        let start = format!("{}: start a registry at {}", self.machine.shell.name, self.name_registry());
+        [start].into_iter().chain(self.find_gaps().describe_plan()).collect()
+    }
+
+    /// Opens the registry's port, and starts it unless it runs.
+    pub(crate) async fn start_registry(&self, client: &Client) -> Result<()> {
+        let Machine { shell, facts } = &self.machine;
+        reject_problems(&self.find_gaps().close(&self.machine).await?)?;
+        let token = if facts.find_id(REGISTRY).is_some() {
+            String::new()
+        } else {
+            fetch_token(client, REGISTRY).await?
+        };
+        let (controllers, address) = (self.members.list_addresses().join(","), self.host.address.to_string());
+        shell.call(&["join_cluster", REGISTRY, &token, &controllers, &address]).await.map(drop)
+    }
+
+    fn find_gaps(&self) -> Gaps<'_> {
+        let Machine { shell, facts } = &self.machine;
+        let needs = [
+            firewall::list_needs(facts, &self.host, &Host::list_members(&self.members)),
+            firewall::list_client_needs(facts, &self.host),
+        ];
+        Gaps::find(&shell.name, facts, self.host.address, needs.concat())
+    }
+}

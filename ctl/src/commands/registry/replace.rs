@@ -1,0 +1,136 @@
+//! `wharf registry replace`: fills another registry from the nodes, and gives it the place of a lost one.
+
+use crate::{
+    cli::ReplaceRegistry,
+    client::{Client, request_id},
+    commands::{confirm, login::parse_host, machine::registry::RegistryMachine},
+    contexts::Contexts,
+    failure::{Failure, Result},
+    output::{print_line, sanitize},
+    registries::{Registries, check_registry},
+};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+use wharf_cluster::model::DOCKER_HUB;
+use wharf_proto::v1::{
+    NodeImagesRequest, RefillRegistry, RegistryMirrors, SetRegistryRequest, node_images_reply::Reply,
+    node_images_request::What,
+};
+
+/// Longest time until a registry answers that has just been started.
+const START_TIMEOUT: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+pub(super) async fn replace(client: &Client, args: &ReplaceRegistry) -> Result<()> {
+    let lost = parse_host(&args.lost)?;
+    let machine = match &args.machine {
+        Some(word) => Some(RegistryMachine::inspect(client, word).await?),
+        None => None,
+    };
+    let new = match &machine {
+        Some(machine) => machine.name_registry(),
+        None => parse_host(args.with.as_deref().unwrap_or_default())?,
+    };
+    if lost == DOCKER_HUB || new == DOCKER_HUB {
+        return Err(Failure::usage(
+            "Docker Hub cannot be replaced, and replaces no registry; see wharf registry set --mirror",
+        ));
+    }
+    let registries = Registries::fetch(client).await?;
+    // After an earlier run, the new registry answers for the lost one.
+    let has_mirrors = registries.list().any(|registry| registry.host == lost && !registry.mirrors.is_empty());
+    if lost != new && !has_mirrors && check_registry(client, &lost).await.is_ok() {
+        return Err(Failure::failed(format!(
+            "registry {lost} still answers, and only the images of services would be copied; nothing was changed"
+        )));
+    }
+    if let Some(machine) = &machine {
+        machine.describe_plan().iter().try_for_each(|line| print_line(line))?;
+    }
+    confirm(&format!("Fill {new} from the nodes, and use it in place of {lost}?"), args.yes).await?;
+    if let Some(machine) = &machine {
+        machine.start_registry(client).await?;
+    }
+    wait_for_answer(client, &new).await?;
+    let failures = fill(client, &lost, &new).await?;
+    if lost != new {
+        for request in plan_settings(&registries, &lost, &new) {
+            client.write(request, async |mut api, request| api.set_registry(request).await).await?;
+        }
+        print_line(&format!("registry {new} replaces {lost}"))?;
+        if client.has_stored_context() && client.registry.as_deref() == Some(lost.as_str()) {
+            let (context, host) = (client.context.clone(), new.clone());
+            Contexts::open()?.update_settings(|settings| drop(settings.registries.insert(context, host)))?;
+            print_line(&format!("context {} uses it", client.context))?;
+        }
+        print_line(&format!("on other computers, run: wharf context set NAME --registry {new}"))?;
+    }
+    match failures {
+        0 => Ok(()),
+        _ => Err(Failure::failed(format!(
+            "{new} lacks {failures} of the images that services use; build or push them again, or repeat this command when \
+             more nodes are ready"
+        ))),
+    }
+}
+
+async fn wait_for_answer(client: &Client, host: &str) -> Result<()> {
+    let deadline = Instant::now() + START_TIMEOUT;
+    loop {
+        match check_registry(client, host).await {
+            Ok(()) => return Ok(()),
+            Err(_) if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
+            Err(cause) => {
+                return Err(Failure::failed(format!(
+                    "the cluster cannot reach {host}: {}; check wharf-registry and the firewalls, and repeat this command",
+                    sanitize(&cause.message)
+                )));
+            }
+        }
+    }
+}
+
+/// Has the nodes push the images. Returns the number of those that services use, and that are still missing.
+async fn fill(client: &Client, lost: &str, new: &str) -> Result<usize> {
+    let refill = RefillRegistry { lost: lost.to_owned(), replacement: new.to_owned() };
+    let request = &NodeImagesRequest { nodes: Vec::new(), what: Some(What::Refill(refill)) };
+    let mut replies = client.call(|mut api| async move { api.node_images(request.clone()).await }).await?;
+    let mut failures = 0;
+    while let Some(reply) = replies.message().await? {
+        match reply.reply {
+            Some(Reply::Copied(image)) => print_line(&sanitize(&format!("{}: pushed {image}", reply.node)))?,
+            Some(Reply::Progress(text)) => eprintln!("warning: cannot restore {}", sanitize(&text)),
+            Some(Reply::Error(text)) => {
+                eprintln!("error: cannot restore {}", sanitize(&text));
+                failures += 1;
+            }
+            _ => {}
+        }
+    }
+    Ok(failures)
+}
+
+/// Returns the changes of the settings. Each is complete in itself, so a second run continues after any of them.
+fn plan_settings(registries: &Registries, lost: &str, new: &str) -> Vec<SetRegistryRequest> {
+    let change = |host: &str| SetRegistryRequest {
+        request_id: request_id(),
+        host: host.to_owned(),
+        ..SetRegistryRequest::default()
+    };
+    let set_mirrors =
+        |host: &str, hosts| SetRegistryRequest { mirrors: Some(RegistryMirrors { hosts }), ..change(host) };
+    let mut requests = vec![set_mirrors(lost, vec![new.to_owned()])];
+    for registry in registries.list() {
+        if registry.host == lost && (registry.default || registry.cache) {
+            // The cluster takes these roles from the registry that has them.
+            let (default, cache) = (registry.default.then_some(true), registry.cache.then_some(true));
+            requests.push(SetRegistryRequest { default, cache, ..change(new) });
+        } else if registry.mirrors.iter().any(|mirror| mirror == lost) {
+            let others =
+                registry.mirrors.iter().map(String::as_str).filter(|mirror| ![lost, new].contains(mirror));
+            let mirrors = [new].into_iter().chain(others).filter(|mirror| *mirror != registry.host);
+            requests.push(set_mirrors(&registry.host, mirrors.map(str::to_owned).collect()));
+        }
+    }
+    requests
+}

@@ -1,0 +1,111 @@
+//! A node that was removed stops serving. A node that a restored cluster merely does not know continues.
+
+use std::fs;
+
+use crate::stores::reset_agent;
+use wharf_tests::{Cluster, Options, fetch, import_busybox, wait_until};
+
+const URL: &str = "http://ghost.test/";
+const STOP_MESSAGE: &str = "stopping routes, published ports and the tasks of services";
+
+fn create_stack(image: &str) -> String {
+    format!(
+        "name: ghost
+services:
+  web:
+    image: {image}
+    command: [sh, -c, 'echo order >/data/index.html; echo order >/scratch/file; exec httpd -f -h /data']
+    stop_signal: SIGKILL
+    x-wharf-route: http://ghost.test:80
+    ports: ['8473:80']
+    volumes: ['data:/data', /scratch]
+    deploy: {{mode: global}}
+volumes: {{data: {{}}}}
+"
+    )
+}
+
+/// Returns whether the second node accepts connections for routes, answers at the published port, and has its container.
+fn observe(cluster: &Cluster) -> [bool; 3] {
+    let address = &cluster.agent_host(1).address;
+    let mut connect = cluster.client_host().command("curl");
+    connect.args(["-s", "--noproxy", "*", "--max-time", "5", &format!("http://{address}/")]);
+    let containers = fs::read_dir(cluster.agent_dirs(1).0.join("tasks"));
+    [
+        connect.output().expect("run curl").status.success(),
+        fetch(cluster.client_host(), &format!("{address}:8473")).is_ok(),
+        containers.is_ok_and(|mut entries| entries.next().is_some()),
+    ]
+}
+
+fn wait_for_log(cluster: &Cluster, text: &str, count: usize) {
+    wait_until(text, 90, || cluster.read_log("a2").matches(text).count(), |found| *found >= count);
+}
+
+#[test]
+fn a_removed_node_stops_and_an_unknown_one_continues() {
+    let mut cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::default() });
+    cluster.apply(&create_stack(&import_busybox(&cluster, "1")));
+    cluster.wait_for_route(1, URL, &[]);
+    wait_until("the node serves", 60, || observe(&cluster), |seen| *seen == [true; 3]);
+
+    cluster.agent_host(1).disconnect();
+    cluster.run_line("node rm a2 --force --yes");
+    cluster.agent_host(1).reconnect();
+    wait_for_log(&cluster, STOP_MESSAGE, 1);
+    wait_until("the removed node stops", 60, || observe(&cluster), |seen| *seen == [false; 3]);
+    let volumes = cluster.agent_dirs(1).1.join("volumes");
+    let count_orders = || {
+        let mut grep = std::process::Command::new("grep");
+        grep.args(["-rlx", "order"])
+            .arg(&volumes)
+            .output()
+            .expect("run grep")
+            .stdout
+            .split(|byte| *byte == b'\n')
+            .count()
+            - 1
+    };
+    assert_eq!(count_orders(), 2, "the named and the anonymous volume keep their data");
+
+    // A new agent needs no controller to know that.
+    cluster.kill_controller(0);
+    cluster.kill_agent(1);
+    let failures = cluster.read_log("a2").matches("no session; retrying").count();
+    cluster.start_agent(1);
+    wait_for_log(&cluster, "no session; retrying", failures + 3);
+    assert_eq!(observe(&cluster), [false; 3], "after a restart of the agent");
+    cluster.cut_power(1);
+    let stops = cluster.read_log("a2").matches(STOP_MESSAGE).count();
+    cluster.restore_power(1);
+    cluster.start_controller(0);
+    wait_for_log(&cluster, STOP_MESSAGE, stops + 1);
+    let read_status =
+        |cluster: &Cluster| String::from_utf8_lossy(&cluster.run(&["status"]).stdout).into_owned();
+    let status = wait_until(
+        "the status names the node",
+        90,
+        || read_status(&cluster),
+        |text| text.contains("node-removed:a2"),
+    );
+    assert!(status.contains("wharf-agent reset"), "{status}");
+    assert_eq!((observe(&cluster), count_orders()), ([false; 3], 2), "after a restart of the machine");
+
+    // The remedy. Then the machine joins again, after a backup.
+    cluster.kill_agent(1);
+    reset_agent(&cluster, 1);
+    let backup = cluster.path("cluster.bak");
+    cluster.run_ok(&["backup", &backup]);
+    cluster.join_agent(1);
+    cluster.wait_for_route(1, URL, &[]);
+    wait_until("the new node serves", 60, || observe(&cluster), |seen| *seen == [true; 3]);
+    wait_until("the problem ends", 90, || read_status(&cluster), |text| !text.contains("node-removed"));
+
+    let stops = cluster.read_log("a2").matches(STOP_MESSAGE).count();
+    cluster.kill_controller(0);
+    cluster.delete_controller_data(0);
+    cluster.start_controller_with_args(0, &["--restore", &backup]);
+    wait_for_log(&cluster, "joined after the backup that the cluster was restored from", 1);
+    assert_eq!(observe(&cluster), [true; 3], "the restored cluster does not know the node");
+    assert_eq!(cluster.read_log("a2").matches(STOP_MESSAGE).count(), stops);
+}
