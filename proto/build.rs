@@ -33,7 +33,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".wharf.v1.StreamData.data.usage")
         // These messages contain passwords. src/convert implements `Debug` without them.
         .skip_debug([".wharf.v1.RegistryLogin", ".wharf.v1.OpenRepository", ".wharf.v1.CsiCall"])
-        .skip_debug([".wharf.v1.AddTargetRequest"])
+        .skip_debug([".wharf.v1.AddTargetRequest", ".wharf.v1.NewClusterRepository"])
         .skip_debug([".wharf.v1.SetSourceRequest", ".wharf.v1.ReadSourceResponse"])
         .skip_debug([".wharf.v1.GetRecipientRequest", ".wharf.v1.UnlockFileResponse"])
         .skip_debug([".wharf.v1.AuthenticateRequest", ".wharf.v1.IdentityToken"])

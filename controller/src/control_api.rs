@@ -19,6 +19,7 @@
 mod access;
 pub(crate) mod agent_errors;
 mod backup;
+mod backup_jobs;
 mod balance;
 mod call;
 mod containers;
@@ -130,6 +131,7 @@ implement_calls! {
         use_volume(UseVolumeRequest) -> WriteResponse = storage::use_volume;
         move_volume(MoveVolumeRequest) -> Self::MoveVolumeStream = volume_jobs::move_volume;
         run_volume_job(VolumeJobRequest) -> Self::RunVolumeJobStream = volume_jobs::start_job;
+        run_backup_job(BackupJobRequest) -> Self::RunBackupJobStream = backup_jobs::start_job;
         remove_network(RemoveNetworkRequest) -> WriteResponse = networks::remove;
         set_subnet_pool(SetSubnetPoolRequest) -> v1::SubnetPool = networks::set_pool;
         connect_task(ConnectTaskRequest) -> WriteResponse = networks::connect;
@@ -164,6 +166,7 @@ implement_calls! {
     type InteractStream = ResponseStream<ServerFrame>;
     type NodeImagesStream = ResponseStream<NodeImagesReply>;
     type BackupStream = ResponseStream<BackupChunk>;
+    type RunBackupJobStream = ResponseStream<VolumeJobProgress>;
     type MoveVolumeStream = ResponseStream<MoveVolumeProgress>;
     type MoveTaskStream = ResponseStream<MoveVolumeProgress>;
     type RunVolumeJobStream = ResponseStream<VolumeJobProgress>;

@@ -4,6 +4,7 @@
 //! * `task_moves`: moves a running task with its memory and its volumes; `transfer`: copies files between two agents
 //! * `capture`: copies volumes at one moment; `backups`, `snapshots`: keep these copies; `restore`: brings them back
 //! * `repositories`: lists, deletes and checks what repositories have
+//! * `state_backups`: stores the cluster's own state in its repository
 //! * `csi`: the same with the snapshots of CSI drivers
 //! * `job`: what these have in common; `job_volume`: their volumes; `turns`: lets them wait for one another
 //! * `upload`: stores the existing data that a client has for a path of its project
@@ -22,6 +23,7 @@ mod restore;
 mod rounds;
 mod running;
 mod snapshots;
+mod state_backups;
 mod task_moves;
 mod transfer;
 mod turns;
@@ -32,6 +34,7 @@ pub(crate) use job::Job;
 pub(crate) use job_volume::JobVolume;
 pub(crate) use moves::VolumeMover;
 pub(crate) use running::RunningJobs;
+pub(crate) use state_backups::{StateWork, run_due_state_backup};
 pub(crate) use task_moves::TaskMover;
 pub(crate) use transfer::MoveClient;
 pub(crate) use turns::Turns;

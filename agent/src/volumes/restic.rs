@@ -86,9 +86,13 @@ impl Restic {
                 drop(restic.launcher.run(&["init"], None).await?);
             }
             Err(_) => {
+                let command = match request.recreate_command.as_str() {
+                    "" => "wharf volume backup NAME --new-repository",
+                    command => command,
+                };
                 bail!(
                     "the repository {} has had backups, but is missing now: check its disk or server; if these backups are \
-                     lost: wharf volume backup NAME --new-repository",
+                     lost: {command}",
                     request.repository
                 );
             }

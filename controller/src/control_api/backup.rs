@@ -16,9 +16,9 @@ use tonic::{Request, Status, Streaming};
 
 use super::ResponseStream;
 use crate::{
-    clock,
     core::Core,
     disaster::{
+        backup_file::{create_header, write_backup},
         replacement::check_cluster_is_empty,
         restore::{BackupStager, VerifiedBackup},
     },
@@ -26,13 +26,8 @@ use crate::{
     keys::authority::sign_certificate,
     program::{bootstrap::ADMIN_LIFETIME, settings::Timings},
     replica::View,
-    transport::OWN_VERSION,
 };
 use wharf_cluster::state::State;
-use wharf_codec::{
-    backup::{BackupWriter, Header, SecretsKey},
-    encode_snapshot,
-};
 use wharf_identity::{Authority, Identity, Role};
 use wharf_proto::v1::{BackupChunk, RestoreRequest, RestoreResponse, restore_request::Part};
 
@@ -46,18 +41,13 @@ const NEXT_MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Sends a backup of the current state.
 pub(super) async fn send_backup(core: &Core) -> Result<ResponseStream<BackupChunk>, Status> {
     let View { index, state } = core.read_latest().await?;
-    let term = core.raft.status().borrow().term;
-    let header = Header { vault: find_vault_key(core, &state)?, ..describe_state(&state, index, term)? };
+    let header = create_header(core, &state, index)?;
     let (sender, stream) = mpsc::channel(QUEUE_CAPACITY);
     // Runs on a separate thread, because it waits while the client is slow.
     let thread = Builder::new().name("backup".to_owned()).spawn(move || {
         let writer = ChunkWriter { sender: sender.clone(), buffer: Vec::with_capacity(CHUNK_SIZE) };
-        let written = BackupWriter::start(writer, &header).and_then(|mut writer| {
-            encode_snapshot(&state, &mut writer)?;
-            writer.finish()
-        });
-        match written {
-            Ok(_) => tracing::info!(index, "sent a backup to a client"),
+        match write_backup(writer, &header, &state) {
+            Ok(()) => tracing::info!(index, "sent a backup to a client"),
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {
                 tracing::info!(index, "a client has cancelled its backup");
             }
@@ -71,35 +61,6 @@ pub(super) async fn send_backup(core: &Core) -> Result<ResponseStream<BackupChun
     });
     thread.map_err(|error| Status::resource_exhausted(format!("cannot start a thread: {error}")))?;
     Ok(Box::pin(ReceiverStream::new(stream)))
-}
-
-/// Returns the key that encrypts secrets. A restored cluster needs it to decrypt them. The key is empty if the cluster
-/// has none yet.
-fn find_vault_key(core: &Core, state: &State) -> Result<SecretsKey, Status> {
-    if state.cluster().is_none_or(|info| info.vault.is_empty()) {
-        return Ok(SecretsKey::default());
-    }
-    Ok(SecretsKey(core.vault.key_for_stored_data(state)?.bytes().to_vec()))
-}
-
-/// Returns a backup's header, without the key that encrypts secrets.
-fn describe_state(state: &State, index: u64, term: u64) -> Result<Header, Status> {
-    let info = state
-        .cluster()
-        .ok_or_else(|| Status::unavailable("the cluster is still being created; try again"))?;
-    Ok(Header {
-        cluster: info.id.clone(),
-        taken_at: clock::now().0,
-        index,
-        term,
-        version: OWN_VERSION.to_owned(),
-        controllers: state.controllers().count() as u64,
-        nodes: state.nodes().count() as u64,
-        stacks: state.stacks().count() as u64,
-        services: state.services().count() as u64,
-        tasks: state.tasks().count() as u64,
-        vault: SecretsKey::default(),
-    })
 }
 
 /// Writer that sends its content to the client in messages, and blocks while the client is slow.

@@ -9,7 +9,10 @@ use crate::{
     control_api::{Call, refuse},
     core::Core,
 };
-use wharf_cluster::access::{Action, Rights};
+use wharf_cluster::{
+    access::{Action, Rights},
+    backup::describe_data_without_backup,
+};
 use wharf_problems::select_problems;
 use wharf_proto::v1::{
     ListProblemsRequest, Problems,
@@ -46,7 +49,10 @@ impl ProblemApi for ProblemService {
         self.0.read_latest().await?;
         let stack = request.get_ref().stack.clone();
         let all = collect_problems(&self.0, request.into_inner()).await?;
-        Ok(Response::new(Problems { problems: select_problems(&all.problems, call.rights(), &stack), ..all }))
+        let problems = select_problems(&all.problems, call.rights(), &stack);
+        let without_backup = describe_data_without_backup(&self.0.published.state(), call.rights(), &stack)
+            .unwrap_or_default();
+        Ok(Response::new(Problems { problems, without_backup, ..all }))
     }
 }
 
@@ -88,7 +94,7 @@ pub(crate) async fn read_own_problems(
     }
     let incomplete =
         if list.is_complete { "" } else { "the leader is new, and has not checked everything yet" };
-    Ok(Problems { problems, incomplete: incomplete.to_owned() })
+    Ok(Problems { problems, incomplete: incomplete.to_owned(), ..Problems::default() })
 }
 
 fn describe_election() -> Status {

@@ -96,6 +96,11 @@ impl Examiner {
         self.fill_queue(facts);
         let mut of_controllers = find_controller_problems(&facts.controllers);
         of_controllers.extend(find_timing_problems(facts.timing, facts.now.0));
+        let repository = facts.state.cluster_repository();
+        of_controllers.extend(
+            repository
+                .and_then(|repository| wharf_problems::find_state_backup_problem(repository, facts.now.0)),
+        );
         self.ledger.record(Part::Controllers, of_controllers);
         if let Some(measurements) = &facts.measurements {
             let problems = self.examine_measurements(facts, measurements);

@@ -109,8 +109,8 @@ struct Results<'a> {
 impl Results<'_> {
     async fn add(&mut self, volume: &JobVolume, result: Result<BackupResult>) {
         let result = result.unwrap_or_else(|reason| describe_failure(self.job, &reason));
-        let repository = volume.policy.as_ref().map_or("", |policy| &policy.repository);
-        record(self.job, &volume.name, self.due, result.clone(), repository).await;
+        let repository = volume.locate_repository().unwrap_or_default();
+        record(self.job, &volume.name, self.due, result.clone(), &repository).await;
         self.by_volume.insert(volume.name.clone(), result);
     }
 }
@@ -150,7 +150,7 @@ async fn copy_and_upload(
 
 /// Uploads a volume or its copy, and returns the id of the backup.
 async fn upload(job: &Job, (volume, agent): &mut OpenVolume<'_>, at: Timestamp) -> Result<String> {
-    job.send_note(format!("storing {} in {}", volume.name, volume.find_policy()?.repository));
+    job.send_note(format!("storing {} in {}", volume.name, volume.locate_repository()?));
     let state = job.core.published.state();
     check_not_paused(&state, volume)?;
     let request = UploadBackup {
@@ -192,7 +192,7 @@ fn check_not_paused(state: &State, volume: &JobVolume) -> Result<()> {
     }
 }
 
-fn describe_failure(job: &Job, reason: &Error) -> BackupResult {
+pub(super) fn describe_failure(job: &Job, reason: &Error) -> BackupResult {
     BackupResult { at: job.core.proposer.now(), id: None, message: format!("{reason:#}").into() }
 }
 

@@ -38,7 +38,7 @@ type Client = mpsc::UnboundedSender<Result<VolumeJobProgress, Status>>;
 
 pub(crate) struct Job {
     pub(super) core: Arc<Core>,
-    sessions: Arc<Sessions>,
+    pub(super) sessions: Arc<Sessions>,
     pub(super) running: Arc<RunningJob>,
     /// `None` if a schedule has started the job.
     client: Option<Client>,

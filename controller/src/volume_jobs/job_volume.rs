@@ -8,10 +8,10 @@ use super::{repositories::Access, turns::Resource};
 use crate::core::Core;
 use wharf_cluster::{
     access::{Rights, Subject, check_backup_policy},
-    backup::{Repository, advise_restore, choose_copy_mode},
+    backup::{Repository, SET_REPOSITORY_COMMAND, Section, advise_restore, choose_copy_mode},
     command::Command,
     ids::NodeId,
-    model::{BackupPolicy, CopyMode, RUN_STACK, Volume},
+    model::{BackupPolicy, ClusterRepository, CopyMode, RUN_STACK, Volume},
     state::State,
 };
 use wharf_proto::v1::{OpenRepository, volume_step::Step};
@@ -29,6 +29,8 @@ pub(crate) struct JobVolume {
     pub(crate) policy: Option<Arc<BackupPolicy>>,
     /// True if `policy` is that of the request, and not that of a stack.
     pub(crate) is_policy_requested: bool,
+    /// The cluster's repository at the start of the job.
+    pub(crate) cluster_repository: Option<Arc<ClusterRepository>>,
     pub(crate) mode: CopyMode,
     /// True if the volume is not on `node`, which only reads its repository or gets the restored data.
     pub(crate) is_elsewhere: bool,
@@ -71,7 +73,10 @@ impl JobVolume {
     }
 
     fn new(state: &State, volume: &Volume, node: NodeId) -> Self {
-        let (name, policy) = (volume.name.to_string(), volume.spec.backup.clone());
+        let name = volume.name.to_string();
+        let cluster_repository = state.cluster_repository().cloned();
+        // The default settings use the cluster's repository.
+        let policy = volume.spec.backup.clone().or_else(|| cluster_repository.is_some().then(Arc::default));
         let mode = policy
             .as_ref()
             .and_then(|policy| policy.programs)
@@ -84,6 +89,7 @@ impl JobVolume {
             node_name: state.node_name(node),
             policy,
             is_policy_requested: false,
+            cluster_repository,
             mode,
             is_elsewhere: false,
         }
@@ -113,11 +119,30 @@ impl JobVolume {
     }
 
     pub(crate) fn find_policy(&self) -> Result<&BackupPolicy> {
-        self.policy.as_deref().with_context(|| {
-            format!(
-                "volume {} has no repository for backups: add x-wharf-backup to its Compose file, or use --repository",
-                self.source
-            )
+        self.policy.as_deref().with_context(|| self.describe_missing_repository())
+    }
+
+    /// Returns the cluster's repository if the settings use it.
+    fn find_cluster_repository(&self) -> Result<Option<&ClusterRepository>> {
+        if !self.find_policy()?.uses_cluster_repository() {
+            return Ok(None);
+        }
+        self.cluster_repository.as_deref().map(Some).with_context(|| self.describe_missing_repository())
+    }
+
+    fn describe_missing_repository(&self) -> String {
+        format!(
+            "volume {} has no repository for backups: add x-wharf-backup to its Compose file, use --repository, or give the \
+             cluster a repository ({SET_REPOSITORY_COMMAND})",
+            self.source
+        )
+    }
+
+    /// Returns the location of the restic repository that the job opens.
+    pub(super) fn locate_repository(&self) -> Result<String> {
+        Ok(match self.find_cluster_repository()? {
+            Some(repository) => Section::Volume(&self.source).locate(&repository.policy.repository),
+            None => self.find_policy()?.repository.clone(),
         })
     }
 
@@ -127,7 +152,7 @@ impl JobVolume {
     }
 
     pub(super) fn find_repository_resource(&self) -> Option<Resource> {
-        Some(Resource::Repository(self.policy.as_ref()?.repository.trim_end_matches('/').to_owned()))
+        Some(Resource::Repository(self.locate_repository().ok()?.trim_end_matches('/').to_owned()))
     }
 
     /// Returns whether both volumes open the same repository with the same secrets.
@@ -135,6 +160,9 @@ impl JobVolume {
         let Some((own, theirs)) = self.policy.as_ref().zip(other.policy.as_ref()) else {
             return self.name == other.name;
         };
+        if own.uses_cluster_repository() {
+            return self.name == other.name;
+        }
         let is_directory = Repository::parse(&own.repository) == Ok(Repository::Directory);
         (&own.repository, &own.secrets) == (&theirs.repository, &theirs.secrets)
             && (!is_directory || self.node == other.node)
@@ -143,10 +171,13 @@ impl JobVolume {
     /// Fails unless the job may read the secrets of its repository now. `rights` are those of the user who has started it.
     pub(crate) fn check_policy(&self, state: &State, rights: Option<&Rights>) -> Result<()> {
         let policy = self.find_policy()?;
-        if self.is_policy_requested {
+        let check_permits = || {
             let Some(rights) = rights.filter(|rights| !rights.is_admin()) else { return Ok(()) };
             let stack = Subject::Volume(&self.name).find_owner(state).unwrap_or(RUN_STACK);
-            return check_backup_policy(state, rights, stack, policy).map_err(|refusal| anyhow!(refusal.0));
+            check_backup_policy(state, rights, stack, policy).map_err(|refusal| anyhow!(refusal.0))
+        };
+        if self.is_policy_requested {
+            return check_permits();
         }
         // Secrets cannot be removed while a stack declares them for backups. Afterwards, anybody's secret can have their name.
         let volumes = [&self.source, &self.name].into_iter().filter_map(|name| state.volume(name));
@@ -155,6 +186,9 @@ impl JobVolume {
             (&declared.repository, &declared.secrets) == (&policy.repository, &policy.secrets)
         }) {
             return Ok(());
+        }
+        if policy.uses_cluster_repository() {
+            return check_permits();
         }
         let secrets: Vec<String> =
             policy.secrets.keys().map(|purpose| format!(" --secret {purpose}=SECRET")).collect();
@@ -179,13 +213,16 @@ impl JobVolume {
         let read = |(purpose, name): (&String, &String)| {
             Ok((purpose.clone(), core.vault.read_secret(&state, name)?.into()))
         };
-        let secrets = policy.secrets.iter().map(read).collect::<Result<_>>()?;
-        let (create, must_exist) = (access == Access::Create, access == Access::Write);
-        Ok(Step::OpenRepository(OpenRepository {
-            repository: policy.repository.clone(),
-            secrets,
-            create,
-            must_exist,
-        }))
+        let request = match self.find_cluster_repository()? {
+            Some(repository) => {
+                core.vault.unlock_section(&state, repository, Section::Volume(&self.source), self.node)?
+            }
+            None => OpenRepository {
+                repository: policy.repository.clone(),
+                secrets: policy.secrets.iter().map(read).collect::<Result<_>>()?,
+                ..OpenRepository::default()
+            },
+        };
+        Ok(access.create_step(request))
     }
 }

@@ -11,7 +11,7 @@ use wharf_cluster::{
     level::Level,
     model::RepositoryCheck,
 };
-use wharf_proto::v1::{NoArguments, RemoveBackups, SavedCopy, volume_step::Step};
+use wharf_proto::v1::{NoArguments, OpenRepository, RemoveBackups, SavedCopy, volume_step::Step};
 
 /// Largest number of backups that are deleted after a new one, so that the event can name them all. The others follow later.
 const MAX_DELETED: usize = 50;
@@ -26,11 +26,22 @@ pub(super) enum Access {
     Create,
 }
 
+impl Access {
+    /// Returns the step that opens a repository for this use.
+    pub(super) fn create_step(self, request: OpenRepository) -> Step {
+        Step::OpenRepository(OpenRepository {
+            create: self == Access::Create,
+            must_exist: self == Access::Write,
+            ..request
+        })
+    }
+}
+
 /// Returns the access for a new backup. Creating a repository that had backups would hide their loss.
 pub(super) fn choose_access(job: &Job, volume: &JobVolume) -> Access {
     let state = job.core.published.state();
-    let found = state.volume(&volume.name).zip(volume.policy.as_ref());
-    match found.is_some_and(|(volume, policy)| is_repository_known(&state, volume, &policy.repository)) {
+    let found = state.volume(&volume.name).zip(volume.locate_repository().ok());
+    match found.is_some_and(|(volume, location)| is_repository_known(&state, volume, &location)) {
         true => Access::Write,
         false => Access::Create,
     }
@@ -38,7 +49,7 @@ pub(super) fn choose_access(job: &Job, volume: &JobVolume) -> Access {
 
 /// Starts the job of a volume's agent, and opens the repository in it.
 pub(super) async fn open(job: &Job, volume: &JobVolume, access: Access) -> Result<AgentJob> {
-    job.running.begin_step(&format!("opening {} on {}", volume.find_policy()?.repository, volume.node_name));
+    job.running.begin_step(&format!("opening {} on {}", volume.locate_repository()?, volume.node_name));
     let mut agent = job.open(volume).await?;
     agent.run(volume.open_repository(&job.core, job.rights.as_ref(), access)?).await?;
     Ok(agent)
@@ -59,7 +70,7 @@ pub(super) async fn read_list(
     Ok(copies)
 }
 
-fn convert(copy: &SavedCopy) -> StoredBackup {
+pub(super) fn convert(copy: &SavedCopy) -> StoredBackup {
     let SavedCopy { volume: _, id, created, cluster, stack, by_hand } = copy.clone();
     StoredBackup { id, at: Timestamp(created), cluster, stack, by_hand }
 }
@@ -91,14 +102,19 @@ pub(super) async fn delete_expired(job: &Job, agent: &mut AgentJob, volume: &Job
             .filter(|found| !found.backups.paused && state.active_backup_policy(found) == Some(policy));
         let own =
             backups.iter().filter(|backup| current.is_some_and(|current| backup.is_own(&state, current)));
-        let mut expired = find_expired(policy, own, job.core.proposer.now());
-        expired.truncate(MAX_DELETED);
+        let expired = find_expired(policy, own, job.core.proposer.now());
         delete_backups(agent, &expired).await
     };
-    delete.await.unwrap_or_else(|reason| format!("warning: old backups were not deleted: {reason:#}"))
+    describe_deletion(delete.await)
 }
 
-async fn delete_backups(agent: &mut AgentJob, backups: &[&StoredBackup]) -> Result<String> {
+/// Returns the text that names the expired backups which were deleted, or says why they stay.
+pub(super) fn describe_deletion(result: Result<String>) -> String {
+    result.unwrap_or_else(|reason| format!("warning: old backups were not deleted: {reason:#}"))
+}
+
+pub(super) async fn delete_backups(agent: &mut AgentJob, backups: &[&StoredBackup]) -> Result<String> {
+    let backups = &backups[..backups.len().min(MAX_DELETED)];
     if backups.is_empty() {
         return Ok(String::new());
     }
@@ -147,7 +163,7 @@ pub(super) async fn check(job: &Job, volumes: &[JobVolume]) -> Result<()> {
 
 async fn check_repository(job: &Job, volume: &JobVolume) -> Result<()> {
     let mut agent = open(job, volume, Access::Write).await?;
-    job.send_note(format!("checking {} on {}", volume.find_policy()?.repository, volume.node_name));
+    job.send_note(format!("checking {} on {}", volume.locate_repository()?, volume.node_name));
     agent.run(Step::CheckRepository(NoArguments {})).await.map(drop)
 }
 

@@ -115,15 +115,20 @@ impl RunningJobs {
     /// Returns the results of the jobs that a user could have started, the oldest first. A failure can name a repository that
     /// only the job's request had.
     pub(crate) fn list_ended(&self, rights: &Rights) -> Vec<EndedVolumeJob> {
-        let is_allowed = |stacks: &[String]| stacks.iter().all(|stack| rights.allows(Action::Deploy, stack));
         let ended = self.ended.lock();
-        ended.iter().filter(|(stacks, _)| is_allowed(stacks)).map(|(_, result)| result.clone()).collect()
+        let allowed = ended.iter().filter(|(stacks, _)| allows_job(rights, Action::Deploy, stacks));
+        allowed.map(|(_, result)| result.clone()).collect()
     }
+}
+
+/// Returns whether a user may do something with a job of these stacks. A job without a stack concerns the whole cluster.
+fn allows_job(rights: &Rights, action: Action, stacks: &[String]) -> bool {
+    rights.is_admin() || !stacks.is_empty() && stacks.iter().all(|stack| rights.allows(action, stack))
 }
 
 impl RunningJob {
     pub(crate) fn is_allowed(&self, rights: &Rights, action: Action) -> bool {
-        self.stacks.iter().all(|stack| rights.allows(action, stack))
+        allows_job(rights, action, &self.stacks)
     }
 
     pub(super) fn begin_step(&self, step: &str) {

@@ -15,6 +15,8 @@ use super::RunningJob;
 pub(super) enum Resource {
     Volume(String),
     Repository(String),
+    /// The settings of the cluster's repository, and its section for the state.
+    StateBackups,
 }
 
 /// Job that has each resource.

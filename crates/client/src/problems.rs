@@ -52,7 +52,7 @@ pub async fn list_problems(client: &Client, stack: &str) -> Result<Problems> {
         true => "no leader has answered, so this is what one controller last knew",
         false => "the controllers are too old to check routes, certificates and disks",
     };
-    Ok(Problems { problems, incomplete: incomplete.to_owned() })
+    Ok(Problems { problems, incomplete: incomplete.to_owned(), ..Problems::default() })
 }
 
 /// Returns the problems of nodes, services and backups.

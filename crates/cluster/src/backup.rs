@@ -2,12 +2,18 @@
 //! use the volumes. The leader executes them (`controller/src/volume_jobs`).
 
 mod checks;
+mod cluster_repository;
+mod coverage;
 mod labels;
 mod origin;
 mod repository;
 mod retention;
 
 pub use checks::{DueCheck, find_due_checks, is_repository_known};
+pub use cluster_repository::{
+    SET_REPOSITORY_COMMAND, STATE_FILE, STATE_TAG, Section, find_due_state_backup, locate_repository,
+};
+pub use coverage::describe_data_without_backup;
 pub use labels::{
     BackupCommand, CommandTime, choose_copy_mode, find_commands, find_service_without_task,
     list_services_to_keep_awake,
@@ -18,7 +24,7 @@ pub use retention::find_expired;
 
 use crate::{
     ids::Timestamp,
-    model::{BackupHistory, BackupResult, Volume},
+    model::{BackupHistory, BackupResult, Schedule, Volume},
     state::State,
     timetable::Timetable,
 };
@@ -61,16 +67,15 @@ pub fn find_due_backups(state: &State, now: Timestamp) -> Vec<DueBackup> {
 
 fn find_due_time(state: &State, volume: &Volume, now: Timestamp) -> Option<Timestamp> {
     let schedule = state.active_backup_policy(volume)?.schedule.as_ref()?;
-    let history = &volume.backups;
-    let failed_recently = |failure: &BackupResult| now.millis_since(failure.at) < RETRY_DELAY;
-    let waits_for_retry = history.attempts > 0 && history.failure.as_ref().is_some_and(failed_recently);
-    let has_data = volume.nodes.keys().any(|node| !volume.unused_on.contains(node));
     let is_busy = volume.removing || volume.moving.is_some() || volume.hold.is_some();
-    if waits_for_retry || !has_data || is_busy || history.paused {
+    if !has_data(volume) || is_busy {
         return None;
     }
-    // The leader that accepted the schedule has checked it.
-    Timetable::parse(schedule).ok()?.find_last(history.handled_until, now)
+    volume.backups.find_due_time(schedule, now)
+}
+
+fn has_data(volume: &Volume) -> bool {
+    volume.nodes.keys().any(|node| !volume.unused_on.contains(node))
 }
 
 /// Returns why the backups of a volume are paused, and how they go on.
@@ -114,6 +119,17 @@ impl Volume {
 }
 
 impl BackupHistory {
+    /// Returns the time of the schedule whose backup has to start now.
+    fn find_due_time(&self, schedule: &Schedule, now: Timestamp) -> Option<Timestamp> {
+        let failed_recently = |failure: &BackupResult| now.millis_since(failure.at) < RETRY_DELAY;
+        let waits_for_retry = self.attempts > 0 && self.failure.as_ref().is_some_and(failed_recently);
+        if waits_for_retry || self.paused {
+            return None;
+        }
+        // The leader that accepted the schedule has checked it.
+        Timetable::parse(schedule).ok()?.find_last(self.handled_until, now)
+    }
+
     /// Adds the result of a backup. `due` is its time in the schedule, or `None` if a user has started it.
     pub(crate) fn record(&mut self, due: Option<Timestamp>, result: BackupResult) {
         let is_good = result.id.is_some();

@@ -323,6 +323,16 @@ pub enum Command {
     },
     /// Records the check of the repository of some volumes. (Since feature level 6.)
     RecordRepositoryCheck { names: Vec<String>, check: crate::model::RepositoryCheck },
+    /// Gives the cluster a repository for backups, or none. (Since feature level 7.)
+    SetClusterRepository { repository: Option<Arc<crate::model::ClusterRepository>> },
+    /// Records the result of a backup of the state. (Since feature level 7.)
+    RecordStateBackup {
+        /// Time of the schedule; `None` if a user has started the backup.
+        due: Option<Timestamp>,
+        result: BackupResult,
+        /// Node that has stored a good backup.
+        node: Option<NodeId>,
+    },
     /// Declares that a node has the right data of a volume, so that its backups go on. A volume without a node in the cluster
     /// gets this one. (Since feature level 6.)
     AcceptVolumeData { name: String, node: NodeId },

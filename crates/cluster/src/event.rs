@@ -228,6 +228,10 @@ pub enum Event {
     RegistryRecorded { registry: Arc<Registry> },
     /// All settings of a registry were deleted.
     RegistryRemoved { host: Arc<str> },
+    /// The cluster has got another repository for backups, or none.
+    ClusterRepositorySet { repository: Option<Arc<crate::model::ClusterRepository>> },
+    /// A backup of the state has ended. `node` has stored a good one.
+    StateBackupRecorded { due: Option<Timestamp>, result: BackupResult, node: Option<NodeId> },
 
     /// A task was created. It starts at `hold_until` at the earliest.
     TaskCreated {
@@ -354,6 +358,9 @@ impl Event {
             | Event::NetworkRemoving { .. }
             | Event::NetworkRemoved { .. } => &Networks,
             Event::RegistryRecorded { .. } | Event::RegistryRemoved { .. } => &Registries,
+            Event::ClusterRepositorySet { .. } | Event::StateBackupRecorded { .. } => {
+                &crate::state::cluster_repository::StateBackups
+            }
             Event::SourceRecorded { .. } | Event::SourceRemoved { .. } | Event::DeploymentChanged { .. } => {
                 &crate::state::sources::Sources
             }

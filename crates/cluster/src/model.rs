@@ -67,7 +67,8 @@ pub use allocation::Allocation;
 pub use allowed_sources::{AddressRange, AllowedSources, SourceRule};
 pub use audit::{AuditEntry, AuditRecord, AuditResult, AuditServer};
 pub use backup::{
-    BackupHistory, BackupPolicy, BackupResult, CopyMode, REPOSITORY_SECRETS, RETENTION_RULES, RepositoryCheck,
+    BackupHistory, BackupPolicy, BackupResult, ClusterRepository, CopyMode, REPOSITORY_SECRETS,
+    RETENTION_RULES, RepositoryCheck,
 };
 pub use balance::{BalanceSettings, RebalanceGoal, RebalanceMove};
 pub use canary::{Canary, CanaryVerdict};

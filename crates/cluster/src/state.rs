@@ -6,6 +6,7 @@
 //! `volumes`, `directories`, `networks`, `registries`, `access`, `audit`, `certificates` and `proxy`.
 //!
 //! * `notify`: the domain of targets of messages, and of silences
+//! * `cluster_repository`: the domain of the cluster's repository for backups
 //! * `balance`: the domain of rebalancing
 //! * `sources`: the domain of Git repositories that stacks follow
 //! * `recovery`: repairs states; `first_snapshot`: the snapshot format of the first feature level
@@ -25,6 +26,7 @@ pub(crate) mod audit;
 pub(crate) mod balance;
 pub(crate) mod certificates;
 pub(crate) mod cluster;
+pub(crate) mod cluster_repository;
 pub(crate) mod console_sessions;
 mod csi;
 mod dependencies;
@@ -126,6 +128,7 @@ pub struct State {
     networks: OrdMap<Arc<str>, Arc<Network>>,
     registries: OrdMap<Arc<str>, Arc<Registry>>,
     sources: OrdMap<Arc<str>, Arc<crate::model::Source>>,
+    cluster_repository: Option<Arc<crate::model::ClusterRepository>>,
     access: AccessRecords,
     audit: AuditLog,
     targets: OrdMap<Arc<str>, Arc<crate::model::Target>>,
@@ -254,6 +257,8 @@ pub enum SnapshotItem {
     Network(Arc<Network>),
     /// Registry settings.
     Registry(Arc<Registry>),
+    /// Repository of the cluster for backups. (Since feature level 7.)
+    ClusterRepository(Arc<crate::model::ClusterRepository>),
     /// Source. (Since feature level 6.)
     Source(Arc<crate::model::Source>),
     /// Account, group, permit, quota or provider. (Since feature level 5.)
@@ -294,6 +299,7 @@ impl SnapshotItem {
             SnapshotItem::File(_) => "secrets and configs",
             SnapshotItem::Volume(_) => "volumes",
             SnapshotItem::Source(_) => "sources",
+            SnapshotItem::ClusterRepository(_) => "settings for backups",
             // The cluster creates this network by itself for the first port that is published on every node, and keeps it.
             SnapshotItem::Network(network)
                 if *network.name == *INGRESS_NETWORK && network.spec == NetworkSpec::default() =>
@@ -339,6 +345,7 @@ impl SnapshotItem {
             SnapshotItem::ProjectContent(.., content) => projects::redact_content(content),
             SnapshotItem::Volume(volume) => volumes::redact_volume(&mut Arc::make_mut(volume).spec),
             SnapshotItem::Registry(registry) => registries::redact_registry(Arc::make_mut(registry)),
+            SnapshotItem::ClusterRepository(repository) => cluster_repository::redact_repository(repository),
             SnapshotItem::Source(source) => sources::redact_source(Arc::make_mut(source)),
             SnapshotItem::Access(record) => access::redact_access(&mut Arc::make_mut(record).value),
             SnapshotItem::RemovedAccount(account) => access::redact_removed_account(Arc::make_mut(account)),
@@ -394,6 +401,7 @@ impl State {
             .chain(self.directories.values().cloned().map(SnapshotItem::Directory))
             .chain(self.networks.values().cloned().map(SnapshotItem::Network))
             .chain(self.registries.values().cloned().map(SnapshotItem::Registry))
+            .chain(self.cluster_repository.clone().map(SnapshotItem::ClusterRepository))
             .chain(self.sources.values().cloned().map(SnapshotItem::Source))
             .chain(self.access.records.values().cloned().map(SnapshotItem::Access))
             .chain(self.access.removed.iter().cloned().map(SnapshotItem::RemovedAccount))
@@ -431,6 +439,7 @@ impl State {
             + self.directories.len()
             + self.networks.len()
             + self.registries.len()
+            + usize::from(self.cluster_repository.is_some())
             + self.sources.len()
             + self.access.records.len()
             + self.access.removed.len()
@@ -472,6 +481,7 @@ impl State {
             SnapshotItem::Directory(directory) => self.restore_directory(directory),
             SnapshotItem::Network(network) => drop(self.networks.insert(network.name.clone(), network)),
             SnapshotItem::Registry(registry) => drop(self.registries.insert(registry.host.clone(), registry)),
+            SnapshotItem::ClusterRepository(repository) => self.cluster_repository = Some(repository),
             SnapshotItem::Source(source) => drop(self.sources.insert(source.name.clone(), source)),
             SnapshotItem::Access(record) => self.access.insert(record),
             SnapshotItem::RemovedAccount(account) => self.access.removed.push_back(account),

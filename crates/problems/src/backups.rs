@@ -16,8 +16,13 @@ const MAX_BACKUP_TIME: u64 = 6 * 3_600_000;
 pub fn find_overdue_time(volume: &model::Volume) -> Option<u64> {
     let has_data = volume.nodes.keys().any(|node| !volume.unused_on.contains(node));
     let schedule = volume.spec.backup.as_ref()?.schedule.as_ref().filter(|_| has_data)?;
+    find_deadline(schedule, &volume.backups)
+}
+
+/// Does the same for any backups with this schedule and these results.
+pub(crate) fn find_deadline(schedule: &model::Schedule, history: &model::BackupHistory) -> Option<u64> {
     let timetable = Timetable::parse(schedule).ok()?;
-    let due = timetable.find_next(volume.backups.handled_until)?;
+    let due = timetable.find_next(history.handled_until)?;
     let next = timetable.find_next(due).unwrap_or(Timestamp(u64::MAX));
     Some(next.min(due.plus(MAX_BACKUP_TIME)).0)
 }
@@ -60,7 +65,7 @@ pub fn find_backup_problem(volume: &Volume, is_overdue: bool, now: u64) -> Optio
     }
 }
 
-fn describe_last_backup(time: Option<u64>, now: u64) -> String {
+pub(crate) fn describe_last_backup(time: Option<u64>, now: u64) -> String {
     match time {
         Some(time) => format!("Its last good backup is {} old.", format_span(now.saturating_sub(time))),
         None => "It has no backup.".to_owned(),

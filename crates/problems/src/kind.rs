@@ -69,6 +69,7 @@ define_kinds! {
     CertificateFailing: "certificate-failing", Certificate;
     BackupFailing: "backup-failing", Volume;
     BackupOverdue: "backup-overdue", Volume;
+    StateBackupFailing: "state-backup-failing", Controller;
     DataSplit: "data-split", Volume;
     FileConflict: "file-conflict", Volume;
     PathSplit: "path-split", Service;
@@ -134,6 +135,8 @@ impl Kind {
             Kind::BackupOverdue | Kind::SourceFailing | Kind::TargetFailing => 30_000,
             // A restart or an upgrade of the registry takes seconds.
             Kind::RegistryUnreachable => 30_000,
+            // A new leader first makes the backup that was missed.
+            Kind::StateBackupFailing => 30_000,
             // A slow start is listed before, and explains it.
             Kind::RouteDown => 75_000,
             _ => 0,

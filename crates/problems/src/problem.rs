@@ -83,7 +83,9 @@ pub(crate) fn format_span(millis: u64) -> String {
 #[must_use]
 pub fn may_read(rights: &Rights, problem: &Problem) -> bool {
     match problem.stack.as_str() {
-        "" if problem.kind() == Some(Kind::TargetFailing) => rights.is_admin(),
+        "" if matches!(problem.kind(), Some(Kind::TargetFailing | Kind::StateBackupFailing)) => {
+            rights.is_admin()
+        }
         "" => rights.check_anywhere(Action::Read).is_ok(),
         stack => rights.allows(Action::Read, stack),
     }

@@ -1,30 +1,72 @@
 //! Arguments of `wharf backup` and `wharf restore`.
 
-use clap::{Args, ValueEnum};
+use super::store::parse_key_value;
+use clap::{ArgGroup, Args, ValueEnum};
 use std::path::PathBuf;
 
+/// Actions of `wharf backup` other than --repository.
+const OTHER_ACTIONS: [&str; 5] = ["file", "now", "list", "off", "restic_password"];
+/// Actions of `wharf backup` that use no backup file.
+const REPOSITORY_ACTIONS: [&str; 5] = ["repository", "now", "list", "off", "restic_password"];
+
 #[derive(Debug, Args)]
-#[command(after_help = "\
-Examples:
-  wharf backup wharf-monday.bak
-  wharf backup - | gpg --encrypt -r ops > wharf.bak.gpg
-  wharf backup --inspect wharf-monday.bak")]
+#[command(group(ArgGroup::new("action").required(true).arg("file").args(REPOSITORY_ACTIONS)))]
+#[command(group(ArgGroup::new("details").args(["inspect", "list"])))]
 pub struct Backup {
     /// File to write, or - for standard output
     #[arg(value_name = "FILE")]
-    pub file: PathBuf,
+    pub file: Option<PathBuf>,
     /// Verify an existing backup and print its details, without connecting to a cluster
-    #[arg(long, conflicts_with = "force")]
+    #[arg(long, conflicts_with = "force", conflicts_with_all = REPOSITORY_ACTIONS)]
     pub inspect: bool,
-    /// Output format of --inspect
-    #[arg(short, long, default_value = "table", value_name = "FORMAT", requires = "inspect")]
+    /// Output format of --inspect and --list
+    #[arg(short, long, default_value = "table", value_name = "FORMAT", requires = "details")]
     pub output: InspectFormat,
     /// Overwrite the file even if it is not a backup
-    #[arg(long)]
+    #[arg(long, conflicts_with_all = REPOSITORY_ACTIONS)]
     pub force: bool,
+    /// Give the cluster this repository: a directory that the nodes share, s3:HOST/BUCKET or sftp:USER@HOST:/PATH
+    #[arg(long, value_name = "LOCATION", requires = "password_file")]
+    pub repository: Option<String>,
+    /// File with the password of the repository, which has at least 16 characters
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["file", "now", "list", "off"])]
+    pub password_file: Option<PathBuf>,
+    /// File with access_key, secret_key, ssh_key or known_hosts for the repository; can be repeated
+    #[arg(long = "secret-file", value_name = "PURPOSE=FILE", value_parser = parse_key_value, conflicts_with_all = OTHER_ACTIONS)]
+    pub secret_files: Vec<(String, String)>,
+    /// Times of the backups in the repository, in UTC
+    #[arg(long, value_name = "CRON", default_value = "@hourly", conflicts_with_all = OTHER_ACTIONS)]
+    pub schedule: String,
+    /// Numbers of backups to keep, by the rules last, hourly, daily, weekly, monthly and yearly
+    #[arg(
+        long,
+        value_name = "RULE=NUMBER",
+        value_parser = parse_retention_rule,
+        value_delimiter = ',',
+        default_value = "hourly=24,daily=14,monthly=6",
+        conflicts_with_all = OTHER_ACTIONS
+    )]
+    pub keep: Vec<(String, u32)>,
+    /// Make a backup in the cluster's repository now
+    #[arg(long)]
+    pub now: bool,
+    /// List the backups of the state in the cluster's repository
+    #[arg(long)]
+    pub list: bool,
+    /// Stop using the cluster's repository; its backups stay
+    #[arg(long)]
+    pub off: bool,
+    /// Print the password with which restic opens the backups of a volume, without connecting to a cluster
+    #[arg(long, value_name = "VOLUME", requires = "password_file")]
+    pub restic_password: Option<String>,
 }
 
-/// Output format of `wharf backup --inspect`.
+fn parse_retention_rule(text: &str) -> anyhow::Result<(String, u32)> {
+    let (rule, count) = parse_key_value(text)?;
+    Ok((rule, count.parse()?))
+}
+
+/// Output format of `wharf backup --inspect` and `--list`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum InspectFormat {
     /// Table
@@ -42,8 +84,17 @@ Examples:
   wharf get nodes")]
 pub struct Restore {
     /// Backup file
-    #[arg(value_name = "FILE")]
-    pub file: PathBuf,
+    #[arg(value_name = "FILE", required_unless_present = "repository", conflicts_with_all = ["repository", "password_file", "backup"])]
+    pub file: Option<PathBuf>,
+    /// Get the backup from the repository of the lost cluster, with restic on this machine
+    #[arg(long, value_name = "LOCATION", requires = "password_file")]
+    pub repository: Option<String>,
+    /// File with the password of the repository
+    #[arg(long, value_name = "FILE")]
+    pub password_file: Option<PathBuf>,
+    /// ID of the backup in the repository [default: the newest]
+    #[arg(long, value_name = "ID")]
+    pub backup: Option<String>,
     /// Do not prompt for confirmation
     #[arg(short, long)]
     pub yes: bool,

@@ -237,10 +237,19 @@ Examples:
     /// Without a machine, checks the controllers and nodes, and starts a small container on the nodes to test their network.
     /// Exits with 1 if it finds a problem.
     Doctor(super::Doctor),
-    /// Back up the state of the running cluster to a file
+    /// Back up the state of the running cluster, on a schedule or to a file
     ///
-    /// The file contains the private key of the cluster's certificate authority: anyone who can read it can control the
-    /// cluster.
+    /// With --repository, the cluster makes a first backup there, and then one at each time of the schedule. Volumes that
+    /// name no other repository use it, too. The nodes need the program restic.
+    ///
+    /// A FILE is not encrypted, and contains the private key of the cluster's certificate authority: anyone who can read it
+    /// can control the cluster.
+    #[command(after_help = "\
+Examples:
+  wharf backup --repository /mnt/nas/wharf --password-file password.txt
+  wharf backup --now
+  wharf backup --list
+  wharf backup wharf.bak")]
     Backup(Backup),
     /// Restore a cluster from a backup
     ///
@@ -249,6 +258,10 @@ Examples:
     /// know; otherwise restart them with --join.
     ///
     /// To restore without a running cluster, use wharf-controller --restore FILE. See docs/disaster.md for all steps.
+    #[command(after_help = "\
+Examples:
+  wharf restore --repository /mnt/nas/wharf --password-file password.txt
+  wharf restore wharf.bak")]
     Restore(Restore),
     /// Manage join tokens, which machines need to join the cluster
     #[command(

@@ -88,7 +88,8 @@ Examples:
     },
     /// Store an encrypted copy of volumes in a repository now
     ///
-    /// The nodes need the program restic. With x-wharf-backup in a Compose file, backups are made by a schedule.
+    /// The nodes need the program restic. With x-wharf-backup in a Compose file, backups are made by a schedule. A volume
+    /// without this key uses the cluster's repository (see wharf backup).
     #[command(after_help = "\
 Examples:
   wharf volume backup --stack shop
@@ -231,7 +232,7 @@ pub struct VolumeSelection {
 /// Repository that replaces the one in the Compose file.
 #[derive(Debug, Default, Args)]
 pub struct RepositoryArgs {
-    /// Directory on the volume's node, s3:HOST/BUCKET or sftp:USER@HOST:/PATH [default: as in x-wharf-backup]
+    /// Directory on the volume's node, s3:HOST/BUCKET or sftp:USER@HOST:/PATH [default: as in x-wharf-backup, or the cluster's repository]
     #[arg(long, value_name = "LOCATION", requires = "secrets")]
     pub repository: Option<String>,
     /// Secret for --repository: password, access_key, secret_key, ssh_key or known_hosts; can be repeated

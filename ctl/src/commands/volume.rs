@@ -7,6 +7,7 @@ mod jobs;
 mod moves;
 mod sizes;
 
+pub(super) use copies::follow_job;
 pub(super) use moves::move_together;
 pub(super) use sizes::add_sizes;
 

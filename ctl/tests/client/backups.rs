@@ -114,3 +114,18 @@ fn only_valid_backups_are_restored_after_confirmation() {
     // Neither of these files was sent to the cluster.
     assert_eq!(cluster.script.writes().len(), 1);
 }
+
+/// The expected password was computed with the reference implementation of Argon2. If it changes, existing backups are lost.
+#[test]
+fn the_password_of_a_volume_follows_from_that_of_the_repository() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("password");
+    let args = ["backup", "--restic-password", "shop_data", "--password-file", file.to_str().unwrap()];
+    fs::write(&file, "correct horse battery\r\n").unwrap();
+    assert_eq!(run_in(directory.path(), &args).expect_success().trim(), "ee3c96623adbc086a147fb7c41ec6df9");
+    fs::write(&file, "short").unwrap();
+    run_in(directory.path(), &args).expect_failure(2, &["fewer than 16 characters"]);
+    for misuse in [&["backup"][..], &["backup", "--now", "--keep", "last=1"], &["backup", "file", "--list"]] {
+        run_in(directory.path(), misuse).expect_failure(2, &[]);
+    }
+}

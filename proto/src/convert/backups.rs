@@ -11,23 +11,48 @@ use wharf_cluster::{
 
 /// Largest length of a snapshot's name.
 const MAX_SNAPSHOT_NAME: usize = 100;
+/// Largest size of a secret for the storage of the cluster's repository.
+const MAX_CREDENTIAL_BYTES: usize = 64 << 10;
 
 impl TryFrom<v1::BackupPolicy> for BackupPolicy {
     type Error = Invalid;
 
     fn try_from(message: v1::BackupPolicy) -> Result<Self, Invalid> {
         let v1::BackupPolicy { repository, secrets, schedule, keep, programs } = message;
-        Repository::parse(&repository).map_err(|reason| Invalid::new("repository", reason))?;
-        check_keys("secrets", secrets.keys(), &REPOSITORY_SECRETS)?;
-        secrets.values().try_for_each(|name| check_file_name(FileKind::Secret, name))?;
-        if !secrets.contains_key("password") {
-            return Err(Invalid::new("secrets", "password is missing; backups are always encrypted"));
+        // Without both, the backups go to the cluster's repository.
+        if !repository.is_empty() || !secrets.is_empty() {
+            check_location(&repository)?;
+            check_keys("secrets", secrets.keys(), &REPOSITORY_SECRETS)?;
+            secrets.values().try_for_each(|name| check_file_name(FileKind::Secret, name))?;
+            if !secrets.contains_key("password") {
+                return Err(Invalid::new("secrets", "password is missing; backups are always encrypted"));
+            }
         }
         check_keys("keep", keep.keys(), &RETENTION_RULES)?;
         reject_if(keep.values().any(|count| *count == 0), "keep", "the numbers must be at least 1")?;
         let schedule = schedule.map(convert_schedule).transpose()?;
         Ok(BackupPolicy { repository, secrets, schedule, keep, programs: parse_copy_mode(&programs)? })
     }
+}
+
+/// Checks the settings for the cluster's repository, and returns those that are not secret.
+///
+/// # Errors
+/// When a field is invalid.
+pub fn convert_cluster_repository(message: &v1::NewClusterRepository) -> Result<BackupPolicy, Invalid> {
+    check_location(&message.repository)?;
+    // The first purpose is the password, which stays with the client.
+    check_keys("credentials", message.credentials.keys(), &REPOSITORY_SECRETS[1..])?;
+    let is_too_large = message.credentials.values().any(|content| content.len() > MAX_CREDENTIAL_BYTES);
+    reject_if(is_too_large, "credentials", "each may have at most 64 KiB")?;
+    reject_if(message.schedule.is_none(), "schedule", "is missing")?;
+    let (schedule, keep) = (message.schedule.clone(), message.keep.clone());
+    let rules = BackupPolicy::try_from(v1::BackupPolicy { schedule, keep, ..v1::BackupPolicy::default() })?;
+    Ok(BackupPolicy { repository: message.repository.clone(), ..rules })
+}
+
+fn check_location(location: &str) -> Result<(), Invalid> {
+    Repository::parse(location).map(drop).map_err(|reason| Invalid::new("repository", reason))
 }
 
 fn check_keys<'a>(

@@ -23,6 +23,7 @@ show_only!(AuthenticateRequest);
 show_only!(CsiCall, volume);
 show_only!(GetRecipientRequest, key);
 show_only!(IdentityToken, provider);
+show_only!(NewClusterRepository, repository);
 show_only!(OfferedImages, port);
 show_only!(OpenRepository, repository);
 show_only!(Project, mounts);

@@ -294,12 +294,13 @@ fn each_kind_of_problem_is_listed_and_reported_and_ends() {
     lose_leader(&mut cluster, &observer);
     let seen = observer.seen.borrow();
     // All hosts share one clock, and `lose_node` has seen the route. The test with a name server causes `DnsFailing`.
-    // The modules `removed_nodes` and `lost_registry` cause the last two.
+    // The modules `state_backups`, `removed_nodes` and `lost_registry` cause the last three.
     let others = [
         Kind::DnsFailing,
         Kind::ClusterTimeWrong,
         Kind::NodeClockWrong,
         Kind::RouteDown,
+        Kind::StateBackupFailing,
         Kind::NodeRemoved,
         Kind::RegistryUnreachable,
     ];

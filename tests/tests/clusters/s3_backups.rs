@@ -63,6 +63,23 @@ secrets: {{word: {{file: ./word}}, access: {{file: ./access}}, secret: {{file: .
     cluster.run_line(&format!("volume rm shop_files --backup {} --yes", id.trim()));
     cluster.run_line("volume check shop_data");
     assert_eq!(cluster.run_line("volume backups --stack shop -o name").lines().count(), 1);
+    check_cluster_repository(&cluster);
     assert!(!directory_contains(Path::new(&cluster.path("a1")), SECRET_KEY));
     assert!(!cluster.read_log("a1").contains(SECRET_KEY) && !cluster.read_log("c1").contains(SECRET_KEY));
+}
+
+/// The cluster's repository is in the same bucket. An untrusted node gets no credentials for it.
+fn check_cluster_repository(cluster: &Cluster) {
+    let password = cluster.write_file("long-word", "correct horse battery");
+    let [access, secret] = ["access", "secret"].map(|name| cluster.path(name));
+    cluster.run_line(&format!(
+        "backup --repository s3:https://{SERVER}/backups/cluster --password-file {password} --secret-file access_key={access} \
+         --secret-file secret_key={secret}"
+    ));
+    cluster.run_line("volume create plain --node a1");
+    fs::create_dir_all(cluster.path("a1/volumes/plain/_data")).expect("create a directory");
+    cluster.run_line("volume backup plain");
+    cluster.run_line("node label a1 wharf.trusted=false");
+    cluster.expect_refusal("volume backup plain", "does not get the credentials");
+    cluster.expect_refusal("backup --now", "no trusted node");
 }

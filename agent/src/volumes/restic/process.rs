@@ -84,10 +84,12 @@ impl Launcher {
     pub(super) async fn new(request: &OpenRepository, cache: &Path, progress: Arc<Progress>) -> Result<Self> {
         let location = &request.repository;
         let kind = Repository::parse(location).map_err(|reason| anyhow!("the repository {reason}"))?;
+        // restic itself creates the directories below the base, where the kernel follows no link.
+        let directory = if request.base.is_empty() { location } else { &request.base };
         if kind == Repository::Directory {
-            check_directory(location).await?;
+            check_directory(directory).await?;
         }
-        let confinement = Confinement::new(&kind, location, cache);
+        let confinement = Confinement::new(&kind, directory, cache);
         let mut launcher = Launcher { progress, confinement, ..Launcher::default() };
         let inherited =
             INHERITED_VARIABLES.into_iter().filter_map(|name| Some((name, std::env::var_os(name)?)));

@@ -140,6 +140,7 @@ impl Job {
                 self.use_files(move |files| files.start_copy(bytes, Purpose::Data)).await?;
             }
             Step::Updates(updates) => self.use_files(|files| files.apply_updates(updates)).await?,
+            Step::AppendState(data) => self.use_files(move |files| files.append_state(&data)).await?,
             Step::Sync(_) => self.use_files(|files| files.sync()).await?,
             Step::AcceptMove(accept) => {
                 self.use_files(move |files| files.accept_move(&accept)).await?;

@@ -246,7 +246,9 @@ pub fn check_backup_policy(
     stack: &str,
     policy: &BackupPolicy,
 ) -> Result<(), Refusal> {
-    check_privileges(state, stack, "the backup", &[Privilege::new("backup", &policy.repository)])?;
+    // Users could fill the cluster's repository, so it needs a permit like any other.
+    let repository = if policy.uses_cluster_repository() { "cluster" } else { policy.repository.as_str() };
+    check_privileges(state, stack, "the backup", &[Privilege::new("backup", repository)])?;
     policy
         .secrets
         .values()

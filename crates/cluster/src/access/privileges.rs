@@ -41,7 +41,7 @@ pub const PRIVILEGE_KINDS: [(&str, &str, &str); 36] = [
     ("csi-driver", "NAME", "a container that is a CSI driver"),
     ("volume-driver", "NAME", "volumes of a plugin or CSI driver"),
     ("volume-type", "TYPE", "volumes that mount a file system, such as nfs"),
-    ("backup", "REPOSITORY", "backups in this repository"),
+    ("backup", "REPOSITORY", "backups in this repository; backup:cluster for that of the cluster"),
     ("subnet", "CIDR", "a network outside of the range that wharf network pool shows"),
     ("cni", "NAME", "a network of CNI plugins"),
     ("push", "REPOSITORY", "images of this name, which belongs to no stack of the user"),

@@ -1,6 +1,6 @@
 //! Decides when repositories are checked, and whether a missing one may be created.
 
-use super::Repository;
+use super::{Repository, locate_repository};
 use crate::{
     ids::{NodeId, Timestamp},
     level::Level,
@@ -33,15 +33,16 @@ pub fn find_due_checks(state: &State, now: Timestamp) -> Vec<DueCheck> {
         else {
             continue;
         };
-        if volume.removing || !volume.had_backup_in(&policy.repository) {
+        let location = locate_repository(state, policy, &volume.name);
+        let Some(location) = location.filter(|location| !volume.removing && volume.had_backup_in(location))
+        else {
             continue;
-        }
+        };
         let is_due = volume.backups.check.as_ref().is_none_or(|check| {
             now.millis_since(check.at) >= if check.failure.is_some() { RETRY_DELAY } else { INTERVAL }
         });
-        let place = is_directory(&policy.repository).then_some(node);
-        let (is_any_due, volumes) =
-            checks.entry((stack, &policy.repository, &policy.secrets, place)).or_default();
+        let place = is_directory(&location).then_some(node);
+        let (is_any_due, volumes) = checks.entry((stack, location, &policy.secrets, place)).or_default();
         *is_any_due |= is_due;
         volumes.push(volume.name.clone());
     }

@@ -129,6 +129,12 @@ impl Command {
                 backups::record(name, *due, result, repository)
             }
             Command::RecordRepositoryCheck { names, check } => backups::record_check(names, check),
+            Command::SetClusterRepository { repository } => {
+                crate::state::cluster_repository::set(repository.as_ref())
+            }
+            Command::RecordStateBackup { due, result, node } => {
+                crate::state::cluster_repository::record_backup(*due, result, *node)
+            }
             Command::AcceptVolumeData { name, node } => volume_data::accept(name, *node),
 
             Command::UseDirectories { service, slot, node } => directories::set_node(service, *slot, *node),

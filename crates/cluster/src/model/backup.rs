@@ -1,7 +1,7 @@
-//! Backups of volumes: where and when they are made, and the results of the last ones.
+//! Backups of volumes and of the state: where and when they are made, and the results of the last ones.
 
-use super::{Schedule, is_default};
-use crate::ids::Timestamp;
+use super::{Blob, Schedule, is_default};
+use crate::ids::{NodeId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -14,7 +14,8 @@ pub const RETENTION_RULES: [&str; 6] = ["last", "hourly", "daily", "weekly", "mo
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct BackupPolicy {
-    /// Location of the repository. [`Repository`](crate::backup::Repository) parses it.
+    /// Location of the repository. [`Repository`](crate::backup::Repository) parses it. Empty for the
+    /// [`ClusterRepository`], which needs no `secrets`. (Since feature level 7.)
     pub repository: String,
     /// Names of secrets, by their purpose in [`REPOSITORY_SECRETS`].
     pub secrets: BTreeMap<String, String>,
@@ -24,6 +25,29 @@ pub struct BackupPolicy {
     pub keep: BTreeMap<String, u32>,
     /// Treatment of the programs that use the volume; `None` leaves it to the labels of their services.
     pub programs: Option<CopyMode>,
+}
+
+impl BackupPolicy {
+    /// Returns whether the backups go to the cluster's repository.
+    #[must_use]
+    pub fn uses_cluster_repository(&self) -> bool {
+        self.repository.is_empty()
+    }
+}
+
+/// Repository for the backups of the state, and of volumes that name no other. (Since feature level 7.)
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClusterRepository {
+    /// Location, and the schedule and retention of the state's backups. It names no secrets.
+    pub policy: BackupPolicy,
+    /// Key that the client has derived from the password, encrypted. No node gets it.
+    pub key: Blob,
+    /// Secrets for S3 or SFTP by their purpose, encrypted.
+    pub credentials: BTreeMap<String, Blob>,
+    /// Last backups of the state.
+    pub history: BackupHistory,
+    /// Node that has stored the last good backup of the state.
+    pub node: Option<NodeId>,
 }
 
 /// Treatment of the programs that use a volume while it is copied.

@@ -15,6 +15,7 @@ mod backup_safety;
 mod branch_previews;
 mod canaries;
 mod changes;
+mod cluster_repository;
 mod console_host;
 mod containers;
 mod controllers;

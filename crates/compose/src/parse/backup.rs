@@ -38,6 +38,10 @@ pub(super) fn parse_backup(
     let programs = section.field("programs").and_then(|field| field.parse_choice(report, CopyMode::KEYWORDS));
     let keep = section.parse("keep", report, parse_retention);
     let secrets = section.field("secrets").and_then(|field| field.parse_object(report));
+    if section.field("repository").is_none() && section.field("secrets").is_none() {
+        // The backups go to the cluster's repository.
+        return Some(BackupPolicy { schedule, keep, programs, ..BackupPolicy::default() });
+    }
     if secrets.as_ref().is_none_or(|secrets| secrets.field("password").is_none()) {
         field.error_hint(
             report,
@@ -50,7 +54,7 @@ pub(super) fn parse_backup(
         return field.reject_with_hint(
             report,
             "has no key repository",
-            "add one such as repository: /mnt/backups",
+            "add one such as repository: /mnt/backups, or remove secrets to use the cluster's repository",
         );
     };
     let repository = location.parse_non_empty_text(report)?;

@@ -36,8 +36,8 @@ impl Print for BackupPolicy {
     fn print(&self) -> Value {
         let schedule = self.schedule.clone().unwrap_or_default();
         Mapping::default()
-            .with("repository", &self.repository)
-            .with("secrets", &self.secrets)
+            .with_set("repository", &self.repository)
+            .with_set("secrets", &self.secrets)
             .with_set("schedule", &schedule.cron)
             .with_set("time_zone", &schedule.time_zone)
             .with_set("keep", &self.keep)

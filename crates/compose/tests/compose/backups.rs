@@ -46,6 +46,12 @@ fn settings_with_which_no_backup_would_be_made_are_errors() {
 }
 
 #[test]
+fn backups_without_a_repository_use_that_of_the_cluster() {
+    let policy = load("{x-wharf-backup: {schedule: '@daily'}}").unwrap().backup.unwrap();
+    assert!(policy.uses_cluster_repository() && policy.secrets.is_empty() && policy.schedule.is_some());
+}
+
+#[test]
 fn a_volume_with_a_limit_can_have_backups() {
     let backup = "x-wharf-backup: {repository: /backups, secrets: {password: word}}";
     assert!(load(&format!("{{driver_opts: {{size: 10G}}, {backup}}}")).unwrap().backup.is_some());

@@ -97,7 +97,7 @@ const MEANINGS: &[(&str, &str)] = &[
     ),
     (
         "x-wharf-backup.repository",
-        "A directory of the node, `s3:https://HOST/BUCKET/PATH` or `sftp:USER@HOST:/PATH`.",
+        "A directory of the node, `s3:https://HOST/BUCKET/PATH` or `sftp:USER@HOST:/PATH`. The default is the cluster's repository.",
     ),
     (
         "x-wharf-backup.schedule",

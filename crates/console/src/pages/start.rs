@@ -42,7 +42,7 @@ pub(super) async fn load(visitor: &Visitor) -> Result<View> {
     };
     let select = |kind| GetRequest { stale, ..select(kind) };
     let client = visitor.client();
-    let (services, events, Problems { problems, incomplete }, used) = tokio::try_join!(
+    let (services, events, Problems { problems, incomplete, .. }, used) = tokio::try_join!(
         visitor.get::<Service>(select(Kind::Service)),
         visitor.get::<Event>(select(Kind::Event)),
         async { wharf_client::problems::list_problems(&client, "").await.map_err(tonic::Status::from) },

@@ -65,7 +65,7 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
                 dt { "Next backup" } dd { (render_next_backup(&volume)) }
                 @if let Some(schedule) = find_schedule(&volume) { dt { "Schedule" } dd { (render_schedule(Some(schedule))) } }
                 (render_facts(&[
-                    ("Repository", policy.repository.clone()),
+                    ("Repository", if policy.repository.is_empty() { "that of the cluster".to_owned() } else { policy.repository.clone() }),
                     ("Kept", policy.keep.iter().map(|(rule, number)| format!("{rule}: {number}")).collect::<Vec<_>>().join(", ")),
                 ]))
             }

@@ -30,10 +30,13 @@ const PROGRESS_DELAY: Duration = Duration::from_secs(1);
 /// # Errors
 /// If the backup is incomplete, or the file cannot be written.
 pub(crate) async fn backup<'a>(open_client: impl Fn() -> Result<&'a Client>, args: Args) -> Result<()> {
+    let Some(path) = args.file.as_deref() else {
+        return super::backup_repository::run(open_client, &args).await;
+    };
     if args.inspect {
-        return print_details(&args.file, args.output);
+        return print_details(path, args.output);
     }
-    if args.file == Path::new("-") {
+    if path == Path::new("-") {
         if stdout().is_terminal() {
             return Err(Failure::usage(
                 "cannot write a backup to a terminal: use a file name or redirect the output",
@@ -42,9 +45,9 @@ pub(crate) async fn backup<'a>(open_client: impl Fn() -> Result<&'a Client>, arg
         receive_backup(open_client()?, &mut stdout().lock()).await?;
         return Ok(stdout().flush()?);
     }
-    check_replaceable(&args.file, args.force)?;
+    check_replaceable(path, args.force)?;
     let directory =
-        args.file.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        path.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."));
     // The temporary file is only readable by its owner, and removed after an error.
     let mut file = NamedTempFile::with_prefix_in(".wharf-backup", directory)
         .map_err(Failure::of_file("create a file in", directory))?;
@@ -54,13 +57,13 @@ pub(crate) async fn backup<'a>(open_client: impl Fn() -> Result<&'a Client>, arg
         .map_err(|error| Failure::failed(format!("the cluster sent an invalid backup: {error}")))?;
     let (header, size) = (backup.header, backup.size);
     file.as_file().sync_all()?;
-    file.persist(&args.file)
-        .map_err(|error| Failure::failed(format!("cannot write {}: {}", args.file.display(), error.error)))?;
+    file.persist(path)
+        .map_err(|error| Failure::failed(format!("cannot write {}: {}", path.display(), error.error)))?;
     // The new name of the file is part of the directory, which must reach the disk as well.
     File::open(directory)?.sync_all()?;
     print_line(&format!(
         "{}: backup of cluster {} at index {}, {}; it contains the private key of the cluster's authority: store it securely",
-        args.file.display(),
+        path.display(),
         header.cluster,
         header.index,
         format_size(size)

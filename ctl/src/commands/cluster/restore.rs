@@ -1,6 +1,7 @@
 //! `wharf restore`: replaces the state of a new cluster by that of a backup.
 
 use super::backup::{self, TransferProgress, format_size};
+use super::backup_repository::download::download_backup;
 use crate::commands::confirm;
 use crate::{
     cli::Restore,
@@ -11,14 +12,14 @@ use crate::{
 };
 use std::{
     fs::File,
-    io::Read,
-    path::{Path, PathBuf},
+    io::{Read, Seek},
     sync::Arc,
     time::Duration,
 };
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
+use wharf_codec::backup::{Backup, Header};
 use wharf_identity::{Credentials, CredentialsCell, Dialer, KeyAndRequest};
 use wharf_proto::v1::{
     Kind, RestoreBegin, RestoreRequest, RestoreResponse, control_api_client::ControlApiClient,
@@ -41,8 +42,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// # Errors
 /// If the backup is invalid, the cluster rejects it, or the restored cluster does not respond.
 pub(crate) async fn restore(client: &Client, args: Restore, timeout: Option<Duration>) -> Result<()> {
-    let backup = backup::open(&args.file)?;
-    let (header, size) = (backup.header, backup.size);
+    let (file, header, size) = open_backup(&args).await?;
+    let file = Arc::new(file);
     // Check that the cluster is reachable before sending the file.
     client.get(&list_request(Kind::Controller)).await?;
     let description = format!(
@@ -59,7 +60,7 @@ pub(crate) async fn restore(client: &Client, args: Restore, timeout: Option<Dura
 
     let key = KeyAndRequest::generate().map_err(|error| Failure::failed(format_error(&error)))?;
     let begin = RestoreBegin { csr_pem: key.csr_pem.clone(), size };
-    let send = |api| upload(api, begin.clone(), args.file.clone(), size);
+    let send = |api| upload(api, begin.clone(), file.clone(), size);
     let joined = client.write_without_retry(timeout.unwrap_or(UPLOAD_TIMEOUT), send).await?;
     let credentials =
         Credentials::from_pem(&joined.ca_pem, &joined.cert_pem, &key.key_pem).map_err(|error| {
@@ -75,6 +76,20 @@ pub(crate) async fn restore(client: &Client, args: Restore, timeout: Option<Dura
         "context {} now refers to the restored cluster; next, check the nodes with wharf get nodes (see docs/disaster.md)",
         client.context
     ))
+}
+
+/// Returns the verified backup from a file or a repository, with its header and its size.
+async fn open_backup(args: &Restore) -> Result<(File, Header, u64)> {
+    if let Some(path) = &args.file {
+        let Backup { header, size, .. } = backup::open(path)?;
+        return Ok((File::open(path)?, header, size));
+    }
+    let location = args.repository.as_deref().unwrap_or_default();
+    let file = download_backup(location, args.password_file.as_deref(), args.backup.as_deref()).await?;
+    let verified = Backup::open(&file).map(|backup| (backup.header, backup.size));
+    let (header, size) =
+        verified.map_err(|error| Failure::failed(format!("cannot use the backup in {location}: {error}")))?;
+    Ok((file, header, size))
 }
 
 /// Stores the credentials of the restored cluster in the context.
@@ -97,12 +112,12 @@ fn update_context(client: &Client, credentials: &Credentials) -> Result<()> {
 async fn upload(
     mut api: Api,
     begin: RestoreBegin,
-    path: PathBuf,
+    file: Arc<File>,
     size: u64,
 ) -> std::result::Result<Response<RestoreResponse>, Status> {
     let (sender, stream) = mpsc::channel(SEND_QUEUE);
     let progress = Arc::new(TransferProgress::new("restore", Some(size)));
-    let reader = tokio::task::spawn_blocking(move || send_file(&path, begin, &sender, &progress));
+    let reader = tokio::task::spawn_blocking(move || send_file(&file, begin, &sender, &progress));
     let response = api.restore(Request::new(ReceiverStream::new(stream))).await;
     // If the backup cannot be read, this is the cause of the controller's error about an incomplete upload.
     match reader.await {
@@ -112,18 +127,18 @@ async fn upload(
 }
 
 fn send_file(
-    path: &Path,
+    mut file: &File,
     begin: RestoreBegin,
     sender: &mpsc::Sender<RestoreRequest>,
     progress: &TransferProgress,
 ) -> std::io::Result<()> {
     let message = |part| RestoreRequest { part: Some(part) };
-    let mut file = File::open(path)?;
+    file.rewind()?;
     let mut next = message(Part::Begin(begin));
     // Sending fails if the controller has ended the request, whose response has the reason.
     while sender.blocking_send(next).is_ok() {
         let mut data = Vec::new();
-        (&mut file).take(CHUNK_BYTES as u64).read_to_end(&mut data)?;
+        file.take(CHUNK_BYTES as u64).read_to_end(&mut data)?;
         if data.is_empty() {
             break;
         }

@@ -84,7 +84,11 @@ fn print_list(list: &Problems, args: &Status) -> Result<()> {
                 }
                 print_line("")?;
             }
-            print_line(&summarize(list, ""))
+            print_line(&summarize(list, ""))?;
+            if !list.without_backup.is_empty() {
+                eprintln!("{}", sanitize(&list.without_backup));
+            }
+            Ok(())
         }
     }
 }

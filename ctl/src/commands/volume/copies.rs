@@ -280,9 +280,16 @@ fn find_reason_to_omit(volume: &Volume, stack: &str, purpose: Purpose) -> Option
 
 /// Runs a job and prints its notes. Returns the snapshots or backups that it has named.
 pub(super) async fn run_job(client: &Client, request: VolumeJobRequest) -> Result<Vec<SavedCopy>> {
-    const CONNECTION_LOST: &str = "lost the connection; the job is cancelled unless it was already complete";
     let call = |mut api: Api, request| async move { api.run_volume_job(request).await };
-    let (mut progress, mut copies) = (client.write(request, call).await?, Vec::new());
+    follow_job(client.write(request, call).await?).await
+}
+
+/// Does the same for a job that has started.
+pub(in crate::commands) async fn follow_job(
+    mut progress: tonic::Streaming<wharf_proto::v1::VolumeJobProgress>,
+) -> Result<Vec<SavedCopy>> {
+    const CONNECTION_LOST: &str = "lost the connection; the job is cancelled unless it was already complete";
+    let mut copies = Vec::new();
     loop {
         match progress.message().await {
             Ok(Some(message)) if message.complete => return Ok(copies),

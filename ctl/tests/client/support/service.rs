@@ -214,6 +214,7 @@ impl ControlApi for FakeControl {
     type MoveVolumeStream = ReplyStream<MoveVolumeProgress>;
     type MoveTaskStream = ReplyStream<MoveVolumeProgress>;
     type RunVolumeJobStream = ReplyStream<VolumeJobProgress>;
+    type RunBackupJobStream = ReplyStream<VolumeJobProgress>;
 
     async fn plan_stack(&self, _: Request<PlanStackRequest>) -> Reply<PlanStackResponse> {
         Ok(Response::new(self.0.plan.lock().unwrap().clone()))
@@ -290,6 +291,13 @@ impl ControlApi for FakeControl {
 
     async fn move_task(&self, _: Request<wharf_proto::v1::MoveTaskRequest>) -> Reply<Self::MoveTaskStream> {
         Err(Status::failed_precondition("task shop/web.1 cannot move with its memory: it has a terminal"))
+    }
+
+    async fn run_backup_job(
+        &self,
+        _: Request<wharf_proto::v1::BackupJobRequest>,
+    ) -> Reply<Self::RunBackupJobStream> {
+        Err(Status::unimplemented("not supported by the fake controller"))
     }
 
     async fn run_volume_job(&self, _: Request<VolumeJobRequest>) -> Reply<Self::RunVolumeJobStream> {

@@ -1,7 +1,7 @@
 //! Files of a job: the volume, its snapshots, and the job's unfinished copy. All methods block.
 
 use std::fs::{self, DirBuilder, File};
-use std::io;
+use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -10,6 +10,7 @@ use prost::Message;
 use rustix::fs::{AtFlags, CWD, RenameFlags, StatxFlags, ioctl_ficlone, renameat_with, statvfs, statx};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
+use wharf_cluster::backup::STATE_FILE;
 use wharf_image::rootfs::file_copy::{FileHandle, measure_tree};
 use wharf_proto::v1::stream_data::Data;
 use wharf_proto::v1::{AcceptMove, FileUpdate, FileUpdates, StreamData, VolumeReply};
@@ -139,6 +140,15 @@ impl JobFiles {
     pub(super) fn apply_updates(&mut self, updates: FileUpdates) -> io::Result<()> {
         let replica = self.replica.as_mut().ok_or_else(no_copy_error)?;
         updates.updates.into_iter().try_for_each(|update| replica.send(update))
+    }
+
+    /// Adds a part of the cluster's encrypted state to the copy, whose only file it is.
+    pub(super) fn append_state(&mut self, data: &[u8]) -> io::Result<()> {
+        if self.copy.is_none() {
+            fs::create_dir(self.create_directory(0, Purpose::Saving)?.join("_data"))?;
+        }
+        let path = self.copy.as_ref().ok_or_else(no_copy_error)?.directory().join(STATE_FILE);
+        File::options().create(true).append(true).open(path)?.write_all(data)
     }
 
     pub(super) fn finish_copy(&mut self, digest: &[u8]) -> io::Result<()> {

@@ -2,6 +2,7 @@
 
 use super::find_volume;
 use crate::{
+    backup::SET_REPOSITORY_COMMAND,
     event::Event,
     ids::Timestamp,
     level::Level,
@@ -55,6 +56,12 @@ pub(in crate::state) fn check_policy(
         return Err(Rejection::Conflict(format!(
             "volume {name} belongs to stack {}: declare its backups there",
             owner.name
+        )));
+    }
+    if policy.uses_cluster_repository() && state.cluster_repository().is_none() {
+        return Err(Rejection::Precondition(format!(
+            "the backups of volume {name} have no repository: add one to x-wharf-backup, or give the cluster one \
+             ({SET_REPOSITORY_COMMAND})"
         )));
     }
     let exists = |secret: &String| {

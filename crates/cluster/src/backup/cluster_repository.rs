@@ -1,0 +1,57 @@
+//! Layout of the cluster's repository, and the times of the backups of the state.
+//!
+//! Whoever has the password of a restic repository can read all of it. So the state and each volume have a restic repository of
+//! their own below the cluster's location, each with another password.
+
+use crate::{ids::Timestamp, model::BackupPolicy, state::State};
+
+/// Command that gives the cluster a repository, for messages.
+pub const SET_REPOSITORY_COMMAND: &str = "wharf backup --repository LOCATION --password-file FILE";
+/// Tag of the backups of the state. Agents treat it like the name of a volume.
+pub const STATE_TAG: &str = "wharf-state";
+/// Path of the only file in such a backup.
+pub const STATE_FILE: &str = "_data/state";
+
+/// One of the restic repositories within the cluster's repository.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Section<'a> {
+    /// The backups of the state.
+    State,
+    /// The backups of the volume with this name.
+    Volume(&'a str),
+}
+
+impl Section<'_> {
+    /// Returns the path below the cluster's location. The section's password is derived from this path, so it must never change.
+    #[must_use]
+    pub fn to_path(self) -> String {
+        match self {
+            Section::State => "state".to_owned(),
+            // In a location, `@` ends the name of a user. No volume has `=` in its name.
+            Section::Volume(name) => format!("volumes/{}", name.replace('@', "=")),
+        }
+    }
+
+    /// Returns the location of the section. `base` is that of the cluster's repository.
+    #[must_use]
+    pub fn locate(self, base: &str) -> String {
+        format!("{}/{}", base.trim_end_matches('/'), self.to_path())
+    }
+}
+
+/// Returns the location of the restic repository that has the backups of the volume `name` under these settings. Returns `None`
+/// if they need the cluster's repository, and the cluster has none.
+#[must_use]
+pub fn locate_repository(state: &State, policy: &BackupPolicy, name: &str) -> Option<String> {
+    match policy.uses_cluster_repository() {
+        true => Some(Section::Volume(name).locate(&state.cluster_repository()?.policy.repository)),
+        false => Some(policy.repository.clone()),
+    }
+}
+
+/// Returns the time of the schedule for which a backup of the state has to start.
+#[must_use]
+pub fn find_due_state_backup(state: &State, now: Timestamp) -> Option<Timestamp> {
+    let repository = state.cluster_repository()?;
+    repository.history.find_due_time(repository.policy.schedule.as_ref()?, now)
+}

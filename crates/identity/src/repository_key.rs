@@ -1,0 +1,50 @@
+//! Key of the cluster's repository for backups. Only controllers and the clients of admins have it.
+//!
+//! A node runs restic, so it gets the password of one restic repository. That password reveals neither this key nor the other
+//! passwords, and does not decrypt the state.
+
+use crate::vault::{VaultError, VaultKey};
+
+// Existing backups depend on both contexts.
+const PASSWORD_CONTEXT: &str = "backup/password";
+const STATE_CONTEXT: &str = "backup/state";
+
+/// Key that is derived from the password of the cluster's repository.
+#[derive(Clone, Debug)]
+pub struct RepositoryKey(VaultKey);
+
+impl RepositoryKey {
+    /// Returns the key with these bytes.
+    ///
+    /// # Errors
+    /// If the length is wrong.
+    pub fn from_bytes(bytes: &[u8]) -> Result<Self, VaultError> {
+        VaultKey::from_bytes(bytes).map(RepositoryKey)
+    }
+
+    /// Returns the secret key.
+    pub fn bytes(&self) -> &[u8] {
+        self.0.bytes()
+    }
+
+    /// Returns the password of the restic repository at this path below the cluster's location.
+    pub fn derive_password(&self, path: &str) -> String {
+        self.0.digest(PASSWORD_CONTEXT, path.as_bytes())
+    }
+
+    /// Encrypts a backup file of the state.
+    ///
+    /// # Errors
+    /// If the system returns no random bytes.
+    pub fn encrypt_state(&self, backup: &[u8]) -> Result<Vec<u8>, VaultError> {
+        self.0.encrypt(STATE_CONTEXT, backup)
+    }
+
+    /// Reverses [`RepositoryKey::encrypt_state`].
+    ///
+    /// # Errors
+    /// If the backup was encrypted with another key, or was changed.
+    pub fn decrypt_state(&self, encrypted: &[u8]) -> Result<Vec<u8>, VaultError> {
+        self.0.decrypt(STATE_CONTEXT, encrypted)
+    }
+}

@@ -1,0 +1,115 @@
+//! The options of `wharf backup` for the cluster's repository.
+
+pub(super) mod download;
+
+use crate::{
+    cli::{Backup, Format, InspectFormat},
+    client::{Api, Client, request_id},
+    commands::volume::follow_job,
+    failure::{Failure, Result},
+    output::{
+        Table, print_line, print_value, sanitize,
+        time::{format_age, format_timestamp},
+    },
+};
+use argon2::{Algorithm, Argon2, Params, Version};
+use std::{fs, path::Path};
+use wharf_cluster::backup::Section;
+use wharf_identity::RepositoryKey;
+use wharf_proto::v1::{
+    BackupJobRequest, NewClusterRepository, NoArguments, SavedCopy, Schedule, backup_job_request::What,
+};
+
+/// A node can test guesses against the derived password that it gets, so the password must be long.
+const MIN_PASSWORD_CHARS: usize = 16;
+// Existing backups depend on these settings of Argon2id. The salt is fixed, because the password alone has to open them.
+const SALT: &[u8] = b"wharf cluster repository";
+const MEMORY_KIB: u32 = 64 << 10;
+const PASSES: u32 = 3;
+
+/// Runs an action of `wharf backup` that uses no backup file.
+pub(super) async fn run<'a>(open_client: impl Fn() -> Result<&'a Client>, args: &Backup) -> Result<()> {
+    if let Some(volume) = &args.restic_password {
+        let key = read_key(args.password_file.as_deref())?;
+        return print_line(&key.derive_password(&Section::Volume(volume).to_path()));
+    }
+    if args.off {
+        run_job(open_client()?, What::RemoveRepository(NoArguments {})).await?;
+        return print_line("the cluster has no repository any more; its backups were not deleted");
+    }
+    if args.list {
+        let backups = run_job(open_client()?, What::ListBackups(NoArguments {})).await?;
+        return match args.output {
+            InspectFormat::Json => print_value(&backups, Format::Json),
+            InspectFormat::Table => print_line(&format_backups(&backups)),
+        };
+    }
+    let what = match &args.repository {
+        Some(location) => What::SetRepository(read_settings(location, args)?),
+        None => What::CreateBackup(NoArguments {}),
+    };
+    for backup in run_job(open_client()?, what).await? {
+        print_line(&sanitize(&format!("created backup {} of the cluster's state", backup.id)))?;
+    }
+    if let Some(location) = &args.repository {
+        print_line(&format!(
+            "the cluster now backs up its state to {location} ({}); keep the password outside of the cluster, because nobody \
+             can read the backups without it",
+            args.schedule
+        ))?;
+    }
+    Ok(())
+}
+
+async fn run_job(client: &Client, what: What) -> Result<Vec<SavedCopy>> {
+    let request = BackupJobRequest { request_id: request_id(), what: Some(what) };
+    let call = |mut api: Api, request| async move { api.run_backup_job(request).await };
+    follow_job(client.write(request, call).await?).await
+}
+
+fn read_settings(location: &str, args: &Backup) -> Result<NewClusterRepository> {
+    let mut settings = NewClusterRepository {
+        repository: location.to_owned(),
+        schedule: Some(Schedule { cron: args.schedule.clone(), ..Schedule::default() }),
+        keep: args.keep.iter().cloned().collect(),
+        key: read_key(args.password_file.as_deref())?.bytes().to_vec().into(),
+        ..NewClusterRepository::default()
+    };
+    for (purpose, path) in &args.secret_files {
+        let content = fs::read(path).map_err(Failure::of_file("read", Path::new(path)))?;
+        settings.credentials.insert(purpose.clone(), content.into());
+    }
+    Ok(settings)
+}
+
+/// Derives the key of the repository from the password in a file. The password itself never leaves this machine.
+fn read_key(path: Option<&Path>) -> Result<RepositoryKey> {
+    let path = path.ok_or_else(|| Failure::usage("the repository needs --password-file"))?;
+    let text = fs::read_to_string(path).map_err(Failure::of_file("read", path))?;
+    // The same password must work after another editor has saved it.
+    let password = text.trim_start_matches('\u{feff}').trim();
+    if password.chars().count() < MIN_PASSWORD_CHARS {
+        return Err(Failure::usage(format!(
+            "the password in {} has fewer than {MIN_PASSWORD_CHARS} characters; to create one: openssl rand -base64 24",
+            path.display()
+        )));
+    }
+    let mut key = [0; 32];
+    let derived = Params::new(MEMORY_KIB, PASSES, 1, Some(key.len())).and_then(|params| {
+        Argon2::new(Algorithm::Argon2id, Version::V0x13, params).hash_password_into(
+            password.as_bytes(),
+            SALT,
+            &mut key,
+        )
+    });
+    derived.map_err(|error| Failure::failed(format!("cannot derive a key from the password: {error}")))?;
+    RepositoryKey::from_bytes(&key).map_err(Failure::failed)
+}
+
+fn format_backups(backups: &[SavedCopy]) -> String {
+    let mut table = Table::new(&["BACKUP", "TIME", "AGE", "CLUSTER"]);
+    for SavedCopy { id, created, cluster, .. } in backups {
+        table.add_row(vec![id.clone(), format_timestamp(*created), format_age(*created), cluster.clone()]);
+    }
+    table.render().trim_end().to_owned()
+}

@@ -1,0 +1,109 @@
+//! Gets a backup of the state from the repository of a lost cluster. A new cluster has no node yet, so restic runs on this machine,
+//! with the user's own credentials for S3 or SSH.
+
+use super::{format_backups, read_key};
+use crate::{
+    failure::{Failure, Result},
+    output::sanitize,
+};
+use serde::Deserialize;
+use std::{
+    collections::BTreeMap,
+    fs::File,
+    io::{ErrorKind, Write},
+    path::Path,
+};
+use tokio::process::Command;
+use wharf_cluster::backup::{Repository, STATE_FILE, STATE_TAG, Section};
+use wharf_identity::RepositoryKey;
+use wharf_proto::v1::SavedCopy;
+
+#[derive(Deserialize)]
+struct Snapshot {
+    short_id: String,
+    time: String,
+    #[serde(default)]
+    hostname: String,
+}
+
+/// Returns the decrypted backup with the id `wanted`, or the newest. The file has no name, so it cannot stay on the disk.
+pub(in crate::commands::cluster) async fn download_backup(
+    location: &str,
+    password_file: Option<&Path>,
+    wanted: Option<&str>,
+) -> Result<File> {
+    Repository::parse(location).map_err(|reason| Failure::usage(format!("--repository {reason}")))?;
+    let key = read_key(password_file)?;
+    let id = match wanted {
+        Some(id) => id.to_owned(),
+        None => choose_newest(location, list_backups(location, &key).await?)?,
+    };
+    let encrypted = run_restic(location, &key, &["dump", "--", &id, &format!("/{STATE_FILE}")]).await?;
+    let backup = key.decrypt_state(&encrypted).map_err(|_| {
+        Failure::failed(format!(
+            "backup {id} was changed, or no controller has made it: choose another with --backup"
+        ))
+    })?;
+    let mut file = tempfile::tempfile()?;
+    file.write_all(&backup)?;
+    Ok(file)
+}
+
+/// Returns the backups of all clusters, the oldest first.
+async fn list_backups(location: &str, key: &RepositoryKey) -> Result<Vec<SavedCopy>> {
+    let output = run_restic(location, key, &["snapshots", "--json", "--tag", STATE_TAG]).await?;
+    let found: Option<Vec<Snapshot>> = serde_json::from_slice(&output)
+        .map_err(|error| Failure::failed(format!("cannot read the output of restic: {error}")))?;
+    let convert = |snapshot: Snapshot| SavedCopy {
+        id: snapshot.short_id,
+        created: snapshot
+            .time
+            .parse::<jiff::Timestamp>()
+            .map_or(0, |time| time.as_millisecond().unsigned_abs()),
+        cluster: snapshot.hostname.trim_start_matches("wharf-").to_owned(),
+        ..SavedCopy::default()
+    };
+    let mut backups: Vec<SavedCopy> = found.into_iter().flatten().map(convert).collect();
+    backups.sort_by_key(|backup| backup.created);
+    Ok(backups)
+}
+
+/// Returns the id of the newest backup. With several clusters, that may be the backup of a drill, so the user has to choose.
+fn choose_newest(location: &str, backups: Vec<SavedCopy>) -> Result<String> {
+    let by_cluster: BTreeMap<String, SavedCopy> =
+        backups.into_iter().map(|backup| (backup.cluster.clone(), backup)).collect();
+    let newest: Vec<SavedCopy> = by_cluster.into_values().collect();
+    match &newest[..] {
+        [] => Err(Failure::not_found(format!("{location} has no backup of a cluster's state"))),
+        [backup] => Ok(backup.id.clone()),
+        _ => {
+            eprintln!("{}", format_backups(&newest));
+            Err(Failure::usage(format!(
+                "{location} has backups of several clusters, and a restored cluster counts as another; choose one with --backup ID"
+            )))
+        }
+    }
+}
+
+async fn run_restic(location: &str, key: &RepositoryKey, args: &[&str]) -> Result<Vec<u8>> {
+    let mut restic = Command::new("restic");
+    // The lost cluster may have left a lock, and the repository may be read-only.
+    restic.args(["--no-cache", "--no-lock", "--quiet"]).args(args).kill_on_drop(true);
+    for overriding in ["RESTIC_REPOSITORY_FILE", "RESTIC_PASSWORD_FILE", "RESTIC_PASSWORD_COMMAND"] {
+        restic.env_remove(overriding);
+    }
+    restic.env("RESTIC_REPOSITORY", Section::State.locate(location));
+    restic.env("RESTIC_PASSWORD", key.derive_password(&Section::State.to_path()));
+    let output = restic.output().await.map_err(|error| match error.kind() {
+        ErrorKind::NotFound => {
+            Failure::failed("--repository needs the program restic: install it on this machine")
+        }
+        _ => Failure::failed(format!("cannot run restic: {error}")),
+    })?;
+    if output.status.success() {
+        return Ok(output.stdout);
+    }
+    let errors = String::from_utf8_lossy(&output.stderr);
+    let reason = sanitize(&errors.split_whitespace().collect::<Vec<_>>().join(" "));
+    Err(Failure::failed(format!("cannot read the backups in {location}: {reason}")))
+}
