@@ -5,11 +5,12 @@
 
 use crate::{
     access::{Subject, is_permitted},
+    docker_socket::{is_cluster_socket, is_docker_socket},
     error::Obstacle,
     model::{MAX_PRIORITY, MountKind, NetworkSpec, Reservation, RestartCondition, ServiceSpec, StackSpec},
     state::State,
 };
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, path::Path};
 use wharf_routes::labels::{Labels, ROUTE_LABEL, Router, is_traefik_label, read_labels};
 
 /// Text between the names of a source and of a branch. Other stacks, whose volumes may be left, rarely have it.
@@ -80,6 +81,14 @@ pub fn adapt_for_preview(source: &str, spec: &mut StackSpec) -> Result<(), Obsta
                     if !is_own(volume) && !volumes.contains_key(volume) =>
                 {
                     return Err(refuse(format!("service {name} mounts volume {volume}")));
+                }
+                MountKind::Bind { source: path, .. }
+                    if is_docker_socket(Path::new(path)) || is_cluster_socket(Path::new(path)) =>
+                {
+                    return Err(Obstacle(format!(
+                        "service {name} mounts {path}, and a preview must not reach other stacks through Docker's socket; remove \
+                         the mount or the service from this branch"
+                    )));
                 }
                 MountKind::Bind { source: path, .. } if !mount.read_only && !is_own(path) => {
                     return Err(refuse(format!("service {name} can write to {path}")));

@@ -147,6 +147,7 @@ fn the_preview_of_an_admins_source_has_no_rights_beyond_its_stack() {
     };
     for (spec, reason) in [
         (bind(CLUSTER_SOCKET), "through Docker's socket"),
+        (bind("/var/run/docker.sock"), "remove the mount"),
         (bind("/etc"), "bind-ro:/etc"),
         (with(&|web| web.template.container.isolation.privileged = true), "privileged"),
         (with_secret("shop_key", FileSpec { external: true, ..FileSpec::default() }), "secret:shop_key"),
