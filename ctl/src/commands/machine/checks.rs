@@ -59,6 +59,24 @@ impl Finding {
     }
 }
 
+/// Joins the findings that differ only in their place, so that their advice is printed once.
+pub(super) fn merge_findings(findings: Vec<Finding>) -> Vec<Finding> {
+    let mut groups: Vec<(Vec<String>, Finding)> = Vec::new();
+    for Finding { is_problem, text } in findings {
+        let (place, text) = text.split_once(": ").unwrap_or(("", text.as_str()));
+        match groups.iter_mut().find(|(_, known)| known.is_problem == is_problem && known.text == text) {
+            Some((places, _)) if places.iter().any(|known| known == place) => {}
+            Some((places, _)) => places.push(place.to_owned()),
+            None => groups.push((vec![place.to_owned()], Finding { is_problem, text: text.to_owned() })),
+        }
+    }
+    let add_places = |(places, finding): (Vec<String>, Finding)| match places.join(", ") {
+        places if places.is_empty() => finding,
+        places => Finding { text: format!("{places}: {}", finding.text), ..finding },
+    };
+    groups.into_iter().map(add_places).collect()
+}
+
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", if self.is_problem { "problem" } else { "warning" }, self.text)
@@ -294,6 +312,13 @@ mod tests {
 
     fn show(findings: impl IntoIterator<Item = Finding>) -> String {
         findings.into_iter().map(|finding| finding.to_string()).collect::<Vec<_>>().join("\n")
+    }
+
+    #[test]
+    fn the_same_advice_is_printed_once() {
+        let findings = [("a", "x: y"), ("b", "z"), ("b", "x: y"), ("a", "x: y")];
+        let merged = merge_findings(findings.map(|(place, text)| Finding::problem(place, text)).into());
+        assert_eq!(show(merged), "problem: a, b: x: y\nproblem: b: z");
     }
 
     #[test]

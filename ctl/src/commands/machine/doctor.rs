@@ -98,6 +98,7 @@ pub(crate) async fn diagnose<'a>(
 impl Report {
     /// Prints findings, and `success` if none of them is a problem.
     fn add(&mut self, findings: Vec<Finding>, success: Option<String>) -> Result<()> {
+        let findings = checks::merge_findings(findings);
         let problems = findings.iter().filter(|finding| finding.is_problem).count();
         self.problems += problems;
         let success = success.filter(|_| problems == 0).map(|text| format!("ok: {}", sanitize(&text)));

@@ -47,7 +47,12 @@ pub(super) async fn run_script(
 ) -> Result<Reply> {
     let words = ["busybox", "sh", "-c", script, "sh"].into_iter().chain(arguments.iter().copied());
     let exec = Exec { command: words.map(str::to_owned).collect(), ..Exec::default() };
-    interact(client, &task.id, What::Exec(exec), Vec::new()).await.map_err(blame(&task.node))
+    let run = || interact(client, &task.id, What::Exec(exec.clone()), Vec::new());
+    // One command that a busy node cannot start says nothing about its network, and would end the whole test.
+    match run().await {
+        Err(_) => run().await.map_err(blame(&task.node)),
+        reply => reply,
+    }
 }
 
 /// Imports an image into a node unless it has it. `create` returns the tar archive of its files.
