@@ -10,7 +10,7 @@ pub(crate) use room::{KeptRoom, has_usable_node, list_kept_rooms};
 use crate::{
     command::Command,
     ids::ServiceId,
-    model::{Activity, DesiredState, Distance, Service, ServiceName, Task, TaskState},
+    model::{Activity, DesiredState, Distance, NodeState, Service, ServiceName, Task, TaskState},
     state::State,
 };
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -149,21 +149,41 @@ fn has_failed_task(state: &State, service: &Service) -> bool {
 #[must_use]
 pub fn is_about_to_run(state: &State, id: ServiceId) -> bool {
     let Some(service) = state.service(id) else { return false };
-    let lacks_node = |task: &Task| {
-        let version = task.template_version;
-        task.status.state == TaskState::Pending
-            && service.unplaced.contains_key(&version)
-            && !service.waits.contains(&version)
-    };
-    // The last task may still have the room that the new task needs.
-    let is_stopping = |task: &Task| !task.is_final() && !task.is_wanted();
-    let is_blocked =
-        state.tasks_of(id).any(|task| lacks_node(task)) && !state.tasks_of(id).any(|task| is_stopping(task));
     match state.activity(service) {
         Activity::Asleep => true,
-        Activity::Waking => !is_blocked && !has_failed_task(state, service),
+        Activity::Waking => {
+            explain_missing_node(state, service).is_none() && !has_failed_task(state, service)
+        }
         Activity::Stopped | Activity::Running => false,
     }
+}
+
+/// Returns why a service finds no node, or why a sleeping service of its stack does, for which it waits.
+#[must_use]
+pub fn explain_missing_node(state: &State, service: &Service) -> Option<String> {
+    if let Some(reason) = find_lasting_obstacle(state, service) {
+        return Some(format!("it finds no node: {reason}"));
+    }
+    let awaited = list_needed_sleepers(state, service).into_iter().filter(|other| {
+        !service.waits.is_empty()
+            && other.name.stack == service.name.stack
+            && state.activity(other) == Activity::Waking
+    });
+    let mut obstacles = awaited.filter_map(|other| Some((other, find_lasting_obstacle(state, other)?)));
+    obstacles.next().map(|(other, reason)| format!("it needs {}, which finds no node: {reason}", other.name))
+}
+
+/// Returns the reason why a task of a service has no node, unless an earlier task is about to release the room.
+fn find_lasting_obstacle<'a>(state: &State, service: &'a Service) -> Option<&'a str> {
+    let is_stopping = |task: &Task| {
+        let node = task.node.and_then(|node| state.node(node));
+        !task.is_final() && !task.is_wanted() && node.is_none_or(|node| node.status.state == NodeState::Ready)
+    };
+    let pending = state.tasks_of(service.id).filter(|task| task.status.state == TaskState::Pending);
+    let mut versions =
+        pending.map(|task| task.template_version).filter(|version| !service.waits.contains(version));
+    let reason = versions.find_map(|version| service.unplaced.get(&version))?;
+    (!state.tasks_of(service.id).any(|task| is_stopping(task))).then_some(&**reason)
 }
 
 /// Returns the command that wakes a service in a plan, unless the service is awake.

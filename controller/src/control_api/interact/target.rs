@@ -80,12 +80,25 @@ pub(super) async fn wait_for_start(core: &Core, text: &str) {
         }
         Err(_) => false,
     };
-    task_start::wait_while(core, must_wait).await;
+    task_start::wait_while(core, |state| must_wait(state) && find_obstacle(state, text).is_none()).await;
+}
+
+/// Returns why the service that matches `text`, or that of such a task, gets no node. A run waits for its node.
+fn find_obstacle(state: &State, text: &str) -> Option<String> {
+    let id = match ServiceOrTask::find(state, text).ok()? {
+        ServiceOrTask::Service(id) => id,
+        ServiceOrTask::Task(id) => state.task(id).filter(|task| task.node.is_none())?.service,
+    };
+    let service = state.service(id).filter(|service| !service.is_run())?;
+    let is_on_its_way = state.tasks_of(id).any(|task| task.node.is_some() && task_start::is_starting(task));
+    wharf_cluster::sleep::explain_missing_node(state, service).filter(|_| !is_on_its_way)
 }
 
 /// Returns the running task that matches `text`. If `text` names a service, this is its running task with the
 /// lowest slot.
 pub(super) fn find(state: &State, text: &str) -> Result<InteractionTarget, Status> {
+    let advise =
+        |command: String| find_obstacle(state, text).unwrap_or_else(|| format!("to see why, run: {command}"));
     let task = match ServiceOrTask::find(state, text)? {
         ServiceOrTask::Task(id) => {
             let found = state.task(id).ok_or_else(|| missing_error("task", text))?;
@@ -100,9 +113,12 @@ pub(super) fn find(state: &State, text: &str) -> Result<InteractionTarget, Statu
             let running = running.min_by_key(|task| (!task.is_wanted(), task.slot, task.id));
             running.ok_or_else(|| {
                 Status::failed_precondition(match state.service(id).map(|service| state.activity(service)) {
-                    Some(Activity::Asleep) => format!("service {text} is asleep; a request wakes it, and so does wharf exec"),
+                    Some(Activity::Asleep) => {
+                        format!("service {text} is asleep; a request wakes it, and so does wharf exec")
+                    }
                     _ => format!(
-                        "no task of service {text} is running; to see why, run: wharf get tasks --service {text} --all"
+                        "no task of service {text} is running; {}",
+                        advise(format!("wharf get tasks --service {text} --all"))
                     ),
                 })
             })?
@@ -119,8 +135,9 @@ pub(super) fn find(state: &State, text: &str) -> Result<InteractionTarget, Statu
     }
     let Some(node) = task.node.filter(|_| has_container(task)) else {
         return Err(Status::failed_precondition(format!(
-            "task {name} is not running, its state is {}; to see why, run: wharf describe task {name}",
-            task.status.state
+            "task {name} is not running, its state is {}; {}",
+            task.status.state,
+            advise(format!("wharf describe task {name}"))
         )));
     };
     let node_name = state.node_name(node);

@@ -15,7 +15,7 @@ use wharf_cluster::{
     },
     preview::{Fate, Sleeper, diff_specs, plan_drain, plan_node_loss, preview, preview_drain},
     scaling::{Loads, Purpose, Scaler, Traffic},
-    sleep::is_about_to_run,
+    sleep::{explain_missing_node, is_about_to_run},
 };
 
 const WEB: &str = "shop/web";
@@ -216,6 +216,22 @@ fn a_required_neighbour_wakes_unless_a_user_asks_from_another_stack() {
     rig.apply("admins", vec![("web", near(replicated("web:1", 1), DB))]);
     rig.run(2);
     assert_eq!(rig.world.running("admins/web").len(), 1);
+}
+
+#[test]
+fn nobody_waits_for_a_service_whose_sleeping_dependency_has_lost_its_node() {
+    let web = depend(sleeper("web:1"), "db", Condition::Started);
+    let mut rig = Rig::new(2, vec![("db", with_volume(sleeper("db:1"))), ("web", web)]);
+    rig.run(IDLE);
+    assert_eq!(rig.activity(DB), Asleep);
+    let node = *rig.world.state.volume("shop_data").unwrap().nodes.keys().next().unwrap();
+    rig.world.lose_node(node);
+    rig.leased = Some(("shop/web", Purpose::Command));
+    rig.run(3);
+    let (state, web) = (&rig.world.state, rig.world.service("shop/web"));
+    let reason = explain_missing_node(state, web).unwrap_or_default();
+    assert!(reason.starts_with("it needs shop/db, which finds no node"), "{reason} {web:?}");
+    assert!(!is_about_to_run(state, web.id));
 }
 
 #[test]
