@@ -3,7 +3,8 @@
 use crate::v1::{Node, Route, Service, Stack, Task, TemplateVersion};
 use std::collections::BTreeMap;
 use wharf_cluster::{
-    model::{Activity, DesiredState, NodeState, ServiceSpec, TaskState, TaskTemplate},
+    access::is_route_label,
+    model::{Activity, DesiredState, NodeState, RUN_STACK, ServiceSpec, TaskState, TaskTemplate},
     preview::{Difference, diff_templates, list_settings},
 };
 pub use wharf_units::format_bytes;
@@ -47,8 +48,8 @@ pub fn strip_digest(image: &str) -> &str {
     image.split_once('@').map_or(image, |(name, _)| name)
 }
 
-/// Formats the numbers of running and desired tasks, or returns `done` if all tasks have completed. Between its runs, a job
-/// with a schedule or with parameters is `idle`.
+/// Formats the numbers of running and desired tasks, or returns `done` if all tasks have completed. A server is never done.
+/// Between its runs, a job with a schedule or with parameters is `idle`.
 pub fn format_running(service: &Service) -> String {
     let Service { running, desired, finished, .. } = service;
     match finished {
@@ -56,9 +57,22 @@ pub fn format_running(service: &Service) -> String {
         _ if service.activity() == Some(Activity::Asleep) => "asleep".to_owned(),
         _ if service.unconfirmed > 0 => format!("{running}/{desired}, {} unknown", service.unconfirmed),
         0 => format!("{running}/{desired}"),
+        _ if is_server(service) => format!("{running}/{desired}, {finished} ended"),
         _ if *running == 0 && finished >= desired => "done".to_owned(),
         _ => format!("{running}/{desired}, {finished} done"),
     }
+}
+
+/// Returns whether a service has a published port or the labels of a route, so that its program is not meant to end.
+fn is_server(service: &Service) -> bool {
+    let Some(spec) = service.spec.as_ref().filter(|_| !service.is_job() && service.stack != RUN_STACK) else {
+        return false;
+    };
+    let containers = spec.template.iter().flat_map(|template| &template.container);
+    let labels = containers.flat_map(|container| &container.labels).chain(&spec.labels);
+    // Compose files also use this label to say that a service has no route.
+    let mut names = labels.map(|(name, _)| name).filter(|name| *name != "traefik.enable");
+    !format_ports(service).is_empty() || names.any(|name| is_route_label(name))
 }
 
 /// Formats the numbers of running and desired tasks of a stack with `separator` between them, and its sleeping services.
