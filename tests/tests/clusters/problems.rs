@@ -1,9 +1,10 @@
-//! Causes each kind of problem, finds it in `wharf status`, on the console's first page and in ntfy, and then sees its end.
+//! Causes each kind of problem, finds it in `wharf status`, on the console's first page and in ntfy, runs a remedy, and sees its end.
 //! Some kinds need over a minute, so they begin first, and the faults of machines happen meanwhile.
 
+mod observer;
+mod remedies;
+
 use std::{
-    cell::RefCell,
-    collections::BTreeSet,
     fs,
     path::{Path, PathBuf},
     process::Command,
@@ -11,11 +12,13 @@ use std::{
 };
 
 use nix::sys::statvfs::statvfs;
+use observer::Observer;
+use remedies::{expect_end, run_command};
 use serde_json::Value;
 use wharf_problems::Kind;
 use wharf_tests::{
-    ALL_PACKETS, Cluster, Direction, GitServer, Ntfy, NtfyMessage, Options, Process, import_busybox,
-    wait_for, wait_until,
+    ALL_PACKETS, Cluster, Direction, GitServer, NtfyMessage, Options, Process, import_busybox, wait_for,
+    wait_until,
 };
 
 /// Services that are broken from the start. `break_services` does the rest.
@@ -43,7 +46,7 @@ services:
   endless: *base
   job:
     <<: *base
-    command: ["false"]
+    command: [sh, -c, "echo no input; exit 1"]
     deploy: { <<: *deploy, mode: replicated-job, restart_policy: { condition: none }, x-wharf-schedule: "@yearly" }
   stuck:
     <<: *base
@@ -55,6 +58,7 @@ services:
     x-wharf-route: http://ended.test:80
   errors:
     <<: *base
+    command: [sh, -c, "echo not listening; exec sleep 1000000"]
     x-wharf-route: [http://errors.test:80, errors.test:80/secure]
     ports: ["8099:80"]
     labels:
@@ -66,7 +70,7 @@ services:
     deploy: { <<: *deploy, update_config: { failure_action: pause } }
   undone:
     <<: *base
-    command: [sh, -c, 'test -z "$$BAD" && sleep 1000000']
+    command: [sh, -c, 'test -z "$$BAD" && sleep 1000000; echo bad version; exit 1']
     volumes: [lost:/data]
     deploy: { <<: *deploy, update_config: { failure_action: rollback } }
   follower:
@@ -75,7 +79,7 @@ services:
     x-wharf-update: { follow: "^1", interval: 5s }
 volumes:
   lost:
-    x-wharf-backup: { repository: /proc/missing/backups, secrets: { password: key } }
+    x-wharf-backup: { repository: REPOSITORY-blocked, secrets: { password: key } }
 secrets:
   key: { file: ./key.txt }
 "#;
@@ -130,67 +134,6 @@ services:
 /// The first repository does not exist.
 const SOURCES: [&str; 3] = ["unread", "refused", "held"];
 
-/// The three places that show problems.
-struct Observer {
-    ntfy: Ntfy,
-    /// `wharf console`, the address of its first page, and the file with its cookie.
-    _console: Process,
-    page: String,
-    cookies: String,
-    /// Ids of the problems that were found so far.
-    seen: RefCell<BTreeSet<String>>,
-}
-
-impl Observer {
-    fn start(cluster: &Cluster) -> Self {
-        let ntfy = Ntfy::start(cluster);
-        cluster.run_ok(&["notify", "add", "ops", &ntfy.url("ops")]);
-        let command = cluster.client_command(&["console", "--no-browser"]);
-        let console = Process::spawn(command, Path::new(&cluster.path("console.log")));
-        let link = wait_for("the console prints its link", 60, || {
-            console.output().lines().find(|line| line.starts_with("http://")).map(str::to_owned)
-        });
-        let cookies = cluster.path("cookies");
-        let page = run_curl(cluster, &["-c", &cookies, "-o", "/dev/null", "-w", "%{redirect_url}", &link]);
-        Observer { ntfy, _console: console, page, cookies, seen: RefCell::default() }
-    }
-
-    fn read_page(&self, cluster: &Cluster) -> String {
-        run_curl(cluster, &["-b", &self.cookies, &self.page])
-    }
-
-    /// Waits until `wharf status` and the page have these problems.
-    fn expect_listed(&self, cluster: &Cluster, ids: &[&str]) {
-        let lacks = |text: &str| {
-            Vec::from_iter(ids.iter().copied().filter(|id| !text.contains(&format!("\"{id}\""))))
-        };
-        let read_status = || {
-            let output = cluster.run(&["status", "-o", "json"]);
-            let text = String::from_utf8_lossy(&output.stdout).into_owned();
-            (lacks(&text), output.status.code(), list_reasons(&text))
-        };
-        wait_until("wharf status lists them", 150, read_status, |(missing, code, _)| {
-            missing.is_empty() && *code == Some(1)
-        });
-        wait_until("the page has them", 60, || lacks(&self.read_page(cluster)), Vec::is_empty);
-        self.seen.borrow_mut().extend(ids.iter().map(|id| (*id).to_owned()));
-    }
-
-    fn expect(&self, cluster: &Cluster, ids: &[&str]) {
-        self.expect_listed(cluster, ids);
-        for id in ids {
-            self.ntfy.wait_for_problem("ops", id);
-        }
-    }
-}
-
-fn run_curl(cluster: &Cluster, args: &[&str]) -> String {
-    let mut curl = cluster.client_host().command("curl");
-    let output =
-        curl.args(["-s", "--noproxy", "*", "--max-time", "60"]).args(args).output().expect("curl can be run");
-    String::from_utf8_lossy(&output.stdout).into_owned()
-}
-
 fn list_problems(json: &str) -> Vec<Value> {
     let list: Value = serde_json::from_str(json).unwrap_or_default();
     list["problems"].as_array().cloned().unwrap_or_default()
@@ -226,9 +169,16 @@ fn take_port(cluster: &Cluster, agent: usize, port: &str) -> Process {
     Process::spawn(command, Path::new(&cluster.path(&format!("port-{port}.log"))))
 }
 
+/// Returns the path of the file.
+fn write_stack(cluster: &Cluster, text: &str, image: &str) -> String {
+    cluster.write_file(
+        "stack.yaml",
+        &text.replace("IMAGE", image).replace("REPOSITORY", &cluster.path("backups")),
+    )
+}
+
 fn apply_detached(cluster: &Cluster, text: &str, image: &str) {
-    let text = text.replace("IMAGE", image).replace("REPOSITORY", &cluster.path("backups"));
-    cluster.run_ok(&["apply", "--yes", "--detach", "-f", &cluster.write_file("stack.yaml", &text)]);
+    cluster.run_ok(&["apply", "--yes", "--detach", "-f", &write_stack(cluster, text, image)]);
 }
 
 #[test]
@@ -247,11 +197,24 @@ fn each_kind_of_problem_is_listed_and_reported_and_ends() {
     break_services(&cluster, &image);
     let _server = break_sources(&cluster, &image);
     observer.expect(&cluster, &["port-taken:a2", "proxy-failing:a2"]);
+    find_programs(&cluster, &observer);
     drop(programs);
     lose_node(&cluster, &observer);
     cluster.run_ok(&["registry", "set", &cluster.registry_address(), "--cache"]);
     let project = "com.docker.compose.project=blog";
-    cluster.docker().run_ok(&["run", "-d", "--name", "blog-web-1", "--label", project, &image, "false"]);
+    let crash = "echo no theme; exit 1";
+    cluster.docker().run_ok(&[
+        "run",
+        "-d",
+        "--name",
+        "blog-web-1",
+        "--label",
+        project,
+        &image,
+        "sh",
+        "-c",
+        crash,
+    ]);
     break_machines(&mut cluster, &observer);
     cluster.run_line("node check-loss on");
     request_errors(&cluster);
@@ -259,6 +222,7 @@ fn each_kind_of_problem_is_listed_and_reported_and_ends() {
     check_tables(&cluster);
     check_other_readers(&cluster, &observer);
     observer.expect(&cluster, &["node-needed:a3"]);
+    follow_remedies(&cluster, &observer, &image);
     cluster.run_line("node check-loss off");
     split_paths(&cluster, &observer, &image);
 
@@ -269,7 +233,7 @@ fn each_kind_of_problem_is_listed_and_reported_and_ends() {
     cluster.run_line("notify rm gone");
     cluster.docker().run_ok(&["rm", "blog-web-1"]);
     fs::write(cluster.agent_dirs(0).1.join("volumes/late_data/_data/go"), "").expect("the volume exists");
-    cluster.run_line("down bad late split --yes --detach");
+    cluster.run_line("down bad held late split --yes --detach");
     wait_until("all problems end", 120, || read_output(&cluster, "status"), is_well);
     assert!(
         cluster.run(&["status"]).status.success()
@@ -291,7 +255,11 @@ fn each_kind_of_problem_is_listed_and_reported_and_ends() {
         "{printed}"
     );
 
+    cluster.run_line("down shop --yes");
+    cluster.kill_agent(2);
+    observer.operator.repair(&cluster, "node-lost:a3", "wharf node rm");
     lose_leader(&mut cluster, &observer);
+    observer.operator.check_all_kinds();
     let seen = observer.seen.borrow();
     // All hosts share one clock, and `lose_node` has seen the route. The test with a name server causes `DnsFailing`.
     // The modules `state_backups`, `removed_nodes` and `lost_registry` cause the last three.
@@ -341,6 +309,7 @@ fn break_services(cluster: &Cluster, image: &str) {
     cluster.run_line(&format!("notify add gone ntfy://{nobody}:9/gone?scheme=http --no-test"));
     cluster.write_file("key.txt", "secret");
     fs::create_dir(cluster.path("backups")).expect("a directory can be created");
+    cluster.write_file("backups-blocked", "");
     for stack in [BROKEN, HANGING, HEALTHY] {
         apply_detached(cluster, stack, image);
     }
@@ -353,6 +322,51 @@ fn break_services(cluster: &Cluster, image: &str) {
     import_busybox(cluster, "1.1");
     cluster.run_err(&["volume", "backup", "bad_lost"]);
     request_errors(cluster);
+}
+
+fn find_programs(cluster: &Cluster, Observer { operator, .. }: &Observer) {
+    operator.look_up(cluster, "proxy-failing:a2", "wharf proxy show", "port 80");
+    let command = operator.find_command(cluster, "port-taken:a2", "ss ");
+    let output = cluster.agent_host(1).command("sh").args(["-c", &command]).output().expect("sh can be run");
+    let sockets = String::from_utf8_lossy(&output.stdout);
+    assert!(sockets.lines().any(|line| line.contains(":8099") && line.contains("busybox")), "{output:?}");
+}
+
+/// Runs the remedies of `STACK_PROBLEMS`.
+fn follow_remedies(cluster: &Cluster, Observer { operator, .. }: &Observer, image: &str) {
+    for (id, start, cause) in [
+        ("service-failing:bad/crash", "wharf logs", "no settings"),
+        ("job-failed:bad/job", "wharf logs", "no input"),
+        ("container-failing:run/blog-web-1", "wharf logs", "no theme"),
+        ("route-errors:bad/errors", "wharf logs", "not listening"),
+        ("update-rolled-back:bad/undone", "wharf logs", "bad version"),
+        ("no-node:bad/huge", "wharf get nodes", "MEMORY"),
+        ("slow-start:bad/slow", "wharf describe", "health"),
+        ("service-waiting:bad/waiting", "wharf describe", "endless"),
+        ("image-update-failing:bad/follower", "wharf describe", "busybox:1.1"),
+        ("route-unusable:bad/locked", "wharf get routes", "missing"),
+        ("backup-overdue:late_data", "wharf volume jobs", "late_data"),
+        ("source-failing:unread", "wharf source show", "/unread"),
+        ("commit-failed:refused", "wharf source show", "imgae"),
+        ("target-failing:gone", "wharf notify test", "refused"),
+        ("node-needed:a3", "wharf plan", "shop/db.1"),
+    ] {
+        operator.look_up(cluster, id, start, cause);
+    }
+    operator.repair(cluster, "job-overdue:bad/stuck", "wharf kill");
+    operator.repair(cluster, "commit-delayed:held", "wharf source approve");
+    let repository = cluster.path("backups-blocked");
+    fs::remove_file(&repository)
+        .and_then(|()| fs::create_dir(&repository))
+        .expect("the file can be replaced");
+    operator.repair(cluster, "backup-failing:bad_lost", "wharf volume backup");
+    operator.repair(cluster, "update-stopped:bad/paused", "wharf rollout undo");
+    // The file has the version that runs again. Its other services never will.
+    let id = "update-rolled-back:bad/undone";
+    let apply = operator.find_command(cluster, id, "wharf apply");
+    expect_end(cluster, id, &format!("{apply} --detach -f {}", write_stack(cluster, BROKEN, image)));
+    assert!(cluster.run_line("get services bad/ended").contains("0/1, 1 ended"));
+    assert!(cluster.run_line("controller reset-time").contains("is not ahead"));
 }
 
 /// Tables say what the list of problems says.
@@ -381,7 +395,8 @@ fn request_errors(cluster: &Cluster) {
 fn break_sources(cluster: &Cluster, image: &str) -> GitServer {
     let server = GitServer::start(cluster);
     server.create("refused").commit(&[("compose.yaml", "services: {web: {imgae: typo}}")]);
-    server.create("held").commit(&[("compose.yaml", &format!("services: {{web: {{image: '{image}'}}}}"))]);
+    let held = format!("services: {{web: {{image: '{image}', init: true, command: [sleep, 1h]}}}}");
+    server.create("held").commit(&[("compose.yaml", &held)]);
     for name in SOURCES {
         let (url, token) = (server.http_url(name), server.token_file());
         cluster.run_line(&format!("source add {name} {url} --token-file {token} --needs-approval --detach"));
@@ -405,6 +420,7 @@ fn lose_node(cluster: &Cluster, observer: &Observer) {
         "{printed}"
     );
     observer.expect_listed(cluster, &["node-lost:a3", "no-node:shop/db", "route-down:shop/db"]);
+    observer.operator.look_up(cluster, "route-down:shop/db", "wharf describe", "constraint");
     // Consequences have no messages of their own.
     observer.seen.borrow_mut().retain(|id| !id.ends_with(":shop/db"));
     cluster.agent_host(2).reconnect();
@@ -426,6 +442,16 @@ fn split_paths(cluster: &Cluster, observer: &Observer, image: &str) {
         cluster,
         &["data-split:split_dir.files", "file-conflict:split_dir.files", "path-split:split/two"],
     );
+    let operator = &observer.operator;
+    operator.repair(cluster, "data-split:split_dir.files", "wharf volume rm");
+    // Docker Hub is out of reach.
+    let id = "file-conflict:split_dir.files";
+    expect_end(cluster, id, &operator.find_command(cluster, id, "wharf run").replace("busybox", image));
+    let command = operator.find_command(cluster, "path-split:split/two", "wharf volume use");
+    cluster.run_line("scale split/two=0");
+    expect_end(cluster, "path-split:split/two", &command);
+    cluster.run_line("scale split/two=1");
+    assert_eq!(cluster.wait_for_running("split/two", 1, 120)[0].node, "a1");
 }
 
 /// A network avoids the subnet that a node routes elsewhere. A later route to addresses of containers is a problem.
@@ -445,6 +471,9 @@ fn overlap_route(cluster: &Cluster, observer: &Observer) {
     // Every node has the subnet of its bridge.
     change_route("add", "10.201.15.0/24");
     observer.expect(cluster, &["node-limited:a1"]);
+    run_command(cluster, &observer.operator.find_command(cluster, "node-limited:a1", "wharf notify silence"));
+    assert!(read_output(cluster, "status").contains("silence ends in"));
+    cluster.run_line("notify unsilence node-limited:a1");
     change_route("delete", "10.201.15.0/24");
 }
 
@@ -474,29 +503,26 @@ fn break_machines(cluster: &mut Cluster, observer: &Observer) {
         |text| text.contains("> volume large has"),
     );
     wait_for("the node deletes the caches of builds", 90, || (!cache.exists()).then_some(()));
+    observer.operator.look_up(cluster, "disk-filling:a2", "wharf volume ls", "large");
     files.push(fill_until(cluster, "a2", 1));
     cluster.kill_controller(follower);
     observer.expect(cluster, &[&format!("controller-unreachable:{name}"), "node-troubled:a2"]);
+    let prune = observer.operator.find_command(cluster, "node-troubled:a2", "wharf image prune");
+    fs::create_dir_all(&cache).expect("the disk has room");
+    let pruned = run_command(cluster, &prune);
+    assert!(pruned.status.success() && !cache.exists(), "{pruned:?}");
     files.iter().for_each(|file| fs::remove_file(file).expect("the file exists"));
     cluster.start_controller(follower);
 }
 
-/// Checks silences, the remedies that name a log, and what a user of one stack sees.
+/// Checks silences, and what a user of one stack sees.
 fn check_other_readers(cluster: &Cluster, observer: &Observer) {
     cluster.run_line("notify silence no-node:bad/huge --for 1h");
     let printed = read_output(cluster, "status bad");
     assert_eq!(printed.matches("silence ends in").count(), 1, "{printed}");
     assert!(observer.read_page(cluster).contains("silenced</a> until"));
-    let crash = printed.split("\n\n").find(|problem| problem.contains("bad/crash")).unwrap_or_default();
-    let command = crash.lines().find_map(|line| line.split_once("last log: wharf ")).unwrap_or_default().1;
-    assert!(cluster.run_line(command).contains("no settings"), "{printed}");
     assert!(printed.contains("The proxy says: cannot connect to the task"), "{printed}");
     assert_eq!(cluster.run_err(&["status", "misspelled"]).0, 4);
-    let kill = printed.lines().find_map(|line| line.split_once("end it: wharf ")).unwrap_or_default().1;
-    let before = cluster.running_tasks("bad/stuck").remove(0).id;
-    cluster.run_line(kill);
-    let read_tasks = || cluster.running_tasks("bad/stuck");
-    wait_until("the next run starts", 90, read_tasks, |tasks| tasks.iter().any(|task| task.id != before));
 
     let token = cluster.run_line("auth token add reader --role view:late");
     let mut status = cluster.client_command(&["status", "-o", "json"]);
@@ -528,4 +554,6 @@ fn lose_leader(cluster: &mut Cluster, observer: &Observer) {
         !ids.contains("no-leader") && cluster.find_leader("5s").is_some()
     });
     observer.expect(cluster, &["quorum-lost:cluster"]);
+    let id = format!("controller-unreachable:c{}", (leader + 1) % 3 + 1);
+    observer.operator.repair(cluster, &id, "wharf controller rm");
 }

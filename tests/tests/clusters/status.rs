@@ -7,7 +7,7 @@ use std::{
 };
 
 use serde_json::Value;
-use wharf_tests::{Cluster, Ntfy, Options, import_busybox, wait_for, wait_until};
+use wharf_tests::{Cluster, GitServer, Ntfy, Options, import_busybox, wait_for, wait_until};
 
 /// Time after which a route without tasks would have been reported.
 const ROUTE_DELAY: Duration = Duration::from_secs(85);
@@ -43,7 +43,43 @@ services:
     deploy: { x-wharf-schedule: "@yearly", placement: { constraints: [node.hostname == a2] } }
 volumes:
   data:
-    x-wharf-backup: { repository: REPOSITORY, secrets: { password: key } }
+    x-wharf-backup: { repository: REPOSITORY, secrets: { password: key }, schedule: "@every 2m" }
+secrets:
+  key: { file: ./key.txt }
+"#;
+
+/// More features, for the upgraded cluster.
+const CHANGING: &str = r#"name: shop-office
+services:
+  migrate:
+    <<: *base
+    command: ["true"]
+    environment: [RELEASE=NUMBER]
+  api:
+    <<: *base
+    environment: [RELEASE=NUMBER]
+    depends_on: { migrate: { condition: service_completed_successfully } }
+    healthcheck: { test: [CMD, test, -e, /tmp/index.html], interval: 1h, start_period: 1h, start_interval: 1s }
+    ports: ["8098:80"]
+    secrets: [key]
+    volumes: ["./key.txt:/key.txt:ro"]
+    x-wharf-route: api.test:80
+    deploy: { replicas: 2, x-wharf-canary: { auto_promote: false }, update_config: { monitor: 1s } }
+  notes:
+    <<: *base
+    volumes: [notes:/notes]
+    deploy: { update_config: { monitor: 1s } }
+  watcher:
+    <<: *base
+    x-wharf-update: { follow: "^1", interval: 2s }
+    deploy: { mode: global, update_config: { monitor: 1s } }
+  convert:
+    <<: *base
+    command: ["true"]
+    deploy: { x-wharf-parameters: [FILE] }
+volumes:
+  notes:
+    x-wharf-backup: { repository: REPOSITORY-office, secrets: { password: key } }
 secrets:
   key: { file: ./key.txt }
 "#;
@@ -64,9 +100,12 @@ services:
     x-wharf-route: [http://site.test:80, old.test:80]
 "#;
 
+fn complete_stack(cluster: &Cluster, stack: &str, image: &str) -> String {
+    format!("{BASE}{stack}").replace("IMAGE", image).replace("REPOSITORY", &cluster.path("backups"))
+}
+
 fn apply(cluster: &Cluster, stack: &str, image: &str) {
-    let text =
-        format!("{BASE}{stack}").replace("IMAGE", image).replace("REPOSITORY", &cluster.path("backups"));
+    let text = complete_stack(cluster, stack, image);
     cluster.run_ok(&["apply", "--yes", "--detach", "-f", &cluster.write_file("stack.yaml", &text)]);
 }
 
@@ -128,8 +167,10 @@ fn add_short_certificate(cluster: &Cluster) {
 
 #[test]
 fn ordinary_work_causes_no_message_and_remedies_help_as_they_are_printed() {
-    let mut cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::default() });
-    let (image, ntfy) = (import_busybox(&cluster, "1"), Ntfy::start(&cluster));
+    let controller_args = ["--max-level", "6"].map(str::to_owned).into();
+    let mut cluster =
+        Cluster::start_with(Options { controllers: 1, agents: 2, controller_args, ..Options::default() });
+    let (image, ntfy) = (import_busybox(&cluster, "1.0"), Ntfy::start(&cluster));
     // The nodes use the disk of this machine, which may really be filling up.
     cluster.run_line("notify silence disk-filling");
     cluster.run_ok(&["notify", "add", "ops", &ntfy.url("ops")]);
@@ -147,16 +188,13 @@ fn ordinary_work_causes_no_message_and_remedies_help_as_they_are_printed() {
     apply(&cluster, BROKEN, &image);
     cluster.run_line("update shop/web --env VERSION=2 --yes");
     cluster.run_line("volume backup shop_data");
+    let _server = use_other_features(&cluster, &image);
     check_logs(&cluster, &ntfy);
     check_hanging_site(&cluster);
     let expired = wait_for_problem(&cluster, "certificate-failing:bad/old.test", "has expired");
     assert!(cluster.run_line("get certificates").contains("The certificate for old.test has expired"));
     run_remedy(&cluster, &expired, "wharf certificate rm");
     wait_for_end(&cluster, "certificate-failing");
-    let cache = cluster.agent_dirs(0).1.join("build/mounts/cache");
-    fs::create_dir_all(&cache).expect("a directory can be created");
-    cluster.run_line("image prune --all --node a1 --yes");
-    assert!(!cache.exists(), "the remedy of a full disk deletes the caches of builds");
 
     wait_for("a route without tasks would be reported", 120, || {
         (asleep.elapsed() > ROUTE_DELAY).then_some(())
@@ -168,7 +206,7 @@ fn ordinary_work_causes_no_message_and_remedies_help_as_they_are_printed() {
     }
 }
 
-/// An upgrade restarts each program.
+/// An upgrade restarts each program, and raises the feature level.
 fn drain_and_upgrade(cluster: &mut Cluster) {
     cluster.run_line("restart shop/report --detach");
     cluster.wait_for_running("shop/report", 1, 120);
@@ -178,8 +216,44 @@ fn drain_and_upgrade(cluster: &mut Cluster) {
     cluster.kill_agent(1);
     cluster.start_agent(1);
     cluster.stop_controller(0);
+    cluster.set_controller_args(&[]);
     cluster.start_controller(0);
+    let read = || cluster.read_json(&["get", "controllers"])[0].clone();
+    wait_until("the level rises", 60, read, |first| first["cluster_level"] == first["level"]);
     cluster.wait_for_running("shop/web", 2, 120);
+    cluster.run_line("node activate a2");
+}
+
+/// Uses a repository, a migration, a canary, runs, copies of a volume, and a new image.
+fn use_other_features(cluster: &Cluster, image: &str) -> GitServer {
+    let server = GitServer::start(cluster);
+    let file = format!("services: {{web: {{image: '{image}', command: [sleep, 1h], stop_signal: SIGKILL}}}}");
+    server.create("shop-blog").commit(&[("compose.yaml", &file)]);
+    let (url, token) = (server.http_url("shop-blog"), server.token_file());
+    cluster.run_line(&format!("source add shop-blog {url} --token-file {token} --detach"));
+    fs::create_dir(cluster.path("backups-office")).expect("a directory can be created");
+    for number in ["1", "2"] {
+        cluster.apply(&complete_stack(cluster, &CHANGING.replace("NUMBER", number), image));
+    }
+    cluster.run_line("rollout promote shop-office/api");
+    cluster.run_line("job start shop-office/convert FILE=a");
+    cluster.run_line(&format!("run --rm {image} true"));
+    cluster.docker().run_ok(&["run", "--rm", image, "true"]);
+    let other_node = if cluster.running_tasks("shop-office/notes")[0].node == "a1" { "a2" } else { "a1" };
+    for line in [
+        "volume backup shop-office_notes",
+        "volume restore shop-office_notes --backup latest --yes",
+        &format!("volume move shop-office_notes --to {other_node}"),
+        "scale shop-office/api=0",
+        "scale shop-office/api=1",
+    ] {
+        cluster.run_line(line);
+    }
+    import_busybox(cluster, "1.1");
+    let read = || cluster.run_line("get services shop-office/watcher");
+    wait_until("the new image comes", 120, read, |table| table.contains("busybox:1.1"));
+    cluster.wait_for_running("shop-blog/web", 1, 120);
+    server
 }
 
 /// The name of a slot means the waiting task in a crash loop, and the old version after a failed update.
