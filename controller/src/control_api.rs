@@ -10,7 +10,7 @@
 //!   about to start, and `agent_errors` has the errors
 //! * `nodes`: changes of nodes; `node_down`: nodes that are lost
 //! * `balance`: rebalancing, and what the loss of nodes would do
-//! * `members`: controllers; `tokens`: join tokens; `backup`: backup and restore
+//! * `members`: controllers; `time_reset`: the cluster's time; `tokens`: join tokens; `backup`: backup and restore
 //! * `access`: accounts, groups, permits and quotas; `call`: checks the commands of a client; `visibility`: what it may read;
 //!   `run_owner`: the stack of its containers
 //! * `node_api`: the requests that agents may send for the users of their nodes
@@ -47,6 +47,7 @@ mod stack_spec;
 mod stacks;
 mod storage;
 mod task_start;
+mod time_reset;
 mod tokens;
 mod visibility;
 mod volume_jobs;
@@ -152,6 +153,7 @@ implement_calls! {
         declare_nodes_down(DeclareNodesDownRequest) -> WriteResponse = node_down::declare_down;
         remove_controller(RemoveControllerRequest) -> WriteResponse = members::remove;
         set_controller_votes(SetControllerVotesRequest) -> WriteResponse = members::set_votes;
+        reset_time(ResetTimeRequest) -> v1::ResetTimeResponse = time_reset::reset;
         transfer_leadership(TransferLeadershipRequest) -> WriteResponse = members::transfer_leadership;
         logs(LogsRequest) -> Self::LogsStream = logs::send_logs;
         rename_container(RenameContainerRequest) -> WriteResponse = containers::rename;

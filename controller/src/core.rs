@@ -70,6 +70,8 @@ pub struct CoreFields {
     pub peer_statuses: Arc<PeerStatuses>,
     /// Search for controllers whose address has changed.
     pub(crate) peer_search: PeerSearch,
+    /// Pauses the loops of this controller while it leads.
+    pub(crate) leader_loops: crate::leader::LoopControl,
     /// Sessions of agents while this controller leads.
     pub dispatcher: Arc<Dispatcher>,
     /// Configurable intervals and timeouts.

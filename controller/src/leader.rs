@@ -28,13 +28,32 @@ mod vault;
 
 use std::{sync::Arc, time::Duration};
 
-use tokio::task::JoinSet;
+use tokio::{
+    sync::{Mutex, MutexGuard, Notify},
+    task::JoinSet,
+};
 use tokio_util::sync::CancellationToken;
 
 use crate::{core::Core, propose::WriteError};
 
 /// Delay before restarting the leader's loops after one of them exited while this controller still leads.
 const RESTART_DELAY: Duration = Duration::from_millis(200);
+
+/// Lets a request stop the leader's loops for a moment.
+#[derive(Default)]
+pub(crate) struct LoopControl {
+    /// Held while the loops run.
+    running: Mutex<()>,
+    pause_requested: Notify,
+}
+
+impl LoopControl {
+    /// Waits until the loops have ended. When the result is dropped, they start as they do on a new leader.
+    pub(crate) async fn pause(&self) -> MutexGuard<'_, ()> {
+        // The lock is fair, so the request has to wait for it before the loops can release it.
+        futures::future::join(self.running.lock(), async { self.pause_requested.notify_one() }).await.0
+    }
+}
 
 /// Runs the leader's loops whenever this controller is the leader, until `stop` is cancelled.
 pub(crate) async fn run(core: Arc<Core>, stop: CancellationToken) {
@@ -48,8 +67,9 @@ pub(crate) async fn run(core: Arc<Core>, stop: CancellationToken) {
         // An error means that the replica has stopped.
         let Ok(current) = current else { return };
         tracing::info!(term = current.term, "this controller is now the leader");
+        let running = core.leader_loops.running.lock().await;
         // The timestamps of commands continue from those of the previous leader.
-        core.proposer.start_term();
+        core.proposer.start_clock(core.published.state().now());
         let mut loops = JoinSet::new();
         let sessions = core.dispatcher.start_term(&core, current.term, &mut loops);
         loops.spawn(crate::audit::delivery::run(core.clone()));
@@ -75,6 +95,7 @@ pub(crate) async fn run(core: Arc<Core>, stop: CancellationToken) {
         let has_loop_ended = tokio::select! {
             _ = leadership.wait_for(|next| !next.leading || next.term != current.term) => false,
             () = stop.cancelled() => false,
+            () = core.leader_loops.pause_requested.notified() => false,
             ended_loop = loops.join_next() => {
                 if let Some(Ok(Err(error))) = ended_loop {
                     tracing::debug!(%error, "a leader loop ended");
@@ -84,6 +105,8 @@ pub(crate) async fn run(core: Arc<Core>, stop: CancellationToken) {
         };
         core.dispatcher.end_term(&sessions);
         loops.shutdown().await;
+        core.proposer.stop_clock();
+        drop(running);
         if has_loop_ended {
             // Usually this controller has lost leadership, and the loop noticed it before `leadership` changed.
             let leadership_lost = leadership.wait_for(|next| !next.leading || next.term != current.term);

@@ -102,7 +102,8 @@ pub struct Proposer {
     peer_statuses: Arc<PeerStatuses>,
     /// Fixed moment from which `clock` measures the elapsed time.
     started_at: Instant,
-    clock: Arc<Mutex<LeaderClock>>,
+    /// `None` unless this controller leads, because another leader may set the time back.
+    clock: Arc<Mutex<Option<LeaderClock>>>,
 }
 
 impl Proposer {
@@ -112,10 +113,14 @@ impl Proposer {
         Proposer { raft, published, peer_statuses, started_at: Instant::now(), clock: Arc::default() }
     }
 
-    /// Continues from the state's time. Called when this controller becomes leader.
-    pub fn start_term(&self) {
-        let latest_time = self.published.state().now();
-        *self.clock.lock() = LeaderClock::new(latest_time, self.started_at.elapsed());
+    /// Starts the leader's clock at this time. A new leader continues from the state's time.
+    pub(crate) fn start_clock(&self, time: Timestamp) {
+        *self.clock.lock() = Some(LeaderClock::new(time, self.started_at.elapsed()));
+    }
+
+    /// Forgets the leader's clock.
+    pub(crate) fn stop_clock(&self) {
+        *self.clock.lock() = None;
     }
 
     /// Returns the time for the next command: the median of the controllers' clocks, never earlier than
@@ -124,6 +129,9 @@ impl Proposer {
     pub fn now(&self) -> Timestamp {
         let median_clock = self.read_clocks();
         let (mut clock, elapsed) = (self.clock.lock(), self.started_at.elapsed());
+        let Some(clock) = clock.as_mut() else {
+            return self.published.state().now().max(median_clock.unwrap_or_default());
+        };
         // The median is unknown until most controllers have reported their time.
         match median_clock {
             Some(median_clock) => clock.now(median_clock, elapsed),

@@ -196,7 +196,7 @@ impl Examiner {
                 let volume = state.volume(name)?;
                 examine_volume(state, volume, *now).with_directory(state, volume, *now)
             }
-            Part::Source(name) => find_source_problems(state.source(name)?).into(),
+            Part::Source(name) => find_source_problems(state, state.source(name)?).into(),
             Part::Target(name) => Vec::from_iter(find_target_problem(state.target(name)?)).into(),
         })
     }

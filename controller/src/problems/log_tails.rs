@@ -5,8 +5,12 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::{task::JoinSet, time::Instant};
 
 use crate::{history::ask_agents, leader::dispatcher::Sessions};
-use wharf_cluster::{ids::TaskId, model::Task, state::State};
-use wharf_problems::{ProblemList, find_logged_task};
+use wharf_cluster::{
+    ids::{NodeId, TaskId},
+    model::RollbackCause,
+    state::State,
+};
+use wharf_problems::{Kind, ProblemList, TypedProblem, find_logged_task};
 use wharf_proto::v1::{LogsRequest, Problem, TaskLogs, open_stream::What, stream_data::Data};
 
 /// Number of problems, from the worst on, that can get lines.
@@ -56,13 +60,13 @@ impl LogTails {
         let mut known = std::mem::take(&mut self.tails);
         let now = Instant::now();
         for problem in list.problems.iter().take(MAX_PROBLEMS) {
-            let Some(task) = find_ended_task(state, problem) else { continue };
+            let Some((task, node)) = find_ended_task(state, problem) else { continue };
             let mut tail =
                 known.remove(&problem.id).unwrap_or(Tail { task: None, lines: Vec::new(), next_read: now });
-            if tail.task != Some(task.id) && tail.next_read <= now {
+            if tail.task != Some(task) && tail.next_read <= now {
                 tail.next_read = now + READ_INTERVAL;
-                let lines = read_lines(sessions.clone(), state.clone(), task.clone());
-                let key = (problem.id.clone(), task.id);
+                let lines = read_lines(sessions.clone(), state.clone(), task, node);
+                let key = (problem.id.clone(), task);
                 self.reads.spawn(async move { (key, lines.await) });
             }
             self.tails.insert(problem.id.clone(), tail);
@@ -72,28 +76,40 @@ impl LogTails {
 
     /// Returns a list with the known lines.
     pub(super) fn add_lines(&self, list: &ProblemList) -> ProblemList {
+        let worst = &list.problems[..list.problems.len().min(MAX_PROBLEMS)];
         let mut list = list.clone();
         for problem in list.problems.iter_mut().take(MAX_PROBLEMS) {
-            problem
-                .details
-                .extend(self.tails.get(&problem.id).into_iter().flat_map(|tail| tail.lines.clone()));
+            // Only the failed commit or image gets a message, so that has to show the log of its rollback.
+            let rollbacks = worst.iter().filter(|other| {
+                other.cause == problem.id
+                    && other.stack == problem.stack
+                    && other.kind() == Some(Kind::UpdateRolledBack)
+            });
+            let mut ids = std::iter::once(&problem.id).chain(rollbacks.map(|other| &other.id));
+            let lines = ids.find_map(|id| self.tails.get(id)).map(|tail| tail.lines.clone());
+            problem.details.extend(lines.unwrap_or_default());
         }
         list
     }
 }
 
-/// The log of a task that still runs would be outdated at once.
-fn find_ended_task<'a>(state: &'a State, problem: &Problem) -> Option<&'a Arc<Task>> {
-    state.task(find_logged_task(problem)?.parse().ok()?).filter(|task| task.is_final())
+/// Returns the task whose log explains a problem, and its node. The log of a task that still runs would be outdated at once.
+fn find_ended_task(state: &State, problem: &Problem) -> Option<(TaskId, NodeId)> {
+    let id = find_logged_task(problem)?.parse().ok()?;
+    if let Some(task) = state.task(id) {
+        return task.node.filter(|_| task.is_final()).map(|node| (id, node));
+    }
+    // A rollback removes the task of a migration.
+    state.services_of(&problem.stack).find_map(|service| match service.rollout.as_ref()?.cause {
+        Some(RollbackCause::Task(task, node)) if task == id => Some((id, node)),
+        _ => None,
+    })
 }
 
-async fn read_lines(sessions: Arc<Sessions>, state: Arc<State>, task: Arc<Task>) -> Vec<String> {
-    let options = LogsRequest {
-        target: state.task_name(&task),
-        tail: Some(MAX_LINES as u64),
-        ..LogsRequest::default()
-    };
-    let question = What::Logs(TaskLogs { task: task.id.to_string(), options: Some(options) });
+async fn read_lines(sessions: Arc<Sessions>, state: Arc<State>, task: TaskId, node: NodeId) -> Vec<String> {
+    let options =
+        LogsRequest { target: task.to_string(), tail: Some(MAX_LINES as u64), ..LogsRequest::default() };
+    let question = What::Logs(TaskLogs { task: task.to_string(), options: Some(options) });
     let mut lines = Vec::new();
     let mut take = |_, data| {
         // The other stream has notes of Wharf itself.
@@ -104,7 +120,7 @@ async fn read_lines(sessions: Arc<Sessions>, state: Arc<State>, task: Arc<Task>)
             lines.push(line.trim_end().chars().take(MAX_LINE_CHARS).collect::<String>());
         }
     };
-    ask_agents(&sessions, &state, Vec::from_iter(task.node), &question, &mut take).await;
+    ask_agents(&sessions, &state, vec![node], &question, &mut take).await;
     lines.retain(|line| !line.is_empty());
     lines.split_off(lines.len().saturating_sub(MAX_LINES))
 }

@@ -75,6 +75,7 @@ impl Queue {
             | Event::ServiceRemoving { id, .. }
             | Event::ServiceRemoved { id }
             | Event::RolloutChanged { id, .. }
+            | Event::RollbackAccepted { id }
             | Event::ExecutionRecorded { id, .. }
             | Event::UnplacedExplained { id, .. }
             | Event::ImageHistoryChanged { id, .. }

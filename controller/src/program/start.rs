@@ -337,6 +337,7 @@ async fn start_replica(
         sources: crate::sources::SourceWork::new(&settings.data_dir),
         audit: Default::default(),
         problems: Default::default(),
+        leader_loops: Default::default(),
         volume_turns: Default::default(),
         volume_jobs: Default::default(),
         checked_writes: Arc::default(),

@@ -63,6 +63,7 @@ impl View for v1::Service {
             | Event::ServiceRemoving { id, .. }
             | Event::ServiceRemoved { id }
             | Event::RolloutChanged { id, .. }
+            | Event::RollbackAccepted { id }
             | Event::ExecutionRecorded { id, .. }
             | Event::ImageHistoryChanged { id, .. }
             | Event::UnplacedExplained { id, .. }
@@ -412,6 +413,12 @@ fn convert_rollout(state: &State, service: &model::Service, rollout: &model::Rol
         automatic: rollout.is_automatic_rollback(),
         canary: service.runs_canary(),
         awaits_promotion: awaits_promotion(state, service),
+        failed_task: match &rollout.cause {
+            Some(model::RollbackCause::Task(task, _)) => task.to_string(),
+            _ => String::new(),
+        },
+        failed_service: rollout.find_failed_service().unwrap_or_default().to_owned(),
+        accepted: rollout.is_accepted,
     }
 }
 

@@ -133,10 +133,16 @@ async fn load<'a>(job: &Job, volumes: &'a [JobVolume], origin: Origin<'_>) -> Re
             let mut lists = Vec::new();
             for volume in volumes {
                 let mut agent = repositories::open(job, volume, Access::Read).await?;
-                lists.push((
-                    volume.source.as_str(),
-                    repositories::read_list(job, &mut agent, volume, Action::Deploy).await?,
-                ));
+                let mut backups = repositories::read_list(job, &mut agent, volume, Action::Deploy).await?;
+                let state = job.core.published.state();
+                let last_good =
+                    state.volume(&volume.source).and_then(|known| known.backups.last_good.as_ref());
+                if let Some(id) =
+                    last_good.and_then(|backup| backup.id.as_deref()).filter(|_| wanted == LATEST)
+                {
+                    drop_misdated(&mut backups, id, job.core.proposer.now().0);
+                }
+                lists.push((volume.source.as_str(), backups));
                 agents.push((volume, agent));
             }
             let clusters = list_cluster_names(&job.core.published.state());
@@ -163,6 +169,12 @@ async fn load<'a>(job: &Job, volumes: &'a [JobVolume], origin: Origin<'_>) -> Re
         }
     }
     Ok(agents)
+}
+
+/// Leaves out the backups that seem newer than the last good one only because the cluster's time was set back between them.
+fn drop_misdated(backups: &mut Vec<SavedCopy>, last_good: &str, now: u64) {
+    let Some(last) = backups.iter().find(|backup| backup.id == last_good).cloned() else { return };
+    backups.retain(|backup| backup.cluster != last.cluster || backup.created <= last.created.max(now));
 }
 
 /// Returns one backup of each list, all of the same moment. A list has the name of a volume and its backups, the oldest first.
@@ -213,6 +225,16 @@ pub(super) fn format_time(millis: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_backup_with_a_future_date_is_the_latest_only_until_the_next_one() {
+        let create = |created: u64| SavedCopy { id: created.to_string(), created, ..SavedCopy::default() };
+        for (last_good, kept) in [("70", 2), ("1", 1)] {
+            let mut backups = vec![create(1), create(70)];
+            drop_misdated(&mut backups, last_good, 2);
+            assert_eq!(backups.len(), kept);
+        }
+    }
 
     /// Chooses among backups that are written as an id, a time and a cluster. This cluster is `own`, and
     /// was restored from `original`.

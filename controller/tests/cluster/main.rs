@@ -8,6 +8,7 @@ mod agent;
 mod audit;
 mod background_writer;
 mod certificates;
+mod clocks;
 mod containers;
 mod disaster;
 mod distance;

@@ -169,6 +169,7 @@ pub async fn wait_until_running(
         before,
         services: BTreeMap::new(),
         tasks: BTreeMap::new(),
+        removed_failures: BTreeMap::new(),
         monitor: TaskMonitor::default(),
         failed_services: Vec::new(),
     };
@@ -199,6 +200,8 @@ struct Follower<'a> {
     services: BTreeMap<String, Service>,
     /// Tasks of the scope by ID.
     tasks: BTreeMap<String, Task>,
+    /// Last failed task of each service that has been removed since. A rollback removes the task of a migration.
+    removed_failures: BTreeMap<String, Task>,
     monitor: TaskMonitor,
     /// Names of the services that have failed.
     failed_services: Vec<String>,
@@ -255,7 +258,9 @@ impl Follower<'_> {
                 }
             }
             Update::Removed(Object { object: Some(object::Object::Task(task)) }) => {
-                self.tasks.remove(&task.id);
+                let failed =
+                    self.tasks.remove(&task.id).filter(|task| task.state() == Some(TaskState::Failed));
+                self.removed_failures.extend(failed.map(|task| (task.service.clone(), task)));
             }
             Update::Set(_) | Update::Removed(_) => {}
         }
@@ -364,7 +369,8 @@ impl Follower<'_> {
         let latest = |name: &String| {
             // A task that has not started has no log to show. If its program ended at once, only its exit may be known.
             let has_started = |task: &&Task| task.started.is_some() || task.exit_code.is_some();
-            let tasks = self.tasks.values().filter(|task| task.service == *name).filter(has_started);
+            let known = self.tasks.values().chain(self.removed_failures.values());
+            let tasks = known.filter(|task| task.service == *name).filter(has_started);
             let is_exhausted = |task: &Task| {
                 self.services.get(name).is_some_and(|service| service.given_up.contains(&task.id))
             };

@@ -62,6 +62,8 @@ pub enum Command {
         /// Time when the new secret expires; `None` means never.
         expires: Option<Timestamp>,
     },
+    /// Sets the cluster's time back, and with it all recorded times that are later. (Since feature level 7.)
+    SetTimeBack { from: Timestamp, to: Timestamp },
     /// Assigns an id to a controller that joins. A membership change then adds it to the Raft group.
     AddController {
         name: String,

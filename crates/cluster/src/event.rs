@@ -35,6 +35,8 @@ pub enum Event {
     TokenRotated { role: JoinRole, token: Token },
     /// The feature level of the cluster was raised.
     LevelRaised { level: Level },
+    /// The cluster's time was set back.
+    TimeSetBack { from: Timestamp, to: Timestamp },
     /// A controller was added, or its address or right to vote changed.
     ControllerRecorded { controller: Controller },
     /// A controller was removed.
@@ -98,6 +100,8 @@ pub enum Event {
     RolloutChanged { id: ServiceId, rollout: Rollout },
     /// A rollback has restored a job, which does not run again. An event before this one has created or updated it.
     RunSkipped { id: ServiceId },
+    /// A stack was applied with the version to which an automatic rollback has returned this service.
+    RollbackAccepted { id: ServiceId },
     /// An execution of a job has started, has ended or was skipped.
     ExecutionRecorded { id: ServiceId, execution: Execution },
     /// The reason why tasks of a template version have no node changed. `is_wait` is true if they only wait for a
@@ -279,6 +283,7 @@ impl Event {
             Event::ClusterInitialized { .. }
             | Event::TokenRotated { .. }
             | Event::LevelRaised { .. }
+            | Event::TimeSetBack { .. }
             | Event::ControllerRecorded { .. }
             | Event::ControllerRemoved { .. }
             | Event::SubnetPoolSet { .. }
@@ -299,6 +304,7 @@ impl Event {
             | Event::ServiceRemoved { .. }
             | Event::RolloutChanged { .. }
             | Event::RunSkipped { .. }
+            | Event::RollbackAccepted { .. }
             | Event::ExecutionRecorded { .. }
             | Event::UnplacedExplained { .. } => &Services,
             Event::ServiceScaled { .. } | Event::ScalingExplained { .. } => {

@@ -135,7 +135,7 @@ pub use registry::{
     DOCKER_HUB, PROBED_REPOSITORY, Registry, RegistryLogin, explicit_registry, image_registry,
     qualify_image_name,
 };
-pub use rollout::{FailureAction, Order, Rollout, RolloutState, UpdateConfig};
+pub use rollout::{FailureAction, Order, RollbackCause, Rollout, RolloutState, UpdateConfig};
 pub use scaling::{Activity, ScalePolicy, ScalingChange, ScalingHistory, ScalingObstacle};
 pub use schedule::{Execution, ExecutionState, KEPT_EXECUTIONS, Overlap, Schedule};
 pub use service::{

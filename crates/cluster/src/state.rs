@@ -9,6 +9,7 @@
 //! * `cluster_repository`: the domain of the cluster's repository for backups
 //! * `balance`: the domain of rebalancing
 //! * `sources`: the domain of Git repositories that stacks follow
+//! * `time_reset`: sets the time back
 //! * `recovery`: repairs states; `first_snapshot`: the snapshot format of the first feature level
 //! * `history`: events as text for users; `requests`: stored responses to clients' requests
 //! * `load`: resources that a node's tasks use; `device_needs`: what the tasks with devices need
@@ -60,6 +61,7 @@ pub(crate) mod sources;
 mod stack_specs;
 mod stop_reason;
 pub(crate) mod tasks;
+pub(crate) mod time_reset;
 pub(crate) mod volumes;
 
 pub use audit::MAX_AUDIT_BYTES;

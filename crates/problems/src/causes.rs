@@ -1,6 +1,6 @@
 //! Finds the problem of which another one is a consequence.
 //!
-//! The problem of one object names only suspects: a node in `node`, and for a service that waits, its `dependencies`.
+//! The problem of one object names only suspects: a node in `node`, and other services in `dependencies`.
 
 use std::collections::BTreeMap;
 
@@ -64,6 +64,11 @@ impl<'a> CauseFinder<'a> {
             ];
             find(&kinds, name)
         };
+        // Services that were changed together return together.
+        let of_change = || {
+            let failed = problem.dependencies.first()?;
+            find(&[Kind::UpdateRolledBack], failed).or_else(|| of_service(failed))
+        };
         match (problem.kind()?, find_subject(problem)?) {
             (Kind::NodeLost | Kind::NodeTroubled | Kind::RouteUnusable, _) => None,
             // A machine with a controller and an agent gives both its name.
@@ -79,7 +84,9 @@ impl<'a> CauseFinder<'a> {
             (Kind::UpdateStopped | Kind::UpdateRolledBack, _) => {
                 find(&[Kind::ImageUpdateFailing], &problem.service)
                     .or_else(|| find(&[Kind::CommitFailed], &problem.stack))
+                    .or_else(of_change)
             }
+            (Kind::ImageUpdateFailing, _) => of_change(),
             (Kind::RouteDown, _) => of_node().or_else(|| of_service(&problem.service)),
             (Kind::CertificateFailing, _) => {
                 self.certificates.get(find_host(problem)?).copied().filter(|first| first.id != problem.id)

@@ -46,16 +46,11 @@ fn describe_cluster_time(clocks: u64, now: u64) -> Problem {
     let mut remedies = vec![advise("On each controller, check:", "timedatectl")];
     let (severity, title, reason) = if clocks > now {
         let reason = format!(
-            "They are {span} ahead of the cluster's time. Unless they are corrected within minutes, the cluster follows them, \
-             and its time cannot go back."
+            "They are {span} ahead of the cluster's time. Unless they are corrected within minutes, the cluster follows them."
         );
         (Severity::Critical, "The controllers' clocks have jumped ahead", reason)
     } else {
-        let accept = "wharf notify silence cluster-time-wrong --for 90d";
-        remedies.push(advise(
-            "If the clocks are right, restore a backup of the cluster from before, or accept it:",
-            accept,
-        ));
+        remedies.push(advise("If the clocks are right, set it back:", "wharf controller reset-time"));
         let reason = format!(
             "It is {span} ahead of the controllers' clocks, so schedules are early. It catches up by a tenth of the time \
              that passes."

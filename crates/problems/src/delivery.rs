@@ -4,13 +4,14 @@ use wharf_cluster::{
     access::find_service_owner,
     ids::Timestamp,
     image_updates::{Assessment, Stage},
-    model::{Commit, Deployment, DeploymentState, Service, Source, Target},
+    model::{Commit, Deployment, DeploymentState, RollbackCause, Rollout, Service, Source, Target},
+    state::State,
 };
-use wharf_proto::v1::Problem;
+use wharf_proto::v1::{Problem, Remedy};
 
 use crate::{
     Kind, Severity,
-    problem::{advise, create_problem},
+    problem::{advise, create_problem, offer_log},
 };
 
 /// Time for which a registry may give no answer about new images.
@@ -18,7 +19,7 @@ const REGISTRY_PATIENCE: u64 = 3_600_000;
 
 /// Returns the problems of a source: that of its repository, and that of the wanted commit of each of its stacks.
 #[must_use]
-pub fn find_source_problems(source: &Source) -> Vec<Problem> {
+pub fn find_source_problems(state: &State, source: &Source) -> Vec<Problem> {
     let name = &*source.name;
     let of_repository = source.error.as_ref().map(|error| {
         let remedies = vec![advise("See its address and its key:", format!("wharf source show {name}"))];
@@ -30,11 +31,11 @@ pub fn find_source_problems(source: &Source) -> Vec<Problem> {
     let of_stacks = source
         .stacks
         .iter()
-        .filter_map(|(name, stack)| judge_deployment(&source.name, name, stack.deployments.last()?));
+        .filter_map(|(name, stack)| judge_deployment(state, &source.name, name, stack.deployments.last()?));
     of_repository.into_iter().chain(of_stacks).collect()
 }
 
-fn judge_deployment(source: &str, stack: &str, deployment: &Deployment) -> Option<Problem> {
+fn judge_deployment(state: &State, source: &str, stack: &str, deployment: &Deployment) -> Option<Problem> {
     let commit = Commit::shorten(&deployment.commit.id);
     // Further lines can quote files, which not every reader of the stack may see.
     let message = deployment.message.lines().next().unwrap_or_default();
@@ -55,8 +56,19 @@ fn judge_deployment(source: &str, stack: &str, deployment: &Deployment) -> Optio
         _ => return None,
     };
     let title = format!("Commit {commit} of {stack} {title}");
-    let problem = create_problem(kind, stack, Severity::Warning, title, reason, vec![remedy]);
+    let remedies = offer_failed_log(state, stack, deployment).into_iter().chain([remedy]).collect();
+    let problem = create_problem(kind, stack, Severity::Warning, title, reason, remedies);
     Some(Problem { stack: stack.to_owned(), since: deployment.since.0, ..problem })
+}
+
+/// Offers the log of a task that has failed with a commit, if its service was rolled back.
+fn offer_failed_log(state: &State, stack: &str, deployment: &Deployment) -> Option<Remedy> {
+    let applied = deployment.applied?;
+    let rollouts = state.services_of(stack).filter_map(|service| service.rollout.as_ref());
+    rollouts.filter(|rollout| rollout.started >= applied).find_map(|rollout| match rollout.cause {
+        Some(RollbackCause::Task(task, _)) => Some(offer_log(&task.to_string())),
+        _ => None,
+    })
 }
 
 /// Returns a problem if a service does not get the new images that it follows.
@@ -77,7 +89,9 @@ pub fn find_image_problem(service: &Service, update: &Assessment, now: Timestamp
     let problem =
         create_problem(Kind::ImageUpdateFailing, &name, Severity::Warning, title, &reason, remedies);
     let stack = find_service_owner(&service.name, &service.spec).to_owned();
-    Some(Problem { stack, service: name, since: update.since.0, ..problem })
+    let rollback = service.rollout.as_ref().filter(|_| update.stage == Stage::Failed);
+    let dependencies = Vec::from_iter(rollback.and_then(Rollout::find_failed_service).map(str::to_owned));
+    Some(Problem { stack, service: name, since: update.since.0, dependencies, ..problem })
 }
 
 /// Returns a problem if a target of an admin accepts no messages. Other users see that in the list of their targets.

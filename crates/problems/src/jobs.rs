@@ -10,8 +10,8 @@ use wharf_proto::v1::{JobRun, Problem, Service};
 
 use crate::{
     Kind, Severity,
-    problem::{advise, create_problem, offer_log},
-    services::{SETTLING_TIME, offer_restart},
+    problem::{advise, create_problem, offer_log, offer_restart},
+    services::SETTLING_TIME,
 };
 
 /// Number of due times that a run may block, and the longest time for which it may block the first of them.
@@ -31,7 +31,7 @@ pub(crate) fn find_failed_run(job: &Service) -> Option<Problem> {
     let run = results.next().filter(|run| run.state() == Some(ExecutionState::Failed))?;
     let log = Some(run.find_task_with_log()).filter(|task| !task.is_empty()).map(offer_log);
     let next_step = match job.parameters() {
-        [] => offer_restart("Run it again:", job),
+        [] => offer_restart("Run it again:", &job.name),
         _ => advise("For the values of the run:", format!("wharf describe job {}", job.name)),
     };
     let remedies = log.into_iter().chain([next_step]).collect();

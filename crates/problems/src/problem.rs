@@ -66,6 +66,11 @@ pub(crate) fn offer_log(task: &str) -> Remedy {
     Remedy { action: "logs".to_owned(), task: task.to_owned(), ..advice }
 }
 
+/// Offers the restart of the service with this full name.
+pub(crate) fn offer_restart(text: &str, service: &str) -> Remedy {
+    Remedy { action: "restart".to_owned(), ..advise(text, format!("wharf restart {service}")) }
+}
+
 /// Returns the id of the task whose log explains a problem.
 #[must_use]
 pub fn find_logged_task(problem: &Problem) -> Option<&str> {

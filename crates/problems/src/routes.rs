@@ -7,7 +7,7 @@ use wharf_proto::{
 
 use crate::{
     Kind, Severity,
-    problem::{advise, create_problem},
+    problem::{advise, create_problem, offer_restart},
 };
 
 /// Smallest number of failed requests that are a problem, and their smallest share of the requests in percent.
@@ -101,8 +101,7 @@ pub fn find_route_errors(route: &Route, traffic: Traffic<'_>, now: u64) -> Optio
     }
     // Once the queue of a hanging program is full, the proxy can no longer connect to it.
     if outcomes.is_unanswered || !outcomes.cause.is_empty() {
-        let restart = advise("If its program hangs:", format!("wharf restart {service}"));
-        remedies.push(Remedy { action: "restart".to_owned(), ..restart });
+        remedies.push(offer_restart("If its program hangs:", service));
     }
     let title = if outcomes.is_unanswered { "does not answer" } else { "answers with errors" };
     Some(describe(route, Kind::RouteErrors, severity, title, &reason, remedies))

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use wharf_cluster::model::{DesiredState, RUN_STACK, RolloutState, TaskState};
 use wharf_proto::{
     display::{format_bytes, format_ports},
-    v1::{Event, Problem, Remedy, Service, Task},
+    v1::{Event, Problem, Remedy, Rollout, Service, Task},
 };
 
 use crate::{
@@ -15,7 +15,7 @@ use crate::{
     jobs::{
         find_failed_run, find_interrupted_run, find_overdue_run, find_run_deadline, list_interrupted_runs,
     },
-    problem::{advise, create_problem, find_logged_task, offer_log},
+    problem::{advise, create_problem, find_logged_task, offer_log, offer_restart},
 };
 
 /// Shortest time for which a task has to run until its earlier failures no longer count, and which a start may take.
@@ -69,7 +69,7 @@ pub fn find_ended_server(service: &Service, tasks: &[Task], has_route: bool) -> 
     let task = tasks.iter().filter(is_complete).max_by_key(|task| task.since)?;
     let remedies = vec![
         offer_log(&task.id),
-        offer_restart("Start it again:", service),
+        offer_restart("Start it again:", &service.name),
         advise("To restart it by itself, set restart: always in the Compose file, and run:", APPLY),
     ];
     let severity = if service.running == 0 { Severity::Critical } else { Severity::Warning };
@@ -114,10 +114,8 @@ pub fn find_next_deadline(service: &Service, tasks: &[Task], now: u64) -> Option
         let finished = task.container.as_ref().and_then(|container| container.finished).unwrap_or_default();
         [task.since.saturating_add(find_start_time(service)), finished.saturating_add(SETTLING_TIME)]
     });
-    let rollback = service.rollout.as_ref().filter(|rollout| rollout.automatic);
-    let of_service = rollback.map(|rollout| rollout.since + ROLLBACK_MEMORY).into_iter();
     let all = of_tasks
-        .chain(of_service)
+        .chain(find_open_rollback(service).map(|(_, until)| until))
         .chain(list_crash_loop_ends(service, tasks))
         .chain(find_run_deadline(service))
         .chain(list_interrupted_runs(service).map(|(_, until)| until))
@@ -157,7 +155,9 @@ fn find_problem(service: &Service, tasks: &[Task], now: u64) -> Option<Problem> 
 
 /// Returns a problem that is critical if the service has too few tasks.
 fn describe(service: &Service, kind: Kind, title: String, reason: &str, remedies: Vec<Remedy>) -> Problem {
-    let is_working = service.running > 0 && service.running + service.finished >= service.desired;
+    // A service that sleeps or has completed works, too. A global service without a node desires no task.
+    let lacks_any_node = service.unplaceable && service.running == 0;
+    let is_working = service.running + service.finished >= service.desired && !lacks_any_node;
     create_problem(
         kind,
         &service.name,
@@ -166,10 +166,6 @@ fn describe(service: &Service, kind: Kind, title: String, reason: &str, remedies
         reason,
         remedies,
     )
-}
-
-pub(crate) fn offer_restart(text: &str, service: &Service) -> Remedy {
-    Remedy { action: "restart".to_owned(), ..advise(text, format!("wharf restart {}", service.name)) }
 }
 
 fn find_paused_update(service: &Service, tasks: &[Task]) -> Option<Problem> {
@@ -269,7 +265,7 @@ fn find_failures(service: &Service, tasks: &[Task], now: u64) -> Option<Problem>
     let reason = last.map_or_else(|| "Its tasks end soon after their start.".to_owned(), describe_end);
     let mut remedies: Vec<Remedy> = last.and_then(offer_any_log).into_iter().collect();
     if has_given_up {
-        remedies.push(offer_restart("Start it again:", service));
+        remedies.push(offer_restart("Start it again:", &service.name));
     }
     remedies.push(advise("If the Compose file is the cause, correct it, and run:", APPLY));
     let title = if has_given_up { "has failed, and has no restarts left" } else { "keeps failing" };
@@ -305,22 +301,24 @@ fn find_slow_start(service: &Service, tasks: &[Task], now: u64) -> Option<Proble
     Some(Problem { since: task.since, ..problem })
 }
 
+/// Returns an automatic rollback that no user has answered, and the time until which it is shown. That time is the same for
+/// all services that have returned together.
+fn find_open_rollback(service: &Service) -> Option<(&Rollout, u64)> {
+    let rollout = service.rollout.as_ref().filter(|rollout| rollout.automatic && !rollout.accepted)?;
+    Some((rollout, rollout.started.saturating_add(ROLLBACK_MEMORY)))
+}
+
 fn find_automatic_rollback(service: &Service, now: u64) -> Option<Problem> {
-    let rollout = service
-        .rollout
-        .as_ref()
-        .filter(|rollout| rollout.automatic && rollout.since + ROLLBACK_MEMORY > now)?;
-    let remedies = vec![advise("Correct the Compose file, and run:", APPLY)];
+    let (rollout, _) = find_open_rollback(service).filter(|(_, until)| now < *until)?;
+    let Rollout { failed_task, failed_service, message, .. } = rollout;
+    let mut remedies = Vec::from_iter((!failed_task.is_empty()).then(|| offer_log(failed_task)));
+    remedies.push(advise("Correct the Compose file or undo its change, and run:", APPLY));
     let title = format!("The update of {} was rolled back", service.name);
-    // A service that sleeps or has completed works, too.
-    let severity = if service.running + service.finished >= service.desired {
-        Severity::Warning
-    } else {
-        Severity::Critical
-    };
-    let problem =
-        create_problem(Kind::UpdateRolledBack, &service.name, severity, title, &rollout.message, remedies);
-    Some(Problem { since: rollout.since, ..problem })
+    Some(Problem {
+        since: rollout.since,
+        dependencies: Vec::from_iter((!failed_service.is_empty()).then(|| failed_service.clone())),
+        ..describe(service, Kind::UpdateRolledBack, title, message, remedies)
+    })
 }
 
 /// Returns the task of the current version that has last ended by itself.
@@ -352,7 +350,7 @@ fn offer_any_log(task: &Task) -> Option<Remedy> {
 mod tests {
     use super::*;
     use crate::crash_loops::FAILURE_MEMORY;
-    use wharf_proto::v1::{ContainerState, Rollout};
+    use wharf_proto::v1::ContainerState;
 
     const NOW: u64 = 100 * SETTLING_TIME;
 

@@ -188,6 +188,14 @@ Example:
         /// Name or ID of the controller
         controller: String,
     },
+    /// Set the cluster's time back to that of the controllers' clocks
+    ///
+    /// The cluster's time stays ahead after the clocks of most controllers were. Correct these clocks first; the command
+    /// compares them with the clock of this computer. Schedules then continue from the present, and containers keep running.
+    #[command(after_help = "\
+Example:
+  wharf controller reset-time")]
+    ResetTime,
     /// Transfer leadership to a controller
     #[command(alias = "transfer")]
     #[command(after_help = "\

@@ -19,7 +19,7 @@ volumes: {{data: {{}}}}
 services:
   migrate:
     <<: *app
-    command: [sh, -c, "echo $$(cat /etc/version)$$BAD >> /data/runs"]
+    command: [sh, -c, "grep broken /etc/version && exit 1; echo $$(cat /etc/version)$$BAD >> /data/runs"]
   web:
     <<: *app
     command: [sh, -c, "test $$BAD && exit 3; exec sleep 1000"]
@@ -57,6 +57,15 @@ fn a_migration_runs_before_each_change_and_not_in_its_rollback() {
     cluster.apply(&create_stack(&cluster, "GOOD", ""));
     assert_eq!(read_runs(), "one two two1 ");
     assert!(!cluster.run_line("get services").contains("front"));
+
+    // The rollback removes the task of the migration, whose log explains all problems.
+    import_busybox(&cluster, "broken");
+    publish("broken");
+    let read_status = || String::from_utf8_lossy(&cluster.run(&["status", "shop"]).stdout).into_owned();
+    let status = wait_until("the problem has the log", 120, read_status, |text| text.contains("> broken"));
+    assert!(status.contains("causes: ") && status.ends_with("1 problem needs attention\n"), "{status}");
+    let command = status.lines().find_map(|line| line.split_once("last log: wharf ")).unwrap_or_default().1;
+    assert!(cluster.run_line(command).contains("broken"), "{status}");
 
     // The node has room for only one of these services.
     let memory = cluster.read_json(&["get", "nodes"])[0]["description"]["memory"].as_u64().unwrap() / 5 * 3;

@@ -9,7 +9,7 @@ use crate::clock::millis;
 /// While the cluster's time is ahead of the controllers' clocks, it passes more slowly: by a tenth, if this is 10.
 const SLOWDOWN_DIVISOR: u32 = 10;
 /// A jump of the clocks by more than this many milliseconds is followed only after it has lasted for [`JUMP_DELAY`], because
-/// time that has run ahead cannot be taken back.
+/// only an admin can take back time that has run ahead.
 const MAX_JUMP: u64 = 24 * 3_600_000;
 const JUMP_DELAY: Duration = Duration::from_secs(600);
 
@@ -84,8 +84,8 @@ impl LeaderClock {
 }
 
 /// Returns the median of the controllers' clocks, so that a single wrong clock among three or more changes nothing. Of
-/// an even number of clocks, the earlier of the two in the middle counts, because time that has run ahead cannot be
-/// taken back.
+/// an even number of clocks, the earlier of the two in the middle counts, because time that has run ahead is hard
+/// to take back.
 #[must_use]
 pub fn find_median_clock(mut clocks: Vec<Timestamp>) -> Option<Timestamp> {
     clocks.sort_unstable();

@@ -20,7 +20,8 @@ pub fn find_expired<'a>(
     }
     let mut backups: Vec<_> =
         own.into_iter().filter(|backup| !backup.by_hand || policy.schedule.is_none()).collect();
-    backups.sort_by_key(|backup| Reverse(backup.at));
+    // A date in the future is from before the cluster's time was set back.
+    backups.sort_by_key(|backup| (backup.at > now, Reverse(backup.at)));
     let mut kept = BTreeSet::new();
     for (rule, count) in &policy.keep {
         let mut periods = BTreeSet::new();

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 /// Command as stored in the log, with the proposer's time and the client's request id if a client sent it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Envelope {
-    /// Time of the leader's clock. The state's time never goes back, even if clocks do.
+    /// Time of the leader's clock. An earlier time does not set the state's time back.
     pub at: Timestamp,
     /// Id of the client's request. A retry with the same id changes nothing and gets the first response.
     pub request: Option<RequestId>,

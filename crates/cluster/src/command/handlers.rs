@@ -28,6 +28,7 @@ impl Command {
             Command::SetControllerVotes { controller, votes } => {
                 cluster::set_controller_votes(*controller, *votes)
             }
+            Command::SetTimeBack { from, to } => crate::state::time_reset::set_back(*from, *to),
             Command::RaiseLevel { to } => cluster::raise_level(*to),
             Command::SetVault { id } => cluster::set_vault(id),
 

@@ -2,7 +2,7 @@
 
 use super::is_default;
 use crate::{
-    ids::Timestamp,
+    ids::{NodeId, TaskId, Timestamp},
     planted_bugs::{self, Bug},
 };
 use serde::{Deserialize, Serialize};
@@ -110,9 +110,34 @@ pub struct Rollout {
     /// feature level 6.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub canary_versions: Vec<u64>,
+    /// Cause of a rollback, if it is known. (Since feature level 7.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub cause: Option<RollbackCause>,
+    /// True if the stack was applied after an automatic rollback, with the version to which the service has returned.
+    /// (Since feature level 7.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_accepted: bool,
+}
+
+/// Cause of a rollback.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RollbackCause {
+    /// This task has failed on this node, which keeps its log also after the rollback has removed the task.
+    Task(TaskId, NodeId),
+    /// The service with this full name has failed in the same change.
+    Service(Arc<str>),
 }
 
 impl Rollout {
+    /// Returns the full name of the other service whose failure has caused this rollback.
+    #[must_use]
+    pub fn find_failed_service(&self) -> Option<&str> {
+        match &self.cause {
+            Some(RollbackCause::Service(name)) => Some(name),
+            Some(RollbackCause::Task(..)) | None => None,
+        }
+    }
+
     /// Returns whether the cluster rolls back a failed update, or has done so. A rollback that a user requested is not
     /// automatic.
     #[must_use]

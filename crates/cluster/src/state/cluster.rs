@@ -5,7 +5,7 @@ use super::{
     domain::{Domain, advance_next_id},
     handler::{Handler, Rules, redact_text},
     history::Content,
-    proxy, volumes,
+    proxy, time_reset, volumes,
 };
 use crate::{
     command::Command,
@@ -226,6 +226,7 @@ impl Domain for Cluster {
                 state.tokens.insert(*role, token.clone());
             }
             Event::LevelRaised { level } => state.level = *level,
+            Event::TimeSetBack { from, to } => *state = time_reset::move_times(state, *from, *to),
             Event::ControllerRecorded { controller } => {
                 advance_next_id(state, controller.id.0);
                 state.controllers.insert(controller.id, controller.clone());
@@ -254,6 +255,12 @@ impl Domain for Cluster {
             Event::LevelRaised { level } => {
                 Content::new("cluster", format!("level {level}"), "reached", "every controller knows it")
             }
+            Event::TimeSetBack { from, to } => Content::new(
+                "cluster",
+                "time",
+                "set back",
+                &format!("by {} s", from.millis_since(*to) / 1000),
+            ),
             Event::ControllerRecorded { controller } => describe_controller(state, controller),
             Event::ControllerRemoved { controller } => {
                 let name = state.controller(*controller).map_or_else(String::new, |known| known.name.clone());

@@ -26,7 +26,8 @@ use crate::{
     ids::ServiceId,
     level::Level,
     model::{
-        AuditEntry, Mode, Rollout, RolloutState, Schedule, Service, ServiceName, ServiceSpec, TaskTemplate,
+        AuditEntry, Mode, RollbackCause, Rollout, RolloutState, Schedule, Service, ServiceName, ServiceSpec,
+        TaskTemplate,
     },
     planted_bugs::{self, Bug},
 };
@@ -369,7 +370,8 @@ fn derive_rollout_state(
     if next != RolloutState::RollingBack {
         return change(next, message.clone());
     }
-    match derive_automatic_rollback(state, service, rollout, rollout.from, message.clone()) {
+    let cause = changes::find_failed_task(state, service);
+    match derive_automatic_rollback(state, service, rollout, rollout.from, (message.clone(), cause)) {
         Ok(events) => extend_rollback(state, service, Cause::Failure(message), events),
         // The older template was deleted, so the rollout keeps its state.
         Err(Rejection::NotFound(_)) => Vec::new(),
@@ -384,7 +386,7 @@ fn derive_automatic_rollback(
     service: &Service,
     rollout: &Rollout,
     to: u64,
-    message: Arc<str>,
+    (message, cause): (Arc<str>, Option<RollbackCause>),
 ) -> EventsResult {
     let mut events = restore_template(state, service, to)?;
     // The rollback is a rollout in the opposite direction.
@@ -397,6 +399,8 @@ fn derive_automatic_rollback(
         message,
         is_automatic: state.level() >= Level::FIFTH,
         canary_versions: canaries::list_other_versions(service, rollout, to),
+        cause: cause.filter(|_| state.level() >= Level::SEVENTH),
+        is_accepted: false,
     };
     events.push(Event::RolloutChanged { id: service.id, rollout });
     Ok(events)

@@ -344,6 +344,9 @@ fn a_new_image_returns_everywhere_if_its_migration_or_any_service_fails() {
         assert!(web.image_history.skips("app:1@b"), "{case}");
         assert!(web.rollout.as_ref().unwrap().message.contains(failing), "{case} {:?}", web.rollout);
         assert_ne!(assess(&world.state, web, world.now).unwrap().stage, Stage::Updating);
+        assert_eq!(web.rollout.as_ref().unwrap().find_failed_service(), Some(failing), "{case}");
+        let cause = &world.service(failing).rollout.as_ref().unwrap().cause;
+        assert!(matches!(cause, Some(wharf_cluster::model::RollbackCause::Task(..))), "{case}");
     }
 }
 

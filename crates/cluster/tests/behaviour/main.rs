@@ -81,6 +81,7 @@ mod storage_and_jobs;
 mod subnets;
 mod successors;
 mod task_moves;
+mod time_reset;
 mod timetables;
 mod trust;
 mod volume_backups;

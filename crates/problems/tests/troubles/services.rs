@@ -3,9 +3,12 @@
 use crate::{HOUR, MINUTE, NOW, list_commands};
 use wharf_problems::{
     NodeAbsence, StrandedVolume, explain_stranded_volume, find_ended_server, find_next_deadline,
-    find_service_problem,
+    find_service_problem, list_at_once,
 };
-use wharf_proto::v1::{JobRun, Problem, Rollout, Schedule, Service, ServiceSpec, Task};
+use wharf_proto::{
+    display::format_running,
+    v1::{JobRun, Problem, Rollout, Schedule, Service, ServiceSpec, Task},
+};
 
 fn create_service() -> Service {
     Service { name: "shop/web".to_owned(), stack: "shop".to_owned(), desired: 1, ..Service::default() }
@@ -95,12 +98,14 @@ fn a_program_may_end_unless_it_has_a_port_or_a_route() {
     let mut service = Service { finished: 1, ..create_service() };
     let tasks = [create_task("complete", 0, 0, 0)];
     assert_eq!(find_ended_server(&service, &tasks, false), None);
+    assert_eq!(format_running(&service), "done");
     assert_eq!(find_ended_server(&service, &tasks, true).unwrap().severity, "critical");
     let template = service.spec.get_or_insert_default().template.get_or_insert_default();
     let ports = &mut template.container.get_or_insert_default().ports;
     ports.resize_with(1, Default::default);
     ports[0].published = Some(80);
     assert_eq!(find_ended_server(&service, &tasks, false).unwrap().id, "service-failing:shop/web");
+    assert_eq!(format_running(&service), "0/1, 1 ended");
 }
 
 #[test]
@@ -166,10 +171,33 @@ fn a_task_that_has_failed_on_a_lost_node_does_not_count_against_its_successor() 
 
 #[test]
 fn a_rollback_is_critical_only_while_tasks_are_missing() {
-    let rollout =
-        Some(Rollout { state: "rolled-back".to_owned(), automatic: true, since: NOW, ..Rollout::default() });
+    let rollout = Some(Rollout {
+        state: "rolled-back".to_owned(),
+        automatic: true,
+        started: NOW,
+        ..Rollout::default()
+    });
     for (desired, finished, severity) in [(0, 0, "warning"), (1, 1, "warning"), (1, 0, "critical")] {
         let service = Service { rollout: rollout.clone(), desired, finished, ..create_service() };
         assert_eq!(find_service_problem(&service, &[], NOW).unwrap().severity, severity);
     }
+}
+
+#[test]
+fn services_that_return_together_have_one_problem_until_their_user_answers() {
+    let judge = |name: &str, rollout: Rollout| {
+        let rollout = Some(Rollout { automatic: true, started: NOW, ..rollout });
+        find_service_problem(
+            &Service { name: name.to_owned(), rollout, running: 1, ..create_service() },
+            &[],
+            NOW,
+        )
+    };
+    let failed = judge("shop/web", Rollout { failed_task: "t7".to_owned(), ..Rollout::default() });
+    let companion =
+        judge("shop/api", Rollout { failed_service: "shop/web".to_owned(), ..Rollout::default() });
+    let problems = list_at_once(&[companion.unwrap(), failed.unwrap()]);
+    assert_eq!(list_commands(&problems[0]), ["wharf logs --tail 50 t7", "wharf apply"]);
+    assert_eq!(problems[1].cause, "update-rolled-back:shop/web");
+    assert_eq!(judge("shop/web", Rollout { accepted: true, ..Rollout::default() }), None);
 }

@@ -1,13 +1,16 @@
-//! `wharf controller`: removes controllers, and changes their votes and the leader.
+//! `wharf controller`: removes controllers, and changes their votes, the leader and the time.
 
 use crate::commands::{confirm, queries::get};
 use crate::{
     cli::ControllerCommand,
-    client::{Client, list_request, request_id},
+    client::{Client, explain_unknown_call, list_request, request_id},
     failure::Result,
-    output::print_line,
+    output::{print_line, time::now_millis},
 };
-use wharf_proto::v1::{Kind, RemoveControllerRequest, SetControllerVotesRequest, TransferLeadershipRequest};
+use std::time::Duration;
+use wharf_proto::v1::{
+    Kind, RemoveControllerRequest, ResetTimeRequest, SetControllerVotesRequest, TransferLeadershipRequest,
+};
 
 /// Runs a subcommand of `wharf controller`.
 ///
@@ -33,11 +36,26 @@ pub(crate) async fn run(client: &Client, command: ControllerCommand) -> Result<(
             set_votes(client, &controller, false).await?;
             print_line(&format!("controller {controller} is no longer a voter"))
         }
+        ControllerCommand::ResetTime => reset_time(client).await,
         ControllerCommand::TransferLeader { controller } => {
             let request =
                 TransferLeadershipRequest { request_id: request_id(), controller: controller.clone() };
             client.write(request, async |mut api, request| api.transfer_leadership(request).await).await?;
             print_line(&format!("controller {controller} is the leader"))
+        }
+    }
+}
+
+async fn reset_time(client: &Client) -> Result<()> {
+    let request = ResetTimeRequest { request_id: request_id(), clock: now_millis() };
+    let explain = |status| explain_unknown_call(status, "cannot set its time back");
+    let reply = client
+        .write(request, async |mut api, request| api.reset_time(request).await.map_err(explain))
+        .await?;
+    match Duration::from_secs(reply.lead / 1000) {
+        Duration::ZERO => print_line("the cluster's time is not ahead of the controllers' clocks"),
+        lead => {
+            print_line(&format!("the cluster's time was set back by {}", humantime::format_duration(lead)))
         }
     }
 }

@@ -354,6 +354,10 @@ impl ControlApi for FakeControl {
         Err(Status::unimplemented("controllers of feature level 5 do not have this call"))
     }
 
+    async fn reset_time(&self, _: Request<v1::ResetTimeRequest>) -> Reply<v1::ResetTimeResponse> {
+        Err(Status::unimplemented("controllers of feature level 6 do not have this call"))
+    }
+
     async fn set_subnet_pool(&self, _: Request<v1::SetSubnetPoolRequest>) -> Reply<v1::SubnetPool> {
         Err(Status::unimplemented("controllers of feature level 6 do not have this call"))
     }

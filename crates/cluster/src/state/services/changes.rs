@@ -7,7 +7,10 @@ use crate::{
     dependency::is_one_shot,
     event::{Event, NewRollout},
     level::Level,
-    model::{Baseline, ChangeRecord, Rollout, RolloutState, Service, ServiceName, ServiceSpec},
+    model::{
+        Baseline, ChangeRecord, RollbackCause, Rollout, RolloutState, Service, ServiceName, ServiceSpec,
+        StackSpec, TaskState,
+    },
     state::{State, apply},
 };
 use std::sync::Arc;
@@ -74,6 +77,35 @@ pub(super) fn record_update(
     record
 }
 
+/// Returns the last task that has failed in the last update of a service.
+pub(super) fn find_failed_task(state: &State, service: &Service) -> Option<RollbackCause> {
+    let update = service.rollout.as_ref().filter(|_| state.level() >= Level::SEVENTH)?;
+    let failed = state.tasks_of(service.id).filter(|task| {
+        task.template_version == update.to
+            && task.created >= update.started
+            && task.status.state == TaskState::Failed
+    });
+    let last = failed.max_by_key(|task| task.status.since)?;
+    Some(RollbackCause::Task(last.id, last.node?))
+}
+
+/// Returns the events that accept the automatic rollbacks whose versions `spec` declares. Such a service gets no new rollout,
+/// so nothing else would show that it is what its user wants. `events` apply the spec.
+pub(super) fn accept_rollbacks(state: &State, spec: &StackSpec, events: &[Event]) -> Vec<Event> {
+    let has_new_rollout = |service: &Service| {
+        events.iter().any(
+            |event| matches!(event, Event::ServiceUpdated { id, rollout: Some(_), .. } if *id == service.id),
+        )
+    };
+    let accepted = state.services_of(&spec.name).filter(|service| {
+        state.level() >= Level::SEVENTH
+            && service.rollout.as_ref().is_some_and(|rollout| rollout.is_automatic && !rollout.is_accepted)
+            && spec.services.contains_key(&*service.name.service)
+            && !has_new_rollout(service)
+    });
+    accepted.map(|service| Event::RollbackAccepted { id: service.id }).collect()
+}
+
 /// Adds the rest of the change to `events`, which roll `failed` back.
 pub(super) fn extend_rollback(
     state: &State,
@@ -116,7 +148,8 @@ fn restore_companion(
         Cause::Failure(reason) => {
             let message =
                 format!("it was to change together with {}, which has failed: {reason}", failed.name);
-            derive_automatic_rollback(state, service, rollout, to, message.into())
+            let cause = RollbackCause::Service(failed.name.to_string().into());
+            derive_automatic_rollback(state, service, rollout, to, (message.into(), Some(cause)))
         }
     };
     restored.unwrap_or_else(|obstacle| {
@@ -150,7 +183,7 @@ pub(super) fn skip_reverted_jobs(state: &State, events: &[Event]) -> Vec<Event> 
 /// Turns the events that apply an earlier spec of a stack into a rollback.
 pub(in crate::state) fn convert_to_rollback(state: &State, mut events: Vec<Event>) -> Vec<Event> {
     let mut after = state.clone();
-    events.retain(|event| !matches!(event, Event::RunSkipped { .. }));
+    events.retain(|event| !matches!(event, Event::RunSkipped { .. } | Event::RollbackAccepted { .. }));
     for event in &mut events {
         if let Event::ServiceUpdated { rollout: Some(kind), .. } = event {
             *kind = NewRollout::Rollback;

@@ -93,6 +93,9 @@ impl Domain for Services {
             Event::RolloutChanged { id, rollout } => {
                 change(&mut state.services, id, |service| service.rollout = Some(rollout.clone()));
             }
+            Event::RollbackAccepted { id } => change(&mut state.services, id, |service| {
+                service.rollout.iter_mut().for_each(|rollout| rollout.is_accepted = true);
+            }),
             Event::RunSkipped { id } => {
                 let now = state.now;
                 change(&mut state.services, id, |service| service.change.skipped_since = Some(now));
@@ -332,6 +335,8 @@ fn update_service(
     let versions_in_use: BTreeSet<u64> = state.tasks_of(id).map(|task| task.template_version).collect();
     let Some(known) = state.service(id) else { return };
     let record = changes::record_update(state, known, spec, template_version, rollout);
+    let is_rollback = matches!(rollout, Some(NewRollout::Rollback));
+    let cause = changes::find_failed_task(state, known).filter(|_| is_rollback);
     let Some(service) = get_mut(&mut state.services, &id) else { return };
     service.change = record;
     service.version += 1;
@@ -354,6 +359,8 @@ fn update_service(
             message: "".into(),
             is_automatic: false,
             canary_versions: Vec::new(),
+            cause,
+            is_accepted: false,
         });
     }
     let template = service.templates.entry(template_version).or_insert_with(|| TemplateVersion {

@@ -94,6 +94,7 @@ pub(crate) fn apply(spec: &StackSpec, expected_version: Option<u64>) -> Handler<
                 Event::StackUpdated { stack: spec.name.as_str().into(), volumes: spec.volumes.clone() },
             );
         }
+        events.extend(services::changes::accept_rollbacks(state, spec, &events));
         // A new comment in a file is no change of the stack, so it does not increase its version.
         events.extend(projects::apply_stack(state, spec)?);
         Ok(events)

@@ -31,7 +31,12 @@ pub(crate) async fn read_last_lines(client: &Client, tasks: &[Task]) -> String {
 }
 
 async fn read_log(client: &Client, task: &str) -> Vec<String> {
-    let request = &LogsRequest { target: task.to_owned(), tail: Some(MAX_LINES), ..LogsRequest::default() };
+    let request = &LogsRequest {
+        target: task.to_owned(),
+        tail: Some(MAX_LINES),
+        finds_removed: true,
+        ..LogsRequest::default()
+    };
     let open = |mut api: Api| async move { api.logs(request.clone()).await };
     let mut lines = Vec::new();
     // The lines are optional, so errors are ignored.

@@ -1,0 +1,217 @@
+//! Sets the cluster's time back after the controllers' clocks were ahead.
+//!
+//! Decisions compare recorded times with each other, and some use them as identities. So times in the future move to the
+//! milliseconds before the new time, and keep their order. Deadlines keep their distance from the present instead. The
+//! audit log, and times that are compared with the clocks of machines, stay as they are.
+
+use super::{
+    Rejection, SnapshotItem, State,
+    handler::{Handler, Rules},
+};
+use crate::{
+    event::Event,
+    ids::Timestamp,
+    level::Level,
+    model::{
+        AccessValue, AuditEntry, ClusterInfo, Deployment, FormerPreview, ProxyRecord, Service, Source,
+        Target, Task, Volume,
+    },
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+/// Receiver of the times at which something has happened.
+type Visit<'a> = &'a mut dyn FnMut(&mut Timestamp);
+
+/// `from` is the time of the leader. That of the state is only as recent as its last command.
+pub(crate) fn set_back(from: Timestamp, to: Timestamp) -> Handler<'static> {
+    let audit = move |_: &State| {
+        let detail = format!("back by {} s", from.millis_since(to) / 1000);
+        AuditEntry::new("cluster.reset-time", "").with_detail(detail)
+    };
+    Rules::for_admins(Level::SEVENTH, audit).with_effects(move |state| match to < from {
+        true => Ok(vec![Event::TimeSetBack { from: from.max(state.now), to }]),
+        false => Err(Rejection::Precondition("the cluster's time is not ahead".to_owned())),
+    })
+}
+
+/// Returns the state as it would be at the earlier time `to`.
+pub(super) fn move_times(state: &State, from: Timestamp, to: Timestamp) -> State {
+    let mut recorded = BTreeSet::new();
+    for mut item in state.snapshot_items() {
+        visit_records(&mut item, &mut |time| _ = recorded.insert(*time));
+    }
+    let replacements = plan_replacements(recorded, to);
+    let mut moved = State::default();
+    // A login that began in the future would last too long.
+    for mut item in state.snapshot_items().filter(|item| !matches!(item, SnapshotItem::ConsoleSession(_))) {
+        visit_records(&mut item, &mut |time| *time = replacements.get(time).copied().unwrap_or(*time));
+        move_deadlines(&mut item, from, to);
+        moved.restore_item(item);
+    }
+    moved.now = to;
+    moved
+}
+
+/// Returns new values for as few times as possible, so that all keep their order and none is after `to`.
+fn plan_replacements(recorded: BTreeSet<Timestamp>, to: Timestamp) -> BTreeMap<Timestamp, Timestamp> {
+    let free = (0..=to.0).rev().map(Timestamp);
+    recorded.into_iter().rev().zip(free).take_while(|(time, replacement)| time > replacement).collect()
+}
+
+fn move_deadlines(item: &mut SnapshotItem, from: Timestamp, to: Timestamp) {
+    let move_deadline = |time: &mut Timestamp| {
+        *time = if *time > from { to.plus(time.millis_since(from)) } else { to.min(*time) };
+    };
+    match item {
+        SnapshotItem::Task(task) => Arc::make_mut(task).hold_until.iter_mut().for_each(move_deadline),
+        SnapshotItem::Silence(silence) => move_deadline(&mut Arc::make_mut(silence).until),
+        SnapshotItem::Volume(volume) => {
+            if let Some(csi) = &mut Arc::make_mut(volume).csi {
+                Arc::make_mut(csi)
+                    .refusals
+                    .values_mut()
+                    .for_each(|refusal| move_deadline(&mut refusal.until));
+            }
+        }
+        // The next attempt was planned with the wrong clocks, which may also have caused the failure.
+        SnapshotItem::Proxy(ProxyRecord::Certificate(known)) if known.failures + known.postponements > 0 => {
+            let known = Arc::make_mut(known);
+            known.due = known.due.min(to);
+        }
+        _ => {}
+    }
+}
+
+fn visit_records(item: &mut SnapshotItem, visit: Visit<'_>) {
+    match item {
+        SnapshotItem::Cluster(info) => visit_cluster(info, visit),
+        SnapshotItem::Token(_, token) => visit(&mut token.created),
+        SnapshotItem::Controller(controller) => visit(&mut controller.joined),
+        SnapshotItem::Node(node) => {
+            let node = Arc::make_mut(node);
+            visit_all([&mut node.joined, &mut node.status.since], visit);
+        }
+        SnapshotItem::Stack(stack) => {
+            let stack = Arc::make_mut(stack);
+            visit_all([&mut stack.created, &mut stack.updated], visit);
+        }
+        SnapshotItem::Service(service) => visit_service(Arc::make_mut(service), visit),
+        SnapshotItem::Task(task) => visit_task(Arc::make_mut(task), visit),
+        SnapshotItem::File(file) => {
+            let file = Arc::make_mut(file);
+            visit_all([&mut file.created, &mut file.updated], visit);
+        }
+        SnapshotItem::FileVersion(.., version) => visit(&mut Arc::make_mut(version).created),
+        SnapshotItem::Project(_, record) => visit_all(&mut record.uploaded, visit),
+        SnapshotItem::Volume(volume) => visit_volume(Arc::make_mut(volume), visit),
+        SnapshotItem::Network(network) => visit(&mut Arc::make_mut(network).created),
+        SnapshotItem::Registry(registry) => visit(&mut Arc::make_mut(registry).updated),
+        SnapshotItem::Source(source) => visit_source(Arc::make_mut(source), visit),
+        SnapshotItem::Access(record) => {
+            let record = Arc::make_mut(record);
+            visit_all([&mut record.created, &mut record.updated], visit);
+            if let AccessValue::Account(account) = &mut record.value {
+                visit_all(account.secret.iter_mut().flat_map(|secret| &mut secret.issued), visit);
+            }
+        }
+        SnapshotItem::RemovedAccount(account) => {
+            let account = Arc::make_mut(account);
+            visit(&mut account.removed);
+            visit_all(account.login.iter_mut().flat_map(|login| &mut login.issued), visit);
+        }
+        SnapshotItem::Target(target) => visit_target(Arc::make_mut(target), visit),
+        SnapshotItem::Holder(holder) => {
+            let holder = Arc::make_mut(holder);
+            visit(&mut holder.created);
+            visit_all(holder.used.iter_mut().map(|(time, _)| time).chain(&mut holder.revoked), visit);
+        }
+        SnapshotItem::Record(record) => visit(&mut record.at),
+        SnapshotItem::Response(_, at, _) => visit(at),
+        _ => {}
+    }
+}
+
+fn visit_all<'a>(times: impl IntoIterator<Item = &'a mut Timestamp>, visit: Visit<'_>) {
+    times.into_iter().for_each(visit);
+}
+
+/// The times of restores stay, because they are part of the names of backups.
+fn visit_cluster(info: &mut ClusterInfo, visit: Visit<'_>) {
+    visit(&mut info.created);
+    visit_all(info.rotation.iter_mut().map(|rotation| &mut rotation.started), visit);
+    visit_all(info.locked_out.values_mut().flat_map(BTreeMap::values_mut), visit);
+}
+
+fn visit_service(service: &mut Service, visit: Visit<'_>) {
+    visit_all([&mut service.created, &mut service.updated, &mut service.handled_until], visit);
+    visit_all(&mut service.change.skipped_since, visit);
+    for (version, mut template) in service.templates.clone() {
+        visit(&mut template.created);
+        service.templates.insert(version, template);
+    }
+    if let Some(rollout) = &mut service.rollout {
+        visit_all([&mut rollout.started, &mut rollout.since], visit);
+    }
+    for run in &mut service.executions {
+        visit_all([&mut run.started, &mut run.since].into_iter().chain(&mut run.due), visit);
+    }
+    visit_all(Arc::make_mut(&mut service.scaling).changes.iter_mut().map(|change| &mut change.at), visit);
+    let images = Arc::make_mut(&mut service.image_history);
+    visit(&mut images.checked);
+    visit_all(images.candidates.iter_mut().map(|candidate| &mut candidate.seen), visit);
+    visit_all(images.installed.iter_mut().map(|installed| &mut installed.at), visit);
+    for setback in images.unanswered.iter_mut().chain(&mut images.postponed) {
+        visit_all([&mut setback.since, &mut setback.at], visit);
+    }
+}
+
+/// The start and the end of its program have the time of its node.
+fn visit_task(task: &mut Task, visit: Visit<'_>) {
+    visit_all([&mut task.created, &mut task.stopping, &mut task.status.since], visit);
+    visit_all(&mut task.status.running, visit);
+}
+
+fn visit_volume(volume: &mut Volume, visit: Visit<'_>) {
+    let backups = &mut volume.backups;
+    visit_all([&mut volume.created, &mut backups.handled_until], visit);
+    visit_all(backups.last_good.iter_mut().chain(&mut backups.failure).map(|result| &mut result.at), visit);
+    visit_all(backups.check.iter_mut().map(|check| &mut check.at), visit);
+    if let Some(csi) = volume.csi.as_mut().map(Arc::make_mut) {
+        visit_all(csi.attachments.values_mut().map(|attachment| &mut attachment.last_used), visit);
+        visit_all(csi.copies.values_mut().map(|copy| &mut copy.created), visit);
+    }
+}
+
+fn visit_source(source: &mut Source, visit: Visit<'_>) {
+    visit(&mut source.created);
+    visit_all(source.error.iter_mut().map(|error| &mut error.since), visit);
+    for FormerPreview::Kept(time) | FormerPreview::Expired(time) in source.former_previews.values_mut() {
+        visit(time);
+    }
+    for stack in source.stacks.values_mut().map(Arc::make_mut) {
+        visit_all(
+            stack.trial.iter_mut().map(|trial| &mut trial.since).chain(&mut stack.stack_created),
+            visit,
+        );
+        for deployment in stack.deployments.iter_mut().chain(&mut stack.running) {
+            let Deployment { created, applied, since, .. } = Arc::make_mut(deployment);
+            visit_all([created, since].into_iter().chain(applied), visit);
+        }
+    }
+}
+
+fn visit_target(target: &mut Target, visit: Visit<'_>) {
+    visit_all(&mut target.failing_since, visit);
+    for (id, mut problem) in target.reported.clone() {
+        visit_all([&mut problem.since].into_iter().chain(&mut problem.ended), visit);
+        target.reported.insert(id, problem);
+    }
+    for (name, mut time) in target.deployed.clone() {
+        visit(&mut time);
+        target.deployed.insert(name, time);
+    }
+    visit_all(target.waiting.iter_mut().map(|message| &mut Arc::make_mut(message).at), visit);
+}
