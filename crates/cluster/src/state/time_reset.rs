@@ -13,8 +13,8 @@ use crate::{
     ids::Timestamp,
     level::Level,
     model::{
-        AccessValue, AuditEntry, ClusterInfo, Deployment, FormerPreview, ProxyRecord, Service, Source,
-        Target, Task, Volume,
+        AccessValue, AuditEntry, BackupHistory, ClusterInfo, Deployment, FormerPreview, ProxyRecord, Service,
+        Source, Target, Task, Volume,
     },
 };
 use std::{
@@ -107,6 +107,9 @@ fn visit_records(item: &mut SnapshotItem, visit: Visit<'_>) {
         SnapshotItem::FileVersion(.., version) => visit(&mut Arc::make_mut(version).created),
         SnapshotItem::Project(_, record) => visit_all(&mut record.uploaded, visit),
         SnapshotItem::Volume(volume) => visit_volume(Arc::make_mut(volume), visit),
+        SnapshotItem::ClusterRepository(repository) => {
+            visit_backups(&mut Arc::make_mut(repository).history, visit)
+        }
         SnapshotItem::Network(network) => visit(&mut Arc::make_mut(network).created),
         SnapshotItem::Registry(registry) => visit(&mut Arc::make_mut(registry).updated),
         SnapshotItem::Source(source) => visit_source(Arc::make_mut(source), visit),
@@ -175,14 +178,18 @@ fn visit_task(task: &mut Task, visit: Visit<'_>) {
 }
 
 fn visit_volume(volume: &mut Volume, visit: Visit<'_>) {
-    let backups = &mut volume.backups;
-    visit_all([&mut volume.created, &mut backups.handled_until], visit);
-    visit_all(backups.last_good.iter_mut().chain(&mut backups.failure).map(|result| &mut result.at), visit);
-    visit_all(backups.check.iter_mut().map(|check| &mut check.at), visit);
+    visit(&mut volume.created);
+    visit_backups(&mut volume.backups, visit);
     if let Some(csi) = volume.csi.as_mut().map(Arc::make_mut) {
         visit_all(csi.attachments.values_mut().map(|attachment| &mut attachment.last_used), visit);
         visit_all(csi.copies.values_mut().map(|copy| &mut copy.created), visit);
     }
+}
+
+fn visit_backups(backups: &mut BackupHistory, visit: Visit<'_>) {
+    visit(&mut backups.handled_until);
+    visit_all(backups.last_good.iter_mut().chain(&mut backups.failure).map(|result| &mut result.at), visit);
+    visit_all(backups.check.iter_mut().map(|check| &mut check.at), visit);
 }
 
 fn visit_source(source: &mut Source, visit: Visit<'_>) {
@@ -213,5 +220,6 @@ fn visit_target(target: &mut Target, visit: Visit<'_>) {
         visit(&mut time);
         target.deployed.insert(name, time);
     }
+    visit_all(target.sent.iter_mut().map(|message| &mut Arc::make_mut(message).at), visit);
     visit_all(target.waiting.iter_mut().map(|message| &mut Arc::make_mut(message).at), visit);
 }

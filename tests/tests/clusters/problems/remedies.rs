@@ -19,6 +19,10 @@ const NOT_RUN: &[(Kind, &str)] = &[
         "only the owner of the network can repair it; `limited_ports` runs `wharf doctor`",
     ),
     (Kind::NodeClockWrong, "its command would set the clock of this machine"),
+    (Kind::NodeRemoved, "`removed_nodes` causes it, and stops the agent without systemd"),
+    (Kind::RegistryUnreachable, "`lost_registry` causes it, and replaces the registry"),
+    (Kind::DnsFailing, "it needs the name server of `site_certificates`, which runs its remedy"),
+    (Kind::StateBackupFailing, "`state_backups` causes it, and runs its remedy"),
     (Kind::CertificateFailing, "it needs an authority; `status` runs the remedy for an expired certificate"),
 ];
 
@@ -60,7 +64,8 @@ impl Operator {
     pub(super) fn check_all_kinds(&self) {
         let helped = self.helped.borrow();
         let is_excused = |kind: &Kind| NOT_RUN.iter().any(|(other, _)| other == kind);
-        let wrong = Vec::from_iter(Kind::ALL.iter().filter(|kind| helped.contains(kind) == is_excused(kind)));
+        let wrong =
+            Vec::from_iter(Kind::ALL.iter().filter(|kind| helped.contains(*kind) == is_excused(kind)));
         assert!(wrong.is_empty(), "either run a remedy of {wrong:?}, or give a reason in NOT_RUN");
     }
 }
