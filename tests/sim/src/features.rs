@@ -262,6 +262,7 @@ impl Scenario {
                 self.platform.propose(view.number, commands);
             }
         }
+        self.approve_plans();
         Ok(())
     }
 

@@ -15,7 +15,7 @@ use wharf_cluster::{
     image_updates::{
         create_update, find_due_image, find_policy, is_check_due, is_new_image, keep_followed_images,
     },
-    model::{BackupResult, CanaryVerdict, Deployment, ImageNews, NodeState, Source},
+    model::{BackupResult, Blob, CanaryVerdict, CopyMode, Deployment, ImageNews, NodeState, Source},
     routing::Routing,
     scaling::{Loads, Purpose, Scaler},
     sleep::is_about_to_run,
@@ -158,18 +158,33 @@ impl Round<'_> {
 
     fn make_backups(&mut self) {
         let state = self.state;
-        for backup in find_due_backups(state, self.now) {
+        let due = find_due_backups(state, self.now);
+        let is_due = |name: &Arc<str>| due.iter().any(|backup| backup.volumes.contains(name));
+        let ended_holds =
+            state.volumes().filter(|volume| !is_due(&volume.name)).filter_map(|volume| volume.hold);
+        self.loops.commands.extend(ended_holds.map(|number| Command::ReleaseVolumes { number }));
+        for backup in &due {
             let awake = Vec::from_iter(
                 backup.volumes.iter().flat_map(|name| list_services_to_keep_awake(state, name)),
             );
             self.loops.leases.extend(awake.iter().map(|service| (*service, Purpose::Backup)));
             let obstacle = backup.volumes.iter().find_map(|name| find_backup_obstacle(state, name));
+            let volumes = || backup.volumes.iter().filter_map(|name| state.volume(name));
+            let is_held = volumes().any(|volume| volume.hold.is_some());
             let duration = match obstacle {
-                _ if awake.iter().any(|service| is_about_to_run(state, *service)) => WAKE_TIMEOUT,
+                _ if !is_held && awake.iter().any(|service| is_about_to_run(state, *service)) => WAKE_TIMEOUT,
                 Some(_) => BACKUP_TIMEOUT,
                 None => WORK_TIME,
             };
             if !self.work_for("backup", &backup.stack, duration) {
+                continue;
+            }
+            let stops_programs = volumes()
+                .filter_map(|volume| volume.spec.backup.as_ref())
+                .any(|policy| policy.programs == Some(CopyMode::Stop));
+            if stops_programs && !is_held && obstacle.is_none() {
+                let names = backup.volumes.iter().map(ToString::to_string).collect();
+                self.loops.commands.push(Command::HoldVolumes { names, number: self.now.0 });
                 continue;
             }
             for name in &backup.volumes {
@@ -233,8 +248,12 @@ impl Round<'_> {
 /// Returns why a volume cannot be copied now.
 fn find_backup_obstacle(state: &State, name: &str) -> Option<&'static str> {
     let is_ready = |node| state.node(node).is_some_and(|node| node.status.state == NodeState::Ready);
-    if !state.volume(name)?.nodes.keys().copied().all(is_ready) {
+    let volume = state.volume(name)?;
+    if !volume.nodes.keys().copied().all(is_ready) {
         return Some("its node does not respond");
+    }
+    if volume.hold.is_some() {
+        return state.tasks_using_volume(name).next().map(|_| "its tasks have not stopped");
     }
     find_service_without_task(state, name).map(|_| "no task can run the command before the copy")
 }
@@ -255,5 +274,9 @@ fn prepare_commit(state: &State, project: &Project, stack: &str, deployment: &De
         return DeploymentStep::Refuse { commit, message: rejection.to_string() };
     }
     let prepared = Preparation { fingerprint: commit.id.clone(), commit, ..Preparation::default() };
+    let needs_approval = project.blueprint.source.as_ref().is_some_and(|source| source.needs_approval);
+    if needs_approval && deployment.plan.is_none() {
+        return DeploymentStep::Wait { prepared, plan: Blob::default() };
+    }
     DeploymentStep::Apply { prepared, command: Box::new(command) }
 }

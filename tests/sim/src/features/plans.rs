@@ -11,7 +11,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use wharf_cluster::{
     command::Command,
     ids::{ServiceId, TaskId},
-    model::{Availability, Service},
+    model::{Availability, CopyMode, Service},
     preview::{Action, Fate, plan_drain, plan_node_loss, preview},
 };
 
@@ -69,7 +69,10 @@ impl Scenario {
         for (service, tasks) in kept {
             // A task follows its required neighbours and hosts.
             let is_free = service.spec.template.placement.affinities.iter().all(|rule| !rule.required);
-            if is_free && self.list_task_ids(service) != tasks {
+            let policy = self.projects[index].blueprint.backup.as_ref();
+            let stops_for_backups = policy.is_some_and(|policy| policy.programs == Some(CopyMode::Stop))
+                && !service.spec.template.container.mounts.is_empty();
+            if is_free && !stops_for_backups && self.list_task_ids(service) != tasks {
                 self.findings.add(Check::PlanWrong, stack, format!("{} was to be unchanged", service.name));
             }
         }

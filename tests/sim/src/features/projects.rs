@@ -47,6 +47,9 @@ impl Project {
     pub(super) fn commit(&mut self, branch: &str) {
         let id = format!("{:07}{:033}", self.commits.len() + 1, 0);
         self.commits.insert(id.clone(), self.blueprint.clone());
+        if branch == MAIN_BRANCH {
+            self.listing.commits.insert(format!("refs/tags/v1.{}.0", self.commits.len()), id.clone());
+        }
         self.listing.commits.insert(branch.to_owned(), id);
     }
 }

@@ -1,23 +1,21 @@
 //! Generates stacks. A blueprint has the services of a project and their dependencies, which stay for a whole run. The other
 //! settings of each service follow from a seed, which a change can replace.
 
+mod objects;
 mod settings;
 
 use super::{Climate, release::Release};
 use crate::{rng::Rng, workload::declare_volumes};
 use std::{collections::BTreeMap, sync::Arc};
 use wharf_cluster::{
-    directories::{PathUse, arrange},
     model::{
-        BackupPolicy, Condition, CopyMode, Dependency, ImagePolicy, Mount, MountKind, NetworkSpec, Schedule,
+        BackupPolicy, Condition, CopyMode, Dependency, FileKind, ImagePolicy, NetworkSpec, Schedule,
         SourceSpec, StackSpec, VolumeSpec,
     },
     state::State,
 };
 use wharf_proto::v1;
 
-/// Writable path of a project.
-const DIRECTORY: &str = "./uploads";
 /// Pattern of the branches that get a preview.
 const PREVIEW_PATTERN: &str = "feature/*";
 
@@ -110,8 +108,9 @@ pub struct ServicePlan {
     /// Release that it runs, if its role has releases.
     pub release: Release,
     depends_on: BTreeMap<String, Dependency>,
-    /// Set if it mounts the directory of the project: true if the Compose file shows that it writes there.
-    directory: Option<bool>,
+    directories: Vec<objects::DirectoryUse>,
+    /// Kinds of the stack's files that it mounts.
+    files: Vec<FileKind>,
 }
 
 /// Content of a project at one time.
@@ -127,8 +126,11 @@ pub struct Blueprint {
     pub source: Option<SourceSpec>,
     /// Value of a variable of all containers. Another value replaces all tasks.
     pub revision: u32,
-    backup: Option<BackupPolicy>,
-
+    /// Version of its secret and its config. Another version replaces the tasks that mount them.
+    pub file_version: u32,
+    /// Settings for the backups of its volumes.
+    pub backup: Option<BackupPolicy>,
+    network: NetworkSpec,
     climate: Climate,
 }
 
@@ -141,14 +143,14 @@ impl Blueprint {
             let has_host = role.find_host().is_none_or(|host| services.contains_key(&host));
             if rng.chance(probability) && has_host {
                 let depends_on = draw_dependencies(rng, role, services.keys().copied());
-                let has_directory =
-                    matches!(role, Role::Api | Role::Web | Role::Queue) && rng.chance(directory_share);
-                let directory = has_directory.then(|| rng.chance(0.3));
+                let directories = objects::draw_directories(rng, role, directory_share);
+                let files = objects::draw_files(rng, role);
                 let plan = ServicePlan {
                     seed: rng.range(0..=u64::MAX),
                     release: Release::default(),
                     depends_on,
-                    directory,
+                    directories,
+                    files,
                 };
                 services.insert(role, plan);
             }
@@ -160,8 +162,9 @@ impl Blueprint {
             image_policy: (delivery == 0).then(|| draw_image_policy(rng, climate)),
             source: (delivery == 1).then(|| draw_source(rng, climate)),
             revision: 0,
+            file_version: 1,
             backup: rng.chance(0.6).then(|| draw_backup(rng, climate)),
-
+            network: objects::draw_network(rng, project),
             climate,
         }
     }
@@ -186,7 +189,7 @@ impl Blueprint {
         let spec = StackSpec {
             name: stack.to_owned(),
             services: services.collect(),
-            networks: BTreeMap::from([(format!("{stack}_default"), NetworkSpec::default())]),
+            networks: BTreeMap::from([(format!("{stack}_default"), self.network.clone())]),
             ..StackSpec::default()
         };
         let mut spec = StackSpec::try_from(v1::StackSpec::from(&spec)).expect("generated services are valid");
@@ -196,39 +199,9 @@ impl Blueprint {
         }
         let data = VolumeSpec { backup: self.backup.clone().map(Arc::new), ..VolumeSpec::default() };
         spec.volumes.extend(["data", "files"].map(|name| (format!("{stack}_{name}"), data.clone())));
-        self.add_directory(state, &mut spec);
+        self.add_directories(state, &mut spec);
+        self.add_files(&mut spec);
         spec
-    }
-
-    /// Mounts the project's directory `./uploads` in the services that use it.
-    fn add_directory(&self, state: &State, spec: &mut StackSpec) {
-        let writers = self.services.iter().filter_map(|(role, plan)| Some((role.name(), plan.directory?)));
-        let describe = |(service, has_sign)| PathUse {
-            service,
-            source: DIRECTORY,
-            is_writable: true,
-            has_sign,
-            ..PathUse::default()
-        };
-        let uses = Vec::from_iter(writers.map(describe));
-        let arrangement = arrange(state, &spec.name, &uses);
-        for (name, directory) in arrangement.list_volumes() {
-            spec.volumes.insert(
-                name.to_owned(),
-                VolumeSpec { directory: Some(Arc::new(directory.clone())), ..VolumeSpec::default() },
-            );
-        }
-        for used in &uses {
-            let Some((service, mount)) =
-                spec.services.get_mut(used.service).zip(arrangement.find_mount(DIRECTORY))
-            else {
-                continue;
-            };
-            let mount =
-                Mount { kind: MountKind::Directory(mount), target: "/uploads".to_owned(), read_only: false };
-            service.template.container.mounts.push(mount);
-            service.canary = service.canary.filter(|canary| canary.check(service).is_ok());
-        }
     }
 }
 
@@ -263,8 +236,12 @@ fn draw_image_policy(rng: &mut Rng, climate: Climate) -> ImagePolicy {
 }
 
 fn draw_source(rng: &mut Rng, climate: Climate) -> SourceSpec {
+    let (branch, tags) = rng.pick([("", ""), ("main", ""), ("", "^1")]);
     SourceSpec {
-        branch: rng.pick(["", "main"]).to_owned(),
+        branch: branch.to_owned(),
+        tags: tags.to_owned(),
+        // A plan that waits for a person is worth a message.
+        needs_approval: climate != Climate::Healthy && rng.chance(0.2),
         timeout: if climate == Climate::Healthy { 600_000 } else { rng.pick([90_000, 120_000]) },
         previews: rng.pick(["", PREVIEW_PATTERN, PREVIEW_PATTERN]).to_owned(),
         max_previews: rng.pick([1, 5]),
@@ -278,7 +255,7 @@ fn draw_backup(rng: &mut Rng, climate: Climate) -> BackupPolicy {
     BackupPolicy {
         repository: "/backups".to_owned(),
         schedule: rng.chance(0.9).then(|| Schedule { cron, ..Schedule::default() }),
-        programs: rng.pick([None, Some(CopyMode::Pause), Some(CopyMode::Run)]),
+        programs: rng.pick([None, None, Some(CopyMode::Pause), Some(CopyMode::Run), Some(CopyMode::Stop)]),
         ..BackupPolicy::default()
     }
 }

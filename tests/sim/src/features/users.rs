@@ -11,7 +11,7 @@ use wharf_cluster::{
     command::{Command, SourceChange},
     ids::Timestamp,
     image_updates::keep_followed_images,
-    model::{Availability, BackupResult, Service, Source},
+    model::{Availability, BackupResult, DeploymentState, Service, Source},
     preview::{Fate, plan_drain},
 };
 
@@ -96,6 +96,7 @@ impl Scenario {
         if let Some(plan) = blueprint.services.values_mut().nth(position) {
             plan.seed = self.rng.range(0..=u64::MAX);
         }
+        blueprint.file_version += u32::from(self.rng.chance(0.5));
         if blueprint.image_policy.is_none() {
             return self.deliver(index);
         }
@@ -176,6 +177,19 @@ impl Scenario {
         };
         self.observer.changed_by_hand.insert(service.name.clone());
         self.platform.request(command);
+    }
+
+    /// Approves the plans of commits, after a moment.
+    pub(super) fn approve_plans(&mut self) {
+        for (name, stack) in self.state.sources().flat_map(|source| &source.stacks) {
+            let Some(waiting) = stack.find_in_state(DeploymentState::Waiting) else { continue };
+            if self.platform.has_answered() && self.rng.chance(0.7) {
+                self.findings.count("approved plans");
+                self.platform.request(
+                    SourceChange::Approve { stack: name.to_string(), number: waiting.number }.into(),
+                );
+            }
+        }
     }
 
     /// Promotes the canaries that have run for `age` milliseconds.

@@ -33,7 +33,8 @@ pub(super) struct Visitors {
 }
 
 pub(super) fn has_route(service: &Service) -> bool {
-    !service.removing && service.spec.template.container.labels.contains_key(ROUTE_LABEL)
+    let all_labels = [&service.spec.template.container.labels, &service.spec.labels];
+    !service.removing && all_labels.iter().any(|labels| labels.contains_key(ROUTE_LABEL))
 }
 
 /// Returns the stack and the name of a service's route.

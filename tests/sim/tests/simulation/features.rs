@@ -27,6 +27,7 @@ fn run_seeds(variant: Variant, count: u64) -> BTreeMap<&'static str, u64> {
 fn features_work_together() {
     let counts = run_seeds(Variant::Quick, read_number("WHARF_SIM_SEEDS").unwrap_or(0).max(18));
     let kinds = [
+        "approved plans",
         "backups",
         "deployed commits",
         "deployed previews",

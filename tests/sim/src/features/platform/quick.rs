@@ -15,7 +15,7 @@ use wharf_cluster::{
     event::Event,
     ids::{NodeId, TaskId, Timestamp},
     level::Level,
-    model::{self, DesiredState, Exit, NodeDescription, NodeState, Task, TaskState},
+    model::{self, DesiredState, Exit, NodeDescription, NodeDevice, NodeState, Task, TaskState},
     state::{Reply, State},
 };
 use wharf_controller::{
@@ -138,6 +138,11 @@ impl QuickCluster {
                 memory: cluster.rng.pick([500, 1_000, 1_000]),
                 runtimes: vec!["wharf".to_owned()],
                 has_directories: true,
+                devices: Vec::from_iter((index > 0).then(|| NodeDevice {
+                    name: "nvidia.com/gpu=0".to_owned(),
+                    aliases: Vec::new(),
+                    tasks: 1,
+                })),
                 ..NodeDescription::default()
             };
             if let Some(Reply::Node(node)) = cluster.execute(Command::RegisterNode { description }) {

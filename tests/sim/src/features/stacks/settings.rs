@@ -3,10 +3,10 @@
 use super::{Blueprint, Role, ServicePlan};
 use crate::{features::Climate, program::JOB_COMMAND, rng::Rng, workload::SHARED_VOLUME};
 use wharf_cluster::model::{
-    Affinity, Canary, ContainerSpec, Distance, EndpointMode, FailureAction, HealthCheck, HealthTest, Mode,
-    Mount, MountKind, NetworkUse, Order, Overlap, Placement, Platform, Port, PortMode, Preference, Protocol,
-    Reservation, RestartCondition, RestartPolicy, ScalePolicy, Schedule, ServiceSpec, Strategy, Submounts,
-    UpdateConfig,
+    Affinity, Canary, ContainerSpec, DeviceRequest, Distance, EndpointMode, FailureAction, HealthCheck,
+    HealthTest, Mode, Mount, MountKind, NetworkMode, NetworkUse, Order, Overlap, Placement, Platform, Port,
+    PortMode, PortRange, Preference, Protocol, Reservation, RestartCondition, RestartPolicy, ScalePolicy,
+    Schedule, ServiceSpec, Strategy, Submounts, UpdateConfig,
 };
 use wharf_routes::labels::ROUTE_LABEL;
 
@@ -96,7 +96,17 @@ impl Draft<'_> {
             *[&mut namespaces.network, &mut namespaces.ipc, &mut namespaces.pid][self.rng.index(3)] = host;
             return;
         }
-        container.networks.insert(format!("{}_default", self.stack), NetworkUse::default());
+        if self.role == Role::Agent && self.rng.chance(0.3) {
+            container.network_mode = NetworkMode::Host;
+        } else {
+            container.networks.insert(format!("{}_default", self.stack), NetworkUse::default());
+        }
+        container.stop_grace_period = self.rng.pick([0, 10_000]);
+        container.runtime = self.rng.chance(0.05).then(|| "wharf".to_owned());
+        if matches!(self.role, Role::Api | Role::Queue) && self.risks(0.1) {
+            let whole = DeviceRequest::Any { kind: "gpu".to_owned(), count: Some(1) };
+            container.devices.requests.push(if self.rng.chance(0.5) { whole.with_share(500) } else { whole });
+        }
         container.mounts.extend(self.draw_mount());
         if !container.mounts.is_empty() && !self.role.is_job() && self.rng.chance(0.5) {
             container.labels.insert("wharf.backup.before".to_owned(), "dump".to_owned());
@@ -116,15 +126,21 @@ impl Draft<'_> {
             });
         }
         if self.role == Role::Web && self.risks(0.1) {
-            container.ports.push(Port {
-                target: 80,
-                published: self
-                    .rng
-                    .pick([None, Some(8000 + u16::from(self.blueprint.project.as_bytes()[0]))]),
-                protocol: self.rng.pick([Protocol::Tcp, Protocol::Udp]),
-                mode: self.rng.pick([PortMode::Host, PortMode::Ingress]),
-                ..Port::default()
-            });
+            container.ports.push(self.draw_port());
+        }
+    }
+
+    fn draw_port(&mut self) -> Port {
+        let published = self.rng.pick([None, Some(8000 + u16::from(self.blueprint.project.as_bytes()[0]))]);
+        let mode = self.rng.pick([PortMode::Host, PortMode::Ingress]);
+        let has_range = published.is_none() && self.rng.chance(0.5);
+        Port {
+            target: 80,
+            published,
+            host_ip: (mode == PortMode::Host && self.rng.chance(0.5)).then(|| "127.0.0.1".to_owned()),
+            protocol: self.rng.pick([Protocol::Tcp, Protocol::Udp]),
+            mode,
+            published_range: has_range.then_some(PortRange { first: 9_000, last: 9_009 }),
         }
     }
 
@@ -243,6 +259,10 @@ impl Draft<'_> {
             true => self.rng.pick([EndpointMode::Vip, EndpointMode::Vip, EndpointMode::Dnsrr]),
             false => EndpointMode::Vip,
         };
+        // Files for Swarm have their routes in `deploy.labels`.
+        if self.rng.chance(0.2) {
+            spec.labels.extend(spec.template.container.labels.remove_entry(ROUTE_LABEL));
+        }
         spec.local_traffic = !spec.template.container.ports.is_empty() && self.rng.chance(0.5);
         let is_host = self.role == Role::Cache && self.has(Role::Sidecar);
         if self.rng.chance(0.55) && !is_host {
