@@ -21,7 +21,7 @@ use crate::{
 use wharf_routes::labels::has_route_labels;
 
 impl Author {
-    pub(super) fn to_rights(&self) -> Rights {
+    pub(crate) fn to_rights(&self) -> Rights {
         self.grants.iter().cloned().collect()
     }
 }
