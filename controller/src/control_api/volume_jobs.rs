@@ -1,6 +1,6 @@
 //! Checks requests for moves, snapshots, backups and restores of volumes and for moves of tasks, and starts them ([`crate::volume_jobs`]).
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::sync::Arc;
 
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
@@ -15,6 +15,7 @@ use crate::{
 };
 use wharf_cluster::{
     access::{Action, Refusal, Subject, check_backup_policy, find_service_owner},
+    backup::list_nodes_with_restic,
     command::Command,
     ids::NodeId,
     model::{BackupPolicy, RUN_STACK, Volume},
@@ -258,8 +259,7 @@ fn choose_reader(state: &State, sessions: &Sessions, volume: &Volume) -> Option<
     if volume.nodes.keys().any(|node| sessions.is_responding(*node)) {
         return None;
     }
-    let saved = state.volumes().filter(|other| other.backups.last_good.is_some());
-    let with_restic: BTreeSet<NodeId> = saved.flat_map(|other| other.nodes.keys().copied()).collect();
+    let with_restic = list_nodes_with_restic(state);
     let nodes = choose_trusted_nodes(state, |node| Some(with_restic.contains(&node.id)));
     nodes.iter().map(|node| node.id).find(|node| sessions.is_responding(*node))
 }

@@ -1,7 +1,7 @@
 //! Stores the state in the cluster's repository. Controllers run without privileges and often without restic, so a trusted node
 //! runs it. The leader encrypts the state first, with a key that no node has.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::sync::Arc;
 
 use anyhow::{Context, Error, Result, anyhow, bail};
 use bytes::Bytes;
@@ -23,7 +23,9 @@ use crate::{
     leader::dispatcher::Sessions,
 };
 use wharf_cluster::{
-    backup::{SET_REPOSITORY_COMMAND, STATE_TAG, Section, find_expired, list_cluster_names},
+    backup::{
+        SET_REPOSITORY_COMMAND, STATE_TAG, Section, find_expired, list_cluster_names, list_nodes_with_restic,
+    },
     command::Command,
     event::Event,
     ids::{NodeId, RequestId, Timestamp},
@@ -243,8 +245,7 @@ async fn open_on(
 /// Returns the nodes to try: first the node of the last backup, because only it may have the directory, and then nodes that are
 /// known to have restic. An untrusted node could claim a backup that it has not stored.
 fn choose_nodes(state: &State, sessions: &Sessions, repository: &ClusterRepository) -> Vec<NodeId> {
-    let saved = state.volumes().filter(|volume| volume.backups.last_good.is_some());
-    let with_restic: BTreeSet<NodeId> = saved.flat_map(|volume| volume.nodes.keys().copied()).collect();
+    let with_restic = list_nodes_with_restic(state);
     let nodes = choose_trusted_nodes(state, |node| {
         sessions
             .is_responding(node.id)

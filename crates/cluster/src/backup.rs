@@ -23,12 +23,12 @@ pub use repository::Repository;
 pub use retention::find_expired;
 
 use crate::{
-    ids::Timestamp,
+    ids::{NodeId, Timestamp},
     model::{BackupHistory, BackupResult, Schedule, Volume},
     state::State,
     timetable::Timetable,
 };
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 /// Largest number of attempts for one time of a schedule.
 const MAX_ATTEMPTS: u32 = 3;
@@ -93,6 +93,13 @@ pub fn advise_restore(volume: &Volume) -> Option<String> {
     let name = &volume.name;
     (volume.backups.last_good.is_some() || volume.spec.backup.is_some())
         .then(|| format!("to restore it: wharf volume restore {name} --backup latest --node NODE"))
+}
+
+/// Returns the nodes that have restic for certain, because their volumes have backups.
+#[must_use]
+pub fn list_nodes_with_restic(state: &State) -> BTreeSet<NodeId> {
+    let saved = state.volumes().filter(|volume| volume.backups.last_good.is_some());
+    saved.flat_map(|volume| volume.nodes.keys().copied()).collect()
 }
 
 impl Volume {

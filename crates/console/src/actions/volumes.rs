@@ -68,7 +68,8 @@ async fn wait_for_end(mut progress: Streaming<VolumeJobProgress>) -> Result<Vec<
 /// Lists the backups and the snapshots of a volume.
 pub(super) async fn list_copies(visitor: &Visitor, name: &str) -> Result<Reply> {
     let volume: Volume = visitor.find(Kind::Volume, name).await?;
-    let has_backups = volume.spec.as_ref().is_some_and(|spec| spec.backup.is_some());
+    let has_backups =
+        volume.last_backup.is_some() || volume.spec.as_ref().is_some_and(|spec| spec.backup.is_some());
     let (backups, snapshots) = tokio::join!(
         read_list(visitor, name, has_backups.then_some(What::ListBackups(NoArguments {}))),
         read_list(visitor, name, (!volume.homes.is_empty()).then_some(What::ListSnapshots(NoArguments {}))),
