@@ -65,7 +65,7 @@ fn is_restored(state: &State, service: &Service) -> bool {
 }
 
 /// Returns whether a template version was replaced before any of its tasks has started.
-fn is_untried(state: &State, service: &Service, version: u64) -> bool {
+pub(crate) fn is_untried(state: &State, service: &Service, version: u64) -> bool {
     let is_other = |other: u64| !service.has_equivalent_templates(version, other);
     version != service.template_version
         && is_other(service.template_version)

@@ -1,5 +1,5 @@
-//! Starts the previous version of a service that has slept, while its update is held up. A service that never sleeps would still have
-//! its old tasks.
+//! Starts the previous version in a slot where nothing runs, while the update is held up. Usually the old task would still
+//! be there, but the service has slept, or the task was lost.
 
 use super::{
     context::{Context, SlotTasks},
@@ -33,13 +33,41 @@ pub(super) fn choose_version(context: &Context<'_>) -> u64 {
     held.map_or_else(|| service.find_proven_version(), |rollout| rollout.from)
 }
 
-/// Gives a slot a task of the previous version, if the update is paused and nothing runs there. Returns whether it did.
+/// Gives a slot a task of the previous version, if nothing runs there and the update is held up. Returns whether it did.
 pub(super) fn restore_slot(
     context: &Context<'_>,
     slot: &SlotTasks<'_>,
     changes: &mut ReconciliationBuilder,
 ) -> bool {
-    let Some(rollout) = find_rollout(context, RolloutState::Paused) else { return false };
+    let version =
+        find_version_during_pause(context, slot).or_else(|| find_version_before_untried(context, slot));
+    let Some(version) = version.filter(|_| changes.can_create_task()) else { return false };
+    for task in slot.wanted().chain(slot.unreplaced()) {
+        changes.set_desired(task, DesiredState::Shutdown);
+    }
+    changes.create_task(context.service.id, slot.slot, version, restart::choose_start(context, slot));
+    true
+}
+
+/// Returns the last good version, if a slot only has a task of an update that was replaced before it began. That task
+/// waits for the dependencies of the newer update, which may never be met.
+fn find_version_before_untried(context: &Context<'_>, slot: &SlotTasks<'_>) -> Option<u64> {
+    let (state, service) = (context.state, context.service);
+    let good = service.change.baseline.version().filter(|version| service.templates.contains_key(version))?;
+    let is_held_up = |task: &Task| {
+        task.node.is_none()
+            && dependency::is_untried(state, service, task.template_version)
+            && dependency::find_unmet_for_version(state, service, task.template_version).is_some()
+    };
+    let is_stranded = service.has_open_update()
+        && slot.wanted().next().is_some()
+        && slot.wanted().all(|task| is_held_up(task));
+    is_stranded.then_some(good)
+}
+
+/// Returns the previous version, if the update of a service that has slept is paused, and a slot has no working task.
+fn find_version_during_pause(context: &Context<'_>, slot: &SlotTasks<'_>) -> Option<u64> {
+    let rollout = find_rollout(context, RolloutState::Paused)?;
     let is_covered = |task: &Task| match task.template_version == rollout.from {
         // The restart policy decides what follows such a task.
         true => task.is_wanted() || task.is_recoverable() || task.created >= rollout.since,
@@ -47,12 +75,5 @@ pub(super) fn restore_slot(
     };
     // The new version may have changed the data, so only a user may return to the previous version.
     let may_have_written = context.service.writes_data(rollout.to);
-    if may_have_written || slot.tasks.iter().any(|task| is_covered(task)) || !changes.can_create_task() {
-        return false;
-    }
-    for task in slot.wanted().chain(slot.unreplaced()) {
-        changes.set_desired(task, DesiredState::Shutdown);
-    }
-    changes.create_task(context.service.id, slot.slot, rollout.from, restart::choose_start(context, slot));
-    true
+    (!may_have_written && !slot.tasks.iter().any(|task| is_covered(task))).then_some(rollout.from)
 }

@@ -274,6 +274,19 @@ fn the_previous_version_serves_while_a_migration_has_failed() {
 }
 
 #[test]
+fn the_last_good_version_replaces_a_task_that_never_started_and_now_waits_for_a_failed_migration() {
+    let mut rig = Rig::new(2, create_chain("job:1", replicated("web:1", 1)));
+    rig.apply("shop", create_chain("job:2", reserve(replicated("web:2", 1), 1 << 50)));
+    rig.run(3);
+    let node = rig.world.running(WEB)[0].node.unwrap();
+    rig.world.lose_node(node);
+    rig.run(3);
+    rig.apply("shop", create_chain("failing", replicated("web:3", 1)));
+    rig.run(5);
+    assert_eq!(rig.world.running_images(WEB), ["web:1"], "{}", rig.world.unplaced_reason(WEB));
+}
+
+#[test]
 fn the_previous_version_serves_while_the_update_is_paused_unless_the_service_has_data() {
     for (has_data, expected) in [(false, vec!["web:1"]), (true, vec![])] {
         let create = |image: &str| {
