@@ -6,7 +6,7 @@ use wharf_cluster::{
     command::{Command, Displacement},
     feasibility::{Candidate, check_feasibility},
     ids::{NodeId, TaskId},
-    model::{DesiredState, RestartCondition, Task},
+    model::{DesiredState, Node, RestartCondition, Service, Slot, Task},
     state::{Locations, NodeLoad, State},
 };
 
@@ -104,7 +104,28 @@ impl Proposal<'_> {
                 load.add_task(task.id, task.service, template);
             }
         }
+        let is_left_out =
+            |service: &Service| self.state.tasks_of(service.id).any(|task| left_out.contains(&task.id));
+        for service in
+            self.state.services().filter(|service| !is_left_out(service) && self.may_keep_room(service, node))
+        {
+            // Services and tasks never have the same number.
+            load.add_task(TaskId(service.id.0), service.id, &service.spec.template);
+        }
         load
+    }
+
+    /// Returns whether a service that can sleep has no task on a node, and could wake on no other node than `node`.
+    fn may_keep_room(&self, service: &Service, node: NodeId) -> bool {
+        let state = self.state;
+        let candidate =
+            Candidate { template: &service.spec.template, service: service.id, slot: Slot::Replica(1) };
+        let can_wake_on = |other: &Node| {
+            check_feasibility(candidate, other, &NodeLoad::default(), &Locations::new(state)).is_ok()
+        };
+        service.spec.can_sleep()
+            && !state.tasks_of(service.id).any(|task| task.is_wanted() && task.node.is_some())
+            && !state.nodes().any(|other| other.id != node && can_wake_on(other))
     }
 
     fn remove_tasks(&self, load: &mut NodeLoad, is_removed: impl Fn(&Task) -> bool) {

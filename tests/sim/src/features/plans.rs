@@ -112,6 +112,13 @@ impl Scenario {
         self.send_visitors();
         self.step()?;
         self.expect(TIMEOUT, |scenario| {
+            // A writer that wakes before the loss is noticed may start on the lost node, so its successor has to wait.
+            let state = &*scenario.state;
+            let late = state.tasks().filter(|task| task.node == Some(node) && before.task(task.id).is_none());
+            let late_writers = late.filter(|task| {
+                state.template_of(task).is_some_and(|template| template.container.writes_data())
+            });
+            named.extend(late_writers.map(|task| task.service));
             let waiting = scenario.visitors.waiting.iter().filter_map(|id| before.service(*id));
             let surprises = waiting.filter(|service| {
                 list_awaited(&before, service).iter().all(|need| !named.contains(&need.id))
