@@ -139,9 +139,11 @@ table inet {name} {{
     iif \"lo\" return
     fib daddr type != local return
     iifgroup {group} ip daddr {{ {gateway}, {DOCKER_DNS_ADDRESS} }} th dport 53 return
-    ip daddr . meta l4proto . th dport . ip saddr @allowed_on return
-    meta l4proto . th dport . ip saddr @allowed_sources return
-    meta l4proto . th dport . ip6 saddr @allowed_sources6 return
+    # For `meta l4proto` in a set of ranges, nft 1.0.6 swaps the order of one byte, which new kernels refuse.
+    # An IPv6 packet with an extension header matches no entry, and is dropped.
+    ip daddr . ip protocol . th dport . ip saddr @allowed_on return
+    ip protocol . th dport . ip saddr @allowed_sources return
+    ip6 nexthdr . th dport . ip6 saddr @allowed_sources6 return
     drop
   }}
   chain mark_origin {{
