@@ -11,7 +11,7 @@ use tonic::Status;
 
 use super::{
     existing_data::{is_within_data, refuse_large_files},
-    meaning::Past,
+    meaning::{Past, remove_dots},
     staging::{OfferedBind, Staging, find_container, name_files},
     versions::has_same_files,
 };
@@ -179,13 +179,8 @@ impl<'a> Staging<'a> {
             })
             .collect();
         for old in past.list_data_paths().into_iter().filter(|old| !named.contains(old)) {
-            let is_match = |bind: &&OfferedBind<'a>| match bind
-                .offer
-                .source
-                .trim_start_matches("../")
-                .trim_start_matches("./")
-            {
-                "." | ".." => past.find_mount(bind.offer).and_then(Mount::data_directory) == Some(old),
+            let is_match = |bind: &&OfferedBind<'a>| match remove_dots(&bind.offer.source).as_str() {
+                "" => past.find_mount(bind.offer).and_then(Mount::data_directory) == Some(old),
                 names => Path::new(old).ends_with(names),
             };
             let found = binds

@@ -7,11 +7,11 @@ use tonic::Status;
 
 use super::{
     directories::locate_project,
-    meaning::Past,
+    meaning::{Past, remove_dots},
     staging::{OfferedBind, Staging, name_first, refuse_lost_files},
 };
 use wharf_cluster::{
-    directories::{Arrangement, find_inner_path, has_data},
+    directories::{Arrangement, find_inner_path, has_data, list_outer_paths},
     model::{Binding, DirectoryMount, MountKind},
 };
 use wharf_proto::v1::{self, OfferedMount, PlannedUpload, ProjectLayout};
@@ -158,14 +158,9 @@ fn locate_source(directory: &Path, source: &str) -> PathBuf {
     located
 }
 
-fn remove_dots(source: &str) -> Vec<&str> {
-    source.split('/').filter(|name| !matches!(*name, "." | "..")).collect()
-}
-
 /// Returns whether a path is one of the sorted paths in `data`, or lies within one.
 pub(super) fn is_within_data(path: &str, data: &[String]) -> bool {
-    let mut outer = std::iter::successors(Some(path), |path| Some(path.rsplit_once('/')?.0));
-    outer.any(|path| data.binary_search_by(|other| other.as_str().cmp(path)).is_ok())
+    list_outer_paths(path).any(|path| data.binary_search_by(|other| other.as_str().cmp(path)).is_ok())
 }
 
 pub(super) fn refuse_large_files(offer: &OfferedMount) -> Status {

@@ -121,9 +121,14 @@ impl<'a> Past<'a> {
             Some(root) => !previous.starts_with(root),
             None => previous.starts_with(RELOCATED_ROOTS),
         };
-        let names: Vec<&str> = offer.source.split('/').filter(|name| !matches!(*name, "." | "..")).collect();
-        has_moved && !names.is_empty() && previous.ends_with(names.join("/"))
+        let names = remove_dots(&offer.source);
+        has_moved && !names.is_empty() && previous.ends_with(names)
     }
+}
+
+/// Returns the part of a source that does not depend on the place of the Compose file: `data/db` for `../data/db`.
+pub(super) fn remove_dots(source: &str) -> String {
+    Vec::from_iter(source.split('/').filter(|name| !matches!(*name, "." | ".."))).join("/")
 }
 
 fn find_node_path(mount: &Mount) -> Option<&str> {

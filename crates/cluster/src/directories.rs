@@ -42,6 +42,11 @@ pub fn find_inner_path<'a>(outer: &str, inner: &'a str) -> Option<&'a str> {
     (!rest.split('/').any(|name| name == "..")).then_some(rest)
 }
 
+/// Returns a path and then each of its parents.
+pub fn list_outer_paths(path: &str) -> impl Iterator<Item = &str> {
+    std::iter::successors(Some(path), |path| Some(path.rsplit_once('/')?.0))
+}
+
 /// Returns the name of the volume for a path. Nodes store the data under it, so it must stay the same in later versions.
 #[must_use]
 pub fn name_volume(stack: &str, path: &str) -> String {
@@ -166,8 +171,8 @@ impl Arrangement {
 
     /// Returns the path of the innermost volume that contains a source.
     fn find_path<'a>(&self, source: &'a str) -> Option<&'a str> {
-        let mut outer = std::iter::successors(Some(source), |path| Some(path.rsplit_once('/')?.0));
-        outer.find(|path| self.volumes.contains_key(*path) && find_inner_path(path, source).is_some())
+        list_outer_paths(source)
+            .find(|path| self.volumes.contains_key(*path) && find_inner_path(path, source).is_some())
     }
 
     /// Joins the volumes that begin with their first task and that a service needs together.

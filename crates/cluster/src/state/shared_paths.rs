@@ -2,6 +2,7 @@
 
 use super::State;
 use crate::{
+    directories::list_outer_paths,
     expand::has_placeholder,
     feasibility::{Candidate, Reason, check_placement_rules},
     ids::NodeId,
@@ -103,11 +104,10 @@ impl<'a> SharedPaths<'a> {
 
 /// Returns the users of a path, and those of the paths around and within it.
 fn list_overlapping<'a>(paths: &'a StackPaths, path: &'a str) -> impl Iterator<Item = &'a Users> {
-    let outer = std::iter::successors(Some(path), |path| Some(path.rsplit_once('/')?.0));
     let longer = paths.range::<str, _>((Bound::Excluded(path), Bound::Unbounded));
     let inner = longer.map_while(move |(other, users)| Some((other.strip_prefix(path)?, users)));
     let inner = inner.filter(|(rest, _)| rest.starts_with('/')).map(|(_, users)| users);
-    outer.filter_map(|path| paths.get(path)).chain(inner)
+    list_outer_paths(path).filter_map(|path| paths.get(path)).chain(inner)
 }
 
 fn add_user(users: &mut Users, directory: Arc<SlotDirectory>) {
