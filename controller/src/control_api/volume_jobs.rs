@@ -17,6 +17,7 @@ use wharf_cluster::{
     access::{Action, Refusal, Subject, check_backup_policy, find_service_owner},
     backup::list_nodes_with_restic,
     command::Command,
+    directories::{CopiedVolumes, list_companions, select_copied_volumes},
     ids::NodeId,
     model::{BackupPolicy, RUN_STACK, Volume},
     state::State,
@@ -40,6 +41,7 @@ pub(super) async fn move_volume(
     let (to, request_id) = (nodes::find_node(core, &request.to)?, parse_request_id(&request.request_id)?);
     let (state, command) = (core.published.state(), Command::MoveVolume { name: request.name.clone(), to });
     call.record_decision(describe_command(&state, &command), call.check(&state, &command)).await?;
+    check_followers(&state, &request, to)?;
     let (sender, stream) = mpsc::unbounded_channel();
     let client = MoveClient {
         sender,
@@ -47,6 +49,24 @@ pub(super) async fn move_volume(
     };
     VolumeMover { core: core.clone(), sessions, name: request.name, to, request_id, client }.start().await?;
     Ok(Box::pin(UnboundedReceiverStream::new(stream)))
+}
+
+/// Fails if a move would part a directory from the volumes around or within it, so that their services find no node.
+fn check_followers(state: &State, request: &MoveVolumeRequest, to: NodeId) -> Result<(), Status> {
+    let name = &request.name;
+    let companions = state.volume(name).map(|volume| list_companions(state, volume)).unwrap_or_default();
+    let left = companions.iter().filter(|other| !other.nodes.contains_key(&to)).map(|other| &*other.name);
+    let left =
+        Vec::from_iter(left.filter(|other| !request.followers.iter().any(|follower| follower == other)));
+    if left.is_empty() {
+        return Ok(());
+    }
+    Err(Status::failed_precondition(format!(
+        "services need volume {name} together with {}; name these volumes as followers and move them next, or run: wharf \
+         volume move {name} --to {}",
+        left.join(", "),
+        state.node_name(to)
+    )))
 }
 
 /// Starts the move of a running task to another node. The returned stream shows the progress.
@@ -88,7 +108,7 @@ pub(super) async fn move_task(
 /// Starts a job with snapshots or backups. The returned stream shows the progress.
 pub(super) async fn start_job(
     call: &Call,
-    request: VolumeJobRequest,
+    mut request: VolumeJobRequest,
 ) -> Result<ResponseStream<VolumeJobProgress>, Status> {
     let core = &call.core;
     let sessions = core.dispatcher.current_sessions().ok_or_else(agent_errors::not_leader_error)?;
@@ -106,7 +126,17 @@ pub(super) async fn start_job(
         }
         _ => {}
     }
-    let decision = check_job(call, &request);
+    let mut decision = check_job(call, &request);
+    let mut first_message = None;
+    // A refusal must not tell which volumes another stack has.
+    if decision.is_ok() && matches!(request.what, Some(What::CreateSnapshot(_) | What::CreateBackup(_))) {
+        let copied = select_copied_volumes(&core.published.state(), &request.names);
+        if copied.names != request.names {
+            first_message = Some(describe_selection(&copied));
+            request.names = copied.names;
+            decision = check_job(call, &request);
+        }
+    }
     let entry = describe_volume_job(&core.published.state(), &request);
     match entry {
         Some(entry) => call.record_decision(entry, decision).await?,
@@ -140,11 +170,26 @@ pub(super) async fn start_job(
         }
     }
     let (client, stream) = mpsc::unbounded_channel();
+    if let Some(message) = first_message {
+        // This function still has the receiver.
+        let _ = client.send(Ok(message));
+    }
     let names = volumes.iter().map(|volume| volume.name.clone()).collect();
     let running = core.volume_jobs.add(&state, volume_jobs::name_kind(&request), names, None);
     let job = Job::new(core.clone(), sessions, running, Some((client, call.rights().clone())));
     tokio::spawn(volume_jobs::run_request(job, volumes, request));
     Ok(Box::pin(UnboundedReceiverStream::new(stream)))
+}
+
+fn describe_selection(CopiedVolumes { names, unwritten }: &CopiedVolumes) -> VolumeJobProgress {
+    let note = match unwritten.is_empty() {
+        true => String::new(),
+        false => format!(
+            "leaving out {}: containers have only written to the volumes within",
+            unwritten.join(", ")
+        ),
+    };
+    VolumeJobProgress { note, volumes: names.clone(), ..Default::default() }
 }
 
 /// Cancels a job, if the client could have started it.

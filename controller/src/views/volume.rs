@@ -8,6 +8,7 @@ use crate::core::Core;
 use wharf_cluster::{
     access::{Rights, Subject, find_volume_owner},
     csi::plan_volume,
+    directories::{list_companions, list_inner_volumes},
     model,
     state::State,
 };
@@ -62,6 +63,8 @@ pub(crate) fn convert_volume(state: &State, volume: &model::Volume) -> v1::Volum
         used_by: state.services_using_volume(&volume.name).iter().map(ToString::to_string).collect(),
         copies: copies.collect(),
         conflicts: state.list_conflicts(volume),
+        inner_volumes: list_inner_volumes(state, volume).iter().map(|inner| inner.name.to_string()).collect(),
+        companions: list_companions(state, volume).iter().map(|other| other.name.to_string()).collect(),
         held: volume.hold.is_some(),
         shared: volume.is_shared(),
         size: None,

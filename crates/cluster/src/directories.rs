@@ -1,5 +1,11 @@
 //! Gives the writable relative paths of a stack their volumes. The stack and the path alone identify the data, so it stays the same
 //! for any service, and wherever the project lies.
+//!
+//! * `nested`: the volumes that copies and moves have to include
+
+mod nested;
+
+pub use nested::{CopiedVolumes, list_companions, list_inner_volumes, select_copied_volumes};
 
 use crate::{
     model::{Binding, DirectoryMount, DirectorySpec, Volume},

@@ -2,7 +2,6 @@
 
 mod copies;
 mod csi;
-mod directories;
 mod jobs;
 mod moves;
 mod sizes;

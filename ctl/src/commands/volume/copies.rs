@@ -1,11 +1,8 @@
 //! Commands of `wharf volume` for snapshots and backups. The leader runs each as a job, and sends its progress.
 
-use super::{
-    super::{
-        confirm,
-        stacks::follow::{self, Scope},
-    },
-    directories::{find_path, list_inner},
+use super::super::{
+    confirm,
+    stacks::follow::{self, Scope},
 };
 use crate::{
     cli::{CopyArgs, Format, RepositoryArgs, RestoreVolume, VolumeSelection},
@@ -37,16 +34,20 @@ pub(super) async fn create_snapshot(client: &Client, copy: CopyArgs, name: Optio
     let request =
         create_request(client, copy.volumes, RepositoryArgs::default(), What::CreateSnapshot(name.clone()))
             .await?;
-    let volumes = request.names.join(", ");
-    run_job(client, VolumeJobRequest { programs: copy.programs.unwrap_or_default(), ..request }).await?;
-    print_line(&format!("created snapshot {name} of {volumes}"))
+    let requested = request.names.clone();
+    let result =
+        run_job(client, VolumeJobRequest { programs: copy.programs.unwrap_or_default(), ..request }).await?;
+    print_line(&sanitize(&format!(
+        "created snapshot {name} of {}",
+        result.volumes.unwrap_or(requested).join(", ")
+    )))
 }
 
 pub(super) async fn list_snapshots(client: &Client, volumes: VolumeSelection, format: Format) -> Result<()> {
     let request =
         create_request(client, volumes, RepositoryArgs::default(), What::ListSnapshots(NoArguments {}))
             .await?;
-    print_copies(&run_job(client, request).await?, "snapshot", format)
+    print_copies(&run_job(client, request).await?.copies, "snapshot", format)
 }
 
 pub(super) async fn remove_snapshot(
@@ -75,7 +76,7 @@ pub(super) async fn create_backup(
     let VolumeJobRequest { names, backup, what, .. } =
         create_request(client, copy.volumes, repository, What::CreateBackup(NoArguments {})).await?;
     let programs = copy.programs.unwrap_or_default();
-    let backups = run_job(client, VolumeJobRequest { names, backup, programs, what, ..flags }).await?;
+    let backups = run_job(client, VolumeJobRequest { names, backup, programs, what, ..flags }).await?.copies;
     backups.iter().try_for_each(|backup| {
         print_line(&sanitize(&format!("created backup {} of {}", backup.id, backup.volume)))
     })
@@ -139,7 +140,7 @@ pub(super) async fn list_backups(
         VolumeJobRequest { source: source.unwrap_or_default(), node: node.unwrap_or_default(), ..request },
     )
     .await?;
-    print_copies(&backups, "backup", format)
+    print_copies(&backups.copies, "backup", format)
 }
 
 /// Restores volumes, and then waits for the services that use them.
@@ -150,14 +151,16 @@ pub(super) async fn restore(client: &Client, args: RestoreVolume, wait_timeout: 
     };
     let request = create_request(client, args.volumes, args.repository, what).await?;
     let volumes = into_volumes(client.get(&list_request(Kind::Volume)).await?);
+    let restored = || volumes.iter().filter(|volume| request.names.contains(&volume.name));
     // Only the user knows whether their data is to be replaced, too.
-    for inner in list_inner(&volumes, &request.names) {
-        let name = sanitize(&inner.name);
+    let inner =
+        restored().flat_map(|volume| &volume.inner_volumes).filter(|inner| !request.names.contains(inner));
+    for name in BTreeSet::from_iter(inner) {
+        let name = sanitize(name);
         eprintln!(
             "warning: volume {name} lies within this directory, and keeps its data unless you name it, too"
         );
     }
-    let restored = || volumes.iter().filter(|volume| request.names.contains(&volume.name));
     // The cluster knows only the backups that it has made with a volume's own settings.
     let is_own_latest = matches!(&request.what, Some(What::RestoreBackup(id)) if id == "latest")
         && request.backup.is_none()
@@ -204,32 +207,9 @@ async fn create_request(
     };
     let names = match volumes.stack {
         Some(stack) => find_volumes_of_stack(client, stack, purpose).await?,
-        None if matches!(what, What::CreateBackup(_) | What::CreateSnapshot(_)) => {
-            add_inner_volumes(client, volumes.names, purpose).await?
-        }
         None => volumes.names,
     };
     Ok(VolumeJobRequest { names, backup, what: Some(what), ..VolumeJobRequest::default() })
-}
-
-/// Adds the volumes that containers see within the directories of a project, because a copy would silently lack their files.
-async fn add_inner_volumes(client: &Client, mut names: Vec<String>, purpose: Purpose) -> Result<Vec<String>> {
-    let volumes = into_volumes(client.get(&list_request(Kind::Volume)).await?);
-    let inner_volumes = list_inner(&volumes, &names);
-    if !inner_volumes.is_empty() {
-        // A directory around them has no data until a container writes there.
-        let is_unwritten = |volume: &&Volume| volume.homes.is_empty() && find_path(volume).is_some();
-        for outer in volumes.iter().filter(is_unwritten) {
-            names.retain(|name| *name != outer.name);
-        }
-    }
-    for inner in inner_volumes {
-        match find_reason_to_omit(inner, &inner.stack, purpose) {
-            Some(reason) => eprintln!("leaving out {}: {reason}", sanitize(&inner.name)),
-            None => names.push(inner.name.clone()),
-        }
-    }
-    Ok(names)
 }
 
 /// Returns the volumes of a stack that can be copied, and tells the user about the others.
@@ -278,8 +258,17 @@ fn find_reason_to_omit(volume: &Volume, stack: &str, purpose: Purpose) -> Option
     }
 }
 
-/// Runs a job and prints its notes. Returns the snapshots or backups that it has named.
-pub(super) async fn run_job(client: &Client, request: VolumeJobRequest) -> Result<Vec<SavedCopy>> {
+/// Result of a job.
+#[derive(Default)]
+pub(in crate::commands) struct JobResult {
+    /// Names of its volumes, if the controller has added those within a directory.
+    volumes: Option<Vec<String>>,
+    /// Snapshots or backups that it has named.
+    copies: Vec<SavedCopy>,
+}
+
+/// Runs a job and prints its notes.
+pub(super) async fn run_job(client: &Client, request: VolumeJobRequest) -> Result<JobResult> {
     let call = |mut api: Api, request| async move { api.run_volume_job(request).await };
     follow_job(client.write(request, call).await?).await
 }
@@ -287,14 +276,21 @@ pub(super) async fn run_job(client: &Client, request: VolumeJobRequest) -> Resul
 /// Does the same for a job that has started.
 pub(in crate::commands) async fn follow_job(
     mut progress: tonic::Streaming<wharf_proto::v1::VolumeJobProgress>,
-) -> Result<Vec<SavedCopy>> {
+) -> Result<JobResult> {
     const CONNECTION_LOST: &str = "lost the connection; the job is cancelled unless it was already complete";
-    let mut copies = Vec::new();
+    let mut result = JobResult::default();
     loop {
         match progress.message().await {
-            Ok(Some(message)) if message.complete => return Ok(copies),
-            Ok(Some(message)) if message.note.is_empty() => copies.extend(message.copies),
-            Ok(Some(message)) => eprintln!("{}", sanitize(&message.note)),
+            Ok(Some(message)) if message.complete => return Ok(result),
+            Ok(Some(message)) => {
+                if !message.note.is_empty() {
+                    eprintln!("{}", sanitize(&message.note));
+                }
+                if !message.volumes.is_empty() {
+                    result.volumes = Some(message.volumes);
+                }
+                result.copies.extend(message.copies);
+            }
             Ok(None) => return Err(Failure::failed(CONNECTION_LOST)),
             Err(status) if is_transient(&status) => {
                 return Err(Failure::failed(format!("{}; {CONNECTION_LOST}", status.message())));

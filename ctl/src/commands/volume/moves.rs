@@ -1,6 +1,5 @@
 //! Moves volumes to another node.
 
-use super::directories::list_followers;
 use crate::{
     client::{Api, Client, into_volumes, list_request, request_id},
     commands::{
@@ -12,7 +11,7 @@ use crate::{
 };
 use std::{collections::BTreeSet, time::Duration};
 use tokio::time::{Instant, sleep};
-use wharf_proto::v1::{GetRequest, Kind, MoveVolumeRequest};
+use wharf_proto::v1::{Kind, MoveVolumeRequest, Volume};
 
 /// Time in which a node deletes its copy of a volume that has left. The volume cannot return before.
 const DELETION_TIME: Duration = Duration::from_secs(30);
@@ -26,17 +25,22 @@ pub(super) async fn move_volume(
     detach: bool,
     wait_timeout: Duration,
 ) -> Result<()> {
-    let request = GetRequest { names: vec![name.clone()], ..list_request(Kind::Volume) };
-    let named = into_volumes(client.get(&request).await?);
     let volumes = into_volumes(client.get(&list_request(Kind::Volume)).await?);
-    let followers = list_followers(&volumes, &name, &to);
-    let moved = || named.iter().chain(followers.iter().copied());
+    // The controller rejects the move of a missing volume.
+    let named = volumes.iter().find(|volume| volume.name == name);
+    let is_follower = |other: &&Volume| {
+        named.is_some_and(|named| named.companions.contains(&other.name))
+            && other.homes.iter().any(|home| home.node != to && home.node_id != to)
+    };
+    let followers = Vec::from_iter(volumes.iter().filter(is_follower));
+    let moved = || named.into_iter().chain(followers.iter().copied());
     let services = Vec::from_iter(moved().flat_map(|volume| volume.used_by.clone()).collect::<BTreeSet<_>>());
     let before = follow::record_state_of_services(client, &services).await?;
     let from = moved().flat_map(|volume| &volume.homes).find(|home| home.node != to);
     let mut names = Vec::from_iter(followers.iter().map(|volume| volume.name.clone()));
     // The same command continues after an interruption between two volumes.
-    let has_arrived = named.iter().flat_map(|volume| &volume.homes).any(|home| home.node == to);
+    let has_arrived =
+        named.iter().flat_map(|volume| &volume.homes).any(|home| home.node == to || home.node_id == to);
     if names.is_empty() || !has_arrived {
         names.insert(0, name);
     }
@@ -50,11 +54,11 @@ pub(super) async fn move_volume(
 /// Moves all volumes of a set. After a failure, the moved volumes return, because a task needs all of them on one node.
 pub(crate) async fn move_together(client: &Client, names: &[String], from: &str, to: &str) -> Result<()> {
     for (index, name) in names.iter().enumerate() {
-        let Err(failure) = request_move(client, name, to).await else { continue };
+        let Err(failure) = request_move(client, name, &names[index + 1..], to).await else { continue };
         let mut message = failure.message.clone();
         for moved in &names[..index] {
             eprintln!("{}; moving volume {moved} back", sanitize(&failure.message));
-            if let Err(failure) = move_back(client, moved, from).await {
+            if let Err(failure) = move_back(client, moved, names, from).await {
                 message = format!(
                     "{message}\nvolume {moved} has not returned, so its tasks wait ({}); to try again: wharf volume move {moved} \
                      --to {from}",
@@ -67,19 +71,24 @@ pub(crate) async fn move_together(client: &Client, names: &[String], from: &str,
     Ok(())
 }
 
-async fn move_back(client: &Client, name: &str, to: &str) -> Result<()> {
+async fn move_back(client: &Client, name: &str, followers: &[String], to: &str) -> Result<()> {
     let deadline = Instant::now() + DELETION_TIME;
     loop {
-        match request_move(client, name, to).await {
+        match request_move(client, name, followers, to).await {
             Err(_) if Instant::now() < deadline => sleep(RETRY_INTERVAL).await,
             result => return result,
         }
     }
 }
 
-/// Moves one volume and shows the progress.
-async fn request_move(client: &Client, name: &str, to: &str) -> Result<()> {
-    let request = MoveVolumeRequest { request_id: request_id(), name: name.to_owned(), to: to.to_owned() };
+/// Moves one volume and shows the progress. The caller moves `followers` to the same node.
+async fn request_move(client: &Client, name: &str, followers: &[String], to: &str) -> Result<()> {
+    let request = MoveVolumeRequest {
+        request_id: request_id(),
+        name: name.to_owned(),
+        to: to.to_owned(),
+        followers: followers.to_vec(),
+    };
     let call = |mut api: Api, request| async move { api.move_volume(request).await };
     let progress = client.write(request, call).await?;
     move_progress::follow(progress, &format!("volume {name}"), "wharf volume ls").await?;

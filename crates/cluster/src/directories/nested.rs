@@ -1,0 +1,77 @@
+//! Volumes whose paths lie within one another. Containers see them as one directory, so they are copied and moved together.
+
+use super::{find_inner_path, has_data};
+use crate::{access::find_volume_owner, model::Volume, state::State};
+
+/// Volumes of a new snapshot or backup.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct CopiedVolumes {
+    /// Names of the volumes to copy.
+    pub names: Vec<String>,
+    /// Requested directories that have no data apart from the volumes within them.
+    pub unwritten: Vec<String>,
+}
+
+fn contains(outer: &Volume, inner: &Volume) -> bool {
+    let paths = outer.spec.directory.as_ref().zip(inner.spec.directory.as_ref());
+    paths.is_some_and(|(outer, inner)| find_inner_path(&outer.path, &inner.path).is_some())
+}
+
+/// Returns all directories of the stack to which a directory belongs, and nothing for another volume.
+fn list_siblings<'a>(state: &'a State, volume: &'a Volume) -> impl Iterator<Item = &'a Volume> {
+    let stack = volume.spec.directory.as_ref().map(|_| find_volume_owner(volume));
+    let siblings = stack.into_iter().flat_map(move |stack| state.list_directory_volumes(stack));
+    siblings.map(|sibling| &**sibling).filter(|sibling| !sibling.removing)
+}
+
+/// Returns the other volumes whose data containers see within a directory.
+#[must_use]
+pub fn list_inner_volumes<'a>(state: &'a State, outer: &'a Volume) -> Vec<&'a Volume> {
+    let is_declared = |volume: &Volume| state.find_declaring_stack(volume).is_some();
+    let is_inner = |inner: &&Volume| {
+        inner.name != outer.name
+            && contains(outer, inner)
+            && has_data(state, inner)
+            && (is_declared(inner) || !is_declared(outer))
+    };
+    list_siblings(state, outer).filter(is_inner).collect()
+}
+
+/// Returns the other volumes that have to be on the node of a directory, because a service mounts a path around all of them.
+#[must_use]
+pub fn list_companions<'a>(state: &'a State, volume: &'a Volume) -> Vec<&'a Volume> {
+    let declared =
+        || list_siblings(state, volume).filter(|other| state.find_declaring_stack(other).is_some());
+    // Outer paths can be nested, too, and the shortest contains the others.
+    let outer = declared().filter(|outer| contains(outer, volume));
+    let Some(outer) = outer.min_by_key(|outer| outer.spec.directory.as_ref().map(|spec| spec.path.len()))
+    else {
+        return Vec::new();
+    };
+    declared()
+        .filter(|other| other.name != volume.name && other.nodes.len() == 1 && contains(outer, other))
+        .collect()
+}
+
+/// Adds the volumes within the requested directories, because a copy would lack their files.
+#[must_use]
+pub fn select_copied_volumes(state: &State, requested: &[String]) -> CopiedVolumes {
+    let mut selected = CopiedVolumes::default();
+    let mut added = Vec::new();
+    for name in requested {
+        let volume = state.volume(name);
+        let inner = volume.map(|volume| list_inner_volumes(state, volume)).unwrap_or_default();
+        if inner.is_empty() || volume.is_some_and(|volume| has_data(state, volume)) {
+            selected.names.push(name.clone());
+        } else {
+            selected.unwritten.push(name.clone());
+        }
+        added.extend(
+            inner.iter().map(|inner| inner.name.to_string()).filter(|inner| !requested.contains(inner)),
+        );
+    }
+    added.sort();
+    added.dedup();
+    selected.names.extend(added);
+    selected
+}
