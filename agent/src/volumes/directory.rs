@@ -3,13 +3,15 @@
 //! The volume's `_data` has everything that moves and backups have to keep:
 //!
 //! * `content`: the file or directory that containers see
-//! * `delivered.json`: the files that the project has brought. Whatever differs from them was written by a container
-//! * `conflicts`: the project's versions of the files that a container has changed, too
+//! * `delivered.json`: the files that the project or an upload has brought. Whatever differs from them was written by a container
+//! * `conflicts/content`: the project's versions of the files that a container has changed or deleted
+//! * `conflicts/removed/content`: an empty file for each file that a container has changed, and the project has removed
 //!
 //! The file `unwritten` beside `_data` marks a copy that the cluster need not know, because any node can make it again.
 //! Containers can change all of `_data` at any time, so no path follows a link, and the record is input like any other.
 
 mod merge;
+mod uploaded;
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File, Metadata};
@@ -26,9 +28,11 @@ use wharf_image::rootfs::file_copy::{FileHandle, visit_tree};
 use wharf_proto::project::{CONFLICTS_NAME, CONTENT_NAME, join_paths};
 
 pub use merge::{Delivery, Reader};
+pub use uploaded::record_upload;
 
 // The following names are stored on the disks of nodes, so they stay the same in all versions.
 const RECORD_NAME: &str = "delivered.json";
+const REMOVAL_CONFLICTS: &str = "conflicts/removed";
 const UNWRITTEN_MARK: &str = "unwritten";
 /// Largest size of a record in bytes.
 const MAX_RECORD_BYTES: u64 = 32 << 20;
@@ -51,9 +55,18 @@ struct Delivered {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum Content {
-    File { size: u64, chunks: Vec<String> },
+    File {
+        size: u64,
+        chunks: Vec<String>,
+    },
     Directory,
     Link(String),
+    /// File of an upload, which is only known by its size and its exact time.
+    Uploaded {
+        size: u64,
+        seconds: i64,
+        nanoseconds: i64,
+    },
 }
 
 /// Volume that is a path of a project.
@@ -202,21 +215,27 @@ impl DirectoryCopy {
         Ok(visited.is_ok() && record.is_empty())
     }
 
-    /// Returns the first files whose version in the project has not arrived, by their paths in the content.
+    /// Returns the first files whose change in the project has not arrived, by their paths in the content.
     pub fn list_conflicts(&self) -> Vec<String> {
         let mut paths = Vec::new();
-        let Ok(conflicts) =
-            self.open_root().and_then(|root| root.open(&join_paths(CONFLICTS_NAME, CONTENT_NAME)))
-        else {
-            return paths;
-        };
-        // An error ends the list. A user may be deleting the files.
-        let _ = visit_tree(conflicts, &mut |file, path| {
-            if !file.metadata().is_dir() {
-                paths.push(String::from_utf8_lossy(path).into_owned());
-            }
-            if paths.len() < MAX_CONFLICTS { Ok(()) } else { Err(io::Error::other("the list is full")) }
-        });
+        for directory in [CONFLICTS_NAME, REMOVAL_CONFLICTS] {
+            let conflicts = self.open_root().and_then(|root| root.open(&join_paths(directory, CONTENT_NAME)));
+            let Ok(conflicts) = conflicts else { continue };
+            // An error ends the list. A user may be deleting the files.
+            let _ = visit_tree(conflicts, &mut |file, path| {
+                if paths.len() == MAX_CONFLICTS {
+                    return Err(io::Error::other("the list is full"));
+                }
+                let path = String::from_utf8_lossy(path).into_owned();
+                // Deleting the file resolves its conflict with a removal.
+                let is_resolved =
+                    directory == REMOVAL_CONFLICTS && !self.contains(&Self::locate_content(&path));
+                if !file.metadata().is_dir() && !is_resolved {
+                    paths.push(path);
+                }
+                Ok(())
+            });
+        }
         paths
     }
 

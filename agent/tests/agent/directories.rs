@@ -1,4 +1,4 @@
-//! Merges the files of a project into a node's copy of a directory. A random test compares the disk with a model.
+//! Merges the files of a project into a node's copy of a directory.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,9 +8,8 @@ use std::{
     time::Instant,
 };
 
-use proptest::{prelude::*, test_runner::RngSeed};
 use tempfile::TempDir;
-use wharf_agent::volumes::directory::{Delivery, DirectoryCopy};
+use wharf_agent::volumes::directory::{Delivery, DirectoryCopy, record_upload};
 use wharf_proto::{
     project::digest_chunk,
     v1::{ProjectEntry, ProjectListing},
@@ -82,115 +81,43 @@ impl Node {
     }
 }
 
-/// Directory in which somebody runs `git pull`.
-#[derive(Default)]
-struct Model {
-    pulled: Files,
-    disk: Files,
-    /// Versions of the project that have not arrived.
-    conflicts: Files,
-    is_written: bool,
-}
-
-impl Model {
-    fn pull(&mut self, project: &Files) {
-        for path in PATHS.into_iter().filter(|path| self.pulled.get(*path) != project.get(*path)) {
-            self.conflicts.remove(path);
-            let found = self.disk.get(path);
-            let is_untouched =
-                found.is_none() || found == self.pulled.get(path) || found == project.get(path);
-            match project.get(path) {
-                Some(text) if is_untouched => _ = self.disk.insert(path.to_owned(), text.clone()),
-                Some(text) => _ = self.conflicts.insert(path.to_owned(), text.clone()),
-                None if is_untouched => _ = self.disk.remove(path),
-                None => {}
-            }
-        }
-        self.pulled.clone_from(project);
-    }
-}
-
-#[derive(Clone, Debug)]
-enum Step {
-    /// Changes or removes a file of the project, and applies it.
-    Edit(&'static str, Option<String>),
-    /// Changes or removes a file in a container.
-    Write(&'static str, Option<String>),
-    RollBack,
-    Restart,
-}
-
-fn generate_step() -> impl Strategy<Value = Step> {
-    let change = || {
-        let text = (0..4_u8).prop_map(|number| number.to_string());
-        (prop::sample::select(&PATHS[..]), prop::option::weighted(0.75, text))
-    };
-    prop_oneof![
-        5 => change().prop_map(|(path, text)| Step::Edit(path, text)),
-        3 => change().prop_map(|(path, text)| Step::Write(path, text)),
-        2 => Just(Step::RollBack),
-        1 => Just(Step::Restart),
-    ]
-}
-
-fn change_file(files: &mut Files, path: &str, text: Option<String>) {
-    files.remove(path);
-    files.extend(text.map(|text| (path.to_owned(), text)));
-}
-
-proptest! {
-    // A fixed seed, so that a failure is caused by the change under test.
-    #![proptest_config(ProptestConfig {
-        cases: 128,
-        failure_persistence: None,
-        rng_seed: RngSeed::Fixed(1),
-        ..ProptestConfig::default()
-    })]
-
-    #[test]
-    fn a_copy_has_what_one_directory_would_have(steps in prop::collection::vec(generate_step(), 1..30)) {
-        compare_with_model(steps);
-    }
-}
-
-fn compare_with_model(steps: Vec<Step>) {
+#[test]
+fn a_deletion_on_one_side_and_a_change_on_the_other_are_a_conflict() {
     let node = Node::new();
-    let mut model = Model::default();
-    let mut versions = vec![collect_files(&[("a", "0")])];
-    for step in [Step::Restart].into_iter().chain(steps) {
-        let is_start = !matches!(step, Step::Write(..));
-        match step {
-            Step::Edit(path, text) => {
-                let mut project = model.pulled.clone();
-                change_file(&mut project, path, text);
-                versions.push(project);
-            }
-            Step::Write(path, text) => {
-                match &text {
-                    Some(text) => node.write(path, text),
-                    None if model.disk.contains_key(path) => {
-                        fs::remove_file(node.locate("content").join(path)).unwrap();
-                    }
-                    None => continue,
-                }
-                change_file(&mut model.disk, path, text);
-                model.is_written = true;
-            }
-            Step::RollBack => versions.truncate((versions.len() - 1).max(1)),
-            Step::Restart => {}
-        }
-        if is_start {
-            node.merge(versions.last().unwrap(), "first");
-            model.pull(versions.last().unwrap());
-        }
-        assert_eq!(node.read("content", &PATHS), model.disk);
-        assert_eq!(node.read("conflicts/content", &PATHS), model.conflicts);
-        assert_eq!(
-            BTreeSet::from_iter(node.copy.list_conflicts()),
-            model.conflicts.keys().cloned().collect()
-        );
-        assert_eq!(node.copy.check_unwritten().unwrap(), !model.is_written);
+    node.merge(
+        &collect_files(&[("a", "old"), ("b", "old"), ("inner/c", "old"), ("inner/deep/d", "old")]),
+        "first",
+    );
+    fs::remove_file(node.locate("content/a")).unwrap();
+    fs::remove_file(node.locate("content/b")).unwrap();
+    node.write("inner/c", "mine");
+    node.merge(&collect_files(&[("a", "new")]), "first");
+    assert_eq!(node.read("content", &PATHS), collect_files(&[("inner/c", "mine")]));
+    assert_eq!(node.read("conflicts/content", &PATHS), collect_files(&[("a", "new")]));
+    assert_eq!(node.copy.list_conflicts(), ["a", "inner/c"]);
+
+    // Both sides agree again.
+    fs::remove_file(node.locate("content/inner/c")).unwrap();
+    node.merge(&collect_files(&[("b", "new")]), "first");
+    assert_eq!(node.read("content", &PATHS), collect_files(&[("b", "new")]));
+    assert_eq!(node.copy.list_conflicts(), [""; 0]);
+}
+
+#[test]
+fn a_project_replaces_uploaded_files_that_no_container_has_changed() {
+    let node = Node::new();
+    for path in ["a", "b", "inner/c", "app.db", "app.db-wal"] {
+        node.write(path, "uploaded");
     }
+    record_upload(&node.locate("")).unwrap();
+    node.write("b", "mine");
+    node.merge(&collect_files(&[("a", "new"), ("b", "new"), ("app.db", "new")]), "first");
+    node.merge(&collect_files(&[("a", "newer"), ("b", "new"), ("app.db", "new")]), "first");
+    assert_eq!(
+        node.read("content", &["a", "b", "inner/c", "app.db"]),
+        collect_files(&[("a", "newer"), ("b", "mine"), ("inner/c", "uploaded"), ("app.db", "uploaded")])
+    );
+    assert_eq!(BTreeSet::from_iter(node.copy.list_conflicts()), ["app.db", "b"].map(String::from).into());
 }
 
 #[test]

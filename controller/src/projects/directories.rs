@@ -381,6 +381,15 @@ impl<'a> Staging<'a> {
             );
             self.staged.add_note(offer, text);
         }
+        let has_files =
+            self.contents.state.nodes_with_volume_data(&mount.volume).next().is_some() && data.is_empty();
+        if previous.is_none() && has_files && !tree.has_only_placeholders() {
+            let text = format!(
+                "the files of {} are merged into volume {}, whose other files stay",
+                mount.source, mount.volume
+            );
+            self.staged.add_note(offer, text);
+        }
         let lineage =
             previous.filter(|_| !keeps_files).map_or(version.id.as_str(), |(_, lineage)| lineage).to_owned();
         Ok(DirectoryMount { version: version.id.clone(), lineage, ..mount })

@@ -48,14 +48,16 @@ pub fn find_conflict_problem(volume: &Volume) -> Option<Problem> {
     let files = Vec::from_iter(volume.conflicts.iter().map(name_file)).join(", ");
     let reason = format!(
         "Both the project and a container have changed {files}. The containers keep their version, and that of the project is in \
-         the directory {CONFLICTS_NAME} of volume {name}."
+         the directory {CONFLICTS_NAME} of volume {name}. A file that the project has removed stays until you delete it."
     );
     let run = format!("wharf run --rm -v {name}:/v -w /v busybox");
     let remedies = vec![
         advise("Keep the container's version:", format!("{run} rm -r {CONFLICTS_NAME}")),
         advise(
             "Or replace it by the project's, and restart the services:",
-            format!("{run} sh -c 'cp -a {CONFLICTS_NAME}/{CONTENT_NAME} . && rm -r {CONFLICTS_NAME}'"),
+            format!(
+                "{run} sh -c 'cp -a {CONFLICTS_NAME}/{CONTENT_NAME} . && rm -r {CONFLICTS_NAME}/{CONTENT_NAME}'"
+            ),
         ),
     ];
     let title = format!("Changes of {path} have not arrived in {}", volume.stack);

@@ -14,7 +14,9 @@ use wharf_image::rootfs::file_copy::FileHandle;
 use wharf_proto::project::{CHUNK_BYTES, CONFLICTS_NAME, JOURNAL_ENDS, digest_chunk, join_paths};
 use wharf_proto::v1::{ProjectEntry, ProjectListing, project_entry::Kind};
 
-use super::{Content, DataRoot, Delivered, DirectoryCopy, RECORD_NAME, Record, is_mount_point};
+use super::{
+    Content, DataRoot, Delivered, DirectoryCopy, RECORD_NAME, REMOVAL_CONFLICTS, Record, is_mount_point,
+};
 
 /// File in `_data` that gets its final name when it is complete.
 const INCOMING_NAME: &str = ".incoming";
@@ -74,7 +76,7 @@ impl DirectoryCopy {
         let is_removed = |(path, old): &(&String, &Delivered)| {
             Path::new(path).starts_with(&top)
                 && !entries.contains_key(*path)
-                && (has_no_data || old.lineage == delivery.lineage)
+                && (has_no_data || !old.lineage.is_empty() && old.lineage == delivery.lineage)
         };
         let removed: Vec<&String> =
             merge.base.iter().rev().filter(is_removed).map(|(path, _)| path).collect();
@@ -89,10 +91,7 @@ impl DirectoryCopy {
         }
         let mut record = merge.base.clone();
         for path in removed {
-            let explain = |error| explain_failure(path, &error);
-            if !in_use.contains(path) {
-                merge.remove(path).map_err(explain)?;
-            }
+            merge.remove(path, in_use.contains(path)).map_err(|error| explain_failure(path, &error))?;
             record.remove(path);
         }
         for (path, entry) in &entries {
@@ -132,6 +131,8 @@ fn has_content(file: &FileHandle, content: &Content) -> io::Result<bool> {
     match content {
         Content::Directory => Ok(found.is_dir() && fs::read_dir(file.path())?.next().is_none()),
         Content::Link(target) => Ok(found.is_symlink() && file.read_link()? == Path::new(target)),
+        Content::Uploaded { size, seconds, nanoseconds } => Ok(found.is_file()
+            && (found.len(), found.mtime(), found.mtime_nsec()) == (*size, *seconds, *nanoseconds)),
         Content::File { size, .. } if !found.is_file() || found.len() != *size => Ok(false),
         Content::File { chunks, .. } => {
             let opened = File::open(file.path())?;
@@ -191,15 +192,23 @@ impl Merge<'_> {
         Ok(false)
     }
 
-    fn remove(&self, path: &str) -> io::Result<()> {
+    /// `is_in_use` is true if the path must stay as it is on the disk.
+    fn remove(&self, path: &str, is_in_use: bool) -> io::Result<()> {
         self.remove_conflict(path);
-        let is_covered = self.delivery.mount_points.iter().any(|covered| covered == path);
-        match self.find(path) {
-            Ok(Found::Entry(file)) if !is_covered && self.is_untouched(path, &file)? => {
-                self.unlink(path, &file)
-            }
-            // The record may name any path.
-            _ => Ok(()),
+        // The record may name any path.
+        let Ok(Found::Entry(file)) = self.find(path) else { return Ok(()) };
+        if self.delivery.mount_points.iter().any(|covered| covered == path) {
+            Ok(())
+        } else if !is_in_use && self.is_untouched(path, &file)? {
+            self.unlink(path, &file)
+        } else if file.metadata().is_dir() {
+            Ok(())
+        } else {
+            let mark = join_paths(REMOVAL_CONFLICTS, path);
+            self.make_room(&mark)?;
+            // Earlier marks are in the way if the path was a directory before.
+            if_exists(fs::remove_dir_all(&self.root.locate(&mark)?.path))?;
+            self.replace(&mark, |incoming| create_file(incoming).map(drop))
         }
     }
 
@@ -225,8 +234,11 @@ impl Merge<'_> {
         {
             return Ok(());
         }
+        // If such a file is missing, a container has deleted it.
+        let was_delivered =
+            old.is_some_and(|old| matches!(old.content, Content::File { .. } | Content::Link(_)));
         match found {
-            Found::Nothing if has_new_content && !is_in_use => {
+            Found::Nothing if has_new_content && !is_in_use && !was_delivered => {
                 self.remove_conflict(path);
                 self.install(path, entry, (0, 0))
             }
@@ -288,7 +300,14 @@ impl Merge<'_> {
 
     fn keep_conflict(&self, path: &str, entry: &ProjectEntry) -> io::Result<()> {
         let kept = join_paths(CONFLICTS_NAME, path);
-        // Earlier versions of the project may be in the way, as files or as a directory.
+        self.make_room(&kept)?;
+        self.remove_conflict(path);
+        self.install(&kept, entry, (0, 0))?;
+        self.hand_over(&kept, entry)
+    }
+
+    /// Creates the directories for the file of a conflict. The files of earlier conflicts may be in the way.
+    fn make_room(&self, kept: &str) -> io::Result<()> {
         for (end, _) in kept.match_indices('/') {
             if let Found::Entry(file) = self.find(&kept[..end])?
                 && !file.metadata().is_dir()
@@ -296,16 +315,17 @@ impl Merge<'_> {
                 self.unlink(&kept[..end], &file)?;
             }
         }
-        self.root.create_parents(&kept)?;
-        self.remove_conflict(path);
-        self.install(&kept, entry, (0, 0))?;
-        self.hand_over(&kept, entry)
+        self.root.create_parents(kept)
     }
 
     fn remove_conflict(&self, path: &str) {
-        // Most paths have none, and one that stays is listed as a problem.
+        // Most paths have none, and a conflict that stays is listed as a problem.
         if let Ok(location) = self.root.locate(&join_paths(CONFLICTS_NAME, path)) {
             let _ = fs::remove_file(&location.path).or_else(|_| fs::remove_dir_all(&location.path));
+        }
+        // A removed directory keeps the marks of the files within it.
+        if let Ok(location) = self.root.locate(&join_paths(REMOVAL_CONFLICTS, path)) {
+            let _ = fs::remove_file(&location.path);
         }
     }
 
@@ -330,8 +350,8 @@ impl Merge<'_> {
 
     fn write_record(&self, record: &Record) -> io::Result<()> {
         // The record must not reach the disk before the names of its files.
-        let parents: BTreeSet<&str> =
-            record.keys().filter_map(|path| Some(path.rsplit_once('/')?.0)).collect();
+        let merged = record.iter().filter(|(_, delivered)| !delivered.lineage.is_empty());
+        let parents: BTreeSet<&str> = merged.filter_map(|(path, _)| Some(path.rsplit_once('/')?.0)).collect();
         for parent in parents {
             if let Ok(location) = self.root.locate(&join_paths(parent, INCOMING_NAME)) {
                 rustix::fs::fsync(&location.parent)?;

@@ -18,6 +18,7 @@ use wharf_proto::v1::{AcceptMove, FileUpdate, FileUpdates, StreamData, VolumeRep
 use super::super::named_volumes::{IncomingVolume, is_mounted, move_to_removed};
 use super::super::volume_transfer::stream_data;
 use crate::spec::volume_data_dir;
+use crate::volumes::directory::record_upload;
 use crate::volumes::mirror::{Replica, Round, Scanner, UpdateSink};
 use crate::volumes::progress::Progress;
 use crate::volumes::quota;
@@ -179,6 +180,7 @@ impl JobFiles {
     pub(super) fn accept_upload(&mut self) -> io::Result<()> {
         self.replica.take().ok_or_else(no_copy_error)?.set_directory_times()?;
         let copy = self.take_copy()?;
+        record_upload(&copy.directory().join("_data"))?;
         copy.sync()?;
         self.worker.volume_users.run_if_unused(&self.name, || copy.finish())
     }

@@ -1,0 +1,53 @@
+//! Records the files of an upload. If the project brings them later, a merge has to know which of them no container has changed.
+
+use std::collections::VecDeque;
+use std::fs::{self, File, Metadata};
+use std::io::{self, Write};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use wharf_files::if_exists;
+use wharf_proto::project::{CONTENT_NAME, JOURNAL_ENDS, MAX_MOUNT_BYTES, join_paths};
+
+use super::{Content, Delivered, RECORD_NAME, Record};
+
+/// Largest number of entries that are examined. Those nearest to the root come first, and the others count as written.
+const MAX_ENTRIES: usize = 10_000;
+
+/// Writes the record for the `_data` of a complete upload, which no container can reach yet. It reads no file's content.
+///
+/// # Errors
+/// If the disk cannot be read or written.
+pub fn record_upload(data: &Path) -> io::Result<()> {
+    let mut record = Record::new();
+    let mut waiting = VecDeque::from([CONTENT_NAME.to_owned()]);
+    let mut room = MAX_ENTRIES;
+    while let Some(path) = waiting.pop_front() {
+        let location = data.join(&path);
+        let Some(found) = if_exists(fs::symlink_metadata(&location))? else { continue };
+        if found.is_dir() {
+            for entry in fs::read_dir(&location)?.take(room) {
+                room -= 1;
+                waiting.extend(entry?.file_name().to_str().map(|name| join_paths(&path, name)));
+            }
+        } else if let Some(content) = describe(&location, &path, &found)? {
+            // No version has an empty lineage, so none removes these files: they may be the only copy of the data.
+            record.insert(path, Delivered { content, mode: 0, modified: 0, lineage: String::new() });
+        }
+    }
+    // The client has chosen all entries, so this name may be a link.
+    File::create_new(data.join(RECORD_NAME))?.write_all(&serde_json::to_vec(&record)?)
+}
+
+/// Returns `None` for a file that a project must not replace: a large file is data, and a journal protects its database.
+fn describe(location: &Path, path: &str, found: &Metadata) -> io::Result<Option<Content>> {
+    if found.is_symlink() {
+        return Ok(fs::read_link(location)?.to_str().map(|target| Content::Link(target.to_owned())));
+    }
+    let is_data = found.len() > MAX_MOUNT_BYTES || JOURNAL_ENDS.iter().any(|end| path.ends_with(end));
+    Ok((!is_data).then(|| Content::Uploaded {
+        size: found.len(),
+        seconds: found.mtime(),
+        nanoseconds: found.mtime_nsec(),
+    }))
+}
