@@ -116,6 +116,12 @@ impl Queue {
                 if let Some(service) = state.service_named(&key.service) {
                     self.add(Part::Service(service.id));
                 }
+                // A reader may have started on another node before.
+                for service in state.services_of(&key.service.stack) {
+                    if service.spec.template.container.list_read_directories().next().is_some() {
+                        self.add(Part::Service(service.id));
+                    }
+                }
             }
             // The backups of a volume end when its stack no longer declares it.
             Event::StackUpdated { stack, volumes } => {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::examiner::Examination;
+use super::{directories::list_volume_homes, examiner::Examination};
 use crate::views::{convert_service, convert_task};
 use wharf_cluster::{
     ids::{NodeId, Timestamp},
@@ -11,9 +11,9 @@ use wharf_cluster::{
     state::State,
 };
 use wharf_problems::{
-    Kind, NodeAbsence, Severity, StrandedVolume, TypedProblem, Work, explain_stranded_volume,
-    find_ended_server, find_image_problem, find_logged_task, find_next_deadline, find_service_problem,
-    is_settled,
+    Kind, NodeAbsence, Severity, StrandedVolume, TypedProblem, Work, explain_parted_volumes,
+    explain_stranded_volume, find_ended_server, find_image_problem, find_logged_task, find_next_deadline,
+    find_service_problem, is_settled,
 };
 use wharf_proto::v1::Problem;
 
@@ -82,11 +82,13 @@ pub(super) fn examine_service(
     let mut has_age = false;
     match &mut problem {
         Some(problem) if problem.kind() == Some(Kind::NoNode) => {
-            let mut unplaced =
-                slots.iter().filter_map(|tasks| tasks.last()).filter(|task| task.node.is_none());
-            if let Some(volume) = unplaced.find_map(|task| find_stranded_volume(state, task)) {
+            let unplaced =
+                || slots.iter().filter_map(|tasks| tasks.last()).filter(|task| task.node.is_none());
+            if let Some(volume) = unplaced().find_map(|task| find_stranded_volume(state, task)) {
                 explain_stranded_volume(problem, volume, now.0);
                 has_age = true;
+            } else if let Some(task) = unplaced().next() {
+                explain_parted_volumes(problem, &list_volume_homes(state, task));
             }
         }
         Some(problem) if service.spec.mode.is_job() => excuse_stopped_job(state, problem),

@@ -12,11 +12,11 @@ use tonic::Status;
 use super::{
     existing_data::{is_within_data, refuse_large_files},
     meaning::{Past, remove_dots},
-    staging::{OfferedBind, Staging, find_container, name_files},
+    staging::{OfferedBind, Staging, find_container, move_entries, name_files},
     versions::has_same_files,
 };
 use wharf_cluster::{
-    directories::{Arrangement, PathUse, arrange, find_inner_path, name_volume},
+    directories::{Arrangement, PathUse, arrange, find_inner_path, list_outer_paths, name_volume},
     level::Level,
     model::{Binding, DirectoryMount, DirectorySpec, Mount, MountKind},
 };
@@ -268,6 +268,7 @@ impl<'a> Staging<'a> {
                 }
             });
         }
+        add_inner_files(&mut offered, arrangement);
         offered
     }
 
@@ -412,15 +413,11 @@ impl<'a> Staging<'a> {
             return Ok(());
         }
         let read_only = outer.read_only;
-        for (path, mount) in directories.arrangement.list_inner(&offer.source) {
-            let target = format!("{}/{path}", offer.target.trim_end_matches('/'));
-            let hides =
-                |other: &String| other.len() > offer.target.len() && Path::new(&target).starts_with(other);
-            if own.iter().any(hides) {
-                continue;
-            }
+        for (target, mount) in directories.arrangement.list_inner_mounts(&offer.source, &offer.target, &own) {
             let offered = directories.offered.entry(mount.source.clone()).or_insert_with(|| {
-                let inner = self.find_tree(offer).and_then(|tree| select_entries(tree, &path));
+                let path = find_inner_path(&offer.source, &mount.source);
+                let inner =
+                    self.find_tree(offer).zip(path).and_then(|(tree, path)| select_entries(tree, path));
                 inner.map_or(Offered::Nothing, |tree| Offered::Files(Arc::new(remove_placeholders(tree))))
             });
             let mount = self.add_files(offer, offered, directories.has_moved, mount)?;
@@ -431,6 +428,30 @@ impl<'a> Staging<'a> {
             });
         }
         Ok(())
+    }
+}
+
+/// Completes the files of each source by those of the sources within it that have the same volume. The client leaves them out if
+/// they look like data, and the node would take that for their removal.
+fn add_inner_files(offered: &mut BTreeMap<String, Offered<'_>>, arrangement: &Arrangement) {
+    let find_volume = |source: &str| arrangement.find_mount(source).map(|mount| mount.volume);
+    // Outer sources come first, so that an entry which exists has all files below it.
+    for (source, inner) in &offered.clone() {
+        let Offered::Files(inner) = inner else { continue };
+        let volume = find_volume(source);
+        for outer in
+            list_outer_paths(source).skip(1).filter(|outer| volume.is_some() && find_volume(outer) == volume)
+        {
+            let (Some(Offered::Files(tree)), Some(path)) =
+                (offered.get_mut(outer), find_inner_path(outer, source))
+            else {
+                continue;
+            };
+            if tree.entries.binary_search_by(|entry| entry.path.as_str().cmp(path)).is_err() {
+                let entries = tree.entries.iter().cloned().chain(move_entries(inner, path));
+                *tree = Arc::new(ProjectListing::from_entries(entries));
+            }
+        }
     }
 }
 

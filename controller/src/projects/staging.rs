@@ -412,7 +412,7 @@ pub(super) fn refuse_lost_files(offer: &OfferedMount) -> Status {
 }
 
 /// Returns the entries of a listing with the paths that they have if its root is at `path`.
-fn move_entries(listing: &ProjectListing, path: &str) -> Vec<ProjectEntry> {
+pub(super) fn move_entries(listing: &ProjectListing, path: &str) -> Vec<ProjectEntry> {
     let entries = listing.entries.iter();
     entries
         .map(|entry| ProjectEntry { path: join_paths(path, &entry.path), ..remove_details(entry) })

@@ -2,16 +2,22 @@
 //! for any service, and wherever the project lies.
 //!
 //! * `nested`: the volumes that copies and moves have to include
+//! * `rollback`: the volumes that an older template has to mount
 
 mod nested;
+mod rollback;
 
 pub use nested::{CopiedVolumes, list_companions, list_inner_volumes, select_copied_volumes};
+pub(crate) use rollback::mount_current_volumes;
 
 use crate::{
     model::{Binding, DirectoryMount, DirectorySpec, Volume},
     state::State,
 };
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+};
 
 /// Longest part of a volume's name that stands for its path, in bytes.
 const MAX_PATH_NAME: usize = 60;
@@ -173,6 +179,23 @@ impl Arrangement {
         below
             .filter_map(|(path, _)| Some((find_inner_path(source, path)?.to_owned(), self.find_mount(path)?)))
             .collect()
+    }
+
+    /// Returns these mounts with their targets for a container that has the source at `target`. It leaves out the mounts that
+    /// would be hidden by the container's other `targets`.
+    #[must_use]
+    pub fn list_inner_mounts(
+        &self,
+        source: &str,
+        target: &str,
+        targets: &[String],
+    ) -> Vec<(String, DirectoryMount)> {
+        let inner = self.list_inner(source).into_iter();
+        let inner = inner.map(|(path, mount)| (format!("{}/{path}", target.trim_end_matches('/')), mount));
+        let is_hidden = |inner: &str| {
+            targets.iter().any(|other| other.len() > target.len() && Path::new(inner).starts_with(other))
+        };
+        inner.filter(|(inner, _)| !is_hidden(inner)).collect()
     }
 
     /// Returns the path of the innermost volume that contains a source.

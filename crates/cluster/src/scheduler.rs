@@ -136,9 +136,12 @@ pub fn schedule(state: &State) -> Decisions {
     let mut groups: Vec<Group<'_>> =
         groups.into_iter().filter_map(|(id, version)| Group::new(state, id, version)).collect();
     // Among equally important groups, successors come first, because the resources that previous tasks release are reserved
-    // for them. Groups with affinities follow the services that these are about.
+    // for them. Groups with affinities follow the services that these are about, and readers of a path follow its writers.
     groups.sort_by_key(|group| {
-        (Reverse(group.precedence), !group.has_replacements, !group.template.placement.affinities.is_empty())
+        let follows = !group.template.placement.affinities.is_empty();
+        let reads = group.template.container.list_read_directories().next().is_some();
+        let writes = group.template.container.data_directories().next().is_some();
+        (Reverse(group.precedence), !group.has_replacements, follows, reads && !writes, reads)
     });
     claims::hold_room(&mut view, &groups);
     sleepers::keep_all_room(&mut view);

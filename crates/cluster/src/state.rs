@@ -76,6 +76,7 @@ pub use locations::Locations;
 pub use projects::reject_missing_files;
 pub use recovery::RecoveryController;
 pub use requests::{Outcome, Reply};
+pub use shared_paths::SplitPath;
 pub use slot_claims::SlotClaim;
 
 use crate::model::{ProjectContent, ProjectRecord};

@@ -1,6 +1,6 @@
 //! Problems of paths that should have one place: data on several nodes, and changes of a project that have not arrived.
 
-use wharf_cluster::model::SlotDirectory;
+use wharf_cluster::state::SplitPath;
 use wharf_proto::{
     project::{CONFLICTS_NAME, CONTENT_NAME},
     v1::{Problem, Volume},
@@ -65,22 +65,40 @@ pub fn find_conflict_problem(volume: &Volume) -> Option<Problem> {
     Some(Problem { stack: volume.stack.clone(), ..problem })
 }
 
-/// Returns the problem of a service that writes to the same absolute path as another one, but on another node.
+/// Returns the problem of a service that uses the same absolute path as another service, but on `node`.
 #[must_use]
-pub fn describe_split_path(own: &SlotDirectory, other: &SlotDirectory) -> Problem {
-    let (service, slot) = (own.key.service.to_string(), own.key.slot_name());
-    let title = format!("{service} and {} do not share {}", other.key.service, own.key.source);
+pub fn describe_split_path(split: &SplitPath<'_>, node: &str) -> Problem {
+    let SplitPath { key, other, is_writer, .. } = split;
+    let (service, slot) = (key.service.to_string(), key.slot_name());
+    let title = format!("{service} and {} do not share {}", other.key.service, key.source);
     let reason = format!(
-        "{slot} writes to this path on {}, and {} on {}. Each sees only its own files, and nothing was merged. If that is intended, \
-         give the services placement constraints or different paths.",
-        own.node_name,
+        "{slot} uses this path on {node}, and {} writes to {} on {}. Each sees only the files of its node, and nothing was merged. \
+         If that is intended, give the services placement constraints or different paths.",
         other.key.slot_name(),
+        other.key.source,
         other.node_name
     );
-    let remedies = vec![advise(
-        &format!("To use the data on {}, stop {service}, copy what you need, and run:", other.node_name),
-        format!("wharf volume use {slot} --node {}", other.node_name),
-    )];
-    let problem = create_problem(Kind::PathSplit, &service, Severity::Warning, title, &reason, remedies);
-    Problem { stack: own.key.service.stack.to_string(), service, ..problem }
+    let remedy = match is_writer {
+        true => advise(
+            &format!("To use the data on {}, stop {service}, copy what you need, and run:", other.node_name),
+            format!("wharf volume use {slot} --node {}", other.node_name),
+        ),
+        false => advise("To start it where the data is:", format!("wharf restart {service}")),
+    };
+    let problem = create_problem(Kind::PathSplit, &service, Severity::Warning, title, &reason, vec![remedy]);
+    Problem { stack: key.service.stack.to_string(), service, ..problem }
+}
+
+/// Replaces the advice for a service that finds no node, because its volumes are on different nodes. `homes` has their names, each
+/// with that of its node. The first volume stays.
+pub fn explain_parted_volumes(problem: &mut Problem, homes: &[(&str, &str)]) {
+    let Some((_, target)) = homes.first() else { return };
+    let moves = homes.iter().filter(|(_, node)| node != target).map(|(name, node)| {
+        let text = format!("It needs all its volumes on one node. To move {name} from {node}:");
+        advise(&text, format!("wharf volume move {name} --to {target}"))
+    });
+    let moves = Vec::from_iter(moves);
+    if !moves.is_empty() {
+        problem.remedies = moves;
+    }
 }

@@ -42,7 +42,9 @@ pub use certificates::find_certificate_problems;
 pub use clocks::{Timing, find_clock_problem, find_timing_problems};
 pub use crash_loops::is_settled;
 pub use delivery::{find_image_problem, find_source_problems, find_target_problem};
-pub use directories::{describe_split_path, find_conflict_problem, find_split_problem};
+pub use directories::{
+    describe_split_path, explain_parted_volumes, find_conflict_problem, find_split_problem,
+};
 pub use disks::{Disk, find_disk_problem};
 pub use dns_records::find_record_problem;
 pub use kind::{Kind, ProblemId, Severity, Subject, TypedProblem, find_subject};

@@ -68,13 +68,16 @@ impl Mount {
     /// directory that every node has. Only the node knows whether it is a directory, and on its own disk.
     #[must_use]
     pub fn data_directory(&self) -> Option<&str> {
+        self.find_possible_data().filter(|_| self.holds_writable_data())
+    }
+
+    fn find_possible_data(&self) -> Option<&str> {
         let MountKind::Bind { source, .. } = &self.kind else { return None };
         let path = Path::new(source);
         let is_system_directory = SYSTEM_DIRECTORIES.iter().any(|root| path.starts_with(root))
             || SHARED_ROOTS.iter().any(|root| path == Path::new(root));
         // Each task has a directory of its own then, so none depends on an earlier one.
-        let is_data = self.holds_writable_data() && !is_system_directory && !names_task(source);
-        is_data.then_some(source)
+        (!is_system_directory && !names_task(source)).then_some(source)
     }
 }
 
@@ -82,5 +85,10 @@ impl ContainerSpec {
     /// Returns the sources of bind mounts that may contain data of the task.
     pub fn data_directories(&self) -> impl Iterator<Item = &str> {
         self.mounts.iter().filter_map(Mount::data_directory)
+    }
+
+    /// Returns the sources of read-only bind mounts that may contain data of another task.
+    pub fn list_read_directories(&self) -> impl Iterator<Item = &str> {
+        self.mounts.iter().filter(|mount| mount.read_only).filter_map(Mount::find_possible_data)
     }
 }

@@ -22,6 +22,7 @@ use super::{
 };
 use crate::{
     access::{Action, User, find_service_owner, is_route_label, limit_routes},
+    directories::mount_current_volumes,
     event::{Event, NewRollout},
     ids::ServiceId,
     level::Level,
@@ -298,7 +299,7 @@ pub(crate) fn undo(name: &ServiceName, to: Option<u64>) -> Handler<'_> {
             return Err(Rejection::Precondition(format!("service {name} already has version {to}")));
         }
         let mut events = update_stack_versions(state, [name.stack.clone()]);
-        events.extend(restore_template(state, service, to)?);
+        events.extend(restore_template(state, service, to, Cause::Request)?);
         Ok(extend_rollback(state, service, Cause::Request, events))
     })
 }
@@ -312,7 +313,7 @@ fn is_undone(state: &State, service: &Service) -> bool {
 }
 
 /// Returns the events that restore an older template, if that is still possible.
-fn restore_template(state: &State, service: &Service, to: u64) -> EventsResult {
+fn restore_template(state: &State, service: &Service, to: u64, cause: Cause<'_>) -> EventsResult {
     let template = service.templates.get(&to).ok_or_else(|| {
         let versions: Vec<String> = service.templates.keys().map(u64::to_string).collect();
         let name = &service.name;
@@ -328,14 +329,25 @@ fn restore_template(state: &State, service: &Service, to: u64) -> EventsResult {
     if has_routes && (template.author.is_some() || spec.author.is_some()) {
         limit_routes(&mut spec);
     }
+    // After a failure, the older tasks that still run have to stay as they are.
+    if matches!(cause, Cause::Request) && state.level() >= Level::SEVENTH {
+        mount_current_volumes(state, service, &mut spec.template.container);
+    }
+    let mut template_version = to;
+    if spec.template != *template.spec {
+        template_version = choose_template_version(service, &spec.template);
+        if template_version == service.template_version {
+            return Err(Rejection::Precondition(format!(
+                "service {} already has version {to}",
+                service.name
+            )));
+        }
+        // A new template gets the author of the spec, and must not gain the rights of an admin.
+        spec.author = spec.author.take().or_else(|| template.author.clone());
+    }
     let mut events = networks::derive_rollback(state, service, &spec)?;
     let rollout = Some(NewRollout::Rollback);
-    events.push(Event::ServiceUpdated {
-        id: service.id,
-        spec: Arc::new(spec),
-        template_version: to,
-        rollout,
-    });
+    events.push(Event::ServiceUpdated { id: service.id, spec: Arc::new(spec), template_version, rollout });
     Ok(events)
 }
 
@@ -388,7 +400,7 @@ fn derive_automatic_rollback(
     to: u64,
     (message, cause): (Arc<str>, Option<RollbackCause>),
 ) -> EventsResult {
-    let mut events = restore_template(state, service, to)?;
+    let mut events = restore_template(state, service, to, Cause::Failure(&message))?;
     // The rollback is a rollout in the opposite direction.
     let rollout = Rollout {
         state: RolloutState::RollingBack,

@@ -1,4 +1,4 @@
-//! Absolute paths to which several services of a stack write. They mean the same data, so these services run together.
+//! Absolute paths that several services of a stack use. They mean the same data, so these services run where one of them writes.
 
 use super::State;
 use crate::{
@@ -35,11 +35,11 @@ impl<'a> SharedPaths<'a> {
         SharedPaths { state, stacks: RefCell::default() }
     }
 
-    /// Rejects a node for a slot that has no directory yet, if another service has this path, or one around or within it, on
-    /// another node.
+    /// Rejects a node for a reader, or for a slot that has no directory yet, if another service has this path, or one around or
+    /// within it, on another node.
     pub(super) fn check(&self, candidate: Candidate<'_>, node: &Node) -> Result<(), Reason> {
         let state = self.state;
-        for key in self.list_new_keys(candidate) {
+        for key in self.list_new_keys(candidate).into_iter().chain(self.list_read_keys(candidate)) {
             let elsewhere = self.use_paths(&key, |paths| {
                 let others = || {
                     list_overlapping(paths, &key.source)
@@ -88,6 +88,17 @@ impl<'a> SharedPaths<'a> {
         keys
     }
 
+    /// Returns the paths that a replica only reads. They never become its directories.
+    fn list_read_keys(&self, candidate: Candidate<'_>) -> Vec<DirectoryKey> {
+        let sources = candidate.template.container.list_read_directories();
+        let keys = sources.filter(|source| !has_placeholder(source)).filter_map(|source| {
+            let service = self.state.service(candidate.service).filter(|service| !service.is_run())?;
+            let Slot::Replica(slot) = candidate.slot else { return None };
+            Some(DirectoryKey { service: service.name.clone(), slot, source: source.into() })
+        });
+        keys.filter(|_| self.state.level() >= Level::SEVENTH).collect()
+    }
+
     fn use_paths<T>(&self, key: &DirectoryKey, work: impl FnOnce(&mut StackPaths) -> T) -> T {
         let mut stacks = self.stacks.borrow_mut();
         let paths = stacks.entry(key.service.stack.clone()).or_insert_with(|| {
@@ -125,20 +136,67 @@ fn could_join(state: &State, candidate: Candidate<'_>, node: NodeId) -> bool {
         && state.node(node).is_none_or(|node| check_placement_rules(candidate, node).is_ok())
 }
 
+/// Task whose absolute path has data of another service on another node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SplitPath<'a> {
+    /// Slot and path of the task.
+    pub key: DirectoryKey,
+    /// Node on which it uses the path.
+    pub node: NodeId,
+    /// False if it only reads, so that it has no data there.
+    pub is_writer: bool,
+    /// Directory of the other service.
+    pub other: &'a SlotDirectory,
+}
+
 impl State {
-    /// Returns a directory of a service, and one with the same path that another service of its stack has on another node.
+    /// Returns a path of a service whose node lacks what another service of its stack writes to that path, around or within it.
     #[must_use]
-    pub fn find_split_path(&self, service: &Service) -> Option<(&SlotDirectory, &SlotDirectory)> {
+    pub fn find_split_path(&self, service: &Service) -> Option<SplitPath<'_>> {
         let template = &service.spec.template;
-        let sources: BTreeSet<&str> =
-            template.container.data_directories().filter(|source| !has_placeholder(source)).collect();
-        if sources.is_empty() || service.removing || self.level() < Level::SEVENTH {
+        let container = &template.container;
+        let written = container.data_directories().map(|source| (source, true));
+        let sources = written.chain(container.list_read_directories().map(|source| (source, false)));
+        let sources: BTreeSet<(&str, bool)> =
+            sources.filter(|(source, _)| !has_placeholder(source)).collect();
+        if sources.is_empty() || service.removing || service.is_run() || self.level() < Level::SEVENTH {
             return None;
         }
+        let paths = self.list_written_paths(&service.name.stack);
+        let candidate = Candidate { template, service: service.id, slot: Slot::Replica(1) };
+        // `own` has nodes with one of the service's slots each.
+        let compare = |source: &str, is_writer: bool, own: &BTreeMap<NodeId, u32>| {
+            let (node, slot) = own.first_key_value()?;
+            let others =
+                list_overlapping(&paths, source).flatten().filter(|(name, _)| **name != service.name.service);
+            let apart = others
+                .map(|(_, nodes)| nodes)
+                .filter(|nodes| !nodes.keys().any(|node| own.contains_key(node)));
+            let other =
+                apart.flat_map(BTreeMap::values).find(|other| could_join(self, candidate, other.node))?;
+            let key = DirectoryKey { service: service.name.clone(), slot: *slot, source: source.into() };
+            Some(SplitPath { key, node: *node, is_writer, other: self.directory(&other.key)? })
+        };
+        sources.into_iter().find_map(|(source, is_writer)| {
+            if is_writer {
+                // Each replica of a writer has its own data.
+                let own = paths.get(source)?.get(&service.name.service)?;
+                let own = own.iter().map(|(node, directory)| (*node, directory.key.slot)).collect();
+                return compare(source, is_writer, &own);
+            }
+            list_overlapping(&paths, source).next()?;
+            let mut readers = self.tasks_of(service.id).filter(|task| task.is_wanted() && !task.is_final());
+            readers.find_map(|task| {
+                let Slot::Replica(slot) = task.slot else { return None };
+                compare(source, is_writer, &BTreeMap::from([(task.node?, slot)]))
+            })
+        })
+    }
+
+    /// Returns the directories on nodes' own disks that the services of a stack still mount.
+    fn list_written_paths(&self, stack: &str) -> StackPaths {
         let mut paths = StackPaths::new();
-        let keys =
-            self.directories_of_stack(&service.name.stack).filter(|key| sources.contains(&*key.source));
-        for directory in keys.filter_map(|key| self.directory(key)) {
+        for directory in self.directories_of_stack(stack).filter_map(|key| self.directory(key)) {
             let is_used = self.service_named(&directory.key.service).is_some_and(|user| {
                 user.spec.template.container.data_directories().any(|source| *source == *directory.key.source)
             });
@@ -146,13 +204,6 @@ impl State {
                 add_user(paths.entry(directory.key.source.clone()).or_default(), directory.clone());
             }
         }
-        let candidate = Candidate { template, service: service.id, slot: Slot::Replica(1) };
-        paths.values().find_map(|users| {
-            let own = users.get(&service.name.service)?;
-            let apart = users.values().filter(|nodes| !nodes.keys().any(|node| own.contains_key(node)));
-            let other =
-                apart.flat_map(BTreeMap::values).find(|other| could_join(self, candidate, other.node))?;
-            Some((&**self.directory(&own.values().next()?.key)?, &**self.directory(&other.key)?))
-        })
+        paths
     }
 }

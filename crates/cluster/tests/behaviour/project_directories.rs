@@ -410,7 +410,7 @@ fn writers_of_an_absolute_path_run_together_unless_their_rules_part_them() {
     // Data that is on two nodes stays there.
     world.apply("pair", vec![("one", create_writer(nodes[0])), ("two", create_writer(None))]).unwrap();
     world.run_until_idle();
-    let (own, other) = world.state.find_split_path(world.service("pair/two")).unwrap();
-    assert_eq!([Some(other.node), Some(own.node)], nodes);
+    let split = world.state.find_split_path(world.service("pair/two")).unwrap();
+    assert_eq!([Some(split.other.node), Some(split.node)], nodes);
     assert_eq!(world.running("pair/two")[0].node, nodes[1]);
 }

@@ -144,7 +144,7 @@ fn restore_companion(
 ) -> Vec<Event> {
     let Some(rollout) = &service.rollout else { return Vec::new() };
     let restored = match cause {
-        Cause::Request => restore_template(state, service, to),
+        Cause::Request => restore_template(state, service, to, cause),
         Cause::Failure(reason) => {
             let message =
                 format!("it was to change together with {}, which has failed: {reason}", failed.name);
