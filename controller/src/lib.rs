@@ -7,6 +7,7 @@
 //! * [`transport`]: connections between controllers
 //! * [`leader`]: tasks of the leader: orchestrators, scheduler, membership, agent sessions
 //! * `volume_jobs`: moves, snapshots, backups and restores of volumes, which the leader has agents do
+//! * [`projects`]: the files and directories of Compose projects
 //! * `image_updates`: looks for new images of services, and installs them
 //! * `registry_lookup`: asks registries what tags mean, itself or through trusted nodes
 //! * `scaling`: makes the number of tasks follow the load
@@ -51,7 +52,7 @@ mod peer_search;
 pub mod peer_status;
 pub mod problems;
 pub mod program;
-mod projects;
+pub mod projects;
 pub mod propose;
 mod proxy;
 pub mod raft;

@@ -3,21 +3,23 @@
 //! * `contents`: encrypts and decrypts the chunks and listings of a stack
 //! * `limits`: limits the files that nodes keep in memory
 //! * `directories`: turns writable relative paths into volumes; `existing_data` plans the upload of their data, and `uploads`
-//!   receives it
+//!   receives it; `in_place` uses a directory that a node has instead
 //! * `meaning`: decides about the other mounts, and about those of older stacks; `versions`: compares and dates their files
 //! * `staging`: prepares the project of a request for a plan, or for applying it
 
 mod contents;
 mod directories;
 mod existing_data;
+mod in_place;
 mod limits;
 mod meaning;
 mod staging;
 mod uploads;
 mod versions;
 
+pub use contents::Contents;
 pub(crate) use limits::{check_service_files, check_stack_files};
-pub(crate) use staging::StagedProject;
+pub use staging::StagedProject;
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -29,14 +31,14 @@ use crate::{
     control_api::{Call, ResponseStream, refuse},
     core::Core,
 };
-use contents::Contents;
 use wharf_cluster::{access::Action, command::Command, level::Level, model::Task};
 use wharf_proto::{
     convert::check_name,
     project::{CHUNK_BYTES, MAX_BATCH_BYTES, MAX_BATCH_CHUNKS, digest_chunk},
     v1::{
-        Project, ReadProjectRequest, ReadProjectResponse, ReadTaskFilesRequest, ReadTaskFilesResponse,
-        UploadDirectoryRequest, UploadDirectoryResponse, UploadProjectRequest, UploadProjectResponse,
+        LocateDirectoryRequest, LocateDirectoryResponse, Project, ReadProjectRequest, ReadProjectResponse,
+        ReadTaskFilesRequest, ReadTaskFilesResponse, UploadDirectoryRequest, UploadDirectoryResponse,
+        UploadProjectRequest, UploadProjectResponse,
         project_api_server::{ProjectApi, ProjectApiServer},
     },
 };
@@ -61,6 +63,15 @@ impl ProjectApi for ProjectService {
     ) -> Result<Response<Self::UploadDirectoryStream>, Status> {
         let call = Call::from_request(&self.0, &request)?;
         uploads::start(&call, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn locate_directory(
+        &self,
+        request: Request<LocateDirectoryRequest>,
+    ) -> Result<Response<LocateDirectoryResponse>, Status> {
+        let call = Call::from_request(&self.0, &request)?;
+        let node = in_place::locate(&call, request.into_inner()).await?;
+        Ok(Response::new(LocateDirectoryResponse { node: node.unwrap_or_default() }))
     }
 
     async fn upload_project(

@@ -38,7 +38,7 @@ pub(crate) use state_backups::{StateWork, run_due_state_backup};
 pub(crate) use task_moves::TaskMover;
 pub(crate) use transfer::MoveClient;
 pub(crate) use turns::Turns;
-pub(crate) use upload::Uploader;
+pub(crate) use upload::{Uploader, check_directory};
 
 use std::sync::Arc;
 

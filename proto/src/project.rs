@@ -4,7 +4,7 @@
 use crate::{
     Invalid,
     limits::{check_count, reject_if},
-    v1::{ProjectEntry, ProjectListing, project_entry::Kind},
+    v1::{DirectoryIdentity, ProjectEntry, ProjectListing, project_entry::Kind},
 };
 use prost::Message;
 use sha2::{Digest, Sha256};
@@ -12,7 +12,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fs::{self, DirBuilder, Permissions},
     io,
-    os::unix::fs::{DirBuilderExt, PermissionsExt, symlink},
+    os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, symlink},
     path::{Path, PathBuf},
 };
 
@@ -95,6 +95,22 @@ pub fn is_git_directory(name: &str) -> bool {
 
 fn find_parent(path: &str) -> &str {
     path.rsplit_once('/').map_or("", |(parent, _)| parent)
+}
+
+/// Returns the id that Linux has chosen at its start, which no other machine has.
+#[must_use]
+pub fn read_boot_id() -> Option<String> {
+    Some(fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?.trim().to_owned())
+}
+
+impl DirectoryIdentity {
+    /// Returns the identity of a directory of this machine, or `None` if it is no directory, or the system is not Linux. Blocks.
+    #[must_use]
+    pub fn read(path: &str) -> Option<Self> {
+        let found = fs::metadata(path).ok().filter(fs::Metadata::is_dir)?;
+        let boot_id = read_boot_id()?;
+        Some(DirectoryIdentity { path: path.to_owned(), boot_id, device: found.dev(), inode: found.ino() })
+    }
 }
 
 impl ProjectEntry {

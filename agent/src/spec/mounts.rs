@@ -119,7 +119,10 @@ pub fn list_mount_requests(
             MountKind::Directory(directory) => MountSource::Volume {
                 directory: volume_data_dir(volumes, &directory.volume),
                 copy: false,
-                subpath: Some(join_paths(CONTENT_NAME, &directory.subpath).into()),
+                subpath: match directory.is_in_place {
+                    true => (!directory.subpath.is_empty()).then(|| PathBuf::from(&directory.subpath)),
+                    false => Some(join_paths(CONTENT_NAME, &directory.subpath).into()),
+                },
             },
             // The path is set when the node has created the files.
             MountKind::Project { .. } => MountSource::Bind {

@@ -141,7 +141,7 @@ pub fn find_access_rule(path: &str) -> AccessRule {
         ("wharf.v1.ProjectApi", "ReadTaskFiles") => {
             AccessRule { callers: Callers::Certificates(&[Role::Agent]), handler: Handler::ThisController }
         }
-        ("wharf.v1.ProjectApi", "UploadProject" | "ReadProject") => {
+        ("wharf.v1.ProjectApi", "UploadProject" | "ReadProject" | "LocateDirectory") => {
             AccessRule { callers: Callers::Users, handler: Handler::Leader }
         }
         ("wharf.v1.ProjectApi", "UploadDirectory") => {

@@ -11,14 +11,15 @@ use wharf_identity::VaultKey;
 use wharf_proto::v1::ProjectListing;
 
 /// Contents of one stack.
-pub(super) struct Contents<'a> {
+pub struct Contents<'a> {
     key: VaultKey,
     pub(super) state: &'a State,
     pub(super) stack: &'a str,
 }
 
 impl<'a> Contents<'a> {
-    pub(super) fn new(key: VaultKey, state: &'a State, stack: &'a str) -> Self {
+    /// Returns the contents that `state` has of a stack.
+    pub fn new(key: VaultKey, state: &'a State, stack: &'a str) -> Self {
         Contents { key, state, stack }
     }
 
@@ -60,7 +61,11 @@ impl<'a> Contents<'a> {
         })
     }
 
-    pub(super) fn read_listing(&self, version: &str) -> Result<ProjectListing, Status> {
+    /// Returns the files of a version.
+    ///
+    /// # Errors
+    /// If the state lacks it, or it is damaged.
+    pub fn read_listing(&self, version: &str) -> Result<ProjectListing, Status> {
         ProjectListing::decode(self.read(version)?.as_slice()).map_err(|error| {
             Status::data_loss(format!("cannot list the files of stack {}: {error}", self.stack))
         })

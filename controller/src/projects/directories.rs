@@ -110,7 +110,8 @@ impl<'a> Staging<'a> {
             });
         }
         let layout = self.project.listing.as_ref().and_then(|listing| listing.layout.as_ref());
-        let arrangement = arrange(state, stack, &uses);
+        let mut arrangement = arrange(state, stack, &uses);
+        self.declare_in_place(spec, &binds, &mut arrangement)?;
         let offered = self.list_offered(&binds, &arrangement);
         let mut directories = Directories {
             arrangement,
@@ -308,8 +309,9 @@ impl<'a> Staging<'a> {
         let offered = directories.offered.get(&offer.source).cloned().unwrap_or(Offered::Nothing);
         let binding = directories.arrangement.find_binding(&offer.source);
         match &offered {
+            _ if mount.is_in_place => self.describe_in_place(spec, offer, &mount),
             Offered::Data(data) if data.source == offer.source => {
-                self.check_data(bind, data, &mount, binding)?;
+                self.check_data(spec, bind, data, &mount, binding)?;
                 self.mounted.extend(self.find_partial_tree(data).map(|_| data.path()));
             }
             Offered::Files(_) => _ = self.mounted.insert(offer.path()),
@@ -356,6 +358,9 @@ impl<'a> Staging<'a> {
         has_moved: bool,
         mount: DirectoryMount,
     ) -> Result<DirectoryMount, Status> {
+        if mount.is_in_place {
+            return Ok(mount);
+        }
         let previous = self.find_previous(&offer.service, &mount.source);
         let files = match offered {
             Offered::Files(tree) => Some((&**tree, &[][..])),

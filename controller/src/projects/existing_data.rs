@@ -20,6 +20,7 @@ impl<'a> Staging<'a> {
     /// Decides about content that cannot travel with the project: it is uploaded once.
     pub(super) fn check_data(
         &mut self,
+        spec: &v1::StackSpec,
         bind: &OfferedBind<'a>,
         data: &OfferedMount,
         mount: &DirectoryMount,
@@ -89,6 +90,7 @@ impl<'a> Staging<'a> {
             path: bind.path.clone(),
             volume: volume.clone(),
             node: String::new(),
+            can_stay: self.can_stay(spec, offer),
         };
         let service = self.staged.name_service(&offer.service);
         self.staged.uploads.entry(source.clone()).or_insert((service, upload));

@@ -18,6 +18,7 @@ use crate::{
 };
 use wharf_cluster::{
     command::{Command, Envelope},
+    ids::Timestamp,
     level::Level,
     model::{MountKind, ProjectContent, ServiceName, StackSpec},
     state::State,
@@ -38,7 +39,7 @@ const MAX_NAMED_FILES: usize = 8;
 
 /// Project of a request.
 #[derive(Default)]
-pub(crate) struct StagedProject {
+pub struct StagedProject {
     stack: String,
     /// Version of the whole project; `None` if the request has none, or the cluster cannot store it.
     version: Option<Arc<str>>,
@@ -79,8 +80,21 @@ impl StagedProject {
             }
             Err(status) => return Err(status),
         };
-        let contents = Contents::new(key, state, &stack);
-        let mut staging = Staging::new(staged, &contents, &project, call.proposer.now().0 / 1000);
+        StagedProject::create(&Contents::new(key, state, &stack), &project, spec, call.proposer.now())
+    }
+
+    /// Replaces the bind mounts of `spec` that a checked project offers. It uses neither a clock nor the network.
+    ///
+    /// # Errors
+    /// If a service would lack files or data.
+    pub fn create(
+        contents: &Contents<'_>,
+        project: &v1::Project,
+        spec: &mut v1::StackSpec,
+        now: Timestamp,
+    ) -> Result<Self, Status> {
+        let staged = StagedProject { stack: contents.stack.to_owned(), ..StagedProject::default() };
+        let mut staging = Staging::new(staged, contents, project, now.0 / 1000);
         staging.add_project(spec)?;
         Ok(StagedProject { new: staging.versions.new, ..staging.staged })
     }
@@ -101,7 +115,7 @@ impl StagedProject {
     }
 
     /// Makes a converted spec name this project.
-    pub(crate) fn set_version(&self, spec: &mut StackSpec) {
+    pub fn set_version(&self, spec: &mut StackSpec) {
         if let Some(version) = &self.version {
             spec.project = version.to_string();
         }
@@ -112,18 +126,20 @@ impl StagedProject {
         self.new.chunks.keys().cloned().collect()
     }
 
-    /// Returns the state as it will be after the upload, except for the bytes of the chunks. Fails if the upload would.
-    pub(crate) fn simulate_upload(&self, call: &Call, state: &State) -> Result<State, Status> {
-        let mut state = state.clone();
-        if self.new.listings.is_empty() {
-            return Ok(state);
-        }
-        let mut contents = self.new.listings.clone();
+    /// Returns the command that stores the new listings, and chunks that have only their size.
+    pub fn create_dry_upload(&self) -> Option<Command> {
+        let mut contents = Some(self.new.listings.clone()).filter(|listings| !listings.is_empty())?;
         for (id, size) in self.new.chunks.values() {
             contents
                 .insert(id.clone(), Arc::new(ProjectContent { size: *size, ..ProjectContent::default() }));
         }
-        let command = Command::StoreProjectContents { stack: self.stack.clone(), contents };
+        Some(Command::StoreProjectContents { stack: self.stack.clone(), contents })
+    }
+
+    /// Returns the state as it will be after the upload, except for the bytes of the chunks. Fails if the upload would.
+    pub(crate) fn simulate_upload(&self, call: &Call, state: &State) -> Result<State, Status> {
+        let mut state = state.clone();
+        let Some(command) = self.create_dry_upload() else { return Ok(state) };
         call.check(&state, &command)?;
         let envelope = Envelope { at: state.now(), request: None, command, audit: None };
         state.execute(&envelope).0.map_err(WriteError::Rejected)?;

@@ -47,6 +47,7 @@ pub(super) async fn start(
         Subject::Volume(&name).check_change(&state, call.rights()).map_err(refuse)?;
         if volume.spec.directory.is_none()
             || volume.removing
+            || volume.find_origin().is_some()
             || volume.is_directory_elsewhere(node.id)
             || state.nodes_with_volume_data(&name).next().is_some()
         {

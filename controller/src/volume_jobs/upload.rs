@@ -12,9 +12,10 @@ use super::{
     agent_job::{AgentJob, MAX_SILENCE},
 };
 use crate::{core::Core, leader::dispatcher::Sessions};
-use wharf_cluster::ids::NodeId;
+use wharf_cluster::{ids::NodeId, model::Node};
 use wharf_proto::v1::{
-    FileUpdates, NoArguments, UploadDirectoryRequest, file_update::Update, volume_step::Step,
+    DirectoryIdentity, FileUpdates, NoArguments, OpenVolume, UploadDirectoryRequest, file_update::Update,
+    open_stream::What, volume_step::Step,
 };
 
 /// Types of the files that an upload can create, as in `st_mode`: directories, regular files and links.
@@ -74,6 +75,18 @@ impl Uploader {
         };
         timeout(REPORT_TIMEOUT, reported).await.context("the node has not reported the data; try again")
     }
+}
+
+/// Fails unless a node sees the directory that a client would upload. `name` is that of any volume of the client's stack.
+pub(crate) async fn check_directory(
+    sessions: &Sessions,
+    node: &Node,
+    name: String,
+    directory: DirectoryIdentity,
+) -> Result<()> {
+    let what = What::Volume(OpenVolume { name, has_limit: false });
+    let mut agent = AgentJob::open_job(sessions, node.id, &node.name, what).await?;
+    agent.run(Step::CheckDirectory(directory)).await.map(drop)
 }
 
 /// Returns the updates of a request. A client may create only what a container without privileges could.

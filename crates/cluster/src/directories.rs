@@ -11,6 +11,7 @@ pub use nested::{CopiedVolumes, list_companions, list_inner_volumes, select_copi
 pub(crate) use rollback::mount_current_volumes;
 
 use crate::{
+    ids::NodeId,
     model::{Binding, DirectoryMount, DirectorySpec, Volume},
     state::State,
 };
@@ -87,7 +88,9 @@ pub fn name_volume(stack: &str, path: &str) -> String {
 /// Returns whether a directory has a node, or a node has its data.
 #[must_use]
 pub fn has_data(state: &State, volume: &Volume) -> bool {
-    !volume.nodes.is_empty() || state.nodes_with_volume_data(&volume.name).next().is_some()
+    !volume.nodes.is_empty()
+        || volume.find_origin().is_some()
+        || state.nodes_with_volume_data(&volume.name).next().is_some()
 }
 
 /// Returns the volumes that these mounts need. A writable path gets its own volume, unless it is within an existing one.
@@ -109,7 +112,8 @@ pub fn arrange(state: &State, stack: &str, uses: &[PathUse<'_>]) -> Arrangement 
             } else {
                 Binding::OnWrite
             };
-            let spec = DirectorySpec { path: spec.path.clone(), binding, group: String::new() };
+            let spec =
+                DirectorySpec { path: spec.path.clone(), binding, group: String::new(), node: spec.node };
             existing.volumes.insert(spec.path.clone(), (volume.name.to_string(), spec));
         }
     }
@@ -127,7 +131,8 @@ pub fn arrange(state: &State, stack: &str, uses: &[PathUse<'_>]) -> Arrangement 
     }
     arrangement.volumes.retain(|path, _| users.contains_key(path));
     for ((path, users), (_, spec)) in users.iter().zip(arrangement.volumes.values_mut()) {
-        spec.binding = choose_binding(path, users, spec.binding);
+        spec.binding =
+            if spec.node.is_some() { Binding::AtStart } else { choose_binding(path, users, spec.binding) };
     }
     arrangement.form_groups(&users);
     arrangement
@@ -153,6 +158,14 @@ impl Arrangement {
         Some(self.volumes.get(self.find_path(source)?)?.1.binding)
     }
 
+    /// Makes the volume with this path the directory that a node has already.
+    pub fn set_origin(&mut self, path: &str, node: NodeId) {
+        if let Some((_, spec)) = self.volumes.get_mut(path) {
+            spec.binding = Binding::AtStart;
+            spec.node = Some(node);
+        }
+    }
+
     /// Returns the names and settings of the volumes, sorted by their paths.
     pub fn list_volumes(&self) -> impl DoubleEndedIterator<Item = (&str, &DirectorySpec)> {
         self.volumes.values().map(|(name, spec)| (name.as_str(), spec))
@@ -167,6 +180,7 @@ impl Arrangement {
             source: source.to_owned(),
             volume: volume.clone(),
             subpath,
+            is_in_place: spec.node.is_some(),
             ..DirectoryMount::default()
         })
     }

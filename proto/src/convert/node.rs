@@ -26,6 +26,7 @@ impl TryFrom<v1::NodeDescription> for NodeDescription {
         }
         limits::check_text("trouble", &message.trouble)?;
         limits::check_text("translated_address", &message.translated_address)?;
+        limits::check_text("boot_id", &message.boot_id)?;
         limits::check_texts("runtimes", message.runtimes.iter())?;
         limits::check_texts("conf_lists", message.conf_lists.iter())?;
         limits::check_texts("addresses", message.addresses.iter())?;
@@ -65,6 +66,7 @@ impl TryFrom<v1::NodeDescription> for NodeDescription {
             has_project_files: message.has_project_files,
             limits_sources: message.limits_sources,
             has_directories: message.has_directories,
+            boot_id: message.boot_id,
             routed_subnets: message.routed_subnets.iter().filter_map(|text| text.parse().ok()).collect(),
             limitations: message.limitations,
             csi_plugins: message.csi_plugins.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?,
@@ -101,6 +103,7 @@ impl From<&NodeDescription> for v1::NodeDescription {
             has_project_files: node.has_project_files,
             limits_sources: node.limits_sources,
             has_directories: node.has_directories,
+            boot_id: node.boot_id.clone(),
             routed_subnets: node.routed_subnets.iter().map(ToString::to_string).collect(),
             limitations: node.limitations.clone(),
             csi_plugins: node.csi_plugins.iter().map(Into::into).collect(),

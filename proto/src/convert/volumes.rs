@@ -55,24 +55,31 @@ const BINDINGS: [(&str, Binding); 3] =
     [("on-write", Binding::OnWrite), ("at-start", Binding::AtStart), ("per-node", Binding::PerNode)];
 
 fn convert_directory(message: v1::DirectorySpec) -> Result<DirectorySpec, Invalid> {
-    let v1::DirectorySpec { path, binding, group } = message;
+    let v1::DirectorySpec { path, binding, group, node } = message;
     limits::check_text("directory.path", &path)?;
     limits::check_text("directory.group", &group)?;
     let found = BINDINGS.iter().find(|(word, _)| *word == binding);
     let (_, binding) =
         found.ok_or_else(|| Invalid::new("directory.binding", "must be on-write, at-start or per-node"))?;
-    Ok(DirectorySpec { path, binding: *binding, group })
+    let node = (!node.is_empty()).then(|| node.parse()).transpose();
+    let node = node.map_err(|_| Invalid::new("directory.node", "is no id of a node"))?;
+    Ok(DirectorySpec { path, binding: *binding, group, node })
 }
 
 impl From<&DirectorySpec> for v1::DirectorySpec {
     fn from(spec: &DirectorySpec) -> Self {
         let word = BINDINGS.iter().find(|(_, binding)| *binding == spec.binding).map_or("", |(word, _)| word);
-        v1::DirectorySpec { path: spec.path.clone(), binding: word.to_owned(), group: spec.group.clone() }
+        v1::DirectorySpec {
+            path: spec.path.clone(),
+            binding: word.to_owned(),
+            group: spec.group.clone(),
+            node: spec.node.map(|node| node.to_string()).unwrap_or_default(),
+        }
     }
 }
 
 pub(super) fn convert_directory_mount(message: v1::DirectoryMount) -> Result<DirectoryMount, Invalid> {
-    let v1::DirectoryMount { source, volume, subpath, version, lineage } = message;
+    let v1::DirectoryMount { source, volume, subpath, version, lineage, is_in_place } = message;
     limits::check_text("volumes.source", &source)?;
     limits::check_long_name("volumes.source", &volume)?;
     limits::check_text("volumes.subpath", &subpath)?;
@@ -80,12 +87,14 @@ pub(super) fn convert_directory_mount(message: v1::DirectoryMount) -> Result<Dir
     reject_if(!is_plain, "volumes.subpath", "must be a relative path without ..")?;
     let has_ids = [&version, &lineage].iter().all(|id| id.is_empty() || project::is_id(id));
     reject_if(!has_ids, "volumes", "has an invalid version of the project's files")?;
-    Ok(DirectoryMount { source, volume, subpath, version, lineage })
+    Ok(DirectoryMount { source, volume, subpath, version, lineage, is_in_place })
 }
 
 impl From<DirectoryMount> for v1::DirectoryMount {
-    fn from(DirectoryMount { source, volume, subpath, version, lineage }: DirectoryMount) -> Self {
-        v1::DirectoryMount { source, volume, subpath, version, lineage }
+    fn from(
+        DirectoryMount { source, volume, subpath, version, lineage, is_in_place }: DirectoryMount,
+    ) -> Self {
+        v1::DirectoryMount { source, volume, subpath, version, lineage, is_in_place }
     }
 }
 

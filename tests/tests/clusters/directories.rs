@@ -1,4 +1,5 @@
-//! Tests with real programs that a relative path is one directory for a stack. No node uses a path of the client's machine.
+//! Tests with real programs that a relative path is one directory for a stack. Where two agents share the machine, no node
+//! uses a path of the client.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
@@ -67,6 +68,12 @@ services:
 volumes:
   dir.data: {x-wharf-backup: {repository: REPOSITORY, secrets: {password: word}}}
 secrets: {word: {file: ./password}}
+";
+
+/// Existing database, and a path within it.
+const LOCAL: &str = r"name: local
+services:
+  db: {image: $IMAGE, command: [sleep, '1000000'], init: true, volumes: ['./pgdata:/pg', './pgdata/base:/base:ro']}
 ";
 
 const NGINX: &str = "daemon off; user root; pid /tmp/pid; error_log /dev/stderr; events {}
@@ -211,14 +218,46 @@ fn check_shared_files(cluster: &Cluster, notes: &Project<'_>) {
     assert_eq!(add_note("notes/app.1", ""), "VERSION one two three\n");
 
     let other = if list_nodes(cluster, "notes/app").contains("a1") { "a2" } else { "a1" };
-    cluster.run_line(&format!("volume move notes_dir.public --to {other}"));
-    assert_eq!(cluster.wait_for_running("notes/app", 1, 120)[0].node, other);
+    check_nested_move(notes, other);
 
     let created = cluster.run_line("volume snapshot notes_project.dir --name before");
     assert_contains(&created, &["of notes_project.dir, notes_dir.public"]);
     add_note("notes/app.1", "four");
     cluster.run_line("volume restore notes_project.dir --snapshot before --yes");
     assert!(run_when_ready(cluster, "notes/app.1", "python3.11 /app/main.py").ends_with(" one two three\n"));
+}
+
+/// Volumes within one another move together, or not at all. If they are apart, the same command continues.
+fn check_nested_move(notes: &Project<'_>, other: &str) {
+    let cluster = notes.cluster;
+    let read_node = |name: &str| {
+        let volumes: serde_json::Value =
+            serde_json::from_str(&cluster.run_line(&format!("volume inspect {name}"))).unwrap();
+        volumes[0]["homes"][0]["node"].as_str().unwrap().to_owned()
+    };
+    let (first, line) = (read_node("notes_dir.public"), format!("volume move notes_dir.public --to {other}"));
+    // A volume with a snapshot cannot leave its node. The outer volume is the second to move.
+    cluster.run_line("volume snapshot notes_project.dir --name obstacle");
+    cluster.run_line("volume rm notes_dir.public --snapshot obstacle --yes");
+    cluster.expect_refusal(&line, "moving volume notes_dir.public back");
+    assert_eq!(["notes_dir.public", "notes_project.dir"].map(read_node), [first.clone(), first]);
+    cluster.run_line("volume rm notes_project.dir --snapshot obstacle --yes");
+
+    // Without services, a volume moves alone. The node first has to delete its earlier copy.
+    cluster.run_line("down notes --yes");
+    wait_until(
+        "the inner volume moves",
+        120,
+        || cluster.run(&Vec::from_iter(line.split(' '))),
+        |output| output.status.success(),
+    );
+    cluster.run_ok(&["apply", "--yes", "--detach", "-f", &notes.file()]);
+    let read_status = || String::from_utf8(cluster.run(&["status", "notes"]).stdout).unwrap();
+    let remedy = format!("wharf volume move notes_project.dir --to {other}");
+    wait_until("the move is advised", 120, read_status, |text| text.contains(&remedy));
+    cluster.run_line(&line);
+    assert_eq!(["notes_dir.public", "notes_project.dir"].map(read_node), [other, other]);
+    assert_eq!(cluster.wait_for_running("notes/app", 1, 120)[0].node, other);
 }
 
 /// Code arrives beside a database that is too large to travel. So do large files that are only read.
@@ -253,9 +292,10 @@ fn check_large_files(cluster: &Cluster, large: &Project<'_>) {
 }
 
 #[test]
-fn the_backup_of_a_directory_has_the_volumes_within_it() {
+fn a_backup_has_inner_volumes_and_data_of_the_node_is_used_in_place() {
     let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
-    let shop = Project::create(&cluster, "shop", &import_busybox(&cluster, "1"));
+    let image = import_busybox(&cluster, "1");
+    let shop = Project::create(&cluster, "shop", &image);
     let repository = cluster.path("repository");
     fs::create_dir(&repository).unwrap();
     shop.write("password", "word");
@@ -271,6 +311,40 @@ fn the_backup_of_a_directory_has_the_volumes_within_it() {
     let added = NESTED.replace("./data/db:", "./data/new:").replace("dir.data:", "dir.data--new:");
     shop.write("compose.yaml", &added.replace("REPOSITORY", &repository));
     cluster.expect_refusal(&format!("plan -f {}", shop.file()), "is a part of volume shop_dir.data");
+    check_data_in_place(&cluster, &Project::create(&cluster, "local", &image));
+}
+
+/// The client runs on the machine of the only node, so its database is used where it is. That needs a permit.
+fn check_data_in_place(cluster: &Cluster, local: &Project<'_>) {
+    local.write("compose.yaml", LOCAL);
+    local.write("pgdata/PG_VERSION", "15");
+    local.write("pgdata/base/table", "tea");
+    let context = cluster.path("anna.json");
+    cluster.run_ok(&["user", "add", "anna", "--role", "deploy:local", "--context-file", &context]);
+    cluster.run_ok(&["context", "add", &context, "--name", "anna"]);
+    let plan = cluster.run_ok(&["--context", "anna", "plan", "-f", &local.file()]);
+    assert_contains(&plan, &["./pgdata is uploaded once"]);
+
+    assert_contains(&local.apply(&[]), &["./pgdata is used in place"]);
+    run_in(cluster, "local/db.1", "printf ' rice' >>/pg/base/table");
+    assert_eq!(run_in(cluster, "local/db.1", "cat /base/table"), "tea rice");
+    assert_contains(&local.apply(&[]), &["Nothing changes."]);
+    let plan = cluster.run_ok(&["plan", "-p", "second", "-f", &local.file()]);
+    assert_contains(&plan, &["./pgdata is uploaded once"]);
+
+    // Another copy of the project, which lacks the data, gets the same directory.
+    cluster.run_line("down local --yes");
+    let checkout = Project::create(cluster, "checkout", "unused");
+    fs::copy(local.directory.join(".env"), checkout.directory.join(".env")).unwrap();
+    checkout.write("compose.yaml", LOCAL);
+    checkout.apply(&[]);
+    assert_eq!(run_in(cluster, "local/db.1", "cat /pg/base/table"), "tea rice");
+
+    cluster.run_line("down local --yes");
+    cluster.run_line("volume rm local_dir.pgdata --yes");
+    let volume = cluster.agent_dirs(0).1.join("volumes/local_dir.pgdata");
+    wait_until("the node removes the volume", 60, || volume.exists(), |exists| !exists);
+    assert_eq!(fs::read_to_string(local.directory.join("pgdata/base/table")).unwrap(), "tea rice");
 }
 
 /// Files that nobody writes are the same on all nodes. The first write brings all tasks to its node.

@@ -79,7 +79,8 @@ impl TaskDirectoryMounts {
         let targets = || requests.iter().map(|request| request.target.as_path());
         let _lock = self.directories.lock.lock();
         for mount in &self.mounts {
-            let DirectoryMount { source, volume, subpath, version, lineage } = &mount.directory;
+            let DirectoryMount { source, volume, subpath, version, lineage, is_in_place: _ } =
+                &mount.directory;
             let fail = |source, is_permanent| MountError::Volume {
                 node: self.node.clone(),
                 name: volume.clone(),
@@ -167,7 +168,8 @@ impl Worker {
         spec.directory_mounts().next()?;
         let mounts = spec.mounts.iter().filter_map(|mount| {
             let MountKind::Directory(directory) = &mount.kind else { return None };
-            Some(PlannedMount {
+            // The agent changes nothing in a directory that the node has had before.
+            (!directory.is_in_place).then(|| PlannedMount {
                 directory: directory.clone(),
                 target: Path::new(&mount.target).components().collect(),
                 read_only: mount.read_only,

@@ -17,7 +17,8 @@ use wharf_proto::convert::parse_copy_mode;
 use wharf_proto::v1::stream_data::Data;
 use wharf_proto::v1::volume_step::Step;
 use wharf_proto::v1::{
-    CopyRound, OpenVolume, RunCommand, SavedCopy, StreamData, UploadBackup, VolumeReply, VolumeStep,
+    CopyRound, DirectoryIdentity, OpenVolume, RunCommand, SavedCopy, StreamData, UploadBackup, VolumeReply,
+    VolumeStep,
 };
 
 use super::named_volumes::is_volume_name;
@@ -149,6 +150,12 @@ impl Job {
             Step::AcceptUpload(_) => {
                 self.use_files(JobFiles::accept_upload).await?;
                 self.worker.refresh_volumes().await;
+            }
+            Step::CheckDirectory(wanted) => {
+                let is_same = move |_: &mut JobFiles| {
+                    Ok(DirectoryIdentity::read(&wanted.path).as_ref() == Some(&wanted))
+                };
+                ensure!(self.use_files(is_same).await?, "it does not have this directory");
             }
             Step::Copy(round) => {
                 reply = self.run_round(&round, JobFiles::copy_changes).await?;

@@ -233,6 +233,7 @@ impl Collection<'_> {
                 is_chosen: candidate.mount.from.is_some() || self.says_writable(candidate),
                 reason,
                 content: content.into(),
+                node: String::new(),
             };
             offers.push((offer, path));
         }

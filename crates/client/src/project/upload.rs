@@ -14,8 +14,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use wharf_proto::{
     project::{CHUNK_BYTES, CONTENT_NAME, is_git_directory},
     v1::{
-        FileAttributes, FileBlock, FileType, FileUpdate, FileUpdates, PlannedUpload, StackSpec,
-        UploadDirectoryRequest, file_update::Update, project_api_client::ProjectApiClient,
+        DirectoryIdentity, FileAttributes, FileBlock, FileType, FileUpdate, FileUpdates,
+        LocateDirectoryRequest, PlannedUpload, StackSpec, UploadDirectoryRequest, file_update::Update,
+        project_api_client::ProjectApiClient,
     },
 };
 
@@ -204,6 +205,36 @@ impl UpdateSender {
 }
 
 impl Client {
+    /// Returns `spec` with the node of each upload that is needless, because this machine is that node. Returns `None` if all
+    /// uploads are needed.
+    ///
+    /// # Errors
+    /// As [`Client::call`].
+    pub async fn locate_uploads(
+        &self,
+        spec: &StackSpec,
+        uploads: &[PlannedUpload],
+    ) -> Result<Option<StackSpec>> {
+        let mut located: Option<StackSpec> = None;
+        for planned in uploads.iter().filter(|planned| planned.can_stay && has_source(spec, &planned.path)) {
+            let Some(directory) = DirectoryIdentity::read(&planned.path) else { continue };
+            let request = &LocateDirectoryRequest { stack: spec.name.clone(), directory: Some(directory) };
+            let response = self.call_service(|transport| async move {
+                ProjectApiClient::new(transport).locate_directory(request.clone()).await
+            });
+            let node = response.await?.node;
+            if node.is_empty() {
+                continue;
+            }
+            let project = &mut located.get_or_insert_with(|| spec.clone()).project;
+            let offers = project.iter_mut().flat_map(|project| &mut project.mounts);
+            offers
+                .filter(|offer| offer.source == planned.source)
+                .for_each(|offer| offer.node.clone_from(&node));
+        }
+        Ok(located)
+    }
+
     /// Uploads existing data for a stack that is about to be applied. `report` gets the size of each part that was read.
     ///
     /// # Errors

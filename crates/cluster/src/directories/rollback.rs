@@ -10,6 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Changes the mounts of `older`, a container to which `service` returns, so that it sees what the stack's other containers see.
 pub(crate) fn mount_current_volumes(state: &State, service: &Service, older: &mut ContainerSpec) {
+    if state.list_directory_volumes(&service.name.stack).next().is_none() {
+        return;
+    }
     let current = &service.spec.template.container;
     let others = || {
         let others = state.services_of(&service.name.stack).filter(|other| other.id != service.id);
@@ -39,7 +42,12 @@ pub(crate) fn mount_current_volumes(state: &State, service: &Service, older: &mu
             _ => continue,
         };
         if let Some(found) = arrangement.find_mount(&source) {
-            mount.kind = MountKind::Directory(DirectoryMount { version, lineage, ..found });
+            let has_files = !found.is_in_place;
+            mount.kind = MountKind::Directory(if has_files {
+                DirectoryMount { version, lineage, ..found }
+            } else {
+                found
+            });
         }
         for (target, inner) in arrangement.list_inner_mounts(&source, &mount.target, &targets) {
             let now = present.get(inner.source.as_str()).filter(|now| now.volume == inner.volume);

@@ -104,12 +104,14 @@ impl NodeDescription {
             has_project_files,
             limits_sources,
             has_directories,
+            boot_id,
             routed_subnets,
             limitations,
         } = self;
         if trouble_cause.is_some()
             || *limits_sources
             || *has_directories
+            || !boot_id.is_empty()
             || !routed_subnets.is_empty()
             || !limitations.is_empty()
         {
@@ -140,6 +142,7 @@ impl NodeDescription {
             lowered.limits_sources = false;
             lowered.trouble_cause = None;
             lowered.has_directories = false;
+            lowered.boot_id.clear();
             lowered.routed_subnets.clear();
             lowered.limitations.clear();
         }

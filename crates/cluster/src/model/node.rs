@@ -186,6 +186,9 @@ pub struct NodeDescription {
     /// True if the agent can keep the writable paths of projects. (Since feature level 7.)
     #[serde(skip_serializing_if = "is_default")]
     pub has_directories: bool,
+    /// Id that the kernel has chosen at its start. A client with the same id runs on this machine. (Since feature level 7.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub boot_id: String,
     /// Subnets that the machine routes elsewhere than to containers. New networks avoid them. (Since feature level 7.)
     #[serde(skip_serializing_if = "is_default")]
     pub routed_subnets: Vec<super::Subnet>,

@@ -14,6 +14,9 @@ pub struct DirectorySpec {
     /// Volumes of a stack with the same group begin on the same node, because services need several of them. Empty for none.
     #[serde(default, skip_serializing_if = "is_default")]
     pub group: String,
+    /// Node that has had the directory before the stack. The volume's options mount it in place, and it gets no files of the project.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub node: Option<NodeId>,
 }
 
 /// Time at which a directory gets its node. Until then, each node makes its own copy of the project's files.
@@ -45,6 +48,9 @@ pub struct DirectoryMount {
     /// project from another place may lack files that are data.
     #[serde(default, skip_serializing_if = "is_default")]
     pub lineage: String,
+    /// True if the volume is a directory that its node has had before, see [`DirectorySpec::node`].
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_in_place: bool,
 }
 
 impl ContainerSpec {
@@ -76,6 +82,12 @@ impl Volume {
     #[must_use]
     pub fn find_binding(&self) -> Option<Binding> {
         self.spec.directory.as_ref().map(|directory| directory.binding)
+    }
+
+    /// Returns the node whose existing directory the volume mounts in place.
+    #[must_use]
+    pub fn find_origin(&self) -> Option<NodeId> {
+        self.spec.directory.as_ref()?.node
     }
 
     /// Returns whether the volume is a directory that binds no task, because nothing has written to it.

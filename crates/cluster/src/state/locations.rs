@@ -156,6 +156,19 @@ impl<'a> Locations<'a> {
     /// the volume, only that node is allowed. If several nodes have data, the user must choose one.
     fn check_existing_data(&self, volume: &Volume, node: &Node) -> Result<(), Reason> {
         let name = &volume.name;
+        match volume.find_origin() {
+            Some(origin) if origin == node.id => return Ok(()),
+            Some(origin) if self.state.node(origin).is_some() => {
+                return Err(self.describe_location(name, [origin].into_iter()));
+            }
+            Some(_) => {
+                return Err(Reason::Volume(format!(
+                    "volume {name} is a directory of a node that has left the cluster (if another node has it: wharf volume use \
+                     {name} --node NODE)"
+                )));
+            }
+            None => {}
+        }
         let nodes: Vec<&Node> =
             self.state.nodes_with_volume_data(name).take(MAX_NAMED_NODES).map(|node| &**node).collect();
         match nodes[..] {
@@ -179,11 +192,12 @@ impl<'a> Locations<'a> {
                 continue;
             }
             let nodes = other.nodes.keys().chain(self.added_nodes.get(&other.name).into_iter().flatten());
-            for id in nodes.filter(|id| self.state.node(**id).is_some()) {
-                if *id == node.id {
+            let origin = other.find_origin().filter(|_| other.nodes.is_empty());
+            for id in nodes.copied().chain(origin).filter(|id| self.state.node(*id).is_some()) {
+                if id == node.id {
                     return Ok(());
                 }
-                elsewhere.get_or_insert((&other.name, *id));
+                elsewhere.get_or_insert((&other.name, id));
             }
         }
         elsewhere.map_or(Ok(()), |(other, id)| {

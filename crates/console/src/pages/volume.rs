@@ -244,9 +244,13 @@ pub(crate) fn render_copies(
         [] => String::new(),
         services => format!(", and restart {}", services.join(", ")),
     };
+    let inner = match &volume.inner_volumes[..] {
+        [] => String::new(),
+        names => format!(" These volumes within it keep their data: {}.", names.join(", ")),
+    };
     let render_restore = |kind: &str, id: &str| {
         let question = format!(
-            "Replace the data of {name} by {kind} {id}{restart}? The present data becomes a snapshot."
+            "Replace the data of {name} by {kind} {id}{restart}? The present data becomes a snapshot.{inner}"
         );
         let fields: [(&str, &str); 3] = [("name", name), ("job", &format!("restore-{kind}")), ("id", id)];
         buttons::render_button("volume-job", &fields, "Restore", &question)

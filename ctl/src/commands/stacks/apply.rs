@@ -42,7 +42,7 @@ pub(crate) async fn apply<'a>(
     let pin::Unpinned { missing, notes } =
         pin::pin_images(client, &registries, &mut spec, args.resolve_image).await?;
     pin::reject_missing(&missing, &project)?;
-    let mut planned = plan::request_plan(client, &spec, &completing_services).await?;
+    let mut planned = plan::request_plan(client, &mut spec, &completing_services).await?;
     planned.notes.extend(notes);
     plan::print_plan(&spec.name, &planned)?;
     if args.plan {

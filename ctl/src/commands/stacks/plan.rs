@@ -43,7 +43,7 @@ pub(crate) async fn plan<'a>(open_client: impl Fn() -> Result<&'a Client>, args:
     if let Err(failure) = pin::reject_missing(&missing, &project) {
         eprintln!("warning: wharf apply would reject this stack:\n{}", failure.message);
     }
-    let mut planned = request_plan(client, &spec, &completing_services).await?;
+    let mut planned = request_plan(client, &mut spec, &completing_services).await?;
     planned.notes.extend(notes);
     match args.output {
         Format::Table | Format::Wide => print_plan(&spec.name, &planned),
@@ -53,16 +53,26 @@ pub(crate) async fn plan<'a>(open_client: impl Fn() -> Result<&'a Client>, args:
 }
 
 /// Requests the plan for a stack, and adds notes about its files. For `completing_services`, see [`Stack`]. Warns
-/// about new volumes whose names look misspelled.
+/// about new volumes whose names look misspelled. `spec` gets the node of existing data that can be used in place.
 ///
 /// # Errors
 /// If the request fails.
 pub(crate) async fn request_plan(
     client: &Client,
-    spec: &StackSpec,
+    spec: &mut StackSpec,
     completing_services: &[String],
 ) -> Result<PlanStackResponse> {
-    let planned = client.plan_stack(spec, completing_services).await?;
+    let mut planned = client.plan_stack(spec, completing_services).await?;
+    if let Some(located) = client.locate_uploads(spec, &planned.uploads).await? {
+        let in_place = client.plan_stack(&located, completing_services).await?;
+        // Tasks that cannot run on this machine need the upload.
+        let count_unplaced =
+            |plan: &PlanStackResponse| plan.unplaced.iter().filter(|failure| !failure.is_wait()).count();
+        if count_unplaced(&in_place) <= count_unplaced(&planned) {
+            *spec = located;
+            planned = in_place;
+        }
+    }
     let new_volumes =
         planned.objects.iter().filter(|object| object.kind == "volume" && object.action == "create");
     // The controllers name the volumes of relative paths.

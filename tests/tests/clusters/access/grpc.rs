@@ -281,6 +281,7 @@ impl Objects {
             "ApplyStack" => encode!(ApplyStackRequest { request_id: id, changes: unchanged }),
             "ProjectApi.UploadProject" => encode!(UploadProjectRequest { stack: "shop" }),
             "ProjectApi.UploadDirectory" => encode!(UploadDirectoryRequest { stack: "shop" }),
+            "ProjectApi.LocateDirectory" => encode!(LocateDirectoryRequest { stack: "shop" }),
             "ProjectApi.ReadProject" => encode!(ReadProjectRequest { stack: "shop" }),
             "PromoteRollout" => encode!(PromoteRolloutRequest { request_id: id, service: "shop/idle" }),
             "UndoRollout" => encode!(UndoRolloutRequest { request_id: id, service: "shop/idle" }),

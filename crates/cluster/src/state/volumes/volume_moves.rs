@@ -74,6 +74,13 @@ pub(in crate::state) fn check_movable<'a>(
             volume.spec.driver, to.name
         ));
     }
+    if volume.find_origin().is_some() {
+        return reject(format!(
+            "is a directory that its node has had before; copy it to the same path on {0}, stop its services, and run: wharf \
+             volume use {name} --node {0}",
+            to.name
+        ));
+    }
     if !volume.spec.is_directory() {
         return reject("is a mount (driver_opts); its data is on the device and cannot be moved".to_owned());
     }
