@@ -1,11 +1,9 @@
-//! Writable relative paths of a stack: their volumes, and the nodes of their tasks. A random test compares a simulated cluster
-//! (`World`) with one directory on one machine.
+//! Writable relative paths of a stack: their volumes, and the nodes of their tasks. `tests/formats` compares them with a model.
 
 use crate::world::{
     World,
     spec::{global, modify, replicated},
 };
-use proptest::{prelude::*, test_runner::RngSeed};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -13,15 +11,11 @@ use std::{
 use wharf_cluster::{
     access::{Rights, check_command},
     command::{Command, DirectoryReport},
-    directories::{PathUse, arrange, find_inner_path, name_volume},
+    directories::{PathUse, arrange, find_inner_path, list_companions, name_volume, select_copied_volumes},
     ids::NodeId,
     level::Level,
-    model::{
-        Availability, Mount, MountKind, NodeDescription, ServiceSpec, StackSpec, Submounts, Task, VolumeSpec,
-    },
+    model::{Mount, MountKind, NodeDescription, ServiceSpec, StackSpec, Submounts, Task, VolumeSpec},
 };
-
-const SOURCES: [&str; 3] = ["./a", "./a/in", "./b"];
 
 /// Service of a Compose file. Each mount is at its source without the dot.
 #[derive(Clone, Debug)]
@@ -30,13 +24,12 @@ struct Declared {
     replicas: u32,
     /// Sources, each with whether it is writable.
     mounts: BTreeMap<&'static str, bool>,
-    has_sign: bool,
 }
 
 type Project = BTreeMap<&'static str, Declared>;
 
 fn declare_writer(replicas: u32, sources: &[&'static str]) -> Declared {
-    Declared { replicas, mounts: sources.iter().map(|source| (*source, true)).collect(), has_sign: false }
+    Declared { replicas, mounts: sources.iter().map(|source| (*source, true)).collect() }
 }
 
 /// Cluster with the disks of its nodes.
@@ -46,8 +39,6 @@ struct Shop {
     version: u32,
     /// Files that containers have written: their node, their volume, and their path in it.
     disks: BTreeSet<(NodeId, String, String)>,
-    /// The same files in the model, by their path in the project.
-    written: Vec<String>,
 }
 
 impl Shop {
@@ -56,7 +47,7 @@ impl Shop {
         for index in 0..nodes {
             describe_agent(&mut world, index, true);
         }
-        Shop { world, project: Project::new(), version: 0, disks: BTreeSet::new(), written: Vec::new() }
+        Shop { world, project: Project::new(), version: 0, disks: BTreeSet::new() }
     }
 
     /// Returns the stack as a controller makes it of the project.
@@ -68,7 +59,7 @@ impl Shop {
                 is_writable: *is_writable,
                 is_global: declared.replicas == 0,
                 is_file: false,
-                has_sign: declared.has_sign,
+                has_sign: false,
             })
         });
         let arrangement = arrange(&self.world.state, "shop", &Vec::from_iter(uses));
@@ -132,10 +123,9 @@ impl Shop {
 
     /// Lets a task create a file in a directory if it can. Its node does not report that yet.
     fn write(&mut self, task: &Task, directory: &str) {
-        let path = format!("{directory}/{}", self.written.len());
+        let path = format!("{directory}/{}", self.disks.len());
         if let Some((file, true)) = self.locate(task, &path) {
             self.disks.insert(file);
-            self.written.push(path);
         }
     }
 
@@ -152,59 +142,6 @@ impl Shop {
     fn list_nodes(&self, name: &str) -> BTreeSet<NodeId> {
         self.list_tasks(name).iter().filter_map(|task| task.node).collect()
     }
-
-    /// Checks that each task sees all files of the model, and that a service waits only for a reason.
-    fn compare_with_model(&self) {
-        let state = &self.world.state;
-        for (name, declared) in &self.project {
-            let is_mounted =
-                |path: &&String| declared.mounts.keys().any(|source| find_inner_path(source, path).is_some());
-            for task in self.list_tasks(name) {
-                for path in self.written.iter().filter(is_mounted) {
-                    let found = self.locate(&task, path);
-                    let is_seen = found.as_ref().is_some_and(|(file, _)| self.disks.contains(file));
-                    assert!(is_seen, "{name} lacks {path}: it looks at {found:?} in {:?}", self.disks);
-                }
-            }
-            let name = format!("shop/{name}");
-            if self.world.running(&name).len() < declared.replicas as usize {
-                assert_ne!(self.world.unplaced_reason(&name), "", "{name}: {:#?}", self.world.tasks(&name));
-                let is_bound = state.list_directory_volumes("shop").any(|volume| !volume.nodes.is_empty());
-                assert!(is_bound || !state.nodes().any(|node| node.is_schedulable()), "{name} waits");
-            }
-        }
-    }
-
-    fn take_step(&mut self, step: &Step) {
-        match step {
-            Step::Apply(project) => self.apply(project.clone()),
-            Step::Write(index, directory) => {
-                let tasks = Vec::from_iter(self.project.keys().flat_map(|name| self.list_tasks(name)));
-                if !tasks.is_empty() {
-                    self.write(&tasks[index % tasks.len()], directory);
-                }
-            }
-            Step::EditAndRollBack => {
-                self.apply(self.project.clone());
-                self.apply(self.project.clone());
-                for name in Vec::from_iter(self.project.keys().copied()) {
-                    self.run(Command::UndoRollout {
-                        service: format!("shop/{name}").parse().unwrap(),
-                        to: None,
-                    });
-                }
-            }
-            Step::SetAvailability(index, availability) => {
-                self.run(Command::SetAvailability {
-                    node: self.world.node(*index),
-                    availability: *availability,
-                });
-            }
-            Step::Lose(index) => self.world.lose_node(self.world.node(*index)),
-            Step::Return(index) => self.world.return_node(self.world.node(*index)),
-        }
-        self.settle();
-    }
 }
 
 fn describe_agent(world: &mut World, index: usize, has_directories: bool) {
@@ -214,67 +151,13 @@ fn describe_agent(world: &mut World, index: usize, has_directories: bool) {
     world.propose(Command::DescribeNode { node, description }).unwrap();
 }
 
-#[derive(Clone, Debug)]
-enum Step {
-    /// Adds, removes, renames and changes services.
-    Apply(Project),
-    Write(usize, &'static str),
-    EditAndRollBack,
-    SetAvailability(usize, Availability),
-    Lose(usize),
-    Return(usize),
-}
-
-fn generate_project() -> impl Strategy<Value = Project> {
-    let mounts =
-        prop::collection::btree_map(prop::sample::select(&SOURCES[..]), prop::bool::weighted(0.7), 1..3);
-    let service = (1..3_u32, mounts, prop::bool::weighted(0.2))
-        .prop_map(|(replicas, mounts, has_sign)| Declared { replicas, mounts, has_sign });
-    prop::collection::btree_map(prop::sample::select(&["app", "db", "web", "worker"][..]), service, 1..4)
-}
-
-fn generate_step() -> impl Strategy<Value = Step> {
-    prop_oneof![
-        4 => generate_project().prop_map(Step::Apply),
-        6 => (0..6_usize, prop::sample::select(&SOURCES[..])).prop_map(|(task, directory)| Step::Write(task, directory)),
-        1 => Just(Step::EditAndRollBack),
-        1 => (0..3_usize).prop_map(|node| Step::SetAvailability(node, Availability::Drained)),
-        2 => (0..3_usize).prop_map(|node| Step::SetAvailability(node, Availability::Active)),
-        1 => (0..3_usize).prop_map(Step::Lose),
-        2 => (0..3_usize).prop_map(Step::Return),
-    ]
-}
-
-proptest! {
-    // A fixed seed, so that a failure is caused by the change under test.
-    #![proptest_config(ProptestConfig {
-        cases: 64,
-        failure_persistence: None,
-        rng_seed: RngSeed::Fixed(1),
-        ..ProptestConfig::default()
-    })]
-
-    #[test]
-    fn tasks_see_one_directory_or_wait(
-        first in generate_project(),
-        steps in prop::collection::vec(generate_step(), 1..20),
-    ) {
-        let mut shop = Shop::new(3);
-        shop.apply(first);
-        for step in &steps {
-            shop.take_step(step);
-            shop.compare_with_model();
-        }
-        shop.world.recreate_replica();
-    }
-}
-
 #[test]
 fn a_directory_binds_its_tasks_only_from_the_first_write_on() {
     let mut shop = Shop::new(3);
     shop.apply([("web", declare_writer(3, &["./a"]))].into());
     assert_eq!(shop.list_nodes("web").len(), 3);
-    shop.take_step(&Step::Lose(0));
+    shop.world.lose_node(shop.world.node(0));
+    shop.settle();
     assert_eq!((shop.list_tasks("web").len(), shop.list_nodes("web").len()), (3, 2));
 
     let writer = shop.list_tasks("web").remove(0);
@@ -302,6 +185,33 @@ fn services_that_share_directories_begin_on_one_node() {
     assert_eq!(shop.list_nodes("app").len(), 1);
     for name in ["db", "web", "worker"] {
         assert_eq!(shop.list_nodes(name), shop.list_nodes("app"), "{name}");
+    }
+}
+
+#[test]
+fn volumes_within_a_directory_are_copied_and_moved_with_it() {
+    let mut shop = Shop::new(1);
+    shop.apply([("app", declare_writer(1, &["./a", "./a/in", "./b"]))].into());
+    let task = shop.list_tasks("app").remove(0);
+    shop.write(&task, "./a/in");
+    shop.write(&task, "./b");
+    shop.settle();
+    let requested = ["shop_dir.a".to_owned()];
+    let copied = select_copied_volumes(&shop.world.state, &requested);
+    assert_eq!(copied.names, ["shop_dir.a--in"]);
+    assert_eq!(copied.unwritten, requested);
+
+    shop.write(&task, "./a");
+    shop.settle();
+    let state = &shop.world.state;
+    assert_eq!(select_copied_volumes(state, &requested).names, ["shop_dir.a", "shop_dir.a--in"]);
+    for (name, expected) in [
+        ("shop_dir.a", &["shop_dir.a--in"][..]),
+        ("shop_dir.a--in", &["shop_dir.a"][..]),
+        ("shop_dir.b", &[][..]),
+    ] {
+        let companions = list_companions(state, state.volume(name).unwrap());
+        assert_eq!(Vec::from_iter(companions.iter().map(|other| &*other.name)), expected);
     }
 }
 
@@ -385,6 +295,57 @@ fn writers_of_absolute_paths_within_one_another_run_together() {
     }
 }
 
+fn create_path_reader(source: &str) -> ServiceSpec {
+    modify(create_path_writer(source), |spec| spec.template.container.mounts[0].read_only = true)
+}
+
+/// Lets the node of a service's task report that its path is on the node's own disk.
+fn confirm_path(world: &mut World, service: &str, path: &str) {
+    let task = world.running(service).remove(0);
+    let reports = vec![DirectoryReport { task: task.id, path: path.into(), is_local: true }];
+    world.propose(Command::ReportDirectories { node: task.node.unwrap(), reports }).unwrap();
+}
+
+#[test]
+fn the_reader_of_an_absolute_path_runs_with_its_writer() {
+    let services =
+        || vec![("app", create_path_reader("/srv/a/in")), ("worker", create_path_writer("/srv/a"))];
+    let mut world = World::at_newest_level(3);
+    world.apply("shop", services()).unwrap();
+    world.run_until_idle();
+    assert_eq!(world.running("shop/app")[0].node, world.running("shop/worker")[0].node);
+
+    // A reader that has started first is not stopped, but it is a problem until its restart.
+    let mut world = World::at_newest_level(3);
+    world.apply("shop", vec![("app", create_path_reader("/srv/a/in"))]).unwrap();
+    world.run_until_idle();
+    world.apply("shop", services()).unwrap();
+    world.run_until_idle();
+    confirm_path(&mut world, "shop/worker", "/srv/a");
+    assert!(!world.state.find_split_path(world.service("shop/app")).unwrap().is_writer);
+    world.request(Command::RestartService { service: "shop/app".parse().unwrap() }).unwrap();
+    world.run_until_idle();
+    assert_eq!(world.running("shop/app")[0].node, world.running("shop/worker")[0].node);
+    assert_eq!(world.state.find_split_path(world.service("shop/app")), None);
+}
+
+#[test]
+fn a_new_writer_around_paths_on_two_nodes_is_a_problem() {
+    let mut services =
+        vec![("one", create_path_writer("/srv/a/one")), ("two", create_path_writer("/srv/a/two"))];
+    let mut world = World::at_newest_level(2);
+    world.apply("shop", services.clone()).unwrap();
+    world.run_until_idle();
+    services.push(("all", create_path_writer("/srv/a")));
+    world.apply("shop", services).unwrap();
+    world.run_until_idle();
+    for (service, path) in [("shop/one", "/srv/a/one"), ("shop/two", "/srv/a/two"), ("shop/all", "/srv/a")] {
+        confirm_path(&mut world, service, path);
+    }
+    let split = world.state.find_split_path(world.service("shop/all")).unwrap();
+    assert_ne!(split.node, split.other.node);
+}
+
 #[test]
 fn writers_of_an_absolute_path_run_together_unless_their_rules_part_them() {
     let create_writer = |constraint: Option<NodeId>| {
@@ -401,10 +362,8 @@ fn writers_of_an_absolute_path_run_together_unless_their_rules_part_them() {
     let nodes = [0, 1].map(|index| Some(world.node(index)));
     world.apply("pair", vec![("one", create_writer(nodes[0])), ("two", create_writer(nodes[1]))]).unwrap();
     world.run_until_idle();
-    for task in [world.running("pair/one").remove(0), world.running("pair/two").remove(0)] {
-        let reports = vec![DirectoryReport { task: task.id, path: "/srv/data".into(), is_local: true }];
-        world.propose(Command::ReportDirectories { node: task.node.unwrap(), reports }).unwrap();
-    }
+    confirm_path(&mut world, "pair/one", "/srv/data");
+    confirm_path(&mut world, "pair/two", "/srv/data");
     assert_eq!(world.state.find_split_path(world.service("pair/two")), None);
 
     // Data that is on two nodes stays there.

@@ -1,0 +1,341 @@
+//! Cluster whose nodes are directories. Their tasks start and stop at once.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Write,
+    fs,
+    path::{Path, PathBuf},
+};
+
+use wharf_agent::volumes::directory::{Delivery, DirectoryCopy};
+use wharf_cluster::{
+    command::{Command, Envelope, TaskReport},
+    directories::{find_inner_path, has_data},
+    ids::{NodeId, Timestamp},
+    level::Level,
+    model::{
+        Availability, ContainerSpec, DesiredState, Mount, MountKind, NodeDescription, NodeState, Platform,
+        Service, ServiceName, StackSpec, Task, TaskState,
+    },
+    orchestrator::{Limits, ReconcileQueue, reconcile},
+    scheduler::schedule,
+    state::{Reply, State},
+};
+use wharf_controller::projects::{Contents, StagedProject};
+use wharf_identity::VaultKey;
+use wharf_proto::{
+    project::{CONFLICTS_NAME, join_paths},
+    v1::{self, ProjectListing},
+};
+
+use super::model::Observation;
+
+pub const STACK: &str = "shop";
+pub const NODES: usize = 3;
+/// Simulated time after each step in milliseconds. Rollouts end in it, and lost tasks are replaced.
+const SETTLING_TIME: u64 = 120_000;
+const MAX_ROUNDS: usize = 2_000;
+
+pub struct Cluster {
+    state: State,
+    queue: ReconcileQueue,
+    now: Timestamp,
+    key: VaultKey,
+    /// Contents of the project's files, by digest.
+    chunks: BTreeMap<String, Vec<u8>>,
+    nodes: Vec<NodeId>,
+    lost: BTreeSet<NodeId>,
+    root: PathBuf,
+}
+
+impl Cluster {
+    pub fn new(root: &Path) -> Self {
+        let mut cluster = Cluster {
+            state: State::default(),
+            queue: ReconcileQueue::with_all_services(),
+            now: Timestamp(1_700_000_000_000),
+            key: VaultKey::generate().unwrap(),
+            chunks: BTreeMap::new(),
+            nodes: Vec::new(),
+            lost: BTreeSet::new(),
+            root: root.to_owned(),
+        };
+        cluster.execute(Command::RaiseLevel { to: Level::NEWEST });
+        for index in 0..NODES {
+            let description = NodeDescription {
+                hostname: format!("a{index}"),
+                platform: Platform { os: "linux".into(), architecture: "amd64".into() },
+                nano_cpus: 4_000_000_000,
+                memory: 1 << 30,
+                runtimes: vec!["wharf".into()],
+                has_project_files: true,
+                has_directories: true,
+                ..NodeDescription::default()
+            };
+            let Reply::Node(id) = cluster.execute(Command::RegisterNode { description }) else {
+                panic!("the node was not registered")
+            };
+            fs::create_dir(cluster.locate_volumes(id)).unwrap();
+            cluster.nodes.push(id);
+            cluster.return_node(index);
+        }
+        cluster
+    }
+
+    #[track_caller]
+    pub fn execute(&mut self, command: Command) -> Reply {
+        let (outcome, events) =
+            self.state.execute(&Envelope { at: self.now, request: None, command, audit: None });
+        for event in &events {
+            self.queue.add_event(&self.state, event);
+        }
+        outcome.unwrap()
+    }
+
+    /// Applies the spec of a client, and waits for the result.
+    pub fn apply(&mut self, mut spec: v1::StackSpec) {
+        let project = spec.project.take().unwrap();
+        self.chunks.extend(project.chunks.iter().map(|(digest, chunk)| (digest.clone(), chunk.to_vec())));
+        let staged = StagedProject::create(&self.open_contents(), &project, &mut spec, self.now).unwrap();
+        let mut spec = StackSpec::try_from(spec).unwrap();
+        staged.set_version(&mut spec);
+        if let Some(upload) = staged.create_dry_upload() {
+            self.execute(upload);
+        }
+        self.execute(Command::ApplyStack { spec, expected_version: None });
+        self.settle();
+    }
+
+    pub fn set_availability(&mut self, index: usize, availability: Availability) {
+        self.execute(Command::SetAvailability { node: self.nodes[index], availability });
+    }
+
+    pub fn lose_node(&mut self, index: usize) {
+        self.lost.insert(self.nodes[index]);
+        self.execute(Command::SetNodeStates {
+            nodes: vec![(self.nodes[index], NodeState::Down, String::new())],
+        });
+    }
+
+    pub fn return_node(&mut self, index: usize) {
+        self.lost.remove(&self.nodes[index]);
+        self.execute(Command::SetNodeStates {
+            nodes: vec![(self.nodes[index], NodeState::Ready, String::new())],
+        });
+    }
+
+    /// Lets the nodes and the leader work for a while.
+    pub fn settle(&mut self) {
+        let end = self.now.plus(SETTLING_TIME);
+        self.report_volumes();
+        for _ in 0..MAX_ROUNDS {
+            let has_proposed = self.run_leader();
+            if self.run_agents() || has_proposed {
+                continue;
+            }
+            let Some(wake) = self.queue.next_wake().filter(|wake| *wake <= end) else {
+                self.now = end;
+                return;
+            };
+            self.now = self.now.max(wake);
+        }
+        panic!("the cluster does not become idle\n{}", self.describe());
+    }
+
+    fn run_leader(&mut self) -> bool {
+        let scope = self.queue.take_scope(&self.state, self.now);
+        let changes = reconcile(&self.state, &scope, self.now, &Limits::default());
+        self.queue.add_later_reconciliations(&changes);
+        let has_changes = self.execute_all(changes.commands);
+        let placements = schedule(&self.state).commands();
+        self.execute_all(placements) || has_changes
+    }
+
+    fn execute_all(&mut self, commands: Vec<Command>) -> bool {
+        let has_commands = !commands.is_empty();
+        for command in commands {
+            self.execute(command);
+        }
+        has_commands
+    }
+
+    fn run_agents(&mut self) -> bool {
+        let mut reports = Vec::new();
+        for task in self.state.tasks().filter(|task| !task.is_final()) {
+            let Some(node) = task.node.filter(|node| !self.lost.contains(node)) else { continue };
+            let state = match task.desired {
+                DesiredState::Ready => TaskState::Ready,
+                DesiredState::Running => TaskState::Running,
+                _ => TaskState::Shutdown,
+            };
+            if state <= task.status.state {
+                continue;
+            }
+            if state == TaskState::Running {
+                self.merge_files(task, node);
+            }
+            let never_started = state.is_final() && task.status.state < TaskState::Starting;
+            reports.push(TaskReport {
+                task: task.id,
+                node,
+                state,
+                at: self.now,
+                never_started,
+                ..TaskReport::default()
+            });
+        }
+        if reports.is_empty() {
+            return false;
+        }
+        self.execute(Command::ReportTasks { reports });
+        self.report_volumes();
+        true
+    }
+
+    fn merge_files(&self, task: &Task, node: NodeId) {
+        for mount in self.find_container(task).directory_mounts() {
+            let copy = DirectoryCopy::new(&self.locate_volumes(node), &mount.volume);
+            copy.create(self.state.volume(&mount.volume).unwrap().nodes.contains_key(&node)).unwrap();
+            let listing = (!mount.version.is_empty()).then(|| self.read_listing(&mount.version));
+            let delivery = Delivery {
+                subpath: &mount.subpath,
+                listing: listing.as_ref(),
+                lineage: &mount.lineage,
+                writer: None,
+                mount_points: &[],
+                read_chunk: &|digest| Ok(self.chunks[digest].clone()),
+            };
+            copy.merge(&delivery).unwrap();
+        }
+    }
+
+    /// Lets the nodes report the copies with data, and remove the other copies that no task needs.
+    fn report_volumes(&mut self) {
+        for node in Vec::from_iter(self.nodes.iter().copied().filter(|node| !self.lost.contains(node))) {
+            let (volumes, mut held) = (self.locate_volumes(node), Vec::new());
+            for entry in fs::read_dir(&volumes).unwrap() {
+                let name = entry.unwrap().file_name().into_string().unwrap();
+                if !DirectoryCopy::new(&volumes, &name).check_unwritten().unwrap() {
+                    held.push(name);
+                } else if self.state.tasks_using_volume(&name).all(|task| task.node != Some(node)) {
+                    fs::remove_dir_all(volumes.join(&name)).unwrap();
+                }
+            }
+            if self.state.is_volume_report_new(node, Some(&held)) {
+                self.execute(Command::ReportVolumes { node, held: Some(held) });
+            }
+        }
+    }
+
+    fn open_contents(&self) -> Contents<'_> {
+        Contents::new(self.key.clone(), &self.state, STACK)
+    }
+
+    fn read_listing(&self, version: &str) -> ProjectListing {
+        self.open_contents().read_listing(version).unwrap()
+    }
+
+    fn locate_volumes(&self, node: NodeId) -> PathBuf {
+        self.root.join(node.to_string())
+    }
+
+    fn find_container(&self, task: &Task) -> &ContainerSpec {
+        &self.state.template_of(task).unwrap().container
+    }
+
+    pub fn find_service(&self, name: &str) -> &Service {
+        self.state.service_named(&ServiceName::new(STACK, name)).unwrap()
+    }
+
+    /// Returns the tasks of a service that run its present version on a connected node.
+    pub fn list_tasks(&self, name: &str) -> Vec<Task> {
+        let service = self.find_service(name);
+        let runs = |task: &Task| {
+            task.is_wanted()
+                && task.status.state == TaskState::Running
+                && task.template_version == service.template_version
+                && task.node.is_some_and(|node| !self.lost.contains(&node))
+        };
+        self.state.tasks_of(service.id).map(|task| (**task).clone()).filter(runs).collect()
+    }
+
+    /// Returns whether a directory binds its tasks to a node, or no node can run tasks.
+    pub fn may_lack_nodes(&self) -> bool {
+        self.state.list_directory_volumes(STACK).any(|volume| has_data(&self.state, volume))
+            || !self.state.nodes().any(|node| node.is_schedulable())
+    }
+
+    /// Returns the innermost mount of a task that contains a path of the project, and the rest of the path.
+    fn find_mount<'a>(&self, task: &Task, path: &'a str) -> (&Mount, &'a str) {
+        let mounts = self.find_container(task).mounts.iter();
+        let around = mounts.filter_map(|mount| Some((mount, find_inner_path(&mount.target, &path[1..])?)));
+        around.min_by_key(|(_, rest)| rest.len()).unwrap()
+    }
+
+    pub fn read(&self, task: &Task, path: &str) -> Observation {
+        let (mount, rest) = self.find_mount(task, path);
+        match &mount.kind {
+            MountKind::Directory(directory) => {
+                let (volumes, inner) =
+                    (self.locate_volumes(task.node.unwrap()), join_paths(&directory.subpath, rest));
+                let (data, file) =
+                    (volumes.join(&directory.volume).join("_data"), DirectoryCopy::locate_content(&inner));
+                Observation {
+                    content: fs::read_to_string(data.join(&file)).ok(),
+                    is_conflict: DirectoryCopy::new(&volumes, &directory.volume)
+                        .list_conflicts()
+                        .contains(&inner),
+                    kept: fs::read_to_string(data.join(CONFLICTS_NAME).join(&file)).ok(),
+                }
+            }
+            MountKind::Project { version, .. } => {
+                let entry = self.read_listing(version).entries.into_iter().find(|entry| entry.path == rest);
+                let content =
+                    entry.map(|entry| String::from_utf8(self.chunks[&entry.chunks[0]].clone()).unwrap());
+                Observation { content, ..Observation::default() }
+            }
+            other => panic!("{path} is {other:?}"),
+        }
+    }
+
+    pub fn write(&self, task: &Task, path: &str, content: Option<&str>) {
+        let (mount, rest) = self.find_mount(task, path);
+        let (MountKind::Directory(directory), false) = (&mount.kind, mount.read_only) else {
+            panic!("{path} is not writable: {mount:?}")
+        };
+        let data = self.locate_volumes(task.node.unwrap()).join(&directory.volume).join("_data");
+        let file = data.join(DirectoryCopy::locate_content(&directory.subpath)).join(rest);
+        match content {
+            Some(content) => fs::write(file, content).unwrap(),
+            None => fs::remove_file(file).unwrap(),
+        }
+    }
+
+    /// Returns the state of the stack, for the message of a failure.
+    pub fn describe(&self) -> String {
+        let mut text = format!("lost nodes: {:?}\n", self.lost);
+        for volume in self.state.volumes() {
+            writeln!(text, "{}: {:?} on {:?}", volume.name, volume.spec.directory, volume.nodes).unwrap();
+        }
+        for service in self.state.services() {
+            let rollout = service.rollout.as_ref().map(|rollout| (rollout.state, &rollout.message));
+            writeln!(
+                text,
+                "{} version {}: {rollout:?} {:?}",
+                service.name, service.template_version, service.unplaced
+            )
+            .unwrap();
+            writeln!(text, "  {:?}", service.spec.template.container.mounts).unwrap();
+            for task in self.state.tasks_of(service.id).filter(|task| !task.is_final()) {
+                let (version, state) = (task.template_version, task.status.state);
+                writeln!(
+                    text,
+                    "  {:?} version {version} on {:?}: {state:?}, to be {:?}",
+                    task.slot, task.node, task.desired
+                )
+                .unwrap();
+            }
+        }
+        text
+    }
+}
