@@ -42,8 +42,8 @@ pub(super) async fn locate(call: &Call, request: LocateDirectoryRequest) -> Resu
         return Ok(None);
     }
     // If several agents share a kernel, the directory belongs to none of them.
-    let mut nodes = state.nodes().filter(|node| node.description.boot_id == directory.boot_id);
-    let (Some(node), None) = (nodes.next(), nodes.next()) else { return Ok(None) };
+    let nodes = Vec::from_iter(state.nodes().filter(|node| node.description.boot_id == directory.boot_id));
+    let [node] = nodes[..] else { return Ok(None) };
     let sessions = call.core.dispatcher.current_sessions().ok_or_else(agent_errors::not_leader_error)?;
     let name = name_volume(&stack, ".");
     let checked = timeout(CHECK_TIMEOUT, check_directory(&sessions, node, name, directory)).await;

@@ -64,7 +64,7 @@ pub(super) async fn run<'a>(open_client: impl Fn() -> Result<&'a Client>, args: 
 async fn run_job(client: &Client, what: What) -> Result<Vec<SavedCopy>> {
     let request = BackupJobRequest { request_id: request_id(), what: Some(what) };
     let call = |mut api: Api, request| async move { api.run_backup_job(request).await };
-    follow_job(client.write(request, call).await?).await
+    Ok(follow_job(client.write(request, call).await?).await?.copies)
 }
 
 fn read_settings(location: &str, args: &Backup) -> Result<NewClusterRepository> {

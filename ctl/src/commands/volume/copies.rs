@@ -264,7 +264,7 @@ pub(in crate::commands) struct JobResult {
     /// Names of its volumes, if the controller has added those within a directory.
     volumes: Option<Vec<String>>,
     /// Snapshots or backups that it has named.
-    copies: Vec<SavedCopy>,
+    pub(in crate::commands) copies: Vec<SavedCopy>,
 }
 
 /// Runs a job and prints its notes.
