@@ -45,13 +45,20 @@ pub(crate) async fn backup<'a>(open_client: impl Fn() -> Result<&'a Client>, arg
         receive_backup(open_client()?, &mut stdout().lock()).await?;
         return Ok(stdout().flush()?);
     }
-    check_replaceable(path, args.force)?;
+    if !args.force {
+        check_replaceable(path)?;
+    }
+    write_file(open_client()?, path).await
+}
+
+/// Writes a backup to a file, which it replaces only by a complete backup.
+pub(in crate::commands) async fn write_file(client: &Client, path: &Path) -> Result<()> {
     let directory =
         path.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."));
     // The temporary file is only readable by its owner, and removed after an error.
     let mut file = NamedTempFile::with_prefix_in(".wharf-backup", directory)
         .map_err(Failure::of_file("create a file in", directory))?;
-    receive_backup(open_client()?, &mut file).await?;
+    receive_backup(client, &mut file).await?;
     // The received file is verified before it replaces an older backup.
     let backup = Backup::open(file.as_file())
         .map_err(|error| Failure::failed(format!("the cluster sent an invalid backup: {error}")))?;
@@ -70,15 +77,15 @@ pub(crate) async fn backup<'a>(open_client: impl Fn() -> Result<&'a Client>, arg
     ))
 }
 
-/// Fails if the path holds a file that is neither a backup nor empty, unless `force` is set.
-fn check_replaceable(path: &Path, force: bool) -> Result<()> {
+/// Fails if the path holds a file that is neither a backup nor empty.
+fn check_replaceable(path: &Path) -> Result<()> {
     let mut start = Vec::new();
     match File::open(path) {
         Ok(file) => file.take(MAGIC.len() as u64).read_to_end(&mut start)?,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(Failure::failed(format!("cannot replace {}: {error}", path.display()))),
     };
-    if force || start == MAGIC || start.is_empty() {
+    if start == MAGIC || start.is_empty() {
         return Ok(());
     }
     Err(Failure::usage(format!(

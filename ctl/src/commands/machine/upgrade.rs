@@ -15,9 +15,9 @@ use super::{
     shell::RunningAction,
 };
 use crate::{
-    cli::{Backup, InspectFormat, Upgrade},
+    cli::Upgrade,
     client::Client,
-    commands::{cluster::backup::backup, confirm},
+    commands::{cluster::backup, confirm},
     failure::{Failure, Result},
     output::{print_line, sanitize},
 };
@@ -80,8 +80,7 @@ pub(crate) async fn upgrade(client: &Client, args: &Upgrade) -> Result<()> {
             .await?;
         let time = jiff::Timestamp::now().strftime("%Y%m%dT%H%M%SZ");
         let file = args.backup_dir.join(format!("wharf-{time}.bak"));
-        backup(|| Ok(client), Backup { file, inspect: false, output: InspectFormat::Table, force: false })
-            .await
+        backup::write_file(client, &file).await
     };
     staged.await.map_err(|failure| advise(failure, UNCHANGED))?;
 
