@@ -108,7 +108,7 @@ fn visit_records(item: &mut SnapshotItem, visit: Visit<'_>) {
         SnapshotItem::Project(_, record) => visit_all(&mut record.uploaded, visit),
         SnapshotItem::Volume(volume) => visit_volume(Arc::make_mut(volume), visit),
         SnapshotItem::ClusterRepository(repository) => {
-            visit_backups(&mut Arc::make_mut(repository).history, visit)
+            visit_backups(&mut Arc::make_mut(repository).history, visit);
         }
         SnapshotItem::Network(network) => visit(&mut Arc::make_mut(network).created),
         SnapshotItem::Registry(registry) => visit(&mut Arc::make_mut(registry).updated),

@@ -7,6 +7,8 @@ use super::{
 use crate::output::sanitize;
 use std::{collections::BTreeSet, fmt};
 use wharf_cluster::model::NodeState;
+use wharf_problems::{Kind, TypedProblem};
+use wharf_proto::v1::{Problem, Remedy};
 
 const MIN_KERNEL: (u32, u32) = (5, 12);
 const MIN_FREE_MIB: u64 = 1024;
@@ -270,6 +272,13 @@ pub(super) fn check_controllers(members: &Members, except: Option<&str>) -> Vec<
     problems.collect()
 }
 
+/// Returns the finding for a problem of clocks, which only the leader measures.
+pub(super) fn check_clock(problem: &Problem) -> Option<Finding> {
+    let Remedy { text, command, .. } = problem.remedies.last()?;
+    matches!(problem.kind(), Some(Kind::NodeClockWrong | Kind::ClusterTimeWrong))
+        .then(|| Finding::warning(&problem.title, &format!("{} {text} {command}", problem.reason)))
+}
+
 /// Checks what the controllers know about the cluster's machines.
 pub(super) fn check_cluster(members: &Members) -> Vec<Finding> {
     let mut findings = check_controllers(members, None);
@@ -312,6 +321,16 @@ mod tests {
 
     fn show(findings: impl IntoIterator<Item = Finding>) -> String {
         findings.into_iter().map(|finding| finding.to_string()).collect::<Vec<_>>().join("\n")
+    }
+
+    #[test]
+    fn a_wrong_clock_of_a_node_is_found() {
+        let problems = [
+            wharf_problems::find_clock_problem("a1", 3_600_000).unwrap(),
+            wharf_problems::describe_lost_leader(),
+        ];
+        let found = show(problems.iter().filter_map(check_clock));
+        assert!(found.contains("node a1") && found.ends_with("timedatectl set-ntp true"), "{found}");
     }
 
     #[test]

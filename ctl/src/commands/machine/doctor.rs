@@ -17,7 +17,7 @@ use crate::{
     registries::{Registries, check_registry},
 };
 use std::{cmp::Reverse, collections::BTreeSet, fs::OpenOptions, os::unix::fs::OpenOptionsExt, path::Path};
-use wharf_client::images::Reason;
+use wharf_client::{images::Reason, problems::list_problems};
 use wharf_proto::v1::{Node, ProxyDescription};
 
 /// Largest number of nodes whose network is tested.
@@ -115,7 +115,11 @@ impl Report {
             members.controllers.len(),
             members.nodes.len()
         );
-        self.add(checks::check_cluster(&members), Some(success))?;
+        // The other checks already say why there is no list.
+        let problems = list_problems(client, "").await.unwrap_or_default().problems;
+        let mut findings = checks::check_cluster(&members);
+        findings.extend(problems.iter().filter_map(checks::check_clock));
+        self.add(findings, Some(success))?;
         self.check_registries(client).await?;
 
         let mut nodes: Vec<&Node> = members.nodes.iter().filter(|node| probe::can_test(node)).collect();
