@@ -88,7 +88,7 @@ impl PullNeighbours {
         let source = Source { found, leader, blob: question.blob };
         let chunks = self.request_blob(
             &source,
-            BlobRequest { offset: request.offset, ..BlobRequest::default() },
+            &BlobRequest { offset: request.offset, ..BlobRequest::default() },
             pace,
         );
         self.sources.lock().insert(request.digest, source);
@@ -96,9 +96,9 @@ impl PullNeighbours {
     }
 
     /// Adds the blob and the ticket to a request, and sends it.
-    fn request_blob(&self, source: &Source, request: BlobRequest, pace: Pace) -> BlobChunks {
+    fn request_blob(&self, source: &Source, request: &BlobRequest, pace: Pace) -> BlobChunks {
         let FoundNeighbour { node, address, ticket, .. } = source.found.clone();
-        let request = BlobRequest { blob: source.blob.clone(), ticket, ..request };
+        let request = BlobRequest { blob: source.blob.clone(), ticket, ..*request };
         if address.is_empty() {
             transfer::read_through_leader(source.leader.clone(), node, request, pace)
         } else {
@@ -111,7 +111,7 @@ impl PullNeighbours {
         let Some(source) = self.sources.lock().remove(&digest) else { return };
         let complaint = BlobRequest { is_complaint: true, ..BlobRequest::default() };
         // The pull continues whatever the answer is. An older agent sends the blob again.
-        let _ = self.request_blob(&source, complaint, Pace::new(true, false)).next().await;
+        let _ = self.request_blob(&source, &complaint, Pace::new(true, false)).next().await;
     }
 
     /// Returns `None` if all attempts are used up.

@@ -115,7 +115,7 @@ fn plan_settings(registries: &Registries, lost: &str, new: &str) -> Vec<SetRegis
     let change = |host: &str| SetRegistryRequest {
         request_id: request_id(),
         host: host.to_owned(),
-        ..SetRegistryRequest::default()
+        ..Default::default()
     };
     let set_mirrors =
         |host: &str, hosts| SetRegistryRequest { mirrors: Some(RegistryMirrors { hosts }), ..change(host) };
