@@ -32,6 +32,21 @@ fn a_short_name_leads_to_the_next_registry_only_if_the_own_one_lacks_it() {
     docker.run_ok(&create_service("first"));
     let services = cluster.run_ok(&["get", "services", "-o", "json"]);
     assert!(services.contains(&format!("\"image\": \"{registry}/")), "{services}");
+    docker.run_ok(&["tag", "app:1", "gone:1"]);
+    docker.run_ok(&[
+        "service",
+        "create",
+        "-d",
+        "--no-resolve-image",
+        "--replicas",
+        "0",
+        "--name",
+        "kept",
+        "gone:1",
+    ]);
+    docker.run_ok(&["rmi", "gone:1"]);
+    let (_, error) = docker.run_err(&["service", "update", "-d", "--no-resolve-image", "--force", "kept"]);
+    assert!(error.contains("no longer has the image gone:1"), "{error}");
 
     cluster.run_ok(&["registry", "set", &other, "--default"]);
     write_dockerfile("FROM scratch\nCOPY --from=app:1 /etc/version /version\n");

@@ -1,7 +1,8 @@
 //! Images of services.
 
 use http::StatusCode;
-use wharf_cluster::model::explicit_registry;
+use wharf_cluster::model::{DOCKER_HUB, explicit_registry, image_registry};
+use wharf_proto::display::strip_digest;
 use wharf_proto::v1::{ImageDetails, PullImage, image_action::What, image_reply::Reply as ImageReply};
 
 use crate::{
@@ -49,6 +50,27 @@ pub(super) async fn find(engine: &Engine, call: &Call, name: &str) -> Result<Fou
             Err(ApiError::new(error.status, message))
         }
     }
+}
+
+/// Refuses to give a service the image of Docker Hub in place of one that this endpoint has had under the same name, for example
+/// before its registry was lost. `written` has the previous and the new name in the client's words.
+pub(super) async fn reject_move(
+    engine: &Engine,
+    current: &str,
+    written: [&str; 2],
+    found: &FoundImage,
+) -> Result<(), ApiError> {
+    let [before, name] = written.map(strip_digest);
+    let moves = image_registry(current) != DOCKER_HUB && image_registry(&found.name) == DOCKER_HUB;
+    if !moves || full_name(before) != full_name(name) || images::find_if_stored(engine, name).await?.is_some()
+    {
+        return Ok(());
+    }
+    let message = format!(
+        "the cluster no longer has the image {name} of this service, and that of Docker Hub may be somebody else's; build \
+         or load it again, or to agree, run: docker pull {name}"
+    );
+    Err(ApiError::new(StatusCode::CONFLICT, message))
 }
 
 /// Returns whether an image name has only characters that registries accept.

@@ -100,6 +100,10 @@ async fn convert(
     if before.image != after.image || (is_forced && !after.image.contains('@')) {
         reject_if(after.image.is_empty(), "ContainerSpec: image reference must be provided")?;
         let found = images::find(engine, call, &after.image).await?;
+        if let Some(service) = service {
+            let current = wharf_proto::display::service_image(service);
+            images::reject_move(engine, &current, [&before.image, &after.image], &found).await?;
+        }
         context.image = found.name;
         warnings.extend(found.warning);
     }
