@@ -40,7 +40,7 @@ impl ProxyRecords {
             }
             ProxyRecord::Key(key) => drop(self.keys.insert(key.name.clone(), key)),
             ProxyRecord::Addresses { host, records: Some(records) } => {
-                drop(self.addresses.insert(host, records))
+                self.addresses.insert(host, records);
             }
             ProxyRecord::Addresses { host, records: None } => drop(self.addresses.remove(&host)),
         }
