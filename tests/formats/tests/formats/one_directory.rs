@@ -216,7 +216,7 @@ impl Trial {
         let content = self.create_content();
         match step {
             Step::Edit(source, file) => {
-                self.release(|_, files| drop(files.insert(format!("{source}/{file}"), content)))
+                self.release(|_, files| drop(files.insert(format!("{source}/{file}"), content)));
             }
             Step::Remove(source) => self.release(|_, files| drop(files.remove(&format!("{source}/extra")))),
             Step::ApplyFrom(place) => {

@@ -103,6 +103,7 @@ fn node_commands() -> Vec<Command> {
         limits_sources: false,
         trouble_cause: None,
         has_directories: false,
+        boot_id: String::new(),
         routed_subnets: Vec::new(),
         limitations: BTreeMap::new(),
     };
