@@ -28,6 +28,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         // By far the largest of all objects. Without a box, a list of any objects would copy as many bytes for each of them.
         .boxed(".wharf.v1.Object.object.service")
         .boxed(".wharf.v1.Task.listed")
+        .boxed(".wharf.v1.Volume.standby")
         .boxed(".wharf.v1.Service.scaling")
         .boxed(".wharf.v1.Service.image_update")
         .boxed(".wharf.v1.StreamData.data.usage")

@@ -32,6 +32,7 @@ use wharf_image::{
 
 use crate::error::is_full_disk_error;
 pub(crate) use garbage_collection::collect_garbage;
+pub(crate) use neighbours::NodeLink;
 pub use neighbours::NodeNeighbours;
 pub use progress::PullProgress;
 pub(crate) use serve::serve;

@@ -31,7 +31,13 @@ pub(crate) async fn read_usage(worker: &Worker) -> NodeUsage {
     let volumes = worker.volumes_dir().to_owned();
     let machine = tokio::task::spawn_blocking(move || read_machine(&volumes)).await.unwrap_or_default();
     // The clock is read last, because the leader compares it with its own.
-    NodeUsage { containers, time: UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64(), ..machine }
+    let standby_ages = worker.standbys().list_ages();
+    NodeUsage {
+        containers,
+        standby_ages,
+        time: UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64(),
+        ..machine
+    }
 }
 
 /// Returns the counters of the machine, without its containers. `volumes` is the directory of the volumes.

@@ -3,6 +3,7 @@
 //! * `mirror`: keeps a copy of a directory up to date, while programs write to it
 //! * `directory`: volumes that are paths of projects, and get the project's changes
 //! * `snapshots`: copies that stay beside their volume; `restic`: backups in a repository
+//! * `standby`: copies on a second node, which can take over
 //! * `quota`: size limits; `progress`: notices whether work advances
 //! * `plugins`: Docker's volume plugins; `csi`: CSI drivers
 
@@ -14,3 +15,4 @@ pub(crate) mod progress;
 pub(crate) mod quota;
 pub(crate) mod restic;
 pub(crate) mod snapshots;
+pub(crate) mod standby;

@@ -54,6 +54,7 @@ use crate::tasks::secrets::Secrets;
 use crate::tasks::task::{Status, TaskAssignment};
 use crate::volumes::csi::CsiVolumes;
 use crate::volumes::plugins::PluginVolumes;
+use crate::volumes::standby::Standbys;
 
 use controllers::SessionStatus;
 use ended_logs::EndedLogs;
@@ -183,6 +184,7 @@ pub struct Worker {
     project_directories: Arc<ProjectDirectories>,
     plugin_volumes: PluginVolumes,
     csi_volumes: CsiVolumes,
+    standbys: Arc<Standbys>,
     /// Tasks that are paused while their volumes are copied.
     copy_pauses: PauseCounts,
     /// Tasks that are being saved or restored.
@@ -236,6 +238,7 @@ impl Worker {
             removed_logs,
             plugin_volumes,
             csi_volumes: CsiVolumes::new(volumes_dir.clone(), csi_grants),
+            standbys: Standbys::load(volumes_dir, components.node_config.tasks_dir.with_file_name("leases")),
             volume_sizes: VolumeSizes::default(),
             project_directories: Arc::default(),
             copy_pauses: PauseCounts::default(),

@@ -91,6 +91,7 @@ pub(crate) async fn run(core: Arc<Core>, stop: CancellationToken) {
         loops.spawn(schedule::run(core.clone()));
         loops.spawn(crate::forges::statuses::run(core.clone()));
         loops.spawn(crate::sources::run(core.clone()));
+        loops.spawn(crate::standbys::run(core.clone(), sessions.clone()));
         loops.spawn(vault::run(core.clone(), current.term));
         let has_loop_ended = tokio::select! {
             _ = leadership.wait_for(|next| !next.leading || next.term != current.term) => false,

@@ -62,6 +62,7 @@ pub mod replica;
 mod scaling;
 mod server;
 mod sources;
+mod standbys;
 #[cfg(test)]
 mod test_commands;
 mod traces;

@@ -29,8 +29,8 @@ use wharf_cluster::{
 };
 use wharf_proto::v1::{
     BlobChunk, BlobRequest, FindNeighbour, FindPinnedDigestRequest, FindPinnedDigestResponse, FoundNeighbour,
-    ImageBlob, PullNews, RelayBlobRequest, neighbour_api_server::NeighbourApi, open_stream, pull_news::News,
-    stream_data::Data,
+    ImageBlob, PullNews, RelayBlobRequest, SyncStandbysRequest, SyncStandbysResponse,
+    neighbour_api_server::NeighbourApi, open_stream, pull_news::News, stream_data::Data,
 };
 
 /// Largest number of blobs that pass the leader at once.
@@ -107,6 +107,7 @@ fn spawn_answer<T: Send + 'static>(
 impl NeighbourApi for NeighbourService {
     type FollowPullStream = ReceiverStream<Result<FoundNeighbour, Status>>;
     type RelayBlobStream = ReceiverStream<Result<BlobChunk, Status>>;
+    type RelayStandbyStream = ReceiverStream<Result<BlobChunk, Status>>;
 
     async fn follow_pull(
         &self,
@@ -134,6 +135,26 @@ impl NeighbourApi for NeighbourService {
         let request = BlobRequest { blob, offset, is_complaint, ..BlobRequest::default() };
         let (sender, chunks) = mpsc::channel(QUEUE_LENGTH);
         spawn_answer(self.core.clone(), sender.clone(), relay(sessions, source, request, sender));
+        Ok(Response::new(ReceiverStream::new(chunks)))
+    }
+
+    async fn sync_standbys(
+        &self,
+        request: Request<SyncStandbysRequest>,
+    ) -> Result<Response<SyncStandbysResponse>, Status> {
+        let (node, sessions) = (find_node_id(&request)?, find_sessions(&self.core)?);
+        crate::standbys::sync(&self.core, &sessions, node, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn relay_standby(
+        &self,
+        request: Request<Streaming<BlobChunk>>,
+    ) -> Result<Response<Self::RelayStandbyStream>, Status> {
+        let (node, sessions) = (find_node_id(&request)?, find_sessions(&self.core)?);
+        let (sender, chunks) = mpsc::channel(QUEUE_LENGTH);
+        let relay =
+            crate::standbys::relay(self.core.clone(), sessions, node, request.into_inner(), sender.clone());
+        spawn_answer(self.core.clone(), sender, relay);
         Ok(Response::new(ReceiverStream::new(chunks)))
     }
 

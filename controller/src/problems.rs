@@ -17,6 +17,7 @@ mod removed_nodes;
 mod rounds;
 mod routes;
 mod services;
+mod standbys;
 #[cfg(test)]
 mod tests;
 mod timing;

@@ -1,6 +1,6 @@
 //! Work on the data of volumes. The leader has the agents do it step by step, and keeps no data itself.
 //!
-//! * `moves`: moves a volume to another node; `whole_copy`: the same for older agents
+//! * `moves`: moves a volume to another node; `whole_copy`: the same for older agents; `handover`: the same to a standby
 //! * `task_moves`: moves a running task with its memory and its volumes; `transfer`: copies files between two agents
 //! * `capture`: copies volumes at one moment; `backups`, `snapshots`: keep these copies; `restore`: brings them back
 //! * `repositories`: lists, deletes and checks what repositories have
@@ -15,6 +15,7 @@ mod agent_job;
 mod backups;
 mod capture;
 mod csi;
+mod handover;
 mod job;
 mod job_volume;
 mod moves;

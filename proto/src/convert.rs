@@ -24,6 +24,7 @@ mod registry;
 mod service;
 mod source;
 mod stack;
+mod standbys;
 mod task;
 mod volumes;
 

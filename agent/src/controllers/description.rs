@@ -59,10 +59,16 @@ pub fn describe_node(
         has_project_files: true,
         limits_sources: true,
         has_directories: true,
+        keeps_standbys: can_keep_standbys(host),
         boot_id: wharf_proto::project::read_boot_id().unwrap_or_default(),
         // The background updates that `spawn_updates` starts set the other fields.
         ..NodeDescription::default()
     }
+}
+
+/// Only the machine's root user can mount btrfs.
+fn can_keep_standbys(host: &HostFacts) -> bool {
+    host.user_namespace.is_none() && crate::volumes::standby::is_supported()
 }
 
 /// Starts background updates of the description, which run until the process ends.

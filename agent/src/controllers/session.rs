@@ -208,6 +208,7 @@ impl Session {
             Err(error) => return (None, error.into()),
         };
         self.worker.secrets().project_files().set_controller(connected.channel.clone());
+        self.worker.standbys().set_controller(connected.channel.clone());
         let client = exchange::create_client(connected.channel.clone());
         let end = match self.run_session(client, connected.channel, was_connected).await {
             Ok(never) => match never {},

@@ -178,6 +178,9 @@ impl Streams {
                     return send_error(format_error(&error), sender, stream).await;
                 }
             }
+            Some(What::Standby(request)) => {
+                return Box::pin(self.worker.standbys().answer_leader(request, sender, stream)).await;
+            }
             Some(What::VolumeOut(request)) => {
                 let result = tokio::select! {
                     result = self.worker.send_volume(request, &sender) => result,

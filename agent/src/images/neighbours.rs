@@ -1,8 +1,9 @@
 //! Gets the images of tasks from other nodes, and passes them on (docs/adr/0044-the-leader-arranges-nodes-in-trees.md).
 //!
 //! * `pull`: asks the leader for a neighbour; `transfer`: reads a blob from it; `patience`: decides when to give it up
-//! * `server`: answers other nodes
+//! * `server`: answers other nodes; `links`: lets the standbys of volumes use its port
 
+mod links;
 mod patience;
 mod pull;
 mod server;
@@ -26,6 +27,7 @@ use wharf_image::{Digest, ImageName, Images, Neighbours};
 use wharf_proto::neighbours::{MAX_OFFERED_KEYS, TICKET_KEY_LENGTH};
 use wharf_proto::v1::{AgentMessage, OfferedImages, agent_message};
 
+pub(crate) use links::NodeLink;
 use patience::SilentPorts;
 use pull::PullNeighbours;
 
@@ -42,6 +44,7 @@ pub struct NodeNeighbours {
     ticket_key: [u8; TICKET_KEY_LENGTH],
     leader: watch::Sender<Leader>,
     silent_ports: Mutex<SilentPorts>,
+    link_handler: std::sync::OnceLock<links::LinkHandler>,
 }
 
 #[derive(Clone)]
@@ -63,6 +66,7 @@ impl NodeNeighbours {
             ticket_key,
             leader: watch::Sender::new(Leader::LostAt(Instant::now())),
             silent_ports: Mutex::default(),
+            link_handler: std::sync::OnceLock::new(),
         });
         if let Some(incoming) = incoming {
             tokio::spawn(neighbours.clone().serve(incoming));

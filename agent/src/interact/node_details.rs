@@ -57,6 +57,7 @@ pub(super) async fn describe(
     };
     if request.known_volume_sizes {
         details.volumes = worker.read_volume_sizes().await;
+        details.standby_ages = worker.standbys().list_ages();
     }
     if request.sizes {
         let failed = |error: &dyn ToString| refusal(Code::Internal, error.to_string());

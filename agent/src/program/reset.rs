@@ -20,6 +20,7 @@ use crate::proxy;
 use crate::rootless::Namespaces;
 use crate::settings::Settings;
 use crate::tasks::secrets;
+use crate::volumes::standby;
 use crate::worker::{AssignmentChange, list_volumes_with_data, unmount_all};
 
 /// Time for containers to stop. It is independent of their own grace periods, which may be long.
@@ -162,7 +163,11 @@ fn remove_data_dir(data_dir: &Path, delete_volumes: bool) -> Result<()> {
     if kept.is_empty() {
         return remove_dir(data_dir, None);
     }
-    remove_dir(&volumes, Some(&kept))?;
+    let mut directories = kept.clone();
+    if kept.iter().any(|name| standby::find_unit(&volumes, name).is_some()) {
+        directories.insert(standby::UNITS_DIR.to_owned());
+    }
+    remove_dir(&volumes, Some(&directories))?;
     remove_dir(data_dir, Some(&["volumes".to_owned()].into()))?;
     println!("kept the data of volumes in {}: {}", volumes.display(), join_names(&kept));
     println!("To delete it, run: wharf-agent reset --yes --delete-volumes");

@@ -93,7 +93,9 @@ async fn stop_containers_on_shutdown(worker: Option<&Arc<Worker>>, timeout: Dura
         && !timeout.is_zero()
         && machine::is_shutting_down().await
     {
+        let start = std::time::Instant::now();
         worker.shut_down(timeout).await;
+        worker.wait_for_handovers(timeout.saturating_sub(start.elapsed())).await;
     } else {
         tracing::info!("stopping; containers keep running");
     }
@@ -148,6 +150,7 @@ async fn run_agent(
         Node::start(settings, namespaces, &local, &credentials, tunnel_address).await?;
     // This cannot fail, because the value is set only here.
     let _ = started_worker.set(worker.clone());
+    worker.start_standbys();
     let (description_sender, description) = watch::channel(description);
     let (data_dir, store) = (local.data_dir.clone(), local.store.clone());
     description::spawn_updates(

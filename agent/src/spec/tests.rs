@@ -33,6 +33,7 @@ fn task(spec: ContainerSpec) -> TaskAssignment {
         resources: Resources::default(),
         volume_options: BTreeMap::new(),
         volume_limits: BTreeMap::new(),
+        standby_volumes: Vec::new(),
         plugin_volumes: BTreeMap::new(),
         placed_directories: Vec::new(),
         depends_on: Vec::new(),

@@ -51,6 +51,8 @@ pub struct TaskAssignment {
     pub plugin_volumes: BTreeMap<String, PluginVolume>,
     /// Volumes of the task's directories that the cluster has placed on this node.
     pub placed_directories: Vec<String>,
+    /// Volumes that have a standby or are to get one.
+    pub standby_volumes: Vec<String>,
     /// Full names of the services that this service depends on.
     pub depends_on: Vec<String>,
     /// Tasks whose namespaces this one uses, by the names of their services within the stack. Sent under the name
@@ -181,6 +183,7 @@ impl TryFrom<v1::AssignedTask> for TaskAssignment {
             volume_limits,
             plugin_volumes,
             placed_directories: message.placed_directories,
+            standby_volumes: message.standby_volumes,
             resources: message.resources.unwrap_or_default().into(),
         })
     }

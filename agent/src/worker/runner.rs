@@ -418,6 +418,9 @@ impl Runner {
         let stop = self.worker.components.runtime.stop_request(&self.id.to_string());
         let description =
             self.exit.as_ref().map(|exit| describe_exit(exit, stop.as_ref())).unwrap_or_default();
+        if let Some(reason) = self.worker.explain_expiry(self.id) {
+            (self.failure, self.failure_cause) = (Some(reason), FailureCause::Node);
+        }
         let cause = match (&self.failure, &self.exit) {
             (Some(_), _) => self.failure_cause,
             // The machine was restarted.

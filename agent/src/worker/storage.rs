@@ -14,6 +14,7 @@ pub(super) mod paused_writers;
 mod plugin_volumes;
 pub(super) mod project_directories;
 mod project_mounts;
+mod standby_volumes;
 mod tmpfs_modes;
 pub(super) mod volume_inventory;
 pub(super) mod volume_job;

@@ -272,8 +272,14 @@ fn find_volumes(
     let is_list = matches!(request.what, Some(What::ListBackups(_)));
     let node = match &request.what {
         _ if request.node.is_empty() => None,
-        Some(What::ListBackups(_) | What::RestoreBackup(_)) => Some(nodes::find_node(call, &request.node)?),
-        _ => return Err(Status::invalid_argument("node: is only possible to list or restore backups")),
+        Some(
+            What::ListBackups(_) | What::RestoreBackup(_) | What::ListSnapshots(_) | What::RemoveSnapshot(_),
+        ) => Some(nodes::find_node(call, &request.node)?),
+        _ => {
+            return Err(Status::invalid_argument(
+                "node: is only possible to list or restore backups, and to list or remove snapshots",
+            ));
+        }
     };
     let find = |name: &String| {
         let volume = state.volume(name).ok_or_else(|| {

@@ -1,8 +1,8 @@
 //! Series of nodes: their state in the cluster, and the counters of their machines and containers.
 
 use wharf_cluster::{
-    access::{Action, Rights, find_service_owner},
-    model::{Availability, Node, NodeState, Slot},
+    access::{Action, Rights, Subject, find_service_owner},
+    model::{Availability, Node, NodeState, RUN_STACK, Slot},
     state::State,
 };
 use wharf_engine::SwarmTask;
@@ -28,6 +28,7 @@ pub(super) fn add_node(
     add_machine(page, &labels, (node.id, &node.name), &(&*node.description).into(), usage);
     if let Some(usage) = usage {
         add_containers(page, &labels, state, rights, node, usage);
+        add_standbys(page, &labels, state, rights, node, usage);
         super::proxies::add_proxy(page, &labels, rights, &usage.proxy);
     }
 }
@@ -48,6 +49,26 @@ fn add_state(page: &mut Page, labels: &Labels, state: &State, node: &Node) {
         labels,
         to_seconds(load.reserved.nano_cpus, 1e9),
     );
+}
+
+/// Adds the ages of the copies that a node keeps as the standby, for the volumes that a reader may see.
+fn add_standbys(
+    page: &mut Page,
+    labels: &Labels,
+    state: &State,
+    rights: &Rights,
+    node: &Node,
+    usage: &NodeUsage,
+) {
+    for (name, age) in &usage.standby_ages {
+        let standby = state.volume(name).and_then(|volume| volume.standby.as_ref()?.order.standby);
+        let stack = Subject::Volume(name).find_owner(state).unwrap_or(RUN_STACK);
+        if standby == Some(node.id) && rights.allows(Action::Read, stack) {
+            let labels = labels.with("stack", stack).with("volume", name);
+            let help = "Age of the copy that the node keeps as the standby of a volume.";
+            page.add("wharf_volume_standby_age_seconds", help, &labels, to_seconds(*age, 1e3));
+        }
+    }
 }
 
 /// Adds the containers that a reader may see. Names come from the state, so a node cannot report for another one.

@@ -194,7 +194,9 @@ impl Examiner {
             Part::Route(name) => self.routes.examine(state, name, *now),
             Part::Volume(name) => {
                 let volume = state.volume(name)?;
-                examine_volume(state, volume, *now).with_directory(state, volume, *now)
+                examine_volume(state, volume, *now)
+                    .with_directory(state, volume, *now)
+                    .with_standby(state, volume, *now)
             }
             Part::Source(name) => find_source_problems(state, state.source(name)?).into(),
             Part::Target(name) => Vec::from_iter(find_target_problem(state.target(name)?)).into(),

@@ -98,6 +98,7 @@ impl Queue {
             | Event::VolumePlaced { name, .. }
             | Event::VolumeUnplaced { name, .. }
             | Event::VolumeUsed { name, .. }
+            | Event::StandbyChanged { name, .. }
             | Event::VolumeRemoving { name }
             | Event::VolumeRemoved { name }
             | Event::BackupRecorded { name, .. }

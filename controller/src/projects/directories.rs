@@ -120,8 +120,9 @@ impl<'a> Staging<'a> {
         };
         for (name, directory) in directories.arrangement.list_volumes() {
             let declared = spec.volumes.entry(name.to_owned()).or_default();
-            // Only data that has a node can be backed up.
-            let needs_node = declared.backup.is_some() && directory.binding == Binding::OnWrite;
+            // Only data that has a node can be backed up, or have a standby.
+            let needs_node = (declared.backup.is_some() || declared.standby.is_some())
+                && directory.binding == Binding::OnWrite;
             let binding = if needs_node { Binding::AtStart } else { directory.binding };
             declared.directory = Some((&DirectorySpec { binding, ..directory.clone() }).into());
         }

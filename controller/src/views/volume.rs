@@ -65,6 +65,7 @@ pub(crate) fn convert_volume(state: &State, volume: &model::Volume) -> v1::Volum
         conflicts: state.list_conflicts(volume),
         inner_volumes: list_inner_volumes(state, volume).iter().map(|inner| inner.name.to_string()).collect(),
         companions: list_companions(state, volume).iter().map(|other| other.name.to_string()).collect(),
+        standby: convert_standby(state, volume).map(Box::new),
         held: volume.hold.is_some(),
         shared: volume.is_shared(),
         size: None,
@@ -94,6 +95,21 @@ pub(crate) fn convert_backups(state: &State, volume: &model::Volume) -> v1::Volu
         }),
         ..v1::Volume::default()
     }
+}
+
+fn convert_standby(state: &State, volume: &model::Volume) -> Option<v1::StandbyStatus> {
+    volume.spec.standby.filter(|_| !volume.nodes.is_empty() && !volume.removing)?;
+    let record = volume.standby.as_deref();
+    let node = record.and_then(|record| state.node(record.order.standby?));
+    let word = match record.filter(|_| node.is_some()) {
+        None => "missing",
+        Some(record) if record.order.phase != model::StandbyPhase::Steady => "taking over",
+        Some(record) if !record.has_copy => "copying",
+        Some(record) if record.delay.is_some() => "behind",
+        Some(_) => "ready",
+    };
+    let (node_id, node) = node.map(|node| (node.id.to_string(), node.name.clone())).unwrap_or_default();
+    Some(v1::StandbyStatus { node_id, node, state: word.to_owned(), age: None })
 }
 
 fn convert_csi_status(state: &State, volume: &model::Volume) -> Option<v1::CsiStatus> {

@@ -41,6 +41,9 @@ pub(crate) struct VolumeMover {
 impl VolumeMover {
     /// Starts the move in the background.
     pub(crate) async fn start(self) -> Result<(), Status> {
+        if self.core.published.state().volume(&self.name).is_some_and(|volume| volume.standby.is_some()) {
+            return self.start_handover().await;
+        }
         let events = derive_events(&self.core.published.state(), &self.create_command()).unwrap_or_default();
         let from = events.iter().find_map(|event| match event {
             Event::VolumeMoving { moving, .. } => Some(moving.as_ref()?.from),
@@ -62,7 +65,7 @@ impl VolumeMover {
         Ok(())
     }
 
-    fn create_command(&self) -> Command {
+    pub(super) fn create_command(&self) -> Command {
         Command::MoveVolume { name: self.name.clone(), to: self.to }
     }
 
@@ -101,7 +104,7 @@ impl VolumeMover {
         }
     }
 
-    async fn run_until_cancelled<T>(&self, work: BoxFuture<'_, Result<T>>) -> Result<T> {
+    pub(super) async fn run_until_cancelled<T>(&self, work: BoxFuture<'_, Result<T>>) -> Result<T> {
         tokio::select! {
             result = work => result,
             reason = self.client.wait_until_cancelled() => Err(reason),

@@ -304,6 +304,8 @@ pub enum Command {
     },
     /// Lets tasks use the volumes of a hold again. (Since feature level 5.)
     ReleaseVolumes { number: u64 },
+    /// Changes the standby of volumes. (Since feature level 7.)
+    Standby { change: crate::model::StandbyChange },
     /// Replaces the record of a CSI volume, if it still has the identity and the revision of the new one. (Since feature
     /// level 5.)
     UpdateCsiVolume { name: String, csi: Arc<CsiVolume> },

@@ -199,6 +199,10 @@ pub enum Event {
     VolumeMoving { name: Arc<str>, moving: Option<VolumeMove> },
     /// The hold of a volume started or ended.
     VolumeHeld { name: Arc<str>, hold: Option<u64> },
+    /// A volume has joined or left a unit with a standby, or the record of its unit has changed.
+    StandbyChanged { name: Arc<str>, standby: Option<Arc<crate::model::Standby>> },
+    /// The standby of a volume has become its writer. Without `failover`, nothing was lost.
+    StandbyPromoted { name: Arc<str>, from: NodeId, failover: Option<Arc<crate::model::Failover>> },
     /// A volume of a CSI driver has got its first task, or its record has changed.
     CsiVolumeChanged { name: Arc<str>, csi: Arc<CsiVolume> },
     /// A backup of a volume was made, or has failed.
@@ -355,6 +359,9 @@ impl Event {
             | Event::RepositoryUsed { .. }
             | Event::RepositoryChecked { .. }
             | Event::BackupsPaused { .. } => &Volumes,
+            Event::StandbyChanged { .. } | Event::StandbyPromoted { .. } => {
+                &crate::state::volumes::standbys::Standbys
+            }
             Event::DirectoryAssigned { .. } | Event::DirectoryReleased { .. } => &Directories,
             Event::NetworkRecorded { .. }
             | Event::NodeSubnetAssigned { .. }

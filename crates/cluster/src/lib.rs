@@ -30,6 +30,7 @@
 //! * [`image_updates`]: decides when services get new images; [`versions`]: ranges of versions in tags
 //! * [`registry_refill`]: the images that the replacement of a lost registry needs
 //! * [`scaling`]: decides how many tasks the load of a service needs; [`sleep`]: which sleeping services are needed
+//! * [`standby`]: copies of volumes on a second node, and the rules of a failover
 //! * [`csi`]: decisions about the volumes of CSI drivers
 //! * [`routing`]: the routes that services declare, and the certificates that they need
 //! * [`sources`]: decisions about the Git repositories that stacks follow
@@ -70,6 +71,7 @@ pub mod scaling;
 pub mod scheduler;
 pub mod sleep;
 pub mod sources;
+pub mod standby;
 pub mod state;
 mod text;
 pub mod timetable;

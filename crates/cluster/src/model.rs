@@ -51,6 +51,7 @@ mod shared_namespaces;
 mod source;
 mod stack;
 mod standalone_container;
+mod standby;
 mod subnet;
 mod task;
 mod template;
@@ -149,6 +150,10 @@ pub use source::{
 pub use stack::{Stack, StackSpec};
 pub use standalone_container::{
     ContainerHealth, ContainerPhase, ContainerRestart, ContainerState, Lifecycle,
+};
+pub use standby::{
+    Failover, Standby, StandbyChange, StandbyDelay, StandbyHistory, StandbyOrder, StandbyPhase,
+    StandbyPolicy, StandbyStep,
 };
 pub use subnet::{IPV6_PREFIX_LENGTH, Subnet, SubnetError, ipv6_of};
 pub use task::{Connections, DesiredState, Exit, Slot, StopReason, Task, TaskMove, TaskState, TaskStatus};

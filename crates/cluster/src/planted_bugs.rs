@@ -54,13 +54,15 @@ pub enum Bug {
     ArrivalUnmarked,
     /// All tasks with a lower priority on a node are displaced, also those whose room is not needed.
     VictimsNotSpared,
+    /// The standby of a volume still renews the lease of the writer while it takes over.
+    StandbyKeepsConfirming,
     /// A leader takes a commit that is applied already for one that it has to prepare.
     DeploymentRepeated,
 }
 
 impl Bug {
     /// All bugs.
-    pub const ALL: [Bug; 26] = [
+    pub const ALL: [Bug; 27] = [
         Bug::SentBeforeDurable,
         Bug::VoteForgotten,
         Bug::RequestsForgotten,
@@ -86,6 +88,7 @@ impl Bug {
         Bug::MovingVolumeUsed,
         Bug::ArrivalUnmarked,
         Bug::VictimsNotSpared,
+        Bug::StandbyKeepsConfirming,
         Bug::DeploymentRepeated,
     ];
 }

@@ -11,6 +11,7 @@ mod notes;
 mod settings;
 mod simulation;
 mod sleepers;
+mod standbys;
 
 pub use diff::{Difference, diff_specs, diff_templates};
 pub use displaced::{DisplacedTask, list_displaced};
@@ -165,7 +166,8 @@ pub fn preview(state: &State, spec: &StackSpec) -> Result<Preview, Rejection> {
             is_wait: false,
         }));
         let has_placements = placements.len() > placements_before;
-        let service_notes = notes::write_notes(state, &after, service, has_placements);
+        let mut service_notes = notes::write_notes(state, &after, service, has_placements);
+        service_notes.extend(standbys::write_notes(state, &after, service));
         notes.extend(service_notes.into_iter().map(|note| (service.name.clone(), note)));
     }
     notes.extend(crate::routing::write_notes(&after, spec));

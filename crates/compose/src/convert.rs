@@ -61,6 +61,7 @@ pub fn to_stack_spec(project: &compose::Project) -> Result<cluster::StackSpec> {
                     .backup
                     .as_ref()
                     .map(|policy| files::name_backup_secrets(project, policy).into()),
+                standby: volume.standby,
                 // The controllers decide which paths are volumes.
                 directory: None,
             };

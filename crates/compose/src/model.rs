@@ -62,6 +62,8 @@ pub struct Volume {
     pub labels: BTreeMap<String, String>,
     /// Settings for backups. Their secrets are named by their keys in the project.
     pub backup: Option<BackupPolicy>,
+    /// Settings for a copy on a second node.
+    pub standby: Option<wharf_cluster::model::StandbyPolicy>,
     /// Settings for a CSI driver (`x-cluster-spec`). Their secrets are named in the same way.
     pub csi: Option<CsiSpec>,
 }

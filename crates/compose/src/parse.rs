@@ -33,6 +33,7 @@ mod scalars;
 mod scale;
 mod schedule;
 mod service;
+mod standby;
 mod stored_files;
 mod volumes;
 mod volumes_from;

@@ -69,6 +69,9 @@ define_kinds! {
     CertificateFailing: "certificate-failing", Certificate;
     BackupFailing: "backup-failing", Volume;
     BackupOverdue: "backup-overdue", Volume;
+    StandbyBehind: "standby-behind", Volume;
+    FailedOver: "failed-over", Volume;
+    FailoverWaiting: "failover-waiting", Volume;
     StateBackupFailing: "state-backup-failing", Controller;
     DataSplit: "data-split", Volume;
     FileConflict: "file-conflict", Volume;
@@ -124,6 +127,8 @@ impl Kind {
             }
             // The leader repeats a failed request after a few seconds.
             Kind::DnsFailing => 10_000,
+            // The nodes of a new cluster join one after the other.
+            Kind::StandbyBehind => 10_000,
             // An update needs more room for a while.
             Kind::NodeNeeded => 10_000,
             // Longer than the leader remembers one attempt: an agent that is stopped right after its removal is no problem.

@@ -5,6 +5,7 @@
 //! * `machines`, `disks`, `clocks`, `services`, `jobs`, `containers`, `routes`, `certificates`, `backups`, `delivery`,
 //!   `directories`, `dns_records`: the problems of these objects; `crash_loops`: decides for how long a service keeps failing
 //! * `registries`: the cluster's registry, and tasks that cannot pull from it; `removed_nodes`: those that still connect
+//! * `standbys`: copies of volumes that are too old, and failovers
 //! * `state_backups`: the backups of the cluster's own state
 //! * `states`: the state of a service or a stack in one word
 //! * `causes`: finds the problem of which another one is a consequence
@@ -30,6 +31,7 @@ mod registries;
 mod removed_nodes;
 mod routes;
 mod services;
+mod standbys;
 mod state_backups;
 mod states;
 #[cfg(test)]
@@ -59,5 +61,6 @@ pub use registries::describe_unreachable_registry;
 pub use removed_nodes::describe_removed_node;
 pub use routes::{Traffic, describe_lost_proxies, find_route_errors, find_route_problem};
 pub use services::{find_ended_server, find_next_deadline, find_service_problem, select_suspects};
+pub use standbys::find_standby_problems;
 pub use state_backups::find_state_backup_problem;
 pub use states::{Tone, find_tone, judge_service, judge_stack};

@@ -96,6 +96,9 @@ pub(crate) struct ShimConfig {
     /// Mounts that the embedded runtime sees while it creates the container; all of the machine if absent.
     #[serde(default)]
     pub(crate) mount_view: Option<MountView>,
+    /// Lease without which the container must not run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) lease: Option<crate::lease::Lease>,
 }
 
 /// Part of the machine's mounts.

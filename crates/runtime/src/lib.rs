@@ -28,6 +28,7 @@ mod criu;
 pub mod host;
 pub mod interactive;
 mod layout;
+pub mod lease;
 pub mod logs;
 pub mod namespace_thread;
 pub mod runtimes;

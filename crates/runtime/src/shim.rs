@@ -12,6 +12,7 @@ mod exec;
 mod executor;
 mod external;
 mod interactive;
+mod lease;
 mod links;
 mod log;
 mod loopback;

@@ -150,6 +150,9 @@ pub struct ContainerSpec {
     /// Namespaces shared with another container. Serialized as `joined`, its name in earlier versions.
     #[serde(default, rename = "joined")]
     pub shared_namespaces: SharedNamespaces,
+    /// Lease without which the container must not run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lease: Option<crate::lease::Lease>,
 }
 
 /// Range of user and group ids on the host, which a container sees as ids from 0.

@@ -82,6 +82,9 @@ Examples:
     Snapshots {
         #[command(flatten)]
         volumes: VolumeSelection,
+        /// Node that had the volume before a change to its standby [default: that of the volume]
+        #[arg(long, value_name = "NODE")]
+        node: Option<String>,
         /// Output format
         #[arg(short, long, default_value = "table", value_name = "FORMAT")]
         output: Format,
@@ -192,11 +195,11 @@ Example:
         /// Remove the volumes immediately, without waiting until their nodes have deleted the data
         #[arg(short, long)]
         force: bool,
-        /// Only delete the unused copy on this node, not the volume itself
+        /// Only delete the unused copy or the snapshot on this node, not the volume itself
         #[arg(long, value_name = "NODE", conflicts_with = "force")]
         node: Option<String>,
         /// Only delete the snapshot with this name, not the volume itself
-        #[arg(long, value_name = "NAME", conflicts_with_all = ["force", "node"])]
+        #[arg(long, value_name = "NAME", conflicts_with = "force")]
         snapshot: Option<String>,
         /// Only delete the backup with this ID, not the volume itself
         #[arg(long, value_name = "ID", conflicts_with_all = ["force", "node", "snapshot"])]

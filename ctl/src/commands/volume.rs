@@ -91,7 +91,9 @@ pub(crate) async fn run(client: &Client, command: VolumeCommand, wait_timeout: D
             }
         }
         VolumeCommand::Snapshot { copy, name } => copies::create_snapshot(client, copy, name).await,
-        VolumeCommand::Snapshots { volumes, output } => copies::list_snapshots(client, volumes, output).await,
+        VolumeCommand::Snapshots { volumes, node, output } => {
+            copies::list_snapshots(client, volumes, node, output).await
+        }
         VolumeCommand::Backup { copy, repository, resume, new_repository } => {
             let flags = VolumeJobRequest { resume, new_repository, ..VolumeJobRequest::default() };
             copies::create_backup(client, copy, repository, flags).await
@@ -103,8 +105,8 @@ pub(crate) async fn run(client: &Client, command: VolumeCommand, wait_timeout: D
             copies::list_backups(client, volumes, of, node, repository, output).await
         }
         VolumeCommand::Restore(args) => copies::restore(client, args, wait_timeout).await,
-        VolumeCommand::Rm { names, snapshot: Some(snapshot), yes, .. } => {
-            copies::remove_snapshot(client, names, snapshot, yes).await
+        VolumeCommand::Rm { names, snapshot: Some(snapshot), node, yes, .. } => {
+            copies::remove_snapshot(client, names, snapshot, node, yes).await
         }
         VolumeCommand::Rm { names, backup: Some(id), yes, .. } => {
             copies::remove_backup(client, names, id, yes).await

@@ -132,6 +132,7 @@ impl From<&VolumeSpec> for v1::VolumeSpec {
             driver: volume.driver.clone(),
             csi: volume.csi.as_deref().map(Into::into),
             backup: volume.backup.as_deref().map(Into::into),
+            standby: volume.standby.map(Into::into),
             directory: volume.directory.as_deref().map(Into::into),
         }
     }

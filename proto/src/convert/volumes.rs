@@ -39,7 +39,13 @@ pub fn convert_volume_spec(message: v1::VolumeSpec) -> Result<VolumeSpec, Invali
         driver,
         backup,
         directory: message.directory.map(convert_directory).transpose()?.map(Arc::new),
+        standby: message.standby.map(TryInto::try_into).transpose()?,
     };
+    reject_if(
+        spec.standby.is_some() && (spec.external || !spec.driver.is_empty() || !spec.options.is_empty()),
+        "standby",
+        "is not possible with external, a driver or driver_opts",
+    )?;
     reject_if(
         spec.directory.is_some() && (spec.external || !spec.is_directory()),
         "driver",

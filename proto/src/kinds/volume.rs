@@ -72,7 +72,8 @@ fn format_nodes(volume: &Volume) -> String {
         _ => format!("{} ({})", node.node, node.state),
     });
     let copies = volume.copies.iter().map(|copy| format!("{} (other data)", copy.node));
-    Vec::from_iter(homes.chain(copies)).join(",")
+    let standby = volume.standby.as_ref().map(|standby| standby.describe());
+    Vec::from_iter(homes.chain(standby).chain(copies)).join(",")
 }
 
 fn summarize_state(volume: &Volume) -> &'static str {

@@ -98,7 +98,7 @@ impl PullNeighbours {
     /// Adds the blob and the ticket to a request, and sends it.
     fn request_blob(&self, source: &Source, request: &BlobRequest, pace: Pace) -> BlobChunks {
         let FoundNeighbour { node, address, ticket, .. } = source.found.clone();
-        let request = BlobRequest { blob: source.blob.clone(), ticket, ..*request };
+        let request = BlobRequest { blob: source.blob.clone(), ticket, ..request.clone() };
         if address.is_empty() {
             transfer::read_through_leader(source.leader.clone(), node, request, pace)
         } else {

@@ -78,6 +78,10 @@ impl NodeNeighbours {
         let mut frames = split_into_frames(connection);
         let request = timeout(READER_TIMEOUT, frames.next()).await?.context("it has sent no request")??;
         let request = BlobRequest::decode(&request[..])?;
+        if let Some(handler) = self.link_handler.get().filter(|_| !request.standby_unit.is_empty()) {
+            handler(&reader, &request.standby_unit, super::NodeLink::new(frames));
+            return Ok(());
+        }
         let blob = request.blob.as_ref().context("the request names no blob")?;
         ensure!(is_valid_ticket(&self.ticket_key, &reader, blob, &request.ticket), "the ticket is not valid");
         let _turn = timeout(READER_TIMEOUT, transfers.acquire()).await??;

@@ -142,7 +142,9 @@ impl Runner {
         // A plugin may attach a volume to only one node, and the slot's previous task may still use it on another one. So the
         // task is prepared when it starts. So is one with a directory, whose new files must not reach the previous task.
         let waits_for_start = !self.should_start_now() && task.lifecycle().is_none();
-        let is_prepared_late = !task.plugin_volumes.is_empty() || spec.directory_mounts().next().is_some();
+        let is_prepared_late = !task.plugin_volumes.is_empty()
+            || !task.standby_volumes.is_empty()
+            || spec.directory_mounts().next().is_some();
         if image.is_ok() && waits_for_start && is_prepared_late {
             self.observed.is_prepared = true;
             return self.report(Status::new(TaskState::Ready, ""));
@@ -152,7 +154,7 @@ impl Runner {
         if image.is_ok() && self.should_start_now() && !self.claim_slot(task).await {
             return;
         }
-        if image.is_ok() && !self.wait_for_csi_volumes(task).await {
+        if image.is_ok() && !(self.wait_for_csi_volumes(task).await && self.wait_for_standbys(task).await) {
             return;
         }
         // The permit limits how many tasks start at the same time. `acquire_owned` fails only if the semaphore is closed,
@@ -425,6 +427,7 @@ impl Worker {
         let mut container = spec::create_container_spec(task, spec, &image.config, context)?;
         insert_encrypted_values(&components.secrets, &spec.files, &node_config.tasks_dir, &mut container.env)
             .map_err(PreparationFailure::temporary)?;
+        container.lease = self.find_lease(task).map_err(PreparationFailure::temporary)?;
         if !task.devices.is_empty() {
             let added =
                 DeviceCatalogue::read(&node_config.cdi_dirs).add_devices(&task.devices, &mut container);
@@ -479,8 +482,13 @@ impl Worker {
         let (id, volumes): (_, Vec<String>) = (task.id, volumes.map(str::to_owned).collect());
         let (volume_users, is_standalone) = (self.volume_users.clone(), task.lifecycle().is_some());
         let volume_limits = task.volume_limits.clone();
+        let (standbys, standby_volumes) = (self.standbys.clone(), task.standby_volumes.clone());
         let create = move || {
             volume_users.add(id, &volumes);
+            // From now on, the data of a volume with a standby stays in its place.
+            standbys
+                .admit(volumes.iter().map(String::as_str), &standby_volumes)
+                .map_err(mounts::MountError::Standby)?;
             if is_standalone {
                 // Users can copy files to the volumes before the first start.
                 volume_users.mark_used(id);

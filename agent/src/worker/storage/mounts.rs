@@ -59,6 +59,9 @@ pub(in crate::worker) enum MountError {
         /// Set if a retry on this node would fail too.
         is_permanent: bool,
     },
+    /// The standby of a volume does not allow its use now.
+    #[error("{}", format_error(.0))]
+    Standby(anyhow::Error),
     /// The volume does not contain the subpath.
     #[error("volumes: the volume does not contain {}", .0.display())]
     NoSubpath(PathBuf),
@@ -80,7 +83,7 @@ impl MountError {
                 *is_permanent
             }
             MountError::NoSubpath(_) | MountError::Owners { .. } => true,
-            MountError::Io { .. } => false,
+            MountError::Io { .. } | MountError::Standby(_) => false,
         }
     }
 }

@@ -170,7 +170,10 @@ pub(crate) fn list_volumes_with_data(directory: &Path) -> io::Result<BTreeSet<St
     let has_snapshots = |name: &str| !Snapshots::of(directory, name).list().is_ok_and(|all| all.is_empty());
     let has_data = |name: &str| has_entries(&volume_data_dir(directory, name)) || has_snapshots(name);
     let is_unwritten = |name: &str| DirectoryCopy::new(directory, name).check_unwritten().unwrap_or(false);
-    Ok(names.filter(|name| !is_mount(name) && !is_unwritten(name) && has_data(name)).collect())
+    let has_standby = |name: &str| crate::volumes::standby::find_unit(directory, name).is_some();
+    Ok(names
+        .filter(|name| has_standby(name) || !is_mount(name) && !is_unwritten(name) && has_data(name))
+        .collect())
 }
 
 pub(super) fn list_volume_names(directory: &Path) -> io::Result<Vec<String>> {

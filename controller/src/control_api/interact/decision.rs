@@ -110,6 +110,7 @@ pub(super) fn restrict_frame(
             id.parse().is_ok_and(|id| ServiceOrTask::Task(id).check(&state, rights, Action::Read).is_ok())
         };
         details.volumes.retain(|name, _| visibility::is_visible(&state, rights, Subject::Volume(name)));
+        details.standby_ages.retain(|name, _| visibility::is_visible(&state, rights, Subject::Volume(name)));
         details.tasks.retain(|id, _| is_visible(id));
         details.addresses.retain(|id, _| is_visible(id));
     }

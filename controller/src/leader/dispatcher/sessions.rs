@@ -40,6 +40,8 @@ pub struct Sessions {
     pub(crate) loads: crate::scaling::ReportedLoads,
     /// Images that the nodes have, or are getting.
     pub(crate) images: NodeImages,
+    /// Reports about the standbys of volumes.
+    pub(crate) standbys: crate::standbys::NodeStandbys,
     /// Client with which the leader asks registries itself.
     pub(crate) registries: crate::registry_lookup::LeaderRegistries,
     /// Notified when there are commands to propose.
@@ -84,6 +86,7 @@ impl Sessions {
         let dispatcher = offload::run_in_place(&state, || {
             DispatcherState::new(term, last_session, core.timings, &state, Duration::ZERO)
         });
+        let standbys = crate::standbys::NodeStandbys::new(core.proposer.now());
         Arc::new(Sessions {
             core,
             term,
@@ -94,6 +97,7 @@ impl Sessions {
             reported: Reported::default(),
             loads: crate::scaling::ReportedLoads::default(),
             images: NodeImages::default(),
+            standbys,
             registries: crate::registry_lookup::LeaderRegistries::default(),
             commands_due: Notify::new(),
             reports_applied: Notify::new(),

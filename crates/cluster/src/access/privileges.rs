@@ -336,7 +336,8 @@ fn find_log_privilege(logging: &LogConfig) -> Option<Privilege> {
 
 /// Returns the privileges of a volume, without those of its backups.
 pub(super) fn list_volume_privileges(spec: &VolumeSpec) -> Vec<Privilege> {
-    let VolumeSpec { options, driver, csi, labels: _, external: _, backup: _, directory: _ } = spec;
+    let VolumeSpec { options, driver, csi, labels: _, external: _, backup: _, directory: _, standby: _ } =
+        spec;
     if !driver.is_empty() || csi.is_some() {
         let id = spec.find_existing_id().map(|id| Privilege::new("volume-id", id));
         return std::iter::once(Privilege::new("volume-driver", driver)).chain(id).collect();

@@ -124,6 +124,7 @@ impl Command {
             }
             Command::HoldVolumes { names, number } => volume_holds::hold(names, *number),
             Command::ReleaseVolumes { number } => volume_holds::release(*number),
+            Command::Standby { change } => volumes::standbys::change(change),
             Command::UpdateCsiVolume { name, csi } => csi::update(name, csi),
             Command::ForgetCsiVolume { name, identity } => csi::forget(name, identity),
             Command::RecordBackup { name, due, result, repository } => {

@@ -58,8 +58,8 @@ impl VolumeSpec {
     /// Returns the level that a controller must support to read this spec.
     #[must_use]
     pub fn level(&self) -> Level {
-        let VolumeSpec { labels: _, external: _, options, driver, backup, csi, directory } = self;
-        if directory.is_some() {
+        let VolumeSpec { labels: _, external: _, options, driver, backup, csi, directory, standby } = self;
+        if directory.is_some() || standby.is_some() {
             return Level::SEVENTH;
         }
         if csi.as_ref().is_some_and(|csi| !csi.snapshot_options.is_empty()) {
@@ -104,6 +104,7 @@ impl NodeDescription {
             has_project_files,
             limits_sources,
             has_directories,
+            keeps_standbys,
             boot_id,
             routed_subnets,
             limitations,
@@ -111,6 +112,7 @@ impl NodeDescription {
         if trouble_cause.is_some()
             || *limits_sources
             || *has_directories
+            || *keeps_standbys
             || !boot_id.is_empty()
             || !routed_subnets.is_empty()
             || !limitations.is_empty()
@@ -142,6 +144,7 @@ impl NodeDescription {
             lowered.limits_sources = false;
             lowered.trouble_cause = None;
             lowered.has_directories = false;
+            lowered.keeps_standbys = false;
             lowered.boot_id.clear();
             lowered.routed_subnets.clear();
             lowered.limitations.clear();

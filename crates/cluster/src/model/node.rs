@@ -186,6 +186,9 @@ pub struct NodeDescription {
     /// True if the agent can keep the writable paths of projects. (Since feature level 7.)
     #[serde(skip_serializing_if = "is_default")]
     pub has_directories: bool,
+    /// True if the node can be the writer or the standby of volumes with a standby. (Since feature level 7.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub keeps_standbys: bool,
     /// Id that the kernel has chosen at its start. A client with the same id runs on this machine. (Since feature level 7.)
     #[serde(skip_serializing_if = "is_default")]
     pub boot_id: String,

@@ -31,6 +31,9 @@ pub struct VolumeSpec {
     /// Present if the volume is a path of its stack's project. (Since feature level 7.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub directory: Option<Arc<DirectorySpec>>,
+    /// Settings for a copy on a second node. (Since feature level 7.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub standby: Option<super::StandbyPolicy>,
 }
 
 /// Name of the driver of all volumes without a plugin.
@@ -167,6 +170,12 @@ pub struct Volume {
     /// Progress in a CSI driver, from the first use on. `nodes` then stays empty. (Since feature level 5.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub csi: Option<Arc<CsiVolume>>,
+    /// Record of its unit, if it has a standby or is to get one. (Since feature level 7.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub standby: Option<Arc<super::Standby>>,
+    /// Past changes to its standby. (Since feature level 7.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub standby_history: super::StandbyHistory,
 }
 
 impl Volume {

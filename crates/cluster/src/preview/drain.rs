@@ -58,6 +58,7 @@ pub(super) fn simulate_drain(copy: &mut State, node: NodeId) -> Result<BTreeSet<
     let wanted = load.tasks.iter().filter_map(|id| copy.task(*id)).filter(|task| task.is_wanted());
     let services: BTreeSet<ServiceId> = wanted.map(|task| task.service).collect();
     execute(copy, copy.now(), Command::SetAvailability { node, availability: Availability::Drained })?;
+    super::standbys::promote_standbys(copy, |writer| writer == node)?;
     run_until_stable(copy, SimulatedServices { reconciled: &services, awaited: &services })?;
     Ok(services)
 }

@@ -217,6 +217,7 @@ fn simulate_moves(state: &State, volumes: &[String], to: NodeId) -> Result<State
             )?;
         }
     }
+    super::standbys::promote_standbys(&mut after, |_| false)?;
     Ok(after)
 }
 

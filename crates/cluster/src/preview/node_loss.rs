@@ -52,6 +52,7 @@ pub fn plan_node_loss(state: &State, nodes: &BTreeSet<NodeId>) -> Result<NodeLos
     let mut after = state.clone();
     let states = nodes.iter().map(|node| (*node, NodeState::Down, String::new())).collect();
     execute(&mut after, state.now(), Command::SetNodeStates { nodes: states })?;
+    super::standbys::promote_standbys(&mut after, |node| nodes.contains(&node))?;
     run_until_stable(&mut after, SimulatedServices { reconciled: &services, awaited: &services })?;
     let tasks = tasks.into_iter().filter_map(|task| {
         let service = state.service(task.service)?;

@@ -114,6 +114,7 @@ impl<'a> Locations<'a> {
         if volume.hold.is_some() {
             return Err(Reason::Volume(format!("volume {name} is being copied or restored")));
         }
+        self.state.check_standby_placement(volume, node).map_err(|obstacle| Reason::Volume(obstacle.0))?;
         if self.csi.includes(volume) {
             return self
                 .csi

@@ -6,6 +6,8 @@ pub(crate) mod backups;
 pub(crate) mod csi;
 pub(crate) mod events;
 pub(crate) mod project_directories;
+pub(crate) mod standby_units;
+pub(crate) mod standbys;
 pub(crate) mod volume_data;
 pub(crate) mod volume_holds;
 pub(crate) mod volume_moves;
@@ -209,7 +211,9 @@ pub(crate) fn remove(name: &str, force: bool) -> Handler<'_> {
                 (true, true) => VolumeRecord::DeleteNow,
                 (true, false) => VolumeRecord::DeleteWithData,
             };
-            return Ok(remove_everywhere(state, volume, record));
+            let mut events = remove_everywhere(state, volume, record);
+            events.extend(standbys::delete_on_former_nodes(state, volume));
+            return Ok(events);
         }
         let name = volume.name.clone();
         // A node that has left will never report the deletion.

@@ -5,7 +5,7 @@ use wharf_cluster::expand::has_placeholder;
 use wharf_cluster::model::{SIZE_OPTION, check_size_option};
 
 use super::field::Object;
-use super::{backup, csi, parse_named_entries, reject_with_external, stored_files};
+use super::{backup, csi, parse_named_entries, reject_with_external, standby, stored_files};
 use crate::model::Volume;
 use crate::report::Report;
 use crate::session::Session;
@@ -24,7 +24,11 @@ pub(super) fn parse_volumes(
             let external = external.unwrap_or_default();
             if external.is_external {
                 (volume.external, volume.name) = (true, external.name.unwrap_or_else(|| key.to_owned()));
-                reject_with_external(&object, &["driver", "driver_opts", "labels", backup::KEY], report);
+                reject_with_external(
+                    &object,
+                    &["driver", "driver_opts", "labels", backup::KEY, standby::KEY],
+                    report,
+                );
             }
             if let Some(name) = stored_files::parse_name(&object, "volume", report) {
                 volume.name = name;
@@ -37,6 +41,8 @@ pub(super) fn parse_volumes(
             volume.backup = object
                 .field(backup::KEY)
                 .and_then(|field| backup::parse_backup(&field, &volume, root, report));
+            volume.standby =
+                object.field(standby::KEY).and_then(|field| standby::parse_standby(&field, &volume, report));
         }
         volumes.insert(key.to_owned(), volume);
     }

@@ -1,6 +1,6 @@
 //! Printed form of a project, and of its networks, volumes, secrets and configs.
 
-use wharf_cluster::model::{BackupPolicy, MTU_OPTION};
+use wharf_cluster::model::{BackupPolicy, MTU_OPTION, StandbyPolicy};
 
 use super::{Mapping, Print, Value};
 use crate::model::{Network, Origin, Project, StoredFile, Volume};
@@ -28,7 +28,14 @@ impl Print for Volume {
             .with_set("labels", &self.labels)
             .with("x-cluster-spec", &self.csi)
             .with("x-wharf-backup", &self.backup)
+            .with("x-wharf-standby", &self.standby)
             .into()
+    }
+}
+
+impl Print for StandbyPolicy {
+    fn print(&self) -> Value {
+        Mapping::default().with("max_loss", &std::time::Duration::from_millis(self.max_loss)).into()
     }
 }
 

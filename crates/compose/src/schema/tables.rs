@@ -83,6 +83,7 @@ static VOLUME: Shape = Shape {
         key("name", Value, Replace),
         key("x-cluster-spec", Object(&CLUSTER_SPEC), Deep),
         key("x-wharf-backup", Object(&BACKUP), Deep),
+        key("x-wharf-standby", Object(&STANDBY), Deep),
     ],
     unsupported: &[],
 };
@@ -132,6 +133,8 @@ static VOLUME_SECRET: Shape =
 
 static CSI_DRIVER: Shape =
     Shape { keys: &[key("name", Value, Replace), key("role", Value, Replace)], unsupported: &[] };
+
+static STANDBY: Shape = Shape { keys: &[key("max_loss", Value, Replace)], unsupported: &[] };
 
 static BACKUP: Shape = Shape {
     keys: &[

@@ -104,6 +104,11 @@ const MEANINGS: &[(&str, &str)] = &[
         "Times of the backups, as `30 2 * * *`. Without it, backups are made by hand.",
     ),
     ("x-wharf-backup.secrets", "Names of the secrets that open the repository."),
+    ("x-wharf-standby", "A copy of the volume on a second node, which takes over if the first is lost."),
+    (
+        "x-wharf-standby.max_loss",
+        "Longest time of writes that an automatic failover may lose. The default is `1m`.",
+    ),
     ("keep.last", "Number of the newest backups to keep."),
     ("keep.hourly", "Number of hours whose newest backup is kept."),
     ("keep.daily", "Number of days whose newest backup is kept."),

@@ -10,8 +10,8 @@ use wharf_proto::{
     display::strip_digest,
     kinds::{IMAGE_PAGE, VOLUME_PAGE},
     v1::{
-        DescribeNode, Kind, ListNodeImages, NodeImage, NodeImagesRequest, Volume, interaction::What,
-        node_images_reply::Reply, node_images_request, server_frame::Frame,
+        DescribeNode, Kind, ListNodeImages, NodeDetails, NodeImage, NodeImagesRequest, StandbyStatus, Volume,
+        interaction::What, node_images_reply::Reply, node_images_request, server_frame::Frame,
     },
 };
 
@@ -40,10 +40,12 @@ pub(super) async fn load_volumes(visitor: &Visitor, filter: &str) -> Result<View
     let volumes: Vec<Volume> = visitor.get(select(Kind::Volume)).await?;
     let homes =
         volumes.iter().flat_map(|volume| &volume.homes).filter(|home| home.state() == Some(NodeState::Ready));
-    let nodes: BTreeSet<String> = homes.map(|home| home.node_id.clone()).collect();
+    let standbys = volumes.iter().filter_map(|volume| Some(&volume.standby.as_ref()?.node_id));
+    let nodes: BTreeSet<String> =
+        homes.map(|home| &home.node_id).chain(standbys).filter(|id| !id.is_empty()).cloned().collect();
     let answers =
         stream::iter(nodes).map(|node| read_volume_sizes(visitor, node)).buffer_unordered(PARALLEL_REQUESTS);
-    let sizes: BTreeMap<_, _> = answers.take_until(sleep(NODE_TIMEOUT)).collect().await;
+    let sizes: BTreeMap<String, NodeDetails> = answers.take_until(sleep(NODE_TIMEOUT)).collect().await;
     let columns = &[
         Main("Volume"),
         Main("Node"),
@@ -53,12 +55,18 @@ pub(super) async fn load_volumes(visitor: &Visitor, filter: &str) -> Result<View
         Extra("Created"),
     ];
     let list = render_list(&VOLUME_PAGE, columns, filter, &volumes, |volume| {
+        let standby = volume.standby.as_deref().map(|standby| {
+            let age =
+                sizes.get(&standby.node_id).and_then(|node| node.standby_ages.get(&volume.name).copied());
+            StandbyStatus { age, ..standby.clone() }.describe()
+        });
         let nodes = html! {
             @for home in &volume.homes { (link_node(&home.node)) " " }
+            @if let Some(standby) = standby { small { (standby) } }
             @if !volume.moving_to.is_empty() { small { "moving to " (volume.moving_to) } }
         };
         let size: Option<u64> =
-            volume.homes.iter().map(|home| sizes.get(&home.node_id)?.get(&volume.name)).sum();
+            volume.homes.iter().map(|home| sizes.get(&home.node_id)?.volumes.get(&volume.name)).sum();
         let size = size.filter(|_| !volume.homes.is_empty()).map(format_size).unwrap_or_default();
         (
             volume.name.clone(),
@@ -75,17 +83,17 @@ pub(super) async fn load_volumes(visitor: &Visitor, filter: &str) -> Result<View
     Ok(create_view(&VOLUME_PAGE, filter, &list))
 }
 
-/// Returns a node with the sizes of its volumes by their names; none if it does not answer.
-async fn read_volume_sizes(visitor: &Visitor, node: String) -> (String, BTreeMap<String, u64>) {
+/// Returns a node with the sizes of its volumes and the ages of its copies; none if it does not answer.
+async fn read_volume_sizes(visitor: &Visitor, node: String) -> (String, NodeDetails) {
     let what = What::DescribeNode(DescribeNode { known_volume_sizes: true, ..DescribeNode::default() });
     if let Ok(mut session) = visitor.client().interact(&node, what).await {
         while let Ok(Some(frame)) = session.frames.next().await {
             if let Frame::NodeDetails(details) = frame {
-                return (node, details.volumes);
+                return (node, details);
             }
         }
     }
-    (node, BTreeMap::new())
+    (node, NodeDetails::default())
 }
 
 pub(super) async fn load_images(visitor: &Visitor, filter: &str) -> Result<View> {

@@ -189,6 +189,7 @@ impl Inner {
             command_in: None,
             restore: None,
             mount_view: None,
+            lease: spec.lease.clone(),
         }
     }
 

@@ -63,6 +63,9 @@ fn supervise_container() -> Result<()> {
     ]);
     sigprocmask(SigmaskHow::SIG_BLOCK, Some(&signals), None)?;
     let config: ShimConfig = read_json(Path::new(SHIM_CONFIG))?.context("shim.json is missing")?;
+    let has_expired =
+        config.lease.clone().is_some_and(|lease| super::lease::LeaseWatch::new(lease).check_expired());
+    anyhow::ensure!(!has_expired, "the lease of its volumes has expired");
     let driver = config.log.options.driver;
     let log = Log::open(&config.log, &config.id)
         .with_context(|| format!("cannot start the log driver {driver}"))?;

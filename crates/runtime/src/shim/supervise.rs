@@ -15,6 +15,7 @@ use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::unistd::Pid;
 
 use super::attach::{AttachMode, Attachment, CHUNK_SIZE, ContainerInput, Disconnect, OutputPhase};
+use super::lease::{CHECK_INTERVAL, LeaseWatch};
 use super::log::{LineSplitter, Log};
 use super::serve::{Clients, Response};
 use crate::layout::{ExitRecord, Reply, Request, ShimConfig, StartedRecord};
@@ -52,6 +53,7 @@ pub(crate) struct Supervisor {
     started: StartedRecord,
     /// Time until which output waits for the first client.
     first_client_deadline: Option<Instant>,
+    lease: Option<LeaseWatch>,
 }
 
 /// Output stream of the container, and its last line if that is incomplete.
@@ -87,6 +89,7 @@ impl Supervisor {
             log,
             started,
             first_client_deadline: config.awaits_client.then(|| Instant::now() + FIRST_CLIENT_TIMEOUT),
+            lease: config.lease.clone().map(LeaseWatch::new),
         })
     }
 
@@ -104,6 +107,10 @@ impl Supervisor {
             {
                 self.copy_remaining_output();
                 return Ok(exit_status);
+            }
+            if self.lease.as_mut().is_some_and(LeaseWatch::check_expired) {
+                // The process is not reaped yet, so this fails only if it has ended.
+                let _ = kill(Pid::from_raw(self.started.pid), Signal::SIGKILL);
             }
             self.wait_for_events()?;
             self.discard_signals();
@@ -155,7 +162,9 @@ impl Supervisor {
             .chain(self.attached.iter().flat_map(move |client| client.poll_fds(wants_input)))
             .chain(self.input.poll_fd())
             .chain(self.log.poll_fd().map(|fd| (fd, PollFlags::POLLOUT)));
-        let deadline = self.first_client_deadline.into_iter().chain(self.log.blocked_until()).min();
+        let lease_check = self.lease.as_ref().map(|_| Instant::now() + CHECK_INTERVAL);
+        let deadline =
+            self.first_client_deadline.into_iter().chain(self.log.blocked_until()).chain(lease_check).min();
         wait(fds, deadline.map(|deadline| deadline.saturating_duration_since(Instant::now())))
     }
 

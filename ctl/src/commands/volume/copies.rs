@@ -43,10 +43,16 @@ pub(super) async fn create_snapshot(client: &Client, copy: CopyArgs, name: Optio
     )))
 }
 
-pub(super) async fn list_snapshots(client: &Client, volumes: VolumeSelection, format: Format) -> Result<()> {
+pub(super) async fn list_snapshots(
+    client: &Client,
+    volumes: VolumeSelection,
+    node: Option<String>,
+    format: Format,
+) -> Result<()> {
     let request =
         create_request(client, volumes, RepositoryArgs::default(), What::ListSnapshots(NoArguments {}))
             .await?;
+    let request = VolumeJobRequest { node: node.unwrap_or_default(), ..request };
     print_copies(&run_job(client, request).await?.copies, "snapshot", format)
 }
 
@@ -54,13 +60,19 @@ pub(super) async fn remove_snapshot(
     client: &Client,
     names: Vec<String>,
     snapshot: String,
+    node: Option<String>,
     yes: bool,
 ) -> Result<()> {
     let description = format!("snapshot {snapshot} of {}", names.join(", "));
     confirm(&format!("Delete {description}?"), yes).await?;
     run_job(
         client,
-        VolumeJobRequest { names, what: Some(What::RemoveSnapshot(snapshot)), ..Default::default() },
+        VolumeJobRequest {
+            names,
+            node: node.unwrap_or_default(),
+            what: Some(What::RemoveSnapshot(snapshot)),
+            ..Default::default()
+        },
     )
     .await?;
     print_line(&format!("removed {description}"))

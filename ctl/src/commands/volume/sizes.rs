@@ -1,4 +1,4 @@
-//! Asks nodes for the sizes of their volumes.
+//! Asks nodes for the sizes of their volumes, and for the ages of the copies that they keep as standbys.
 
 use crate::{client::Client, failure::Result, interact::open_session};
 use futures::{StreamExt, stream};
@@ -8,7 +8,7 @@ use std::{
 };
 use wharf_cluster::model::{NodeState, is_directory_volume};
 use wharf_proto::v1::{
-    DescribeNode, Interaction, Object, Volume, interaction::What, object, server_frame::Frame,
+    DescribeNode, Interaction, NodeDetails, Object, Volume, interaction::What, object, server_frame::Frame,
 };
 
 /// Time for all nodes to answer. The list is more important than its sizes.
@@ -30,26 +30,33 @@ pub(in crate::commands) async fn add_sizes(client: &Client, objects: &mut [Objec
     let volumes: Vec<&mut Volume> = volumes.collect();
     let homes =
         volumes.iter().flat_map(|volume| &volume.homes).filter(|home| home.state() == Some(NodeState::Ready));
-    let nodes: BTreeSet<String> = homes.map(|home| home.node_id.clone()).collect();
+    let standbys = volumes.iter().filter_map(|volume| Some(&volume.standby.as_ref()?.node_id));
+    let nodes: BTreeSet<String> =
+        homes.map(|home| &home.node_id).chain(standbys).filter(|id| !id.is_empty()).cloned().collect();
     let ask = |node: String| async move {
         let sizes = read_sizes(client, &node).await.unwrap_or_default();
         (node, sizes)
     };
     let answers = stream::iter(nodes).map(ask).buffer_unordered(PARALLEL_REQUESTS);
-    let sizes: BTreeMap<String, BTreeMap<String, u64>> =
+    let sizes: BTreeMap<String, NodeDetails> =
         answers.take_until(tokio::time::sleep(TIMEOUT)).collect().await;
     for volume in volumes {
-        volume.size = volume.homes.iter().map(|home| sizes.get(&home.node_id)?.get(&volume.name)).sum();
+        volume.size =
+            volume.homes.iter().map(|home| sizes.get(&home.node_id)?.volumes.get(&volume.name)).sum();
+        if let Some(standby) = &mut volume.standby {
+            standby.age =
+                sizes.get(&standby.node_id).and_then(|node| node.standby_ages.get(&volume.name).copied());
+        }
     }
 }
 
-async fn read_sizes(client: &Client, node: &str) -> Result<BTreeMap<String, u64>> {
+async fn read_sizes(client: &Client, node: &str) -> Result<NodeDetails> {
     let what = What::DescribeNode(DescribeNode { known_volume_sizes: true, ..DescribeNode::default() });
     let mut session = open_session(client, Interaction { target: node.to_owned(), what: Some(what) }).await?;
     while let Some(frame) = session.next_frame().await? {
         if let Frame::NodeDetails(details) = frame {
-            return Ok(details.volumes);
+            return Ok(details);
         }
     }
-    Ok(BTreeMap::new())
+    Ok(NodeDetails::default())
 }

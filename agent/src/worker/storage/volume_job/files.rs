@@ -23,6 +23,7 @@ use crate::volumes::mirror::{Replica, Round, Scanner, UpdateSink};
 use crate::volumes::progress::Progress;
 use crate::volumes::quota;
 use crate::volumes::snapshots::Snapshots;
+use crate::volumes::standby;
 use crate::worker::Worker;
 
 /// Size above which updates are sent in a message.
@@ -73,6 +74,11 @@ impl JobFiles {
 
     /// Fails if the volume's data is not in its directory. The cluster does not know the driver of a recovered volume.
     fn check_is_directory(&self) -> io::Result<()> {
+        if standby::find_unit(self.worker.volumes_dir(), &self.name).is_some() {
+            return is_mounted(&self.data_dir())?
+                .then_some(())
+                .ok_or_else(|| io::Error::other("it is not mounted yet"));
+        }
         match self.worker.is_plugin_volume(&self.name) || is_mounted(&self.data_dir())? {
             true => Err(io::Error::other("its data belongs to a plugin or to a mounted file system")),
             false => Ok(()),
@@ -238,6 +244,16 @@ impl JobFiles {
         let copy = self.take_copy()?;
         self.check_is_directory()?;
         let (data, snapshots) = (self.data_dir(), self.snapshots());
+        // The data of a volume with a standby is on another file system, so it cannot be exchanged.
+        let restored = copy.directory().join("_data");
+        if let Some(replacement) = self.worker.standbys.prepare_replacement(&self.name, &restored)? {
+            wharf_image::remove_tree(&restored)?;
+            standby::save_content(&data, restored)?;
+            return self.worker.volume_users.run_if_unused(&self.name, || {
+                snapshots.add(snapshot, copy.directory())?;
+                replacement.commit()
+            });
+        }
         let volume = self.worker.volumes_dir().join(&self.name);
         self.worker.volume_users.run_if_unused(&self.name, || {
             DirBuilder::new().recursive(true).mode(0o700).create(&volume)?;
@@ -259,8 +275,12 @@ impl JobFiles {
     pub(super) fn undo_replace(&self, snapshot: &str) -> io::Result<()> {
         // Without a snapshot, the volume had no data to lose.
         let Ok(directory) = self.snapshots().find(snapshot) else { return Ok(()) };
-        self.worker.volume_users.run_if_unused(&self.name, || {
-            Ok(renameat_with(CWD, directory.join("_data"), CWD, self.data_dir(), RenameFlags::EXCHANGE)?)
+        let replacement = self.worker.standbys.prepare_replacement(&self.name, &directory.join("_data"))?;
+        self.worker.volume_users.run_if_unused(&self.name, || match &replacement {
+            Some(replacement) => replacement.commit(),
+            None => {
+                Ok(renameat_with(CWD, directory.join("_data"), CWD, self.data_dir(), RenameFlags::EXCHANGE)?)
+            }
         })?;
         File::open(&directory)?.sync_all()?;
         move_to_removed(self.worker.volumes_dir(), &directory)

@@ -213,6 +213,10 @@ impl Assignment {
                 .filter(|name| state.volume(name).is_some_and(|volume| volume.nodes.contains_key(&self.node)))
                 .cloned()
                 .collect(),
+            standby_volumes: (container.volume_names().filter_map(|name| state.volume(name)))
+                .filter(|volume| volume.standby.is_some() || state.find_standby_writer(volume).is_some())
+                .map(|volume| volume.name.to_string())
+                .collect(),
             hosts: namespace_owners.map(|(name, owner)| (name.clone(), owner.to_string())).collect(),
             devices: task
                 .allocation

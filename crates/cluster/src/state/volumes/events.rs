@@ -72,12 +72,13 @@ impl Domain for Volumes {
                 }
             }
             Event::VolumeRemoving { name } => {
-                change(&mut state.volumes, name, |volume| volume.removing = true);
+                change(&mut state.volumes, name, |volume| (volume.removing, volume.standby) = (true, None));
             }
             Event::VolumeDeletedOnNode { name, node } => {
                 if let Some(volume) = get_mut(&mut state.volumes, name) {
                     volume.nodes.remove(node);
                     volume.unused_on.remove(node);
+                    volume.standby.take_if(|standby| standby.order.writer == *node);
                 }
                 clear_volume_data(state, name, *node);
             }
@@ -101,6 +102,7 @@ impl Domain for Volumes {
                     }
                     volume.nodes.remove(node);
                     volume.unused_on.remove(node);
+                    volume.standby.take_if(|standby| standby.order.writer == *node);
                 }
             }
             Event::VolumeDeletionRequested { name, node, copied_by_move } => {

@@ -8,7 +8,7 @@ use crate::{
     event::Event,
     ids::NodeId,
     level::Level,
-    model::{AuditEntry, DesiredState, Node, Volume, VolumeSpec},
+    model::{AuditEntry, DesiredState, Node, StandbyPhase, Volume, VolumeSpec},
     state::{
         Rejection, State,
         handler::{Handler, Rules},
@@ -149,6 +149,9 @@ pub(crate) fn set_node(name: &str, id: NodeId) -> Handler<'_> {
         let Some(volume) = state.volume(name) else {
             return volumes::create(name, &VolumeSpec::default(), Some(id)).derive_events(state);
         };
+        if let Some(result) = super::standbys::force_takeover(state, volume, id) {
+            return result;
+        }
         check_not_busy(state, volume)?;
         if volume.is_shared() || state.is_csi_volume(volume) {
             return Err(Rejection::Precondition(format!("volume {name} is the same on every node")));
@@ -208,6 +211,16 @@ pub(in crate::state) fn check_not_busy(state: &State, volume: &Volume) -> Result
 }
 
 pub(in crate::state) fn check_not_copied(state: &State, volume: &Volume) -> Result<(), Rejection> {
+    if volume.standby.as_ref().is_some_and(|standby| standby.order.phase == StandbyPhase::Handover) {
+        return Err(Rejection::Precondition(format!(
+            "volume {} is being handed over to its standby; try again later",
+            volume.name
+        )));
+    }
+    check_not_moved_or_held(state, volume)
+}
+
+pub(super) fn check_not_moved_or_held(state: &State, volume: &Volume) -> Result<(), Rejection> {
     let name = &volume.name;
     if volume.hold.is_some() {
         return Err(Rejection::Precondition(format!(

@@ -32,6 +32,9 @@ pub(crate) fn start(name: &str, to: NodeId) -> Handler<'_> {
     Rules::for_users(Level::FOURTH, check, audit).with_effects(move |state| {
         let volume = find_volume(state, name)?;
         let to = find_node(state, to)?;
+        if let Some(result) = super::standbys::start_move(state, volume, to.id) {
+            return result;
+        }
         let Some(from) = check_movable(state, volume, to)? else {
             // There is no data to copy yet.
             return Ok(vec![Event::VolumePlaced { name: volume.name.clone(), node: to.id }]);
@@ -58,6 +61,11 @@ pub(in crate::state) fn check_movable<'a>(
     let name = &*volume.name;
     check_not_busy(state, volume)?;
     let reject = |reason: String| Err(Rejection::Precondition(format!("volume {name} {reason}")));
+    if volume.standby.is_some() {
+        return reject(format!(
+            "has a standby, so its tasks cannot move with their memory; use: wharf volume move {name} --to NODE"
+        ));
+    }
     if state.is_csi_volume(volume) {
         return reject(format!(
             "belongs to CSI driver {}, and follows tasks that start on another node",

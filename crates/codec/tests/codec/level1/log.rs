@@ -104,6 +104,7 @@ fn node_commands() -> Vec<Command> {
         trouble_cause: None,
         has_directories: false,
         boot_id: String::new(),
+        keeps_standbys: false,
         routed_subnets: Vec::new(),
         limitations: BTreeMap::new(),
     };

@@ -1,0 +1,370 @@
+//! Brings the data of a unit in line with its record: mounts it, moves volumes in and out, sends rounds, and puts aside what a
+//! former writer has. Each step can be repeated after an error or a crash.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use tokio::time::{Instant, sleep, timeout};
+use wharf_cluster::ids::TaskId;
+use wharf_cluster::model::StandbyPhase;
+use wharf_cluster::standby::{Leftover, name_kept_snapshot};
+
+use super::placement::{Placement, TreeCopy, find_unit};
+use super::sender::{Rounds, ask_standby};
+use super::store::delete;
+use super::unit::{Record, Unit};
+use super::{Claim, POLL_INTERVAL, Services, run_blocking};
+use crate::error::format_error;
+
+/// Time between two steps, unless the record changes.
+const INTERVAL: Duration = Duration::from_millis(500);
+/// Time from the end of a round to the next one.
+const ROUND_PAUSE: Duration = Duration::from_secs(2);
+/// Time after a failed copy into or out of the store. Each attempt loads the disk, and may restart the tasks.
+const COPY_RETRY_DELAY: Duration = Duration::from_secs(60);
+const GROW_INTERVAL: Duration = Duration::from_millis(250);
+
+struct Duties {
+    services: Arc<Services>,
+    unit: Arc<Unit>,
+    rounds: Rounds,
+    next_round: Instant,
+    /// Time and reason of the last failed copy.
+    copy_failure: Option<(Instant, String)>,
+    /// Epoch of the last step, and the volumes that were in the store in that epoch.
+    present: (u64, BTreeSet<String>),
+    is_finished: bool,
+}
+
+/// Does the work for a unit, until the node has nothing of it any more.
+pub(super) async fn run(services: Arc<Services>, unit: Arc<Unit>) {
+    let duties = Duties {
+        services: services.clone(),
+        unit: unit.clone(),
+        rounds: Rounds::default(),
+        next_round: Instant::now(),
+        copy_failure: None,
+        present: Default::default(),
+        is_finished: false,
+    };
+    tokio::select! {
+        () = Box::pin(duties.run()) => {}
+        never = Box::pin(ask_standby(&services, &unit)) => match never {},
+        never = keep_growing(&unit) => match never {},
+    }
+}
+
+async fn keep_growing(unit: &Arc<Unit>) -> Infallible {
+    loop {
+        let own = unit.clone();
+        if let Err(error) = run_blocking(move || own.store.grow(0)).await {
+            tracing::warn!(
+                unit = unit.id,
+                error = format_error(&error),
+                "cannot enlarge the file of volumes with a standby"
+            );
+            sleep(ROUND_PAUSE).await;
+        }
+        sleep(GROW_INTERVAL).await;
+    }
+}
+
+/// Stores the result of some work for the reports, and logs a new error.
+fn note_result(unit: &str, known: &mut String, result: &Result<()>) {
+    let error = result.as_ref().err().map(format_error).unwrap_or_default();
+    if !error.is_empty() && error != *known {
+        tracing::warn!(unit, error, "cannot keep the standby of volumes");
+    }
+    *known = error;
+}
+
+impl Duties {
+    async fn run(mut self) {
+        let unit = self.unit.clone();
+        let mut records = unit.subscribe();
+        loop {
+            let disk = unit.disk.lock().await;
+            let record = records.borrow_and_update().clone();
+            let result = self.take_step(&record).await;
+            drop(disk);
+            if self.is_finished {
+                return;
+            }
+            note_result(&unit.id, &mut unit.status.lock().error, &result);
+            let is_urgent = record.member.order().phase == StandbyPhase::Handover;
+            // The end of the pause is as good as a change.
+            let _ = timeout(if is_urgent { POLL_INTERVAL } else { INTERVAL }, records.changed()).await;
+        }
+    }
+
+    /// Runs work on the disk.
+    async fn place<T: Send + 'static>(
+        &mut self,
+        work: impl FnOnce(Placement<'_>) -> io::Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let (standbys, unit) = (self.services.standbys.clone(), self.unit.clone());
+        run_blocking(move || {
+            work(Placement { volumes: &standbys.volumes, store: &unit.store, unit: &unit.id })
+        })
+        .await
+    }
+
+    async fn take_step(&mut self, record: &Arc<Record>) -> Result<()> {
+        self.unit.update_lease(None)?;
+        self.unit.status.lock().blocking_tasks.clear();
+        if record.member.is_writer() {
+            self.unit.status.lock().can_receive = false;
+        }
+        if record.awaits_promotion {
+            return self.promote(record).await;
+        }
+        let contained = self.mount(record).await?;
+        if record.is_active_writer() {
+            self.write(record, &contained).await
+        } else {
+            self.step_back(record, &contained).await
+        }
+    }
+
+    /// Mounts an existing store, and returns the volumes that have their data in it.
+    async fn mount(&mut self, record: &Arc<Record>) -> Result<Vec<String>> {
+        let (record, mut bound) = (record.clone(), self.unit.status.lock().bound.clone());
+        let mounting = self.place(move |placement| {
+            let contained: Vec<String> =
+                record.known.iter().filter(|name| placement.contains(name)).cloned().collect();
+            if placement.store.exists() {
+                placement.store.mount()?;
+            }
+            bound.retain(|name| contained.contains(name));
+            for name in
+                contained.iter().filter(|name| record.own.contains(*name) || record.is_active_writer())
+            {
+                if bound.insert(name.clone()) {
+                    placement.bind(name)?;
+                }
+            }
+            Ok((contained, bound))
+        });
+        let (contained, bound) = mounting.await?;
+        self.unit.status.lock().bound = bound;
+        Ok(contained)
+    }
+
+    /// Makes the copy the data of the volumes.
+    async fn promote(&mut self, record: &Arc<Record>) -> Result<()> {
+        self.unit.status.lock().bound.clear();
+        let own = record.clone();
+        self.place(move |placement| {
+            let copy = own.copy.as_deref().filter(|_| placement.store.exists());
+            let copy = copy.ok_or_else(|| io::Error::other("its copy is missing on this node"))?;
+            placement.store.mount()?;
+            // No task has written to a `live` of an interrupted attempt.
+            delete(&placement.store.live())?;
+            placement.store.create_live(Some(copy))?;
+            let snapshot = name_kept_snapshot(own.written_epoch);
+            own.volumes.iter().try_for_each(|name| placement.adopt(name, &snapshot))
+        })
+        .await?;
+        tracing::info!(volumes = record.volumes.join(", "), "this node has become the writer of volumes");
+        self.unit.change(|record| record.awaits_promotion = false).await
+    }
+
+    async fn write(&mut self, record: &Arc<Record>, contained: &[String]) -> Result<()> {
+        let order = record.member.order();
+        if self.present.0 != order.epoch {
+            self.present = (order.epoch, BTreeSet::new());
+        }
+        self.present.1.extend(contained.iter().cloned());
+        let missing: Vec<String> =
+            record.volumes.iter().filter(|name| !contained.contains(name)).cloned().collect();
+        // An empty volume would replace the good copy of the standby.
+        if let Some(name) = missing.iter().find(|name| record.was_copied || self.present.1.contains(*name)) {
+            bail!(
+                "the data of volume {name} is missing on this node; to use its standby: wharf volume use {name} --node NODE"
+            );
+        }
+        if !missing.is_empty() {
+            return self.attach(missing).await;
+        }
+        let leaving: Vec<String> =
+            contained.iter().filter(|name| !record.volumes.contains(name)).cloned().collect();
+        let detached = self.detach(leaving).await;
+        self.delete_unused(record).await?;
+        self.send_round(record).await?;
+        detached
+    }
+
+    /// Deletes the directories in the store that belong to no volume any more.
+    async fn delete_unused(&mut self, record: &Arc<Record>) -> Result<()> {
+        let own = record.clone();
+        self.place(move |placement| {
+            let mut unused =
+                own.known.iter().filter(|name| !own.volumes.contains(name) && !placement.contains(name));
+            unused.try_for_each(|name| delete(&placement.store.live().join(name)))?;
+            placement.delete_scratch()
+        })
+        .await
+    }
+
+    async fn send_round(&mut self, record: &Arc<Record>) -> Result<()> {
+        let order = record.member.order();
+        if order.standby.is_none() || record.member.is_sealed() {
+            return Ok(());
+        }
+        // The phase keeps new tasks away.
+        let is_last = order.phase == StandbyPhase::Handover && self.report_users(&record.volumes).is_empty();
+        if !is_last && Instant::now() < self.next_round {
+            return Ok(());
+        }
+        let result = self.rounds.send(&self.services, &self.unit, record).await;
+        self.next_round = Instant::now() + if result.is_ok() { ROUND_PAUSE } else { INTERVAL };
+        note_result(&self.unit.id, &mut self.unit.status.lock().round_error, &result);
+        if is_last && result.is_ok() {
+            self.unit.change(|record| record.member.seal(order.version)).await?;
+            self.services.standbys.news.notify_one();
+        }
+        Ok(())
+    }
+
+    /// Returns the tasks that use some volumes, and asks the leader to stop them.
+    fn report_users(&self, names: &[String]) -> Vec<TaskId> {
+        let tasks: BTreeSet<TaskId> =
+            names.iter().flat_map(|name| (self.services.list_users)(name)).collect();
+        let tasks = Vec::from_iter(tasks);
+        self.unit.status.lock().blocking_tasks.clone_from(&tasks);
+        tasks
+    }
+
+    /// Waits until no job and no task uses some volumes. None can begin to, until the result is dropped.
+    async fn close(&mut self, names: &[String]) -> Claim {
+        let claim = loop {
+            if let Some(claim) = self.services.standbys.close(names) {
+                break claim;
+            }
+            sleep(POLL_INTERVAL).await;
+        };
+        while let Some(task) = self.report_users(names).first().copied() {
+            self.unit.status.lock().error =
+                format!("its data cannot be moved on the node until task {task} has ended");
+            sleep(POLL_INTERVAL).await;
+        }
+        claim
+    }
+
+    /// Moves the data of volumes: copies most of it while their tasks run, and the rest when they have ended.
+    async fn relocate(
+        &mut self,
+        names: &[String],
+        begin: fn(Placement<'_>, &str) -> io::Result<TreeCopy>,
+        finish: fn(Placement<'_>, &str, TreeCopy) -> io::Result<()>,
+    ) -> Result<()> {
+        if let Some((_, reason)) =
+            self.copy_failure.as_ref().filter(|(time, _)| time.elapsed() < COPY_RETRY_DELAY)
+        {
+            bail!("{reason}");
+        }
+        let work = async {
+            let own = names.to_vec();
+            let copies: Vec<(String, TreeCopy)> = self
+                .place(move |placement| {
+                    placement.store.mount()?;
+                    own.into_iter().map(|name| begin(placement, &name).map(|copy| (name, copy))).collect()
+                })
+                .await?;
+            let _closed = self.close(names).await;
+            self.place(move |placement| {
+                copies.into_iter().try_for_each(|(name, copy)| finish(placement, &name, copy))
+            })
+            .await
+        };
+        let result =
+            work.await.with_context(|| format!("cannot move the data of {} on the node", names.join(", ")));
+        self.copy_failure = result.as_ref().err().map(|error| (Instant::now(), format_error(error)));
+        // A failed step may have unmounted a volume. The next step mounts it again.
+        self.unit.status.lock().bound.retain(|name| !names.contains(name));
+        result
+    }
+
+    async fn attach(&mut self, names: Vec<String>) -> Result<()> {
+        let volumes = &self.services.standbys.volumes;
+        ensure!(
+            names.iter().all(|name| find_unit(volumes, name).is_none()),
+            "its data is still with other volumes"
+        );
+        let begin = |placement: Placement<'_>, name: &str| placement.begin_attach(name);
+        let result = self.relocate(&names, begin, |placement, name, copy| placement.attach(name, copy)).await;
+        self.unit.status.lock().left_out = names.into_iter().filter(|_| result.is_err()).collect();
+        result
+    }
+
+    async fn detach(&mut self, names: Vec<String>) -> Result<()> {
+        if names.is_empty() {
+            return Ok(());
+        }
+        let begin = |placement: Placement<'_>, name: &str| placement.begin_detach(name);
+        self.relocate(&names, begin, |placement, name, copy| placement.detach(name, copy)).await
+    }
+
+    /// Leaves nothing in the store that this node has written, and then serves as the standby, or removes the unit.
+    async fn step_back(&mut self, record: &Arc<Record>, contained: &[String]) -> Result<()> {
+        self.unit.status.lock().left_out.clear();
+        let (own, foreign): (Vec<String>, Vec<String>) =
+            contained.iter().cloned().partition(|name| record.own.contains(name));
+        self.detach(own).await?;
+        if !foreign.is_empty() {
+            let (_closed, record) = (self.close(&foreign).await, record.clone());
+            self.place(move |placement| {
+                for name in &foreign {
+                    if !(record.member.is_sealed() && record.volumes.contains(name)) {
+                        let snapshot = name_kept_snapshot(record.written_epoch);
+                        placement.save(name, &placement.store.live().join(name), &snapshot)?;
+                    }
+                    placement.give_up(name)?;
+                }
+                Ok(())
+            })
+            .await?;
+        }
+        if record.leftover.is_some() {
+            return self.remove(record).await;
+        }
+        self.place(|placement| {
+            placement.store.mount()?;
+            delete(&placement.store.live())?;
+            placement.delete_scratch()
+        })
+        .await?;
+        self.unit.status.lock().can_receive = true;
+        Ok(())
+    }
+
+    async fn remove(&mut self, record: &Arc<Record>) -> Result<()> {
+        // The data of a writer is in its volumes or in snapshots by now, unless it has handed them over.
+        let is_needed = !record.member.is_writer() || record.member.is_sealed();
+        match (record.leftover, record.copy.clone().filter(|_| is_needed)) {
+            (Some(Leftover::Keep), Some(_)) => return Ok(()),
+            (Some(Leftover::Save), Some(copy)) => {
+                let record = record.clone();
+                self.place(move |placement| {
+                    let source = placement.store.locate_snapshot(&copy);
+                    let snapshot = name_kept_snapshot(record.member.order().epoch);
+                    record
+                        .volumes
+                        .iter()
+                        .try_for_each(|name| placement.save(name, &source.join(name), &snapshot))
+                })
+                .await?;
+            }
+            _ => {}
+        }
+        self.is_finished = self.unit.remove().await?;
+        if self.is_finished {
+            self.services.standbys.units.lock().remove(&self.unit.id);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,137 @@
+//! Connection between a writer and its standby: direct, or else through the leader.
+
+use std::future::ready;
+use std::io;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+use futures::{SinkExt, StreamExt, TryStreamExt};
+use prost::Message;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, timeout};
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::PollSender;
+use tonic::Streaming;
+use tonic::codegen::Bytes;
+use wharf_cluster::ids::NodeId;
+use wharf_proto::v1::neighbour_api_client::NeighbourApiClient;
+use wharf_proto::v1::standby_frame::Frame;
+use wharf_proto::v1::stream_data::Data;
+use wharf_proto::v1::{BlobChunk, OpenStandby, StandbyFrame, StreamData};
+
+use super::unit::Record;
+use super::{Services, Standbys, receiver};
+use crate::error::format_error;
+use crate::images::NodeLink;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Longest wait for a message. The other node may have to write much to its disk first.
+const FRAME_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time after which a link through the leader is replaced, by a direct one if possible.
+const RELAY_TIME: Duration = Duration::from_secs(30);
+/// Number of messages that wait to be sent to the leader.
+const QUEUE_LENGTH: usize = 8;
+
+pub(super) async fn send(link: &mut NodeLink, frame: Frame) -> Result<()> {
+    let bytes = Bytes::from(StandbyFrame { frame: Some(frame) }.encode_to_vec());
+    Ok(timeout(FRAME_TIMEOUT, link.sink.send(bytes)).await.context("the other node takes no data")??)
+}
+
+pub(super) async fn receive(link: &mut NodeLink) -> Result<Frame> {
+    let next = timeout(FRAME_TIMEOUT, link.stream.next()).await.context("the other node does not answer")?;
+    match StandbyFrame::decode(next.context("the other node has closed the connection")??)?.frame {
+        Some(Frame::Error(reason)) => bail!("the standby refuses: {reason}"),
+        frame => frame.context("the other node has sent an unknown message"),
+    }
+}
+
+pub(super) async fn receive_done(link: &mut NodeLink) -> Result<()> {
+    let Frame::Done(_) = receive(link).await? else { bail!("the standby has sent an unexpected message") };
+    Ok(())
+}
+
+/// Link of a writer, which is opened when it is needed.
+#[derive(Default)]
+pub(super) struct WriterLink {
+    link: Option<NodeLink>,
+    /// Epoch and address for which it was opened.
+    target: (u64, String),
+    /// End of the use of a link through the leader.
+    expiry: Option<Instant>,
+}
+
+impl WriterLink {
+    /// Returns a link to the standby of `record`.
+    pub(super) async fn open(&mut self, services: &Services, record: &Record) -> Result<&mut NodeLink> {
+        let order = record.member.order();
+        let target = (order.epoch, record.address.clone());
+        let is_usable = self.target == target && self.expiry.is_none_or(|expiry| Instant::now() < expiry);
+        if let Some(link) = self.link.take().filter(|_| is_usable) {
+            return Ok(self.link.insert(link));
+        }
+        let standby = order.standby.context("no node is the standby")?;
+        let direct = services.neighbours.open_link(standby.to_string(), &record.address, &order.unit);
+        let direct =
+            timeout(CONNECT_TIMEOUT, direct).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+        let (link, expiry) = match direct {
+            Ok(link) => (link, None),
+            Err(error) => {
+                let relayed = open_relay(&services.standbys, &order.unit).await.map_err(|second| {
+                    let (address, second) = (&record.address, format_error(&second));
+                    anyhow::anyhow!(
+                        "cannot reach the standby at {address} ({error}) or through the leader ({second})"
+                    )
+                })?;
+                (relayed, Some(Instant::now() + RELAY_TIME))
+            }
+        };
+        (self.target, self.expiry) = (target, expiry);
+        Ok(self.link.insert(link))
+    }
+
+    /// Closes the link. This is necessary after an error, because a late answer would look like that of the next request.
+    pub(super) fn close(&mut self) {
+        self.link = None;
+    }
+}
+
+/// Joins the two directions of a gRPC call, whose messages carry bytes.
+fn join_call<T: Send + 'static>(
+    sender: mpsc::Sender<T>,
+    stream: Streaming<T>,
+    wrap: fn(Bytes) -> T,
+    unwrap: fn(T) -> Bytes,
+) -> NodeLink {
+    let sink = PollSender::new(sender).sink_map_err(|_| io::Error::other("the leader has ended the relay"));
+    NodeLink {
+        sink: Box::pin(sink.with(move |bytes: Bytes| ready(Ok::<T, io::Error>(wrap(bytes))))),
+        stream: stream.map_ok(unwrap).map_err(|status| io::Error::other(status.message().to_owned())).boxed(),
+    }
+}
+
+async fn open_relay(standbys: &Standbys, unit: &str) -> Result<NodeLink> {
+    let channel = standbys.leader.lock().clone().context("there is no session")?;
+    let (sender, queue) = mpsc::channel(QUEUE_LENGTH);
+    sender.send(BlobChunk { data: unit.to_owned().into() }).await?;
+    let mut client = NeighbourApiClient::new(channel);
+    let response = timeout(CONNECT_TIMEOUT, client.relay_standby(ReceiverStream::new(queue))).await??;
+    Ok(join_call(sender, response.into_inner(), |data| BlobChunk { data }, |chunk| chunk.data))
+}
+
+impl Standbys {
+    /// Serves a stream that the leader has requested.
+    pub(crate) async fn answer_leader(
+        &self,
+        request: OpenStandby,
+        sender: mpsc::Sender<StreamData>,
+        stream: Streaming<StreamData>,
+    ) {
+        let Some(unit) = self.find(&request.unit) else { return self.news.notify_one() };
+        let unwrap = |message: StreamData| match message.data {
+            Some(Data::Bytes(bytes)) => bytes,
+            _ => Bytes::new(),
+        };
+        let link = join_call(sender, stream, |bytes| StreamData { data: Some(Data::Bytes(bytes)) }, unwrap);
+        receiver::answer_writer(unit, NodeId(request.caller), link).await;
+    }
+}

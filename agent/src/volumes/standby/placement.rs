@@ -1,0 +1,298 @@
+//! Moves the data of a volume into the store of a unit, and out of it. All functions block.
+//!
+//! A volume is in a unit exactly if its directory has the marker, a file with the id of the unit. Its `_data` is then only a mount
+//! point for `live/NAME`. The marker changes after the new place is durable, so a crash leaves the data in one of both places.
+
+use std::fs::{self, DirBuilder, File};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::path::{Path, PathBuf};
+
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use rustix::fs::{CWD, RenameFlags, renameat_with};
+use tokio_util::sync::CancellationToken;
+use wharf_files::{Durability, if_exists, sync_parent, write_atomically};
+use wharf_image::rootfs::file_copy::{FileHandle, measure_tree};
+
+use super::UNITS_DIR;
+use super::store::{Store, count_spare_bytes, delete, describe_full_disk};
+use crate::spec::volume_data_dir;
+use crate::volumes::directory::DirectoryCopy;
+use crate::volumes::mirror::{Replica, Scanner};
+use crate::volumes::snapshots::Snapshots;
+
+/// Name of the marker. It is stored on the disks of nodes.
+const MARKER_FILE: &str = "standby-unit";
+/// Directory of a unit for data that is unfinished, or no longer needed.
+const SCRATCH_DIR: &str = "scratch";
+
+const NONE: Option<&str> = None;
+
+/// Returns the id of the unit that has the data of a volume. A marker that cannot be read names no existing unit.
+pub(crate) fn find_unit(volumes: &Path, name: &str) -> Option<String> {
+    let marker = volumes.join(name).join(MARKER_FILE);
+    marker.exists().then(|| fs::read_to_string(marker).unwrap_or_default())
+}
+
+pub(super) fn describe_missing_unit(volumes: &Path, name: &str, id: &str) -> String {
+    format!(
+        "the data of volume {name} should be in {}; if you have copied it to the volume's _data, delete {}",
+        volumes.join(UNITS_DIR).join(id).display(),
+        volumes.join(name).join(MARKER_FILE).display()
+    )
+}
+
+fn measure(directory: &Path) -> io::Result<u64> {
+    Ok(measure_tree(FileHandle::open_local(directory, false)?).map_err(io::Error::other)?.bytes)
+}
+
+/// Copy of a directory. Most data is copied while programs write, and the rest when they have ended.
+pub(super) struct TreeCopy {
+    scanner: Scanner,
+    replica: Replica,
+    target: PathBuf,
+}
+
+impl TreeCopy {
+    fn begin(source: &Path, target: PathBuf, bytes: u64) -> io::Result<Self> {
+        delete(&target)?;
+        let scanner = Scanner::new(source.to_owned(), bytes, CancellationToken::new());
+        let mut copy = TreeCopy { scanner, replica: Replica::create(target.clone())?, target };
+        let is_last = false;
+        copy.scanner.scan(&mut copy.replica, is_last)?;
+        Ok(copy)
+    }
+
+    fn begin_into_store(store: &Store, source: &Path, target: PathBuf) -> io::Result<Self> {
+        let bytes = measure(source)?;
+        store.grow(bytes)?;
+        TreeCopy::begin(source, target, bytes)
+    }
+
+    /// Begins a copy to the node's disk. The parent of `target` must exist.
+    fn begin_out_of_store(source: &Path, target: PathBuf) -> io::Result<Self> {
+        let bytes = measure(source)?;
+        if count_spare_bytes(wharf_files::parent(&target))? < bytes {
+            return Err(describe_full_disk(bytes));
+        }
+        TreeCopy::begin(source, target, bytes)
+    }
+
+    /// Copies the rest, compares both directories, and makes the copy durable. Returns its path.
+    fn finish(mut self) -> io::Result<PathBuf> {
+        let is_last = true;
+        let round = self.scanner.scan(&mut self.replica, is_last)?;
+        self.replica.finish(&round.digest)?;
+        nix::unistd::syncfs(File::open(&self.target)?)?;
+        Ok(self.target)
+    }
+}
+
+/// Copies the data of a volume that no task uses to `target` on the node's disk.
+pub(crate) fn save_content(source: &Path, target: PathBuf) -> io::Result<()> {
+    TreeCopy::begin_out_of_store(source, target)?.finish().map(drop)
+}
+
+fn is_same_directory(first: &Path, second: &Path) -> bool {
+    let identify = |path: &Path| fs::symlink_metadata(path).ok().map(|found| (found.dev(), found.ino()));
+    identify(first).is_some_and(|id| Some(id) == identify(second))
+}
+
+fn bind(source: &Path, data: &Path) -> io::Result<()> {
+    // The stream of another node may have made it a link.
+    if !fs::symlink_metadata(source).is_ok_and(|found| found.is_dir()) {
+        return Err(io::Error::other(format!("{} is missing", source.display())));
+    }
+    if !is_same_directory(source, data) {
+        unbind(data)?;
+        fs::create_dir_all(data)?;
+        mount(Some(source), data, NONE, MsFlags::MS_BIND, NONE)?;
+    }
+    // As in any volume, programs can be run there.
+    Ok(mount(NONE, data, NONE, MsFlags::MS_BIND | MsFlags::MS_REMOUNT | MsFlags::MS_NOATIME, NONE)?)
+}
+
+fn unbind(data: &Path) -> io::Result<()> {
+    loop {
+        match umount2(data, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW) {
+            Ok(()) => {}
+            // Nothing is mounted there.
+            Err(nix::Error::EINVAL | nix::Error::ENOENT) => return Ok(()),
+            Err(error) => return Err(error.into()),
+        }
+    }
+}
+
+fn exchange(first: &Path, second: &Path) -> io::Result<()> {
+    renameat_with(CWD, first, CWD, second, RenameFlags::EXCHANGE)?;
+    sync_parent(second)
+}
+
+/// Volumes of a node, and the store of one unit.
+#[derive(Clone, Copy)]
+pub(super) struct Placement<'a> {
+    pub(super) volumes: &'a Path,
+    pub(super) store: &'a Store,
+    pub(super) unit: &'a str,
+}
+
+impl Placement<'_> {
+    fn data(self, name: &str) -> PathBuf {
+        volume_data_dir(self.volumes, name)
+    }
+
+    fn marker(self, name: &str) -> PathBuf {
+        self.volumes.join(name).join(MARKER_FILE)
+    }
+
+    fn mark(self, name: &str) -> io::Result<()> {
+        write_atomically(&self.marker(name), self.unit.as_bytes(), 0o600, Durability::Full)?;
+        sync_parent(&self.volumes.join(name))
+    }
+
+    fn unmark(self, name: &str) -> io::Result<()> {
+        fs::remove_file(self.marker(name))?;
+        sync_parent(&self.marker(name))
+    }
+
+    /// Returns an empty directory on the node's disk for the work on a volume.
+    fn create_scratch(self, name: &str) -> io::Result<PathBuf> {
+        let path = self.store.directory().join(SCRATCH_DIR).join(name);
+        delete(&path)?;
+        DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
+        Ok(path)
+    }
+
+    pub(super) fn delete_scratch(self) -> io::Result<()> {
+        delete(&self.store.directory().join(SCRATCH_DIR))
+    }
+
+    /// Returns whether the data of a volume is in this unit.
+    pub(super) fn contains(self, name: &str) -> bool {
+        find_unit(self.volumes, name).is_some_and(|id| id == self.unit)
+    }
+
+    pub(super) fn bind(self, name: &str) -> io::Result<()> {
+        bind(&self.store.live().join(name), &self.data(name))
+    }
+
+    /// Begins to copy a volume into the store. One that does not exist is created.
+    pub(super) fn begin_attach(self, name: &str) -> io::Result<TreeCopy> {
+        let is_placed = true;
+        DirectoryCopy::new(self.volumes, name).create(is_placed)?;
+        if !self.store.has_live() {
+            self.store.create_live(None)?;
+        }
+        TreeCopy::begin_into_store(self.store, &self.data(name), self.store.live().join(name))
+    }
+
+    /// Makes the copy the data of a volume that nothing uses.
+    pub(super) fn attach(self, name: &str, copy: TreeCopy) -> io::Result<()> {
+        copy.finish()?;
+        let empty = self.create_scratch(name)?;
+        self.mark(name)?;
+        // `_data` exists at any moment. Otherwise the node would report that the volume has lost its data.
+        exchange(&empty, &self.data(name))?;
+        self.bind(name)
+    }
+
+    /// Begins to copy a volume out of the store.
+    pub(super) fn begin_detach(self, name: &str) -> io::Result<TreeCopy> {
+        TreeCopy::begin_out_of_store(&self.store.live().join(name), self.create_scratch(name)?.join("_data"))
+    }
+
+    /// Makes the copy the data of a volume that nothing uses.
+    pub(super) fn detach(self, name: &str, copy: TreeCopy) -> io::Result<()> {
+        let (copy, data) = (copy.finish()?, self.data(name));
+        unbind(&data)?;
+        fs::create_dir_all(&data)?;
+        exchange(&copy, &data)?;
+        self.unmark(name)
+    }
+
+    /// Keeps a directory of the store as a snapshot of a volume, unless that was done or it does not exist.
+    pub(super) fn save(self, name: &str, source: &Path, snapshot: &str) -> io::Result<()> {
+        let snapshots = Snapshots::of(self.volumes, name);
+        if snapshots.find(snapshot).is_ok() || !fs::symlink_metadata(source).is_ok_and(|found| found.is_dir())
+        {
+            return Ok(());
+        }
+        let scratch = self.create_scratch(name)?;
+        save_content(source, scratch.join("_data"))?;
+        DirBuilder::new().recursive(true).mode(0o700).create(self.volumes.join(name))?;
+        snapshots.add(snapshot, &scratch)?;
+        tracing::warn!(
+            volume = name,
+            snapshot,
+            "another node has the volume; its data on this node is now a snapshot"
+        );
+        Ok(())
+    }
+
+    /// Takes a volume that nothing uses from this node. Its snapshots stay.
+    pub(super) fn give_up(self, name: &str) -> io::Result<()> {
+        unbind(&self.data(name))?;
+        delete(&self.data(name))?;
+        self.unmark(name)?;
+        // This fails if there are snapshots.
+        let _ = fs::remove_dir(self.volumes.join(name));
+        Ok(())
+    }
+
+    /// Gives a volume of which this node was the standby its place. Other data under its name becomes a snapshot.
+    pub(super) fn adopt(self, name: &str, snapshot: &str) -> io::Result<()> {
+        match find_unit(self.volumes, name) {
+            Some(id) if id == self.unit => return Ok(()),
+            Some(_) => {
+                return Err(io::Error::other(format!(
+                    "older data of volume {name} is still being put aside"
+                )));
+            }
+            None => {}
+        }
+        let data = self.data(name);
+        if if_exists(fs::read_dir(&data))?.is_some_and(|mut entries| entries.next().is_some()) {
+            let scratch = self.create_scratch(name)?;
+            // The scratch directory is deleted after a crash, so the data must never be in it.
+            let directory = Snapshots::of(self.volumes, name).add(snapshot, &scratch)?;
+            fs::rename(&data, directory.join("_data"))?;
+        }
+        let is_placed = true;
+        DirectoryCopy::new(self.volumes, name).create(is_placed)?;
+        self.mark(name)
+    }
+}
+
+/// New data for a volume in a unit. It is deleted on drop, and so is the previous data that it has replaced.
+pub(crate) struct Replacement {
+    staged: PathBuf,
+    present: PathBuf,
+    data: PathBuf,
+}
+
+impl Replacement {
+    pub(super) fn prepare(store: &Store, volumes: &Path, name: &str, source: &Path) -> io::Result<Self> {
+        // A rename cannot cross subvolumes, so the copy is in `live`.
+        let replacement = Replacement {
+            staged: store.live().join(format!(".restore-{name}")),
+            present: store.live().join(name),
+            data: volume_data_dir(volumes, name),
+        };
+        TreeCopy::begin_into_store(store, source, replacement.staged.clone())?.finish()?;
+        Ok(replacement)
+    }
+
+    /// Makes it the data of the volume, which nothing may use.
+    pub(crate) fn commit(&self) -> io::Result<()> {
+        exchange(&self.staged, &self.present)?;
+        bind(&self.present, &self.data)
+    }
+}
+
+impl Drop for Replacement {
+    fn drop(&mut self) {
+        if let Err(error) = delete(&self.staged) {
+            tracing::warn!(path = %self.staged.display(), %error, "cannot delete a directory; the next restore retries");
+        }
+    }
+}

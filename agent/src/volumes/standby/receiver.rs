@@ -1,0 +1,159 @@
+//! The standby's side: stores the rounds of the writer, and renews its lease. A round counts only when it is complete and durable.
+
+use std::process::Stdio;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use wharf_cluster::ids::NodeId;
+use wharf_proto::v1::standby_frame::Frame;
+use wharf_runtime::lease::read_clock;
+
+use super::link::{receive, send};
+use super::run_blocking;
+use super::store::{delete, is_snapshot_name};
+use super::unit::Unit;
+use crate::error::format_error;
+use crate::images::NodeLink;
+use crate::tasks::task::now_millis;
+
+/// Largest number of bytes of the errors of `btrfs receive` that are read.
+const MAX_ERROR_BYTES: u64 = 4096;
+/// Milliseconds after which the times of a copy that has not changed, and of a contact, are stored again.
+const STORE_INTERVAL: u64 = 10_000;
+
+const NOT_STANDBY: &str = "it is not the standby of this writer, or is taking over";
+
+/// Answers the requests of a node, until one fails.
+pub(super) async fn answer_writer(unit: Arc<Unit>, caller: NodeId, mut link: NodeLink) {
+    while let Ok(request) = receive(&mut link).await {
+        let result = match request {
+            Frame::Ask(_) => confirm(&unit, caller),
+            Frame::Start(epoch) => receive_round(&unit, caller, epoch, &mut link).await,
+            _ => return,
+        };
+        let is_done = result.is_ok();
+        let answer = result.map_or_else(|error| Frame::Error(format_error(&error)), |()| Frame::Done(true));
+        if send(&mut link, answer).await.is_err() || !is_done {
+            return;
+        }
+    }
+}
+
+fn confirm(unit: &Arc<Unit>, caller: NodeId) -> Result<()> {
+    let record = unit.read();
+    if record.member.order().writer == caller {
+        unit.status.lock().observations.note_contact(read_clock(), Duration::ZERO);
+    }
+    ensure!(record.member.confirms(caller), NOT_STANDBY);
+    // After a restart, this node must still know that the writer has outlived the copy. The lease cannot wait for the disk.
+    let (unit, now) = (unit.clone(), now_millis());
+    if record.contacted_at.is_none_or(|time| now.abs_diff(time) > STORE_INTERVAL) {
+        // The next request repeats this.
+        tokio::spawn(async move { drop(unit.change(|record| record.contacted_at = Some(now)).await) });
+    }
+    Ok(())
+}
+
+async fn receive_round(unit: &Arc<Unit>, caller: NodeId, epoch: u64, link: &mut NodeLink) -> Result<()> {
+    let check = || {
+        let record = unit.read();
+        ensure!(record.leftover.is_none() && record.member.accepts_round(caller, epoch), NOT_STANDBY);
+        ensure!(unit.status.lock().can_receive, "it is not ready yet");
+        Ok(record)
+    };
+    // Other nodes must not wait for the lock.
+    check()?;
+    let _disk = unit.disk.lock().await;
+    let base = check()?.copy.clone();
+    let result = store_round(unit, caller, epoch, base, link).await;
+    unit.status.lock().round_error = result.as_ref().err().map(format_error).unwrap_or_default();
+    result
+}
+
+async fn store_round(
+    unit: &Arc<Unit>,
+    caller: NodeId,
+    epoch: u64,
+    base: Option<String>,
+    link: &mut NodeLink,
+) -> Result<()> {
+    let own = unit.clone();
+    let base = run_blocking(move || {
+        own.store.keep_only(base.as_deref())?;
+        Ok(base.filter(|name| own.store.has_snapshot(name)))
+    })
+    .await?;
+    // The writer makes its snapshot after it has got the offer.
+    let (offered, offered_at) = (read_clock(), now_millis());
+    send(link, Frame::Offer(base.clone().unwrap_or_default())).await?;
+    let name = match unit.run_in_epoch(epoch, receive(link)).await? {
+        Frame::Unchanged(_) => base.context("there is no copy yet")?,
+        Frame::Begin(name) if is_snapshot_name(&name) && base.as_ref() != Some(&name) => {
+            let received = unit.run_in_epoch(epoch, receive_stream(unit, link)).await;
+            let (own, expected) = (unit.clone(), name.clone());
+            let is_complete = run_blocking(move || {
+                // A stream can create any name. This one would look like data that this node has written.
+                delete(&own.store.live())?;
+                own.store.sync()?;
+                Ok(own.store.has_snapshot(&expected))
+            });
+            let is_complete = is_complete.await;
+            received?;
+            ensure!(is_complete?, "the writer has sent another snapshot than it has named");
+            name
+        }
+        _ => bail!("the writer has sent an unexpected message"),
+    };
+    let is_stored = unit.change(|record| {
+        let is_accepted = record.leftover.is_none() && record.member.store_round(caller, epoch);
+        let is_new = record.copy.as_ref() != Some(&name);
+        if is_accepted
+            && (is_new || record.copied_at.is_none_or(|time| offered_at.abs_diff(time) > STORE_INTERVAL))
+        {
+            (record.copy, record.copied_at, record.contacted_at) =
+                (Some(name), Some(offered_at), Some(now_millis()));
+        }
+        is_accepted
+    });
+    ensure!(is_stored.await?, NOT_STANDBY);
+    let observations = &mut unit.status.lock().observations;
+    observations.note_copy(offered, Duration::ZERO);
+    observations.note_contact(read_clock(), Duration::ZERO);
+    Ok(())
+}
+
+async fn receive_stream(unit: &Unit, link: &mut NodeLink) -> Result<()> {
+    let mut command = tokio::process::Command::from(unit.store.create_receiver());
+    command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true);
+    let mut child = command.spawn().context("cannot run btrfs receive")?;
+    let (mut stdin, stderr) =
+        child.stdin.take().zip(child.stderr.take()).context("btrfs receive has no input")?;
+    let feed = async move {
+        loop {
+            match receive(link).await? {
+                Frame::Data(data) => {
+                    // The errors of the program say why it has ended.
+                    if stdin.write_all(&data).await.is_err() {
+                        return Ok(false);
+                    }
+                }
+                Frame::End(_) => return Ok(true),
+                _ => bail!("the writer has sent an unexpected message"),
+            }
+        }
+    };
+    let mut errors = Vec::new();
+    let mut stderr = stderr.take(MAX_ERROR_BYTES);
+    let (is_whole, _): (Result<bool>, _) = tokio::join!(feed, stderr.read_to_end(&mut errors));
+    drop(stderr);
+    let (status, is_whole) = (child.wait().await?, is_whole?);
+    let errors = String::from_utf8_lossy(&errors);
+    ensure!(
+        status.success() && is_whole,
+        "btrfs receive: {}",
+        errors.trim().lines().next_back().unwrap_or_default()
+    );
+    Ok(())
+}

@@ -1,0 +1,145 @@
+//! The writer's side: sends rounds to the standby, and asks it to renew the lease.
+
+use std::convert::Infallible;
+use std::process::Stdio;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use futures::StreamExt;
+use tokio::time::{sleep, timeout};
+use tokio_util::io::ReaderStream;
+use wharf_proto::v1::standby_frame::Frame;
+use wharf_runtime::lease::read_clock;
+
+use super::link::{WriterLink, receive, receive_done, send};
+use super::unit::{Record, Unit};
+use super::{Services, run_blocking};
+use crate::error::format_error;
+use crate::images::NodeLink;
+
+/// Time between two requests for the lease, and the longest time for one.
+const ASK_INTERVAL: Duration = Duration::from_secs(1);
+const ASK_TIMEOUT: Duration = Duration::from_secs(5);
+/// Largest number of bytes of a stream in one message.
+const CHUNK_SIZE: usize = 64 << 10;
+/// Longest time without a message while `btrfs send` prints nothing.
+const SIGN_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Renews the lease at the standby. This has a link of its own, so that it never waits behind a round.
+pub(super) async fn ask_standby(services: &Services, unit: &Unit) -> Infallible {
+    let mut link = WriterLink::default();
+    loop {
+        // The time comes first. So no request to an earlier standby is later than the first round to the next standby.
+        let sent = read_clock();
+        let record = unit.read();
+        if record.is_active_writer() && record.member.order().standby.is_some() {
+            let ask = async {
+                let link = link.open(services, &record).await?;
+                send(link, Frame::Ask(true)).await?;
+                receive_done(link).await?;
+                unit.update_lease(Some(sent))
+            };
+            let answer = timeout(ASK_TIMEOUT, ask).await.context("it does not answer");
+            if let Err(error) = answer.and_then(|answer| answer) {
+                tracing::debug!(
+                    unit = unit.id,
+                    error = format_error(&error),
+                    "the standby has not renewed the lease"
+                );
+                link.close();
+            }
+        } else {
+            link.close();
+        }
+        sleep(ASK_INTERVAL).await;
+    }
+}
+
+/// Rounds of a writer.
+#[derive(Default)]
+pub(super) struct Rounds {
+    link: WriterLink,
+    last: Option<SentSnapshot>,
+}
+
+/// Snapshot that the standby has stored.
+struct SentSnapshot {
+    epoch: u64,
+    name: String,
+    /// Transaction up to which it has all changes.
+    transaction: u64,
+}
+
+impl Rounds {
+    /// Brings the copy of the standby up to date. After a success, it has all that was written before this call.
+    pub(super) async fn send(
+        &mut self,
+        services: &Services,
+        unit: &Arc<Unit>,
+        record: &Record,
+    ) -> Result<()> {
+        let (epoch, last) = (record.member.order().epoch, self.last.take());
+        let round = async {
+            let link = self.link.open(services, record).await?;
+            send_round(unit, link, epoch, last.filter(|last| last.epoch == epoch)).await
+        };
+        let sent = round.await.inspect_err(|_| self.link.close())?;
+        self.last = Some(sent);
+        Ok(())
+    }
+}
+
+async fn send_round(
+    unit: &Arc<Unit>,
+    link: &mut NodeLink,
+    epoch: u64,
+    last: Option<SentSnapshot>,
+) -> Result<SentSnapshot> {
+    let start = async {
+        send(link, Frame::Start(epoch)).await?;
+        receive(link).await
+    };
+    // The standby counts the age from its offer, so the snapshot must come after that.
+    let Frame::Offer(offer) = unit.run_in_epoch(epoch, start).await? else {
+        bail!("the standby has sent an unexpected message")
+    };
+    let last = last.filter(|last| last.name == offer);
+    let (own, transaction) = (unit.clone(), last.as_ref().map(|last| last.transaction));
+    let (base, has_changed) = run_blocking(move || {
+        let base = Some(offer).filter(|name| own.store.has_snapshot(name));
+        own.store.keep_only(base.as_deref())?;
+        Ok((base, transaction.map_or(Ok(true), |number| own.store.has_changed_since(number))?))
+    })
+    .await?;
+    if let Some(last) = last.filter(|_| !has_changed) {
+        send(link, Frame::Unchanged(true)).await?;
+        unit.run_in_epoch(epoch, receive_done(link)).await?;
+        return Ok(last);
+    }
+    let own = unit.clone();
+    let (name, transaction) = run_blocking(move || own.store.create_snapshot()).await?;
+    unit.run_in_epoch(epoch, send_stream(unit, link, &name, base.as_deref())).await?;
+    unit.require_lease(epoch).await?;
+    send(link, Frame::End(true)).await?;
+    unit.run_in_epoch(epoch, receive_done(link)).await?;
+    unit.change(|record| record.copy = Some(name.clone())).await?;
+    Ok(SentSnapshot { epoch, name, transaction })
+}
+
+async fn send_stream(unit: &Unit, link: &mut NodeLink, name: &str, base: Option<&str>) -> Result<()> {
+    send(link, Frame::Begin(name.to_owned())).await?;
+    let mut command = tokio::process::Command::from(unit.store.create_sender(name, base));
+    command.stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
+    let mut child = command.spawn().context("cannot run btrfs send")?;
+    let stdout = child.stdout.take().context("btrfs send has no output")?;
+    let mut chunks = ReaderStream::with_capacity(stdout, CHUNK_SIZE);
+    while let Some(chunk) =
+        timeout(SIGN_INTERVAL, chunks.next()).await.unwrap_or_else(|_| Some(Ok(Default::default())))
+    {
+        send(link, Frame::Data(chunk?)).await?;
+    }
+    let output = child.wait_with_output().await?;
+    ensure!(output.status.success(), "btrfs send: {}", String::from_utf8_lossy(&output.stderr).trim());
+    Ok(())
+}

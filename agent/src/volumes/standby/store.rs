@@ -1,0 +1,316 @@
+//! File system of a unit: btrfs in a file. Its top directory has the subvolume `live` with a directory for each volume, and
+//! read-only snapshots of it. All functions block.
+//!
+//! The file has no holes. If a write to a hole found the node's disk full, btrfs would get an I/O error and become read-only. So
+//! the file grows ahead of the data, and a full disk is an ordinary error of the program's write.
+
+use std::ffi::OsStr;
+use std::fs::{self, DirBuilder, File};
+use std::io;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use nix::mount::{MntFlags, umount2};
+use parking_lot::Mutex;
+use rustix::fs::{FallocateFlags, IFlags, fallocate, ioctl_setflags, statvfs};
+use wharf_files::if_exists;
+
+use crate::host::mount_table::read_mounts;
+
+// The following names are stored on the disks of nodes, so they stay the same in all versions.
+const IMAGE_FILE: &str = "btrfs.img";
+const MOUNT_DIR: &str = "mount";
+const LIVE: &str = "live";
+
+/// A received stream can create any file, so nothing here may be a device or a program. Discards would make holes.
+const MOUNT_OPTIONS: &str = "loop,noatime,nodiscard,nodev,nosuid,noexec";
+const PROGRAMS: [&str; 4] = ["btrfs", "mkfs.btrfs", "losetup", "mount"];
+/// Number of the inode at the root of each subvolume.
+const SUBVOLUME_INODE: u64 = 256;
+/// Transaction that no file system reaches.
+const NO_TRANSACTION: &str = "999999999999999";
+
+const FIRST_SIZE: u64 = 256 << 20;
+/// Space that btrfs has not assigned to data or metadata after the file has grown: a quarter of the rest, within these limits.
+const MIN_HEADROOM: u64 = 1 << 30;
+const MAX_HEADROOM: u64 = 16 << 30;
+/// The file grows by multiples of this size.
+const STEP: u64 = 16 << 20;
+/// A tenth of the node's disk stays free, but at most this number of bytes.
+const MAX_RESERVE: u64 = 1 << 30;
+
+/// `struct btrfs_ioctl_dev_info_args` of `linux/btrfs.h`.
+#[repr(C)]
+struct DeviceInfo {
+    id: u64,
+    uuid: [u8; 16],
+    assigned: u64,
+    size: u64,
+    rest: [u8; 4056],
+}
+
+const DEV_INFO: libc::Ioctl = libc::_IOWR::<DeviceInfo>(0x94, 30);
+
+/// Returns whether this node can keep stores. The device files also exist while the kernel has not loaded their modules.
+pub(crate) fn is_supported() -> bool {
+    let is_writable = |path: &str| rustix::fs::access(path, rustix::fs::Access::WRITE_OK).is_ok();
+    is_writable("/dev/btrfs-control")
+        && is_writable("/dev/loop-control")
+        && PROGRAMS.iter().all(|name| find_program(name).is_some())
+}
+
+fn find_program(name: &str) -> Option<PathBuf> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let directories = std::env::split_paths(&path).chain(["/usr/sbin", "/sbin"].map(PathBuf::from));
+    directories.map(|directory| directory.join(name)).find(|program| program.is_file())
+}
+
+fn create_command(program: &str, words: &[&str], paths: &[&Path]) -> Command {
+    let mut command = Command::new(find_program(program).unwrap_or_else(|| program.into()));
+    // The environment may contain secrets, such as a join token.
+    command.env_clear().stdin(Stdio::null()).args(words).args(paths);
+    command
+}
+
+/// Runs a program with some words and then some paths as arguments, and returns its output.
+fn run(program: &str, words: &[&str], paths: &[&Path]) -> io::Result<String> {
+    let name = || format!("{program} {}", words.join(" "));
+    let output = create_command(program, words, paths).output();
+    let output = output.map_err(|error| io::Error::other(format!("cannot run {}: {error}", name())))?;
+    if !output.status.success() {
+        return Err(io::Error::other(format!(
+            "{}: {}",
+            name(),
+            String::from_utf8_lossy(&output.stderr).trim()
+        )));
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+/// Returns the bytes of a disk that copies may use. The containers need the rest.
+pub(super) fn count_spare_bytes(directory: &Path) -> io::Result<u64> {
+    let disk = statvfs(directory)?;
+    let reserve = (disk.f_blocks.saturating_mul(disk.f_frsize) / 10).min(MAX_RESERVE);
+    Ok(disk.f_bavail.saturating_mul(disk.f_frsize).saturating_sub(reserve))
+}
+
+pub(super) fn describe_full_disk(bytes: u64) -> io::Error {
+    io::Error::other(format!("its disk lacks the space for a copy of {} MiB: free some space", bytes >> 20))
+}
+
+/// Returns whether a text can be the name of a snapshot.
+pub(super) fn is_snapshot_name(name: &str) -> bool {
+    name.len() == 32 && name.chars().all(|c| c.is_ascii_hexdigit())
+}
+
+/// Deletes a subvolume, a directory or a file, if it exists. Follows no link.
+pub(super) fn delete(path: &Path) -> io::Result<()> {
+    match if_exists(fs::symlink_metadata(path))? {
+        None => Ok(()),
+        Some(found) if !found.is_dir() => fs::remove_file(path),
+        // This fails if a container has created subvolumes in it.
+        Some(found)
+            if found.ino() == SUBVOLUME_INODE && run("btrfs", &["subvolume", "delete"], &[path]).is_ok() =>
+        {
+            Ok(())
+        }
+        Some(_) => wharf_image::remove_tree(path),
+    }
+}
+
+pub(super) struct Store {
+    directory: PathBuf,
+    /// Loop device; `None` until the file system is mounted.
+    device: Mutex<Option<PathBuf>>,
+}
+
+impl Store {
+    pub(super) fn new(directory: PathBuf) -> Self {
+        Store { directory, device: Mutex::default() }
+    }
+
+    /// Returns the directory of the unit, which is on the same file system as those of the volumes.
+    pub(super) fn directory(&self) -> &Path {
+        &self.directory
+    }
+
+    fn root(&self) -> PathBuf {
+        self.directory.join(MOUNT_DIR)
+    }
+
+    pub(super) fn live(&self) -> PathBuf {
+        self.root().join(LIVE)
+    }
+
+    pub(super) fn locate_snapshot(&self, name: &str) -> PathBuf {
+        self.root().join(name)
+    }
+
+    pub(super) fn exists(&self) -> bool {
+        self.directory.join(IMAGE_FILE).exists()
+    }
+
+    /// Mounts the file system, unless that was done. Creates it if it is missing.
+    pub(super) fn mount(&self) -> io::Result<()> {
+        let mut device = self.device.lock();
+        if device.is_some() {
+            return Ok(());
+        }
+        DirBuilder::new().recursive(true).mode(0o700).create(self.root())?;
+        let (image, root) = (self.directory.join(IMAGE_FILE), self.root().canonicalize()?);
+        if !self.exists() {
+            create_image(&image)?;
+        }
+        let find_device = || -> io::Result<Option<PathBuf>> {
+            let mount = read_mounts("self")?.into_iter().rfind(|mount| Path::new(&mount.mount_point) == root);
+            Ok(mount.map(|mount| mount.source.into()))
+        };
+        if find_device()?.is_none() {
+            // The program reuses a loop device that still has the file, so two instances of btrfs never write to it.
+            run("mount", &["-t", "btrfs", "-o", MOUNT_OPTIONS], &[&image, &root])?;
+        }
+        let found =
+            find_device()?.ok_or_else(|| io::Error::other(format!("{} is not mounted", root.display())))?;
+        // Where this fails, the data is only cached twice.
+        let _ = run("losetup", &["--direct-io=on"], &[&found]);
+        *device = Some(found);
+        Ok(())
+    }
+
+    /// Unmounts the file system, and deletes it.
+    pub(super) fn destroy(&self) -> io::Result<()> {
+        let mut device = self.device.lock();
+        if device.is_some() {
+            umount2(&self.root(), MntFlags::MNT_DETACH)?;
+            *device = None;
+        }
+        if_exists(fs::remove_file(self.directory.join(IMAGE_FILE))).map(drop)
+    }
+
+    /// Enlarges the file system if it would be nearly full with `bytes` more. Fails only if these do not fit.
+    pub(super) fn grow(&self, bytes: u64) -> io::Result<()> {
+        let device = self.device.lock();
+        let Some(device) = device.as_deref() else { return Ok(()) };
+        let mut info = DeviceInfo { id: 1, uuid: [0; 16], assigned: 0, size: 0, rest: [0; 4056] };
+        let root = File::open(self.root())?;
+        // SAFETY: `info` has the layout that this command reads and writes.
+        if unsafe { libc::ioctl(root.as_raw_fd(), DEV_INFO, &raw mut info) } < 0 {
+            return Err(io::Error::last_os_error());
+        }
+        let free = info.size.saturating_sub(info.assigned);
+        let headroom = (info.assigned / 4).clamp(MIN_HEADROOM, MAX_HEADROOM);
+        if free >= bytes.saturating_add(headroom / 2) {
+            return Ok(());
+        }
+        let step =
+            (bytes.saturating_add(headroom) - free).min(count_spare_bytes(&self.directory)?) / STEP * STEP;
+        if free + step < bytes {
+            return Err(describe_full_disk(bytes));
+        }
+        if step > 0 {
+            let image = File::options().write(true).open(self.directory.join(IMAGE_FILE))?;
+            fallocate(&image, FallocateFlags::empty(), info.size, step)?;
+            image.sync_all()?;
+            run("losetup", &["--set-capacity"], &[device])?;
+            run("btrfs", &["filesystem", "resize", "max"], &[&self.root()])?;
+        }
+        Ok(())
+    }
+
+    /// Writes all data to the disk.
+    pub(super) fn sync(&self) -> io::Result<()> {
+        Ok(nix::unistd::syncfs(File::open(self.root())?)?)
+    }
+
+    pub(super) fn has_live(&self) -> bool {
+        fs::symlink_metadata(self.live()).is_ok()
+    }
+
+    pub(super) fn has_snapshot(&self, name: &str) -> bool {
+        let found = fs::symlink_metadata(self.locate_snapshot(name));
+        is_snapshot_name(name) && found.is_ok_and(|found| found.is_dir() && found.ino() == SUBVOLUME_INODE)
+    }
+
+    /// Creates `live`, empty or with the content of a snapshot.
+    pub(super) fn create_live(&self, snapshot: Option<&str>) -> io::Result<()> {
+        match snapshot {
+            Some(name) => {
+                run("btrfs", &["subvolume", "snapshot"], &[&self.locate_snapshot(name), &self.live()])
+            }
+            None => run("btrfs", &["subvolume", "create"], &[&self.live()]),
+        }?;
+        self.sync()
+    }
+
+    /// Makes a snapshot of `live`. Returns its name, and the number of the transaction up to which it has all changes.
+    pub(super) fn create_snapshot(&self) -> io::Result<(String, u64)> {
+        let name = format!("{:032x}", fastrand::u128(..));
+        let path = self.locate_snapshot(&name);
+        run("btrfs", &["subvolume", "snapshot", "-r"], &[&self.live(), &path])?;
+        // A snapshot has an empty directory in the place of such a subvolume.
+        let nested = run("btrfs", &["subvolume", "list", "-o"], &[&self.live()])?;
+        if let Some((_, inner)) = nested.lines().find_map(|line| line.split_once(" path live/")) {
+            return Err(io::Error::other(format!(
+                "{inner} is a subvolume of btrfs, which a copy would lack: replace it by a directory"
+            )));
+        }
+        Ok((name, read_transaction(&path)?))
+    }
+
+    /// Returns whether `live` was changed after a transaction.
+    pub(super) fn has_changed_since(&self, transaction: u64) -> io::Result<bool> {
+        Ok(read_transaction(&self.live())? > transaction)
+    }
+
+    /// Deletes everything beside `live` and one snapshot.
+    pub(super) fn keep_only(&self, snapshot: Option<&str>) -> io::Result<()> {
+        for entry in fs::read_dir(self.root())? {
+            let entry = entry?;
+            if entry.file_name() != LIVE && snapshot.map(OsStr::new) != Some(entry.file_name().as_os_str()) {
+                delete(&entry.path())?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the command that prints a snapshot, or its difference from `base`.
+    pub(super) fn create_sender(&self, name: &str, base: Option<&str>) -> Command {
+        let path = self.locate_snapshot(name);
+        match base {
+            Some(base) => {
+                create_command("btrfs", &["-q", "send", "-p"], &[&self.locate_snapshot(base), &path])
+            }
+            None => create_command("btrfs", &["-q", "send"], &[&path]),
+        }
+    }
+
+    /// Returns the command that reads such a stream. Its root directory is the top of this file system, so neither paths nor
+    /// links lead out of it. Below the top, the program would keep a descriptor of a directory outside of its root.
+    pub(super) fn create_receiver(&self) -> Command {
+        create_command("btrfs", &["-q", "receive", "--chroot", "-e"], &[&self.root()])
+    }
+}
+
+/// Returns the number of the last transaction that has changed a subvolume. The program first writes all cached changes.
+fn read_transaction(subvolume: &Path) -> io::Result<u64> {
+    let output = run("btrfs", &["subvolume", "find-new"], &[subvolume, Path::new(NO_TRANSACTION)])?;
+    let number = output.split_whitespace().next_back().and_then(|word| word.parse().ok());
+    number.ok_or_else(|| io::Error::other(format!("btrfs subvolume find-new has printed {output:?}")))
+}
+
+fn create_image(image: &Path) -> io::Result<()> {
+    if count_spare_bytes(wharf_files::parent(image))? < FIRST_SIZE {
+        return Err(describe_full_disk(FIRST_SIZE));
+    }
+    let unfinished = image.with_extension("new");
+    let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&unfinished)?;
+    // If the node's own disk has btrfs, each write would need new space there. Other file systems refuse the flag.
+    let _ = ioctl_setflags(&file, IFlags::NOCOW);
+    fallocate(&file, FallocateFlags::empty(), 0, FIRST_SIZE)?;
+    run("mkfs.btrfs", &["--quiet", "--nodiscard"], &[&unfinished])?;
+    file.sync_all()?;
+    fs::rename(&unfinished, image)?;
+    wharf_files::sync_parent(image)
+}

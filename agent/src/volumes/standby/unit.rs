@@ -1,0 +1,273 @@
+//! State of this node in one unit: its durable record, its lease, and what it reports.
+
+use std::collections::BTreeSet;
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use wharf_cluster::ids::TaskId;
+use wharf_cluster::model::StandbyPhase;
+use wharf_cluster::standby::{LEASE, Leftover, Member, Observations, Report};
+use wharf_files::{Durability, if_exists, sync_parent, write_atomically};
+use wharf_proto::v1::StandbyReport;
+use wharf_runtime::lease::{read_clock, read_deadline, write_deadline};
+
+use super::store::{Store, delete};
+use super::{UNITS_DIR, run_blocking};
+use crate::tasks::task::now_millis;
+
+/// Name of the record in the directory of a unit. It is stored on the disks of nodes.
+const RECORD_FILE: &str = "record.json";
+/// Shortest rest of a lease with which a task starts.
+const MIN_LEASE: Duration = Duration::from_secs(3);
+/// Age that a copy gets if the clock has been set back since.
+const UNKNOWN_AGE: Duration = Duration::from_secs(365 * 86_400);
+
+/// Durable state of this node in a unit.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Record {
+    pub(super) member: Member,
+    /// Volumes of the last order.
+    pub(super) volumes: Vec<String>,
+    /// Volumes of all orders so far, whose data may still be in the store.
+    pub(super) known: BTreeSet<String>,
+    /// Those of `known` that no other node has.
+    pub(super) own: BTreeSet<String>,
+    /// True if the writer must have the data of all volumes in the store already.
+    pub(super) was_copied: bool,
+    /// Address of the standby; empty if it is unknown.
+    pub(super) address: String,
+    /// Last complete snapshot that both nodes have had.
+    pub(super) copy: Option<String>,
+    /// Last epoch in which this node was the writer.
+    pub(super) written_epoch: u64,
+    /// True from the promotion of this node until `live` has the data of `copy`.
+    pub(super) awaits_promotion: bool,
+    /// Present if this node has no role in the unit any more.
+    pub(super) leftover: Option<Leftover>,
+    /// Times of the copy and of the last contact with the writer, in milliseconds since 1970. They outlive a reboot.
+    pub(super) copied_at: Option<u64>,
+    pub(super) contacted_at: Option<u64>,
+}
+
+impl Record {
+    pub(super) fn is_active_writer(&self) -> bool {
+        self.member.is_writer() && self.leftover.is_none()
+    }
+}
+
+/// State that an agent finds out again after its start.
+#[derive(Default)]
+pub(super) struct Status {
+    pub(super) observations: Observations,
+    /// Volumes whose data in the store is mounted.
+    pub(super) bound: BTreeSet<String>,
+    /// Volumes that could not be copied into the store. Their tasks run without a standby, rather than not at all.
+    pub(super) left_out: BTreeSet<String>,
+    /// True if the store is mounted, and has no data that this node has written.
+    pub(super) can_receive: bool,
+    pub(super) blocking_tasks: Vec<TaskId>,
+    /// Failure of the work on the disk, and of the last round. Each is empty after a success.
+    pub(super) error: String,
+    pub(super) round_error: String,
+}
+
+/// File with the deadline that shims enforce.
+struct LeaseFile {
+    path: PathBuf,
+    /// Latest time at which a granted request was sent.
+    granted: Option<Duration>,
+    written: Option<Duration>,
+}
+
+pub(super) struct Unit {
+    pub(super) id: String,
+    pub(super) store: Store,
+    /// Held while the content of the store changes.
+    pub(super) disk: tokio::sync::Mutex<()>,
+    pub(super) status: Mutex<Status>,
+    record: watch::Sender<Arc<Record>>,
+    /// Held while the record is written. True once the unit was removed from the node.
+    is_removed: tokio::sync::Mutex<bool>,
+    lease: Mutex<LeaseFile>,
+}
+
+impl Unit {
+    /// Returns a unit without an order.
+    pub(super) fn new(id: &str, volumes: &Path, leases: &Path) -> Self {
+        Unit {
+            id: id.to_owned(),
+            store: Store::new(volumes.join(UNITS_DIR).join(id)),
+            disk: tokio::sync::Mutex::default(),
+            status: Mutex::default(),
+            record: watch::Sender::default(),
+            is_removed: tokio::sync::Mutex::default(),
+            lease: Mutex::new(LeaseFile { path: leases.join(id), granted: None, written: None }),
+        }
+    }
+
+    /// Reads a unit from the disk. Returns `None` if it has no record.
+    pub(super) fn load(id: &str, volumes: &Path, leases: &Path) -> io::Result<Option<Self>> {
+        let mut unit = Unit::new(id, volumes, leases);
+        let Some(bytes) = if_exists(fs::read(unit.store.directory().join(RECORD_FILE)))? else {
+            return Ok(None);
+        };
+        let (record, now): (Record, _) = (serde_json::from_slice(&bytes)?, read_clock());
+        let find_age = |time: u64| now_millis().checked_sub(time).map(Duration::from_millis);
+        let observations = &mut unit.status.get_mut().observations;
+        if let Some(time) = record.copied_at {
+            observations.note_copy(now, find_age(time).unwrap_or(UNKNOWN_AGE));
+        }
+        if let Some(time) = record.contacted_at {
+            observations.note_contact(now, find_age(time).unwrap_or_default());
+        }
+        // No round is completed while the file has no limit, so no takeover can have begun.
+        let lease = unit.lease.get_mut();
+        lease.granted = read_deadline(&lease.path).and_then(|deadline| {
+            if deadline == Duration::MAX { Some(now) } else { deadline.checked_sub(LEASE) }
+        });
+        unit.record.send_replace(Arc::new(record));
+        Ok(Some(unit))
+    }
+
+    pub(super) fn read(&self) -> Arc<Record> {
+        self.record.borrow().clone()
+    }
+
+    pub(super) fn subscribe(&self) -> watch::Receiver<Arc<Record>> {
+        self.record.subscribe()
+    }
+
+    /// Changes the record. The change has an effect only once it is durable.
+    pub(super) async fn change<T>(&self, edit: impl FnOnce(&mut Record) -> T) -> Result<T> {
+        let is_removed = self.is_removed.lock().await;
+        ensure!(!*is_removed, "the node has just deleted its copy");
+        let before = self.read();
+        let mut record = Record::clone(&before);
+        let result = edit(&mut record);
+        if record != *before {
+            let (directory, bytes) = (self.store.directory().to_owned(), serde_json::to_vec(&record)?);
+            let save = move || {
+                if !directory.exists() {
+                    DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
+                    sync_parent(&directory)?;
+                }
+                write_atomically(&directory.join(RECORD_FILE), &bytes, 0o600, Durability::Full)
+            };
+            run_blocking(save).await.context("cannot store the state of the standby")?;
+            self.record.send_replace(Arc::new(record));
+        }
+        self.update_lease(None)?;
+        Ok(result)
+    }
+
+    /// Writes the deadline that follows from the record. `granted` is the time at which a granted request was sent.
+    pub(super) fn update_lease(&self, granted: Option<Duration>) -> Result<()> {
+        let (mut lease, record) = (self.lease.lock(), self.read());
+        lease.granted = lease.granted.max(granted);
+        let is_home =
+            record.member.is_writer() && record.volumes.iter().all(|name| record.own.contains(name));
+        let deadline = match record.leftover {
+            None => record.member.find_deadline(lease.granted),
+            // The unit has ended, and its volumes become plain ones.
+            Some(_) if is_home => Duration::MAX,
+            Some(_) => Duration::ZERO,
+        };
+        if lease.written != Some(deadline) {
+            let written = fs::create_dir_all(wharf_files::parent(&lease.path));
+            let written = written.and_then(|()| write_deadline(&lease.path, deadline));
+            written.with_context(|| format!("cannot write {}", lease.path.display()))?;
+            lease.written = Some(deadline);
+        }
+        Ok(())
+    }
+
+    /// Limits the lease, before the standby gets the end of a round.
+    pub(super) async fn require_lease(&self, epoch: u64) -> Result<()> {
+        let now = read_clock();
+        let record = self.read();
+        if !record.member.needs_lease() && record.member.order().epoch == epoch {
+            self.update_lease(Some(now))?;
+        }
+        ensure!(self.change(|record| record.member.require_lease(epoch)).await?, "the standby has changed");
+        Ok(())
+    }
+
+    /// Returns the file with the lease, if a task may start with a volume of this unit.
+    pub(super) fn admit(&self, name: &str) -> Result<PathBuf> {
+        let record = self.read();
+        ensure!(
+            record.leftover.is_some() || record.member.order().phase != StandbyPhase::Handover,
+            "it is being handed over to its standby"
+        );
+        let status = self.status.lock();
+        if !status.bound.contains(name) {
+            bail!(
+                "{}",
+                if status.error.is_empty() { "it is not mounted yet" } else { status.error.as_str() }
+            );
+        }
+        drop(status);
+        let lease = self.lease.lock();
+        ensure!(
+            lease.written.is_some_and(|deadline| deadline > read_clock() + MIN_LEASE),
+            "neither the leader nor the standby confirms that this node is its writer"
+        );
+        Ok(lease.path.clone())
+    }
+
+    pub(super) fn create_report(&self) -> StandbyReport {
+        let (mut status, record) = (self.status.lock(), self.read());
+        let report = Report {
+            awaits_promotion: record.awaits_promotion,
+            blocking_tasks: status.blocking_tasks.clone(),
+            error: if status.error.is_empty() { status.round_error.clone() } else { status.error.clone() },
+            ..record.member.report(&mut status.observations, read_clock())
+        };
+        StandbyReport { unit: self.id.clone(), volumes: record.volumes.clone(), ..report.into() }
+    }
+
+    /// Runs `work` until an epoch has ended for this node.
+    pub(super) async fn run_in_epoch<T>(
+        &self,
+        epoch: u64,
+        work: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
+        let mut records = self.subscribe();
+        let ended = async {
+            // This cannot fail, because `self` has the sender.
+            let _ = records
+                .wait_for(|record| record.member.order().epoch != epoch || record.leftover.is_some())
+                .await;
+        };
+        tokio::select! {
+            result = work => result,
+            () = ended => bail!("the standby has changed"),
+        }
+    }
+
+    /// Deletes all that the node has of the unit, unless it has got a role again. Returns whether it has done that.
+    pub(super) async fn remove(self: &Arc<Self>) -> Result<bool> {
+        let mut is_removed = self.is_removed.lock().await;
+        if self.read().leftover.is_none() {
+            return Ok(false);
+        }
+        let unit = self.clone();
+        run_blocking(move || {
+            unit.store.destroy()?;
+            delete(unit.store.directory())?;
+            if_exists(fs::remove_file(&unit.lease.lock().path)).map(drop)
+        })
+        .await?;
+        *is_removed = true;
+        Ok(true)
+    }
+}

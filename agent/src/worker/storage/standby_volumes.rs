@@ -1,0 +1,100 @@
+//! Connects tasks with the standbys of their volumes: a task starts only while this node is the writer, and only with its lease.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Result;
+use tokio::time::{sleep, timeout};
+use wharf_cluster::ids::TaskId;
+use wharf_cluster::model::{ContainerSpec, TaskState};
+use wharf_runtime::lease::Lease;
+
+use crate::error::format_error;
+use crate::tasks::task::{Status, TaskAssignment};
+use crate::volumes::standby::{POLL_INTERVAL, Standbys};
+use crate::worker::Worker;
+use crate::worker::runner::Runner;
+
+/// File in the directory of a task that exists if the shim has ended its container.
+const EXPIRY_MARK: &str = "lease-expired";
+/// Longest time for which a machine that shuts down waits until standbys have taken over.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(20);
+
+const EXPIRY_REASON: &str = "killed, because neither the leader nor the standby has confirmed that this node is the writer of its volume";
+
+impl Worker {
+    pub(crate) fn standbys(&self) -> &Arc<Standbys> {
+        &self.standbys
+    }
+
+    /// Starts the work for the standbys of volumes.
+    pub(crate) fn start_standbys(self: &Arc<Self>) {
+        if let (Ok(node), Some(neighbours)) =
+            (self.components.node_config.id.parse(), self.images().neighbours())
+        {
+            let worker = self.clone();
+            self.standbys.start(
+                node,
+                neighbours.clone(),
+                Box::new(move |name| worker.list_mounting_tasks(name)),
+            );
+        }
+    }
+
+    /// Returns the tasks that may have mounted a volume. `volume_users` lacks those of an earlier agent.
+    fn list_mounting_tasks(&self, name: &str) -> Vec<TaskId> {
+        // The mounts of a task that is no longer assigned are unknown.
+        let may_mount = |id: &TaskId| {
+            let task = self.assignment(*id);
+            task.is_none_or(|task| {
+                task.container.iter().flat_map(ContainerSpec::volume_names).any(|used| used == name)
+            })
+        };
+        let prepared = self.states().into_keys().filter(may_mount).filter(|id| self.prepared(*id).is_some());
+        prepared.chain(self.volume_users.find_user(name)).collect()
+    }
+
+    /// Returns the lease that the container of a task needs, or why it cannot use its volumes now. It must count as their user.
+    pub(in crate::worker) fn find_lease(&self, task: &TaskAssignment) -> Result<Option<Lease>> {
+        let names = task.container.iter().flat_map(ContainerSpec::volume_names);
+        let files = self.standbys.admit(names, &task.standby_volumes)?;
+        Ok((!files.is_empty())
+            .then(|| Lease { files, expiry_mark: self.task_dir(task.id).join(EXPIRY_MARK) }))
+    }
+
+    /// Returns the reason for the end of a task's container, if its lease has expired.
+    pub(in crate::worker) fn explain_expiry(&self, task: TaskId) -> Option<String> {
+        self.task_dir(task).join(EXPIRY_MARK).exists().then(|| EXPIRY_REASON.to_owned())
+    }
+
+    /// Gives the leader the time to hand the volumes of a machine that shuts down over to their standbys.
+    pub(crate) async fn wait_for_handovers(&self, remaining: Duration) {
+        if self.is_connected()
+            && timeout(remaining.min(HANDOVER_TIMEOUT), self.standbys.wait_for_handovers()).await.is_err()
+        {
+            tracing::warn!("some volumes were not handed over to their standbys");
+        }
+    }
+}
+
+impl Runner {
+    /// Waits until the standbys of a task's volumes allow its start. Returns false if it has to stop meanwhile.
+    pub(in crate::worker) async fn wait_for_standbys(&mut self, task: &TaskAssignment) -> bool {
+        let mut assignment = self.assignment.clone();
+        let mut stopping = pin!(Self::wait_until_stopping(&mut assignment));
+        let mut last_text = String::new();
+        while let Err(reason) = self.worker.find_lease(task) {
+            let text = format!("waiting: {}", format_error(&reason));
+            if text != last_text {
+                last_text.clone_from(&text);
+                self.set_status(Status::new(self.observed.state.unwrap_or(TaskState::Preparing), text));
+            }
+            tokio::select! {
+                () = sleep(POLL_INTERVAL) => {}
+                () = &mut stopping => return false,
+            }
+        }
+        true
+    }
+}

@@ -1,0 +1,144 @@
+//! Standbys of volumes: copies on a second node that can take over. (All since feature level 7.)
+
+use super::is_default;
+use crate::ids::{NodeId, Timestamp};
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeSet, sync::Arc};
+
+/// Declared settings of a standby.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StandbyPolicy {
+    /// Longest time of writes that an automatic failover may lose, in milliseconds.
+    pub max_loss: u64,
+}
+
+impl StandbyPolicy {
+    /// Smallest `max_loss`. Rounds are seconds apart, so a healthy standby could miss a smaller limit.
+    pub const MIN_LOSS: u64 = 15_000;
+}
+
+impl Default for StandbyPolicy {
+    fn default() -> Self {
+        StandbyPolicy { max_loss: 60_000 }
+    }
+}
+
+/// Roles of the nodes of a unit. A unit is a set of volumes that are copied at one moment, and fail over together.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StandbyOrder {
+    /// Id of the unit. It is never used again.
+    pub unit: Arc<str>,
+    /// Rises with each change of this order.
+    pub version: u64,
+    /// Rises when the writer or the standby changes, or a volume joins. A copy counts only in its epoch.
+    pub epoch: u64,
+    /// Node whose tasks use the volumes.
+    pub writer: NodeId,
+    /// Node that keeps the copy; `None` if no node is suitable.
+    pub standby: Option<NodeId>,
+    /// Progress of a change of the writer.
+    pub phase: StandbyPhase,
+}
+
+/// Progress of a change of the writer.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StandbyPhase {
+    /// The writer stays.
+    #[default]
+    Steady,
+    /// The writer stops its tasks, and sends a last round.
+    Handover,
+    /// Nobody renews the writer's lease, and the standby waits for its end.
+    Takeover,
+}
+
+/// Replicated record of a unit. All its volumes have the same record.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Standby {
+    /// Roles of the nodes.
+    pub order: StandbyOrder,
+    /// Time of the last change of the order.
+    pub since: Timestamp,
+    /// True if the standby has a complete copy of this epoch.
+    pub has_copy: bool,
+    /// True if a standby has ever had a copy of these volumes. From then on, a writer without their data must not create them.
+    pub was_copied: bool,
+    /// True if a user has accepted any loss for the present takeover.
+    pub is_forced: bool,
+    /// Present while the copy is too old. The age of a healthy copy is not replicated, because it changes with each round.
+    pub delay: Option<StandbyDelay>,
+}
+
+/// Facts about a copy that is too old.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StandbyDelay {
+    /// Time of this record.
+    pub recorded: Timestamp,
+    /// Time of the copy's data, if the leader knows it.
+    pub copied: Option<Timestamp>,
+    /// Milliseconds of writes that a failover would lose, if the writer is lost and that is more than `max_loss`.
+    pub loss: Option<u64>,
+    /// Cause, for users.
+    pub reason: String,
+}
+
+/// Change of the writer without a last round.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Failover {
+    /// Time of the change.
+    pub at: Timestamp,
+    /// Name of the previous writer.
+    pub from: String,
+    /// Name of the new writer.
+    pub to: String,
+    /// Time of the data with which the new writer has started.
+    pub copied: Timestamp,
+    /// Milliseconds from then to the last sign of life of the previous writer.
+    pub loss: u64,
+    /// Name of the snapshot in which the previous writer keeps its data when it returns.
+    pub snapshot: String,
+}
+
+/// Past writers of a volume.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StandbyHistory {
+    /// Last failover.
+    #[serde(skip_serializing_if = "is_default")]
+    pub failover: Option<Arc<Failover>>,
+    /// Nodes that were the writer. They may have snapshots, which are deleted with the volume.
+    #[serde(skip_serializing_if = "is_default")]
+    pub former_nodes: BTreeSet<NodeId>,
+}
+
+/// Change of a unit that the leader proposes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(missing_docs, reason = "the variants explain their fields")]
+pub enum StandbyChange {
+    /// Makes these volumes of one node a unit. It continues the unit of the first volume that has one.
+    Group { volumes: Vec<Arc<str>> },
+    /// Takes a volume out of its unit.
+    Leave { volume: Arc<str> },
+    /// Takes a step, unless the order has another version by now.
+    Step { unit: Arc<str>, version: u64, step: StandbyStep },
+}
+
+/// Step in the life of a unit.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(missing_docs, reason = "the variants explain their fields")]
+pub enum StandbyStep {
+    /// Makes this node the standby.
+    Choose(NodeId),
+    /// Records that the standby has its first copy.
+    ConfirmCopy,
+    /// Records that the copy is too old, or is recent again.
+    RecordDelay(Option<StandbyDelay>),
+    /// Begins a handover.
+    HandOver,
+    /// Begins a takeover.
+    TakeOver,
+    /// Gives up a handover or a takeover.
+    Resume,
+    /// Makes the standby the writer. The fields are those of [`Failover`], and have no meaning in a handover.
+    Promote { copied: Timestamp, loss: u64 },
+}

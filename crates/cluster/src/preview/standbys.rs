@@ -1,0 +1,47 @@
+//! Standbys of volumes in predictions and plans.
+
+use super::simulation::execute;
+use crate::{
+    command::Command,
+    ids::NodeId,
+    model::{Service, StandbyPhase, StandbyStep},
+    state::{Rejection, State},
+};
+
+/// Promotes the standbys that would take over from the nodes that are `leaving`, and those that are taking over.
+pub(super) fn promote_standbys(copy: &mut State, leaving: impl Fn(NodeId) -> bool) -> Result<(), Rejection> {
+    let units = copy.list_standby_units().into_iter().filter(|unit| {
+        let is_due = unit.record.order.phase != StandbyPhase::Steady || leaving(unit.record.order.writer);
+        is_due && unit.record.delay.is_none() && unit.check_switch(copy).is_ok()
+    });
+    let due: Vec<_> = units.map(|unit| (unit.record.order.unit.clone(), unit.record.order.phase)).collect();
+    let now = copy.now();
+    for (id, phase) in due {
+        let begin = (phase == StandbyPhase::Steady).then_some(StandbyStep::TakeOver);
+        for step in begin.into_iter().chain([StandbyStep::Promote { copied: now, loss: 0 }]) {
+            if let Some(change) = copy.find_standby_unit(&id).map(|unit| unit.create_change(step)) {
+                execute(copy, now, Command::Standby { change })?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns notes about the volumes of a service that get a standby, lose it, or cannot have one.
+pub(super) fn write_notes(before: &State, after: &State, service: &Service) -> Vec<String> {
+    let volumes = service.spec.template.container.volume_names().filter_map(|name| after.volume(name));
+    let notes = volumes.filter_map(|volume| {
+        let name = &volume.name;
+        if let Some(obstacle) = after.explain_missing_standby(volume) {
+            return Some(format!("volume {name} has no standby: {}", obstacle.0));
+        }
+        let known = before.volume(name).filter(|known| !known.nodes.is_empty())?;
+        let change = match (known.spec.standby, volume.spec.standby) {
+            (None, Some(_)) => "gets a standby",
+            (Some(_), None) if known.standby.is_some() => "loses its standby",
+            _ => return None,
+        };
+        Some(format!("volume {name} {change}: its node copies the data, and then restarts the tasks"))
+    });
+    notes.collect()
+}

@@ -1,0 +1,21 @@
+//! Decisions about the standbys of volumes (docs/adr/0049-a-standby-gets-snapshots-of-btrfs.md).
+//!
+//! * `member`: rules of a writer and of a standby, which ensure that there are never two writers
+//! * `planner`: rules of the leader; `grouping`: finds the volumes that form a unit
+//! * `leftovers`: decides what a node does with the data of a unit that it has left
+
+mod grouping;
+mod leftovers;
+mod member;
+mod planner;
+
+pub use crate::state::volumes::standby_units::Unit;
+pub use leftovers::{Leftover, is_home, judge_leftover};
+pub use member::{FENCE_TIME, LEASE, Member, Observations, Report, grants_lease};
+pub use planner::Planner;
+
+/// Returns the name of the snapshot in which a node keeps the data that it had in an epoch.
+#[must_use]
+pub fn name_kept_snapshot(epoch: u64) -> String {
+    format!("before-failover-{epoch}")
+}

@@ -1,0 +1,54 @@
+//! Finds the volumes that have to form a unit: those with a standby that one service uses together.
+
+use crate::{
+    ids::NodeId,
+    model::{ServiceName, StandbyChange, Volume},
+    state::State,
+};
+use std::{collections::BTreeSet, sync::Arc};
+
+/// Volumes of one node, with the services and the units that tie them together.
+struct Group<'a> {
+    node: NodeId,
+    volumes: Vec<&'a Volume>,
+    services: BTreeSet<ServiceName>,
+    units: BTreeSet<&'a str>,
+}
+
+/// Returns the changes that give each volume its unit. Units are never split: a larger one does no harm. `may_change` tells
+/// whether the writer of a volume's unit is ready for a change.
+pub(super) fn regroup(state: &State, may_change: impl Fn(&Volume) -> bool) -> Vec<StandbyChange> {
+    let (mut changes, mut groups) = (Vec::new(), Vec::<Group<'_>>::new());
+    for volume in state.volumes() {
+        let Some(node) = state.find_standby_writer(volume) else {
+            if volume.standby.is_some() && may_change(volume) {
+                changes.push(StandbyChange::Leave { volume: volume.name.clone() });
+            }
+            continue;
+        };
+        let mut group = Group {
+            node,
+            volumes: vec![volume],
+            services: state.services_using_volume(&volume.name),
+            units: volume.standby.iter().map(|standby| &*standby.order.unit).collect(),
+        };
+        let is_tied = |other: &mut Group<'_>| {
+            let shares_unit = group.units.iter().any(|unit| other.units.iter().any(|known| known == unit));
+            other.node == node && (shares_unit || !other.services.is_disjoint(&group.services))
+        };
+        for other in groups.extract_if(.., is_tied).collect::<Vec<_>>() {
+            group.volumes.extend(other.volumes);
+            group.services.extend(other.services);
+            group.units.extend(other.units);
+        }
+        groups.push(group);
+    }
+    for Group { volumes, units, .. } in groups {
+        let is_complete = units.len() == 1 && volumes.iter().all(|volume| volume.standby.is_some());
+        if !is_complete && volumes.iter().copied().all(&may_change) {
+            let names: BTreeSet<Arc<str>> = volumes.iter().map(|volume| volume.name.clone()).collect();
+            changes.push(StandbyChange::Group { volumes: names.into_iter().collect() });
+        }
+    }
+    changes
+}

@@ -1,0 +1,205 @@
+//! Rules of the two nodes of a unit. Times are those of the node's own clock, which must count while its machine sleeps.
+//!
+//! There are never two writers, because:
+//!
+//! 1. A writer runs only until [`LEASE`] after it has *sent* a request that the leader or its standby has granted.
+//! 2. The leader grants none after the takeover is committed, and the standby none after it has stored that order.
+//! 3. The standby then waits for [`FENCE_TIME`], and only after that can it be promoted.
+//! 4. A takeover needs a copy of the present epoch. So a writer needs no lease until it completes its first round, and
+//!    confirmations of an earlier standby were all requested before that round.
+
+use crate::{
+    ids::{NodeId, TaskId},
+    model::{StandbyOrder, StandbyPhase},
+    planted_bugs::{self, Bug},
+};
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// Time for which a granted request lets a writer run. A restart of its agent must take less.
+pub const LEASE: Duration = Duration::from_secs(15);
+/// Time after which a lease has certainly ended, if each clock is off by up to 3 %, and a kill takes up to a second.
+pub const FENCE_TIME: Duration = Duration::from_secs(17);
+
+/// Returns whether the leader renews the lease of a node. `order` must be from a linearizable read after the request.
+#[must_use]
+pub fn grants_lease(order: &StandbyOrder, node: NodeId) -> bool {
+    order.writer == node && order.phase != StandbyPhase::Takeover
+}
+
+/// Part of a node in a unit. Each change must be durable before the node acts on it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Member {
+    node: NodeId,
+    order: StandbyOrder,
+    /// True if the standby may have got a copy of this epoch from this node.
+    needs_lease: bool,
+    /// True if the standby has all that this node has written, and this node writes no more.
+    is_sealed: bool,
+    /// True if this node has received a copy in this epoch.
+    has_copy: bool,
+}
+
+/// Times that a standby has measured.
+#[derive(Clone, Debug, Default)]
+pub struct Observations {
+    copy: Option<Sighting>,
+    contact: Option<Sighting>,
+    /// Version of a takeover, and a time since which the node has certainly confirmed nothing.
+    refusal: Option<(u64, Duration)>,
+}
+
+/// Event that had an age at some time. It can be older than the clock, which begins with the machine.
+#[derive(Clone, Copy, Debug)]
+struct Sighting {
+    time: Duration,
+    age: Duration,
+}
+
+impl Sighting {
+    fn find_age(self, now: Duration) -> Duration {
+        self.age.saturating_add(now.saturating_sub(self.time))
+    }
+}
+
+impl Observations {
+    /// Records that the copy had all writes up to `age` before `time`.
+    pub fn note_copy(&mut self, time: Duration, age: Duration) {
+        self.copy = Some(Sighting { time, age });
+    }
+
+    /// Records that the writer was alive `age` before `time`.
+    pub fn note_contact(&mut self, time: Duration, age: Duration) {
+        self.contact = Some(Sighting { time, age });
+    }
+}
+
+/// What a node tells the leader about a unit.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Report {
+    /// Version of the order that the node has stored.
+    pub version: u64,
+    /// Epoch of that order.
+    pub epoch: u64,
+    /// True if the node is the new writer, and has the data only as its copy so far.
+    pub awaits_promotion: bool,
+    /// True if the writer has sent its last round.
+    pub is_sealed: bool,
+    /// True if the standby knows that the lease of the writer has ended.
+    pub has_fenced: bool,
+    /// Age of the standby's copy, if it has one of this epoch.
+    pub copy_age: Option<Duration>,
+    /// Time since the standby has heard from the writer.
+    pub silence: Option<Duration>,
+    /// Tasks that have to stop before the node can go on.
+    pub blocking_tasks: Vec<TaskId>,
+    /// Reason why the node cannot do its part; empty if it can.
+    pub error: String,
+}
+
+impl Member {
+    /// Returns the stored order.
+    #[must_use]
+    pub fn order(&self) -> &StandbyOrder {
+        &self.order
+    }
+
+    /// Returns whether the order makes this node the writer.
+    #[must_use]
+    pub fn is_writer(&self) -> bool {
+        self.order.version > 0 && self.order.writer == self.node
+    }
+
+    /// Returns whether the standby may have a copy of this epoch from this node.
+    #[must_use]
+    pub fn needs_lease(&self) -> bool {
+        self.needs_lease
+    }
+
+    /// Returns whether the standby has got all that this node has written.
+    #[must_use]
+    pub fn is_sealed(&self) -> bool {
+        self.is_sealed
+    }
+
+    /// Adopts an order for `node`, unless it is older than the stored one.
+    pub fn follow(&mut self, node: NodeId, order: &StandbyOrder) {
+        if order.version <= self.order.version {
+            return;
+        }
+        if order.epoch != self.order.epoch {
+            (self.needs_lease, self.has_copy) = (false, false);
+        }
+        self.is_sealed &= order.writer != node;
+        (self.node, self.order) = (node, order.clone());
+    }
+
+    /// Returns the time until which tasks may use the volumes. `granted` is the latest time at which the node has sent a
+    /// request that was granted.
+    #[must_use]
+    pub fn find_deadline(&self, granted: Option<Duration>) -> Duration {
+        match (self.is_writer() && !self.is_sealed, self.needs_lease) {
+            (false, _) => Duration::ZERO,
+            (true, false) => Duration::MAX,
+            (true, true) => granted.map_or(Duration::ZERO, |sent| sent + LEASE),
+        }
+    }
+
+    /// Records that the writer is about to complete a round. If it has needed no lease so far, the time just before this call
+    /// counts as granted. Returns false if the epoch is over.
+    pub fn require_lease(&mut self, epoch: u64) -> bool {
+        let is_current = self.is_writer() && self.order.epoch == epoch;
+        self.needs_lease |= is_current;
+        is_current
+    }
+
+    /// Records that the standby has stored a round which began when no task used the volumes, in the handover with this version.
+    pub fn seal(&mut self, version: u64) {
+        self.is_sealed |=
+            self.is_writer() && self.order.version == version && self.order.phase == StandbyPhase::Handover;
+    }
+
+    fn is_standby_of(&self, writer: NodeId) -> bool {
+        self.order.standby == Some(self.node) && self.order.writer == writer
+    }
+
+    /// Returns whether this standby renews the lease of `caller`. The epoch does not matter, so a change of it stops no writer
+    /// if the controllers fail before both nodes know of it.
+    #[must_use]
+    pub fn confirms(&self, caller: NodeId) -> bool {
+        // Tests activate this bug to prove that the simulation detects it.
+        let is_taking_over = self.order.phase == StandbyPhase::Takeover
+            && !planted_bugs::is_active(Bug::StandbyKeepsConfirming);
+        self.is_standby_of(caller) && !is_taking_over
+    }
+
+    /// Returns whether this standby takes a round of `caller`. It does during a takeover, too, which then loses less.
+    #[must_use]
+    pub fn accepts_round(&self, caller: NodeId, epoch: u64) -> bool {
+        self.is_standby_of(caller) && self.order.epoch == epoch
+    }
+
+    /// Records a complete round. Returns false if it is no longer accepted.
+    pub fn store_round(&mut self, caller: NodeId, epoch: u64) -> bool {
+        let is_accepted = self.accepts_round(caller, epoch);
+        self.has_copy |= is_accepted;
+        is_accepted
+    }
+
+    /// Returns the report for the leader. The wait of a takeover begins with the first report about it.
+    pub fn report(&self, observations: &mut Observations, now: Duration) -> Report {
+        let StandbyOrder { version, epoch, phase, standby, .. } = self.order;
+        let is_taking_over = phase == StandbyPhase::Takeover && standby == Some(self.node);
+        let refusal = observations.refusal.filter(|(known, _)| *known == version).unwrap_or((version, now));
+        observations.refusal = is_taking_over.then_some(refusal);
+        Report {
+            version,
+            epoch,
+            is_sealed: self.is_sealed,
+            has_fenced: is_taking_over && now >= refusal.1 + FENCE_TIME,
+            copy_age: observations.copy.filter(|_| self.has_copy).map(|copy| copy.find_age(now)),
+            silence: observations.contact.map(|contact| contact.find_age(now)),
+            ..Report::default()
+        }
+    }
+}

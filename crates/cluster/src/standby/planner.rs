@@ -1,0 +1,267 @@
+//! Rules of the leader: chooses standbys, and decides when they take over. Times are those of the cluster.
+
+use super::{Report, Unit, grouping::regroup};
+use crate::{
+    command::Command,
+    ids::{NodeId, TaskId, Timestamp},
+    model::{
+        DesiredState, Node, NodeState, StandbyChange, StandbyDelay, StandbyOrder, StandbyPhase, StandbyStep,
+        Volume,
+    },
+    state::{NodeLoad, State, derive_events},
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+// All times are in milliseconds.
+/// Age up to which a report describes the present.
+const FRESH_TIME: u64 = 3_000;
+/// Time for which a standby may be down until another node replaces it. A reboot should not cause a full copy.
+const ABSENCE_TIME: u64 = 120_000;
+/// Age from which a copy is too old, unless `max_loss` is smaller.
+const MAX_AGE: u64 = 60_000;
+/// Shortest time between two records of a delay.
+const DELAY_INTERVAL: u64 = 10_000;
+/// Time after which a handover is given up if its rounds fail, and in any case.
+const HANDOVER_ERROR_TIME: u64 = 20_000;
+const HANDOVER_TIME: u64 = 600_000;
+
+/// Reports of the nodes during one term, and the decisions that follow from them.
+#[derive(Debug)]
+pub struct Planner {
+    /// Beginning of the term. Other leaders have granted leases only before.
+    started: Timestamp,
+    /// Latest report about each unit of each of its nodes, with the time of its arrival.
+    reports: BTreeMap<(Arc<str>, NodeId), (Timestamp, Report)>,
+    blocking_tasks: BTreeSet<TaskId>,
+}
+
+fn subtract(time: Timestamp, span: Duration) -> Timestamp {
+    Timestamp(time.0.saturating_sub(u64::try_from(span.as_millis()).unwrap_or(u64::MAX)))
+}
+
+fn has_state(node: Option<&Arc<Node>>, wanted: NodeState) -> bool {
+    node.is_some_and(|node| node.status.state == wanted)
+}
+
+impl Planner {
+    /// Begins a term.
+    #[must_use]
+    pub fn new(now: Timestamp) -> Self {
+        Planner { started: now, reports: BTreeMap::new(), blocking_tasks: BTreeSet::new() }
+    }
+
+    /// Records the report of a node. A node can have only its own tasks stopped.
+    pub fn receive(&mut self, state: &State, node: NodeId, unit: &str, report: Report, now: Timestamp) {
+        let is_own = |id: &&TaskId| state.task(**id).is_some_and(|task| task.node == Some(node));
+        self.blocking_tasks.extend(report.blocking_tasks.iter().filter(is_own));
+        self.reports.insert((unit.into(), node), (now, report));
+    }
+
+    /// Returns whether a node has recently reported that it follows an order.
+    #[must_use]
+    pub fn is_followed(&self, order: &StandbyOrder, node: NodeId, now: Timestamp) -> bool {
+        self.find_fresh(order, Some(node), now).is_some()
+    }
+
+    /// Returns the commands that are due. The state accepts each of them.
+    pub fn decide(&mut self, state: &State, now: Timestamp) -> Vec<Command> {
+        let units = state.list_standby_units();
+        let ids: BTreeSet<&str> = units.iter().map(|unit| &*unit.record.order.unit).collect();
+        self.reports.retain(|(unit, _), _| ids.contains(&**unit));
+        let steps = units
+            .iter()
+            .filter_map(|unit| Some(unit.create_change(self.choose_step(state, unit, &units, now)?)));
+        // A new writer that left its unit before it has heard of its promotion would take the data for a mere copy.
+        let may_change = |volume: &Volume| {
+            volume.standby.as_ref().is_none_or(|record| {
+                let report = self.find_fresh(&record.order, Some(record.order.writer), now);
+                report.is_some_and(|report| !report.awaits_promotion)
+            })
+        };
+        let changes: Vec<StandbyChange> = steps.chain(regroup(state, may_change)).collect();
+        let mut commands: Vec<Command> =
+            changes.into_iter().map(|change| Command::Standby { change }).collect();
+        commands.retain(|command| derive_events(state, command).is_ok());
+        commands.extend(self.stop_blocking_tasks(state));
+        commands
+    }
+
+    /// Stops the tasks that keep their nodes from moving data, if they get successors.
+    fn stop_blocking_tasks(&mut self, state: &State) -> Option<Command> {
+        let blocking = std::mem::take(&mut self.blocking_tasks).into_iter().filter_map(|id| state.task(id));
+        let replaceable = blocking.filter(|task| {
+            let is_run = state.service(task.service).is_none_or(|service| service.is_run());
+            task.is_wanted() && !is_run && !state.has_no_restarts(task)
+        });
+        let tasks: Vec<_> = replaceable.map(|task| (task.id, DesiredState::Shutdown)).collect();
+        (!tasks.is_empty()).then_some(Command::SetDesired { tasks })
+    }
+
+    fn find_latest(&self, order: &StandbyOrder, node: Option<NodeId>) -> Option<&(Timestamp, Report)> {
+        self.reports.get(&(order.unit.clone(), node?))
+    }
+
+    fn find_fresh(&self, order: &StandbyOrder, node: Option<NodeId>, now: Timestamp) -> Option<&Report> {
+        let (time, report) = self.find_latest(order, node)?;
+        (report.version == order.version && now.millis_since(*time) < FRESH_TIME).then_some(report)
+    }
+
+    /// Returns the time of the data in the standby's copy.
+    fn find_copy_time(&self, order: &StandbyOrder) -> Option<Timestamp> {
+        let (time, report) = self.find_latest(order, order.standby)?;
+        Some(subtract(*time, report.copy_age.filter(|_| report.epoch == order.epoch)?))
+    }
+
+    /// Returns the time of the copy, and the milliseconds from then to the last sign of life of the writer. The writer may have
+    /// reached only the standby, or only a leader.
+    fn estimate_loss(&self, state: &State, order: &StandbyOrder) -> Option<(Timestamp, u64)> {
+        let copied = self.find_copy_time(order)?;
+        let (time, report) = self.find_latest(order, order.standby)?;
+        let at_standby = report.silence.map(|silence| subtract(*time, silence));
+        let down = state.node(order.writer).filter(|node| node.status.state == NodeState::Down);
+        let before_term = down.map_or(self.started, |node| node.status.since.min(self.started));
+        let at_leader = self.find_latest(order, Some(order.writer)).map_or(before_term, |(time, _)| *time);
+        Some((copied, at_leader.max(at_standby.unwrap_or_default()).millis_since(copied)))
+    }
+
+    fn choose_step(
+        &self,
+        state: &State,
+        unit: &Unit<'_>,
+        all: &[Unit<'_>],
+        now: Timestamp,
+    ) -> Option<StandbyStep> {
+        let (record, order) = (unit.record, &unit.record.order);
+        let writer = state.node(order.writer);
+        let is_lost = writer.is_none() || has_state(writer, NodeState::Down);
+        let waited = now.millis_since(record.since);
+        match order.phase {
+            StandbyPhase::Takeover => {
+                let is_needless = !record.is_forced || unit.check_switch(state).is_err();
+                if has_state(writer, NodeState::Ready) && is_needless {
+                    return Some(StandbyStep::Resume);
+                }
+                self.find_fresh(order, order.standby, now).filter(|report| report.has_fenced)?;
+                let (copied, loss) = self.estimate_loss(state, order)?;
+                if record.is_forced || loss <= unit.find_max_loss() {
+                    return Some(StandbyStep::Promote { copied, loss });
+                }
+                record_loss(unit, copied, loss, now)
+            }
+            StandbyPhase::Handover => {
+                let report = self.find_fresh(order, Some(order.writer), now);
+                let has_failed =
+                    report.is_some_and(|report| !report.error.is_empty()) && waited > HANDOVER_ERROR_TIME;
+                if unit.check_switch(state).is_err() {
+                    Some(StandbyStep::Resume)
+                } else if report.is_some_and(|report| report.is_sealed) {
+                    Some(StandbyStep::Promote { copied: now, loss: 0 })
+                } else {
+                    (is_lost || has_failed || waited > HANDOVER_TIME).then_some(StandbyStep::Resume)
+                }
+            }
+            StandbyPhase::Steady if !record.has_copy && self.find_copy_time(order).is_some() => {
+                Some(StandbyStep::ConfirmCopy)
+            }
+            // A takeover ends the lease of a writer that may be alive, so it begins only if it can succeed.
+            StandbyPhase::Steady if is_lost => {
+                self.find_fresh(order, order.standby, now)?;
+                let (copied, loss) = self.estimate_loss(state, order)?;
+                if loss <= unit.find_max_loss() {
+                    Some(StandbyStep::TakeOver)
+                } else {
+                    record_loss(unit, copied, loss, now)
+                }
+            }
+            StandbyPhase::Steady if is_handover_due(state, unit) => Some(StandbyStep::HandOver),
+            StandbyPhase::Steady => {
+                let chosen =
+                    has_state(writer, NodeState::Ready).then(|| choose_standby(state, unit, all, now));
+                chosen.flatten().map(StandbyStep::Choose).or_else(|| self.update_delay(state, unit, now))
+            }
+        }
+    }
+
+    fn update_delay(&self, state: &State, unit: &Unit<'_>, now: Timestamp) -> Option<StandbyStep> {
+        let (record, order) = (unit.record, &unit.record.order);
+        let standby = state.node(order.standby?)?;
+        let copied = self.find_copy_time(order);
+        let age = now.millis_since(copied.unwrap_or(record.since.max(self.started)));
+        if age <= unit.find_max_loss().min(MAX_AGE) {
+            // A new leader knows nothing yet.
+            return (record.delay.is_some() && copied.is_some()).then_some(StandbyStep::RecordDelay(None));
+        }
+        let find_error = |node: NodeId| {
+            let error = &self.find_fresh(order, Some(node), now)?.error;
+            (!error.is_empty()).then(|| format!("{} reports: {error}", state.node_name(node)))
+        };
+        let reason = match standby.status.state {
+            NodeState::Ready => find_error(standby.id).or_else(|| find_error(order.writer)),
+            _ => Some(format!("its standby {} does not answer", standby.name)),
+        };
+        let slow =
+            if record.has_copy { "the present round takes long" } else { "its first copy is being made" };
+        let reason = reason.unwrap_or_else(|| slow.to_owned());
+        // Each report gives a slightly different time for the same copy.
+        let is_known = record.delay.as_ref().is_some_and(|known| {
+            let has_moved = copied
+                .is_some_and(|time| time.millis_since(known.copied.unwrap_or_default()) > DELAY_INTERVAL);
+            let is_same = known.reason == reason && known.loss.is_none() && !has_moved;
+            is_same || now.millis_since(known.recorded) < DELAY_INTERVAL
+        });
+        let copied = copied.or(record.delay.as_ref().and_then(|known| known.copied));
+        (!is_known).then_some(StandbyStep::RecordDelay(Some(StandbyDelay {
+            recorded: now,
+            copied,
+            loss: None,
+            reason,
+        })))
+    }
+}
+
+/// Records that a failover would lose too much, unless that is known.
+fn record_loss(unit: &Unit<'_>, copied: Timestamp, loss: u64, now: Timestamp) -> Option<StandbyStep> {
+    let is_known = unit.record.delay.as_ref().is_some_and(|known| known.loss.is_some());
+    let reason = "its writer was lost".to_owned();
+    let delay = StandbyDelay { recorded: now, copied: Some(copied), loss: Some(loss), reason };
+    (!is_known).then_some(StandbyStep::RecordDelay(Some(delay)))
+}
+
+/// Returns whether the writer has to give up its tasks, and has been told to stop all that write. The orchestrators do that in
+/// the order of their dependencies.
+fn is_handover_due(state: &State, unit: &Unit<'_>) -> bool {
+    if !state.node(unit.record.order.writer).is_some_and(|writer| writer.must_release_tasks()) {
+        return false;
+    }
+    let mut users = unit.volumes.iter().flat_map(|volume| state.tasks_using_volume(&volume.name));
+    let has_writer = users.any(|task| {
+        let service = state.service(task.service);
+        task.is_wanted() && service.is_some_and(|service| service.writes_data(task.template_version))
+    });
+    !has_writer && unit.check_handover(state).is_ok()
+}
+
+/// Returns a new standby, if the unit needs one and a node is suitable.
+fn choose_standby(state: &State, unit: &Unit<'_>, all: &[Unit<'_>], now: Timestamp) -> Option<NodeId> {
+    let order = &unit.record.order;
+    let is_usable = |node: &Arc<Node>| {
+        let is_gone = node.status.state == NodeState::Down
+            && (!unit.record.was_copied || now.millis_since(node.status.since) > ABSENCE_TIME);
+        !is_gone && state.check_standby_node(&unit.volumes, node).is_ok()
+    };
+    if order.standby.and_then(|id| state.node(id)).is_some_and(is_usable) {
+        return None;
+    }
+    let candidates = state.list_standby_candidates(&unit.volumes, order.writer);
+    let rank = |node: &&Node| {
+        let copies = all.iter().filter(|other| other.record.order.standby == Some(node.id)).count();
+        (copies, state.find_load(node.id).map_or(0, NodeLoad::count_all_wanted_tasks))
+    };
+    let mut candidates: Vec<&Node> = candidates.filter_map(Result::ok).collect();
+    candidates.retain(|node| Some(node.id) != order.standby);
+    candidates.into_iter().min_by_key(rank).map(|node| node.id)
+}

@@ -1,0 +1,222 @@
+//! Queries about units, the sets of volumes that share a standby: which nodes can be their standby, and whether it can take over.
+
+use super::{volume_data::check_not_moved_or_held, volume_holds::check_users_start_again};
+use crate::{
+    error::Obstacle,
+    expand::has_placeholder,
+    feasibility::{Candidate, check_placement_rules},
+    ids::NodeId,
+    model::{Availability, Node, Service, Slot, Standby, StandbyChange, StandbyPhase, StandbyStep, Volume},
+    state::State,
+};
+use std::collections::BTreeMap;
+
+/// Volumes that are copied at one moment, and fail over together.
+#[derive(Clone, Debug)]
+pub struct Unit<'a> {
+    /// Replicated record.
+    pub record: &'a Standby,
+    /// Volumes, by name. There is at least one.
+    pub volumes: Vec<&'a Volume>,
+}
+
+fn check_engine(node: &Node) -> Result<(), Obstacle> {
+    if node.description.keeps_standbys {
+        return Ok(());
+    }
+    Err(Obstacle(format!(
+        "{} cannot keep volumes with a standby (it needs btrfs-progs, a kernel with btrfs, and a current agent as root)",
+        node.name
+    )))
+}
+
+impl Unit<'_> {
+    /// Returns the milliseconds of writes that an automatic failover may lose. A volume without the setting consents to none.
+    #[must_use]
+    pub fn find_max_loss(&self) -> u64 {
+        let limits =
+            self.volumes.iter().map(|volume| volume.spec.standby.map_or(0, |policy| policy.max_loss));
+        limits.min().unwrap_or(0)
+    }
+
+    /// Returns the change that takes a step from the present order.
+    #[must_use]
+    pub fn create_change(&self, step: StandbyStep) -> StandbyChange {
+        StandbyChange::Step { unit: self.record.order.unit.clone(), version: self.record.order.version, step }
+    }
+
+    /// Returns the standby, if it could become the writer now.
+    ///
+    /// # Errors
+    /// With the reason why it could not.
+    pub fn check_switch<'a>(&self, state: &'a State) -> Result<&'a Node, Obstacle> {
+        let order = &self.record.order;
+        let standby = order.standby.and_then(|id| state.node(id));
+        let standby = standby.ok_or_else(|| Obstacle("no node is its standby".to_owned()))?;
+        if !self.record.has_copy {
+            return Err(Obstacle(format!("its standby {} has no complete copy", standby.name)));
+        }
+        state.check_standby_node(&self.volumes, standby)?;
+        if !standby.is_schedulable() {
+            return Err(Obstacle(format!("its standby {} cannot start tasks at present", standby.name)));
+        }
+        for volume in &self.volumes {
+            if !volume.nodes.keys().eq([&order.writer]) {
+                return Err(Obstacle(format!("volume {} is on several nodes", volume.name)));
+            }
+            check_not_moved_or_held(state, volume).map_err(|reason| Obstacle(reason.to_string()))?;
+        }
+        Ok(standby)
+    }
+
+    /// Checks that the writer could hand the volumes over in a short time.
+    ///
+    /// # Errors
+    /// With the reason why it could not.
+    pub fn check_handover(&self, state: &State) -> Result<(), Obstacle> {
+        self.check_switch(state)?;
+        if let Some(delay) = &self.record.delay {
+            return Err(Obstacle(format!("its copy is too old: {}", delay.reason)));
+        }
+        let mut volumes = self.volumes.iter();
+        volumes
+            .try_for_each(|volume| check_users_start_again(state, volume))
+            .map_err(|reason| Obstacle(reason.to_string()))
+    }
+}
+
+impl State {
+    /// Returns all units.
+    #[must_use]
+    pub fn list_standby_units(&self) -> Vec<Unit<'_>> {
+        let mut units: BTreeMap<&str, Unit<'_>> = BTreeMap::new();
+        for volume in self.volumes() {
+            if let Some(record) = volume.standby.as_deref() {
+                let unit =
+                    units.entry(&record.order.unit).or_insert_with(|| Unit { record, volumes: Vec::new() });
+                unit.volumes.push(volume);
+            }
+        }
+        units.into_values().collect()
+    }
+
+    /// Returns the unit with this id.
+    #[must_use]
+    pub fn find_standby_unit(&self, id: &str) -> Option<Unit<'_>> {
+        self.list_standby_units().into_iter().find(|unit| *unit.record.order.unit == *id)
+    }
+
+    /// Returns the node of a volume that should be in a unit. Tasks on that node wait until the volume is in it.
+    #[must_use]
+    pub fn find_standby_writer(&self, volume: &Volume) -> Option<NodeId> {
+        let is_wanted = volume.spec.standby.is_some() && !volume.removing && volume.nodes.len() == 1;
+        let node = volume.nodes.keys().next().copied().filter(|_| is_wanted)?;
+        let is_able = self.node(node).is_some_and(|node| node.description.keeps_standbys);
+        (is_able || volume.standby.is_some()).then_some(node)
+    }
+
+    /// Checks that the services of some volumes could run on a node with their copies. The node may be down.
+    pub(crate) fn check_standby_node(&self, volumes: &[&Volume], node: &Node) -> Result<(), Obstacle> {
+        for volume in volumes {
+            let users = self.services_using_volume(&volume.name);
+            let services = users.iter().filter_map(|name| self.service_named(name));
+            for service in services.filter(|service| !service.is_run()) {
+                self.check_follows_standby(service, node)?;
+            }
+        }
+        if node.availability != Availability::Active {
+            return Err(Obstacle(format!("{} is {}", node.name, node.availability)));
+        }
+        check_engine(node)
+    }
+
+    fn check_follows_standby(&self, service: &Service, node: &Node) -> Result<(), Obstacle> {
+        let (name, template) = (&service.name, &service.spec.template);
+        if service.spec.mode.is_global() {
+            return Err(Obstacle(format!("{name} is a global service, whose tasks never change their node")));
+        }
+        let stays_behind = |used: &&str| match self.volume(used) {
+            Some(other) => {
+                other.spec.standby.is_none() && !other.is_shared() && !other.is_unwritten_directory()
+            }
+            None => has_placeholder(used),
+        };
+        if let Some(other) = template.container.volume_names().find(stays_behind) {
+            return Err(Obstacle(format!("{name} also needs volume {other}, which has no x-wharf-standby")));
+        }
+        let candidate = Candidate { template, service: service.id, slot: Slot::Replica(1) };
+        let checked = check_placement_rules(candidate, node)
+            .and_then(|()| self.check_socket_node(candidate, node))
+            .and_then(|()| self.check_directories(candidate, node));
+        checked.map_err(|reason| Obstacle(format!("{name} cannot run on {}: {reason}", node.name)))
+    }
+
+    /// Returns each node beside the writer, or the reason why it cannot become the standby of these volumes now.
+    pub(crate) fn list_standby_candidates<'a>(
+        &'a self,
+        volumes: &[&Volume],
+        writer: NodeId,
+    ) -> impl Iterator<Item = Result<&'a Node, Obstacle>> {
+        self.nodes().filter(move |node| node.id != writer).map(move |node| {
+            self.check_standby_node(volumes, node)?;
+            if !node.is_schedulable() {
+                return Err(Obstacle(format!("{} cannot start tasks at present", node.name)));
+            }
+            let is_present = |volume: &&&Volume| {
+                node.volumes.holds(&volume.name) || node.volumes.to_delete.contains_key(&volume.name)
+            };
+            match volumes.iter().find(is_present) {
+                Some(volume) => {
+                    Err(Obstacle(format!("{} has other data of volume {}", node.name, volume.name)))
+                }
+                None => Ok(&**node),
+            }
+        })
+    }
+
+    /// Returns why a volume that declares a standby can have none that takes over. A volume without a node needs none yet.
+    #[must_use]
+    pub fn explain_missing_standby(&self, volume: &Volume) -> Option<Obstacle> {
+        volume.spec.standby.filter(|_| !volume.removing)?;
+        let writer = self.node(*volume.nodes.keys().next()?)?;
+        if volume.nodes.len() > 1 {
+            return Some(Obstacle("it has different data on several nodes".to_owned()));
+        }
+        if volume.standby.is_none()
+            && let Err(obstacle) = check_engine(writer)
+        {
+            return Some(obstacle);
+        }
+        let volumes = [volume];
+        let standby = volume.standby.as_ref().and_then(|record| self.node(record.order.standby?));
+        if let Some(standby) = standby {
+            return self.check_standby_node(&volumes, standby).err();
+        }
+        let mut first = None;
+        for candidate in self.list_standby_candidates(&volumes, writer.id) {
+            first.get_or_insert(candidate.err()?);
+        }
+        Some(first.unwrap_or_else(|| Obstacle("the cluster has no other node".to_owned())))
+    }
+
+    /// Checks that the standby of a volume allows a new task on a node.
+    pub(in crate::state) fn check_standby_placement(
+        &self,
+        volume: &Volume,
+        node: &Node,
+    ) -> Result<(), Obstacle> {
+        if let Some(order) = volume.standby.as_ref().map(|record| &record.order)
+            && let Some(standby) = order.standby.filter(|_| order.phase != StandbyPhase::Steady)
+        {
+            let (name, standby) = (&volume.name, self.node_name(standby));
+            return Err(Obstacle(format!("volume {name} is changing to its standby {standby}")));
+        }
+        // Without a suitable node, a service runs without a standby rather than not at all.
+        let is_new = volume.spec.standby.is_some()
+            && volume.nodes.is_empty()
+            && self.nodes_with_volume_data(&volume.name).next().is_none();
+        let has_choice =
+            || self.nodes().any(|other| other.description.keeps_standbys && other.is_schedulable());
+        if is_new && has_choice() { check_engine(node) } else { Ok(()) }
+    }
+}

@@ -1,0 +1,35 @@
+//! Parses the settings for the standby of a volume: `x-wharf-standby`.
+
+use wharf_cluster::expand::has_placeholder;
+use wharf_cluster::model::StandbyPolicy;
+
+use super::field::Field;
+use crate::model::Volume;
+use crate::report::Report;
+
+/// Key of the settings in a volume.
+pub(super) const KEY: &str = "x-wharf-standby";
+
+pub(super) fn parse_standby(
+    field: &Field<'_>,
+    volume: &Volume,
+    report: &mut Report,
+) -> Option<StandbyPolicy> {
+    let section = field.parse_object(report)?;
+    if volume.plugin().is_some() || !volume.driver_opts.is_empty() {
+        field.error_hint(report, "is not possible with a driver or driver_opts", "remove them, also a size");
+    }
+    if has_placeholder(&volume.name) {
+        field.error(report, "is not possible for a volume with a placeholder in its name");
+    }
+    let Some(limit) = section.field("max_loss") else { return Some(StandbyPolicy::default()) };
+    let max_loss = u64::try_from(limit.parse_duration(report)?.as_millis()).unwrap_or(u64::MAX);
+    if max_loss < StandbyPolicy::MIN_LOSS {
+        limit.error_hint(
+            report,
+            "must be at least 15s",
+            "to lose nothing, use the replication of the database",
+        );
+    }
+    Some(StandbyPolicy { max_loss })
+}

@@ -1,0 +1,98 @@
+//! Problems of the standbys of volumes.
+
+use wharf_cluster::{
+    model::{Failover, NodeState, StandbyPhase, Volume},
+    standby::LEASE,
+    state::State,
+};
+use wharf_proto::v1::Problem;
+
+use crate::{
+    Kind, Severity,
+    problem::{advise, create_problem, format_span},
+};
+
+/// Time for which a failover is listed.
+const FAILOVER_TIME: u64 = 3_600_000;
+
+/// Returns the problems of a volume's standby.
+#[must_use]
+pub fn find_standby_problems(state: &State, volume: &Volume, now: u64) -> Vec<Problem> {
+    let recent =
+        volume.standby_history.failover.as_ref().filter(|failover| now < failover.at.0 + FAILOVER_TIME);
+    let home = volume.nodes.keys().next().map(|id| state.node(*id));
+    let is_lost = home.is_some_and(|node| node.is_none_or(|node| node.status.state == NodeState::Down));
+    let present = if is_lost { find_waiting_failover(state, volume) } else { find_delay(state, volume, now) };
+    let problems = recent.map(|failover| describe_failover(volume, failover)).into_iter().chain(present);
+    let stack = volume.stack.as_deref().unwrap_or_default();
+    problems.map(|problem| Problem { stack: stack.to_owned(), ..problem }).collect()
+}
+
+/// Formats the time of lost writes, which must not look shorter than it is.
+fn format_loss(millis: u64) -> String {
+    format!("{} s", millis.div_ceil(1000))
+}
+
+fn describe_failover(volume: &Volume, failover: &Failover) -> Problem {
+    let (name, Failover { from, to, snapshot, .. }) = (&volume.name, failover);
+    let reason = format!(
+        "The writes of the last {} before the last sign of life of {from} may be lost. If its machine kept running without a \
+         network, its tasks wrote for up to {} s more. When {from} returns, it keeps its data as the snapshot {snapshot}, in \
+         volumes/{name}/snapshots of its agent.",
+        format_loss(failover.loss),
+        LEASE.as_secs()
+    );
+    let remedies = vec![advise(
+        &format!("If {from} has returned, and its data is not needed:"),
+        format!("wharf volume rm {name} --snapshot {snapshot} --node {from}"),
+    )];
+    let title = format!("Volume {name} has failed over from {from} to {to}");
+    let problem = create_problem(Kind::FailedOver, name, Severity::Warning, title, &reason, remedies);
+    Problem { since: failover.at.0, ..problem }
+}
+
+fn find_waiting_failover(state: &State, volume: &Volume) -> Option<Problem> {
+    let unit = state.find_standby_unit(&volume.standby.as_ref()?.order.unit)?;
+    let (name, writer) = (&volume.name, volume.nodes.values().next()?);
+    let wait = advise(
+        &format!("To lose nothing, bring {writer} back. On its machine, check:"),
+        "systemctl status wharf-agent",
+    );
+    let (reason, remedies) = match unit.check_switch(state) {
+        Ok(standby) => {
+            let loss = unit.record.delay.as_ref().filter(|_| !unit.record.is_forced)?.loss?;
+            let reason = format!(
+                "{writer} is lost, and the copy on {} is {} older than its last sign of life. max_loss allows {}.",
+                standby.name,
+                format_loss(loss),
+                format_loss(unit.find_max_loss())
+            );
+            let command = format!("wharf volume use {name} --node {}", standby.name);
+            (reason, vec![advise("To accept this loss:", command), wait])
+        }
+        Err(obstacle) => (format!("{writer} is lost, and {}.", obstacle.0), vec![wait]),
+    };
+    let title = format!("The failover of {name} waits");
+    Some(create_problem(Kind::FailoverWaiting, name, Severity::Critical, title, &reason, remedies))
+}
+
+fn find_delay(state: &State, volume: &Volume, now: u64) -> Option<Problem> {
+    let name = &volume.name;
+    let create = |title, reason: &str| {
+        let remedies = vec![advise("See its nodes and the age of its copy:", "wharf volume ls")];
+        create_problem(Kind::StandbyBehind, name, Severity::Warning, title, reason, remedies)
+    };
+    if let Some(obstacle) = state.explain_missing_standby(volume) {
+        return Some(create(format!("Volume {name} has no standby"), &obstacle.0));
+    }
+    let record = volume.standby.as_ref().filter(|record| record.order.phase == StandbyPhase::Steady)?;
+    let delay = record.delay.as_ref()?;
+    let age =
+        delay.copied.map(|time| format!(". Its copy is {} old.", format_span(now.saturating_sub(time.0))));
+    let problem = create(
+        format!("The standby of {name} is behind"),
+        &(delay.reason.clone() + &age.unwrap_or_default()),
+    );
+    // The loss of that node is the cause, if it is listed.
+    Some(Problem { node: record.order.standby.map(|id| state.node_name(id)).unwrap_or_default(), ..problem })
+}

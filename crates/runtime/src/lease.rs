@@ -1,0 +1,40 @@
+//! Leases of containers: files with a deadline, which the agent renews and the shim enforces.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use wharf_files::{Durability, write_atomically};
+
+/// Condition for a container to run.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Lease {
+    /// Files of [`write_deadline`]. The container is killed when any of their deadlines has passed.
+    pub files: Vec<PathBuf>,
+    /// File that the shim creates when it does that.
+    pub expiry_mark: PathBuf,
+}
+
+/// Returns the time since the start of the machine. It includes sleep, and nobody can set it.
+#[must_use]
+pub fn read_clock() -> Duration {
+    let mut time = libc::timespec::default();
+    // SAFETY: `time` is valid for writes. The call cannot fail with this clock.
+    unsafe { libc::clock_gettime(libc::CLOCK_BOOTTIME, &raw mut time) };
+    Duration::new(time.tv_sec.try_into().unwrap_or_default(), time.tv_nsec.try_into().unwrap_or_default())
+}
+
+/// Stores a time of [`read_clock`], or `Duration::MAX` for no limit. The file must be in a directory that a reboot empties.
+///
+/// # Errors
+/// If the file cannot be written.
+pub fn write_deadline(file: &Path, deadline: Duration) -> io::Result<()> {
+    write_atomically(file, &serde_json::to_vec(&deadline)?, 0o600, Durability::None)
+}
+
+/// Returns the deadline in a file, or `None` if it cannot be read.
+#[must_use]
+pub fn read_deadline(file: &Path) -> Option<Duration> {
+    serde_json::from_slice(&std::fs::read(file).ok()?).ok()
+}

@@ -1,0 +1,138 @@
+//! Conversion of the messages about standbys.
+
+use super::Invalid;
+use crate::{limits::reject_if, v1};
+use std::time::Duration;
+use wharf_cluster::{
+    ids::{NodeId, TaskId},
+    model::{StandbyOrder, StandbyPhase, StandbyPolicy},
+    standby::{Leftover, Report},
+};
+
+/// Largest length of a node's error in characters. The leader may replicate it.
+const MAX_ERROR_CHARS: usize = 500;
+
+impl TryFrom<v1::StandbyPolicy> for StandbyPolicy {
+    type Error = Invalid;
+
+    fn try_from(v1::StandbyPolicy { max_loss }: v1::StandbyPolicy) -> Result<Self, Invalid> {
+        reject_if(max_loss < StandbyPolicy::MIN_LOSS, "standby.max_loss", "must be at least 15s")?;
+        Ok(StandbyPolicy { max_loss })
+    }
+}
+
+impl From<StandbyPolicy> for v1::StandbyPolicy {
+    fn from(StandbyPolicy { max_loss }: StandbyPolicy) -> Self {
+        v1::StandbyPolicy { max_loss }
+    }
+}
+
+impl From<&StandbyOrder> for v1::StandbyOrder {
+    fn from(order: &StandbyOrder) -> Self {
+        let phase = match order.phase {
+            StandbyPhase::Steady => v1::StandbyPhase::Steady,
+            StandbyPhase::Handover => v1::StandbyPhase::Handover,
+            StandbyPhase::Takeover => v1::StandbyPhase::Takeover,
+        };
+        v1::StandbyOrder {
+            unit: order.unit.to_string(),
+            version: order.version,
+            epoch: order.epoch,
+            writer: order.writer.0,
+            standby: order.standby.map(|node| node.0),
+            phase: phase.into(),
+            ..v1::StandbyOrder::default()
+        }
+    }
+}
+
+impl TryFrom<&v1::StandbyOrder> for StandbyOrder {
+    type Error = Invalid;
+
+    fn try_from(message: &v1::StandbyOrder) -> Result<Self, Invalid> {
+        // Nodes use the id and the names in paths.
+        let is_id = !message.unit.is_empty() && message.unit.chars().all(|c| c.is_ascii_digit() || c == '-');
+        reject_if(!is_id, "unit", "is no id of a unit")?;
+        message.volumes.iter().try_for_each(|name| super::check_stored_volume_name(name))?;
+        let phase = match v1::StandbyPhase::try_from(message.phase) {
+            Ok(v1::StandbyPhase::Steady) => StandbyPhase::Steady,
+            Ok(v1::StandbyPhase::Handover) => StandbyPhase::Handover,
+            Ok(v1::StandbyPhase::Takeover) => StandbyPhase::Takeover,
+            Err(_) => return Err(Invalid::new("phase", "is unknown: upgrade the node")),
+        };
+        Ok(StandbyOrder {
+            unit: message.unit.as_str().into(),
+            version: message.version,
+            epoch: message.epoch,
+            writer: NodeId(message.writer),
+            standby: message.standby.map(NodeId),
+            phase,
+        })
+    }
+}
+
+impl From<Report> for v1::StandbyReport {
+    fn from(report: Report) -> Self {
+        let to_millis = |span: Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
+        v1::StandbyReport {
+            version: report.version,
+            epoch: report.epoch,
+            awaits_promotion: report.awaits_promotion,
+            is_sealed: report.is_sealed,
+            has_fenced: report.has_fenced,
+            copy_age: report.copy_age.map(to_millis),
+            silence: report.silence.map(to_millis),
+            blocking_tasks: report.blocking_tasks.iter().map(|task| task.0).collect(),
+            error: report.error,
+            ..v1::StandbyReport::default()
+        }
+    }
+}
+
+impl From<&v1::StandbyReport> for Report {
+    fn from(message: &v1::StandbyReport) -> Self {
+        Report {
+            version: message.version,
+            epoch: message.epoch,
+            awaits_promotion: message.awaits_promotion,
+            is_sealed: message.is_sealed,
+            has_fenced: message.has_fenced,
+            copy_age: message.copy_age.map(Duration::from_millis),
+            silence: message.silence.map(Duration::from_millis),
+            blocking_tasks: message.blocking_tasks.iter().copied().map(TaskId).collect(),
+            error: message.error.chars().take(MAX_ERROR_CHARS).collect(),
+        }
+    }
+}
+
+impl From<Leftover> for v1::StandbyLeftover {
+    fn from(leftover: Leftover) -> Self {
+        match leftover {
+            Leftover::Keep => v1::StandbyLeftover::Keep,
+            Leftover::Save => v1::StandbyLeftover::Save,
+            Leftover::Discard => v1::StandbyLeftover::Discard,
+        }
+    }
+}
+
+impl From<v1::StandbyLeftover> for Leftover {
+    fn from(message: v1::StandbyLeftover) -> Self {
+        match message {
+            v1::StandbyLeftover::Keep => Leftover::Keep,
+            v1::StandbyLeftover::Save => Leftover::Save,
+            v1::StandbyLeftover::Discard => Leftover::Discard,
+        }
+    }
+}
+
+impl v1::StandbyStatus {
+    /// Describes the standby for a list of volumes: `a2 (standby, 3s old)`.
+    #[must_use]
+    pub fn describe(&self) -> String {
+        let v1::StandbyStatus { node, state, age, .. } = self;
+        let age = age.map(|age| format!("{}s old", age / 1000));
+        let state = (state != "ready").then(|| state.clone());
+        let details: Vec<String> = ["standby".to_owned()].into_iter().chain(state).chain(age).collect();
+        if node.is_empty() { "(no standby)".to_owned() } else { format!("{node} ({})", details.join(", ")) }
+    }
+}
