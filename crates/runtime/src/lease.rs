@@ -19,7 +19,8 @@ pub struct Lease {
 /// Returns the time since the start of the machine. It includes sleep, and nobody can set it.
 #[must_use]
 pub fn read_clock() -> Duration {
-    let mut time = libc::timespec::default();
+    // SAFETY: the structure has only numbers.
+    let mut time: libc::timespec = unsafe { std::mem::zeroed() };
     // SAFETY: `time` is valid for writes. The call cannot fail with this clock.
     unsafe { libc::clock_gettime(libc::CLOCK_BOOTTIME, &raw mut time) };
     Duration::new(time.tv_sec.try_into().unwrap_or_default(), time.tv_nsec.try_into().unwrap_or_default())

@@ -138,6 +138,7 @@ pub mod distance;
 #[cfg(test)]
 mod lost_nodes;
 pub mod sources;
+pub mod standbys;
 #[cfg(test)]
 mod support;
 #[cfg(test)]

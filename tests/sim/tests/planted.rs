@@ -12,6 +12,7 @@ use wharf_sim::{
         automation::{Automation, run_automation_scenario},
         run_database_update_scenario, run_deposed_leader_scenario, run_restarted_loops_scenario,
         sources::run_source_scenario,
+        standbys::run_standby_scenario,
     },
     trace::TraceMode,
 };
@@ -48,6 +49,7 @@ fn suitable_checks(bug: Bug) -> &'static [Check] {
         Bug::LostRunRepeated => &[Check::RunRepeated],
         Bug::ArrivalUnmarked => &[Check::SlotHeldTwice, Check::TwoWriters, Check::DataLost],
         Bug::DeploymentRepeated => &[Check::DeploymentRepeated],
+        Bug::StandbyKeepsConfirming => &[Check::TwoWriters],
         Bug::VictimsNotSpared => &[Check::DisplacedInVain],
         Bug::LateRunsDropped => &[Check::RunLost],
         Bug::MovingVolumeUsed => &[Check::DataLost, Check::TwoWriters],
@@ -122,6 +124,7 @@ macro_rules! test_bugs {
             // These have separate tests.
             tested.extend([Bug::RemovedUnconfirmed, Bug::SessionNumbersReused, Bug::WritersOverlap]);
             tested.extend([Bug::DeploymentRepeated, Bug::RebalancingNeverRests]);
+            tested.push(Bug::StandbyKeepsConfirming);
             tested.sort();
             assert_eq!(tested, Bug::ALL);
         }
@@ -174,6 +177,13 @@ fn reused_session_numbers_are_found() {
 #[test]
 fn two_writers_of_a_volume_are_found() {
     assert_provoked(Bug::WritersOverlap, run_database_update_scenario);
+}
+
+#[test]
+fn a_standby_that_confirms_during_its_takeover_is_found() {
+    assert_provoked(Bug::StandbyKeepsConfirming, || {
+        (1..MAX_SEEDS).find_map(|seed| run_standby_scenario(seed).err())
+    });
 }
 
 #[test]

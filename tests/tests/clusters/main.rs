@@ -89,6 +89,7 @@ mod site_certificates;
 mod sites;
 mod sources;
 mod stack;
+mod standbys;
 mod state_backups;
 mod status;
 mod stores;

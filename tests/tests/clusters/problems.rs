@@ -263,7 +263,11 @@ fn each_kind_of_problem_is_listed_and_reported_and_ends() {
     let seen = observer.seen.borrow();
     // All hosts share one clock, and `lose_node` has seen the route. The test with a name server causes `DnsFailing`.
     // The modules `state_backups`, `removed_nodes` and `lost_registry` cause the last three.
+    // The module `standbys` causes the kinds of standbys.
     let others = [
+        Kind::StandbyBehind,
+        Kind::FailedOver,
+        Kind::FailoverWaiting,
         Kind::DnsFailing,
         Kind::ClusterTimeWrong,
         Kind::NodeClockWrong,

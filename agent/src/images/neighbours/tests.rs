@@ -70,7 +70,7 @@ async fn only_the_node_in_a_ticket_gets_the_blob_and_only_from_the_expected_node
             blob: Some(blob.clone()),
             offset: 2,
             ticket: ticket.to_vec().into(),
-            is_complaint: false,
+            ..BlobRequest::default()
         };
         let pace = Pace::new(true, true);
         let chunks =

@@ -75,6 +75,7 @@ mod single_services;
 mod single_writer;
 mod sleeping;
 mod sources;
+mod standbys;
 mod stop_order;
 mod stop_reasons;
 mod storage_and_jobs;

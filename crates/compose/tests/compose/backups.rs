@@ -21,6 +21,17 @@ fn a_plugin_can_have_any_options() {
 }
 
 #[test]
+fn a_standby_needs_a_plain_volume_and_a_limit_that_it_can_keep() {
+    let read_limit = |volume: &str| load(volume).map(|volume| volume.standby.unwrap().max_loss);
+    assert_eq!(read_limit("{x-wharf-standby: {}}"), Ok(60_000));
+    assert_eq!(read_limit("{x-wharf-standby: {max_loss: 15s}}"), Ok(15_000));
+    assert!(read_limit("{x-wharf-standby: {max_loss: 14s}}").unwrap_err().contains("at least 15s"));
+    assert!(
+        read_limit("{driver_opts: {size: 1G}, x-wharf-standby: {}}").unwrap_err().contains("driver_opts")
+    );
+}
+
+#[test]
 fn settings_with_which_no_backup_would_be_made_are_errors() {
     let valid = "repository: /backups, secrets: {password: word}";
     let policy = load(&format!("{{x-wharf-backup: {{{valid}, schedule: '@daily', keep: {{daily: 7}}}}}}"))

@@ -4,6 +4,7 @@
 
 mod features;
 mod keys;
+mod standbys;
 
 use std::num::NonZero;
 use wharf_sim::{

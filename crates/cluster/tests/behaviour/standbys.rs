@@ -1,0 +1,143 @@
+//! Standbys of volumes in the state: their units, plans, and the commands of users. The simulation tests the lease.
+
+use crate::world::{
+    World,
+    spec::{modify, replicated, volume_mount},
+};
+use std::{collections::BTreeSet, time::Duration};
+use wharf_cluster::{
+    command::Command,
+    ids::NodeId,
+    model::{NodeDescription, StackSpec, Standby, StandbyPhase, StandbyPolicy, VolumeSpec},
+    preview::{Fate, plan_drain, plan_node_loss, preview},
+    standby::{Leftover, Planner, Report, judge_leftover},
+    state::RecoveryController,
+};
+
+const DATA: &str = "shop_data";
+const LOGS: &str = "shop_logs";
+
+/// Returns a stack whose database has two volumes. Those in `copied` have a standby.
+fn create_stack(copied: &[&str]) -> StackSpec {
+    let db = modify(replicated("db:1", 1), |spec| {
+        spec.template.container.mounts = vec![volume_mount(DATA), volume_mount(LOGS)];
+    });
+    let declare = |name: &str| {
+        let standby = copied.contains(&name).then(StandbyPolicy::default);
+        (name.to_owned(), VolumeSpec { standby, ..VolumeSpec::default() })
+    };
+    let (services, volumes) = ([("db".to_owned(), db)].into(), [DATA, LOGS].map(declare).into());
+    StackSpec { name: "shop".to_owned(), services, volumes, ..StackSpec::default() }
+}
+
+fn create_world() -> World {
+    let mut world = World::at_newest_level(3);
+    for node in world.state.nodes().cloned().collect::<Vec<_>>() {
+        let description =
+            NodeDescription { keeps_standbys: true, ..NodeDescription::clone(&node.description) };
+        world.propose(Command::DescribeNode { node: node.id, description }).unwrap();
+    }
+    world
+}
+
+/// Starts the stack, and lets its standby get a copy.
+fn start() -> (World, NodeId, NodeId) {
+    let mut world = create_world();
+    world.request(Command::ApplyStack { spec: create_stack(&[DATA, LOGS]), expected_version: None }).unwrap();
+    world.run_for(1_000);
+    (0..3).for_each(|_| lead(&mut world, Duration::ZERO));
+    let record = read_record(&world);
+    assert!(record.has_copy, "{record:?}");
+    (world, record.order.writer, record.order.standby.unwrap())
+}
+
+fn read_record(world: &World) -> Standby {
+    Standby::clone(world.state.volume(DATA).unwrap().standby.as_ref().unwrap())
+}
+
+/// Lets a new leader decide once. The nodes have done all that they were told, and the copy has this age.
+fn lead(world: &mut World, age: Duration) {
+    let mut planner = Planner::new(world.now);
+    for unit in world.state.list_standby_units() {
+        let order = &unit.record.order;
+        let report = Report {
+            version: order.version,
+            epoch: order.epoch,
+            is_sealed: order.phase == StandbyPhase::Handover,
+            has_fenced: order.phase == StandbyPhase::Takeover,
+            copy_age: Some(age),
+            ..Report::default()
+        };
+        for node in
+            order.standby.into_iter().chain([order.writer]).filter(|node| world.agents[node].connected)
+        {
+            planner.receive(&world.state, node, &order.unit, report.clone(), world.now);
+        }
+    }
+    for command in planner.decide(&world.state, world.now) {
+        world.propose(command).unwrap();
+    }
+    world.run_for(1_000);
+}
+
+fn list_wanted_nodes(world: &World) -> Vec<Option<NodeId>> {
+    world.tasks("shop/db").iter().filter(|task| task.is_wanted()).map(|task| task.node).collect()
+}
+
+#[test]
+fn the_volumes_of_a_task_fail_over_together_as_the_plan_says() {
+    let (mut world, writer, standby) = start();
+    let plan = plan_node_loss(&world.state, &BTreeSet::from([writer])).unwrap();
+    assert_eq!((&plan.tasks[0].fate, &plan.tasks[0].wait), (&Fate::Restarts(standby), &None));
+    let drain = plan_drain(&world.state, writer, true).unwrap();
+    assert_eq!((&drain.moves[0].to, &drain.tasks[0].fate), (&Ok(standby), &Fate::Restarts(standby)));
+
+    world.lose_node(writer);
+    (0..4).for_each(|_| lead(&mut world, Duration::from_secs(3)));
+    for name in [DATA, LOGS] {
+        let volume = world.state.volume(name).unwrap();
+        assert!(volume.nodes.keys().eq([&standby]), "{volume:?}");
+        assert!(volume.standby_history.failover.is_some() && !volume.backups.paused, "{volume:?}");
+    }
+    assert_eq!(list_wanted_nodes(&world), [Some(standby)]);
+    assert!(read_record(&world).order.standby.is_some_and(|third| third != writer));
+    assert_eq!(judge_leftover(&world.state, writer, &[DATA.to_owned()]), Leftover::Discard);
+}
+
+#[test]
+fn an_old_copy_takes_over_only_on_request() {
+    let (mut world, writer, standby) = start();
+    world.run_for(100_000);
+    world.lose_node(writer);
+    let age = Duration::from_secs(90);
+    (0..2).for_each(|_| lead(&mut world, age));
+    let record = read_record(&world);
+    assert_eq!((record.order.phase, record.delay.unwrap().loss), (StandbyPhase::Steady, Some(90_000)));
+    assert_eq!(list_wanted_nodes(&world), [None]);
+
+    world.request(Command::UseVolume { name: DATA.to_owned(), node: standby }).unwrap();
+    assert_eq!(read_record(&world).order.writer, writer, "the lease has to end first");
+    lead(&mut world, age);
+    assert_eq!(list_wanted_nodes(&world), [Some(standby)]);
+}
+
+#[test]
+fn a_recovered_state_trusts_no_roles() {
+    let (mut world, ..) = start();
+    let controller = RecoveryController::New { name: "new".to_owned(), address: "10.0.0.1:7400".to_owned() };
+    world.state.recover_with(&controller, world.now).unwrap();
+    assert!(world.state.list_standby_units().is_empty());
+}
+
+#[test]
+fn the_plan_says_why_a_volume_gets_no_standby() {
+    let list_notes = |world: &World, copied: &[&str]| {
+        let notes = preview(&world.state, &create_stack(copied)).unwrap().notes;
+        notes.into_iter().map(|(_, note)| note).filter(|note| note.contains("standby")).collect::<String>()
+    };
+    assert_eq!(list_notes(&create_world(), &[DATA, LOGS]), "");
+    let notes = list_notes(&create_world(), &[DATA]);
+    assert!(notes.contains("shop/db also needs volume shop_logs, which has no x-wharf-standby"), "{notes}");
+    let notes = list_notes(&World::at_newest_level(3), &[DATA, LOGS]);
+    assert!(notes.contains("it needs btrfs-progs"), "{notes}");
+}
