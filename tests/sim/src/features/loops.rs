@@ -8,7 +8,7 @@ use super::{
 };
 use std::{collections::BTreeMap, sync::Arc};
 use wharf_cluster::{
-    backup::{find_due_backups, find_service_without_task, list_services_to_keep_awake},
+    backup::{DueBackup, find_due_backups, find_service_without_task, list_services_to_keep_awake},
     canary::judge,
     command::{Command, DeploymentStep, Preparation, SourceChange},
     ids::{ServiceId, Timestamp},
@@ -47,6 +47,8 @@ pub(super) struct Loops {
     work: BTreeMap<(&'static str, Arc<str>), Timestamp>,
     /// Services that backups keep awake.
     leases: BTreeMap<ServiceId, Purpose>,
+    /// Backups that stop the programs of their volumes. Held volumes are not due.
+    holding_backups: Vec<DueBackup>,
     /// Commands of the current round.
     commands: Vec<Command>,
 }
@@ -61,6 +63,7 @@ impl Loops {
             problems: ProblemList::default(),
             work: BTreeMap::new(),
             leases: BTreeMap::new(),
+            holding_backups: Vec::new(),
             commands: Vec::new(),
         }
     }
@@ -158,7 +161,9 @@ impl Round<'_> {
 
     fn make_backups(&mut self) {
         let state = self.state;
-        let due = find_due_backups(state, self.now);
+        let mut due = find_due_backups(state, self.now);
+        due.retain(|backup| self.loops.holding_backups.iter().all(|holding| holding.stack != backup.stack));
+        due.extend(self.loops.holding_backups.iter().cloned());
         let is_due = |name: &Arc<str>| due.iter().any(|backup| backup.volumes.contains(name));
         let ended_holds =
             state.volumes().filter(|volume| !is_due(&volume.name)).filter_map(|volume| volume.hold);
@@ -182,7 +187,9 @@ impl Round<'_> {
             let stops_programs = volumes()
                 .filter_map(|volume| volume.spec.backup.as_ref())
                 .any(|policy| policy.programs == Some(CopyMode::Stop));
+            self.loops.holding_backups.retain(|holding| holding != backup);
             if stops_programs && !is_held && obstacle.is_none() {
+                self.loops.holding_backups.push(backup.clone());
                 let names = backup.volumes.iter().map(ToString::to_string).collect();
                 self.loops.commands.push(Command::HoldVolumes { names, number: self.now.0 });
                 continue;
