@@ -160,3 +160,31 @@ async fn changes_of_one_service_keep_the_others_and_require_the_expected_version
         [("shop/db".to_owned(), false), ("shop/web".to_owned(), true)].into()
     );
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_move_that_would_part_nested_directories_is_refused() {
+    let cluster = Cluster::start(1).await;
+    let _agents = [Agent::start(&cluster, "one").await, Agent::start(&cluster, "two").await];
+    cluster.wait_for_newest_level().await;
+    let mut client = cluster.client(0).await;
+    let mut spec = create_web_stack(0);
+    for (name, path) in [("shop_dir.data", "./data"), ("shop_dir.data--db", "./data/db")] {
+        let directory =
+            v1::DirectorySpec { path: path.to_owned(), binding: "at-start".to_owned(), ..Default::default() };
+        spec.volumes
+            .insert(name.to_owned(), v1::VolumeSpec { directory: Some(directory), ..Default::default() });
+    }
+    apply(&mut client, spec).await.unwrap();
+    let (name, node) = ("shop_dir.data--db".to_owned(), "one".to_owned());
+    client.use_volume(v1::UseVolumeRequest { request_id: new_request_id(), name, node }).await.unwrap();
+
+    let create_move = |followers: &[&str]| v1::MoveVolumeRequest {
+        request_id: new_request_id(),
+        name: "shop_dir.data".to_owned(),
+        to: "two".to_owned(),
+        followers: followers.iter().map(ToString::to_string).collect(),
+    };
+    let refusal = client.move_volume(create_move(&[])).await.unwrap_err();
+    assert!(refusal.message().contains("together with shop_dir.data--db"), "{refusal}");
+    client.move_volume(create_move(&["shop_dir.data--db"])).await.unwrap();
+}
