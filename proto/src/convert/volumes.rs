@@ -46,8 +46,12 @@ pub fn convert_volume_spec(message: v1::VolumeSpec) -> Result<VolumeSpec, Invali
         "standby",
         "is not possible with external, a driver or driver_opts",
     )?;
+    // The options of a directory that its node has had before are those of its bind mount.
+    let is_supported = |directory: &Arc<DirectorySpec>| {
+        !spec.external && (spec.is_directory() || directory.node.is_some() && spec.driver.is_empty())
+    };
     reject_if(
-        spec.directory.is_some() && (spec.external || !spec.is_directory()),
+        !spec.directory.iter().all(is_supported),
         "driver",
         "a path of the project cannot be external, or have a driver or other driver_opts than size",
     )?;

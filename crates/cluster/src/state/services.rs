@@ -336,11 +336,9 @@ fn restore_template(state: &State, service: &Service, to: u64, cause: Cause<'_>)
     let mut template_version = to;
     if spec.template != *template.spec {
         template_version = choose_template_version(service, &spec.template);
+        // The update has only added the volumes.
         if template_version == service.template_version {
-            return Err(Rejection::Precondition(format!(
-                "service {} already has version {to}",
-                service.name
-            )));
+            return Ok(Vec::new());
         }
         // A new template gets the author of the spec, and must not gain the rights of an admin.
         spec.author = spec.author.take().or_else(|| template.author.clone());
