@@ -106,6 +106,8 @@ fn a_removed_node_stops_and_an_unknown_one_continues() {
     cluster.delete_controller_data(0);
     cluster.start_controller_with_args(0, &["--restore", &backup]);
     wait_for_log(&cluster, "joined after the backup that the cluster was restored from", 1);
-    assert_eq!(observe(&cluster), [true; 3], "the restored cluster does not know the node");
+    // The published port also leads to the task of the other node, which has forgotten this node.
+    let [has_routes, _, has_container] = observe(&cluster);
+    assert!(has_routes && has_container, "routes: {has_routes}, container: {has_container}");
     assert_eq!(cluster.read_log("a2").matches(STOP_MESSAGE).count(), stops);
 }
