@@ -98,6 +98,7 @@ fn the_repository_and_its_password_bring_the_cluster_back_on_new_machines() {
     let read_nodes = || cluster.run_line("get nodes");
     wait_until("the new node is ready", 90, read_nodes, |nodes| nodes.contains("ready"));
     cluster.run_line("volume restore shop_data --backup latest --node a1 --yes");
+    cluster.run_line("volume backup shop_data");
     cluster.run_line("backup --now");
 
     assert_eq!(cluster.run_line("exec shop/db -- cat /data/orders"), "shop\n");

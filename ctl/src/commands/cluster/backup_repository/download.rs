@@ -4,7 +4,7 @@
 use super::{format_backups, read_key};
 use crate::{
     failure::{Failure, Result},
-    output::sanitize,
+    output::{sanitize, time::now_millis},
 };
 use serde::Deserialize;
 use std::{
@@ -68,18 +68,22 @@ async fn list_backups(location: &str, key: &RepositoryKey) -> Result<Vec<SavedCo
     Ok(backups)
 }
 
-/// Returns the id of the newest backup. With several clusters, that may be the backup of a drill, so the user has to choose.
+/// Returns the id of the newest backup. The user has to choose if that may be the backup of a drill, or an old backup with a wrong
+/// date.
 fn choose_newest(location: &str, backups: Vec<SavedCopy>) -> Result<String> {
-    let by_cluster: BTreeMap<String, SavedCopy> =
-        backups.into_iter().map(|backup| (backup.cluster.clone(), backup)).collect();
-    let newest: Vec<SavedCopy> = by_cluster.into_values().collect();
+    let now = now_millis();
+    let name_series = |backup: &SavedCopy| (backup.cluster.clone(), backup.created > now);
+    let by_series: BTreeMap<_, SavedCopy> =
+        backups.into_iter().map(|backup| (name_series(&backup), backup)).collect();
+    let newest: Vec<SavedCopy> = by_series.into_values().collect();
     match &newest[..] {
         [] => Err(Failure::not_found(format!("{location} has no backup of a cluster's state"))),
         [backup] => Ok(backup.id.clone()),
         _ => {
             eprintln!("{}", format_backups(&newest));
             Err(Failure::usage(format!(
-                "{location} has backups of several clusters, and a restored cluster counts as another; choose one with --backup ID"
+                "{location} has backups of several clusters (a restored cluster counts as another), or with dates in the \
+                 future; choose one with --backup ID"
             )))
         }
     }
