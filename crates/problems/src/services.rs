@@ -292,7 +292,13 @@ fn find_slow_start(service: &Service, tasks: &[Task], now: u64) -> Option<Proble
             && task.desired() == Some(DesiredState::Running)
             && task.since.saturating_add(find_start_time(service)) < now
     })?;
-    let detail = if task.message.is_empty() { String::new() } else { format!(": {}", task.message) };
+    let detail = match &*task.message {
+        "" if task.state() == Some(TaskState::Starting) => {
+            ": its program runs, but is not healthy yet".to_owned()
+        }
+        "" => String::new(),
+        message => format!(": {message}"),
+    };
     let details = advise("For details:", format!("wharf describe task {}", task.name));
     let remedies = offer_any_log(task).into_iter().chain([details]).collect();
     let title = format!("{} needs over a minute to start", service.name);

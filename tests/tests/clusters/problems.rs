@@ -39,6 +39,7 @@ services:
     deploy: { <<: *deploy, resources: { reservations: { memory: 4000G } } }
   slow:
     <<: *base
+    command: [sh, -c, "echo warming up; exec sleep 1000000"]
     healthcheck: { test: [CMD, "false"], interval: 1h }
   waiting:
     <<: *base
@@ -345,7 +346,7 @@ fn follow_remedies(cluster: &Cluster, Observer { operator, .. }: &Observer, imag
         ("route-errors:bad/errors", "wharf logs", "not listening"),
         ("update-rolled-back:bad/undone", "wharf logs", "bad version"),
         ("no-node:bad/huge", "wharf get nodes", "MEMORY"),
-        ("slow-start:bad/slow", "wharf describe", "health"),
+        ("slow-start:bad/slow", "wharf logs", "warming up"),
         ("service-waiting:bad/waiting", "wharf describe", "endless"),
         ("image-update-failing:bad/follower", "wharf describe", "busybox:1.1"),
         ("route-unusable:bad/locked", "wharf get routes", "missing"),
@@ -525,6 +526,7 @@ fn check_other_readers(cluster: &Cluster, observer: &Observer) {
     let printed = read_output(cluster, "status bad");
     assert_eq!(printed.matches("silence ends in").count(), 1, "{printed}");
     assert!(observer.read_page(cluster).contains("silenced</a> until"));
+    assert!(printed.contains("is not healthy yet"), "{printed}");
     assert!(printed.contains("The proxy says: cannot connect to the task"), "{printed}");
     assert_eq!(cluster.run_err(&["status", "misspelled"]).0, 4);
 

@@ -238,6 +238,7 @@ fn use_other_features(cluster: &Cluster, image: &str) -> GitServer {
     cluster.run_line("rollout promote shop-office/api");
     cluster.run_line("job start shop-office/convert FILE=a");
     cluster.run_line(&format!("run --rm {image} true"));
+    cluster.run_line(&format!("registry set {} --cache", cluster.registry_address()));
     cluster.docker().run_ok(&["run", "--rm", image, "true"]);
     let other_node = if cluster.running_tasks("shop-office/notes")[0].node == "a1" { "a2" } else { "a1" };
     for line in [
