@@ -180,6 +180,15 @@ fn visit_task(task: &mut Task, visit: Visit<'_>) {
 fn visit_volume(volume: &mut Volume, visit: Visit<'_>) {
     visit(&mut volume.created);
     visit_backups(&mut volume.backups, visit);
+    if let Some(standby) = volume.standby.as_mut().map(Arc::make_mut) {
+        visit(&mut standby.since);
+        if let Some(delay) = &mut standby.delay {
+            visit_all([&mut delay.recorded].into_iter().chain(&mut delay.copied), visit);
+        }
+    }
+    if let Some(failover) = volume.standby_history.failover.as_mut().map(Arc::make_mut) {
+        visit_all([&mut failover.at, &mut failover.copied], visit);
+    }
     if let Some(csi) = volume.csi.as_mut().map(Arc::make_mut) {
         visit_all(csi.attachments.values_mut().map(|attachment| &mut attachment.last_used), visit);
         visit_all(csi.copies.values_mut().map(|copy| &mut copy.created), visit);

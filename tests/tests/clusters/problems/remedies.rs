@@ -23,6 +23,12 @@ const NOT_RUN: &[(Kind, &str)] = &[
     (Kind::RegistryUnreachable, "`lost_registry` causes it, and replaces the registry"),
     (Kind::DnsFailing, "it needs the name server of `site_certificates`, which runs its remedy"),
     (Kind::StateBackupFailing, "`state_backups` causes it, and runs its remedy"),
+    (
+        Kind::StandbyBehind,
+        "it needs a volume with a standby, as in `standbys`, and its command only lists volumes",
+    ),
+    (Kind::FailedOver, "it needs the loss of a writer, which `standbys` causes"),
+    (Kind::FailoverWaiting, "it needs the loss of a writer; `standbys` causes that, and accepts the loss"),
     (Kind::CertificateFailing, "it needs an authority; `status` runs the remedy for an expired certificate"),
 ];
 
