@@ -27,7 +27,7 @@ const NOT_RUN: &[(Kind, &str)] = &[
         Kind::StandbyBehind,
         "it needs a volume with a standby, as in `standbys`, and its command only lists volumes",
     ),
-    (Kind::FailedOver, "it needs the loss of a writer, which `standbys` causes"),
+    (Kind::FailedOver, "it needs the loss of a writer; `standbys` causes that, and removes the snapshot"),
     (Kind::FailoverWaiting, "it needs the loss of a writer; `standbys` causes that, and accepts the loss"),
     (Kind::CertificateFailing, "it needs an authority; `status` runs the remedy for an expired certificate"),
 ];
