@@ -29,7 +29,10 @@ pub(crate) fn find_baseline(state: &State, service: &Service) -> Option<Baseline
     } else if service.has_open_update() || is_one_shot(state, service) {
         None
     } else {
-        let has_never_started = service.change.baseline == Baseline::Absent && is_waiting(state, service);
+        // A service that wakes has no records of its earlier tasks.
+        let has_never_started = service.change.baseline == Baseline::Absent
+            && !service.scaling.has_slept
+            && is_waiting(state, service);
         (!has_never_started).then_some(Baseline::Running(version))
     }
 }

@@ -287,6 +287,19 @@ fn the_last_good_version_replaces_a_task_that_never_started_and_now_waits_for_a_
 }
 
 #[test]
+fn the_first_version_serves_if_a_migration_fails_while_the_service_wakes() {
+    let mut rig = Rig::new(1, create_chain("job:1", sleeper("web:1")));
+    let node = rig.world.node(0);
+    rig.world.request(Command::SetAvailability { node, availability: Availability::Cordoned }).unwrap();
+    rig.requested = Some(WEB);
+    rig.run(2);
+    rig.apply("shop", create_chain("failing", sleeper("web:2")));
+    rig.world.request(Command::SetAvailability { node, availability: Availability::Active }).unwrap();
+    rig.run(5);
+    assert_eq!(rig.world.running_images(WEB), ["web:1"], "{}", rig.world.unplaced_reason(WEB));
+}
+
+#[test]
 fn the_previous_version_serves_while_the_update_is_paused_unless_the_service_has_data() {
     for (has_data, expected) in [(false, vec!["web:1"]), (true, vec![])] {
         let create = |image: &str| {

@@ -4,7 +4,7 @@ use crate::{
     event::Event,
     ids::ServiceId,
     level::Level,
-    model::{Mode, ScalingChange, ScalingObstacle, Service, ServiceName, ServiceSpec, TaskState},
+    model::{Mode, ScalingChange, ScalingObstacle, Service, ServiceName, ServiceSpec},
     orchestrator::ReconcileQueue,
     scaling::count_replicas,
     sleep::{find_needed, has_users},
@@ -94,9 +94,10 @@ impl Domain for Scaling {
         let at = state.now;
         match event {
             Event::ServiceScaled { id, replicas, reason } => {
+                // The task may be moving to another node just now.
                 let falls_asleep = *replicas == 0
                     && state.level() >= Level::SEVENTH
-                    && state.tasks_of(*id).any(|task| task.status.state == TaskState::Running);
+                    && state.tasks_of(*id).any(|task| task.status.running.is_some());
                 change(&mut state.services, id, |service| {
                     let from = count_replicas(&service.spec);
                     Arc::make_mut(&mut service.spec).mode = Mode::Replicated { replicas: *replicas };
