@@ -229,6 +229,7 @@ impl Observer {
                 && Some(other.priority()) > priority
                 && is_beside(&self.previous, other.id)
                 && !is_beside(&self.previous, service.id)
+                && !state.tasks_of(other.id).all(|task| task.status.state == TaskState::Complete)
         });
         if let Some(other) = bereaved {
             findings.add(

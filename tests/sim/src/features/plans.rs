@@ -11,7 +11,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use wharf_cluster::{
     command::Command,
     ids::{ServiceId, TaskId},
-    model::{Availability, CopyMode, Service},
+    model::{Availability, CopyMode, RestartCondition, Service, TaskTemplate},
     preview::{Action, Fate, plan_drain, plan_node_loss, preview},
 };
 
@@ -112,13 +112,16 @@ impl Scenario {
         self.send_visitors();
         self.step()?;
         self.expect(TIMEOUT, |scenario| {
-            // A writer that wakes before the loss is noticed may start on the lost node, so its successor has to wait.
+            // A task that wakes before the loss is noticed may start on the lost node. If it writes data or must not
+            // run twice, it gets no successor.
             let state = &*scenario.state;
             let late = state.tasks().filter(|task| task.node == Some(node) && before.task(task.id).is_none());
-            let late_writers = late.filter(|task| {
-                state.template_of(task).is_some_and(|template| template.container.writes_data())
-            });
-            named.extend(late_writers.map(|task| task.service));
+            let is_unique = |template: &TaskTemplate| {
+                template.container.writes_data() || template.restart.condition == RestartCondition::None
+            };
+            named.extend(
+                late.filter(|task| state.template_of(task).is_some_and(is_unique)).map(|task| task.service),
+            );
             let waiting = scenario.visitors.waiting.iter().filter_map(|id| before.service(*id));
             let surprises = waiting.filter(|service| {
                 list_awaited(&before, service).iter().all(|need| !named.contains(&need.id))
