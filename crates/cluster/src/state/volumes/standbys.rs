@@ -254,7 +254,7 @@ impl Domain for Standbys {
                     if failover.is_some() {
                         volume.standby_history.failover.clone_from(failover);
                     }
-                })
+                });
             }
             _ => {}
         }
