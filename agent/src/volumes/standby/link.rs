@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use futures::{SinkExt, StreamExt, TryStreamExt};
 use prost::Message;
+use thiserror::Error;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 use tokio_stream::wrappers::ReceiverStream;
@@ -32,14 +33,25 @@ const RELAY_TIME: Duration = Duration::from_secs(30);
 /// Number of messages that wait to be sent to the leader.
 const QUEUE_LENGTH: usize = 8;
 
+/// Failure of the connection. If the other node has caused it, that one knows the reason.
+#[derive(Debug, Error)]
+#[error("the connection to the other node has failed: {0}")]
+pub(super) struct LinkError(String);
+
+async fn limit_time<T>(work: impl Future<Output = io::Result<T>>) -> Result<T, LinkError> {
+    let result = timeout(FRAME_TIMEOUT, work).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+    result.map_err(|error| LinkError(error.to_string()))
+}
+
 pub(super) async fn send(link: &mut NodeLink, frame: Frame) -> Result<()> {
     let bytes = Bytes::from(StandbyFrame { frame: Some(frame) }.encode_to_vec());
-    Ok(timeout(FRAME_TIMEOUT, link.sink.send(bytes)).await.context("the other node takes no data")??)
+    Ok(limit_time(link.sink.send(bytes)).await?)
 }
 
 pub(super) async fn receive(link: &mut NodeLink) -> Result<Frame> {
-    let next = timeout(FRAME_TIMEOUT, link.stream.next()).await.context("the other node does not answer")?;
-    match StandbyFrame::decode(next.context("the other node has closed the connection")??)?.frame {
+    let bytes =
+        limit_time(link.stream.try_next()).await?.ok_or_else(|| LinkError("it was closed".to_owned()))?;
+    match StandbyFrame::decode(bytes)?.frame {
         Some(Frame::Error(reason)) => bail!("the standby refuses: {reason}"),
         frame => frame.context("the other node has sent an unknown message"),
     }

@@ -10,7 +10,7 @@ use wharf_cluster::ids::NodeId;
 use wharf_proto::v1::standby_frame::Frame;
 use wharf_runtime::lease::read_clock;
 
-use super::link::{receive, send};
+use super::link::{LinkError, receive, send};
 use super::run_blocking;
 use super::store::{delete, is_snapshot_name};
 use super::unit::Unit;
@@ -68,7 +68,9 @@ async fn receive_round(unit: &Arc<Unit>, caller: NodeId, epoch: u64, link: &mut 
     let _disk = unit.disk.lock().await;
     let base = check()?.copy.clone();
     let result = store_round(unit, caller, epoch, base, link).await;
-    unit.status.lock().round_error = result.as_ref().err().map(format_error).unwrap_or_default();
+    // The leader shows the error of the standby first, so it must not hide why the writer has given up.
+    let own_error = result.as_ref().err().filter(|error| !error.is::<LinkError>());
+    unit.status.lock().round_error = own_error.map(format_error).unwrap_or_default();
     result
 }
 
