@@ -98,7 +98,7 @@ impl Standbys {
                 Ok(Some(unit)) => drop(units.insert(id, Arc::new(unit))),
                 Ok(None) => {}
                 Err(error) => {
-                    tracing::error!(unit = id, %error, "cannot read the record of volumes with a standby")
+                    tracing::error!(unit = id, %error, "cannot read the record of volumes with a standby");
                 }
             }
         }

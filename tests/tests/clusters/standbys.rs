@@ -66,7 +66,7 @@ fn find_index(node: &str) -> usize {
 }
 
 impl Trial {
-    fn start(agents: usize, args: &[&str]) -> Self {
+    fn start(agents: u8, args: &[&str]) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let root = directory.path().display().to_string();
         fs::create_dir(format!("{root}/witness")).unwrap();

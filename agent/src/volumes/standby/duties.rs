@@ -296,7 +296,8 @@ impl Duties {
             "its data is still with other volumes"
         );
         let begin = |placement: Placement<'_>, name: &str| placement.begin_attach(name);
-        let result = self.relocate(&names, begin, |placement, name, copy| placement.attach(name, copy)).await;
+        let finish = |placement: Placement<'_>, name: &str, copy: TreeCopy| placement.attach(name, copy);
+        let result = self.relocate(&names, begin, finish).await;
         self.unit.status.lock().left_out = names.into_iter().filter(|_| result.is_err()).collect();
         result
     }
@@ -306,7 +307,8 @@ impl Duties {
             return Ok(());
         }
         let begin = |placement: Placement<'_>, name: &str| placement.begin_detach(name);
-        self.relocate(&names, begin, |placement, name, copy| placement.detach(name, copy)).await
+        let finish = |placement: Placement<'_>, name: &str, copy: TreeCopy| placement.detach(name, copy);
+        self.relocate(&names, begin, finish).await
     }
 
     /// Leaves nothing in the store that this node has written, and then serves as the standby, or removes the unit.

@@ -115,6 +115,7 @@ pub fn select_stream_logins(state: &State, stream: &OpenStream) -> Vec<RegistryL
             | open_stream::What::UsageHistory(_)
             | open_stream::What::RemovedLogs(_)
             | open_stream::What::Blob(_)
+            | open_stream::What::Standby(_)
             | open_stream::What::ProxyLog(_)
             | open_stream::What::VolumeOut(_)
             | open_stream::What::VolumeIn(_),
