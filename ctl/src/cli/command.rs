@@ -237,7 +237,7 @@ Examples:
     /// Without a machine, checks the controllers and nodes, and starts a small container on the nodes to test their network.
     /// Exits with 1 if it finds a problem.
     Doctor(super::Doctor),
-    /// Back up the state of the running cluster, on a schedule or to a file
+    /// Back up the state of the cluster, on a schedule or to a file
     ///
     /// With --repository, the cluster makes a first backup there, and then one at each time of the schedule. Volumes that
     /// name no other repository use it, too. The nodes need the program restic.

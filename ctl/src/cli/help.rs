@@ -16,8 +16,6 @@ const GROUPS: [(&str, &str); 9] = [
     ("Cluster", "node controller token rebalance notify backup restore"),
     ("Access", "user group permit quota audit"),
 ];
-/// Heading of the commands that `GROUPS` does not name.
-const OTHER_HEADING: &str = "Other";
 
 const TEMPLATE: &str = "{about-with-newline}\n{usage-heading} {usage}\n\n{before-help}{all-args}{after-help}";
 const SHORT_ENDING: &str = "wharf --help describes all commands. wharf COMMAND --help has examples.";
@@ -60,19 +58,11 @@ pub fn build_parser() -> Command {
         .after_long_help(LONG_ENDING)
 }
 
-fn group_commands(root: &Command) -> Vec<Group<'_>> {
-    let mut groups = Vec::new();
-    for (heading, names) in GROUPS {
-        let commands = names.split(' ').filter_map(|name| root.find_subcommand(name)).collect();
-        groups.push(Group { heading, commands });
-    }
-    let is_grouped = |name: &str| GROUPS.iter().any(|(_, names)| names.split(' ').any(|known| known == name));
-    let visible = root.get_subcommands().filter(|command| !command.is_hide_set());
-    let commands = Vec::from_iter(visible.filter(|command| !is_grouped(command.get_name())));
-    if !commands.is_empty() {
-        groups.push(Group { heading: OTHER_HEADING, commands });
-    }
-    groups
+fn group_commands(root: &Command) -> [Group<'_>; GROUPS.len()] {
+    GROUPS.map(|(heading, names)| Group {
+        heading,
+        commands: names.split(' ').filter_map(|name| root.find_subcommand(name)).collect(),
+    })
 }
 
 /// Returns a line for each command, with its description.

@@ -7,7 +7,7 @@ pub(super) const DEFAULT_WIDTH: usize = 100;
 /// Spaces between two columns.
 pub(super) const SPACING: usize = 2;
 /// Columns that are never left out: they identify a row, or are what people look for.
-const KEPT_COLUMNS: [&str; 9] =
+pub(super) const KEPT_COLUMNS: [&str; 9] =
     ["NAME", "NODE", "STATE", "PORTS", "TIME", "ACTION", "RUNNING", "RULE", "RESULT"];
 /// Columns with sentences. They are never left out either, and are wrapped if they are the last.
 const WRAPPED_COLUMNS: [&str; 4] = ["MESSAGE", "PROBLEM", "CHANGES", "EVENTS"];

@@ -20,13 +20,16 @@ pub fn object_table(objects: &[Object], wide: bool) -> Table {
     build_table(objects, wide, find_terminal_width())
 }
 
-/// Returns the table of some rows with all its columns, because later rows may need them.
+/// Returns the table of some rows with all its columns.
 pub(super) fn row_table(rows: impl IntoIterator<Item = Row>, wide: bool) -> Table {
     create_grid(rows, wide).map_or_else(Table::without_headers, |grid| grid.into_table(None))
 }
 
-/// Returns the table of some rows, which fits into the terminal.
+/// Returns the table of some rows, which fits into the terminal. A wide table keeps all its columns.
 pub fn fit_rows(rows: impl IntoIterator<Item = Row>, wide: bool) -> Table {
+    if wide {
+        return row_table(rows, wide);
+    }
     create_grid(rows, wide).map_or_else(Table::without_headers, |grid| fit_table(grid.headers, grid.rows))
 }
 
@@ -39,6 +42,8 @@ pub(super) fn list_rows(objects: &[Object]) -> impl Iterator<Item = Row> {
 fn build_table(objects: &[Object], wide: bool, width: Option<usize>) -> Table {
     let Some(mut grid) = create_grid(list_rows(objects), wide) else { return Table::without_headers() };
     match width {
+        // The user has asked for all columns. Those that do not fit go below their rows.
+        Some(width) if wide => grid.shorten_images(width),
         Some(width) => {
             grid.fit(width);
             return grid.into_wrapped_table(width);

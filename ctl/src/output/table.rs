@@ -1,6 +1,10 @@
 //! Tables without borders, in the style of kubectl.
 
-use super::{Ink, Style, find_terminal_width, fit::SPACING, sanitize, use_colours};
+use super::{
+    Ink, Style, find_terminal_width,
+    fit::{KEPT_COLUMNS, SPACING},
+    sanitize, use_colours,
+};
 use comfy_table::{Cell, Color, ColumnConstraint, ContentArrangement, Width, presets::NOTHING};
 
 /// Start of the lines below a row.
@@ -22,6 +26,16 @@ pub struct Table {
 /// Index and width of each column that stands in the rows.
 #[derive(Clone)]
 pub struct Layout(Vec<(usize, usize)>);
+
+/// Order in which columns get a place in the rows.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Rank {
+    First,
+    Name,
+    Important,
+    Other,
+    Empty,
+}
 
 impl Layout {
     fn is_too_wide(&self, terminal_width: Option<usize>) -> bool {
@@ -71,7 +85,7 @@ impl Table {
         self.render()
     }
 
-    /// Returns the columns that fit into the terminal. The first column always stays, and the widest leave first.
+    /// Returns the columns that fit into the terminal. Within a rank, narrow columns get their place first.
     fn choose_layout(&self) -> Layout {
         let measure = |column: usize| {
             let texts = self.rows.iter().chain([&self.headers]).filter_map(|row| row.get(column));
@@ -87,12 +101,31 @@ impl Table {
             return layout;
         }
         let count = self.rows.iter().chain([&self.headers]).map(Vec::len).max().unwrap_or(0);
-        let mut layout = Layout((0..count).map(|column| (column, measure(column))).collect());
-        while self.wrapped_width.is_none() && layout.is_too_wide(self.terminal_width) {
-            let widest = (1..layout.0.len()).max_by_key(|position| layout.0[*position].1).unwrap_or(1);
-            layout.0.remove(widest);
+        let mut columns = Vec::from_iter((0..count).map(|column| (column, measure(column))));
+        if self.wrapped_width.is_some() {
+            return Layout(columns);
         }
+        columns.sort_by_key(|&(column, width)| (self.rank_column(column), width));
+        let mut layout = Layout(Vec::new());
+        for column in columns {
+            layout.0.push(column);
+            if layout.is_too_wide(self.terminal_width) {
+                layout.0.pop();
+            }
+        }
+        layout.0.sort_unstable();
         layout
+    }
+
+    fn rank_column(&self, column: usize) -> Rank {
+        let is_empty = || self.rows.iter().filter_map(|row| row.get(column)).all(String::is_empty);
+        match self.headers.get(column).map_or("", String::as_str) {
+            _ if column == 0 => Rank::First,
+            "NAME" | "USER" => Rank::Name,
+            header if KEPT_COLUMNS.contains(&header) => Rank::Important,
+            _ if is_empty() => Rank::Empty,
+            _ => Rank::Other,
+        }
     }
 
     /// Returns the text of the table, without trailing spaces.
@@ -229,6 +262,13 @@ a           failed   no such image
         ] {
             assert_eq!(create(cells).render_after(&mut layout), expected);
         }
+    }
+
+    #[test]
+    fn a_long_name_stays_in_its_row() {
+        let mut table = Table { terminal_width: Some(20), ..Table::new(&["ROLE", "NAME", "AGE"]) };
+        row(&mut table, ["user", "a-longer-name", "7m"]);
+        assert_eq!(table.render(), "ROLE  NAME\nuser  a-longer-name\n    age: 7m\n");
     }
 
     #[test]

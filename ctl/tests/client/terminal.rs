@@ -54,6 +54,8 @@ fn problems_and_plans_have_colours_and_break_between_words() {
         .script
         .set_objects(vec![Object { object: Some(object::Object::Node(lost)) }, controller("c1", "leader")]);
     expect_fit(&cluster, "status", LONG_TEXT);
+    // These tables leave out no column, so some cells go below their row.
+    expect_fit(&cluster, "get nodes -o wide", &format!("message: {LONG_TEXT}"));
     let shown = show(&cluster, "status", "");
     assert!(
         shown.contains(&format!("{RED}critical:")) && shown.contains(&format!("wharf node rm {name}")),

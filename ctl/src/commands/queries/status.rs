@@ -86,7 +86,10 @@ fn print_list(list: &Problems, args: &Status) -> Result<()> {
             }
             print_line(&summarize(list, ""))?;
             if !list.without_backup.is_empty() {
-                eprintln!("{}", sanitize(&list.without_backup));
+                eprintln!(
+                    "{}",
+                    Style::detect().wrap("", 2, &[(Ink::Plain, &sanitize(&list.without_backup))])
+                );
             }
             Ok(())
         }

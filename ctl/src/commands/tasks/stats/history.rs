@@ -109,7 +109,8 @@ fn render_steps(kind: Kind, history: &UsageHistory) -> String {
                 (point.at..point.at + history.step).contains(&mark.at)
                     && (mark.service == series.name || history.series.len() == 1)
             };
-            let events = Vec::from_iter(history.marks.iter().filter(is_own).map(UsageMark::describe));
+            let mut events = Vec::from_iter(history.marks.iter().filter(is_own).map(UsageMark::describe));
+            events.dedup();
             row.extend((kind != Kind::Route).then(|| events.join(", ")));
             rows.push(row);
         }
