@@ -143,7 +143,7 @@ fn render_consequences(consequences: &[&Problem]) -> Markup {
         @if !consequences.is_empty() {
             ul aria-label="Consequences" {
                 @for problem in consequences.iter().take(MAX_CONSEQUENCES) {
-                    li data-key=(problem.id) { (link_subject(problem)) ": " (problem.reason) }
+                    li data-key=(problem.id) { span .muted { "Causes: " } (link_subject(problem)) ": " (problem.reason) }
                 }
                 @if consequences.len() > MAX_CONSEQUENCES { li { "And " (consequences.len() - MAX_CONSEQUENCES) " more." } }
             }

@@ -50,6 +50,8 @@ pub(super) fn choose_offer(problem: &Problem, remedy: &Remedy, rights: &Rights) 
             restrict(Action::Deploy, &purpose, "deploy", buttons::render_rollback(service, remedy.version))
         }
         _ => match replace_command(&remedy.command, problem, rights) {
+            // The text would only repeat the label.
+            Some(button) if remedy.command.starts_with("wharf logs ") => Offer::Button(button),
             Some(button) => Offer::Explained(remedy.text.replace(", and run:", ":"), button),
             None => Offer::Advice(html! { (remedy.text) " " (render_command(&remedy.command)) }),
         },

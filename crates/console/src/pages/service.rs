@@ -132,12 +132,16 @@ pub(super) fn render_rollout(service: &Service, rights: &Rights) -> Markup {
         @if let Some(rollout) = active {
             div .card .rollout data-key={ "rollout " (service.id) } {
                 p {
-                    (render_state(Tone::Busy, &service.name)) " is " (rollout.state) " from version " (rollout.from) " to " (rollout.to) ": "
-                    (service.up_to_date) " of " (service.desired) " tasks are done"
+                    (render_state(Tone::Busy, &service.name))
+                    @if rollout.canary { " tries version " (rollout.to) " as a canary beside version " (rollout.from) } @else {
+                        " is " (rollout.state) " from version " (rollout.from) " to " (rollout.to) ": "
+                        (service.up_to_date) " of " (service.desired) " tasks are done"
+                    }
                     @for note in [&rollout.message, &service.waiting] { @if !note.is_empty() { small { (note) } } }
                 }
-                (render_bar(service.up_to_date.into(), service.desired.into(), None))
-                @if rollout.canary && rights.allows(Action::Deploy, &service.stack) {
+                @if !rollout.canary {
+                    (render_bar(service.up_to_date.into(), service.desired.into(), None))
+                } @else if rights.allows(Action::Deploy, &service.stack) {
                     div .actions { (buttons::render_promote(&service.name)) (buttons::render_rollback(&service.name, rollout.from)) }
                 }
             }

@@ -54,7 +54,7 @@ pub(super) async fn load(visitor: &Visitor) -> Result<View> {
     let roots = split_consequences(&problems).len();
     let title = if roots == 0 { "Overview".to_owned() } else { count(roots, "problem") };
     let content = html! {
-        (render_verdict(&services, &nodes, &problems, roots))
+        (render_verdict(&services, &nodes, &problems, roots, &incomplete))
         @if !incomplete.is_empty() { p #incomplete .muted { "Problems may be missing: " (incomplete) "." } }
         (render_problems(&problems, &visitor.rights))
         (render_figures(&services, &nodes, &used))
@@ -70,8 +70,14 @@ pub(super) async fn load(visitor: &Visitor) -> Result<View> {
     Ok(View { watches, outlook, ..View::new(&title, "./", content) })
 }
 
-/// `roots` is the number of problems without their consequences.
-fn render_verdict(services: &[Service], nodes: &[Node], problems: &[Problem], roots: usize) -> Markup {
+/// `roots` is the number of problems without their consequences. `incomplete` says why problems may be missing.
+fn render_verdict(
+    services: &[Service],
+    nodes: &[Node],
+    problems: &[Problem],
+    roots: usize,
+    incomplete: &str,
+) -> Markup {
     let changing = services.iter().filter(|service| judge_service(service, &[]).0 == Tone::Busy).count();
     let (tone, verdict) = match (problems.first(), changing) {
         (Some(worst), _) => (
@@ -79,6 +85,7 @@ fn render_verdict(services: &[Service], nodes: &[Node], problems: &[Problem], ro
             format!("{} {} attention", count(roots, "problem"), if roots == 1 { "needs" } else { "need" }),
         ),
         (None, 0) if nodes.is_empty() => (Tone::Quiet, "The cluster has no nodes yet".to_owned()),
+        (None, 0) if !incomplete.is_empty() => (Tone::Quiet, "No problem is known".to_owned()),
         (None, 0) => (Tone::Good, "Everything is all right".to_owned()),
         (None, _) => (
             Tone::Busy,
@@ -140,5 +147,17 @@ fn render_first_steps(visitor: &Visitor, nodes: &[Node]) -> Markup {
                 a .button .primary href="deploy" { "Deploy a stack" }
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_incomplete_list_does_not_say_that_all_is_right() {
+        let render = |incomplete| render_verdict(&[], &[Node::default()], &[], 0, incomplete).into_string();
+        assert!(render("").contains("Everything is all right"));
+        assert!(render("the leader is new").contains("No problem is known"));
     }
 }

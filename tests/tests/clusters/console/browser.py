@@ -99,14 +99,16 @@ class Console:
     def shows(self, selector, text):
         expect(self.page.locator(selector)).to_contain_text(text)
 
-    def inspect(self, name):
+    def inspect(self, name, height=DESKTOP["height"]):
         """Checks that the page fits on a phone and contains no HTML of users. Saves its pictures on request."""
         # Hostile texts of the tests try to add this element.
         assert self.page.locator("marquee").count() == 0, name
-        looks = [("phone", PHONE, "light"), ("dark", DESKTOP, "dark"), ("light", DESKTOP, "light")]
+        desktop = {**DESKTOP, "height": height}
+        looks = [("phone", PHONE, "light"), ("dark", desktop, "dark"), ("light", desktop, "light")]
         for look, size, theme in looks if PICTURES else [looks[0], looks[2]]:
             self.page.set_viewport_size(size)
             assert self.page.evaluate("document.documentElement.scrollWidth <= innerWidth"), f"{name} is too wide for {size}"
             if PICTURES:
                 self.page.emulate_media(color_scheme=theme)
                 self.page.screenshot(path=f"{PICTURES}/{name}-{look}.png", full_page=look == "phone")
+        self.page.set_viewport_size(DESKTOP)

@@ -132,7 +132,7 @@ def deploy(console):
     expect(page.locator("#plan tr", has_text="shop/db.1")).to_contain_text("a1")
     assert page.locator("#coloured > div").all_text_contents() == SHOP.split("\n")
     expect(page.locator("#plan")).to_contain_text("port 8080/tcp (to 80) of every node is open to everybody")
-    console.inspect("deploy")
+    console.inspect("deploy", height=1480)
     console.follow("Apply this plan", "button")
     expect(page.locator("#tasks .state.good")).to_have_count(3)
     expect(page.locator("#tasks .usage").first).to_contain_text(re.compile("%.*[1-9][0-9]*[KM]iB"))
@@ -155,7 +155,7 @@ def update(console):
     console.shows("#heading", "running")
     console.shows("#versions", re.compile("image.*busybox:1.* → .*busybox:2"))
     console.shows("#settings", re.compile("command.*sh -c 'i=0.*secret shop_key.*wharf inspect shop/web", re.S))
-    console.inspect("service")
+    console.inspect("service", height=925)
 
     # The delay keeps the rollout on the page, however slow the browser is.
     slow = SHOP.replace("monitor: 1s", "delay: 1h").replace("${TAG}", "2").replace("correct-horse", "new").replace("environment: KEY", "environment: WHARF")
@@ -320,6 +320,7 @@ def promote_canary(console):
     wharf("apply", "-f", "-", "--yes", stdin=CANARY % 1)
     wharf("apply", "-f", "-", "--yes", stdin=CANARY % 2)
     console.open("service?name=trial/web")
+    console.shows(".rollout", "tries version 2 as a canary")
     console.inspect("canary")
     console.confirm("Promote")
     console.shows("#notice", "The update of trial/web continues")
