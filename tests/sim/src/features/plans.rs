@@ -120,7 +120,8 @@ impl Scenario {
                 template.container.writes_data() || template.restart.condition == RestartCondition::None
             };
             named.extend(
-                late.filter(|task| state.template_of(task).is_some_and(is_unique)).map(|task| task.service),
+                late.filter(|task| state.template_of(task).is_some_and(|template| is_unique(template)))
+                    .map(|task| task.service),
             );
             let waiting = scenario.visitors.waiting.iter().filter_map(|id| before.service(*id));
             let surprises = waiting.filter(|service| {
