@@ -96,9 +96,8 @@ impl<'a> Staging<'a> {
     /// data, and copies of a directory around it need a volume that the agent manages.
     pub(super) fn can_stay(&self, spec: &v1::StackSpec, offer: &OfferedMount) -> bool {
         let (state, name) = (self.contents.state, name_volume(self.contents.stack, &offer.source));
-        let has_settings = spec.volumes.get(&name).is_some_and(|declared| {
-            declared.backup.is_some() || !declared.options.is_empty() || !declared.labels.is_empty()
-        });
+        let settings = spec.volumes.get(&name).cloned().unwrap_or_default();
+        let has_settings = v1::VolumeSpec { directory: None, ..settings } != v1::VolumeSpec::default();
         let is_around = |other: &OfferedMount| {
             find_inner_path(&other.source, &offer.source).is_some_and(|rest| !rest.is_empty())
         };
