@@ -62,19 +62,21 @@ struct Trial {
 }
 
 fn find_index(node: &str) -> usize {
-    node[1..].parse::<usize>().unwrap() - 1
+    node[1..].parse::<usize>().expect("nodes have numbers") - 1
 }
 
 impl Trial {
     fn start(agents: u8, args: &[&str]) -> Self {
-        let directory = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().expect("create a directory");
         let root = directory.path().display().to_string();
-        fs::create_dir(format!("{root}/witness")).unwrap();
-        fs::write(format!("{root}/witness/log"), "").unwrap();
-        fs::write(format!("{root}/state"), "running\n").unwrap();
-        fs::write(format!("{root}/systemctl"), format!("#!/bin/sh\ncat {root}/state\n")).unwrap();
+        fs::create_dir(format!("{root}/witness")).expect("create a directory");
+        fs::write(format!("{root}/witness/log"), "").expect("write a file");
+        fs::write(format!("{root}/state"), "running\n").expect("write a file");
+        fs::write(format!("{root}/systemctl"), format!("#!/bin/sh\ncat {root}/state\n"))
+            .expect("write a file");
         for name in ["witness", "witness/log", "systemctl"] {
-            fs::set_permissions(format!("{root}/{name}"), fs::Permissions::from_mode(0o777)).unwrap();
+            fs::set_permissions(format!("{root}/{name}"), fs::Permissions::from_mode(0o777))
+                .expect("set the mode");
         }
         let agent_args = ["--shared-dir", &root].iter().chain(args).map(ToString::to_string).collect();
         let agent_path = format!("{root}:{}", std::env::var("PATH").unwrap_or_default());
@@ -89,7 +91,7 @@ impl Trial {
     }
 
     fn read_witness(&self) -> Vec<Entry> {
-        let text = fs::read_to_string(self.directory.path().join("witness/log")).unwrap();
+        let text = fs::read_to_string(self.directory.path().join("witness/log")).expect("read the witness");
         let parse = |line: &str| {
             let [word, node, first, second] = line.split(' ').collect::<Vec<_>>()[..] else { return None };
             let (node, first, second) = (node.to_owned(), first.parse().ok()?, second.parse().ok()?);
@@ -113,7 +115,9 @@ impl Trial {
             let tasks = if writer.is_none() { self.cluster.all_tasks(SERVICE) } else { Vec::new() };
             (writer, tasks)
         };
-        wait_until("a node confirms writes", TIMEOUT, read, |(writer, _)| writer.is_some()).0.unwrap()
+        wait_until("a node confirms writes", TIMEOUT, read, |(writer, _)| writer.is_some())
+            .0
+            .expect("there is a writer")
     }
 
     /// Waits until the standby has all that was written before this call. Returns the writer and the standby.
@@ -128,7 +132,7 @@ impl Trial {
         };
         let read = || self.cluster.run_line("volume ls");
         parse(&wait_until("the standby has a recent copy", TIMEOUT, read, |list| parse(list).is_some()))
-            .unwrap()
+            .expect("it was parsed before")
     }
 
     /// Waits until the volume has a problem of this kind, and returns all problems with their texts.
@@ -183,9 +187,16 @@ impl Trial {
         let events = self.cluster.events();
         let failovers = events.iter().filter(|event| event.name == VOLUME && event.action == "failed over");
         let message = &failovers.max_by_key(|event| event.at).expect("the volume has failed over").message;
-        let read_word =
-            |part: usize, word: usize| message.split("; ").nth(part).unwrap().split(' ').nth(word).unwrap();
-        (read_word(1, 0).parse().unwrap(), read_word(2, 1).to_owned())
+        let read_word = |part: usize, word: usize| {
+            message
+                .split("; ")
+                .nth(part)
+                .expect("the message has the word")
+                .split(' ')
+                .nth(word)
+                .expect("the message has the word")
+        };
+        (read_word(1, 0).parse().expect("the word is a number"), read_word(2, 1).to_owned())
     }
 
     /// Waits until a former writer has its data as a snapshot, and returns the directory.
@@ -203,7 +214,7 @@ impl Trial {
         while start.elapsed() < LEASE + LEASE / 5 {
             let known = self.read_witness().len();
             wait_for(situation, 30, || (self.read_witness().len() > known).then_some(()));
-            assert!(is_running(task.pid.unwrap()), "the writer has stopped {situation}");
+            assert!(is_running(task.pid.expect("the task runs")), "the writer has stopped {situation}");
         }
     }
 }
