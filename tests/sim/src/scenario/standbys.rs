@@ -257,7 +257,7 @@ impl Run {
             1 => self.cut_until[other][node] = until,
             2 => (self.cut_until[node][LEADER], self.cut_until[LEADER][node]) = (until, until),
             3 => (0..=NODES).for_each(|other| {
-                (self.cut_until[node][other], self.cut_until[other][node]) = (until, until)
+                (self.cut_until[node][other], self.cut_until[other][node]) = (until, until);
             }),
             4 => self.nodes[node].paused_until = until,
             5 => {
