@@ -23,6 +23,20 @@ use wharf_proto::v1::{
     VolumeSpec,
 };
 
+/// Describes the effect of `wharf volume use`. A standby gets the volume only later.
+async fn describe_use(client: &Client, name: &str, node: &str) -> String {
+    // The command itself was successful.
+    let volumes = into_volumes(client.get(&list_request(Kind::Volume)).await.unwrap_or_default());
+    let standby =
+        volumes.iter().find(|volume| volume.name == name).and_then(|volume| volume.standby.as_ref());
+    match standby.filter(|standby| standby.node == node || standby.node_id == node) {
+        Some(_) => {
+            format!("{node} takes volume {name} over as soon as the lease of its present node has ended")
+        }
+        None => format!("volume {name} is now on {node}"),
+    }
+}
+
 /// Runs a subcommand of `wharf volume`.
 ///
 /// # Errors
@@ -84,7 +98,7 @@ pub(crate) async fn run(client: &Client, command: VolumeCommand, wait_timeout: D
             match is_task(&name) {
                 true => print_line(&format!("{name} now uses its directories on {node}")),
                 false => {
-                    print_line(&format!("volume {name} is now on {node}"))?;
+                    print_line(&describe_use(client, &name, &node).await)?;
                     copies::report_backup_trouble(client, &[name]).await;
                     Ok(())
                 }

@@ -48,6 +48,44 @@ volumes:
   index: SETTINGS
 ";
 
+/// Counts like `COUNTER`, but in two databases of SQLite. One is in a volume with backups, and the other in a path of the project.
+const SQLITE: &str = r#"
+name: shop
+services:
+  db:
+    image: IMAGE
+    init: true
+    command:
+      - python3.11
+      - -c
+      - |
+        import os, sqlite3, time
+        def record(word, *numbers):
+            with open('/witness/log', 'a') as log:
+                log.write(' '.join([word, os.environ['NODE'], *map(str, numbers)]) + '\n')
+        files = [sqlite3.connect(path + '/db', isolation_level=None) for path in ['/data', '/index']]
+        for db in files:
+            db.execute('PRAGMA journal_mode=WAL')
+            db.execute('CREATE TABLE IF NOT EXISTS orders (id INTEGER PRIMARY KEY)')
+            assert db.execute('PRAGMA integrity_check').fetchone()[0] == 'ok'
+        n, other = [db.execute('SELECT count(*) FROM orders').fetchone()[0] for db in files]
+        record('start', n, other)
+        if other < n:
+            files[1].execute('INSERT INTO orders VALUES (?)', [n])
+        while True:
+            n += 1
+            for db in files:
+                db.execute('INSERT INTO orders VALUES (?)', [n])
+            record('ok', n, int(time.time()))
+            time.sleep(0.2)
+    environment: {NODE: '{{.Node.Hostname}}'}
+    volumes: ['data:/data', './index:/index', 'WITNESS:/witness']
+volumes:
+  data: {x-wharf-backup: {repository: REPOSITORY, secrets: {password: word}}, SETTINGS}
+  dir.index: {SETTINGS}
+secrets: {word: {file: ./word}}
+"#;
+
 /// Line of the witness. A start has the numbers of the entries that it has found in two places.
 #[derive(Clone, Debug, PartialEq)]
 enum Entry {
@@ -274,8 +312,11 @@ fn a_separated_writer_stops_before_its_standby_starts_and_keeps_its_data() {
 fn planned_changes_lose_nothing_and_an_old_copy_waits_for_a_person() {
     // Without their port, the nodes send everything through the leader.
     let mut trial = Trial::start(2, &["--image-port", "0"]);
-    let image = import_busybox(&trial.cluster, "1");
-    trial.apply(COUNTER, &image, "{x-wharf-standby: {max_loss: 20s}}");
+    let (image, repository) = (trial.cluster.import_server("web"), trial.cluster.path("repository"));
+    fs::create_dir(&repository).unwrap();
+    trial.cluster.write_file("word", "word");
+    let stack = SQLITE.replace("REPOSITORY", &repository);
+    trial.apply(&stack, &image, "x-wharf-standby: {max_loss: 20s}");
     let (first, second) = trial.wait_for_copy();
     trial.cluster.run_ok(&["volume", "move", VOLUME, "--to", &second]);
     trial.wait_for_writes(|node| node == second);
@@ -312,7 +353,7 @@ fn planned_changes_lose_nothing_and_an_old_copy_waits_for_a_person() {
     let status = trial.wait_for_problem("failover-waiting");
     let command = format!("volume use {VOLUME} --node {first}");
     assert!(status.contains(&command), "{status}");
-    trial.cluster.run_line(&command);
+    assert!(trial.cluster.run_line(&command).contains("as soon as the lease"));
     trial.wait_for_writes(|node| node == first);
     let (lost, reported) = (trial.check_witness().pop().unwrap().unwrap(), trial.read_failover().0);
     assert!(reported > 20 && lost <= reported + 2, "{lost} s are lost, and {reported} s were reported");
@@ -321,15 +362,21 @@ fn planned_changes_lose_nothing_and_an_old_copy_waits_for_a_person() {
 
     let note = trial.locate(&first, &format!("{VOLUME}/_data/.note"));
     fs::write(&note, "saved").unwrap();
+    trial.cluster.run_line("volume backup shop_data");
+    let task = trial.find_task();
     trial.cluster.run_line("scale shop/db=0");
+    wait_for("the task has ended", TIMEOUT, || (!is_running(task.pid.unwrap())).then_some(()));
     trial.cluster.run_line("volume snapshot shop_data --name saved");
-    fs::write(&note, "changed").unwrap();
-    trial.cluster.run_line("volume restore shop_data --snapshot saved --yes");
-    assert_eq!(fs::read_to_string(&note).unwrap(), "saved");
+    trial.cluster.run_line("volume backup shop_data");
+    for origin in ["--snapshot saved", "--backup latest"] {
+        fs::write(&note, "changed").unwrap();
+        trial.cluster.run_line(&format!("volume restore shop_data {origin} --yes"));
+        assert_eq!(fs::read_to_string(&note).unwrap(), "saved", "{origin}");
+    }
     trial.cluster.run_line("scale shop/db=1");
     trial.wait_for_copy();
 
-    trial.apply(COUNTER, &image, "{}");
+    trial.apply(&stack, &image, "labels: {}");
     let list_units =
         || [&first, &second].map(|node| fs::read_dir(trial.locate(node, ".standby")).unwrap().count());
     wait_until("the nodes have deleted their files", TIMEOUT, list_units, |counts| *counts == [0, 0]);

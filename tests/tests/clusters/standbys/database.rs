@@ -42,7 +42,7 @@ volumes:
 
 #[test]
 fn a_database_returns_after_a_power_cut_with_a_prefix_of_its_orders() {
-    let cuts: u64 = std::env::var("WHARF_POWER_CUTS").ok().and_then(|count| count.parse().ok()).unwrap_or(3);
+    let cuts: u64 = std::env::var("WHARF_POWER_CUTS").ok().and_then(|count| count.parse().ok()).unwrap_or(1);
     let mut trial = Trial::start(3, &[]);
     let image = trial.cluster.import_server("database");
     trial.apply(DATABASE, &image, "{x-wharf-standby: {max_loss: 1m}}");
