@@ -24,6 +24,8 @@ use wharf_proto::v1::Problem;
 const INTERVAL: Duration = Duration::from_secs(3);
 /// The pause after a simulation is this many times as long as the simulation.
 const PAUSE_FACTOR: u32 = 9;
+/// Longest such pause. The results are outdated meanwhile.
+const MAX_PAUSE: Duration = Duration::from_secs(30);
 
 /// Latest results for the nodes that have the problem.
 pub(super) type LossRisks = Arc<Mutex<BTreeMap<NodeId, Problem>>>;
@@ -52,7 +54,7 @@ pub(super) async fn watch(core: Arc<Core>, risks: LossRisks) {
                 Some(problem) => drop(risks.lock().insert(node, problem)),
                 None => drop(risks.lock().remove(&node)),
             }
-            sleep(started.elapsed() * PAUSE_FACTOR).await;
+            sleep((started.elapsed() * PAUSE_FACTOR).min(MAX_PAUSE)).await;
         }
     }
 }

@@ -143,7 +143,10 @@ fn read_measurements(
 ) -> Measurements {
     let proxy_failures = sessions.with_dispatcher(|dispatcher, _, _| dispatcher.list_proxy_failures());
     let mut observed = core.problems.removed_nodes.list_problems();
-    observed.extend(risks.lock().values().cloned());
+    // The simulations may be in a long pause when an admin turns the check off.
+    if core.published.state().balance_settings().checks_node_loss {
+        observed.extend(risks.lock().values().cloned());
+    }
     observed.extend(outages.lock().iter().cloned());
     Measurements { recent: sessions.reported.read_recent(), proxy_failures, observed }
 }

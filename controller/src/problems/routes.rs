@@ -13,7 +13,9 @@ use wharf_cluster::{
     routing::{Routing, certificates::list_entrances, describe_shadow},
     state::State,
 };
-use wharf_problems::{Traffic, Work, describe_lost_proxies, find_route_errors, find_route_problem};
+use wharf_problems::{
+    Traffic, Work, describe_lost_proxies, find_route_errors, find_route_problem, suspect_update,
+};
 use wharf_proto::v1;
 use wharf_routes::{
     control::Entrance,
@@ -124,7 +126,15 @@ impl RouteIndex {
         let services = list_backends(route).filter_map(|id| state.service(id));
         let wanted = services.filter(|service| is_meant_to_run(state, service));
         traffic.replaced = wanted.map(|service| find_replacement_time(state, service)).min()?.0;
-        find_route_errors(&describe_route(state, &self.entrances, route, source, None, now), traffic, now.0)
+        let view = describe_route(state, &self.entrances, route, source, None, now);
+        let mut problem = find_route_errors(&view, traffic, now.0)?;
+        // Failures that are older than an update say nothing about it.
+        if let Some(service) = list_backends(route).find_map(|id| state.service(id))
+            && !(1..traffic.replaced).contains(&outcomes.last_failure)
+        {
+            suspect_update(&mut problem, state, service, now.0);
+        }
+        Some(problem)
     }
 }
 

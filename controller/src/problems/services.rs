@@ -13,7 +13,7 @@ use wharf_cluster::{
 use wharf_problems::{
     Kind, NodeAbsence, Severity, StrandedVolume, TypedProblem, Work, explain_parted_volumes,
     explain_stranded_volume, find_ended_server, find_image_problem, find_logged_task, find_next_deadline,
-    find_service_problem, is_settled,
+    find_service_problem, is_settled, suspect_update,
 };
 use wharf_proto::v1::Problem;
 
@@ -23,6 +23,8 @@ const MAX_SLOTS: usize = 50;
 const IMAGE_INTERVAL: u64 = 5 * 60_000;
 /// Time between two examinations of a problem that names the age of a backup, in milliseconds.
 pub(super) const AGE_INTERVAL: u64 = 60_000;
+/// Signal of `wharf kill`.
+const SIGKILL: u8 = 9;
 /// Kinds that a node can cause. A program that keeps failing does that on every node.
 const KINDS_OF_NODES: [Kind; 3] = [Kind::NoNode, Kind::ServiceWaiting, Kind::SlowStart];
 
@@ -92,6 +94,9 @@ pub(super) fn examine_service(
             }
         }
         Some(problem) if service.spec.mode.is_job() => excuse_stopped_job(state, problem),
+        Some(problem) if problem.kind() == Some(Kind::ServiceFailing) => {
+            suspect_update(problem, state, service, now.0)
+        }
         _ => {}
     }
     let update = assess(state, service, now);
@@ -139,6 +144,13 @@ fn find_stranded_volume<'a>(state: &'a State, task: &Task) -> Option<StrandedVol
 /// Marks the failure of a job as planned, if a drain or a shutdown has stopped it. Its work is still missing afterwards.
 fn excuse_stopped_job(state: &State, problem: &mut Problem) {
     let task = find_logged_task(problem).and_then(|id| state.task(id.parse().ok()?));
+    // The remedy for a run that hangs is such a signal.
+    let exit = task.filter(|task| !task.status.unhealthy).and_then(|task| task.status.exit);
+    if problem.kind() == Some(Kind::JobFailed)
+        && exit.is_some_and(|exit| exit.signal == Some(SIGKILL) && !exit.oom_killed)
+    {
+        Severity::Warning.name().clone_into(&mut problem.severity);
+    }
     let work = match task.and_then(|task| task.stop_reason) {
         Some(StopReason::NodeDrained) => Work::Drain,
         Some(StopReason::NodeShutDown) => Work::Shutdown,
@@ -159,6 +171,8 @@ fn is_slot_calm(state: &State, service: &Service, tasks: &[&Arc<Task>], now: Tim
         Some(last) if last.is_final() => {
             last.status.state == TaskState::Complete && service.spec.mode.is_job()
         }
+        // Its task tells since when a run really runs.
+        Some(_) if service.spec.schedule.is_some() => false,
         _ => tasks.iter().all(|task| is_calm(task)),
     }
 }

@@ -117,6 +117,24 @@ fn a_lost_node_causes_the_problems_of_its_services_and_a_new_leader_finds_the_sa
 }
 
 #[test]
+fn a_recent_update_is_a_suspect_but_a_restart_is_not() {
+    let (mut leader, _) = Leader::start();
+    let name = ServiceName::new("shop", "web");
+    let mut spec = ServiceSpec::default();
+    spec.template.container.image = "web:2".to_owned();
+    let changes = [apply_shop([("web", spec)]), Command::RestartService { service: name.clone() }];
+    for (change, count) in changes.into_iter().zip([1, 0]) {
+        leader.execute(change);
+        let mut service = (**leader.state.service_named(&name).unwrap()).clone();
+        let rollout = service.rollout.as_mut().unwrap();
+        (rollout.state, rollout.from) = (wharf_cluster::model::RolloutState::Completed, rollout.to - 1);
+        let mut problem = wharf_proto::v1::Problem::default();
+        wharf_problems::suspect_update(&mut problem, &leader.state, &service, leader.now.0);
+        assert_eq!(problem.remedies.len(), count, "{problem:?}");
+    }
+}
+
+#[test]
 fn a_drain_is_planned_work() {
     let (mut leader, node) = Leader::start();
     leader.execute(Command::SetAvailability { node, availability: Availability::Drained });

@@ -45,8 +45,9 @@ fn convert_stack(state: &State, stack: &model::Stack) -> v1::Stack {
         // `desired` is the number of completions for a job, so only its completed slots count. For other services, slots
         // whose task has completed and is not started again (`finished`) count as running, so that `running` reaches
         // `desired`.
-        view.running +=
-            if service.spec.mode.is_job() { counts.completed } else { counts.running + counts.finished };
+        // A run counts from its start, because it is only desired until its end.
+        let counts_completions = service.spec.mode.is_job() && !service.spec.has_runs();
+        view.running += if counts_completions { counts.completed } else { counts.running + counts.finished };
         view.desired += counts.desired;
         view.asleep += u32::from(state.activity(service) == model::Activity::Asleep);
     }

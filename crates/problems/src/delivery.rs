@@ -4,14 +4,16 @@ use wharf_cluster::{
     access::find_service_owner,
     ids::Timestamp,
     image_updates::{Assessment, Stage},
-    model::{Commit, Deployment, DeploymentState, RollbackCause, Rollout, Service, Source, Target},
+    model::{
+        Commit, Deployment, DeploymentState, RollbackCause, Rollout, Service, Source, Target, TaskState,
+    },
     state::State,
 };
 use wharf_proto::v1::{Problem, Remedy};
 
 use crate::{
     Kind, Severity,
-    problem::{advise, create_problem, offer_log},
+    problem::{advise, create_problem, offer_all_logs, offer_log},
 };
 
 /// Time for which a registry may give no answer about new images.
@@ -61,13 +63,23 @@ fn judge_deployment(state: &State, source: &str, stack: &str, deployment: &Deplo
     Some(Problem { stack: stack.to_owned(), since: deployment.since.0, ..problem })
 }
 
-/// Offers the log of a task that has failed with a commit, if its service was rolled back.
+/// Offers the log of a task that has failed with a commit.
 fn offer_failed_log(state: &State, stack: &str, deployment: &Deployment) -> Option<Remedy> {
     let applied = deployment.applied?;
     let rollouts = state.services_of(stack).filter_map(|service| service.rollout.as_ref());
-    rollouts.filter(|rollout| rollout.started >= applied).find_map(|rollout| match rollout.cause {
-        Some(RollbackCause::Task(task, _)) => Some(offer_log(&task.to_string())),
-        _ => None,
+    let of_rollback =
+        rollouts.filter(|rollout| rollout.started >= applied).find_map(|rollout| match rollout.cause {
+            Some(RollbackCause::Task(task, _)) => Some(offer_log(&task.to_string())),
+            _ => None,
+        });
+    // Only the history remembers a service that the commit had added.
+    of_rollback.or_else(|| {
+        let mut records = state.history().iter().rev().take_while(|record| record.at >= applied);
+        let failure = records.find(|record| {
+            (&*record.kind, &*record.action) == ("task", TaskState::Failed.name())
+                && record.name.split_once('/').is_some_and(|(owner, _)| owner == stack)
+        })?;
+        Some(offer_all_logs(&failure.name))
     })
 }
 

@@ -3,15 +3,15 @@
 use wharf_cluster::{
     ids::Timestamp,
     keywords::Keyword,
-    model::{self, ExecutionState, Overlap},
+    model::{self, ExecutionState, Overlap, TaskState},
     timetable::Timetable,
 };
-use wharf_proto::v1::{JobRun, Problem, Service};
+use wharf_proto::v1::{JobRun, Problem, Service, Task, service_spec::Mode};
 
 use crate::{
     Kind, Severity,
     problem::{advise, create_problem, offer_log, offer_restart},
-    services::SETTLING_TIME,
+    services::{APPLY, SETTLING_TIME},
 };
 
 /// Number of due times that a run may block, and the longest time for which it may block the first of them.
@@ -22,7 +22,17 @@ const DURATION_FACTOR: u64 = 2;
 /// Time for which a run that its node has interrupted is shown.
 const INTERRUPTION_MEMORY: u64 = 24 * 3_600_000;
 
+/// Returns whether a user has stopped the schedule of a job. Like a stopped service, it then has no problem.
+fn is_suspended(job: &Service) -> bool {
+    let mode = job.spec.as_ref().and_then(|spec| spec.mode.as_ref());
+    let has_no_slots = matches!(mode, Some(Mode::ReplicatedJob(mode)) if mode.completions == 0);
+    job.schedule().is_some_and(|schedule| schedule.suspended || has_no_slots)
+}
+
 pub(crate) fn find_failed_run(job: &Service) -> Option<Problem> {
+    if is_suspended(job) {
+        return None;
+    }
     let mut results = job
         .runs
         .iter()
@@ -31,6 +41,9 @@ pub(crate) fn find_failed_run(job: &Service) -> Option<Problem> {
     let run = results.next().filter(|run| run.state() == Some(ExecutionState::Failed))?;
     let log = Some(run.find_task_with_log()).filter(|task| !task.is_empty()).map(offer_log);
     let next_step = match job.parameters() {
+        [] if find_running(job).is_some() => {
+            advise("The next run has begun. To follow it:", format!("wharf logs -f {}", job.name))
+        }
         [] => offer_restart("Run it again:", &job.name),
         _ => advise("For the values of the run:", format!("wharf describe job {}", job.name)),
     };
@@ -68,32 +81,50 @@ fn find_running(job: &Service) -> Option<&JobRun> {
     job.runs.iter().find(|run| run.state() == Some(ExecutionState::Running))
 }
 
+/// Finds a job whose last runs were each replaced by the next one before they could complete.
+pub(crate) fn find_replaced_runs(job: &Service) -> Option<Problem> {
+    let is_result =
+        |run: &&JobRun| !matches!(run.state(), Some(ExecutionState::Running | ExecutionState::Skipped));
+    let results = job.runs.iter().rev().filter(is_result);
+    let replaced = Vec::from_iter(results.take_while(|run| run.state() == Some(ExecutionState::Replaced)));
+    if replaced.len() < MAX_BLOCKED_RUNS || is_suspended(job) || !job.waiting.is_empty() {
+        return None;
+    }
+    let task = Some(replaced.first()?.find_task_with_log()).filter(|task| !task.is_empty());
+    let mut remedies = Vec::from_iter(task.map(offer_log));
+    remedies.push(advise("If it needs more time, change its schedule or set overlap: skip, and run:", APPLY));
+    let title = format!("No run of {} completes", job.name);
+    let reason =
+        format!("Each of its last {MAX_BLOCKED_RUNS} runs was stopped, because the next one was due.");
+    Some(create_problem(Kind::JobOverdue, &job.name, Severity::Warning, title, &reason, remedies))
+}
+
 /// Returns the time from which the present run of a job has kept later runs from starting for too long.
-pub(crate) fn find_run_deadline(job: &Service) -> Option<u64> {
+pub(crate) fn find_run_deadline(job: &Service, tasks: &[Task]) -> Option<u64> {
     let is_replaced = |overlap: &str| Overlap::from_keyword(overlap) == Some(Overlap::Replace);
     let schedule =
         job.schedule().filter(|schedule| !schedule.suspended && !is_replaced(&schedule.overlap))?;
-    let run = find_running(job)?;
+    // The wait for a dependency is a problem of its own, and no part of the run's duration.
+    let run = find_running(job).filter(|_| job.waiting.is_empty())?;
+    let first_task =
+        tasks.iter().find(|task| task.id == run.task && task.state() == Some(TaskState::Running));
+    let started = first_task.map_or(run.started, |task| task.since);
     let schedule = model::Schedule {
         cron: schedule.cron.clone(),
         time_zone: schedule.time_zone.clone(),
         ..model::Schedule::default()
     };
     let timetable = Timetable::parse(&schedule).ok()?;
-    let first = timetable.find_next(Timestamp(run.started))?;
+    let first = timetable.find_next(Timestamp(started))?;
     let last = std::iter::successors(Some(first), |due| timetable.find_next(*due)).nth(MAX_BLOCKED_RUNS - 1);
     let blocking = last.unwrap_or(Timestamp(u64::MAX)).min(first.plus(MAX_BLOCKING_TIME));
     let completed = job.runs.iter().filter(|run| run.state() == Some(ExecutionState::Complete));
     let longest = completed.map(|run| run.since.saturating_sub(run.started)).max().unwrap_or(0);
-    Some(
-        blocking
-            .0
-            .max(run.started.saturating_add(longest.saturating_mul(DURATION_FACTOR).max(SETTLING_TIME))),
-    )
+    Some(blocking.0.max(started.saturating_add(longest.saturating_mul(DURATION_FACTOR).max(SETTLING_TIME))))
 }
 
-pub(crate) fn find_overdue_run(job: &Service, now: u64) -> Option<Problem> {
-    let since = find_run_deadline(job).filter(|deadline| *deadline < now)?;
+pub(crate) fn find_overdue_run(job: &Service, tasks: &[Task], now: u64) -> Option<Problem> {
+    let since = find_run_deadline(job, tasks).filter(|deadline| *deadline < now)?;
     let run = find_running(job)?;
     let task = Some(run.find_task_with_log()).filter(|task| !task.is_empty());
     let mut remedies = Vec::from_iter(task.map(offer_log));

@@ -7,6 +7,7 @@
 //! * `registries`: the cluster's registry, and tasks that cannot pull from it; `removed_nodes`: those that still connect
 //! * `standbys`: copies of volumes that are too old, and failovers
 //! * `state_backups`: the backups of the cluster's own state
+//! * `updates`: names a recent update as a suspect
 //! * `states`: the state of a service or a stack in one word
 //! * `causes`: finds the problem of which another one is a consequence
 //! * `ledger`: joins the problems of all objects to one list, and remembers when each began; `past`: those that have ended
@@ -36,6 +37,7 @@ mod state_backups;
 mod states;
 #[cfg(test)]
 mod tests;
+mod updates;
 
 pub use backups::{
     NodeAbsence, StrandedVolume, explain_stranded_volume, find_backup_problem, find_overdue_time,
@@ -64,3 +66,4 @@ pub use services::{find_ended_server, find_next_deadline, find_service_problem, 
 pub use standbys::find_standby_problems;
 pub use state_backups::find_state_backup_problem;
 pub use states::{Tone, find_tone, judge_service, judge_stack};
+pub use updates::suspect_update;

@@ -66,6 +66,17 @@ pub(crate) fn offer_log(task: &str) -> Remedy {
     Remedy { action: "logs".to_owned(), task: task.to_owned(), ..advice }
 }
 
+/// Offers the logs of a service or a slot, with those of its removed tasks.
+pub(crate) fn offer_all_logs(name: &str) -> Remedy {
+    advise("Read its last logs:", format!("wharf logs --all --tail 50 {name}"))
+}
+
+/// Offers the return of a service to a version of its template.
+pub(crate) fn offer_rollback(text: &str, service: &str, version: u64) -> Remedy {
+    let advice = advise(text, format!("wharf rollout undo {service} --to {version}"));
+    Remedy { action: "roll-back".to_owned(), version, ..advice }
+}
+
 /// Offers the restart of the service with this full name.
 pub(crate) fn offer_restart(text: &str, service: &str) -> Remedy {
     Remedy { action: "restart".to_owned(), ..advise(text, format!("wharf restart {service}")) }

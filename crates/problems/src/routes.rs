@@ -99,9 +99,24 @@ pub fn find_route_errors(route: &Route, traffic: Traffic<'_>, now: u64) -> Optio
     } else if !outcomes.cause.is_empty() {
         reason += &format!(" The proxy says: {}", outcomes.cause);
     }
-    // Once the queue of a hanging program is full, the proxy can no longer connect to it.
-    if outcomes.is_unanswered || !outcomes.cause.is_empty() {
+    // The text is the kernel's. Once the queue of a hanging program is full, connections time out instead.
+    if outcomes.cause.contains("Connection refused") {
+        remedies.push(advise(
+            "Compare the port at which it listens with that of the route:",
+            "wharf get routes -o wide",
+        ));
+    } else if (outcomes.is_unanswered || !outcomes.cause.is_empty()) && !route.asleep {
         remedies.push(offer_restart("If its program hangs:", service));
+    }
+    if outcomes.streak.len() >= FAILURE_STREAK {
+        if route.asleep || outcomes.last_failure < replaced {
+            reason += " These tasks no longer run, but nobody has visited it since.";
+        }
+        let visit = |url: &String| {
+            advise("After a repair, a successful request ends this problem:", format!("curl -I '{url}'"))
+        };
+        // People copy the command into a shell.
+        remedies.extend(route.urls.iter().find(|url| !url.contains(['\'', '*'])).map(visit));
     }
     let title = if outcomes.is_unanswered { "does not answer" } else { "answers with errors" };
     Some(describe(route, Kind::RouteErrors, severity, title, &reason, remedies))

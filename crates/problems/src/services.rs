@@ -13,9 +13,12 @@ use crate::{
     containers::find_container_problem,
     crash_loops::{has_ended_by_itself, has_failed, list_crash_loop_ends},
     jobs::{
-        find_failed_run, find_interrupted_run, find_overdue_run, find_run_deadline, list_interrupted_runs,
+        find_failed_run, find_interrupted_run, find_overdue_run, find_replaced_runs, find_run_deadline,
+        list_interrupted_runs,
     },
-    problem::{advise, create_problem, find_logged_task, offer_log, offer_restart},
+    problem::{
+        advise, create_problem, find_logged_task, offer_all_logs, offer_log, offer_restart, offer_rollback,
+    },
 };
 
 /// Shortest time for which a task has to run until its earlier failures no longer count, and which a start may take.
@@ -67,11 +70,14 @@ pub fn find_ended_server(service: &Service, tasks: &[Task], has_route: bool) -> 
     }
     let is_complete = |task: &&Task| task.state() == Some(TaskState::Complete);
     let task = tasks.iter().filter(is_complete).max_by_key(|task| task.since)?;
-    let remedies = vec![
-        offer_log(&task.id),
-        offer_restart("Start it again:", &service.name),
-        advise("To restart it by itself, set restart: always in the Compose file, and run:", APPLY),
-    ];
+    // Restarts would only turn a program that ends at once into a crash loop.
+    let change = match task.started.is_some_and(|started| started.saturating_add(SETTLING_TIME) < task.since)
+    {
+        true => "To restart it by itself, set restart: always in the Compose file, and run:",
+        false => "A server has to stay in the foreground. Correct its command, and run:",
+    };
+    let remedies =
+        vec![offer_log(&task.id), offer_restart("Start it again:", &service.name), advise(change, APPLY)];
     let severity = if service.running == 0 { Severity::Critical } else { Severity::Warning };
     let title = format!("{} has ended, and is not started again", service.name);
     let offer = if has_route { "route" } else { "published port" };
@@ -117,7 +123,7 @@ pub fn find_next_deadline(service: &Service, tasks: &[Task], now: u64) -> Option
     let all = of_tasks
         .chain(find_open_rollback(service).map(|(_, until)| until))
         .chain(list_crash_loop_ends(service, tasks))
-        .chain(find_run_deadline(service))
+        .chain(find_run_deadline(service, tasks))
         .chain(list_interrupted_runs(service).map(|(_, until)| until))
         .chain(find_canary_deadline(service))
         .chain([find_wait_start(service, tasks) + SETTLING_TIME]);
@@ -127,22 +133,24 @@ pub fn find_next_deadline(service: &Service, tasks: &[Task], now: u64) -> Option
 fn find_problem(service: &Service, tasks: &[Task], now: u64) -> Option<Problem> {
     let mut problem = find_paused_update(service, tasks)
         .or_else(|| find_missing_node(service))
-        .or_else(|| find_failed_run(service))
+        .or_else(|| find_replaced_runs(service))
+        // A run that hangs is more urgent than the failure of an earlier one.
+        .or_else(|| {
+            find_failed_run(service).map(|failed| find_overdue_run(service, tasks, now).unwrap_or(failed))
+        })
         .or_else(|| find_interrupted_run(service, now))
         .or_else(|| find_interruption(service, tasks))
         .or_else(|| find_failures(service, tasks, now))
         .or_else(|| find_slow_start(service, tasks, now))
-        .or_else(|| find_overdue_run(service, now))
+        .or_else(|| find_overdue_run(service, tasks, now))
         .or_else(|| find_waiting_canary(service, now))
         .or_else(|| find_long_wait(service, tasks, now))
         .or_else(|| find_automatic_rollback(service, now))?;
     let Some(rollout) = &service.rollout else { return Some(problem) };
     if matches!(rollout.state(), Some(RolloutState::Updating | RolloutState::Paused)) {
-        let command = format!("wharf rollout undo {} --to {}", service.name, rollout.from);
-        let advice = advise("Return to the previous version:", command);
         problem
             .remedies
-            .insert(0, Remedy { action: "roll-back".to_owned(), version: rollout.from, ..advice });
+            .insert(0, offer_rollback("Return to the previous version:", &service.name, rollout.from));
     }
     // An update that leaves no task running is an outage, and nobody may be watching it.
     let is_harmless =
@@ -172,8 +180,10 @@ fn find_paused_update(service: &Service, tasks: &[Task]) -> Option<Problem> {
     let rollout = service.rollout.as_ref().filter(|rollout| {
         matches!(rollout.state(), Some(RolloutState::Paused | RolloutState::RollbackPaused))
     })?;
-    let mut remedies: Vec<Remedy> =
-        find_last_end(service, tasks).and_then(offer_any_log).into_iter().collect();
+    // A service that falls asleep keeps no task.
+    let log =
+        find_last_end(service, tasks).map_or_else(|| Some(offer_all_logs(&service.name)), offer_any_log);
+    let mut remedies = Vec::from_iter(log);
     remedies.push(advise("Or correct the Compose file, and run:", APPLY));
     let title = format!("The update of {} has stopped", service.name);
     Some(Problem {
@@ -338,7 +348,7 @@ fn find_last_end<'a>(service: &Service, tasks: &'a [Task]) -> Option<&'a Task> {
 fn describe_end(task: &Task) -> String {
     let reason = match &*task.message {
         "" if task.state() == Some(TaskState::Complete) => {
-            "exit code 0; use the restart policy on-failure if the program may end"
+            "exit code 0; a server has to stay in the foreground, and other programs that may end need the restart policy on-failure"
         }
         "" => &task.state,
         message => message,

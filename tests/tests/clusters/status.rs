@@ -243,8 +243,8 @@ fn use_other_features(cluster: &Cluster, image: &str) -> GitServer {
     let other_node = if cluster.running_tasks("shop-office/notes")[0].node == "a1" { "a2" } else { "a1" };
     for line in [
         "volume backup shop-office_notes",
-        "volume restore shop-office_notes --backup latest --yes",
         &format!("volume move shop-office_notes --to {other_node}"),
+        "volume restore shop-office_notes --backup latest --yes",
         "scale shop-office/api=0",
         "scale shop-office/api=1",
     ] {
@@ -285,6 +285,7 @@ fn check_hanging_site(cluster: &Cluster) {
         problem["severity"] == "critical" && problem["title"].to_string().contains("site.test"),
         "{problem}"
     );
+    assert!(!problem.to_string().contains("rollout undo"), "it has had no update: {problem}");
     run_remedy(cluster, &problem, "wharf restart");
     let visit = || (cluster.fetch_route(0, "http://site.test/", &[]).ok(), list_problems(cluster));
     wait_until("it ends", 120, visit, |(_, all)| !all.iter().any(|problem| has_id(problem, "route-errors")));

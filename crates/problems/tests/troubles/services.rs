@@ -7,7 +7,7 @@ use wharf_problems::{
 };
 use wharf_proto::{
     display::format_running,
-    v1::{JobRun, Problem, Rollout, Schedule, Service, ServiceSpec, Task},
+    v1::{JobRun, Problem, Rollout, Schedule, Service, ServiceSpec, Task, service_spec::Mode},
 };
 
 fn create_service() -> Service {
@@ -200,4 +200,52 @@ fn services_that_return_together_have_one_problem_until_their_user_answers() {
     assert_eq!(list_commands(&problems[0]), ["wharf logs --tail 50 t7", "wharf apply"]);
     assert_eq!(problems[1].cause, "update-rolled-back:shop/web");
     assert_eq!(judge("shop/web", Rollout { accepted: true, ..Rollout::default() }), None);
+}
+
+#[test]
+fn a_job_whose_runs_replace_each_other_is_a_problem_until_one_completes() {
+    let judge = |states: &[&str]| {
+        let runs = Vec::from_iter(states.iter().map(|state| (*state, 0, 0)));
+        find_service_problem(&create_job("@every 20s", &runs), &[], NOW).unwrap_or_default().title
+    };
+    assert_eq!(judge(&["complete", "replaced", "replaced", "running"]), "");
+    assert_eq!(judge(&["replaced", "replaced", "replaced", "running"]), "No run of shop/web completes");
+    assert_eq!(judge(&["replaced", "replaced", "replaced", "complete"]), "");
+}
+
+#[test]
+fn a_failed_run_offers_a_restart_only_if_that_is_possible_and_hides_no_later_run() {
+    let judge = |job: &Service| find_service_problem(job, &[], NOW).unwrap_or_default();
+    let mut job = create_job("@every 20s", &[("failed", HOUR, 0)]);
+    assert_eq!(list_commands(&judge(&job)), ["wharf restart shop/web"]);
+    job.spec.get_or_insert_default().mode = Some(Mode::ReplicatedJob(Default::default()));
+    assert_eq!(judge(&job).id, "", "it is scaled to 0");
+    let with_next = |age| judge(&create_job("@every 20s", &[("failed", HOUR, 0), ("running", age, 0)]));
+    assert_eq!(list_commands(&with_next(0)), ["wharf logs -f shop/web"]);
+    assert_eq!(with_next(3 * MINUTE).kind, "job-overdue");
+}
+
+#[test]
+fn the_wait_of_a_run_for_a_dependency_is_no_part_of_its_duration() {
+    let mut job = create_job("@every 20s", &[("running", HOUR, 0)]);
+    job.runs[0].task = "t0".to_owned();
+    assert_eq!(find_service_problem(&job, &[create_task("running", 0, 1000, 0)], NOW), None);
+    job.waiting = "waiting for db to be healthy".to_owned();
+    assert_eq!(find_service_problem(&job, &[], NOW).unwrap().kind, "service-waiting");
+}
+
+#[test]
+fn only_a_server_that_has_run_for_a_while_is_told_to_restart_always() {
+    for (lifetime, is_told) in [(1000, false), (HOUR, true)] {
+        let tasks = [create_task("complete", 0, 0, lifetime)];
+        let problem = find_ended_server(&Service { finished: 1, ..create_service() }, &tasks, true).unwrap();
+        assert_eq!(problem.remedies[2].text.contains("restart: always"), is_told);
+    }
+}
+
+#[test]
+fn a_stopped_update_offers_logs_also_without_a_task() {
+    let rollout = Some(Rollout { state: "paused".to_owned(), ..Rollout::default() });
+    let problem = find_service_problem(&Service { rollout, ..create_service() }, &[], NOW).unwrap();
+    assert_eq!(list_commands(&problem)[1], "wharf logs --all --tail 50 shop/web");
 }

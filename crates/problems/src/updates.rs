@@ -1,0 +1,42 @@
+//! Names the last update of a service as a suspect of its problem.
+
+use wharf_cluster::{
+    model::{Commit, RolloutState, Service},
+    state::State,
+};
+use wharf_proto::v1::Problem;
+
+use crate::problem::{advise, offer_rollback};
+
+/// Time for which a completed update is a suspect.
+const SUSPECT_TIME: u64 = 3_600_000;
+
+/// Adds the way back from a recent update that has completed, because its faults did not show at once.
+pub fn suspect_update(problem: &mut Problem, state: &State, service: &Service, now: u64) {
+    let Some(update) = service.rollout.as_ref().filter(|rollout| {
+        rollout.state == RolloutState::Completed && now < rollout.since.0.saturating_add(SUSPECT_TIME)
+    }) else {
+        return;
+    };
+    // A restart is an update without another version.
+    let previous = service.templates.get(&update.from).map(|template| {
+        let mut previous = (*template.spec).clone();
+        previous.restarted = service.spec.template.restarted;
+        previous
+    });
+    if previous.is_none_or(|previous| previous == service.spec.template) {
+        return;
+    }
+    let stack = &service.name.stack;
+    let deployment = state.sources().find_map(|source| source.stacks.get(stack)?.running.as_ref());
+    problem.remedies.push(match deployment.filter(|deployment| deployment.applied >= Some(update.started)) {
+        Some(deployment) => advise(
+            &format!(
+                "If it began with commit {}, revert that. For its changes:",
+                Commit::shorten(&deployment.commit.id)
+            ),
+            format!("wharf source show {stack}"),
+        ),
+        None => offer_rollback("If it began with the last update:", &service.name.to_string(), update.from),
+    });
+}
