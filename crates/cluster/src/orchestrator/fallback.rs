@@ -11,14 +11,11 @@ use crate::{
     model::{DesiredState, Rollout, RolloutState, Task, TaskState},
 };
 
-/// Returns the rollout of a service that has slept, if it is in this state and has a previous version.
+/// Returns the rollout of a service, if it is in this state and has a previous version.
 fn find_rollout<'a>(context: &Context<'a>, state: RolloutState) -> Option<&'a Rollout> {
     let service = context.service;
     service.rollout.as_ref().filter(|rollout| {
-        service.scaling.has_slept
-            && rollout.state == state
-            && rollout.from != rollout.to
-            && service.templates.contains_key(&rollout.from)
+        rollout.state == state && rollout.from != rollout.to && service.templates.contains_key(&rollout.from)
     })
 }
 
@@ -27,7 +24,13 @@ pub(super) fn choose_version(context: &Context<'_>) -> u64 {
     let (state, service) = (context.state, context.service);
     let held = find_rollout(context, RolloutState::Updating).filter(|rollout| {
         let is_new = |task: &Task| task.template_version == rollout.to && task.created >= rollout.started;
-        !state.tasks_of(service.id).any(|task| is_new(task))
+        let is_serving = |task: &Task| task.template_version == rollout.from && task.is_wanted();
+        // Slots that a user adds wait for the update. The load needs its slots now.
+        let is_for_load = service.scaling.has_slept
+            || service.spec.active_scale().is_some()
+                && state.tasks_of(service.id).any(|task| is_serving(task));
+        is_for_load
+            && !state.tasks_of(service.id).any(|task| is_new(task))
             && dependency::find_unmet(state, service).is_some()
     });
     held.map_or_else(|| service.find_proven_version(), |rollout| rollout.from)
@@ -67,7 +70,8 @@ fn find_version_before_untried(context: &Context<'_>, slot: &SlotTasks<'_>) -> O
 
 /// Returns the previous version, if the update of a service that has slept is paused, and a slot has no working task.
 fn find_version_during_pause(context: &Context<'_>, slot: &SlotTasks<'_>) -> Option<u64> {
-    let rollout = find_rollout(context, RolloutState::Paused)?;
+    let rollout =
+        find_rollout(context, RolloutState::Paused).filter(|_| context.service.scaling.has_slept)?;
     let is_covered = |task: &Task| match task.template_version == rollout.from {
         // The restart policy decides what follows such a task.
         true => task.is_wanted() || task.is_recoverable() || task.created >= rollout.since,

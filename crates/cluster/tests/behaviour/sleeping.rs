@@ -300,6 +300,30 @@ fn the_first_version_serves_if_a_migration_fails_while_the_service_wakes() {
 }
 
 #[test]
+fn the_previous_version_serves_if_the_update_that_ends_the_sleep_is_held_up() {
+    let mut rig = Rig::new(2, create_chain("job:1", sleeper("web:1")));
+    rig.apply("shop", create_chain("failing", replicated("web:2", 1)));
+    rig.run(3);
+    assert_eq!(rig.world.running_images(WEB), ["web:1"], "{}", rig.world.unplaced_reason(WEB));
+}
+
+#[test]
+fn the_load_gets_more_tasks_of_the_previous_version_while_a_migration_has_failed() {
+    let create_web = |image: &str| {
+        let policy = ScalePolicy { min: 1, max: 3, milli_requests: 1_000, ..ScalePolicy::default() };
+        ServiceSpec { scale: Some(Box::new(policy)), ..replicated(image, 1) }
+    };
+    let mut rig = Rig::new(2, create_chain("job:1", create_web("web:1")));
+    rig.apply("shop", create_chain("failing", create_web("web:2")));
+    let web = rig.world.service(WEB);
+    let command =
+        Command::ScaleByLoad { service: web.id, version: web.version, replicas: 2, reason: "load".into() };
+    rig.world.propose(command).unwrap();
+    rig.world.run_for(3_000);
+    assert_eq!(rig.world.running_images(WEB), ["web:1"; 2], "{}", rig.world.unplaced_reason(WEB));
+}
+
+#[test]
 fn the_previous_version_serves_while_the_update_is_paused_unless_the_service_has_data() {
     for (has_data, expected) in [(false, vec!["web:1"]), (true, vec![])] {
         let create = |image: &str| {

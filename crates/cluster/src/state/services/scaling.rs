@@ -77,11 +77,16 @@ pub(super) fn accept_number(name: &ServiceName, spec: &mut ServiceSpec) -> Resul
 
 /// Forgets what no longer applies when a service gets the spec `next`.
 pub(super) fn note_change(service: &mut Service, next: &ServiceSpec) {
+    // An update that ends the sleep may be held up, so the previous version may still have to start.
+    let may_wake = next.can_sleep()
+        || count_replicas(next) > 0 && (service.spec.can_sleep() || service.has_open_update());
+    if service.scaling.has_slept && !may_wake {
+        Arc::make_mut(&mut service.scaling).has_slept = false;
+    }
     if service.spec.scale != next.scale {
         let history = Arc::make_mut(&mut service.scaling);
         history.obstacle = None;
         history.awake_reason.clear();
-        history.has_slept &= next.can_sleep();
         history.changes.retain(|_| next.scale.is_some());
     }
 }
