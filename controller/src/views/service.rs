@@ -256,6 +256,13 @@ pub fn convert_service(state: &State, service: &model::Service) -> v1::Service {
         let tasks = has_too_few_tasks.then(|| state.tasks_of(service.id))?;
         tasks.filter(|task| task.is_recoverable()).find_map(|task| state.explain_interruption(task))
     };
+    // During a canary or a held update, slots still get tasks of the previous version.
+    let describe_previous_without_node = || {
+        let is_reported = !has_too_few_tasks || service.unplaced.contains_key(&service.template_version);
+        let mut reasons = service.unplaced.iter().filter(|_| !is_reported);
+        let (version, reason) = reasons.find(|(version, _)| !service.waits.contains(version))?;
+        Some(format!("waiting for a node for version {version}: {reason}"))
+    };
     let versions = service.templates.iter().map(|(version, template)| v1::TemplateVersion {
         version: *version,
         created: template.created.0,
@@ -285,6 +292,7 @@ pub fn convert_service(state: &State, service: &model::Service) -> v1::Service {
         waiting: find_unmet_dependency(state, service)
             .or_else(describe_wait_for_node)
             .or_else(describe_lost_attempt)
+            .or_else(describe_previous_without_node)
             .unwrap_or_default(),
         given_up: given_up.iter().map(ToString::to_string).collect(),
         finished: counts.finished,
