@@ -39,6 +39,8 @@ pub(super) struct Observer {
     reached: BTreeMap<ServiceId, (u32, TaskId)>,
     /// Releases that each job has completed.
     completed: BTreeMap<ServiceId, BTreeSet<u32>>,
+    /// Template version to which a rollback has last led each job.
+    restored: BTreeMap<ServiceId, u64>,
     /// Failed runs that were checked, by job and number.
     checked_runs: BTreeSet<(ServiceId, u64)>,
     /// Queued runs that have failed without a start, and of which no problem has told.
@@ -96,6 +98,8 @@ impl Observer {
         for job in state.services().filter(|job| !job.spec.parameters.is_empty()) {
             self.check_queue(platform, state, job);
         }
+        self.restored
+            .extend(state.services().filter(|job| job.skips_run()).map(|job| (job.id, job.template_version)));
         self.previous = state.clone();
     }
 
@@ -111,7 +115,10 @@ impl Observer {
             self.reached.insert(service.id, (number, task.id));
         }
         let is_repeated = self.completed.get(&service.id).is_some_and(|done| done.contains(&number));
-        if number < highest && task.id > first && is_repeated && !service.spec.has_runs() {
+        // After a rollback, a user may change other settings of the job.
+        let is_edited =
+            self.restored.get(&service.id).is_some_and(|version| *version != task.template_version);
+        if number < highest && task.id > first && !is_edited && is_repeated && !service.spec.has_runs() {
             let detail = format!("{} runs release {number} again, after {highest}", service.name);
             findings.add(Check::MigrationRepeated, &service.name.stack, detail);
         }

@@ -60,10 +60,14 @@ fn has_given_up(state: &State, service: &Service) -> bool {
                     policy.condition != RestartCondition::Any || policy.max_attempts.is_some()
                 })
             };
+            // The present version of a global service may not be meant for this node.
+            let is_obsolete = |task: &Task| {
+                service.spec.mode.is_global() && task.template_version != service.template_version
+            };
             tasks.iter().all(|task| !task.is_wanted())
-                && tasks
-                    .last()
-                    .is_some_and(|last| last.status.state != TaskState::Complete && is_limited(last))
+                && tasks.last().is_some_and(|last| {
+                    last.status.state != TaskState::Complete && is_limited(last) && !is_obsolete(last)
+                })
         })
 }
 
@@ -94,7 +98,11 @@ impl Scenario {
         let (state, awaited) = (&*self.state, list_awaited(&self.state, service));
         // A server that has worked keeps its last good version while an update is held up.
         let is_first_start = |other: &&Service| !self.observer.have_worked.contains(&other.id);
+        let waits_with_new_slots = service.spec.scale.is_none()
+            && service.has_open_update()
+            && list_working_tasks(&*self.platform, state, service).next().is_some();
         let needs_update = service.spec.mode.is_job()
+            || waits_with_new_slots
             || awaited.iter().filter(|other| !other.spec.mode.is_job()).any(is_first_start);
         awaited.iter().any(|other| {
             let has_failed = is_broken(state, other) || has_given_up(state, other);
