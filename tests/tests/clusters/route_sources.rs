@@ -1,4 +1,4 @@
-//! Routes of Docker's containers, Traefik's files as people have them, and the labels and settings that docs/https.md lists.
+//! Routes of Docker's containers, Traefik's files as people have them, and the labels and settings that docs/traefik.md lists.
 
 use crate::routes::{create_script, start_cluster};
 use std::{fs, process::Command};

@@ -4,9 +4,9 @@
 use super::{Check, Checked, ensure};
 use wharf_cluster::{
     command::{Command, Displacement},
-    feasibility::{Candidate, check_feasibility},
+    feasibility::{Candidate, check_feasibility, compute_allocation},
     ids::{NodeId, TaskId},
-    model::{DesiredState, Node, RestartCondition, Service, Slot, Task},
+    model::{DesiredState, Node, RestartCondition, Service, Slot, Task, TaskTemplate},
     state::{Locations, NodeLoad, State},
 };
 
@@ -101,7 +101,7 @@ impl Proposal<'_> {
             if let Some(template) =
                 self.state.template_of(task).filter(|_| is_successor || awaits_restart || has_claim)
             {
-                load.add_task(task.id, task.service, template);
+                add_task(&Locations::new(self.state), self.state, task, template, node, &mut load);
             }
         }
         let is_left_out =
@@ -154,11 +154,26 @@ impl Proposal<'_> {
 /// Returns whether all `tasks` fit on a node with this load.
 fn fit(locations: &Locations<'_>, state: &State, tasks: &[TaskId], node: NodeId, mut load: NodeLoad) -> bool {
     tasks.iter().all(|id| {
-        let Some((task, node)) = state.task(*id).zip(state.node(node)) else { return false };
-        let Some(template) = state.template_of(task) else { return false };
-        let candidate = Candidate { template, service: task.service, slot: task.slot };
-        let fits = check_feasibility(candidate, node, &load, locations).is_ok();
-        load.add_task(task.id, task.service, template);
-        fits
+        let Some(task) = state.task(*id) else { return false };
+        state
+            .template_of(task)
+            .is_some_and(|template| add_task(locations, state, task, template, node, &mut load))
     })
+}
+
+/// Adds a task to the load of a node, with devices if it fits. Returns whether it does.
+fn add_task(
+    locations: &Locations<'_>,
+    state: &State,
+    task: &Task,
+    template: &TaskTemplate,
+    node: NodeId,
+    load: &mut NodeLoad,
+) -> bool {
+    let candidate = Candidate { template, service: task.service, slot: task.slot };
+    let allocation =
+        state.node(node).and_then(|node| compute_allocation(candidate, node, load, locations).ok());
+    load.add_task(task.id, task.service, template);
+    load.assign_devices(task.id, allocation.as_ref().and_then(Option::as_ref));
+    allocation.is_some()
 }
