@@ -11,6 +11,7 @@
 //! Containers can change all of `_data` at any time, so no path follows a link, and the record is input like any other.
 
 mod merge;
+mod succession;
 mod uploaded;
 
 use std::collections::BTreeMap;
@@ -28,6 +29,7 @@ use wharf_image::rootfs::file_copy::{FileHandle, visit_tree};
 use wharf_proto::project::{CONFLICTS_NAME, CONTENT_NAME, join_paths};
 
 pub use merge::{Delivery, Reader};
+pub use succession::select_merges;
 pub use uploaded::record_upload;
 
 // The following names are stored on the disks of nodes, so they stay the same in all versions.
@@ -237,6 +239,15 @@ impl DirectoryCopy {
             });
         }
         paths
+    }
+
+    /// Returns the user and the group of a path in `_data`.
+    ///
+    /// # Errors
+    /// If it does not exist.
+    pub fn find_owner(&self, path: &str) -> io::Result<(u32, u32)> {
+        let file = self.open_root()?.open(path)?;
+        Ok((file.metadata().uid(), file.metadata().gid()))
     }
 
     /// Returns whether anything has this path in `_data`.

@@ -475,6 +475,7 @@ impl Runner {
                 self.worker.retain_log(self.id, now_millis()).await;
                 // The program may have written to a directory just before its end.
                 let task = self.assignment.borrow().0.clone();
+                self.worker.release_directories(self.id, task.as_deref()).await;
                 if let Some(task) = task {
                     self.worker.report_directories(&task).await;
                 }
@@ -497,6 +498,7 @@ impl Runner {
             self.wait_before_retry().await;
             return false;
         }
+        self.worker.release_directories(self.id, None).await;
         let mut tasks = self.worker.tasks.lock();
         if self.assignment.borrow().desired().is_some() {
             // The task was assigned again meanwhile.

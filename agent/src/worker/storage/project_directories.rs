@@ -2,13 +2,15 @@
 //! copies that nothing has written to.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, anyhow};
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use wharf_cluster::model::{ContainerSpec, DirectoryMount, MountKind};
+use wharf_cluster::ids::TaskId;
+use wharf_cluster::model::{ContainerSpec, DirectoryMount, MountKind, TaskState};
 use wharf_runtime::spec as runtime;
 
 use super::bind_mounts::BindMount;
@@ -19,7 +21,7 @@ use super::volume_inventory::list_volume_names;
 use crate::spec::MountRequest;
 use crate::tasks::secrets::Secrets;
 use crate::tasks::task::TaskAssignment;
-use crate::volumes::directory::{Delivery, DirectoryCopy};
+use crate::volumes::directory::{Delivery, DirectoryCopy, select_merges};
 use crate::worker::Worker;
 
 /// Files that both a project and a container have changed, by volume.
@@ -28,13 +30,15 @@ pub type Conflicts = BTreeMap<String, Vec<String>>;
 /// Directories of projects on this node.
 #[derive(Default)]
 pub(in crate::worker) struct ProjectDirectories {
-    /// Held while the agent changes or examines a copy, so that it never takes its own changes for those of a container.
-    lock: Mutex<()>,
+    /// Held while the agent changes or examines a copy, so that it never takes its own changes for those of a container. It has
+    /// the mounts that each task has merged, because a task can end without its assignment.
+    lock: Mutex<BTreeMap<TaskId, Vec<DirectoryMount>>>,
     conflicts: watch::Sender<Conflicts>,
 }
 
 /// Directories that a task mounts.
 pub(in crate::worker) struct TaskDirectoryMounts {
+    task: TaskId,
     directories: Arc<ProjectDirectories>,
     secrets: Arc<Secrets>,
     volumes_dir: PathBuf,
@@ -75,12 +79,12 @@ impl TaskDirectoryMounts {
         requests: &[MountRequest],
         rootfs: &Path,
     ) -> Result<(), MountError> {
-        let (user, files) = (find_user(rootfs, &self.user), self.secrets.project_files());
+        let user = find_user(rootfs, &self.user);
         let targets = || requests.iter().map(|request| request.target.as_path());
-        let _lock = self.directories.lock.lock();
+        let mut merged = self.directories.lock.lock();
+        merged.insert(self.task, self.mounts.iter().map(|mount| mount.directory.clone()).collect());
         for mount in &self.mounts {
-            let DirectoryMount { source, volume, subpath, version, lineage, is_in_place: _ } =
-                &mount.directory;
+            let DirectoryMount { source, volume, subpath, version, .. } = &mount.directory;
             let fail = |source, is_permanent| MountError::Volume {
                 node: self.node.clone(),
                 name: volume.clone(),
@@ -113,26 +117,35 @@ impl TaskDirectoryMounts {
                     true,
                 ));
             }
-            let merge = || -> anyhow::Result<()> {
-                copy.create(self.placed.contains(volume))?;
-                let listing = (!version.is_empty()).then(|| files.read_listing(version)).transpose()?;
-                let mount_points: Vec<String> =
-                    targets().filter_map(|inner| mount.locate_inner(inner, targets())).collect();
-                let delivery = Delivery {
-                    subpath,
-                    listing: listing.as_ref(),
-                    lineage,
-                    writer: (!mount.read_only).then_some(user),
-                    mount_points: &mount_points,
-                    read_chunk: &|digest| files.read_chunk(digest),
-                };
-                Ok(copy.merge(&delivery)?)
-            };
-            merge()
+            copy.create(self.placed.contains(volume))
+                .and_then(|()| self.merge(&copy, mount, &Vec::from_iter(targets()), user))
                 .with_context(|| format!("cannot bring the files of {source}"))
                 .map_err(|error| fail(error, false))?;
         }
         Ok(())
+    }
+
+    /// Merges the files of one mount into its copy. `targets` are those of all mounts of the container. Blocks.
+    fn merge(
+        &self,
+        copy: &DirectoryCopy,
+        mount: &PlannedMount,
+        targets: &[&Path],
+        user: (u32, u32),
+    ) -> io::Result<()> {
+        let DirectoryMount { subpath, version, lineage, .. } = &mount.directory;
+        let files = self.secrets.project_files();
+        let listing = (!version.is_empty()).then(|| files.read_listing(version)).transpose()?;
+        let mount_points: Vec<String> =
+            targets.iter().filter_map(|inner| mount.locate_inner(inner, targets.iter().copied())).collect();
+        copy.merge(&Delivery {
+            subpath,
+            listing: listing.as_ref(),
+            lineage,
+            writer: (!mount.read_only).then_some(user),
+            mount_points: &mount_points,
+            read_chunk: &|digest| files.read_chunk(digest),
+        })
     }
 
     /// Creates the mount points of the container's mounts that are inside of its directories. Blocks.
@@ -176,6 +189,7 @@ impl Worker {
             })
         });
         Some(Arc::new(TaskDirectoryMounts {
+            task: task.id,
             directories: self.project_directories.clone(),
             secrets: self.components.secrets.clone(),
             volumes_dir: self.components.node_config.volumes_dir.clone(),
@@ -185,6 +199,59 @@ impl Worker {
             mounted: task.volume_options.keys().chain(task.plugin_volumes.keys()).cloned().collect(),
             mounts: mounts.collect(),
         }))
+    }
+
+    /// Gives the directories of an ended task the files of the newest task that still uses them.
+    pub(in crate::worker) async fn release_directories(
+        self: &Arc<Self>,
+        id: TaskId,
+        task: Option<&TaskAssignment>,
+    ) {
+        // After a restart of the agent, only the assignment tells what the task has merged.
+        let containers = task.into_iter().flat_map(|task| &task.container);
+        let assigned: Vec<DirectoryMount> =
+            containers.flat_map(ContainerSpec::directory_mounts).cloned().collect();
+        let directories = &self.project_directories;
+        if assigned.is_empty() && directories.lock.try_lock().is_some_and(|merged| !merged.contains_key(&id))
+        {
+            return;
+        }
+        let worker = self.clone();
+        // Fails only when the agent exits.
+        let _ = tokio::task::spawn_blocking(move || worker.merge_remaining(id, assigned)).await;
+    }
+
+    fn merge_remaining(&self, ended: TaskId, assigned: Vec<DirectoryMount>) {
+        let mut merged = self.project_directories.lock.lock();
+        let released = merged.remove(&ended).unwrap_or(assigned);
+        let has_begun = |id| {
+            self.status(id).is_some_and(|now| now.state >= TaskState::Preparing && !now.state.is_final())
+        };
+        let mut tasks = self.assignments();
+        tasks.retain(|task| task.id != ended && has_begun(task.id));
+        tasks.sort_by_key(|task| task.id);
+        // The owner of each directory stands for the user of its container.
+        let plans = Vec::from_iter(tasks.iter().filter_map(|task| {
+            let spec = task.container.as_ref().ok()?;
+            Some((spec, self.plan_directories(task, spec, "")?))
+        }));
+        let mounts = Vec::from_iter(
+            plans.iter().flat_map(|(spec, plan)| plan.mounts.iter().map(move |mount| (*spec, plan, mount))),
+        );
+        let remaining = Vec::from_iter(mounts.iter().map(|(_, _, mount)| &mount.directory));
+        for position in select_merges(&released, &remaining) {
+            let (spec, plan, mount) = mounts[position];
+            let DirectoryMount { volume, subpath, .. } = &mount.directory;
+            let copy = DirectoryCopy::new(&plan.volumes_dir, volume);
+            let targets = Vec::from_iter(spec.mounts.iter().map(|mount| Path::new(&mount.target)));
+            let owner = copy.find_owner(&DirectoryCopy::locate_content(subpath));
+            // A task that has not got its files yet merges them itself.
+            if let Err(error) = owner.and_then(|owner| plan.merge(&copy, mount, &targets, owner))
+                && merged.contains_key(&plan.task)
+            {
+                tracing::warn!(volume, task = %plan.task, %error, "cannot bring back the files of a task");
+            }
+        }
     }
 
     /// Returns the conflicts in the directories of this node's tasks.

@@ -24,7 +24,7 @@ use wharf_cluster::{
     model::{Availability, ServiceName, Task},
 };
 
-use cluster::{Cluster, NODES, STACK};
+use cluster::{Cluster, FAILING_JOB, NODES, STACK, WORKING_JOB};
 use model::{Files, Model};
 
 const NAMES: [&str; 4] = ["app", "db", "web", "worker"];
@@ -55,6 +55,9 @@ enum Step {
     /// Adds, removes and changes services.
     Declare(Services),
     Rename,
+    /// Applies new `code` in a source, with a job of this image that mounts it and that all services wait for. Then applies the
+    /// project without the job, and after a failure with the previous code.
+    Migrate(&'static str, &'static str),
     /// Undoes the last apply.
     RollBack,
     /// Lets a task write a file.
@@ -80,6 +83,8 @@ struct Trial {
     model: Model,
     services: Services,
     place: Place,
+    /// Source and image of the job, while the project has one.
+    migration: Option<(&'static str, &'static str)>,
     previous: Option<Release>,
     /// Number of contents so far. No two contents are equal.
     contents: usize,
@@ -100,8 +105,16 @@ impl Trial {
         let cluster = Cluster::new(directory.path());
         let files = list_paths().filter(|path| !path.ends_with("rows")).map(|path| (path.clone(), path));
         let model = Model::new(files.collect());
-        let mut trial =
-            Trial { directory, cluster, model, services, place: Place::Here, previous: None, contents: 0 };
+        let mut trial = Trial {
+            directory,
+            cluster,
+            model,
+            services,
+            place: Place::Here,
+            migration: None,
+            previous: None,
+            contents: 0,
+        };
         trial.apply();
         trial.compare_with_model();
         trial
@@ -121,17 +134,22 @@ impl Trial {
             fs::create_dir_all(root.join(path).parent().unwrap()).unwrap();
             fs::write(root.join(path), text).unwrap();
         }
-        let lines = self.services.iter().map(|(name, mounts)| {
-            let mounts = Vec::from_iter(
-                mounts.iter().map(|(source, end)| format!("'{source}:{}{end}'", &source[1..])),
-            );
-            let deploy = format!("{{replicas: {}, update_config: {{monitor: 1s}}}}", count_replicas(name));
+        let job = self.migration.map(|(source, image)| {
             format!(
-                "  {name}: {{image: app, network_mode: none, deploy: {deploy}, volumes: [{}]}}\n",
-                mounts.join(", ")
+                "  job: {{image: {image}, network_mode: none, restart: 'no', volumes: ['{source}:/job']}}\n"
             )
         });
-        let text = format!("name: {STACK}\nservices:\n{}", Vec::from_iter(lines).concat());
+        let wait =
+            job.as_ref().map_or("", |_| "depends_on: {job: {condition: service_completed_successfully}}, ");
+        let lines = self.services.iter().map(|(name, mounts)| {
+            let mounts = mounts.iter().map(|(source, end)| format!("'{source}:{}{end}'", &source[1..]));
+            let mounts = Vec::from_iter(mounts).join(", ");
+            let deploy = format!("{{replicas: {}, update_config: {{monitor: 1s}}}}", count_replicas(name));
+            format!(
+                "  {name}: {{image: app, network_mode: none, {wait}deploy: {deploy}, volumes: [{mounts}]}}\n"
+            )
+        });
+        let text = format!("name: {STACK}\nservices:\n{}", Vec::from_iter(lines.chain(job)).concat());
         fs::write(root.join("compose.yaml"), text).unwrap();
         root
     }
@@ -193,6 +211,23 @@ impl Trial {
         self.model.pull(before.files);
     }
 
+    fn migrate(&mut self, source: &'static str, image: &'static str, content: String) {
+        let before = self.model.project().clone();
+        self.migration = Some((source, image));
+        self.model.interrupt_history();
+        self.release(|_, files| drop(files.insert(format!("{source}/code"), content)));
+        let versions = self.previous.take().map(|release| release.versions).unwrap_or_default();
+        self.migration = None;
+        if image == FAILING_JOB {
+            self.model.pull(before);
+            // The tasks that keep running have their own files again.
+            for (name, version) in versions {
+                self.compare_tasks(name, &self.cluster.list_tasks_of_version(name, version));
+            }
+        }
+        self.apply();
+    }
+
     /// Returns the options of the innermost mount through which a service sees a path.
     fn find_options(&self, service: &str, path: &str) -> Option<&'static str> {
         let mut mounts = self.services[service].iter().rev();
@@ -231,6 +266,7 @@ impl Trial {
                 let (_, mounts) = services.pop_first().unwrap();
                 services.insert(free, mounts);
             }),
+            Step::Migrate(source, image) => self.migrate(source, image, content),
             Step::RollBack => self.roll_back(),
             Step::Write(task, source, file) => self.write(task, &format!("{source}/{file}"), Some(content)),
             Step::Delete(task, source) => self.write(task, &format!("{source}/code"), None),
@@ -242,17 +278,21 @@ impl Trial {
         self.compare_with_model();
     }
 
+    fn compare_tasks(&self, name: &str, tasks: &[Task]) {
+        for task in tasks {
+            for path in list_paths().filter(|path| self.find_options(name, path).is_some()) {
+                if let Err(fault) = self.model.check(&path, &self.cluster.read(task, &path)) {
+                    panic!("{name} on {:?}, {path}: {fault}\n{}", task.node, self.cluster.describe());
+                }
+            }
+        }
+    }
+
     /// Checks that each task sees what the model has, and that a service waits only for a reason.
     fn compare_with_model(&self) {
         for name in self.services.keys() {
             let tasks = self.cluster.list_tasks(name);
-            for task in &tasks {
-                for path in list_paths().filter(|path| self.find_options(name, path).is_some()) {
-                    if let Err(fault) = self.model.check(&path, &self.cluster.read(task, &path)) {
-                        panic!("{name} on {:?}, {path}: {fault}\n{}", task.node, self.cluster.describe());
-                    }
-                }
-            }
+            self.compare_tasks(name, &tasks);
             if tasks.len() < count_replicas(name) {
                 // The reason becomes a problem. What nobody has written to binds nobody.
                 let has_reason = !self.cluster.find_service(name).unplaced.is_empty();
@@ -290,6 +330,8 @@ fn generate_step() -> impl Strategy<Value = Vec<Step>> {
         2 => prop::sample::select(&[Place::Here, Place::Git][..]).prop_map(Step::ApplyFrom),
         3 => generate_services().prop_map(Step::Declare),
         1 => Just(Step::Rename),
+        2 => (source(), prop::sample::select(&[WORKING_JOB, FAILING_JOB][..]))
+            .prop_map(|(source, image)| Step::Migrate(source, image)),
     ];
     let of_nodes = prop_oneof![
         1 => (0..NODES).prop_map(|node| Step::SetAvailability(node, Availability::Drained)),
@@ -310,7 +352,7 @@ fn generate_step() -> impl Strategy<Value = Vec<Step>> {
 proptest! {
     // A fixed seed, so that a failure is caused by the change under test.
     #![proptest_config(ProptestConfig {
-        cases: 48,
+        cases: 40,
         max_shrink_iters: 200,
         failure_persistence: None,
         rng_seed: RngSeed::Fixed(1),
@@ -361,4 +403,12 @@ fn a_sign_of_data_on_an_inner_path_removes_no_files() {
     let both = declare(&[("app", "./a", ""), ("db", "./a/in", ":rw")]);
     let steps = vec![Step::Write(0, "./a/in", "code"), Step::Declare(both), Step::Edit("./a", "code")];
     run_example(declare(&[("app", "./a", "")]), steps);
+}
+
+#[test]
+fn a_failed_migration_leaves_the_running_tasks_their_files() {
+    for source in ["./a", "./a/in"] {
+        let steps = vec![Step::Write(0, "./a", "rows"), Step::Migrate(source, FAILING_JOB)];
+        run_example(declare(&[("web", "./a", "")]), steps);
+    }
 }

@@ -7,15 +7,15 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use wharf_agent::volumes::directory::{Delivery, DirectoryCopy};
+use wharf_agent::volumes::directory::{Delivery, DirectoryCopy, select_merges};
 use wharf_cluster::{
     command::{Command, Envelope, TaskReport},
     directories::{find_inner_path, has_data},
     ids::{NodeId, Timestamp},
     level::Level,
     model::{
-        Availability, ContainerSpec, DesiredState, Mount, MountKind, NodeDescription, NodeState, Platform,
-        Service, ServiceName, StackSpec, Task, TaskState,
+        Availability, ContainerSpec, DesiredState, DirectoryMount, Mount, MountKind, NodeDescription,
+        NodeState, Platform, Service, ServiceName, StackSpec, Task, TaskState,
     },
     orchestrator::{Limits, ReconcileQueue, reconcile},
     scheduler::schedule,
@@ -31,6 +31,9 @@ use wharf_proto::{
 use super::model::Observation;
 
 pub const STACK: &str = "shop";
+/// Images whose tasks end right after their start.
+pub const WORKING_JOB: &str = "working";
+pub const FAILING_JOB: &str = "failing";
 pub const NODES: usize = 3;
 /// Simulated time after each step in milliseconds. Rollouts end in it, and lost tasks are replaced.
 const SETTLING_TIME: u64 = 120_000;
@@ -161,18 +164,26 @@ impl Cluster {
 
     fn run_agents(&mut self) -> bool {
         let mut reports = Vec::new();
+        let mut ended = Vec::new();
         for task in self.state.tasks().filter(|task| !task.is_final()) {
             let Some(node) = task.node.filter(|node| !self.lost.contains(node)) else { continue };
             let state = match task.desired {
                 DesiredState::Ready => TaskState::Ready,
-                DesiredState::Running => TaskState::Running,
+                DesiredState::Running if task.status.state < TaskState::Running => TaskState::Running,
+                DesiredState::Running => match self.find_container(task).image.as_str() {
+                    image if image.contains(FAILING_JOB) => TaskState::Failed,
+                    image if image.contains(WORKING_JOB) => TaskState::Complete,
+                    _ => continue,
+                },
                 _ => TaskState::Shutdown,
             };
             if state <= task.status.state {
                 continue;
             }
             if state == TaskState::Running {
-                self.merge_files(task, node);
+                self.find_container(task).directory_mounts().for_each(|mount| self.merge_files(mount, node));
+            } else if task.status.state == TaskState::Running {
+                ended.push((node, Vec::from_iter(self.find_container(task).directory_mounts().cloned())));
             }
             let never_started = state.is_final() && task.status.state < TaskState::Starting;
             reports.push(TaskReport {
@@ -188,25 +199,33 @@ impl Cluster {
             return false;
         }
         self.execute(Command::ReportTasks { reports });
+        for (node, released) in ended {
+            let tasks = self.state.tasks();
+            let running =
+                tasks.filter(|task| task.node == Some(node) && task.status.state == TaskState::Running);
+            let remaining =
+                Vec::from_iter(running.flat_map(|task| self.find_container(task).directory_mounts()));
+            for position in select_merges(&released, &remaining) {
+                self.merge_files(remaining[position], node);
+            }
+        }
         self.report_volumes();
         true
     }
 
-    fn merge_files(&self, task: &Task, node: NodeId) {
-        for mount in self.find_container(task).directory_mounts() {
-            let copy = DirectoryCopy::new(&self.locate_volumes(node), &mount.volume);
-            copy.create(self.state.volume(&mount.volume).unwrap().nodes.contains_key(&node)).unwrap();
-            let listing = (!mount.version.is_empty()).then(|| self.read_listing(&mount.version));
-            let delivery = Delivery {
-                subpath: &mount.subpath,
-                listing: listing.as_ref(),
-                lineage: &mount.lineage,
-                writer: None,
-                mount_points: &[],
-                read_chunk: &|digest| Ok(self.chunks[digest].clone()),
-            };
-            copy.merge(&delivery).unwrap();
-        }
+    fn merge_files(&self, mount: &DirectoryMount, node: NodeId) {
+        let copy = DirectoryCopy::new(&self.locate_volumes(node), &mount.volume);
+        copy.create(self.state.volume(&mount.volume).unwrap().nodes.contains_key(&node)).unwrap();
+        let listing = (!mount.version.is_empty()).then(|| self.read_listing(&mount.version));
+        let delivery = Delivery {
+            subpath: &mount.subpath,
+            listing: listing.as_ref(),
+            lineage: &mount.lineage,
+            writer: None,
+            mount_points: &[],
+            read_chunk: &|digest| Ok(self.chunks[digest].clone()),
+        };
+        copy.merge(&delivery).unwrap();
     }
 
     /// Lets the nodes report the copies with data, and remove the other copies that no task needs.
@@ -249,11 +268,15 @@ impl Cluster {
 
     /// Returns the tasks of a service that run its present version on a connected node.
     pub fn list_tasks(&self, name: &str) -> Vec<Task> {
+        self.list_tasks_of_version(name, self.find_service(name).template_version)
+    }
+
+    pub fn list_tasks_of_version(&self, name: &str, version: u64) -> Vec<Task> {
         let service = self.find_service(name);
         let runs = |task: &Task| {
             task.is_wanted()
                 && task.status.state == TaskState::Running
-                && task.template_version == service.template_version
+                && task.template_version == version
                 && task.node.is_some_and(|node| !self.lost.contains(&node))
         };
         self.state.tasks_of(service.id).map(|task| (**task).clone()).filter(runs).collect()
