@@ -131,7 +131,7 @@ pub(super) async fn start_job(
     // A refusal must not tell which volumes another stack has.
     if decision.is_ok() && matches!(request.what, Some(What::CreateSnapshot(_) | What::CreateBackup(_))) {
         let copied = select_copied_volumes(&core.published.state(), &request.names);
-        if copied.names != request.names {
+        if copied.names != request.names || !copied.in_place.is_empty() {
             first_message = Some(describe_selection(&copied));
             request.names = copied.names;
             decision = check_job(call, &request);
@@ -169,6 +169,12 @@ pub(super) async fn start_job(
                 .map_err(|error| Status::failed_precondition(format!("{error:#}")))?;
         }
     }
+    if matches!(what, What::RestoreBackup(_)) {
+        volumes
+            .iter()
+            .filter(|volume| volume.is_elsewhere)
+            .try_for_each(|volume| check_new_node(&state, volume))?;
+    }
     let (client, stream) = mpsc::unbounded_channel();
     if let Some(message) = first_message {
         // This function still has the receiver.
@@ -181,15 +187,30 @@ pub(super) async fn start_job(
     Ok(Box::pin(UnboundedReceiverStream::new(stream)))
 }
 
-fn describe_selection(CopiedVolumes { names, unwritten }: &CopiedVolumes) -> VolumeJobProgress {
-    let note = match unwritten.is_empty() {
-        true => String::new(),
-        false => format!(
-            "leaving out {}: containers have only written to the volumes within",
-            unwritten.join(", ")
-        ),
-    };
-    VolumeJobProgress { note, volumes: names.clone(), ..Default::default() }
+fn describe_selection(CopiedVolumes { names, unwritten, in_place }: &CopiedVolumes) -> VolumeJobProgress {
+    let omissions = [
+        (unwritten, "containers have only written to the volumes within"),
+        (in_place, "a directory that is used in place cannot be copied"),
+    ];
+    let notes = omissions.iter().filter(|(names, _)| !names.is_empty());
+    let notes = notes.map(|(names, reason)| format!("leaving out {}: {reason}", names.join(", ")));
+    VolumeJobProgress { note: Vec::from_iter(notes).join("; "), volumes: names.clone(), ..Default::default() }
+}
+
+/// Fails if a restore would put a directory on another node than the volumes around or within it.
+fn check_new_node(state: &State, restored: &JobVolume) -> Result<(), Status> {
+    let name = &restored.name;
+    let companions = state.volume(name).map(|volume| list_companions(state, volume)).unwrap_or_default();
+    for other in companions.iter().filter(|other| !other.nodes.contains_key(&restored.node)) {
+        if let Some(node) = other.nodes.keys().find_map(|node| state.node(*node)) {
+            return Err(Status::failed_precondition(format!(
+                "services need volume {name} together with {}, which is on {1}: restore it with --node {1}, or if that node is \
+                 lost: wharf node rm {1}",
+                other.name, node.name
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Cancels a job, if the client could have started it.

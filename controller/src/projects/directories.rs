@@ -126,7 +126,12 @@ impl<'a> Staging<'a> {
             let binding = if needs_node { Binding::AtStart } else { directory.binding };
             declared.directory = Some((&DirectorySpec { binding, ..directory.clone() }).into());
         }
-        share_backups(spec, &directories.arrangement);
+        for (inner, outer) in share_backups(spec, &directories.arrangement) {
+            let user = binds.iter().find(|bind| find_inner_path(&bind.offer.source, &inner.source).is_some());
+            let text =
+                format!("the backups of volume {outer} lack {}, because it is used in place", inner.source);
+            user.into_iter().for_each(|bind| self.staged.warn(&bind.offer.service, text.clone()));
+        }
         let mut has_guesses = false;
         for bind in &binds {
             if let Some(mount) = directories.arrangement.find_mount(&bind.offer.source) {
@@ -343,6 +348,16 @@ impl<'a> Staging<'a> {
             }
         }
         let mount = self.add_files(offer, &offered, directories.has_moved, mount)?;
+        let has_canary = spec.services.get(&offer.service).is_some_and(|service| service.canary.is_some());
+        let old = past.find_mount(offer).map(|old| &old.kind);
+        if has_canary && matches!(old, Some(MountKind::Directory(old)) if old.version != mount.version) {
+            let text = format!(
+                "all tasks on the canary's node get the new files of {} before the promotion, because they share it; to try \
+                 files on the canary alone, mount them with :ro",
+                offer.source
+            );
+            self.staged.warn(&offer.service, text);
+        }
         let mounts =
             find_container(spec, &offer.service).into_iter().flat_map(|container| &mut container.mounts);
         for found in mounts.filter(|found| found.target == offer.target) {
@@ -388,14 +403,8 @@ impl<'a> Staging<'a> {
             );
             self.staged.add_note(offer, text);
         }
-        let has_files =
-            self.contents.state.nodes_with_volume_data(&mount.volume).next().is_some() && data.is_empty();
-        if previous.is_none() && has_files && !tree.has_only_placeholders() {
-            let text = format!(
-                "the files of {} are merged into volume {}, whose other files stay",
-                mount.source, mount.volume
-            );
-            self.staged.add_note(offer, text);
+        if previous.is_none() && !tree.has_only_placeholders() {
+            self.describe_first_files(offer, &mount, tree);
         }
         let lineage =
             previous.filter(|_| !keeps_files).map_or(version.id.as_str(), |(_, lineage)| lineage).to_owned();
@@ -475,14 +484,21 @@ fn check_declaration(spec: &v1::StackSpec, mount: &DirectoryMount) -> Result<(),
 }
 
 /// Gives the volumes within a directory its backups, unless they have their own. Containers see all of them as one directory.
-fn share_backups(spec: &mut v1::StackSpec, arrangement: &Arrangement) {
+/// Returns the mounts that can have no backups, each with the volume around it.
+fn share_backups(spec: &mut v1::StackSpec, arrangement: &Arrangement) -> Vec<(DirectoryMount, String)> {
+    let mut omitted = Vec::new();
     // The nearest directory comes first.
     for (name, directory) in arrangement.list_volumes().rev() {
         let Some(backup) = spec.volumes.get(name).and_then(|volume| volume.backup.clone()) else { continue };
         for (_, inner) in arrangement.list_inner(&directory.path) {
-            spec.volumes.entry(inner.volume).or_default().backup.get_or_insert_with(|| backup.clone());
+            if inner.is_in_place {
+                omitted.push((inner, name.to_owned()));
+            } else {
+                spec.volumes.entry(inner.volume).or_default().backup.get_or_insert_with(|| backup.clone());
+            }
         }
     }
+    omitted
 }
 
 fn is_global(service: &v1::ServiceSpec) -> bool {

@@ -8,13 +8,13 @@ use tonic::Status;
 use super::{
     directories::locate_project,
     meaning::{Past, remove_dots},
-    staging::{OfferedBind, Staging, name_first, refuse_lost_files},
+    staging::{OfferedBind, Staging, name_files, name_first, refuse_lost_files},
 };
 use wharf_cluster::{
     directories::{Arrangement, find_inner_path, has_data, list_outer_paths},
     model::{Binding, DirectoryMount, MountKind},
 };
-use wharf_proto::v1::{self, OfferedMount, PlannedUpload, ProjectLayout};
+use wharf_proto::v1::{self, OfferedMount, PlannedUpload, ProjectLayout, ProjectListing};
 
 impl<'a> Staging<'a> {
     /// Decides about content that cannot travel with the project: it is uploaded once.
@@ -59,8 +59,9 @@ impl<'a> Staging<'a> {
                 ),
                 None => {
                     let text = format!(
-                        "{has}. No file of this machine reaches it, because {cause}. To delete that data, with all \
-                         that containers have written, and upload these files, remove the stack, and run: wharf volume rm {volume}"
+                        "{has}. No file of this machine reaches it, because {cause}. If that is right, move \
+                         this outdated copy out of the project, which leaves the volume as it is. To delete that data instead, with \
+                         all that containers have written, and upload these files, remove the stack, and run: wharf volume rm {volume}"
                     );
                     self.staged.warn(&offer.service, text);
                 }
@@ -95,6 +96,33 @@ impl<'a> Staging<'a> {
         let service = self.staged.name_service(&offer.service);
         self.staged.uploads.entry(source.clone()).or_insert((service, upload));
         Ok(())
+    }
+
+    /// Tells what happens to the data of a volume that gets files of the project for the first time.
+    pub(super) fn describe_first_files(
+        &mut self,
+        offer: &OfferedMount,
+        mount: &DirectoryMount,
+        tree: &ProjectListing,
+    ) {
+        let DirectoryMount { source, volume, .. } = mount;
+        if self.contents.state.nodes_with_volume_data(volume).next().is_none() {
+            return;
+        }
+        let text = format!(
+            "{} is merged into volume {volume}. It replaces the files of the same names that no container has changed, and all \
+             others stay",
+            name_files(source, tree)
+        );
+        // The version before has no files, so a rollback leaves the volume as it is.
+        if self.is_mounted(source) {
+            let advice = format!(
+                "A rollback cannot undo that; to keep them, first run: wharf volume snapshot {volume}"
+            );
+            self.staged.warn(&offer.service, format!("{text}. {advice}"));
+        } else {
+            self.staged.add_note(offer, text);
+        }
     }
 
     /// Warns if a new directory takes the place of one with data. Fails if it means the same directory, and only the Compose file

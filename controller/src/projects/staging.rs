@@ -396,6 +396,11 @@ impl<'a> Staging<'a> {
         all.find(|(version, _)| !version.is_empty()).copied()
     }
 
+    /// Returns whether a service of the stack has this source now, with or without files.
+    pub(super) fn is_mounted(&self, source: &str) -> bool {
+        self.previous.contains_key(source)
+    }
+
     /// Returns the offered files of a mount.
     pub(super) fn find_tree(&self, offer: &OfferedMount) -> Option<&'a ProjectListing> {
         self.project.trees.get(offer.path.as_deref()?)

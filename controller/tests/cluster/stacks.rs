@@ -162,7 +162,7 @@ async fn changes_of_one_service_keep_the_others_and_require_the_expected_version
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_move_that_would_part_nested_directories_is_refused() {
+async fn a_move_or_restore_that_would_part_nested_directories_is_refused() {
     let cluster = Cluster::start(1).await;
     let _agents = [Agent::start(&cluster, "one").await, Agent::start(&cluster, "two").await];
     cluster.wait_for_newest_level().await;
@@ -177,6 +177,17 @@ async fn a_move_that_would_part_nested_directories_is_refused() {
     apply(&mut client, spec).await.unwrap();
     let (name, node) = ("shop_dir.data--db".to_owned(), "one".to_owned());
     client.use_volume(v1::UseVolumeRequest { request_id: new_request_id(), name, node }).await.unwrap();
+
+    let secrets = [("password".to_owned(), "word".to_owned())].into();
+    let restore = v1::VolumeJobRequest {
+        names: vec!["shop_dir.data".to_owned()],
+        node: "two".to_owned(),
+        backup: Some(v1::BackupPolicy { repository: "/backups".to_owned(), secrets, ..Default::default() }),
+        what: Some(v1::volume_job_request::What::RestoreBackup("latest".to_owned())),
+        ..Default::default()
+    };
+    let refusal = client.run_volume_job(restore).await.unwrap_err();
+    assert!(refusal.message().contains("restore it with --node one"), "{refusal}");
 
     let create_move = |followers: &[&str]| v1::MoveVolumeRequest {
         request_id: new_request_id(),

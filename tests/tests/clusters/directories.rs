@@ -70,6 +70,18 @@ volumes:
 secrets: {word: {file: ./password}}
 ";
 
+const MIGRATED: &str = r"name: blog
+services:
+  migrate: {image: $IMAGE, command: [sh, /app/migrate], restart: 'no', volumes: ['./app:/app']}
+  web:
+    image: $IMAGE
+    command: [sleep, '1000000']
+    init: true
+    volumes: ['./app:/app']
+    depends_on: {migrate: {condition: service_completed_successfully}}
+    deploy: {update_config: {monitor: 1s}}
+";
+
 /// Existing database, and a path within it.
 const LOCAL: &str = r"name: local
 services:
@@ -225,6 +237,11 @@ fn check_shared_files(cluster: &Cluster, notes: &Project<'_>) {
     add_note("notes/app.1", "four");
     cluster.run_line("volume restore notes_project.dir --snapshot before --yes");
     assert!(run_when_ready(cluster, "notes/app.1", "python3.11 /app/main.py").ends_with(" one two three\n"));
+
+    // A directory that was unwritten at the time of a snapshot lacks it.
+    cluster.run_line("volume snapshot notes_dir.public --name part");
+    let restored = cluster.run_line("volume restore --stack notes --snapshot part --yes --detach");
+    assert_contains(&restored, &["restored notes_dir.public from"]);
 }
 
 /// Volumes within one another move together, or not at all. If they are apart, the same command continues.
@@ -236,12 +253,19 @@ fn check_nested_move(notes: &Project<'_>, other: &str) {
         volumes[0]["homes"][0]["node"].as_str().unwrap().to_owned()
     };
     let (first, line) = (read_node("notes_dir.public"), format!("volume move notes_dir.public --to {other}"));
-    // A volume with a snapshot cannot leave its node. The outer volume is the second to move.
     cluster.run_line("volume snapshot notes_project.dir --name obstacle");
-    cluster.run_line("volume rm notes_dir.public --snapshot obstacle --yes");
+    cluster.expect_refusal(&line, "nothing was moved");
+    cluster.run_line("volume rm notes_project.dir notes_dir.public --snapshot obstacle --yes");
+
+    // The outer volume is the second to move, and finds other data in its place.
+    let stray = cluster.agent_dirs(usize::from(other == "a2")).1.join("volumes/notes_project.dir/_data");
+    fs::create_dir_all(&stray).unwrap();
+    fs::write(stray.join("file"), "stray").unwrap();
+    let read_volume = || cluster.run_line("volume inspect notes_project.dir");
+    wait_until("the node reports it", 60, read_volume, |text| text.contains(&format!("\"{other}\"")));
     cluster.expect_refusal(&line, "moving volume notes_dir.public back");
     assert_eq!(["notes_dir.public", "notes_project.dir"].map(read_node), [first.clone(), first]);
-    cluster.run_line("volume rm notes_project.dir --snapshot obstacle --yes");
+    cluster.run_line(&format!("volume rm notes_project.dir --node {other} --yes"));
 
     // Without services, a volume moves alone. The node first has to delete its earlier copy.
     cluster.run_line("down notes --yes");
@@ -269,6 +293,7 @@ fn check_large_files(cluster: &Cluster, large: &Project<'_>) {
         large.write(path, text);
     }
     large.write("videos/first", &"v".repeat(size));
+    large.write("videos/index", "1");
     assert_contains(&large.apply(&[]), &["./videos is uploaded once"]);
     assert_eq!(run_in(cluster, "large/app.1", "wc -c </videos/first; touch /app/log"), format!("{size}\n"));
 
@@ -282,6 +307,15 @@ fn check_large_files(cluster: &Cluster, large: &Project<'_>) {
     fs::remove_file(large.directory.join("app/old.py")).unwrap();
     large.apply(&[]);
     assert_eq!(run_in(cluster, "large/app.1", "echo /app/*"), "/app/app.db /app/log /app/main.py\n");
+
+    // The uploaded files become few enough to travel. Those that the project lacks stay.
+    fs::remove_file(large.directory.join("videos/first")).unwrap();
+    large.write("videos/index", "2");
+    assert_contains(&large.apply(&[]), &["./videos (index) is merged", "A rollback cannot undo that"]);
+    assert_eq!(
+        run_in(cluster, "large/app.1", "cat /videos/index; wc -c </videos/first"),
+        format!("2{size}\n")
+    );
 
     // A new stack begins with the database.
     assert_contains(&large.apply_as("second"), &["reach it, except those of app.db"]);
@@ -311,7 +345,19 @@ fn a_backup_has_inner_volumes_and_data_of_the_node_is_used_in_place() {
     let added = NESTED.replace("./data/db:", "./data/new:").replace("dir.data:", "dir.data--new:");
     shop.write("compose.yaml", &added.replace("REPOSITORY", &repository));
     cluster.expect_refusal(&format!("plan -f {}", shop.file()), "is a part of volume shop_dir.data");
+    check_failed_migration(&cluster, &Project::create(&cluster, "blog", &image));
     check_data_in_place(&cluster, &Project::create(&cluster, "local", &image));
+}
+
+/// A job brings its files into a shared directory only while it runs.
+fn check_failed_migration(cluster: &Cluster, blog: &Project<'_>) {
+    blog.write("compose.yaml", MIGRATED);
+    blog.write("app/migrate", "true");
+    blog.apply(&[]);
+    blog.write("app/migrate", "false");
+    cluster.run_err(&["apply", "--yes", "-f", &blog.file()]);
+    let read = || run_when_ready(cluster, "blog/web.1", "cat /app/migrate");
+    wait_until("the running task has its files again", 60, read, |text| text == "true");
 }
 
 /// The client runs on the machine of the only node, so its database is used where it is. That needs a permit.
@@ -331,6 +377,14 @@ fn check_data_in_place(cluster: &Cluster, local: &Project<'_>) {
     assert_contains(&local.apply(&[]), &["Nothing changes."]);
     let plan = cluster.run_ok(&["plan", "-p", "second", "-f", &local.file()]);
     assert_contains(&plan, &["./pgdata is uploaded once"]);
+
+    // A directory that is added around it can be copied without it.
+    local.write("compose.yaml", &LOCAL.replace("'./pgdata/base:/base:ro'", "'.:/all'"));
+    local.apply(&[]);
+    run_in(cluster, "local/db.1", "printf new >/all/new");
+    let snapshot = || cluster.run(&["volume", "snapshot", "local_project.dir"]);
+    let output = wait_until("the write is known", 60, snapshot, |output| output.status.success());
+    assert_contains(&String::from_utf8_lossy(&output.stderr), &["leaving out local_dir.pgdata"]);
 
     // Another copy of the project, which lacks the data, gets the same directory.
     cluster.run_line("down local --yes");
@@ -361,4 +415,15 @@ fn check_unwritten_files(cluster: &Cluster, site: &Project<'_>) {
 
     run_in(cluster, "site/web.1", "printf new >/www/new");
     assert_eq!(run_when_ready(cluster, "site/web.2", "cat /www/new"), "new");
+
+    let canary = SITE.replace("replicas: 2,", "replicas: 2, x-wharf-canary: 10%,");
+    site.write(
+        "compose.yaml",
+        &canary.replace("    deploy:", "    x-wharf-route: site.example.org:8080\n    deploy:"),
+    );
+    site.write("public/index.html", "changed");
+    assert_contains(
+        &cluster.run_ok(&["plan", "-f", &site.file()]),
+        &["new files of ./public before the promotion"],
+    );
 }

@@ -10,6 +10,8 @@ pub struct CopiedVolumes {
     pub names: Vec<String>,
     /// Requested directories that have no data apart from the volumes within them.
     pub unwritten: Vec<String>,
+    /// Volumes within them that are used in place, and so cannot be copied.
+    pub in_place: Vec<String>,
 }
 
 fn contains(outer: &Volume, inner: &Volume) -> bool {
@@ -61,14 +63,17 @@ pub fn select_copied_volumes(state: &State, requested: &[String]) -> CopiedVolum
     for name in requested {
         let volume = state.volume(name);
         let inner = volume.map(|volume| list_inner_volumes(state, volume)).unwrap_or_default();
-        if inner.is_empty() || volume.is_some_and(|volume| has_data(state, volume)) {
+        if inner.iter().all(|inner| inner.find_origin().is_some())
+            || volume.is_some_and(|volume| has_data(state, volume))
+        {
             selected.names.push(name.clone());
         } else {
             selected.unwritten.push(name.clone());
         }
-        added.extend(
-            inner.iter().map(|inner| inner.name.to_string()).filter(|inner| !requested.contains(inner)),
-        );
+        for inner in inner.iter().filter(|inner| !requested.iter().any(|name| *name == *inner.name)) {
+            let list = if inner.find_origin().is_some() { &mut selected.in_place } else { &mut added };
+            list.push(inner.name.to_string());
+        }
     }
     added.sort();
     added.dedup();

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tokio::time::timeout;
+use tokio::{sync::mpsc, time::timeout};
 use tonic::{Status, Streaming};
 use wharf_client::request_id;
 use wharf_proto::v1::{
@@ -45,20 +45,31 @@ pub(super) async fn start_job(visitor: &Visitor, form: &Fields) -> Result<Reply>
     };
     let request = VolumeJobRequest { resume: form.get("job") == "resume", ..create_request(name, what) };
     let progress = visitor.api().run_volume_job(request).await?.into_inner();
+    let (omissions, mut omitted) = mpsc::unbounded_channel();
     // The leader cancels a job whose client leaves. This task stays when the browser does not.
-    let text = match timeout(PATIENCE, tokio::spawn(wait_for_end(progress))).await {
+    let text = match timeout(PATIENCE, tokio::spawn(wait_for_end(progress, Some(omissions)))).await {
         Ok(Ok(result)) => result.map(|_| format!("The {noun} of {name} is complete."))?,
         _ => format!("The {noun} of {name} has begun. It goes on if you leave this page."),
     };
-    Ok(Reply::done(&text))
+    let omission = omitted.try_recv().map(|note| format!(" It is {note}.")).unwrap_or_default();
+    Ok(Reply::done(&(text + &omission)))
 }
 
-/// Returns the snapshots or backups that a job has named.
-async fn wait_for_end(mut progress: Streaming<VolumeJobProgress>) -> Result<Vec<SavedCopy>> {
+/// Returns the snapshots or backups that a job has named. `omissions` gets the note about the volumes that it leaves out.
+async fn wait_for_end(
+    mut progress: Streaming<VolumeJobProgress>,
+    omissions: Option<mpsc::UnboundedSender<String>>,
+) -> Result<Vec<SavedCopy>> {
     let mut copies = Vec::new();
     while let Some(message) = progress.message().await? {
         if message.complete {
             return Ok(copies);
+        }
+        if let Some(sender) =
+            omissions.as_ref().filter(|_| !message.volumes.is_empty() && !message.note.is_empty())
+        {
+            // The page may have got its reply already.
+            let _ = sender.send(message.note);
         }
         copies.extend(message.copies);
     }
@@ -81,7 +92,7 @@ async fn read_list(visitor: &Visitor, name: &str, what: Option<What>) -> Result<
     let Some(what) = what else { return Ok(Vec::new()) };
     let progress = visitor.api().run_volume_job(create_request(name, what)).await?.into_inner();
     let late = |_| Status::deadline_exceeded("there is no answer; load the page again to try once more");
-    timeout(LIST_TIMEOUT, wait_for_end(progress)).await.map_err(late)?
+    timeout(LIST_TIMEOUT, wait_for_end(progress, None)).await.map_err(late)?
 }
 
 pub(super) async fn remove(visitor: &Visitor, form: &Fields) -> Result<Reply> {

@@ -161,8 +161,12 @@ pub(super) async fn restore(client: &Client, args: RestoreVolume, wait_timeout: 
         (Some(name), _) => (What::RestoreSnapshot(name.clone()), format!("snapshot {name}")),
         (None, id) => (What::RestoreBackup(id.clone()), format!("backup {id}")),
     };
-    let request = create_request(client, args.volumes, args.repository, what).await?;
+    let is_whole_stack = args.volumes.stack.is_some();
+    let mut request = create_request(client, args.volumes, args.repository, what).await?;
     let volumes = into_volumes(client.get(&list_request(Kind::Volume)).await?);
+    if let (Some(What::RestoreSnapshot(snapshot)), true) = (&request.what, is_whole_stack) {
+        request.names = omit_later_directories(client, &volumes, &request.names, snapshot).await?;
+    }
     let restored = || volumes.iter().filter(|volume| request.names.contains(&volume.name));
     // Only the user knows whether their data is to be replaced, too.
     let inner =
@@ -197,6 +201,40 @@ pub(super) async fn restore(client: &Client, args: RestoreVolume, wait_timeout: 
         return Ok(());
     }
     follow::wait_until_running(client, &Scope::Services(services), &before, wait_timeout).await
+}
+
+/// Returns `names` without the directories that lack a snapshot, as they do if they were first written after it.
+async fn omit_later_directories(
+    client: &Client,
+    volumes: &[Volume],
+    names: &[String],
+    snapshot: &str,
+) -> Result<Vec<String>> {
+    let is_directory = |volume: &&Volume| volume.spec.as_ref().is_some_and(|spec| spec.directory.is_some());
+    let mut later = Vec::new();
+    for volume in volumes.iter().filter(is_directory).filter(|volume| names.contains(&volume.name)) {
+        if !read_snapshots(client, &volume.name).await?.iter().any(|copy| copy.id == snapshot) {
+            later.push(&volume.name);
+        }
+    }
+    // The job says that no volume has this snapshot.
+    if later.len() == names.len() {
+        return Ok(names.to_vec());
+    }
+    for name in &later {
+        eprintln!(
+            "{}",
+            sanitize(&format!("leaving out {name}, which keeps its data: it has no snapshot {snapshot}"))
+        );
+    }
+    Ok(names.iter().filter(|name| !later.contains(name)).cloned().collect())
+}
+
+pub(super) async fn read_snapshots(client: &Client, name: &str) -> Result<Vec<SavedCopy>> {
+    let what = Some(What::ListSnapshots(NoArguments {}));
+    Ok(run_job(client, VolumeJobRequest { names: vec![name.to_owned()], what, ..Default::default() })
+        .await?
+        .copies)
 }
 
 async fn create_request(

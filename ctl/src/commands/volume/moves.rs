@@ -1,5 +1,6 @@
 //! Moves volumes to another node.
 
+use super::copies::read_snapshots;
 use crate::{
     client::{Api, Client, into_volumes, list_request, request_id},
     commands::{
@@ -33,6 +34,16 @@ pub(super) async fn move_volume(
             && other.homes.iter().any(|home| home.node != to && home.node_id != to)
     };
     let followers = Vec::from_iter(volumes.iter().filter(is_follower));
+    // The first move would stop the services for nothing.
+    for Volume { name: follower, .. } in &followers {
+        if let Some(snapshot) = read_snapshots(client, follower).await?.first() {
+            return Err(Failure::failed(sanitize(&format!(
+                "volume {follower} has to move with {name}, but its snapshots cannot; delete them first, if their data is not \
+                 needed: wharf volume rm {follower} --snapshot {}; nothing was moved",
+                snapshot.id
+            ))));
+        }
+    }
     let moved = || named.into_iter().chain(followers.iter().copied());
     let services = Vec::from_iter(moved().flat_map(|volume| volume.used_by.clone()).collect::<BTreeSet<_>>());
     let before = follow::record_state_of_services(client, &services).await?;
