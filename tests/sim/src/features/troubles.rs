@@ -64,7 +64,13 @@ fn has_given_up(state: &State, service: &Service) -> bool {
             let is_obsolete = |task: &Task| {
                 service.spec.mode.is_global() && task.template_version != service.template_version
             };
-            tasks.iter().all(|task| !task.is_wanted())
+            // A task of a job can complete after it has got a successor, which is then stopped.
+            let is_done = |task: &Task| {
+                service.spec.mode.is_job()
+                    && task.template_version == service.template_version
+                    && task.status.state == TaskState::Complete
+            };
+            tasks.iter().all(|task| !task.is_wanted() && !is_done(task))
                 && tasks.last().is_some_and(|last| {
                     last.status.state != TaskState::Complete && is_limited(last) && !is_obsolete(last)
                 })
