@@ -6,6 +6,7 @@
 //! * `repositories`: lists, deletes and checks what repositories have
 //! * `state_backups`: stores the cluster's own state in its repository
 //! * `csi`: the same with the snapshots of CSI drivers
+//! * `standbys`: gives restored data to the standby of its volume
 //! * `job`: what these have in common; `job_volume`: their volumes; `turns`: lets them wait for one another
 //! * `upload`: stores the existing data that a client has for a path of its project
 //! * `running`: lists all jobs, and cancels them
@@ -24,6 +25,7 @@ mod restore;
 mod rounds;
 mod running;
 mod snapshots;
+mod standbys;
 mod state_backups;
 mod task_moves;
 mod transfer;

@@ -35,6 +35,8 @@ use unit::Unit;
 pub(crate) const UNITS_DIR: &str = ".standby";
 /// Interval at which work that waits for tasks or for the leader checks again.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Longest time for which a job waits for the data of its volume.
+const JOB_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Units that this node has data of.
 pub(crate) struct Standbys {
@@ -190,15 +192,28 @@ impl Standbys {
         }
     }
 
-    /// Keeps the data of a volume in its place during a job, such as a backup.
-    pub(crate) fn begin_job(&self, name: &str) -> Result<Claim> {
+    /// Keeps the data of a volume in its place during a job, such as a backup. Waits while the data is being moved.
+    pub(crate) async fn begin_job(&self, name: &str) -> Result<Claim> {
+        let deadline = tokio::time::Instant::now() + JOB_TIMEOUT;
+        loop {
+            if let Some(claim) = self.claim_for_job(name) {
+                return Ok(claim);
+            }
+            ensure!(
+                tokio::time::Instant::now() < deadline,
+                "its data is being moved because of its standby; try again later"
+            );
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    fn claim_for_job(&self, name: &str) -> Option<Claim> {
         let (mut access, claim) = (self.access.lock(), Claim::default());
-        ensure!(
-            !access.closed.contains(name),
-            "its data is being moved because of its standby; try again later"
-        );
+        if access.closed.contains(name) {
+            return None;
+        }
         access.jobs.add(name, &claim);
-        Ok(claim)
+        Some(claim)
     }
 
     /// Lets no further task or job use these volumes. Returns `None` while a job uses one.

@@ -16,7 +16,7 @@ use wharf_cluster::{
     keywords::Keyword,
     level::Level,
     model::{RebalanceGoal, RebalanceMove, ServiceName},
-    preview::{Fate, LostTask, Sleeper, plan_node_loss},
+    preview::{Fate, LostTask, Sleeper, describe_standby_losses, plan_node_loss},
     rebalance::{MAX_MOVES, MoveProgress, RebalancePlan, Selection, follow_moves, plan_rebalance},
     state::State,
 };
@@ -186,6 +186,7 @@ pub(super) async fn plan_loss(
 ) -> Result<v1::NodeLossPlan, Status> {
     let state = call.read_latest().await?.state;
     let nodes = request.nodes.iter().map(|name| find_node(call, name)).collect::<Result<BTreeSet<_>, _>>()?;
+    let notes = describe_standby_losses(&state, &nodes);
     let copy = state.clone();
     let loss =
         run_decision(&state, move || plan_node_loss(&copy, &nodes)).await.ok_or_else(describe_panic)?;
@@ -199,7 +200,7 @@ pub(super) async fn plan_loss(
     });
     let lost = loss.tasks.into_iter().filter_map(|lost| convert_lost_task(&state, lost));
     let sleepers = loss.sleepers.into_iter().map(|sleeper| convert_sleeper(&state, sleeper));
-    Ok(v1::NodeLossPlan { tasks: lost.chain(sleepers).chain(displaced).collect() })
+    Ok(v1::NodeLossPlan { tasks: lost.chain(sleepers).chain(displaced).collect(), notes })
 }
 
 fn convert_sleeper(state: &State, Sleeper { service, node, fate }: Sleeper) -> v1::TaskAfterLoss {

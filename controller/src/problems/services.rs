@@ -12,8 +12,8 @@ use wharf_cluster::{
 };
 use wharf_problems::{
     Kind, NodeAbsence, Severity, StrandedVolume, TypedProblem, Work, explain_parted_volumes,
-    explain_stranded_volume, find_ended_server, find_image_problem, find_logged_task, find_next_deadline,
-    find_service_problem, is_settled, suspect_update,
+    explain_stranded_volume, explain_takeover, find_ended_server, find_image_problem, find_logged_task,
+    find_next_deadline, find_service_problem, is_settled, suspect_update,
 };
 use wharf_proto::v1::Problem;
 
@@ -88,6 +88,9 @@ pub(super) fn examine_service(
                 || slots.iter().filter_map(|tasks| tasks.last()).filter(|task| task.node.is_none());
             if let Some(volume) = unplaced().find_map(|task| find_stranded_volume(state, task)) {
                 explain_stranded_volume(problem, volume, now.0);
+                if volume.absence != NodeAbsence::Drained {
+                    explain_takeover(problem, state, volume.name);
+                }
                 has_age = true;
             } else if let Some(task) = unplaced().next() {
                 explain_parted_volumes(problem, &list_volume_homes(state, task));

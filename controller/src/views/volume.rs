@@ -103,6 +103,7 @@ fn convert_standby(state: &State, volume: &model::Volume) -> Option<v1::StandbyS
     let node = record.and_then(|record| state.node(record.order.standby?));
     let word = match record.filter(|_| node.is_some()) {
         None => "missing",
+        Some(_) if node.is_some_and(|node| node.status.state != model::NodeState::Ready) => "unreachable",
         Some(record) if record.order.phase != model::StandbyPhase::Steady => "taking over",
         Some(record) if !record.has_copy => "copying",
         Some(record) if record.delay.is_some() => "behind",

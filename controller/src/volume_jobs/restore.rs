@@ -10,6 +10,7 @@ use super::{
     capture::OpenVolume,
     csi,
     repositories::{self, Access},
+    standbys,
     turns::Resource,
 };
 use wharf_cluster::{access::Action, backup::list_cluster_names, level::Level, state::derive_events};
@@ -43,7 +44,11 @@ pub(super) async fn restore(job: &Job, volumes: &[JobVolume], origin: Origin<'_>
         let held = Vec::from_iter(volumes);
         job.check_hold(&held)?;
         check_new_nodes(job, volumes)?;
-        let agents = Box::pin(load(job, volumes, origin)).await?;
+        let loaded = Box::pin(load(job, volumes, origin)).await;
+        if loaded.is_err() && matches!(origin, Origin::Snapshot(_)) {
+            volumes.iter().for_each(|volume| standbys::name_former_nodes(job, volume));
+        }
+        let agents = loaded?;
         if let Origin::Snapshot(name) = origin {
             for volume in volumes.iter().filter(|volume| volume.is_csi) {
                 in_drivers.push((volume, csi::load(job, volume, name, &snapshot).await?));
@@ -64,6 +69,9 @@ pub(super) async fn restore(job: &Job, volumes: &[JobVolume], origin: Origin<'_>
             let failure = format!("cannot replace the data of {}: {reason:#}", agents[index].0.name);
             bail!(failure + &undo(&mut agents[..index], &snapshot).await);
         }
+    }
+    for volume in volumes {
+        standbys::invalidate_copy(job, &volume.name).await?;
     }
     if matches!(origin, Origin::Backup(_)) && job.core.published.state().level() >= Level::SIXTH {
         for volume in volumes {
@@ -87,7 +95,7 @@ pub(super) async fn restore(job: &Job, volumes: &[JobVolume], origin: Origin<'_>
             job.send_note(format!("the previous data of {} is in its snapshot {snapshot}", volume.name));
         }
     }
-    Ok(())
+    standbys::wait_for_copies(job, volumes).await
 }
 
 /// Fails if a volume cannot get the node on which it is restored.

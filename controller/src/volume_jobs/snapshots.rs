@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, bail};
 
-use super::{Job, JobVolume, capture::capture, csi, turns::Resource};
+use super::{Job, JobVolume, capture::capture, csi, standbys, turns::Resource};
 use wharf_proto::v1::{NoArguments, volume_step::Step};
 
 pub(super) async fn create(job: &Job, volumes: &[JobVolume], name: &str) -> Result<()> {
@@ -35,6 +35,7 @@ pub(super) async fn create(job: &Job, volumes: &[JobVolume], name: &str) -> Resu
 
 pub(super) async fn list(job: &Job, volumes: &[JobVolume]) -> Result<()> {
     for volume in volumes {
+        standbys::name_former_nodes(job, volume);
         job.send_copies(match volume.is_csi {
             true => csi::list_snapshots(job, volume)?,
             false => job.open(volume).await?.run(Step::ListSnapshots(NoArguments {})).await?.copies,

@@ -20,6 +20,7 @@ pub use drain_plan::{DrainPlan, DrainedTask, Fate, PlannedMove, plan_drain};
 pub use listing::list_settings;
 pub use node_loss::{LostTask, NodeLoss, plan_node_loss};
 pub use sleepers::Sleeper;
+pub use standbys::describe_standby_losses;
 
 use crate::{
     command::Command,

@@ -202,7 +202,9 @@ impl<'a> ProblemId<'a> {
     /// Returns the object that has the problem.
     #[must_use]
     pub fn subject(self) -> Subject<'a> {
-        self.kind.name_subject(self.name)
+        // The id of a failover also names its snapshot, because a volume can have several.
+        let volume = self.name.split_once('/').filter(|_| self.kind == Kind::FailedOver);
+        self.kind.name_subject(volume.map_or(self.name, |(name, _)| name))
     }
 }
 

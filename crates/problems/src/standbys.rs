@@ -19,11 +19,11 @@ const FAILOVER_TIME: u64 = 3_600_000;
 #[must_use]
 pub fn find_standby_problems(state: &State, volume: &Volume, now: u64) -> Vec<Problem> {
     let recent =
-        volume.standby_history.failover.as_ref().filter(|failover| now < failover.at.0 + FAILOVER_TIME);
+        volume.standby_history.failovers.iter().filter(|failover| now < failover.at.0 + FAILOVER_TIME);
     let home = volume.nodes.keys().next().map(|id| state.node(*id));
     let is_lost = home.is_some_and(|node| node.is_none_or(|node| node.status.state == NodeState::Down));
     let present = if is_lost { find_waiting_failover(state, volume) } else { find_delay(state, volume, now) };
-    let problems = recent.map(|failover| describe_failover(volume, failover)).into_iter().chain(present);
+    let problems = recent.map(|failover| describe_failover(state, volume, failover)).chain(present);
     let stack = volume.stack.as_deref().unwrap_or_default();
     problems.map(|problem| Problem { stack: stack.to_owned(), ..problem }).collect()
 }
@@ -33,22 +33,51 @@ fn format_loss(millis: u64) -> String {
     format!("{} s", millis.div_ceil(1000))
 }
 
-fn describe_failover(volume: &Volume, failover: &Failover) -> Problem {
+fn describe_failover(state: &State, volume: &Volume, failover: &Failover) -> Problem {
     let (name, Failover { from, to, snapshot, .. }) = (&volume.name, failover);
+    let (place, remedy) = if state.node_named(from).is_some() {
+        let remove = format!("wharf volume rm {name} --snapshot {snapshot} --node {from}");
+        (
+            format!(
+                "When {from} returns, it keeps its data as the snapshot {snapshot}, in volumes/{name}/snapshots"
+            ),
+            advise(&format!("If {from} has returned, and its data is not needed:"), remove),
+        )
+    } else {
+        (
+            format!(
+                "{from} was removed from the cluster, so its machine keeps its data in volumes/{name}/_data"
+            ),
+            advise("See the present nodes of the volume:", "wharf volume ls"),
+        )
+    };
     let reason = format!(
         "The writes of the last {} before the last sign of life of {from} may be lost. If its machine kept running without a \
-         network, its tasks wrote for up to {} s more. When {from} returns, it keeps its data as the snapshot {snapshot}, in \
-         volumes/{name}/snapshots of its agent.",
+         network, its tasks wrote for up to {} s more. {place} of its agent.",
         format_loss(failover.loss),
         LEASE.as_secs()
     );
-    let remedies = vec![advise(
-        &format!("If {from} has returned, and its data is not needed:"),
-        format!("wharf volume rm {name} --snapshot {snapshot} --node {from}"),
-    )];
     let title = format!("Volume {name} has failed over from {from} to {to}");
-    let problem = create_problem(Kind::FailedOver, name, Severity::Warning, title, &reason, remedies);
+    // Each failover has an id of its own, so that it gets its own message.
+    let subject = format!("{name}/{snapshot}");
+    let problem = create_problem(Kind::FailedOver, &subject, Severity::Warning, title, &reason, vec![remedy]);
     Problem { since: failover.at.0, ..problem }
+}
+
+/// Replaces the advice for a service that finds no node, if the standby of its volume is taking over.
+pub fn explain_takeover(problem: &mut Problem, state: &State, name: &str) {
+    let Some(record) = state.volume(name).and_then(|volume| volume.standby.as_ref()) else { return };
+    let Some(unit) = state.find_standby_unit(&record.order.unit) else { return };
+    let is_refused = !record.is_forced && record.delay.as_ref().is_some_and(|delay| delay.loss.is_some());
+    if let Ok(standby) = unit.check_switch(state)
+        && !is_refused
+    {
+        problem.reason = format!(
+            "Volume {name} is failing over to {}. The task starts there when the lease of its present node has ended.",
+            standby.name
+        );
+        problem.remedies = vec![advise("No action is needed. To follow it:", "wharf volume ls")];
+    }
 }
 
 fn find_waiting_failover(state: &State, volume: &Volume) -> Option<Problem> {

@@ -306,6 +306,13 @@ fn a_separated_writer_stops_before_its_standby_starts_and_keeps_its_data() {
     assert_eq!(trial.check_witness().len(), 3);
     trial.cluster.run_ok(&["volume", "rm", VOLUME, "--snapshot", &snapshot, "--node", &writer, "--yes"]);
     assert!(!kept.exists());
+
+    // The advice of a failover must not depend on a node that has left.
+    trial.cluster.run_ok(&["node", "rm", &writer, "--force", "--yes"]);
+    let read = || String::from_utf8_lossy(&trial.cluster.run(&["status", "-o", "wide"]).stdout).into_owned();
+    wait_until("the failover names no snapshot", TIMEOUT, read, |status| {
+        status.contains("failed-over:shop_data/") && !status.contains("--snapshot")
+    });
 }
 
 #[test]
@@ -370,9 +377,23 @@ fn planned_changes_lose_nothing_and_an_old_copy_waits_for_a_person() {
     trial.cluster.run_line("volume backup shop_data");
     for origin in ["--snapshot saved", "--backup latest"] {
         fs::write(&note, "changed").unwrap();
+        trial.wait_for_copy();
         trial.cluster.run_line(&format!("volume restore shop_data {origin} --yes"));
         assert_eq!(fs::read_to_string(&note).unwrap(), "saved", "{origin}");
     }
+    // A confirmed restore outlives its node. Both nodes then swap their roles.
+    trial.cluster.cut_power(find_index(&first));
+    let (first, second) = (second, first);
+    let note = trial.locate(&first, &format!("{VOLUME}/_data/.note"));
+    assert_eq!(wait_for("the standby has the volume", TIMEOUT, || fs::read_to_string(&note).ok()), "saved");
+    let list_ids =
+        || String::from_utf8_lossy(&trial.cluster.run(&["status", "-o", "name"]).stdout).into_owned();
+    wait_until("each failover is a problem", TIMEOUT, list_ids, |ids| {
+        ids.matches("failed-over:shop_data/").count() == 2
+    });
+    let hint = format!("wharf volume snapshots {VOLUME} --node {second}");
+    trial.cluster.expect_refusal("volume restore shop_data --snapshot saved --yes", &hint);
+    trial.cluster.restore_power(find_index(&second));
     trial.cluster.run_line("scale shop/db=1");
     trial.wait_for_copy();
 

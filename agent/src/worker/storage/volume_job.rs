@@ -63,7 +63,7 @@ impl Worker {
         stream: &mut Streaming<StreamData>,
     ) -> Result<()> {
         ensure!(is_volume_name(&name), "{name:?} is not a valid volume name");
-        let _claim = self.standbys.begin_job(&name)?;
+        let _claim = self.standbys.begin_job(&name).await?;
         let (cancelled, progress) = (CancellationToken::new(), Arc::<Progress>::default());
         let files = Some(Arc::new(Mutex::new(JobFiles::new(
             self.clone(),

@@ -103,9 +103,9 @@ pub struct Failover {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct StandbyHistory {
-    /// Last failover.
+    /// Last failovers, the oldest first.
     #[serde(skip_serializing_if = "is_default")]
-    pub failover: Option<Arc<Failover>>,
+    pub failovers: Vec<Arc<Failover>>,
     /// Nodes that were the writer. They may have snapshots, which are deleted with the volume.
     #[serde(skip_serializing_if = "is_default")]
     pub former_nodes: BTreeSet<NodeId>,

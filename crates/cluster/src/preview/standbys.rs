@@ -7,6 +7,7 @@ use crate::{
     model::{Service, StandbyPhase, StandbyStep},
     state::{Rejection, State},
 };
+use std::collections::BTreeSet;
 
 /// Promotes the standbys that would take over from the nodes that are `leaving`, and those that are taking over.
 pub(super) fn promote_standbys(copy: &mut State, leaving: impl Fn(NodeId) -> bool) -> Result<(), Rejection> {
@@ -25,6 +26,30 @@ pub(super) fn promote_standbys(copy: &mut State, leaving: impl Fn(NodeId) -> boo
         }
     }
     Ok(())
+}
+
+/// Returns what the loss of some nodes means for each volume that has its writer or its standby there.
+#[must_use]
+pub fn describe_standby_losses(state: &State, nodes: &BTreeSet<NodeId>) -> Vec<String> {
+    let mut notes = Vec::new();
+    for unit in state.list_standby_units() {
+        let Some(id) = unit.record.order.standby else { continue };
+        let standby = state.node_name(id);
+        let effect = match (nodes.contains(&unit.record.order.writer), nodes.contains(&id)) {
+            (false, false) => continue,
+            (false, true) => format!("would lose its standby {standby}"),
+            (true, true) => format!("would be lost together with its standby {standby}"),
+            (true, false) => match (unit.check_switch(state), &unit.record.delay) {
+                (Err(obstacle), _) => format!("could not fail over: {}", obstacle.0),
+                (Ok(_), Some(delay)) => {
+                    format!("may not fail over, because its copy is old: {}", delay.reason)
+                }
+                (Ok(_), None) => format!("would fail over to {standby}, and lose its last writes"),
+            },
+        };
+        notes.extend(unit.volumes.iter().map(|volume| format!("volume {} {effect}", volume.name)));
+    }
+    notes
 }
 
 /// Returns notes about the volumes of a service that get a standby, lose it, or cannot have one.

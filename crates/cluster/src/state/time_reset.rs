@@ -186,7 +186,7 @@ fn visit_volume(volume: &mut Volume, visit: Visit<'_>) {
             visit_all([&mut delay.recorded].into_iter().chain(&mut delay.copied), visit);
         }
     }
-    if let Some(failover) = volume.standby_history.failover.as_mut().map(Arc::make_mut) {
+    for failover in volume.standby_history.failovers.iter_mut().map(Arc::make_mut) {
         visit_all([&mut failover.at, &mut failover.copied], visit);
     }
     if let Some(csi) = volume.csi.as_mut().map(Arc::make_mut) {

@@ -9,7 +9,7 @@ use wharf_cluster::{
     command::Command,
     ids::NodeId,
     model::{NodeDescription, StackSpec, Standby, StandbyPhase, StandbyPolicy, VolumeSpec},
-    preview::{Fate, plan_drain, plan_node_loss, preview},
+    preview::{Fate, describe_standby_losses, plan_drain, plan_node_loss, preview},
     standby::{Leftover, Planner, Report, judge_leftover},
     state::RecoveryController,
 };
@@ -89,6 +89,9 @@ fn the_volumes_of_a_task_fail_over_together_as_the_plan_says() {
     let (mut world, writer, standby) = start();
     let plan = plan_node_loss(&world.state, &BTreeSet::from([writer])).unwrap();
     assert_eq!((&plan.tasks[0].fate, &plan.tasks[0].wait), (&Fate::Restarts(standby), &None));
+    let describe = |node: NodeId| describe_standby_losses(&world.state, &BTreeSet::from([node])).concat();
+    assert!(describe(writer).contains("volume shop_data would fail over to"), "{}", describe(writer));
+    assert!(describe(standby).contains("volume shop_logs would lose its standby"), "{}", describe(standby));
     let drain = plan_drain(&world.state, writer, true).unwrap();
     assert_eq!((&drain.moves[0].to, &drain.tasks[0].fate), (&Ok(standby), &Fate::Restarts(standby)));
 
@@ -97,7 +100,7 @@ fn the_volumes_of_a_task_fail_over_together_as_the_plan_says() {
     for name in [DATA, LOGS] {
         let volume = world.state.volume(name).unwrap();
         assert!(volume.nodes.keys().eq([&standby]), "{volume:?}");
-        assert!(volume.standby_history.failover.is_some() && !volume.backups.paused, "{volume:?}");
+        assert!(volume.standby_history.failovers.len() == 1 && !volume.backups.paused, "{volume:?}");
     }
     assert_eq!(list_wanted_nodes(&world), [Some(standby)]);
     assert!(read_record(&world).order.standby.is_some_and(|third| third != writer));

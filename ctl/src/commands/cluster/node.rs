@@ -126,7 +126,16 @@ pub(crate) async fn report_volumes(client: &Client, node: &str) -> Result<()> {
         // `node` is a name or an ID. A location is "gone" if its node has left the cluster.
         let is_elsewhere = locations
             .any(|location| location.node != node && location.node_id != node && location.state != "gone");
-        if is_elsewhere {
+        let standby = volume.standby.as_ref().filter(|standby| {
+            let has_copy = matches!(standby.state.as_str(), "ready" | "behind" | "taking over");
+            has_copy && standby.node != node && standby.node_id != node
+        });
+        if let Some(standby) = standby {
+            eprintln!(
+                "volume {} has a copy on its standby {}; wharf status shows its failover",
+                volume.name, standby.node
+            );
+        } else if is_elsewhere {
             other_copies.push(volume.name);
         } else {
             only_copies.push(volume);

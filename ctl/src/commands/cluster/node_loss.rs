@@ -20,7 +20,10 @@ pub(crate) async fn plan(client: &Client, nodes: &[String], format: Format) -> R
         .call(|mut api| async move { api.plan_node_loss(request.clone()).await.map_err(explain) })
         .await?;
     match format {
-        Format::Table | Format::Wide => print_line(&describe_plan(&plan, &nodes.join(" and "))),
+        Format::Table | Format::Wide => {
+            print_line(&describe_plan(&plan, &nodes.join(" and ")))?;
+            plan.notes.iter().try_for_each(|note| print_line(&sanitize(note)))
+        }
         Format::Json | Format::Yaml => print_value(&plan, format),
         Format::Name => {
             plan.tasks.iter().filter(|task| task.stranded).try_for_each(|task| print_line(&task.name))

@@ -25,6 +25,9 @@ use crate::{
 };
 use std::{collections::BTreeSet, sync::Arc};
 
+/// Largest number of failovers that a volume records.
+const MAX_FAILOVERS: usize = 10;
+
 pub(crate) fn change(change: &StandbyChange) -> Handler<'_> {
     Rules::for_controllers(Level::SEVENTH).with_effects(move |state| match change {
         StandbyChange::Group { volumes } => group(state, volumes),
@@ -251,8 +254,10 @@ impl Domain for Standbys {
             Event::StandbyPromoted { name, from, failover } => {
                 domain::change(&mut state.volumes, name, |volume| {
                     volume.standby_history.former_nodes.insert(*from);
-                    if failover.is_some() {
-                        volume.standby_history.failover.clone_from(failover);
+                    let failovers = &mut volume.standby_history.failovers;
+                    failovers.extend(failover.clone());
+                    if failovers.len() > MAX_FAILOVERS {
+                        failovers.remove(0);
                     }
                 });
             }
