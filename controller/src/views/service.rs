@@ -258,7 +258,7 @@ pub fn convert_service(state: &State, service: &model::Service) -> v1::Service {
     };
     // During a canary or a held update, slots still get tasks of the previous version.
     let describe_previous_without_node = || {
-        let is_reported = !has_too_few_tasks || service.unplaced.contains_key(&service.template_version);
+        let is_reported = service.unplaced.contains_key(&service.template_version);
         let mut reasons = service.unplaced.iter().filter(|_| !is_reported);
         let (version, reason) = reasons.find(|(version, _)| !service.waits.contains(version))?;
         Some(format!("waiting for a node for version {version}: {reason}"))
