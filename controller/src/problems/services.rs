@@ -98,7 +98,7 @@ pub(super) fn examine_service(
         }
         Some(problem) if service.spec.mode.is_job() => excuse_stopped_job(state, problem),
         Some(problem) if problem.kind() == Some(Kind::ServiceFailing) => {
-            suspect_update(problem, state, service, now.0)
+            suspect_update(problem, state, service, now.0);
         }
         _ => {}
     }
