@@ -231,7 +231,7 @@ impl Client {
         let level = controllers.iter().map(|controller| controller.cluster_level).max();
         let Some(level) = level.filter(|level| *level < needed.0.into()) else { return Ok(()) };
         let settings = if needed == Level::SEVENTH {
-            "limits of published ports (x-wharf-allow)"
+            "x-wharf-allow, x-wharf-standby and backups without a repository"
         } else if needed == Level::FIFTH {
             "volume plugins, backups and schedules"
         } else {
@@ -267,6 +267,9 @@ fn find_service_level(spec: &ServiceSpec) -> Option<Level> {
 }
 
 fn find_volume_level(spec: &VolumeSpec) -> Option<Level> {
+    if spec.standby.is_some() || spec.backup.as_ref().is_some_and(|policy| policy.repository.is_empty()) {
+        return Some(Level::SEVENTH);
+    }
     if spec.csi.as_ref().is_some_and(|csi| !csi.snapshot_options.is_empty()) {
         return Some(Level::SIXTH);
     }

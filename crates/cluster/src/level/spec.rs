@@ -59,7 +59,8 @@ impl VolumeSpec {
     #[must_use]
     pub fn level(&self) -> Level {
         let VolumeSpec { labels: _, external: _, options, driver, backup, csi, directory, standby } = self;
-        if directory.is_some() || standby.is_some() {
+        let uses_cluster_repository = backup.as_ref().is_some_and(|policy| policy.uses_cluster_repository());
+        if directory.is_some() || standby.is_some() || uses_cluster_repository {
             return Level::SEVENTH;
         }
         if csi.as_ref().is_some_and(|csi| !csi.snapshot_options.is_empty()) {

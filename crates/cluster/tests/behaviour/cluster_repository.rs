@@ -81,6 +81,12 @@ fn a_volume_never_depends_on_a_missing_repository() {
 }
 
 #[test]
+fn older_controllers_never_get_a_volume_without_a_repository() {
+    let spec = wharf_cluster::model::VolumeSpec { backup: Some(Arc::default()), ..Default::default() };
+    assert_eq!(spec.level(), wharf_cluster::level::Level::SEVENTH);
+}
+
+#[test]
 fn data_without_a_backup_is_named() {
     let mut world = World::at_newest_level(1);
     let describe = |world: &World, stack| {
