@@ -50,10 +50,13 @@ pub(super) async fn locate(call: &Call, request: LocateDirectoryRequest) -> Resu
     Ok(matches!(checked, Ok(Ok(()))).then(|| node.name.clone()))
 }
 
-/// Returns whether a volume mounts this path, or one around or within it. Two stacks must not write to one database.
+/// Returns whether a volume or a writable bind mount has this path, or a path around or within it. Two stacks must not write to
+/// one database.
 fn is_mounted(state: &State, path: &str) -> bool {
-    let overlaps = |other: &String| Path::new(other).starts_with(path) || Path::new(path).starts_with(other);
-    state.volumes().any(|volume| volume.spec.options.get(DEVICE_OPTION).is_some_and(overlaps))
+    let devices = state.volumes().filter_map(|volume| volume.spec.options.get(DEVICE_OPTION));
+    let binds = state.services().flat_map(|service| service.spec.template.container.data_directories());
+    let mut mounted = devices.map(String::as_str).chain(binds);
+    mounted.any(|other| Path::new(other).starts_with(path) || Path::new(path).starts_with(other))
 }
 
 impl<'a> Staging<'a> {
