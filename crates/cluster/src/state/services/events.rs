@@ -336,7 +336,7 @@ fn update_service(
     let Some(known) = state.service(id) else { return };
     let record = changes::record_update(state, known, spec, template_version, rollout);
     let is_rollback = matches!(rollout, Some(NewRollout::Rollback));
-    let cause = changes::find_failed_task(state, known).filter(|_| is_rollback);
+    let cause = if is_rollback { changes::find_failed_task(state, known) } else { None };
     let Some(service) = get_mut(&mut state.services, &id) else { return };
     service.change = record;
     service.version += 1;
