@@ -36,9 +36,9 @@ impl Described for Route {
             .with("PORT", Vec::from_iter(self.ports.iter().map(u32::to_string)).join(","))
             .with_wide("PRIORITY", self.priority)
             .with_wide("MIDDLEWARES", self.middlewares.join(","))
-            .with_wide("DNS", self.dns_addresses.join(","))
             .with_wide("URLS", self.urls.join(" "))
             .with("PROBLEM", &self.problem)
+            .with_wide("DNS", self.dns_addresses.join(","))
     }
 }
 
