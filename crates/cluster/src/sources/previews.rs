@@ -47,7 +47,7 @@ pub fn find_preview_label<'a>(source: &str, stack: &'a str) -> Option<&'a str> {
     stack.strip_prefix(source)?.strip_prefix(PREVIEW_MARK)
 }
 
-/// Gives the stack of a branch host names and ports of its own, the lowest priority, and no backups.
+/// Gives the stack of a branch host names and ports of its own, the lowest priority, and no backups or standbys.
 ///
 /// # Errors
 /// If it would share data or requests with other stacks by accident, or take a name that they may need.
@@ -68,6 +68,7 @@ pub fn adapt_for_preview(source: &str, spec: &mut StackSpec) -> Result<(), Obsta
     // A permit with a star that was meant for the main stack would let the same file write to the same data.
     for (name, volume) in volumes.iter_mut() {
         volume.backup = None;
+        volume.standby = None;
         let device = volume.options.get("device").filter(|device| *device != "tmpfs");
         if let Some(device) = device.filter(|device| !is_own(device)) {
             return Err(refuse(format!("volume {name} is stored in {device}")));

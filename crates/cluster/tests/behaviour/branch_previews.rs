@@ -13,7 +13,7 @@ use wharf_cluster::{
     docker_socket::CLUSTER_SOCKET,
     model::{
         Delegate, FileSpec, Grant, Mount, MountKind, NetworkSpec, NetworkUse, RestartCondition, ServiceSpec,
-        Source, SourceSpec, StackSpec, VolumeSpec,
+        Source, SourceSpec, StackSpec, StandbyPolicy, VolumeSpec,
     },
     routing::Routing,
     sources::{
@@ -232,6 +232,17 @@ fn a_preview_leaves_the_capacity_to_other_stacks() {
         world.apply("blog", vec![("web", large(-1))]).unwrap();
         world.run_for(120_000);
         assert_eq!(world.running("blog/web").len(), 1);
+    }
+}
+
+#[test]
+fn only_the_main_stack_has_standbys() {
+    for (stack, has_standby) in [("shop", true), (PREVIEW, false)] {
+        let volume = VolumeSpec { standby: Some(StandbyPolicy::default()), ..VolumeSpec::default() };
+        let volumes = [(VOLUME.to_owned(), volume)].into();
+        let mut spec = StackSpec { volumes, ..create_spec(stack, replicated("web:1", 1)) };
+        adapt_for_preview("shop", &mut spec).map_err(|obstacle| obstacle.0).unwrap();
+        assert_eq!(spec.volumes[VOLUME].standby.is_some(), has_standby, "{stack}");
     }
 }
 
