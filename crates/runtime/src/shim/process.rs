@@ -1,5 +1,5 @@
-//! Functions for forking, and for waiting for child processes. The shim has a single thread, which makes a fork without
-//! exec safe.
+//! Functions for forking, and for waiting for child processes. The shim has a single thread apart from that of a lease,
+//! which makes a fork without exec safe.
 
 use std::fs::File;
 use std::io::Read;
@@ -14,7 +14,8 @@ const MAX_TEXT: u64 = 8 * 1024;
 
 /// Forks and runs `child` in the child process, which exits with the returned code.
 pub(crate) fn fork_child(child: impl FnOnce() -> i32) -> nix::Result<Pid> {
-    // SAFETY: the process has a single thread, so no lock is held in the child and it may allocate.
+    // SAFETY: no lock that the child needs is held, so it may allocate. The only other thread is that of a lease, which
+    // takes only its own lock and those of the allocator. The C library makes the allocator usable in the child.
     match unsafe { fork()? } {
         ForkResult::Parent { child } => Ok(child),
         ForkResult::Child => {

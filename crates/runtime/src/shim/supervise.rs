@@ -15,7 +15,7 @@ use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::unistd::Pid;
 
 use super::attach::{AttachMode, Attachment, CHUNK_SIZE, ContainerInput, Disconnect, OutputPhase};
-use super::lease::{CHECK_INTERVAL, LeaseWatch};
+use super::lease::Fence;
 use super::log::{LineSplitter, Log};
 use super::serve::{Clients, Response};
 use crate::layout::{ExitRecord, Reply, Request, ShimConfig, StartedRecord};
@@ -53,7 +53,7 @@ pub(crate) struct Supervisor {
     started: StartedRecord,
     /// Time until which output waits for the first client.
     first_client_deadline: Option<Instant>,
-    lease: Option<LeaseWatch>,
+    fence: Option<Fence>,
 }
 
 /// Output stream of the container, and its last line if that is incomplete.
@@ -79,6 +79,7 @@ impl Supervisor {
                 sources.push(Source { stream, file: File::from(fd), lines: LineSplitter::default() });
             }
         }
+        let pid = Pid::from_raw(started.pid);
         Ok(Self {
             signals: SignalFd::with_flags(signals, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?,
             clients: Clients::new(listener),
@@ -89,7 +90,8 @@ impl Supervisor {
             log,
             started,
             first_client_deadline: config.awaits_client.then(|| Instant::now() + FIRST_CLIENT_TIMEOUT),
-            lease: config.lease.clone().map(LeaseWatch::new),
+            // This comes last, so that no error leaves the thread running.
+            fence: config.lease.clone().map(|lease| Fence::start(lease, pid)).transpose()?,
         })
     }
 
@@ -105,12 +107,11 @@ impl Supervisor {
             if self.first_client_deadline.is_none()
                 && let Some(exit_status) = self.reap()?
             {
+                if let Some(fence) = self.fence.take() {
+                    fence.stop();
+                }
                 self.copy_remaining_output();
                 return Ok(exit_status);
-            }
-            if self.lease.as_mut().is_some_and(LeaseWatch::check_expired) {
-                // The process is not reaped yet, so this fails only if it has ended.
-                let _ = kill(Pid::from_raw(self.started.pid), Signal::SIGKILL);
             }
             self.wait_for_events()?;
             self.discard_signals();
@@ -162,9 +163,7 @@ impl Supervisor {
             .chain(self.attached.iter().flat_map(move |client| client.poll_fds(wants_input)))
             .chain(self.input.poll_fd())
             .chain(self.log.poll_fd().map(|fd| (fd, PollFlags::POLLOUT)));
-        let lease_check = self.lease.as_ref().map(|_| Instant::now() + CHECK_INTERVAL);
-        let deadline =
-            self.first_client_deadline.into_iter().chain(self.log.blocked_until()).chain(lease_check).min();
+        let deadline = self.first_client_deadline.into_iter().chain(self.log.blocked_until()).min();
         wait(fds, deadline.map(|deadline| deadline.saturating_duration_since(Instant::now())))
     }
 
@@ -236,8 +235,15 @@ impl Supervisor {
         while let Ok(Some(_)) = self.signals.read_signal() {}
     }
 
-    /// Reaps all exited children: the container's first process, and orphans that the shim inherited.
     fn reap(&self) -> io::Result<Option<ExitStatus>> {
+        match &self.fence {
+            Some(fence) => fence.guard_reaping(|| self.reap_children()),
+            None => self.reap_children(),
+        }
+    }
+
+    /// Reaps all exited children: the container's first process, and orphans that the shim inherited.
+    fn reap_children(&self) -> io::Result<Option<ExitStatus>> {
         let mut exit_status = None;
         loop {
             let mut status = 0;

@@ -1,9 +1,11 @@
 //! Lifecycle of containers, from creation to deletion, with the embedded runtime and runc.
 
+use std::os::unix::net::UnixDatagram;
 use std::time::Duration;
 
 use crate::common::{self, Node, RUNTIMES, is_alive, wait_until, with_timeout};
 use wharf_runtime::api::{ContainerRuntime, CreateError, LogOptions, RuntimeError, Status, StopSignal};
+use wharf_runtime::lease::{Lease, write_deadline};
 use wharf_runtime::logs::{LogDriver, SyslogOptions};
 
 #[tokio::test]
@@ -57,6 +59,34 @@ async fn a_stopping_container_exits_by_its_signal_or_is_killed_after_the_grace_p
             node.shims.delete(id).await.unwrap();
             node.shims.delete(id).await.unwrap();
         }
+        node.assert_clean().await;
+    }
+}
+
+#[tokio::test]
+async fn an_expired_lease_ends_a_container_whose_log_driver_is_blocked() {
+    for runtime in RUNTIMES {
+        let node = Node::new(runtime);
+        let [socket, file, mark] = ["syslog", "lease", "expired"].map(|name| node.dir.path().join(name));
+        let server = UnixDatagram::bind(&socket).unwrap();
+        server.set_read_timeout(Some(common::DEADLINE)).unwrap();
+        write_deadline(&file, Duration::MAX).unwrap();
+        let mut spec = node.command("writer", &["yes"]);
+        spec.lease = Some(Lease { files: vec![file.clone()], expiry_mark: mark.clone() });
+        let address = format!("unixgram://{}", socket.display());
+        let syslog = SyslogOptions { address, ..SyslogOptions::default() };
+        let log = LogOptions { driver: LogDriver::Syslog, syslog, ..LogOptions::default() };
+        let started = node.start_with_log(&spec, log).await.unwrap();
+        // The shim has read many lines at once, and the server takes only the first.
+        assert!(server.recv(&mut [0; 256]).unwrap() > 0);
+        assert!(is_alive(started.pid));
+
+        write_deadline(&file, Duration::ZERO).unwrap();
+        wait_until("the end of the container", || !is_alive(started.pid)).await;
+        assert!(mark.exists());
+        drop(server);
+        assert_eq!(with_timeout(node.shims.wait("writer")).await.unwrap().signal, Some(9));
+        with_timeout(node.shims.delete("writer")).await.unwrap();
         node.assert_clean().await;
     }
 }
@@ -375,7 +405,7 @@ async fn a_blocked_log_server_does_not_stop_a_container_in_non_blocking_mode() {
     let node = Node::new("wharf");
     let socket = node.dir.path().join("syslog");
     // No process reads from the socket, so its queue is full after a few datagrams.
-    let server = std::os::unix::net::UnixDatagram::bind(&socket).unwrap();
+    let server = UnixDatagram::bind(&socket).unwrap();
     let script =
         "i=0; while [ $i -lt 3000 ]; do echo line-$i 0123456789012345678901234567890; i=$((i+1)); done";
     let spec = node.script("stuck", script);
