@@ -46,7 +46,8 @@ fn confirm(unit: &Arc<Unit>, caller: NodeId) -> Result<()> {
     if record.member.order().writer == caller {
         unit.status.lock().observations.note_contact(read_clock(), Duration::ZERO);
     }
-    ensure!(record.member.confirms(caller), NOT_STANDBY);
+    // A dismissed standby keeps its last order, and a link keeps the unit even after its removal.
+    ensure!(record.leftover.is_none() && record.member.confirms(caller), NOT_STANDBY);
     // After a restart, this node must still know that the writer has outlived the copy. The lease cannot wait for the disk.
     let (unit, now) = (unit.clone(), now_millis());
     if record.contacted_at.is_none_or(|time| now.abs_diff(time) > STORE_INTERVAL) {
@@ -158,4 +159,24 @@ async fn receive_stream(unit: &Unit, link: &mut NodeLink) -> Result<()> {
         errors.trim().lines().next_back().unwrap_or_default()
     );
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use wharf_cluster::model::StandbyOrder;
+    use wharf_cluster::standby::Leftover;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_dismissed_standby_renews_no_lease() {
+        let directory = tempfile::tempdir().unwrap();
+        let unit = Arc::new(Unit::new("1-1", directory.path(), &directory.path().join("leases")));
+        let (writer, standby) = (NodeId(1), NodeId(2));
+        let order = StandbyOrder { version: 1, writer, standby: Some(standby), ..StandbyOrder::default() };
+        unit.change(|record| record.member.follow(standby, &order)).await.unwrap();
+        confirm(&unit, writer).unwrap();
+        unit.change(|record| record.leftover = Some(Leftover::Keep)).await.unwrap();
+        assert_eq!(confirm(&unit, writer).unwrap_err().to_string(), NOT_STANDBY);
+    }
 }
