@@ -45,6 +45,8 @@ pub(crate) struct Standbys {
     leases: PathBuf,
     units: Mutex<BTreeMap<String, Arc<Unit>>>,
     access: Mutex<Access>,
+    /// Held while a volume is removed, and from the check of a marker to the end of the short change that relies on it.
+    markers: Mutex<()>,
     leader: Mutex<Option<Channel>>,
     /// Notified when the leader has news, or has to get some.
     news: Notify,
@@ -109,6 +111,7 @@ impl Standbys {
             leases,
             units: Mutex::new(units),
             access: Mutex::default(),
+            markers: Mutex::default(),
             leader: Mutex::default(),
             news: Notify::new(),
         })
@@ -214,6 +217,12 @@ impl Standbys {
         }
         access.jobs.add(name, &claim);
         Some(claim)
+    }
+
+    /// Runs the removal of a volume at a moment at which no unit changes the volume's directory. Blocks.
+    pub(crate) fn run_removal<T>(&self, remove: impl FnOnce() -> T) -> T {
+        let _markers = self.markers.lock();
+        remove()
     }
 
     /// Lets no further task or job use these volumes. Returns `None` while a job uses one.

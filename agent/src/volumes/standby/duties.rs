@@ -108,7 +108,8 @@ impl Duties {
     ) -> Result<T> {
         let (standbys, unit) = (self.services.standbys.clone(), self.unit.clone());
         run_blocking(move || {
-            work(Placement { volumes: &standbys.volumes, store: &unit.store, unit: &unit.id })
+            let (volumes, markers) = (&standbys.volumes, &standbys.markers);
+            work(Placement { volumes, markers, store: &unit.store, unit: &unit.id })
         })
         .await
     }

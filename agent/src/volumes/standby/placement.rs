@@ -9,6 +9,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use parking_lot::Mutex;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use tokio_util::sync::CancellationToken;
 use wharf_files::{Durability, if_exists, sync_parent, write_atomically};
@@ -132,6 +133,8 @@ fn exchange(first: &Path, second: &Path) -> io::Result<()> {
 #[derive(Clone, Copy)]
 pub(super) struct Placement<'a> {
     pub(super) volumes: &'a Path,
+    /// Keeps removals of volumes away.
+    pub(super) markers: &'a Mutex<()>,
     pub(super) store: &'a Store,
     pub(super) unit: &'a str,
 }
@@ -172,8 +175,14 @@ impl Placement<'_> {
         find_unit(self.volumes, name).is_some_and(|id| id == self.unit)
     }
 
+    /// Changes the directory of a volume, unless the volume was removed meanwhile. Its name may belong to a new volume by now.
+    fn change_contained(self, name: &str, change: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        let _markers = self.markers.lock();
+        if self.contains(name) { change() } else { Ok(()) }
+    }
+
     pub(super) fn bind(self, name: &str) -> io::Result<()> {
-        bind(&self.store.live().join(name), &self.data(name))
+        self.change_contained(name, || bind(&self.store.live().join(name), &self.data(name)))
     }
 
     /// Begins to copy a volume into the store. One that does not exist is created.
@@ -204,10 +213,12 @@ impl Placement<'_> {
     /// Makes the copy the data of a volume that nothing uses.
     pub(super) fn detach(self, name: &str, copy: TreeCopy) -> io::Result<()> {
         let (copy, data) = (copy.finish()?, self.data(name));
-        unbind(&data)?;
-        fs::create_dir_all(&data)?;
-        exchange(&copy, &data)?;
-        self.unmark(name)
+        self.change_contained(name, || {
+            unbind(&data)?;
+            fs::create_dir_all(&data)?;
+            exchange(&copy, &data)?;
+            self.unmark(name)
+        })
     }
 
     /// Keeps a directory of the store as a snapshot of a volume, unless that was done or it does not exist.
@@ -231,12 +242,14 @@ impl Placement<'_> {
 
     /// Takes a volume that nothing uses from this node. Its snapshots stay.
     pub(super) fn give_up(self, name: &str) -> io::Result<()> {
-        unbind(&self.data(name))?;
-        delete(&self.data(name))?;
-        self.unmark(name)?;
-        // This fails if there are snapshots.
-        let _ = fs::remove_dir(self.volumes.join(name));
-        Ok(())
+        self.change_contained(name, || {
+            unbind(&self.data(name))?;
+            delete(&self.data(name))?;
+            self.unmark(name)?;
+            // This fails if there are snapshots.
+            let _ = fs::remove_dir(self.volumes.join(name));
+            Ok(())
+        })
     }
 
     /// Gives a volume of which this node was the standby its place. Other data under its name becomes a snapshot.
@@ -294,5 +307,32 @@ impl Drop for Replacement {
         if let Err(error) = delete(&self.staged) {
             tracing::warn!(path = %self.staged.display(), %error, "cannot delete a directory; the next restore retries");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_removed_volume_does_not_return_and_its_successor_keeps_its_data() {
+        let directory = tempfile::tempdir().unwrap();
+        let volumes = directory.path();
+        let store = Store::new(volumes.join(UNITS_DIR).join("1-1"));
+        let markers = Mutex::new(());
+        let placement = Placement { volumes, markers: &markers, store: &store, unit: "1-1" };
+        fs::create_dir_all(store.live().join("db")).unwrap();
+        fs::write(store.live().join("db/file"), "old").unwrap();
+
+        placement.detach("db", placement.begin_detach("db").unwrap()).unwrap();
+        assert!(!volumes.join("db").exists());
+
+        let copy = placement.begin_detach("db").unwrap();
+        let file = placement.data("db").join("file");
+        fs::create_dir_all(placement.data("db")).unwrap();
+        fs::write(&file, "new").unwrap();
+        placement.detach("db", copy).unwrap();
+        placement.give_up("db").unwrap();
+        assert_eq!(fs::read_to_string(&file).unwrap(), "new");
     }
 }

@@ -106,9 +106,11 @@ impl Worker {
         // Data that still arrives for these moves is deleted.
         self.cancelled_moves.lock().extend(volumes.iter().filter_map(|(_, moved_by)| *moved_by));
         let directory = self.components.node_config.volumes_dir.clone();
+        let standbys = self.standbys().clone();
         let removing = tokio::task::spawn_blocking(move || {
             let remove = |(name, moved_by): (String, Option<u64>)| {
-                let removed = named_volumes::mark_removed(&directory, &name, moved_by);
+                let removed =
+                    standbys.run_removal(|| named_volumes::mark_removed(&directory, &name, moved_by));
                 if let Err(error) = &removed {
                     tracing::warn!(volume = name, %error, "cannot remove a volume");
                 }
