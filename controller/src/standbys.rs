@@ -88,9 +88,10 @@ pub(crate) async fn sync(
     }
     for report in &request.reports {
         standbys.planner.lock().receive(&state, node, &report.unit, report.into(), arrived);
-        if response.orders.iter().all(|order| order.unit != report.unit) {
-            let leftover = v1::StandbyLeftover::from(judge_leftover(&state, node, &report.volumes));
-            response.leftovers.insert(report.unit.clone(), leftover.into());
+        if response.orders.iter().all(|order| order.unit != report.unit)
+            && let Some(leftover) = judge_leftover(&state, node, &report.volumes)
+        {
+            response.leftovers.insert(report.unit.clone(), v1::StandbyLeftover::from(leftover).into());
         }
     }
     for name in request.volumes.into_iter().filter(|name| is_home(&state, node, name)) {

@@ -109,6 +109,9 @@ pub struct StandbyHistory {
     /// Nodes that were the writer. They may have snapshots, which are deleted with the volume.
     #[serde(skip_serializing_if = "is_default")]
     pub former_nodes: BTreeSet<NodeId>,
+    /// True if a recovery has ended the volume's unit, and the volume has got no node or unit since. It must not start empty.
+    #[serde(skip_serializing_if = "is_default")]
+    pub expects_data: bool,
 }
 
 /// Change of a unit that the leader proposes.

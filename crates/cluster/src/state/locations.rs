@@ -173,6 +173,14 @@ impl<'a> Locations<'a> {
         let nodes: Vec<&Node> =
             self.state.nodes_with_volume_data(name).take(MAX_NAMED_NODES).map(|node| &**node).collect();
         match nodes[..] {
+            [] if volume.standby_history.expects_data => {
+                self.check_missing_data(name)?;
+                let restore = advise_restore(volume).map(|advice| advice + "; ").unwrap_or_default();
+                Err(Reason::Volume(format!(
+                    "no node has volume {name} since the cluster was restored, but its standby may have a snapshot ({restore}to \
+                     start with an empty volume: wharf volume use {name} --node NODE)"
+                )))
+            }
             [] => self.check_missing_data(name).and_then(|()| self.check_group(volume, node)),
             [owner] if owner.id == node.id => Ok(()),
             [owner] => Err(self.describe_location(name, [owner.id].into_iter())),

@@ -10,7 +10,7 @@ use wharf_cluster::{
     ids::NodeId,
     model::{NodeDescription, StackSpec, Standby, StandbyPhase, StandbyPolicy, VolumeSpec},
     preview::{Fate, describe_standby_losses, plan_drain, plan_node_loss, preview},
-    standby::{Leftover, Planner, Report, judge_leftover},
+    standby::{Leftover, Planner, Report, is_home, judge_leftover},
     state::RecoveryController,
 };
 
@@ -104,7 +104,7 @@ fn the_volumes_of_a_task_fail_over_together_as_the_plan_says() {
     }
     assert_eq!(list_wanted_nodes(&world), [Some(standby)]);
     assert!(read_record(&world).order.standby.is_some_and(|third| third != writer));
-    assert_eq!(judge_leftover(&world.state, writer, &[DATA.to_owned()]), Leftover::Discard);
+    assert_eq!(judge_leftover(&world.state, writer, &[DATA.to_owned()]), Some(Leftover::Discard));
 }
 
 #[test]
@@ -130,6 +130,80 @@ fn a_recovered_state_trusts_no_roles() {
     let controller = RecoveryController::New { name: "new".to_owned(), address: "10.0.0.1:7400".to_owned() };
     world.state.recover_with(&controller, world.now).unwrap();
     assert!(world.state.list_standby_units().is_empty());
+}
+
+fn recover(world: &mut World) {
+    let backup = world.state.clone();
+    world.restore_backup(backup);
+}
+
+fn report_volumes(world: &mut World, node: NodeId, names: &[&str]) {
+    let held = Some(names.iter().map(|name| (*name).to_owned()).collect());
+    world.propose(Command::ReportVolumes { node, held }).unwrap();
+}
+
+/// Lets all nodes but `except` report that they have no volumes.
+fn report_no_volumes(world: &mut World, except: &[NodeId]) {
+    let nodes: Vec<NodeId> = world.state.nodes().map(|node| node.id).collect();
+    for node in nodes.into_iter().filter(|node| !except.contains(node)) {
+        report_volumes(world, node, &[]);
+    }
+}
+
+fn judge(world: &World, node: NodeId, name: &str) -> Option<Leftover> {
+    judge_leftover(&world.state, node, &[name.to_owned()])
+}
+
+#[test]
+fn the_last_copy_outlives_a_recovery_without_its_writer() {
+    let (mut world, writer, standby) = start();
+    recover(&mut world);
+    report_no_volumes(&mut world, &[writer]);
+    assert_eq!(judge(&world, standby, DATA), None);
+    assert_eq!(judge(&world, standby, "younger"), Some(Leftover::Keep));
+    let commands = Planner::new(world.now).decide(&world.state, world.now);
+    assert!(commands.is_empty(), "a unit needs the report of its writer: {commands:?}");
+
+    world.lose_node(writer);
+    assert_eq!(judge(&world, standby, DATA), None);
+    assert_eq!(judge(&world, standby, "younger"), Some(Leftover::Save));
+    world.propose(Command::RemoveNode { node: writer, force: true }).unwrap();
+    assert_eq!(judge(&world, standby, DATA), Some(Leftover::Save));
+    assert!(is_home(&world.state, standby, DATA), "it may have become the writer");
+}
+
+#[test]
+fn a_writer_that_a_recovered_state_does_not_know_keeps_its_volumes() {
+    let (mut world, former, writer) = start();
+    world.lose_node(former);
+    recover(&mut world);
+    report_volumes(&mut world, writer, &[DATA, LOGS]);
+    assert_eq!(judge(&world, writer, DATA), None);
+
+    world.return_node(former);
+    report_no_volumes(&mut world, &[writer]);
+    assert!(is_home(&world.state, writer, DATA) && judge(&world, writer, DATA).is_some());
+    world.run_for(60_000);
+    assert_eq!(list_wanted_nodes(&world), [Some(writer)]);
+    assert!(!world.state.volume(DATA).unwrap().standby_history.expects_data);
+}
+
+#[test]
+fn a_volume_that_no_node_has_after_a_recovery_starts_empty_only_on_request() {
+    let (mut world, writer, standby) = start();
+    recover(&mut world);
+    report_volumes(&mut world, writer, &[]);
+    assert_eq!(judge(&world, standby, DATA), Some(Leftover::Keep));
+    report_no_volumes(&mut world, &[writer]);
+    assert_eq!(judge(&world, standby, DATA), Some(Leftover::Save));
+    world.run_for(60_000);
+    assert_eq!(list_wanted_nodes(&world), [None]);
+
+    for name in [DATA, LOGS] {
+        world.request(Command::UseVolume { name: name.to_owned(), node: standby }).unwrap();
+    }
+    world.run_for(60_000);
+    assert_eq!(list_wanted_nodes(&world), [Some(standby)]);
 }
 
 #[test]

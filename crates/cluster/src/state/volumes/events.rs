@@ -59,6 +59,7 @@ impl Domain for Volumes {
                 if let Some(volume) = get_mut(&mut state.volumes, name) {
                     volume.global |= scope == Some(PluginScope::Global);
                     volume.nodes.insert(*node, node_name.into());
+                    volume.standby_history.expects_data = false;
                 }
             }
             Event::VolumeReserved { name, node } => {
@@ -99,6 +100,8 @@ impl Domain for Volumes {
                     // Backups had to fail without the node. That says nothing about those on the next node.
                     if is_node_gone {
                         volume.backups.failure = None;
+                        // A user has given up the lost data, or has chosen other data.
+                        volume.standby_history.expects_data = false;
                     }
                     volume.nodes.remove(node);
                     volume.unused_on.remove(node);

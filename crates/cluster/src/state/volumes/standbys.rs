@@ -66,7 +66,9 @@ fn group(state: &State, names: &[Arc<str>]) -> EventsResult {
             return Err(create_conflict());
         }
     }
-    if find_node(state, writer)?.status.state != NodeState::Ready {
+    // A writer creates the volumes that it lacks, and after a recovery only its report shows that it has them.
+    let node = find_node(state, writer)?;
+    if node.status.state != NodeState::Ready || node.volumes.awaits_report {
         return Err(create_conflict());
     }
     let continued =
@@ -233,9 +235,18 @@ pub(super) fn delete_on_former_nodes<'a>(
 /// Ends all units of a recovered state, whose roles may be out of date. The reports of the nodes show where the volumes are,
 /// and the leader then forms new units.
 pub(in crate::state) fn forget_units(state: &mut State) {
-    let in_units = state.volumes().filter(|volume| volume.standby.is_some());
-    for name in in_units.map(|volume| volume.name.clone()).collect::<Vec<_>>() {
-        domain::change(&mut state.volumes, &name, |volume| volume.standby = None);
+    let in_units = state
+        .volumes()
+        .filter_map(|volume| Some((volume.name.clone(), volume.standby.as_ref()?.order.writer)));
+    for (name, writer) in in_units.collect::<Vec<_>>() {
+        domain::change(&mut state.volumes, &name, |volume| {
+            volume.standby = None;
+            volume.standby_history.expects_data = true;
+        });
+        // A writer that was down has probably been replaced since, so its report is needed too.
+        if let Some(node) = state.nodes.get_mut(&writer) {
+            Arc::make_mut(node).volumes.awaits_report = true;
+        }
     }
 }
 
@@ -249,7 +260,10 @@ impl Domain for Standbys {
                 if let Some(standby) = standby {
                     advance_next_id(state, standby.order.version);
                 }
-                domain::change(&mut state.volumes, name, |volume| volume.standby.clone_from(standby));
+                domain::change(&mut state.volumes, name, |volume| {
+                    volume.standby.clone_from(standby);
+                    volume.standby_history.expects_data = false;
+                });
             }
             Event::StandbyPromoted { name, from, failover } => {
                 domain::change(&mut state.volumes, name, |volume| {
