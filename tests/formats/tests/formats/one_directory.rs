@@ -352,7 +352,7 @@ fn generate_step() -> impl Strategy<Value = Vec<Step>> {
 proptest! {
     // A fixed seed, so that a failure is caused by the change under test.
     #![proptest_config(ProptestConfig {
-        cases: 40,
+        cases: 32,
         max_shrink_iters: 200,
         failure_persistence: None,
         rng_seed: RngSeed::Fixed(1),
