@@ -22,18 +22,21 @@ fn find_rollout<'a>(context: &Context<'a>, state: RolloutState) -> Option<&'a Ro
 /// Returns the template version for the first task of a slot.
 pub(super) fn choose_version(context: &Context<'_>) -> u64 {
     let (state, service) = (context.state, context.service);
-    let held = find_rollout(context, RolloutState::Updating).filter(|rollout| {
-        let is_new = |task: &Task| task.template_version == rollout.to && task.created >= rollout.started;
-        let is_serving = |task: &Task| task.template_version == rollout.from && task.is_wanted();
+    let find_earlier_version = |rollout: &Rollout| {
+        let is_serving = |task: &Task| task.is_wanted() && task.node.is_some() && !service.is_canary(task);
         // Slots that a user adds wait for the update. The load needs its slots now.
-        let is_for_load = service.scaling.has_slept
-            || service.spec.active_scale().is_some()
-                && state.tasks_of(service.id).any(|task| is_serving(task));
-        is_for_load
-            && !state.tasks_of(service.id).any(|task| is_new(task))
+        let tasks = state.tasks_of(service.id).filter(|_| service.spec.active_scale().is_some());
+        let serving = tasks.filter(|task| is_serving(task)).map(|task| task.template_version).max();
+        serving.or(service.scaling.has_slept.then_some(rollout.from))
+    };
+    let is_held_up = |rollout: &Rollout| {
+        let is_new = |task: &Task| task.template_version == rollout.to && task.created >= rollout.started;
+        !state.tasks_of(service.id).any(|task| is_new(task))
             && dependency::find_unmet(state, service).is_some()
-    });
-    held.map_or_else(|| service.find_proven_version(), |rollout| rollout.from)
+    };
+    let earlier = find_rollout(context, RolloutState::Updating)
+        .and_then(|rollout| find_earlier_version(rollout).filter(|_| is_held_up(rollout)));
+    earlier.unwrap_or_else(|| service.find_proven_version())
 }
 
 /// Gives a slot a task of the previous version, if nothing runs there and the update is held up. Returns whether it did.
