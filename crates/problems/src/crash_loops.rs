@@ -40,7 +40,7 @@ pub(crate) fn has_failed(service: &Service, task: &Task) -> bool {
 pub(crate) fn list_crash_loop_ends(service: &Service, tasks: &[Task]) -> Vec<u64> {
     // Failures of earlier runs are the results of these runs.
     let run = service.runs.iter().find(|run| run.state() == Some(ExecutionState::Running));
-    let start = run.filter(|_| service.schedule().is_some()).map_or(0, |run| run.started);
+    let start = if service.schedule().is_some() { run.map_or(u64::MAX, |run| run.started) } else { 0 };
     let mut failures = BTreeMap::<(&str, u64), Vec<&Task>>::new();
     for task in tasks.iter().filter(|task| has_failed(service, task) && task.created >= start) {
         failures.entry((&task.name, task.template)).or_default().push(task);
