@@ -44,7 +44,10 @@ pub fn find_unmet_for_version(state: &State, service: &Service, version: u64) ->
         let Some(other) = state.service_named(&name) else {
             return dependency.required.then(|| format!("waiting for {short}: there is no such service"));
         };
-        if is_restored(state, service) && is_one_shot(state, other) {
+        // The runs of a job that a rollback has restored may have been waiting for the very first migration.
+        let awaits_first_run =
+            service.spec.has_runs() && other.change.baseline == Baseline::Absent && other.rollout.is_some();
+        if is_restored(state, service) && is_one_shot(state, other) && !awaits_first_run {
             return None;
         }
         // A rollback has the order of an update.

@@ -406,6 +406,25 @@ fn a_scheduled_job_returns_as_far_as_the_service_that_it_needs() {
 }
 
 #[test]
+fn after_a_rollback_a_scheduled_job_still_waits_for_the_first_migration() {
+    let create_stack = |version: u32| {
+        let [mut migration, _] = list_migrations(&format!("job:{version}"));
+        migration.template.resources.reservations.memory = 1 << 50;
+        vec![
+            ("api", with_canary(replicated(&format!("api:{version}"), 1))),
+            ("cron", after_migration(create_scheduled_job(&format!("job:{version}")))),
+            ("migrate", migration),
+        ]
+    };
+    let mut world = World::at_newest_level(2);
+    (1..=2).for_each(|version| apply(&mut world, create_stack(version)));
+    request(&mut world, undo("shop/api"));
+    let cron = world.service("shop/cron");
+    assert_eq!(cron.spec.template.container.image, "job:1");
+    assert!(wharf_cluster::dependency::find_unmet(&world.state, cron).is_some());
+}
+
+#[test]
 fn a_migration_returns_as_far_as_the_service_that_waits_for_it() {
     let create_stack = |version: u32| {
         let [migration, _] = list_migrations(&format!("job:{version}"));
