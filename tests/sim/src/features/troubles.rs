@@ -104,11 +104,18 @@ impl Scenario {
         let (state, awaited) = (&*self.state, list_awaited(&self.state, service));
         // A server that has worked keeps its last good version while an update is held up.
         let is_first_start = |other: &&Service| !self.observer.have_worked.contains(&other.id);
+        // A user may have stopped the old version for the update, so it does not start again.
+        let is_started_anew = |other: &&Service| {
+            self.observer.changed_by_hand.contains(&other.name)
+                && other.has_open_update()
+                && state.tasks_of(other.id).all(|task| task.node.is_none())
+        };
         let waits_with_new_slots = service.spec.scale.is_none()
             && service.has_open_update()
             && list_working_tasks(&*self.platform, state, service).next().is_some();
         let needs_update = service.spec.mode.is_job()
             || waits_with_new_slots
+            || awaited.iter().any(is_started_anew)
             || awaited.iter().filter(|other| !other.spec.mode.is_job()).any(is_first_start);
         awaited.iter().any(|other| {
             let has_failed = is_broken(state, other) || has_given_up(state, other);
@@ -179,7 +186,10 @@ impl Scenario {
         if !has_data || history.last_good.as_ref().is_some_and(|good| good.at >= since) {
             return None;
         }
-        let names = state.services_using_volume(&volume.name);
+        // The volumes of a stack are copied at one moment, so their backups fail together.
+        let companions =
+            state.volumes().filter(|other| other.stack == volume.stack && other.spec.backup.is_some());
+        let names = Vec::from_iter(companions.flat_map(|other| state.services_using_volume(&other.name)));
         let mut users = names.iter().filter_map(|name| state.service_named(name));
         let has_failed_in_faults =
             history.failure.as_ref().is_some_and(|failure| failure.at < self.calm_since);
