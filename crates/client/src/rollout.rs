@@ -226,7 +226,11 @@ impl Follower<'_> {
             // The streams of updates do not end, so this is not reached.
             let Some(batch) = next else { return Ok(()) };
             for (of_services, update) in batch {
-                if self.apply(update?, report)? {
+                let update = update?;
+                if let Update::Removed(Object { object: Some(object::Object::Service(service)) }) = &update {
+                    report(Progress::Removed(&service.name));
+                    self.handle_removal(client, service).await?;
+                } else if self.apply(update) {
                     *if of_services { &mut services_listed } else { &mut tasks_listed } = true;
                 }
             }
@@ -236,26 +240,32 @@ impl Follower<'_> {
         }
     }
 
-    /// Applies an update. Returns whether it marks the end of the initial list.
-    fn apply(&mut self, update: Update, report: Report<'_>) -> Result<bool, ApplyError> {
+    /// Fails if a service that must exist is gone. A rollback removes the new services that have waited for the failed
+    /// service, and has the better reason.
+    async fn handle_removal(&mut self, client: &Client, removed: &Service) -> Result<(), ApplyError> {
+        self.services.remove(&removed.name);
+        if !self.scope.expected_services().contains(&removed.name) {
+            return Ok(());
+        }
+        // The watch may deliver the removal before the rollback that has caused it.
+        let current = list_stack_services(client, &removed.stack).await?;
+        let mut followed = current.iter().filter(|service| self.services.contains_key(&service.name));
+        if followed.any(|service| self.find_automatic_rollback(service).is_some()) {
+            return Ok(());
+        }
+        Err(self.create_error(format!("service {} was removed in the meantime", removed.name), false))
+    }
+
+    /// Applies an update other than the removal of a service. Returns whether it marks the end of the initial list.
+    fn apply(&mut self, update: Update) -> bool {
         match update {
-            Update::Listed => return Ok(true),
+            Update::Listed => return true,
             Update::Set(Object { object: Some(object::Object::Service(service)) }) => {
                 self.services.insert(service.name.clone(), *service);
             }
             Update::Set(Object { object: Some(object::Object::Task(task)) }) => {
                 self.monitor.observe(&task);
                 self.tasks.insert(task.id.clone(), task);
-            }
-            Update::Removed(Object { object: Some(object::Object::Service(service)) }) => {
-                self.services.remove(&service.name);
-                report(Progress::Removed(&service.name));
-                // A rollback removes the new services that have waited for the failed one, and has the better reason.
-                let has_rollback = self.list_automatic_rollbacks().next().is_some();
-                if self.scope.expected_services().contains(&service.name) && !has_rollback {
-                    let message = format!("service {} was removed in the meantime", service.name);
-                    return Err(self.create_error(message, false));
-                }
             }
             Update::Removed(Object { object: Some(object::Object::Task(task)) }) => {
                 let failed =
@@ -264,7 +274,7 @@ impl Follower<'_> {
             }
             Update::Set(_) | Update::Removed(_) => {}
         }
-        Ok(false)
+        false
     }
 
     /// Reports the status of all services. Returns whether all have reached their desired state.
@@ -326,10 +336,12 @@ impl Follower<'_> {
 
     /// Returns the states of the rollbacks that the cluster has begun since the change.
     fn list_automatic_rollbacks(&self) -> impl Iterator<Item = RolloutState> {
-        self.services.values().filter_map(|service| {
-            let rollout = service.rollout.as_ref().filter(|rollout| rollout.automatic)?;
-            rollout.state().filter(|_| self.before.rollouts.get(&service.name) != Some(&rollout.since))
-        })
+        self.services.values().filter_map(|service| self.find_automatic_rollback(service))
+    }
+
+    fn find_automatic_rollback(&self, service: &Service) -> Option<RolloutState> {
+        let rollout = service.rollout.as_ref().filter(|rollout| rollout.automatic)?;
+        rollout.state().filter(|_| self.before.rollouts.get(&service.name) != Some(&rollout.since))
     }
 
     /// Returns the service, without its rollout if that had finished before the change. A requested rollback that has
