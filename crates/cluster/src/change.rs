@@ -52,17 +52,75 @@ pub(crate) fn is_ahead_of_its_change(state: &State, job: &Service) -> bool {
             .any(|other| other.has_open_update() && other.change.overlaps(&job.change))
 }
 
+/// Returns the version to which `failed` returns instead of `previous`. It is an earlier version if `previous`
+/// came with a change that another service now gives up.
+pub(crate) fn choose_rollback_version(state: &State, failed: &Service, previous: u64) -> u64 {
+    // A canary runs beside the tasks of an unfinished update, and would return only to their version.
+    let find_shared_baseline = || {
+        let (_, earlier) = failed.change.numbers.split_last()?;
+        let has_earlier_change =
+            |other: &Service| other.change.numbers.iter().any(|number| earlier.contains(number));
+        let companions = plan_joint_rollback(state, failed).restored;
+        failed.change.baseline.version().filter(|_| {
+            companions
+                .iter()
+                .any(|(other, to)| has_earlier_change(other) || Some(*to) != other.change.baseline.version())
+        })
+    };
+    let earlier =
+        find_version_before(failed, &list_abandoned_updates(state, failed)).or_else(find_shared_baseline);
+    earlier.filter(|version| *version != failed.template_version).unwrap_or(previous)
+}
+
+/// Returns the services whose unfinished updates end with a rollback of `failed`. Each of them gives up all
+/// changes since its baseline, which can reach further services. Empty if `failed` has finished its change.
+fn list_abandoned_updates<'a>(state: &'a State, failed: &'a Service) -> Vec<&'a Service> {
+    if !failed.has_open_update() && find_baseline(state, failed).is_some() {
+        return Vec::new();
+    }
+    let mut open =
+        Vec::from_iter(state.services_of(&failed.name.stack).map(|other| &**other).filter(|other| {
+            other.id != failed.id && other.has_open_update() && !may_have_converted_data(state, other, failed)
+        }));
+    let mut abandoned = vec![failed];
+    let mut position = 0;
+    while let Some(&service) = abandoned.get(position) {
+        abandoned.extend(open.extract_if(.., |other| other.change.overlaps(&service.change)));
+        position += 1;
+    }
+    abandoned
+}
+
+/// Returns the version that a service had before the changes which it has finished, but which the `abandoned`
+/// updates give up. The search ends at the first change that stays, because later versions build on it.
+fn find_version_before(service: &Service, abandoned: &[&Service]) -> Option<u64> {
+    let writes_data = service.writes_data(service.change.baseline.version()?);
+    // The rule of `may_have_converted_data` applies, because the baseline has run.
+    let leads_back = |other: &Service| !writes_data || has_same_image(service, other);
+    let undone = service.change.finished.iter().rev().take_while(|finished| {
+        service.templates.contains_key(&finished.previous_version)
+            && abandoned
+                .iter()
+                .any(|other| other.change.numbers.contains(&finished.number) && leads_back(other))
+    });
+    undone.last().map(|finished| finished.previous_version)
+}
+
+fn has_same_image(service: &Service, other: &Service) -> bool {
+    service.spec.template.container.image == other.spec.template.container.image
+}
+
 /// Returns what has to follow if `failed` gives up its unfinished change.
 pub(crate) fn plan_joint_rollback<'a>(state: &'a State, failed: &Service) -> JointRollback<'a> {
-    let is_unfinished = failed.has_open_update() || find_baseline(state, failed).is_none();
-    let Some(first) = failed.change.numbers.first().filter(|_| is_unfinished) else {
+    let abandoned = list_abandoned_updates(state, failed);
+    let Some(first) = abandoned.iter().filter_map(|service| service.change.numbers.first()).min() else {
         return JointRollback::default();
     };
     let is_recent = |other: &&Service| other.id != failed.id && other.change.numbers.last() >= Some(first);
     let recent = state.services_of(&failed.name.stack).map(|other| &**other).filter(is_recent);
     let (mut returning, mut others): (Vec<&Service>, Vec<&Service>) = recent.partition(|other| {
         other.rollout.is_some()
-            && other.change.overlaps(&failed.change)
+            && abandoned.iter().any(|service| other.change.overlaps(&service.change))
             && !may_have_converted_data(state, other, failed)
     });
     // A service that keeps its new version must not lose the versions that it was started with.
@@ -84,7 +142,8 @@ pub(crate) fn plan_joint_rollback<'a>(state: &'a State, failed: &Service) -> Joi
     for service in returning {
         match &service.rollout {
             Some(rollout) => {
-                let to = service.change.baseline.version().unwrap_or(rollout.from);
+                let baseline = service.change.baseline.version().unwrap_or(rollout.from);
+                let to = find_version_before(service, &abandoned).unwrap_or(baseline);
                 plan.restored.extend((to != service.template_version).then_some((service, to)));
             }
             // A service that has slept has run before.
@@ -101,7 +160,7 @@ pub(crate) fn plan_joint_rollback<'a>(state: &'a State, failed: &Service) -> Joi
 /// is taken only for a server with the image that has failed.
 fn may_have_converted_data(state: &State, service: &Service, failed: &Service) -> bool {
     service.writes_data(service.template_version)
-        && service.spec.template.container.image != failed.spec.template.container.image
+        && !has_same_image(service, failed)
         && !service.spec.has_runs()
         && !is_one_shot(state, service)
         && !is_waiting(state, service)

@@ -74,7 +74,7 @@ pub use backup::{
 pub use balance::{BalanceSettings, RebalanceGoal, RebalanceMove};
 pub use canary::{Canary, CanaryVerdict};
 pub use certificate::{CertificateHolder, HolderRole, NewAuthority, Rotation};
-pub use change::{Baseline, ChangeRecord};
+pub use change::{Baseline, ChangeRecord, FinishedChange};
 pub use console_session::ConsoleSession;
 pub use container::{
     ContainerSpec, Dns, HealthCheck, HealthTest, LogConfig, Mount, MountKind, NetworkMode, Port, PortMode,

@@ -11,6 +11,7 @@ use super::{
     routes::{has_limited_routes, limit_routes},
 };
 use crate::{
+    change::choose_rollback_version,
     command::Command,
     expand::has_placeholder,
     feasibility::Candidate,
@@ -68,6 +69,7 @@ fn has_same_reach(old: &ServiceSpec, new: &ServiceSpec) -> bool {
 /// Checks that the author of a failed update could have returned to a version by hand.
 pub(crate) fn check_automatic_rollback(state: &State, service: &Service, to: u64) -> Result<(), Refusal> {
     let Some(author) = &service.spec.author else { return Ok(()) };
+    let to = choose_rollback_version(state, service, to);
     let command = Command::UndoRollout { service: service.name.clone(), to: Some(to) };
     check_command(state, &author.to_rights(), &command)
 }

@@ -16,6 +16,18 @@ pub struct ChangeRecord {
     pub baseline: Baseline,
     /// Time at which a rollback has restored the template of a job without running it.
     pub skipped_since: Option<Timestamp>,
+    /// Consecutive changes that have led to the baseline, oldest first. Other services may not have finished
+    /// them, so a rollback can still undo them. Empty after a rollback.
+    pub finished: Vec<FinishedChange>,
+}
+
+/// Change whose update a service has completed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FinishedChange {
+    /// Number of the change.
+    pub number: u64,
+    /// Template version that ran before the change.
+    pub previous_version: u64,
 }
 
 impl ChangeRecord {

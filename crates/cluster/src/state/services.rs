@@ -22,6 +22,7 @@ use super::{
 };
 use crate::{
     access::{Action, User, find_service_owner, is_route_label, limit_routes},
+    change::choose_rollback_version,
     directories::mount_current_volumes,
     event::{Event, NewRollout},
     ids::ServiceId,
@@ -290,7 +291,7 @@ pub(crate) fn undo(name: &ServiceName, to: Option<u64>) -> Handler<'_> {
             )));
         }
         // Without a requested version, the service returns to the one before its last rollout, else to the next older one.
-        let previous = service.rollout.as_ref().map(|rollout| rollout.from);
+        let previous = service.rollout.as_ref().map(|rollout| choose_rollback_version(state, service, rollout.from));
         let older = service.templates.keys().rev().find(|version| **version < service.template_version).copied();
         let Some(to) = to.or(previous.filter(|from| *from != service.template_version)).or(older) else {
             return Err(Rejection::Precondition(format!("service {name} has no older version to return to")));
@@ -381,7 +382,8 @@ fn derive_rollout_state(
         return change(next, message.clone());
     }
     let cause = changes::find_failed_task(state, service);
-    match derive_automatic_rollback(state, service, rollout, rollout.from, (message.clone(), cause)) {
+    let to = choose_rollback_version(state, service, rollout.from);
+    match derive_automatic_rollback(state, service, rollout, to, (message.clone(), cause)) {
         Ok(events) => extend_rollback(state, service, Cause::Failure(message), events),
         // The older template was deleted, so the rollout keeps its state.
         Err(Rejection::NotFound(_)) => Vec::new(),

@@ -145,6 +145,49 @@ fn a_change_returns_as_a_whole_except_for_servers_that_may_have_converted_data()
     assert!(message.contains("together with shop/web, which has failed: the canary has ended"), "{message}");
 }
 
+/// Returns a stack in which the update of `api` waits for a user, while the other services finish theirs.
+fn create_uneven_stack(api: u32, db: u32, web: &str) -> Vec<(&'static str, ServiceSpec)> {
+    vec![
+        ("api", with_canary(replicated(&format!("api:{api}"), 1))),
+        ("db", with_volume(after("web", &format!("db:{db}")))),
+        ("web", with_rollback(replicated(web, 1))),
+    ]
+}
+
+#[test]
+fn overlapping_changes_return_equally_far_whichever_service_fails() {
+    for last_web in ["web:4", "failing:4"] {
+        let mut world = World::at_newest_level(2);
+        for (api, web) in (1..).zip(["web:1", "web:2", "web:3", last_web]) {
+            apply(&mut world, create_uneven_stack(api, 1, web));
+        }
+        if last_web == "web:4" {
+            request(&mut world, undo("shop/api"));
+        }
+        assert_eq!(list_images(&world), "api:1 db:1 web:1", "{last_web}");
+    }
+}
+
+#[test]
+fn overlapping_changes_undo_neither_a_separate_change_nor_converted_data() {
+    let mut world = World::at_newest_level(2);
+    for (version, web) in [(1, "web:1"), (2, "web:2"), (2, "web:2b"), (3, "failing:3")] {
+        apply(&mut world, create_uneven_stack(version, version, web));
+    }
+    assert_eq!(list_images(&world), "api:1 db:2 web:2b");
+}
+
+#[test]
+fn a_canary_during_an_unfinished_update_returns_as_far_as_its_dependency() {
+    let create_stack = |api: &str, web| vec![("api", replicated(api, 1)), ("web", web)];
+    let monitored = modify(after("api", "web:2"), |spec| spec.update.monitor = 10 * MINUTE);
+    let mut world = World::at_newest_level(2);
+    apply(&mut world, create_stack("api:1", after("api", "web:1")));
+    apply(&mut world, create_stack("api:2", monitored));
+    apply(&mut world, create_stack("api:2", with_canary(after("api", "failing:3"))));
+    assert_eq!(list_images(&world), "api:1 web:1");
+}
+
 #[test]
 fn the_undo_of_a_completed_update_changes_no_other_service() {
     let create_stack =

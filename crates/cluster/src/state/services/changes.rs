@@ -8,14 +8,14 @@ use crate::{
     event::{Event, NewRollout},
     level::Level,
     model::{
-        Baseline, ChangeRecord, RollbackCause, Rollout, RolloutState, Service, ServiceName, ServiceSpec,
-        StackSpec, TaskState,
+        Baseline, ChangeRecord, FinishedChange, RollbackCause, Rollout, RolloutState, Service, ServiceName,
+        ServiceSpec, StackSpec, TaskState,
     },
     state::{State, apply},
 };
 use std::sync::Arc;
 
-/// Largest number of unfinished changes that a service remembers.
+/// Largest number of unfinished changes, and of finished changes, that a service remembers.
 const MAX_NUMBERS: usize = 16;
 
 /// Cause of a rollback.
@@ -37,7 +37,11 @@ pub(super) fn record_creation(state: &State, name: &ServiceName, spec: &ServiceS
     if state.level() < Level::SEVENTH || spec.run.is_some() {
         return ChangeRecord::default();
     }
-    ChangeRecord { numbers: vec![find_number(state, name)], baseline: Baseline::Absent, skipped_since: None }
+    ChangeRecord {
+        numbers: vec![find_number(state, name)],
+        baseline: Baseline::Absent,
+        ..ChangeRecord::default()
+    }
 }
 
 /// Returns the record that `service` has after it gets `spec`, whose template has this version.
@@ -58,8 +62,7 @@ pub(super) fn record_update(
             if let Some(baseline) =
                 find_baseline(state, service).filter(|_| !is_ahead_of_its_change(state, service))
             {
-                record.baseline = baseline;
-                record.numbers.clear();
+                advance_baseline(&mut record, baseline);
             }
             if record.numbers.len() == MAX_NUMBERS {
                 // The first number stays, because it tells since when the service is being changed.
@@ -72,9 +75,22 @@ pub(super) fn record_update(
                 record.baseline = find_baseline(state, service).unwrap_or(record.baseline);
             }
             record.numbers.clear();
+            record.finished.clear();
         }
     }
     record
+}
+
+/// Records that a service has finished its changes, and has reached `baseline` with them.
+fn advance_baseline(record: &mut ChangeRecord, baseline: Baseline) {
+    if let (Baseline::Running(previous_version), Some(&number)) = (record.baseline, record.numbers.last()) {
+        record.finished.push(FinishedChange { number, previous_version });
+        record.finished.drain(..record.finished.len().saturating_sub(MAX_NUMBERS));
+    } else {
+        record.finished.clear();
+    }
+    record.baseline = baseline;
+    record.numbers.clear();
 }
 
 /// Returns the last task that has failed in the last update of a service.
