@@ -1,17 +1,19 @@
 //! Ends a container whose lease has expired. The shim does that, because the container outlives the agent that renews the lease.
 
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
-use std::thread::{Builder, JoinHandle, park_timeout};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::time::Duration;
 
-use nix::sys::signal::{Signal, kill};
+use nix::poll::{PollFd, PollFlags, poll};
+use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
+use rustix::process::{Signal, pidfd_send_signal};
 
+use super::process::{close_stdio, fork_child, open_pidfd, wait_for};
 use crate::lease::{Lease, read_clock, read_deadline};
 
 /// Longest time between two checks. A timeout of the kernel would not count the time in which the machine sleeps.
-const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+const CHECK_MILLIS: u16 = 250;
 
 /// Lease of a container, and its last known deadlines.
 pub(super) struct LeaseWatch {
@@ -40,51 +42,54 @@ impl LeaseWatch {
     }
 }
 
-/// Thread that kills a container when its lease expires. The main loop cannot do that, because a log driver can block it.
+/// Process that kills a container when its lease expires, and ends with the container. The main loop cannot
+/// do that, because a log driver can block it. A thread would make the later forks of the shim unsafe.
 pub(super) struct Fence {
-    /// First process of the container, until it is reaped and another process can get its pid.
-    process: Arc<Mutex<Option<Pid>>>,
-    thread: JoinHandle<()>,
+    process: Pid,
+    /// First process of the container. Unlike a pid, a pidfd never refers to a later process.
+    container: OwnedFd,
 }
 
 impl Fence {
-    /// Starts the thread. The shim forks to compress logs, so the thread must take no lock that such a child needs.
     pub(super) fn start(lease: Lease, pid: Pid) -> io::Result<Self> {
-        let process = Arc::new(Mutex::new(Some(pid)));
-        let shared = Arc::clone(&process);
-        let mut watch = LeaseWatch::new(lease);
-        let thread = Builder::new().name("lease".into()).spawn(move || {
-            loop {
-                let process = shared.lock().unwrap_or_else(PoisonError::into_inner);
-                let Some(pid) = *process else { return };
+        let container = open_pidfd(pid.as_raw())?;
+        let process = fork_child(|| {
+            close_other_descriptors(&container);
+            let mut watch = LeaseWatch::new(lease);
+            while poll(&mut [PollFd::new(container.as_fd(), PollFlags::POLLIN)], CHECK_MILLIS) != Ok(1) {
                 if watch.check_expired() {
-                    // This fails only if the process has ended.
-                    let _ = kill(pid, Signal::SIGKILL);
+                    kill(&container);
                 }
-                drop(process);
-                park_timeout(CHECK_INTERVAL);
             }
+            0
         })?;
-        Ok(Fence { process, thread })
+        Ok(Fence { process, container })
     }
 
-    /// Runs `reap`, which returns a value if it has reaped the container's first process. No signal is sent after that.
-    pub(super) fn guard_reaping<T>(
-        &self,
-        reap: impl FnOnce() -> io::Result<Option<T>>,
-    ) -> io::Result<Option<T>> {
-        let mut process = self.process.lock().unwrap_or_else(PoisonError::into_inner);
-        let reaped = reap()?;
-        if reaped.is_some() {
-            *process = None;
+    /// Kills the container if the fence has ended, because nothing else would enforce the lease.
+    pub(super) fn check_alive(&self) {
+        if waitpid(self.process, Some(WaitPidFlag::WNOHANG)) != Ok(WaitStatus::StillAlive) {
+            kill(&self.container);
         }
-        Ok(reaped)
     }
 
-    /// Waits for the end of the thread. The container's first process must have been reaped.
+    /// Waits for the end of the fence. The container's first process must have ended.
     pub(super) fn stop(self) {
-        self.thread.thread().unpark();
-        // The container has ended, so a panic of the thread no longer matters.
-        let _ = self.thread.join();
+        // The main loop may have reaped the process already.
+        let _ = wait_for(self.process);
+    }
+}
+
+fn kill(container: &OwnedFd) {
+    // This fails only if the process has ended.
+    let _ = pidfd_send_signal(container, Signal::KILL);
+}
+
+/// Closes a child's copies of the shim's descriptors, whose peers wait for the end of their streams.
+fn close_other_descriptors(kept: &OwnedFd) {
+    close_stdio();
+    for (first, last) in [(3, kept.as_raw_fd() - 1), (kept.as_raw_fd() + 1, i32::MAX)] {
+        // SAFETY: the child exits without using or dropping their owners. Only an empty range fails.
+        unsafe { libc::syscall(libc::SYS_close_range, first, last, 0) };
     }
 }

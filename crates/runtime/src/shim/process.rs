@@ -1,5 +1,5 @@
-//! Functions for forking, and for waiting for child processes. The shim has a single thread apart from that of a lease,
-//! which makes a fork without exec safe.
+//! Functions for forking, and for waiting for child processes. The shim has a single thread, which
+//! makes a fork without exec safe.
 
 use std::fs::File;
 use std::io::Read;
@@ -14,8 +14,7 @@ const MAX_TEXT: u64 = 8 * 1024;
 
 /// Forks and runs `child` in the child process, which exits with the returned code.
 pub(crate) fn fork_child(child: impl FnOnce() -> i32) -> nix::Result<Pid> {
-    // SAFETY: no lock that the child needs is held, so it may allocate. The only other thread is that of a lease, which
-    // takes only its own lock and those of the allocator. The C library makes the allocator usable in the child.
+    // SAFETY: the shim has a single thread, so no lock is held, and the child may allocate.
     match unsafe { fork()? } {
         ForkResult::Parent { child } => Ok(child),
         ForkResult::Child => {
@@ -24,6 +23,12 @@ pub(crate) fn fork_child(child: impl FnOnce() -> i32) -> nix::Result<Pid> {
             unsafe { libc::_exit(code) }
         }
     }
+}
+
+/// Returns a descriptor that refers to a process.
+pub(crate) fn open_pidfd(pid: i32) -> std::io::Result<OwnedFd> {
+    let pid = rustix::process::Pid::from_raw(pid).ok_or(rustix::io::Errno::SRCH)?;
+    Ok(rustix::process::pidfd_open(pid, rustix::process::PidfdFlags::empty())?)
 }
 
 /// Waits for a child, even if signals interrupt the wait.

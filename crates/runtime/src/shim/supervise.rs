@@ -90,7 +90,7 @@ impl Supervisor {
             log,
             started,
             first_client_deadline: config.awaits_client.then(|| Instant::now() + FIRST_CLIENT_TIMEOUT),
-            // This comes last, so that no error leaves the thread running.
+            // This comes last, so that no error leaves the fence running.
             fence: config.lease.clone().map(|lease| Fence::start(lease, pid)).transpose()?,
         })
     }
@@ -105,13 +105,16 @@ impl Supervisor {
             // process. If that has exited, it stays unreaped, so that no other process gets its pid. It may also have exited
             // before its SIGCHLD could be received, so the signal is not needed here.
             if self.first_client_deadline.is_none()
-                && let Some(exit_status) = self.reap()?
+                && let Some(exit_status) = self.reap_children()?
             {
                 if let Some(fence) = self.fence.take() {
                     fence.stop();
                 }
                 self.copy_remaining_output();
                 return Ok(exit_status);
+            }
+            if let Some(fence) = &self.fence {
+                fence.check_alive();
             }
             self.wait_for_events()?;
             self.discard_signals();
@@ -233,13 +236,6 @@ impl Supervisor {
     /// ignored.
     fn discard_signals(&self) {
         while let Ok(Some(_)) = self.signals.read_signal() {}
-    }
-
-    fn reap(&self) -> io::Result<Option<ExitStatus>> {
-        match &self.fence {
-            Some(fence) => fence.guard_reaping(|| self.reap_children()),
-            None => self.reap_children(),
-        }
     }
 
     /// Reaps all exited children: the container's first process, and orphans that the shim inherited.

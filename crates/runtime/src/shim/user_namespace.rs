@@ -19,7 +19,7 @@ use nix::sys::wait::WaitStatus;
 use nix::unistd::{Gid, Uid, setgroups, setresgid, setresuid, setsid};
 
 use super::executor::CommandExecutor;
-use super::process::{fork_child, install_stdio, wait_for};
+use super::process::{fork_child, install_stdio, open_pidfd, wait_for};
 use super::report::StatusReport;
 use crate::host::HostFacts;
 use crate::layout::{STARTED, ShimConfig, StartedRecord, read_json};
@@ -83,17 +83,6 @@ pub(super) fn start(
         WaitStatus::Exited(..) => Ok(()),
         other => bail!("the process that enters the container was killed: {other:?}"),
     }
-}
-
-fn open_pidfd(pid: i32) -> io::Result<OwnedFd> {
-    // SAFETY: takes plain numbers.
-    let fd = unsafe { libc::syscall(libc::SYS_pidfd_open, pid, 0) };
-    let fd = i32::try_from(fd).map_err(io::Error::other)?;
-    if fd < 0 {
-        return Err(io::Error::last_os_error());
-    }
-    // SAFETY: the kernel has just created this descriptor, and nothing else owns it.
-    Ok(unsafe { OwnedFd::from_raw_fd(fd) })
 }
 
 /// Returns the `cgroup.procs` files of the container's cgroup in all hierarchies.
