@@ -131,11 +131,20 @@ unpack_archive() {
     systemctl daemon-reload
 }
 
+# Volumes with a standby need btrfs-progs. The packages cannot depend on it, because some distributions lack btrfs.
+install_btrfs() {
+    ! has_program mkfs.btrfs || return 0
+    grep -qw btrfs /proc/filesystems || modprobe --dry-run btrfs || return 0
+    if has_program apt-get; then install_with_apt btrfs-progs; else dnf install --assumeyes --quiet btrfs-progs; fi
+}
+
 # install_package NAME: installs a package of the downloads.
 install_package() {
     local log=$downloads/install.log installer=unpack_archive
     [[ $1 != *.deb ]] || installer=install_with_apt
     [[ $1 != *.rpm ]] || installer=install_rpm
+    # This comes first, because an agent looks for the programs when it starts.
+    install_btrfs >"$log" 2>&1 </dev/null || echo "cannot install btrfs-progs; install it before you give a volume a standby" >&2
     # With its output in a file, the installation also completes if the connection to this machine is lost.
     "$installer" "$downloads/$1" >"$log" 2>&1 </dev/null || {
         tail -n 15 "$log" >&2

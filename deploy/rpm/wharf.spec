@@ -8,7 +8,8 @@ AutoReqProv: no
 Requires: bash, nftables, iproute, conntrack-tools, glibc >= %{glibc_version}, libgcc, libseccomp >= 2.5.0
 # RHEL has busybox only in EPEL.
 Recommends: busybox
-Suggests: git-core, openssh-clients, restic, criu, btrfs-progs
+Suggests: git-core, openssh-clients, restic, criu
+Recommends: btrfs-progs
 
 %description
 Wharf runs containers on many machines. You declare services in a Compose
