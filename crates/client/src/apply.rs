@@ -10,9 +10,10 @@ use crate::{
     rollout::{self, Progress, RolloutError, Scope},
 };
 use std::{collections::BTreeMap, path::Path, time::Duration};
-use wharf_cluster::{level::Level, model::LOCAL_DRIVER};
+use wharf_cluster::level::Level;
 use wharf_compose::{Diagnostic, Diagnostics, LoadInput, Loaded, Project, convert};
 use wharf_proto::{
+    convert::convert_volume_spec,
     plans::add_notes,
     v1::{
         ApplyStackRequest, Controller, Kind, PlanStackRequest, PlanStackResponse, Registry, ServiceSpec,
@@ -233,7 +234,7 @@ impl Client {
         let settings = if needed == Level::SEVENTH {
             "x-wharf-allow, x-wharf-standby and backups without a repository"
         } else if needed == Level::FIFTH {
-            "volume plugins, backups and schedules"
+            "size limits, volume plugins, backups and schedules"
         } else {
             "autoscaling, canaries, priorities, affinities, files of projects, image updates, suspended schedules and options of snapshots"
         };
@@ -266,12 +267,8 @@ fn find_service_level(spec: &ServiceSpec) -> Option<Level> {
     }
 }
 
+/// The same for a volume. The controllers report invalid settings.
 fn find_volume_level(spec: &VolumeSpec) -> Option<Level> {
-    if spec.standby.is_some() || spec.backup.as_ref().is_some_and(|policy| policy.repository.is_empty()) {
-        return Some(Level::SEVENTH);
-    }
-    if spec.csi.as_ref().is_some_and(|csi| !csi.snapshot_options.is_empty()) {
-        return Some(Level::SIXTH);
-    }
-    (spec.backup.is_some() || !matches!(spec.driver.as_str(), "" | LOCAL_DRIVER)).then_some(Level::FIFTH)
+    let level = convert_volume_spec(spec.clone()).ok()?.level();
+    (level >= Level::FIFTH).then_some(level)
 }
