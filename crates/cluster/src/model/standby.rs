@@ -106,12 +106,16 @@ pub struct StandbyHistory {
     /// Last failovers, the oldest first.
     #[serde(skip_serializing_if = "is_default")]
     pub failovers: Vec<Arc<Failover>>,
-    /// Nodes that were the writer. They may have snapshots, which are deleted with the volume.
+    /// Former writers and abandoned standbys. They may have snapshots, which are deleted with the volume.
     #[serde(skip_serializing_if = "is_default")]
     pub former_nodes: BTreeSet<NodeId>,
     /// True if a recovery has ended the volume's unit, and the volume has got no node or unit since. It must not start empty.
     #[serde(skip_serializing_if = "is_default")]
     pub expects_data: bool,
+    /// The volume has left its writer without a promotion, so copies of earlier epochs may have data that no
+    /// other node has. 0 if that has never happened.
+    #[serde(skip_serializing_if = "is_default")]
+    pub abandoned_before: u64,
 }
 
 /// Change of a unit that the leader proposes.

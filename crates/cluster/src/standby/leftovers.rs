@@ -29,15 +29,16 @@ pub fn is_home(state: &State, node: NodeId, name: &str) -> bool {
     })
 }
 
-/// Returns the treatment of a node's copy of these volumes. Returns `None` while a recovered state does not know whether they are
-/// still on their node. The node then keeps its role, because it may be their real writer.
+/// Returns the treatment of the copy of these volumes that a node has from `epoch`. Returns `None` while a
+/// recovered state does not know their last writer. The node then keeps its role: the real writer gets its
+/// lease from its standby, and a former writer gets none.
 #[must_use]
-pub fn judge_leftover(state: &State, node: NodeId, names: &[String]) -> Option<Leftover> {
+pub fn judge_leftover(state: &State, node: NodeId, epoch: u64, names: &[String]) -> Option<Leftover> {
     let mut verdict = Leftover::Discard;
     for name in names {
         verdict = verdict.max(match state.volume(name) {
             Some(volume) if volume.removing => Leftover::Discard,
-            Some(volume) => judge_copy(state, node, volume)?,
+            Some(volume) => judge_copy(state, node, epoch, volume)?,
             // It was removed, or it is younger than a recovered state.
             None => judge_by_missing_reports(state).unwrap_or(Leftover::Discard),
         });
@@ -53,7 +54,8 @@ fn judge_by_missing_reports(state: &State) -> Option<Leftover> {
         .min()
 }
 
-fn judge_copy(state: &State, node: NodeId, volume: &Volume) -> Option<Leftover> {
+fn judge_copy(state: &State, node: NodeId, epoch: u64, volume: &Volume) -> Option<Leftover> {
+    state.check_writer_known(volume).ok()?;
     let homes: Vec<&Arc<Node>> = if volume.nodes.is_empty() {
         state.nodes_with_volume_data(&volume.name).collect()
     } else {
@@ -66,7 +68,7 @@ fn judge_copy(state: &State, node: NodeId, volume: &Volume) -> Option<Leftover> 
         volume.standby.as_ref().is_some_and(|unit| unit.order.standby.is_some() && !unit.has_copy);
     let lacks_data = volume.nodes.contains_key(&node)
         && state.node(node).is_some_and(|own| !own.volumes.holds(&volume.name));
-    Some(if state.is_volume_lost(volume) || lacks_data {
+    Some(if state.is_volume_lost(volume) || lacks_data || epoch < volume.standby_history.abandoned_before {
         Leftover::Save
     } else if homes.is_empty() {
         judge_by_missing_reports(state).unwrap_or(Leftover::Save)

@@ -170,6 +170,7 @@ impl<'a> Locations<'a> {
             }
             None => {}
         }
+        self.state.check_writer_known(volume).map_err(|obstacle| Reason::Volume(obstacle.0))?;
         let nodes: Vec<&Node> =
             self.state.nodes_with_volume_data(name).take(MAX_NAMED_NODES).map(|node| &**node).collect();
         match nodes[..] {

@@ -80,6 +80,10 @@ fn lead(world: &mut World, age: Duration) {
     world.run_for(1_000);
 }
 
+fn find_third_node(world: &World, others: [NodeId; 2]) -> NodeId {
+    world.state.nodes().map(|node| node.id).find(|id| !others.contains(id)).unwrap()
+}
+
 fn list_wanted_nodes(world: &World) -> Vec<Option<NodeId>> {
     world.tasks("shop/db").iter().filter(|task| task.is_wanted()).map(|task| task.node).collect()
 }
@@ -104,7 +108,7 @@ fn the_volumes_of_a_task_fail_over_together_as_the_plan_says() {
     }
     assert_eq!(list_wanted_nodes(&world), [Some(standby)]);
     assert!(read_record(&world).order.standby.is_some_and(|third| third != writer));
-    assert_eq!(judge_leftover(&world.state, writer, &[DATA.to_owned()]), Some(Leftover::Discard));
+    assert_eq!(judge(&world, writer, DATA), Some(Leftover::Discard));
 }
 
 #[test]
@@ -118,6 +122,9 @@ fn an_old_copy_takes_over_only_on_request() {
     assert_eq!((record.order.phase, record.delay.unwrap().loss), (StandbyPhase::Steady, Some(90_000)));
     assert_eq!(list_wanted_nodes(&world), [None]);
 
+    let node = find_third_node(&world, [writer, standby]);
+    let refusal = world.request(Command::UseVolume { name: DATA.to_owned(), node }).unwrap_err();
+    assert!(refusal.to_string().contains("use that copy first"), "{refusal}");
     world.request(Command::UseVolume { name: DATA.to_owned(), node: standby }).unwrap();
     assert_eq!(read_record(&world).order.writer, writer, "the lease has to end first");
     lead(&mut world, age);
@@ -151,7 +158,8 @@ fn report_no_volumes(world: &mut World, except: &[NodeId]) {
 }
 
 fn judge(world: &World, node: NodeId, name: &str) -> Option<Leftover> {
-    judge_leftover(&world.state, node, &[name.to_owned()])
+    let first_epoch = 1;
+    judge_leftover(&world.state, node, first_epoch, &[name.to_owned()])
 }
 
 #[test]
@@ -170,6 +178,37 @@ fn the_last_copy_outlives_a_recovery_without_its_writer() {
     world.propose(Command::RemoveNode { node: writer, force: true }).unwrap();
     assert_eq!(judge(&world, standby, DATA), Some(Leftover::Save));
     assert!(is_home(&world.state, standby, DATA), "it may have become the writer");
+
+    let node = find_third_node(&world, [writer, standby]);
+    world.request(Command::UseVolume { name: DATA.to_owned(), node }).unwrap();
+    assert_eq!(judge(&world, standby, DATA), Some(Leftover::Save), "the empty volume replaces no copy");
+}
+
+#[test]
+fn a_writer_that_has_missed_a_failover_gets_no_lease_after_a_recovery() {
+    for chooses_former in [false, true] {
+        let (mut world, former, writer) = start();
+        recover(&mut world);
+        let expect_doubt = |world: &World, advice: &str| {
+            assert_eq!([former, writer].map(|node| judge(world, node, DATA)), [None, None]);
+            assert!(Planner::new(world.now).decide(&world.state, world.now).is_empty());
+            let reason = world.state.explain_missing_standby(world.state.volume(DATA).unwrap()).unwrap().0;
+            assert!(reason.contains(advice), "{reason}");
+        };
+        report_volumes(&mut world, former, &[DATA, LOGS]);
+        report_no_volumes(&mut world, &[former, writer]);
+        expect_doubt(&world, "start its agent");
+        report_volumes(&mut world, writer, &[DATA, LOGS]);
+        expect_doubt(&world, "wharf volume use shop_data");
+
+        let (node, other) = if chooses_former { (former, writer) } else { (writer, former) };
+        for name in [DATA, LOGS] {
+            world.request(Command::UseVolume { name: name.to_owned(), node }).unwrap();
+        }
+        assert!(judge(&world, other, DATA).is_some() && !is_home(&world.state, other, DATA));
+        world.run_for(60_000);
+        assert_eq!(list_wanted_nodes(&world), [Some(node)]);
+    }
 }
 
 #[test]
@@ -193,7 +232,7 @@ fn a_volume_that_no_node_has_after_a_recovery_starts_empty_only_on_request() {
     let (mut world, writer, standby) = start();
     recover(&mut world);
     report_volumes(&mut world, writer, &[]);
-    assert_eq!(judge(&world, standby, DATA), Some(Leftover::Keep));
+    assert_eq!(judge(&world, standby, DATA), None);
     report_no_volumes(&mut world, &[writer]);
     assert_eq!(judge(&world, standby, DATA), Some(Leftover::Save));
     world.run_for(60_000);

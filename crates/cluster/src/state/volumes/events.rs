@@ -94,6 +94,7 @@ impl Domain for Volumes {
             }
             // The data may still be on the node.
             Event::VolumeUnplaced { name, node } => {
+                super::standbys::abandon_copies(state, name, *node);
                 let is_node_gone =
                     state.level() >= crate::level::Level::SEVENTH && state.node(*node).is_none();
                 if let Some(volume) = get_mut(&mut state.volumes, name) {
@@ -105,7 +106,6 @@ impl Domain for Volumes {
                     }
                     volume.nodes.remove(node);
                     volume.unused_on.remove(node);
-                    volume.standby.take_if(|standby| standby.order.writer == *node);
                 }
             }
             Event::VolumeDeletionRequested { name, node, copied_by_move } => {

@@ -115,6 +115,40 @@ impl State {
         (is_able || volume.standby.is_some()).then_some(node)
     }
 
+    /// Returns the nodes that may have taken over a volume after a recovered state was written, and have not
+    /// reported their volumes yet.
+    pub(super) fn list_possible_writers(&self, volume: &Volume) -> Vec<&Node> {
+        if !volume.standby_history.expects_data {
+            return Vec::new();
+        }
+        let nodes = self.nodes().map(|node| &**node);
+        nodes.filter(|node| node.volumes.awaits_report && node.description.keeps_standbys).collect()
+    }
+
+    /// Checks that a recovered state cannot mistake a former writer of a volume for its last writer.
+    pub(crate) fn check_writer_known(&self, volume: &Volume) -> Result<(), Obstacle> {
+        if !volume.standby_history.expects_data {
+            return Ok(());
+        }
+        let name = &volume.name;
+        if let Some(node) = self.list_possible_writers(volume).first() {
+            return Err(Obstacle(format!(
+                "the latest data of volume {name} may be on {0}, not connected since the cluster was \
+                 restored (start its agent; if the node is lost: wharf node rm {0})",
+                node.name
+            )));
+        }
+        let holders: Vec<&str> = self.nodes_with_volume_data(name).map(|node| node.name.as_str()).collect();
+        if holders.len() > 1 {
+            return Err(Obstacle(format!(
+                "volume {name} has different data on each of {}, probably because it has failed over \
+                 after the cluster's backup (to choose the data: wharf volume use {name} --node NODE)",
+                holders.join(", ")
+            )));
+        }
+        Ok(())
+    }
+
     /// Checks that the services of some volumes could run on a node with their copies. The node may be down.
     pub(crate) fn check_standby_node(&self, volumes: &[&Volume], node: &Node) -> Result<(), Obstacle> {
         for volume in volumes {
@@ -179,6 +213,9 @@ impl State {
     pub fn explain_missing_standby(&self, volume: &Volume) -> Option<Obstacle> {
         volume.spec.standby.filter(|_| !volume.removing)?;
         let writer = self.node(*volume.nodes.keys().next()?)?;
+        if let Err(obstacle) = self.check_writer_known(volume) {
+            return Some(obstacle);
+        }
         if volume.nodes.len() > 1 {
             return Some(Obstacle("it has different data on several nodes".to_owned()));
         }

@@ -62,7 +62,7 @@ fn group(state: &State, names: &[Arc<str>]) -> EventsResult {
         volumes.first().and_then(|volume| state.find_standby_writer(volume)).ok_or_else(create_conflict)?;
     for volume in &volumes {
         check_steady(state, volume)?;
-        if state.find_standby_writer(volume) != Some(writer) {
+        if state.find_standby_writer(volume) != Some(writer) || state.check_writer_known(volume).is_err() {
             return Err(create_conflict());
         }
     }
@@ -165,6 +165,8 @@ fn promote(state: &State, unit: &Unit<'_>, copied: Timestamp, loss: u64) -> Even
             snapshot: name_kept_snapshot(order.epoch),
         });
         events.extend([
+            // Otherwise the next event would abandon the copies of the unit.
+            Event::StandbyChanged { name: name(), standby: None },
             Event::VolumeUnplaced { name: name(), node: from },
             Event::VolumePlaced { name: name(), node: to.id },
             Event::StandbyPromoted { name: name(), from, failover: failover.map(Arc::new) },
@@ -216,6 +218,30 @@ pub(super) fn force_takeover(state: &State, volume: &Volume, node: NodeId) -> Op
     Some(Ok(record_all(&unit.volumes, Standby { is_forced: true, ..record })))
 }
 
+/// Rejects the choice of a third node for a volume while its standby has a copy that could take over.
+pub(super) fn check_no_waiting_copy(state: &State, volume: &Volume) -> Result<(), Rejection> {
+    let record = volume.standby.as_ref().filter(|record| record.has_copy);
+    let Some(standby) = record.and_then(|record| state.node(record.order.standby?)) else { return Ok(()) };
+    let (name, standby) = (&volume.name, &standby.name);
+    Err(Rejection::Precondition(format!(
+        "the standby {standby} has a copy of volume {name}; use that copy first: wharf volume use {name} \
+         --node {standby}; if that node is lost: wharf node rm {standby}"
+    )))
+}
+
+/// Takes a volume that leaves its writer `node` out of its unit. The remaining copies become snapshots.
+pub(super) fn abandon_copies(state: &mut State, name: &Arc<str>, node: NodeId) {
+    let next_epoch = state.next_id;
+    domain::change(&mut state.volumes, name, |volume| {
+        let ended = volume.standby.take_if(|record| record.order.writer == node);
+        let history = &mut volume.standby_history;
+        if ended.is_some() || history.expects_data {
+            history.abandoned_before = next_epoch;
+            history.former_nodes.extend(ended.and_then(|record| record.order.standby));
+        }
+    });
+}
+
 /// Returns the events that delete the snapshots of a volume on its former writers.
 pub(super) fn delete_on_former_nodes<'a>(
     state: &'a State,
@@ -237,15 +263,18 @@ pub(super) fn delete_on_former_nodes<'a>(
 pub(in crate::state) fn forget_units(state: &mut State) {
     let in_units = state
         .volumes()
-        .filter_map(|volume| Some((volume.name.clone(), volume.standby.as_ref()?.order.writer)));
-    for (name, writer) in in_units.collect::<Vec<_>>() {
+        .filter_map(|volume| Some((volume.name.clone(), volume.standby.as_ref()?.order.clone())));
+    for (name, order) in in_units.collect::<Vec<_>>() {
         domain::change(&mut state.volumes, &name, |volume| {
             volume.standby = None;
             volume.standby_history.expects_data = true;
+            volume.standby_history.former_nodes.extend(order.standby);
         });
-        // A writer that was down has probably been replaced since, so its report is needed too.
-        if let Some(node) = state.nodes.get_mut(&writer) {
-            Arc::make_mut(node).volumes.awaits_report = true;
+        // These nodes may have swapped their roles since, so their reports are needed even if they were down.
+        for id in order.standby.into_iter().chain([order.writer]) {
+            if let Some(node) = state.nodes.get_mut(&id) {
+                Arc::make_mut(node).volumes.awaits_report = true;
+            }
         }
     }
 }

@@ -8,7 +8,7 @@ use crate::{
     event::Event,
     ids::NodeId,
     level::Level,
-    model::{AuditEntry, DesiredState, Node, StandbyPhase, Volume, VolumeSpec},
+    model::{AuditEntry, DesiredState, Node, NodeState, StandbyPhase, Task, Volume, VolumeSpec},
     state::{
         Rejection, State,
         handler::{Handler, Rules},
@@ -44,6 +44,10 @@ pub(in crate::state) fn derive_report(state: &State, id: NodeId, held: Option<&[
         };
         // The node's data has nothing to do with a CSI volume of the same name.
         if volume.nodes.contains_key(&id) || volume.csi.is_some() {
+            continue;
+        }
+        // This node may be a former writer, whose successor has not reported yet.
+        if !volume.removing && state.list_possible_writers(volume).iter().any(|other| other.id != id) {
             continue;
         }
         // The volume's node has left, and probably joined again under a new id.
@@ -156,7 +160,19 @@ pub(crate) fn set_node(name: &str, id: NodeId) -> Handler<'_> {
         if volume.is_shared() || state.is_csi_volume(volume) {
             return Err(Rejection::Precondition(format!("volume {name} is the same on every node")));
         }
-        if let Some(task) = state.tasks_using_volume(name).find(|task| task.node != Some(id)) {
+        // A recovered state can have tasks on a former writer. They wait for a lease, and would never end.
+        let is_recovered = volume.standby_history.expects_data;
+        let can_stop = |task: &Task| {
+            let home = task.node.and_then(|home| state.node(home));
+            is_recovered
+                && node.volumes.holds(name)
+                && home.is_some_and(|home| home.status.state == NodeState::Ready)
+        };
+        if !volume.nodes.contains_key(&id) {
+            super::standbys::check_no_waiting_copy(state, volume)?;
+        }
+        let elsewhere = || state.tasks_using_volume(name).filter(|task| task.node != Some(id));
+        if let Some(task) = elsewhere().find(|task| !can_stop(task)) {
             return Err(Rejection::Precondition(format!(
                 "task {} uses volume {name} on {}; to move the data: wharf volume move {name} --to {}",
                 state.task_name(task),
@@ -167,10 +183,14 @@ pub(crate) fn set_node(name: &str, id: NodeId) -> Handler<'_> {
         let other_nodes = volume.nodes.keys().filter(|other| **other != id);
         let mut events: Vec<Event> =
             other_nodes.map(|other| Event::VolumeUnplaced { name: volume.name.clone(), node: *other }).collect();
-        if !volume.nodes.contains_key(&id) {
+        if !volume.nodes.contains_key(&id) || is_recovered {
             events.push(Event::VolumePlaced { name: volume.name.clone(), node: id });
+        }
+        if !volume.nodes.contains_key(&id) {
             events.extend(backups::pause(state, volume));
         }
+        let wanted = elsewhere().filter(|task| task.is_wanted());
+        events.extend(wanted.map(|task| Event::TaskDesired { id: task.id, desired: DesiredState::Shutdown }));
         Ok(events)
     })
 }
@@ -181,6 +201,7 @@ pub(crate) fn accept(name: &str, id: NodeId) -> Handler<'_> {
         let (volume, node) = (find_volume(state, name)?, find_node(state, id)?);
         let mut events = Vec::new();
         if !volume.nodes.contains_key(&id) {
+            super::standbys::check_no_waiting_copy(state, volume)?;
             if let Some(other) = volume.nodes.keys().find_map(|other| state.node(*other)) {
                 return Err(Rejection::Precondition(format!(
                     "volume {name} is on {0}; if that node is lost: wharf node rm {0}; otherwise leave out --node",
