@@ -55,8 +55,13 @@ impl NodeStandbys {
     fn convert_order(&self, state: &State, unit: &Unit<'_>, node: NodeId) -> v1::StandbyOrder {
         let order = &unit.record.order;
         let address = order.standby.and_then(|standby| self.find_address(state, standby));
+        let limits = unit
+            .volumes
+            .iter()
+            .filter_map(|volume| Some((volume.name.to_string(), volume.spec.size_limit()?)));
         v1::StandbyOrder {
             volumes: unit.volumes.iter().map(|volume| volume.name.to_string()).collect(),
+            size_limits: limits.collect(),
             was_copied: unit.record.was_copied,
             grants_lease: grants_lease(order, node),
             address: address.map(|address| address.to_string()).unwrap_or_default(),
@@ -89,7 +94,7 @@ pub(crate) async fn sync(
     for report in &request.reports {
         standbys.planner.lock().receive(&state, node, &report.unit, report.into(), arrived);
         if response.orders.iter().all(|order| order.unit != report.unit)
-            && let Some(leftover) = judge_leftover(&state, node, &report.volumes)
+            && let Some(leftover) = judge_leftover(&state, node, report.epoch, &report.volumes)
         {
             response.leftovers.insert(report.unit.clone(), v1::StandbyLeftover::from(leftover).into());
         }

@@ -4,6 +4,7 @@
 //! * `unit`: the record and the lease of a set of volumes; `store`: its file system; `leader`: gets the orders
 //! * `duties`: brings the disk in line with the order; `placement`: moves the data of a volume into a store and out of it
 //! * `sender`: rounds and requests of a writer; `receiver`: the answers of a standby; `link`: their connection
+//! * `stream`: checks what a writer sends; `size_limit`: the quota of a store
 
 mod duties;
 mod leader;
@@ -11,7 +12,9 @@ mod link;
 mod placement;
 mod receiver;
 mod sender;
+mod size_limit;
 mod store;
+mod stream;
 mod unit;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,6 +30,7 @@ use tonic::transport::Channel;
 use wharf_cluster::ids::{NodeId, TaskId};
 
 use crate::images::NodeNeighbours;
+use crate::volumes::quota::QuotaError;
 pub(crate) use placement::{Replacement, find_unit, save_content};
 pub(crate) use store::is_supported;
 use unit::Unit;
@@ -75,8 +79,14 @@ struct Access {
 }
 
 /// Lasts until it is dropped.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Claim(Arc<()>);
+
+impl Claim {
+    fn is_shared(&self) -> bool {
+        Arc::strong_count(&self.0) > 1
+    }
+}
 
 #[derive(Default)]
 struct Claims(Vec<(String, Weak<()>)>);
@@ -241,6 +251,18 @@ impl Standbys {
         let unit = self.find(&id).filter(|unit| unit.admit(name).is_ok());
         let unit = unit.ok_or_else(|| io::Error::other("this node may not write to it at present"))?;
         Replacement::prepare(&unit.store, &self.volumes, name, source).map(Some)
+    }
+
+    /// Enforces the size limit of a volume that is in a unit. Returns `None` for other volumes. Blocks.
+    pub(crate) fn apply_limit(&self, name: &str) -> Option<Result<(), QuotaError>> {
+        let unit = self.find(&find_unit(&self.volumes, name)?)?;
+        let record = unit.read();
+        if record.volumes.iter().any(|member| !record.size_limits.contains_key(member)) {
+            return Some(Err(QuotaError::Unsupported(
+                "it fails over together with a volume without a size; remove x-wharf-standby from that volume",
+            )));
+        }
+        Some(unit.store.set_limit(unit.find_limit()).map_err(QuotaError::Io))
     }
 
     /// Returns the ages of this node's copies in milliseconds, by volume.

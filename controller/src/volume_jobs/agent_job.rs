@@ -48,7 +48,11 @@ impl AgentJob {
         volume: &str,
         running: &Arc<RunningJob>,
     ) -> Result<Self, OpenError> {
-        let has_limit = state.volume(volume).is_some_and(|volume| volume.spec.size_limit().is_some());
+        // The file system of a unit enforces the limit, so the node's own disk needs no quotas.
+        let keeps_standbys = state.node(id).is_some_and(|node| node.description.keeps_standbys);
+        let has_limit = state.volume(volume).is_some_and(|volume| {
+            volume.spec.size_limit().is_some() && !(keeps_standbys && volume.spec.standby.is_some())
+        });
         let what = What::Volume(OpenVolume { name: volume.to_owned(), has_limit });
         let job = Self::open_job(sessions, id, node, what).await?;
         Ok(AgentJob { shown_in: Some((running.clone(), volume.to_owned())), ..job })

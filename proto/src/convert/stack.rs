@@ -41,6 +41,7 @@ impl TryFrom<v1::StackSpec> for StackSpec {
                 Ok((name, volume))
             })
             .collect::<Result<_, Invalid>>()?;
+        check_standby_sizes(&services, &volumes)?;
         limits::check_count("networks", message.networks.len())?;
         let networks = message.networks.into_iter().map(|(name, network)| {
             check_network_name(&name)?;
@@ -73,6 +74,28 @@ fn convert_files(
         Ok((name, file))
     });
     checked.collect()
+}
+
+/// Rejects size limits that no node could enforce: volumes that fail over together share a single limit.
+fn check_standby_sizes(
+    services: &BTreeMap<String, ServiceSpec>,
+    volumes: &BTreeMap<String, VolumeSpec>,
+) -> Result<(), Invalid> {
+    for service in services.values() {
+        let find = |has_limit: bool| {
+            let matches =
+                |spec: &VolumeSpec| spec.standby.is_some() && spec.size_limit().is_some() == has_limit;
+            service.template.container.volume_names().find(|name| volumes.get(*name).is_some_and(matches))
+        };
+        if let Some((limited, unlimited)) = find(true).zip(find(false)) {
+            let reason = format!(
+                "{limited} has a size and {unlimited} has none, but they fail over together and share \
+                 their space; give both a size, or neither"
+            );
+            return Err(Invalid::new("volumes", reason));
+        }
+    }
+    Ok(())
 }
 
 /// Rejects services that wait for one another, because none of them would ever start.

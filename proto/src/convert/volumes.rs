@@ -42,9 +42,9 @@ pub fn convert_volume_spec(message: v1::VolumeSpec) -> Result<VolumeSpec, Invali
         standby: message.standby.map(TryInto::try_into).transpose()?,
     };
     reject_if(
-        spec.standby.is_some() && (spec.external || !spec.driver.is_empty() || !spec.options.is_empty()),
+        spec.standby.is_some() && (spec.external || !spec.is_directory()),
         "standby",
-        "is not possible with external, a driver or driver_opts",
+        "is not possible with external, a driver or other driver_opts than size",
     )?;
     // The options of a directory that its node has had before are those of its bind mount.
     let is_supported = |directory: &Arc<DirectorySpec>| {

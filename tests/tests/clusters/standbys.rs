@@ -1,6 +1,9 @@
 //! Volumes with a standby. All nodes share the directory `witness`, in which the containers record what they have confirmed.
 
 mod database;
+mod disks;
+mod recovery;
+mod streams;
 
 use nix::sys::signal::Signal;
 use std::{

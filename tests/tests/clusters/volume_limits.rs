@@ -9,15 +9,19 @@ use std::{
 use wharf_tests::{Cluster, Options, import_busybox, wait_until};
 
 /// File system with the volumes of an agent. It is unmounted on drop.
-struct Disk(String);
+pub(crate) struct Disk(String);
 
 impl Disk {
     /// Creates a file system with a command such as `mkfs.xfs`, and mounts it.
     fn mount(cluster: &Cluster, agent: &str, format: &str) -> Self {
+        // This is the smallest size of XFS.
+        Disk::mount_with_size(cluster, agent, format, 300 << 20)
+    }
+
+    pub(crate) fn mount_with_size(cluster: &Cluster, agent: &str, format: &str, bytes: u64) -> Self {
         let (file, directory) =
             (cluster.path(&format!("{agent}.disk")), cluster.path(&format!("{agent}/volumes")));
-        // This is the smallest size of XFS.
-        File::create_new(&file).and_then(|file| file.set_len(300 << 20)).expect("create a file");
+        File::create_new(&file).and_then(|file| file.set_len(bytes)).expect("create a file");
         fs::create_dir_all(&directory).expect("create a directory");
         run(&format!("{format} -q {file}"));
         run(&format!("mount -o loop {file} {directory}"));
@@ -36,7 +40,7 @@ impl Drop for Disk {
     }
 }
 
-fn run(line: &str) {
+pub(crate) fn run(line: &str) {
     let (program, args) = line.split_once(' ').expect("the command has arguments");
     let output = Command::new(program).args(args.split(' ')).output().expect("the program exists");
     assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
@@ -72,7 +76,7 @@ fn start_service(cluster: &Cluster, image: &str) {
 
 /// Checks that the task on `node` can write more than half of its limit, but not more than the limit.
 #[track_caller]
-fn check_limit(cluster: &Cluster, node: &str, mib: u64) {
+pub(crate) fn check_limit(cluster: &Cluster, node: &str, mib: u64) {
     let list_tasks = || cluster.running_tasks("shop/db");
     wait_until("the task runs", 60, list_tasks, |tasks| tasks.len() == 1 && tasks[0].node == node);
     let script = "cat /data/kept; dd if=/dev/zero of=/data/large bs=256K count=128 2>&1; stat -c %s /data/large; \

@@ -73,15 +73,6 @@ async fn keep_growing(unit: &Arc<Unit>) -> Infallible {
     }
 }
 
-/// Stores the result of some work for the reports, and logs a new error.
-fn note_result(unit: &str, known: &mut String, result: &Result<()>) {
-    let error = result.as_ref().err().map(format_error).unwrap_or_default();
-    if !error.is_empty() && error != *known {
-        tracing::warn!(unit, error, "cannot keep the standby of volumes");
-    }
-    *known = error;
-}
-
 impl Duties {
     async fn run(mut self) {
         let unit = self.unit.clone();
@@ -94,7 +85,7 @@ impl Duties {
             if self.is_finished {
                 return;
             }
-            note_result(&unit.id, &mut unit.status.lock().error, &result);
+            unit.note_failure(&mut unit.status.lock().error, result.as_ref().err());
             let is_urgent = record.member.order().phase == StandbyPhase::Handover;
             // The end of the pause is as good as a change.
             let _ = timeout(if is_urgent { POLL_INTERVAL } else { INTERVAL }, records.changed()).await;
@@ -109,7 +100,8 @@ impl Duties {
         let (standbys, unit) = (self.services.standbys.clone(), self.unit.clone());
         run_blocking(move || {
             let (volumes, markers) = (&standbys.volumes, &standbys.markers);
-            work(Placement { volumes, markers, store: &unit.store, unit: &unit.id })
+            let size_limits = &unit.read().size_limits;
+            work(Placement { volumes, markers, store: &unit.store, unit: &unit.id, size_limits })
         })
         .await
     }
@@ -119,6 +111,9 @@ impl Duties {
         self.unit.status.lock().blocking_tasks.clear();
         if record.member.is_writer() {
             self.unit.status.lock().can_receive = false;
+        }
+        if self.place(|placement| Ok(placement.store.is_read_only())).await? {
+            self.remount(record).await?;
         }
         if record.awaits_promotion {
             return self.promote(record).await;
@@ -153,6 +148,26 @@ impl Duties {
         let (contained, bound) = mounting.await?;
         self.unit.status.lock().bound = bound;
         Ok(contained)
+    }
+
+    /// Mounts a store again that has become read-only. Its tasks have to end first.
+    async fn remount(&mut self, record: &Record) -> Result<()> {
+        let (volumes, id) = (&self.services.standbys.volumes, &self.unit.id);
+        let contained = record.known.iter().filter(|name| find_unit(volumes, name).as_ref() == Some(id));
+        let names: Vec<String> = contained.cloned().collect();
+        let _closed = self.close(&names).await;
+        self.unit.status.lock().bound.clear();
+        // Transaction numbers that were not committed are used again.
+        self.rounds = Rounds::default();
+        let is_read_only = self.place(move |placement| {
+            names.iter().try_for_each(|name| placement.unbind(name))?;
+            placement.store.unmount()?;
+            placement.store.mount()?;
+            Ok(placement.store.is_read_only())
+        });
+        ensure!(!is_read_only.await?, "its btrfs is read-only after an error; see the kernel's log: dmesg");
+        tracing::warn!(unit = self.unit.id, "mounted a btrfs again that had become read-only");
+        Ok(())
     }
 
     /// Makes the copy the data of the volumes.
@@ -195,8 +210,10 @@ impl Duties {
             contained.iter().filter(|name| !record.volumes.contains(name)).cloned().collect();
         let detached = self.detach(leaving).await;
         self.delete_unused(record).await?;
+        let limit = self.unit.find_limit();
+        let limited = self.place(move |placement| placement.store.set_limit(limit)).await;
         self.send_round(record).await?;
-        detached
+        detached.and(limited)
     }
 
     /// Deletes the directories in the store that belong to no volume any more.
@@ -223,7 +240,7 @@ impl Duties {
         }
         let result = self.rounds.send(&self.services, &self.unit, record).await;
         self.next_round = Instant::now() + if result.is_ok() { ROUND_PAUSE } else { INTERVAL };
-        note_result(&self.unit.id, &mut self.unit.status.lock().round_error, &result);
+        self.unit.note_failure(&mut self.unit.status.lock().round_error, result.as_ref().err());
         if is_last && result.is_ok() {
             self.unit.change(|record| record.member.seal(order.version)).await?;
             self.services.standbys.news.notify_one();
@@ -337,6 +354,7 @@ impl Duties {
         }
         self.place(|placement| {
             placement.store.mount()?;
+            placement.store.set_limit(None)?;
             delete(&placement.store.live())?;
             placement.delete_scratch()
         })
@@ -356,7 +374,7 @@ impl Duties {
                     let source = placement.store.locate_snapshot(&copy);
                     let snapshot = name_kept_snapshot(record.member.order().epoch);
                     record
-                        .volumes
+                        .known
                         .iter()
                         .try_for_each(|name| placement.save(name, &source.join(name), &snapshot))
                 })

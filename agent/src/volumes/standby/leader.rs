@@ -129,6 +129,8 @@ fn adopt(
     }
     (record.was_copied, record.leftover) = (message.was_copied, None);
     record.volumes.clone_from(&message.volumes);
+    record.size_limits.retain(|name, _| !message.volumes.contains(name));
+    record.size_limits.extend(message.size_limits.clone());
     record.known.extend(message.volumes.iter().cloned());
     update_own(record, own);
 }

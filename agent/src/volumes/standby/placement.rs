@@ -3,6 +3,7 @@
 //! A volume is in a unit exactly if its directory has the marker, a file with the id of the unit. Its `_data` is then only a mount
 //! point for `live/NAME`. The marker changes after the new place is durable, so a crash leaves the data in one of both places.
 
+use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
@@ -15,19 +16,18 @@ use tokio_util::sync::CancellationToken;
 use wharf_files::{Durability, if_exists, sync_parent, write_atomically};
 use wharf_image::rootfs::file_copy::{FileHandle, measure_tree};
 
-use super::UNITS_DIR;
-use super::store::{Store, count_spare_bytes, delete, describe_full_disk};
+use super::store::{NONE, Store, count_spare_bytes, delete, describe_full_disk};
+use super::{Claim, UNITS_DIR};
 use crate::spec::volume_data_dir;
 use crate::volumes::directory::DirectoryCopy;
 use crate::volumes::mirror::{Replica, Scanner};
+use crate::volumes::quota::{self, QuotaError};
 use crate::volumes::snapshots::Snapshots;
 
 /// Name of the marker. It is stored on the disks of nodes.
 const MARKER_FILE: &str = "standby-unit";
 /// Directory of a unit for data that is unfinished, or no longer needed.
 const SCRATCH_DIR: &str = "scratch";
-
-const NONE: Option<&str> = None;
 
 /// Returns the id of the unit that has the data of a volume. A marker that cannot be read names no existing unit.
 pub(crate) fn find_unit(volumes: &Path, name: &str) -> Option<String> {
@@ -56,7 +56,6 @@ pub(super) struct TreeCopy {
 
 impl TreeCopy {
     fn begin(source: &Path, target: PathBuf, bytes: u64) -> io::Result<Self> {
-        delete(&target)?;
         let scanner = Scanner::new(source.to_owned(), bytes, CancellationToken::new());
         let mut copy = TreeCopy { scanner, replica: Replica::create(target.clone())?, target };
         let is_last = false;
@@ -66,11 +65,12 @@ impl TreeCopy {
 
     fn begin_into_store(store: &Store, source: &Path, target: PathBuf) -> io::Result<Self> {
         let bytes = measure(source)?;
+        delete(&target)?;
         store.grow(bytes)?;
         TreeCopy::begin(source, target, bytes)
     }
 
-    /// Begins a copy to the node's disk. The parent of `target` must exist.
+    /// Begins a copy to the node's disk. `target` must be empty or missing, and its parent must exist.
     fn begin_out_of_store(source: &Path, target: PathBuf) -> io::Result<Self> {
         let bytes = measure(source)?;
         if count_spare_bytes(wharf_files::parent(&target))? < bytes {
@@ -109,8 +109,9 @@ fn bind(source: &Path, data: &Path) -> io::Result<()> {
         fs::create_dir_all(data)?;
         mount(Some(source), data, NONE, MsFlags::MS_BIND, NONE)?;
     }
-    // As in any volume, programs can be run there.
-    Ok(mount(NONE, data, NONE, MsFlags::MS_BIND | MsFlags::MS_REMOUNT | MsFlags::MS_NOATIME, NONE)?)
+    // As in any volume, programs can be run there. A device file from another node must not work here.
+    let flags = MsFlags::MS_BIND | MsFlags::MS_REMOUNT | MsFlags::MS_NOATIME | MsFlags::MS_NODEV;
+    Ok(mount(NONE, data, NONE, flags, NONE)?)
 }
 
 fn unbind(data: &Path) -> io::Result<()> {
@@ -137,6 +138,7 @@ pub(super) struct Placement<'a> {
     pub(super) markers: &'a Mutex<()>,
     pub(super) store: &'a Store,
     pub(super) unit: &'a str,
+    pub(super) size_limits: &'a BTreeMap<String, u64>,
 }
 
 impl Placement<'_> {
@@ -185,6 +187,10 @@ impl Placement<'_> {
         self.change_contained(name, || bind(&self.store.live().join(name), &self.data(name)))
     }
 
+    pub(super) fn unbind(self, name: &str) -> io::Result<()> {
+        self.change_contained(name, || unbind(&self.data(name)))
+    }
+
     /// Begins to copy a volume into the store. One that does not exist is created.
     pub(super) fn begin_attach(self, name: &str) -> io::Result<TreeCopy> {
         let is_placed = true;
@@ -192,6 +198,8 @@ impl Placement<'_> {
         if !self.store.has_live() {
             self.store.create_live(None)?;
         }
+        // The volume may be larger than its limit.
+        self.store.set_limit(None)?;
         TreeCopy::begin_into_store(self.store, &self.data(name), self.store.live().join(name))
     }
 
@@ -207,7 +215,14 @@ impl Placement<'_> {
 
     /// Begins to copy a volume out of the store.
     pub(super) fn begin_detach(self, name: &str) -> io::Result<TreeCopy> {
-        TreeCopy::begin_out_of_store(&self.store.live().join(name), self.create_scratch(name)?.join("_data"))
+        let target = self.create_scratch(name)?.join("_data");
+        // If the disk has no quotas, the volume's next task reports that.
+        if self.size_limits.contains_key(name)
+            && let Err(QuotaError::Io(error)) = quota::create_directory(&target)
+        {
+            return Err(error);
+        }
+        TreeCopy::begin_out_of_store(&self.store.live().join(name), target)
     }
 
     /// Makes the copy the data of a volume that nothing uses.
@@ -281,6 +296,7 @@ pub(crate) struct Replacement {
     staged: PathBuf,
     present: PathBuf,
     data: PathBuf,
+    _suspended_limit: Claim,
 }
 
 impl Replacement {
@@ -290,6 +306,7 @@ impl Replacement {
             staged: store.live().join(format!(".restore-{name}")),
             present: store.live().join(name),
             data: volume_data_dir(volumes, name),
+            _suspended_limit: store.suspend_limit()?,
         };
         TreeCopy::begin_into_store(store, source, replacement.staged.clone())?.finish()?;
         Ok(replacement)
@@ -320,7 +337,13 @@ mod tests {
         let volumes = directory.path();
         let store = Store::new(volumes.join(UNITS_DIR).join("1-1"));
         let markers = Mutex::new(());
-        let placement = Placement { volumes, markers: &markers, store: &store, unit: "1-1" };
+        let placement = Placement {
+            volumes,
+            markers: &markers,
+            store: &store,
+            unit: "1-1",
+            size_limits: &BTreeMap::new(),
+        };
         fs::create_dir_all(store.live().join("db")).unwrap();
         fs::write(store.live().join("db/file"), "old").unwrap();
 

@@ -6,15 +6,17 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::process::{Child, ChildStdin};
+use tokio::time::timeout;
 use wharf_cluster::ids::NodeId;
 use wharf_proto::v1::standby_frame::Frame;
 use wharf_runtime::lease::read_clock;
 
 use super::link::{LinkError, receive, send};
 use super::run_blocking;
-use super::store::{delete, is_snapshot_name};
+use super::store::is_snapshot_name;
+use super::stream::StreamFilter;
 use super::unit::Unit;
-use crate::error::format_error;
 use crate::images::NodeLink;
 use crate::tasks::task::now_millis;
 
@@ -22,7 +24,11 @@ use crate::tasks::task::now_millis;
 const MAX_ERROR_BYTES: u64 = 4096;
 /// Milliseconds after which the times of a copy that has not changed, and of a contact, are stored again.
 const STORE_INTERVAL: u64 = 10_000;
+/// Longest wait for `btrfs receive`. A stream can block it for ever, by letting it open a named pipe.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
+const STALLED: &str = "btrfs receive makes no progress";
+const INVALID_STREAM: &str = "the writer has sent an invalid stream";
 const NOT_STANDBY: &str = "it is not the standby of this writer, or is taking over";
 
 /// Answers the requests of a node, until one fails.
@@ -34,7 +40,8 @@ pub(super) async fn answer_writer(unit: Arc<Unit>, caller: NodeId, mut link: Nod
             _ => return,
         };
         let is_done = result.is_ok();
-        let answer = result.map_or_else(|error| Frame::Error(format_error(&error)), |()| Frame::Done(true));
+        let answer =
+            result.map_or_else(|error| Frame::Error(unit.describe_failure(&error)), |()| Frame::Done(true));
         if send(&mut link, answer).await.is_err() || !is_done {
             return;
         }
@@ -71,7 +78,7 @@ async fn receive_round(unit: &Arc<Unit>, caller: NodeId, epoch: u64, link: &mut 
     let result = store_round(unit, caller, epoch, base, link).await;
     // The leader shows the error of the standby first, so it must not hide why the writer has given up.
     let own_error = result.as_ref().err().filter(|error| !error.is::<LinkError>());
-    unit.status.lock().round_error = own_error.map(format_error).unwrap_or_default();
+    unit.note_failure(&mut unit.status.lock().round_error, own_error);
     result
 }
 
@@ -94,17 +101,20 @@ async fn store_round(
     let name = match unit.run_in_epoch(epoch, receive(link)).await? {
         Frame::Unchanged(_) => base.context("there is no copy yet")?,
         Frame::Begin(name) if is_snapshot_name(&name) && base.as_ref() != Some(&name) => {
-            let received = unit.run_in_epoch(epoch, receive_stream(unit, link)).await;
-            let (own, expected) = (unit.clone(), name.clone());
+            let received = receive_stream(unit, epoch, &name, link).await;
+            let (own, expected, has_failed) = (unit.clone(), name.clone(), received.is_err());
             let is_complete = run_blocking(move || {
-                // A stream can create any name. This one would look like data that this node has written.
-                delete(&own.store.live())?;
+                if has_failed {
+                    // The next round, or the tasks after a failover, may need the space.
+                    own.store.keep_only(base.as_deref())?;
+                    own.store.reclaim_space()?;
+                }
                 own.store.sync()?;
                 Ok(own.store.has_snapshot(&expected))
             });
             let is_complete = is_complete.await;
             received?;
-            ensure!(is_complete?, "the writer has sent another snapshot than it has named");
+            ensure!(is_complete?, INVALID_STREAM);
             name
         }
         _ => bail!("the writer has sent an unexpected message"),
@@ -127,31 +137,24 @@ async fn store_round(
     Ok(())
 }
 
-async fn receive_stream(unit: &Unit, link: &mut NodeLink) -> Result<()> {
+async fn receive_stream(unit: &Unit, epoch: u64, name: &str, link: &mut NodeLink) -> Result<()> {
     let mut command = tokio::process::Command::from(unit.store.create_receiver());
     command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true);
     let mut child = command.spawn().context("cannot run btrfs receive")?;
-    let (mut stdin, stderr) =
+    let result = unit.run_in_epoch(epoch, run_receiver(&mut child, name, link)).await;
+    // The program must not write during the next step. This fails only if it has ended.
+    let _ = child.kill().await;
+    result
+}
+
+async fn run_receiver(child: &mut Child, name: &str, link: &mut NodeLink) -> Result<()> {
+    let (stdin, stderr) =
         child.stdin.take().zip(child.stderr.take()).context("btrfs receive has no input")?;
-    let feed = async move {
-        loop {
-            match receive(link).await? {
-                Frame::Data(data) => {
-                    // The errors of the program say why it has ended.
-                    if stdin.write_all(&data).await.is_err() {
-                        return Ok(false);
-                    }
-                }
-                Frame::End(_) => return Ok(true),
-                _ => bail!("the writer has sent an unexpected message"),
-            }
-        }
-    };
+    let is_whole = feed_receiver(stdin, name, link).await?;
+    let status = timeout(STALL_TIMEOUT, child.wait()).await.context(STALLED)??;
+    // The program ends at its first error, so the pipe has room for its messages.
     let mut errors = Vec::new();
-    let mut stderr = stderr.take(MAX_ERROR_BYTES);
-    let (is_whole, _): (Result<bool>, _) = tokio::join!(feed, stderr.read_to_end(&mut errors));
-    drop(stderr);
-    let (status, is_whole) = (child.wait().await?, is_whole?);
+    stderr.take(MAX_ERROR_BYTES).read_to_end(&mut errors).await?;
     let errors = String::from_utf8_lossy(&errors);
     ensure!(
         status.success() && is_whole,
@@ -159,6 +162,23 @@ async fn receive_stream(unit: &Unit, link: &mut NodeLink) -> Result<()> {
         errors.trim().lines().next_back().unwrap_or_default()
     );
     Ok(())
+}
+
+/// Passes the checked stream to `btrfs receive`. Returns false if the program has ended early.
+async fn feed_receiver(mut stdin: ChildStdin, name: &str, link: &mut NodeLink) -> Result<bool> {
+    let mut filter = StreamFilter::new(name);
+    loop {
+        match receive(link).await? {
+            Frame::Data(data) => {
+                let commands = filter.push(&data).context(INVALID_STREAM)?;
+                if timeout(STALL_TIMEOUT, stdin.write_all(&commands)).await.context(STALLED)?.is_err() {
+                    return Ok(false);
+                }
+            }
+            Frame::End(_) => return filter.finish().map(|()| true).context(INVALID_STREAM),
+            _ => bail!("the writer has sent an unexpected message"),
+        }
+    }
 }
 
 #[cfg(test)]

@@ -12,11 +12,13 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use nix::mount::{MntFlags, umount2};
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use parking_lot::Mutex;
-use rustix::fs::{FallocateFlags, IFlags, fallocate, ioctl_setflags, statvfs};
+use rustix::fs::{FallocateFlags, IFlags, StatVfsMountFlags, fallocate, ioctl_setflags, statvfs};
 use wharf_files::if_exists;
 
+use super::Claim;
+use super::size_limit::SizeLimit;
 use crate::host::mount_table::read_mounts;
 
 // The following names are stored on the disks of nodes, so they stay the same in all versions.
@@ -24,8 +26,12 @@ const IMAGE_FILE: &str = "btrfs.img";
 const MOUNT_DIR: &str = "mount";
 const LIVE: &str = "live";
 
-/// A received stream can create any file, so nothing here may be a device or a program. Discards would make holes.
-const MOUNT_OPTIONS: &str = "loop,noatime,nodiscard,nodev,nosuid,noexec";
+/// Discards would make holes.
+const MOUNT_OPTIONS: &str = "loop,noatime,nodiscard";
+/// A received stream can create any file, so nothing here works as a link, a device or a program.
+const RESTRICTIONS: MsFlags =
+    MsFlags::from_bits_retain(libc::MS_NOSYMFOLLOW | libc::MS_NODEV | libc::MS_NOSUID | libc::MS_NOEXEC);
+pub(super) const NONE: Option<&str> = None;
 const PROGRAMS: [&str; 4] = ["btrfs", "mkfs.btrfs", "losetup", "mount"];
 /// Number of the inode at the root of each subvolume.
 const SUBVOLUME_INODE: u64 = 256;
@@ -67,7 +73,7 @@ fn find_program(name: &str) -> Option<PathBuf> {
     directories.map(|directory| directory.join(name)).find(|program| program.is_file())
 }
 
-fn create_command(program: &str, words: &[&str], paths: &[&Path]) -> Command {
+pub(super) fn create_command(program: &str, words: &[&str], paths: &[&Path]) -> Command {
     let mut command = Command::new(find_program(program).unwrap_or_else(|| program.into()));
     // The environment may contain secrets, such as a join token.
     command.env_clear().stdin(Stdio::null()).args(words).args(paths);
@@ -75,7 +81,7 @@ fn create_command(program: &str, words: &[&str], paths: &[&Path]) -> Command {
 }
 
 /// Runs a program with some words and then some paths as arguments, and returns its output.
-fn run(program: &str, words: &[&str], paths: &[&Path]) -> io::Result<String> {
+pub(super) fn run(program: &str, words: &[&str], paths: &[&Path]) -> io::Result<String> {
     let name = || format!("{program} {}", words.join(" "));
     let output = create_command(program, words, paths).output();
     let output = output.map_err(|error| io::Error::other(format!("cannot run {}: {error}", name())))?;
@@ -124,11 +130,12 @@ pub(super) struct Store {
     directory: PathBuf,
     /// Loop device; `None` until the file system is mounted.
     device: Mutex<Option<PathBuf>>,
+    limit: Mutex<SizeLimit>,
 }
 
 impl Store {
     pub(super) fn new(directory: PathBuf) -> Self {
-        Store { directory, device: Mutex::default() }
+        Store { directory, device: Mutex::default(), limit: Mutex::default() }
     }
 
     /// Returns the directory of the unit, which is on the same file system as those of the volumes.
@@ -173,20 +180,50 @@ impl Store {
         }
         let found =
             find_device()?.ok_or_else(|| io::Error::other(format!("{} is not mounted", root.display())))?;
+        // Older versions of the program do not know all of these flags.
+        mount(NONE, &root, NONE, MsFlags::MS_BIND | MsFlags::MS_REMOUNT | RESTRICTIONS, NONE)?;
         // Where this fails, the data is only cached twice.
         let _ = run("losetup", &["--direct-io=on"], &[&found]);
         *device = Some(found);
         Ok(())
     }
 
-    /// Unmounts the file system, and deletes it.
-    pub(super) fn destroy(&self) -> io::Result<()> {
+    /// Returns whether btrfs refuses all writes. It does that after an I/O error, or if it has found no space
+    /// in the middle of a transaction, until it is mounted again.
+    pub(super) fn is_read_only(&self) -> bool {
+        statvfs(self.root()).is_ok_and(|found| found.f_flag.contains(StatVfsMountFlags::RDONLY))
+    }
+
+    pub(super) fn unmount(&self) -> io::Result<()> {
         let mut device = self.device.lock();
         if device.is_some() {
             umount2(&self.root(), MntFlags::MNT_DETACH)?;
             *device = None;
         }
+        self.limit.lock().forget();
+        Ok(())
+    }
+
+    /// Unmounts the file system, and deletes it.
+    pub(super) fn destroy(&self) -> io::Result<()> {
+        self.unmount()?;
         if_exists(fs::remove_file(self.directory.join(IMAGE_FILE))).map(drop)
+    }
+
+    /// Sets or removes the size limit of `live`. A writer has to repeat this call regularly.
+    pub(super) fn set_limit(&self, bytes: Option<u64>) -> io::Result<()> {
+        let mut limit = self.limit.lock();
+        limit.set(&self.live(), bytes)?;
+        limit.maintain(&self.live())
+    }
+
+    pub(super) fn suspend_limit(&self) -> io::Result<Claim> {
+        self.limit.lock().suspend(&self.live())
+    }
+
+    /// Lets btrfs free the space of deleted snapshots now, instead of within half a minute.
+    pub(super) fn reclaim_space(&self) -> io::Result<()> {
+        run("btrfs", &["filesystem", "sync"], &[&self.root()]).map(drop)
     }
 
     /// Enlarges the file system if it would be nearly full with `bytes` more. Fails only if these do not fit.
@@ -235,6 +272,7 @@ impl Store {
 
     /// Creates `live`, empty or with the content of a snapshot.
     pub(super) fn create_live(&self, snapshot: Option<&str>) -> io::Result<()> {
+        self.limit.lock().forget();
         match snapshot {
             Some(name) => {
                 run("btrfs", &["subvolume", "snapshot"], &[&self.locate_snapshot(name), &self.live()])

@@ -1,6 +1,6 @@
 //! State of this node in one unit: its durable record, its lease, and what it reports.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
@@ -21,6 +21,7 @@ use wharf_runtime::lease::{read_clock, read_deadline, write_deadline};
 
 use super::store::{Store, delete};
 use super::{UNITS_DIR, run_blocking};
+use crate::error::format_error;
 use crate::tasks::task::now_millis;
 
 /// Name of the record in the directory of a unit. It is stored on the disks of nodes.
@@ -41,6 +42,8 @@ pub(super) struct Record {
     pub(super) known: BTreeSet<String>,
     /// Those of `known` that no other node has.
     pub(super) own: BTreeSet<String>,
+    /// Size limits of the volumes in `known`, in bytes.
+    pub(super) size_limits: BTreeMap<String, u64>,
     /// True if the writer must have the data of all volumes in the store already.
     pub(super) was_copied: bool,
     /// Address of the standby; empty if it is unknown.
@@ -222,6 +225,33 @@ impl Unit {
             "neither the leader nor the standby confirms that this node is its writer"
         );
         Ok(lease.path.clone())
+    }
+
+    /// Returns the sum of the size limits of the volumes in the store, if all of them have a limit.
+    pub(super) fn find_limit(&self) -> Option<u64> {
+        let (status, record) = (self.status.lock(), self.read());
+        let mut names =
+            record.volumes.iter().chain(status.bound.iter().filter(|name| !record.volumes.contains(name)));
+        names.try_fold(0, |sum: u64, name| sum.checked_add(*record.size_limits.get(name)?))
+    }
+
+    /// Returns the text of a failure on this node, for users.
+    pub(super) fn describe_failure(&self, error: &anyhow::Error) -> String {
+        let text = format_error(error);
+        // The programs of btrfs report this cause only as text, and with paths that mean nothing to a user.
+        if text.contains("No space left on device") {
+            return format!("its disk is full: free some space for {}", self.store.directory().display());
+        }
+        text
+    }
+
+    /// Stores the failure of some work for the reports, or clears it after a success. Logs a new failure.
+    pub(super) fn note_failure(&self, known: &mut String, failure: Option<&anyhow::Error>) {
+        let error = failure.map(|error| self.describe_failure(error)).unwrap_or_default();
+        if !error.is_empty() && error != *known {
+            tracing::warn!(unit = self.id, error, "cannot keep the standby of volumes");
+        }
+        *known = error;
     }
 
     pub(super) fn create_report(&self) -> StandbyReport {

@@ -494,7 +494,7 @@ impl Worker {
                 volume_users.mark_used(id);
             }
             mounted_volumes::mount_all(&node_config.volumes_dir, &volume_options, &node_config.name)?;
-            volume_limits::apply_all(&node_config.volumes_dir, &volume_limits, &node_config.name)?;
+            volume_limits::apply_all(&node_config.volumes_dir, &standbys, &volume_limits, &node_config.name)?;
             directories.iter().try_for_each(|directories| directories.merge_files(&requests, &rootfs))?;
             let created = mounts::create(
                 requests,

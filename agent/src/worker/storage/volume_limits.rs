@@ -8,16 +8,19 @@ use anyhow::anyhow;
 use super::mounts::MountError;
 use crate::spec::volume_data_dir;
 use crate::volumes::quota::{self, QuotaError};
+use crate::volumes::standby::Standbys;
 
 /// Creates the volumes that are missing, and sets their limits. `limits` contains bytes by the volumes' names. `node` is the
 /// node's name, for messages. Blocks.
 pub(in crate::worker) fn apply_all(
     volumes: &Path,
+    standbys: &Standbys,
     limits: &BTreeMap<String, u64>,
     node: &str,
 ) -> Result<(), MountError> {
     for (name, bytes) in limits {
-        quota::apply_limit(&volume_data_dir(volumes, name), *bytes).map_err(|error| {
+        let limit_directory = || quota::apply_limit(&volume_data_dir(volumes, name), *bytes);
+        standbys.apply_limit(name).unwrap_or_else(limit_directory).map_err(|error| {
             let is_permanent = !matches!(error, QuotaError::Io(_));
             let source = match error {
                 QuotaError::CreatedWithoutLimit => anyhow!(

@@ -1,7 +1,7 @@
 //! Parses the settings for the standby of a volume: `x-wharf-standby`.
 
 use wharf_cluster::expand::has_placeholder;
-use wharf_cluster::model::StandbyPolicy;
+use wharf_cluster::model::{SIZE_OPTION, StandbyPolicy};
 
 use super::field::Field;
 use crate::model::Volume;
@@ -16,8 +16,8 @@ pub(super) fn parse_standby(
     report: &mut Report,
 ) -> Option<StandbyPolicy> {
     let section = field.parse_object(report)?;
-    if volume.plugin().is_some() || !volume.driver_opts.is_empty() {
-        field.error_hint(report, "is not possible with a driver or driver_opts", "remove them, also a size");
+    if volume.plugin().is_some() || volume.driver_opts.keys().any(|key| key != SIZE_OPTION) {
+        field.error(report, "is not possible with a driver or other driver_opts than size");
     }
     if has_placeholder(&volume.name) {
         field.error(report, "is not possible for a volume with a placeholder in its name");

@@ -26,8 +26,9 @@ fn a_standby_needs_a_plain_volume_and_a_limit_that_it_can_keep() {
     assert_eq!(read_limit("{x-wharf-standby: {}}"), Ok(60_000));
     assert_eq!(read_limit("{x-wharf-standby: {max_loss: 15s}}"), Ok(15_000));
     assert!(read_limit("{x-wharf-standby: {max_loss: 14s}}").unwrap_err().contains("at least 15s"));
+    assert_eq!(read_limit("{driver_opts: {size: 1G}, x-wharf-standby: {}}"), Ok(60_000));
     assert!(
-        read_limit("{driver_opts: {size: 1G}, x-wharf-standby: {}}").unwrap_err().contains("driver_opts")
+        read_limit("{driver_opts: {device: /srv}, x-wharf-standby: {}}").unwrap_err().contains("driver_opts")
     );
 }
 

@@ -1,0 +1,89 @@
+//! Size limit of a unit: that of the quota group of `live`. A quota group cannot limit a directory, so the
+//! volumes of a unit share the sum of their limits. Quotas slow btrfs down, so only a writer with a limit
+//! enables them. All functions block.
+
+use std::io;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use wharf_files::parent;
+
+use super::Claim;
+use super::store::{create_command, run};
+
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Setting that the file system has.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Setting {
+    #[default]
+    Unknown,
+    Disabled,
+    Bytes(u64),
+}
+
+#[derive(Default)]
+pub(super) struct SizeLimit {
+    setting: Setting,
+    /// Shared with the copies for which the limit is suspended.
+    suspensions: Claim,
+    maintained: Option<Instant>,
+}
+
+impl SizeLimit {
+    /// Sets or removes the limit, unless it is suspended.
+    pub(super) fn set(&mut self, live: &Path, bytes: Option<u64>) -> io::Result<()> {
+        let wanted =
+            bytes.filter(|_| !self.suspensions.is_shared()).map_or(Setting::Disabled, Setting::Bytes);
+        if wanted == self.setting {
+            return Ok(());
+        }
+        self.forget();
+        if let Setting::Bytes(bytes) = wanted {
+            // The kernel counts the existing data in the background, so a failover does not wait for that.
+            run("btrfs", &["quota", "enable"], &[parent(live)])?;
+            run("btrfs", &["qgroup", "limit", &bytes.to_string()], &[live])?;
+        } else {
+            run("btrfs", &["quota", "disable"], &[parent(live)])?;
+        }
+        self.setting = wanted;
+        Ok(())
+    }
+
+    /// Makes the next call of [`SizeLimit::set`] apply its setting again.
+    pub(super) fn forget(&mut self) {
+        self.setting = Setting::Unknown;
+    }
+
+    /// Removes the limit while the result exists. A restore needs space for the old and the new data.
+    pub(super) fn suspend(&mut self, live: &Path) -> io::Result<Claim> {
+        self.set(live, None)?;
+        Ok(self.suspensions.clone())
+    }
+
+    /// Repairs from time to time what the snapshots of the rounds do to the quota groups.
+    pub(super) fn maintain(&mut self, live: &Path) -> io::Result<()> {
+        let is_due = self.maintained.is_none_or(|time| time.elapsed() > MAINTENANCE_INTERVAL);
+        if !is_due || !matches!(self.setting, Setting::Bytes(_)) {
+            return Ok(());
+        }
+        self.maintained = Some(Instant::now());
+        let groups = create_command("btrfs", &["qgroup", "show", "--raw"], &[live]).output()?;
+        // The kernel stops counting when it deletes a large snapshot.
+        if String::from_utf8_lossy(&groups.stderr).contains("inconsistent") {
+            // This fails if a scan is running already.
+            let _ = run("btrfs", &["quota", "rescan"], &[live]);
+        }
+        // Older kernels keep the empty group of each deleted snapshot.
+        let own = format!("0/{}", run("btrfs", &["inspect-internal", "rootid"], &[live])?.trim());
+        for line in String::from_utf8_lossy(&groups.stdout).lines() {
+            if let [group, "0", ..] = line.split_whitespace().collect::<Vec<_>>()[..]
+                && group != own
+            {
+                // Newer kernels may have deleted the group meanwhile.
+                let _ = run("btrfs", &["qgroup", "destroy", group], &[live]);
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,119 @@
+//! Checks a stream of `btrfs send` (version 1) before `btrfs receive` gets it. That program trusts its input:
+//! a path with `..` could rename the last complete copy, and a stream that ends early would look complete.
+//!
+//! A checked stream creates one subvolume with the announced name, and has only paths below it. The mount of
+//! the store follows no links and opens no devices, so these paths cannot lead elsewhere.
+
+use anyhow::{Context, Result, ensure};
+
+const STREAM_HEADER: &[u8] = b"btrfs-stream\0\x01\0\0\0";
+/// A command begins with the length of its attributes, its number and a checksum.
+const COMMAND_HEADER_SIZE: usize = 10;
+const MAX_COMMAND_SIZE: usize = 64 << 10;
+
+// Numbers of commands. All commands from `MKFILE` to `END` work on the files of the new subvolume.
+const SUBVOL: u16 = 1;
+const SNAPSHOT: u16 = 2;
+const MKFILE: u16 = 3;
+const SYMLINK: u16 = 8;
+const END: u16 = 21;
+
+// Numbers of attributes.
+const PATH: u16 = 15;
+const PATH_TO: u16 = 16;
+const PATH_LINK: u16 = 17;
+const CLONE_PATH: u16 = 22;
+const LAST_ATTRIBUTE: u16 = 24;
+
+/// Part of the stream that comes next.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Position {
+    Header,
+    Subvolume,
+    Files,
+    End,
+}
+
+pub(super) struct StreamFilter<'a> {
+    snapshot: &'a str,
+    position: Position,
+    /// Beginning of an incomplete command.
+    pending: Vec<u8>,
+}
+
+impl<'a> StreamFilter<'a> {
+    pub(super) fn new(snapshot: &'a str) -> Self {
+        StreamFilter { snapshot, position: Position::Header, pending: Vec::new() }
+    }
+
+    /// Takes the next bytes, and returns the commands that are now complete and checked.
+    pub(super) fn push(&mut self, data: &[u8]) -> Result<Vec<u8>> {
+        let (mut bytes, mut checked) = (std::mem::take(&mut self.pending), 0);
+        bytes.extend_from_slice(data);
+        while let Some(length) = self.check_next(&bytes[checked..])? {
+            checked += length;
+        }
+        self.pending = bytes.split_off(checked);
+        Ok(bytes)
+    }
+
+    pub(super) fn finish(&self) -> Result<()> {
+        ensure!(self.position == Position::End, "it is incomplete");
+        Ok(())
+    }
+
+    /// Checks the first header or command of `bytes`. Returns its length, or `None` if it is incomplete.
+    fn check_next(&mut self, bytes: &[u8]) -> Result<Option<usize>> {
+        ensure!(self.position != Position::End || bytes.is_empty(), "it continues after its end");
+        if self.position == Position::Header {
+            let Some(header) = bytes.get(..STREAM_HEADER.len()) else { return Ok(None) };
+            ensure!(header == STREAM_HEADER, "it has an unknown format");
+            self.position = Position::Subvolume;
+            return Ok(Some(header.len()));
+        }
+        let Some((header, rest)) = bytes.split_first_chunk::<COMMAND_HEADER_SIZE>() else { return Ok(None) };
+        let length = u32::from_le_bytes([header[0], header[1], header[2], header[3]]) as usize;
+        let command = u16::from_le_bytes([header[4], header[5]]);
+        ensure!(length < MAX_COMMAND_SIZE - COMMAND_HEADER_SIZE, "a command is too long");
+        let expected = if self.position == Position::Subvolume { SUBVOL..=SNAPSHOT } else { MKFILE..=END };
+        ensure!(expected.contains(&command), "command {command} is unexpected");
+        let Some(mut attributes) = rest.get(..length) else { return Ok(None) };
+        while !attributes.is_empty() {
+            let (number, value) = take_attribute(&mut attributes).context("an attribute is malformed")?;
+            self.check_attribute(command, number, value)?;
+        }
+        self.position = if command == END { Position::End } else { Position::Files };
+        Ok(Some(COMMAND_HEADER_SIZE + length))
+    }
+
+    fn check_attribute(&self, command: u16, number: u16, value: &[u8]) -> Result<()> {
+        match (command, number) {
+            (SUBVOL | SNAPSHOT, PATH) => {
+                ensure!(value == self.snapshot.as_bytes(), "it has another snapshot than was announced");
+            }
+            // The target of a symbolic link is only stored.
+            (SYMLINK, PATH_LINK) => {}
+            (_, PATH | PATH_TO | PATH_LINK | CLONE_PATH) => {
+                ensure!(is_inner_path(value), "a path of command {command} leaves the snapshot");
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+/// Removes the first attribute from `bytes`, and returns its number and its value.
+fn take_attribute<'a>(bytes: &mut &'a [u8]) -> Option<(u16, &'a [u8])> {
+    let (header, rest) = bytes.split_first_chunk::<4>()?;
+    let number = u16::from_le_bytes([header[0], header[1]]);
+    let (value, rest) = rest.split_at_checked(u16::from_le_bytes([header[2], header[3]]).into())?;
+    *bytes = rest;
+    (1..=LAST_ATTRIBUTE).contains(&number).then_some((number, value))
+}
+
+/// The empty path is the snapshot itself. A zero byte would end the path early for a C program.
+fn is_inner_path(path: &[u8]) -> bool {
+    !path.starts_with(b"/")
+        && !path.contains(&0)
+        && path.split(|byte| *byte == b'/').all(|name| name != b"..")
+}
