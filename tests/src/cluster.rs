@@ -12,6 +12,7 @@ use crate::{
     host::{Host, Switch},
     process::Process,
     run_directory::RunDirectory,
+    volatile_disk::VolatileDisk,
     wait::{wait_for, wait_until},
 };
 use nix::mount::{MsFlags, mount};
@@ -38,6 +39,8 @@ pub struct Options {
     pub controller_args: Vec<String>,
     /// Size in bytes of a separate disk for each agent's data.
     pub agent_disk_size: Option<u64>,
+    /// True if a power cut discards what an agent's machine has not synced. Such disks are slower.
+    pub has_volatile_disks: bool,
     /// Size in bytes of a separate disk for each controller's data.
     pub controller_disk_size: Option<u64>,
 }
@@ -52,6 +55,7 @@ impl Default for Options {
             agent_env: Vec::new(),
             controller_args: Vec::new(),
             agent_disk_size: None,
+            has_volatile_disks: false,
             controller_disk_size: None,
         }
     }
@@ -82,6 +86,8 @@ pub struct Cluster {
     controllers: Vec<Member>,
     registry: Member,
     agents: Vec<Member>,
+    /// Disks of the agents, if the options ask for them.
+    pub(crate) volatile_disks: Vec<VolatileDisk>,
     switch: Switch,
 }
 
@@ -122,6 +128,7 @@ impl Cluster {
             registry: member("registry".to_owned(), 20),
             agents: (1..=options.agents).map(|n| member(format!("a{n}"), 30 + n)).collect(),
             options,
+            volatile_disks: Vec::new(),
             switch,
             reader: reader::Reader::default(),
         };
@@ -179,6 +186,10 @@ impl Cluster {
         let token = self.token("registry");
         self.start_registry(&token);
         self.make_disks(&self.agents, self.options.agent_disk_size);
+        if self.options.has_volatile_disks {
+            let disks = self.agents.iter().map(|agent| VolatileDisk::create(self.path(&agent.name).into()));
+            self.volatile_disks = disks.collect();
+        }
         let token = self.token("agent");
         for index in 0..self.agents.len() {
             self.start_agent_with_token(index, &token);

@@ -31,11 +31,13 @@ mod run_directory;
 mod servers;
 mod shared_root;
 pub mod stack;
+pub mod standby;
 mod strace;
 mod terminal;
 mod test_user;
 pub mod traffic;
 mod view;
+mod volatile_disk;
 mod wait;
 
 pub use cluster::{Cluster, Options, program_directory};

@@ -186,7 +186,7 @@ fn processes(run_dir: &Path, cgroup: &str) -> BTreeSet<String> {
 
 /// Returns the mounts below a node's directories. A mount comes after the one that contains it.
 pub(crate) fn mounts(run_dir: &Path, data_dir: &Path) -> BTreeSet<String> {
-    let table = read("/proc/self/mountinfo");
+    let table = read("/proc/thread-self/mountinfo");
     let below = |line: &&str| [run_dir, data_dir].iter().any(|dir| line.contains(&*dir.to_string_lossy()));
     let mount_point = |line: &str| line.split(' ').nth(4).unwrap_or(line).to_owned();
     table.lines().filter(below).map(mount_point).collect()

@@ -28,6 +28,9 @@ impl Cluster {
             // The process may have ended together with another one.
             let _ = kill(Pid::from_raw(pid.cast_signed()), Signal::SIGKILL);
         }
+        if let Some(disk) = self.volatile_disks.get(index) {
+            disk.cut_power();
+        }
     }
 
     /// Starts the machine again, with only the data on its disk.
@@ -39,6 +42,9 @@ impl Cluster {
         // Later mounts are on top of earlier ones, and a path can have several.
         for mount in node_resources::mounts(&run_dir, &data_dir).iter().rev() {
             while umount2(mount.as_str(), MntFlags::MNT_DETACH).is_ok() {}
+        }
+        if let Some(disk) = self.volatile_disks.get(index) {
+            disk.mount();
         }
         fs::remove_dir_all(&run_dir).expect("a directory can be removed");
         let host = self.agent_host(index);

@@ -31,7 +31,7 @@ impl Cluster {
         self.import_server("database");
     }
 
-    /// Imports the image `web`, `database` or `cache`, and returns its name.
+    /// Imports the image `web`, `database`, `orders`, `patroni` or `cache`, and returns its name.
     ///
     /// # Panics
     /// If that fails.

@@ -147,12 +147,13 @@ test_servers=$root_dir/target/servers
 
 # Unpacks Debian's packages of these servers. Installing them would start them on this machine.
 install_test_servers() {
-    [ ! -e "$test_servers/complete" ] || return 0
-    print_step "Unpacking PostgreSQL, Redis, nginx, Python, dnsmasq and CRIU in $test_servers"
+    [ ! -e "$test_servers/complete" ] || [ ! -e "$test_servers/patroni" ] || return 0
+    print_step "Unpacking PostgreSQL, Patroni, etcd, Redis, nginx, Python, dnsmasq and CRIU in $test_servers"
     local debian=$test_servers/debian
     rm -rf "$test_servers"
     mkdir -p "$test_servers"
-    mmdebstrap --quiet --variant=extract --include=postgresql-15,redis-tools,nginx,python3-psycopg2,dnsmasq-base bookworm "$debian" 2>"$test_servers/log" ||
+    mmdebstrap --quiet --variant=extract --include=postgresql-15,redis-tools,nginx,python3-psycopg2,dnsmasq-base \
+        --include=patroni,python3-etcd,etcd-server bookworm "$debian" 2>"$test_servers/log" ||
         die "mmdebstrap failed: $(tail -n 3 "$test_servers/log")"
     # The first import compiles the modules, which would take most of the start of the applications. The second line is for aiohttp.
     PYTHONDONTWRITEBYTECODE='' chroot "$debian" /usr/bin/python3.11 -c 'import http.server, queue, psycopg2
@@ -161,6 +162,14 @@ import argparse, asyncio, email.policy, http.cookies, json, netrc, pathlib, pick
         usr/lib/python3/dist-packages/psycopg2
     copy_with_libraries "$debian" "$test_servers/database" usr/lib/postgresql/15/bin/{postgres,initdb,pg_isready,psql} \
         usr/lib/postgresql/15/lib/{plpgsql,dict_snowball}.so usr/share/postgresql
+    cp -a "$test_servers/database" "$test_servers/orders"
+    copy_with_libraries "$debian" "$test_servers/orders" usr/bin/python3.11 usr/lib/python3.11 usr/lib/python3/dist-packages/psycopg2
+    # psutil warns that /proc is empty.
+    PYTHONDONTWRITEBYTECODE='' chroot "$debian" /usr/bin/python3.11 -c 'import patroni.api, patroni.config, patroni.dcs.etcd3, patroni.ha' \
+        2>>"$test_servers/log"
+    cp -a "$test_servers/database" "$test_servers/patroni"
+    copy_with_libraries "$debian" "$test_servers/patroni" usr/bin/{etcd,patroni,patronictl} usr/{bin,lib}/python3{,.11} \
+        usr/lib/postgresql/15/bin/pg_{basebackup,controldata,ctl,rewind,waldump} usr/lib/postgresql/15/lib/libpqwalreceiver.so
     # This program is Redis' server if it is called by that name.
     copy_with_libraries "$debian" "$test_servers/cache" usr/bin/redis-{check-rdb,cli}
     ln -s redis-check-rdb "$test_servers/cache/usr/bin/redis-server"

@@ -24,6 +24,7 @@ impl Drop for Cluster {
         }
         self.reset_agents();
         self.unmount_disks();
+        self.volatile_disks.clear();
     }
 }
 

@@ -1,4 +1,4 @@
-//! Volumes with a standby. All nodes share the directory `witness`, in which the containers record what they have confirmed.
+//! Volumes with a standby.
 
 mod database;
 mod disks;
@@ -6,22 +6,12 @@ mod recovery;
 mod streams;
 
 use nix::sys::signal::Signal;
-use std::{
-    fs,
-    os::unix::fs::PermissionsExt,
-    path::PathBuf,
-    process::Command,
-    time::{Duration, Instant},
+use std::{fs, process::Command};
+use wharf_tests::{
+    import_busybox, is_running,
+    standby::{Entry, LEASE, TIMEOUT, Trial, VOLUME, find_index},
+    wait_for, wait_until,
 };
-use tempfile::TempDir;
-use wharf_tests::{Cluster, Options, TaskView, import_busybox, is_running, wait_for, wait_until};
-
-const SERVICE: &str = "shop/db";
-const VOLUME: &str = "shop_data";
-/// Length of a lease, as the manual states it.
-const LEASE: Duration = Duration::from_secs(15);
-/// Seconds for any step, on a busy machine.
-const TIMEOUT: u64 = 120;
 
 /// Counts by creating files in two volumes. Records `start NODE COUNT COUNT` and `ok NODE NUMBER SECONDS`.
 const COUNTER: &str = "
@@ -88,177 +78,6 @@ volumes:
   dir.index: {SETTINGS}
 secrets: {word: {file: ./word}}
 "#;
-
-/// Line of the witness. A start has the numbers of the entries that it has found in two places.
-#[derive(Clone, Debug, PartialEq)]
-enum Entry {
-    Start { node: String, found: u64, other: u64 },
-    Confirmed { node: String, number: u64, time: u64 },
-}
-
-struct Trial {
-    cluster: Cluster,
-    /// Has the witness, and a program that replaces systemctl, which agents use to detect a shutdown.
-    directory: TempDir,
-}
-
-fn find_index(node: &str) -> usize {
-    node[1..].parse::<usize>().expect("nodes have numbers") - 1
-}
-
-impl Trial {
-    fn start(agents: u8, args: &[&str]) -> Self {
-        let directory = tempfile::tempdir().expect("create a directory");
-        let root = directory.path().display().to_string();
-        fs::create_dir(format!("{root}/witness")).expect("create a directory");
-        fs::write(format!("{root}/witness/log"), "").expect("write a file");
-        fs::write(format!("{root}/state"), "running\n").expect("write a file");
-        fs::write(format!("{root}/systemctl"), format!("#!/bin/sh\ncat {root}/state\n"))
-            .expect("write a file");
-        for name in ["witness", "witness/log", "systemctl"] {
-            fs::set_permissions(format!("{root}/{name}"), fs::Permissions::from_mode(0o777))
-                .expect("set the mode");
-        }
-        let agent_args = ["--shared-dir", &root].iter().chain(args).map(ToString::to_string).collect();
-        let agent_path = format!("{root}:{}", std::env::var("PATH").unwrap_or_default());
-        let options = Options { controllers: 1, agents, agent_args, agent_path, ..Options::default() };
-        Trial { cluster: Cluster::start_with(options), directory }
-    }
-
-    fn apply(&self, stack: &str, image: &str, settings: &str) -> String {
-        let witness = self.directory.path().join("witness").display().to_string();
-        self.cluster
-            .apply(&stack.replace("IMAGE", image).replace("SETTINGS", settings).replace("WITNESS", &witness))
-    }
-
-    fn read_witness(&self) -> Vec<Entry> {
-        let text = fs::read_to_string(self.directory.path().join("witness/log")).expect("read the witness");
-        let parse = |line: &str| {
-            let [word, node, first, second] = line.split(' ').collect::<Vec<_>>()[..] else { return None };
-            let (node, first, second) = (node.to_owned(), first.parse().ok()?, second.parse().ok()?);
-            Some(match word {
-                "start" => Entry::Start { node, found: first, other: second },
-                _ => Entry::Confirmed { node, number: first, time: second },
-            })
-        };
-        text.lines().filter_map(parse).collect()
-    }
-
-    /// Waits until a node confirms more writes, and returns the node.
-    fn wait_for_writes(&self, is_expected: impl Fn(&str) -> bool) -> String {
-        let known = self.read_witness().len();
-        let find_writer = || match self.read_witness().get(known..)?.last()? {
-            Entry::Confirmed { node, .. } if is_expected(node) => Some(node.clone()),
-            _ => None,
-        };
-        let read = || {
-            let writer = find_writer();
-            let tasks = if writer.is_none() { self.cluster.all_tasks(SERVICE) } else { Vec::new() };
-            (writer, tasks)
-        };
-        wait_until("a node confirms writes", TIMEOUT, read, |(writer, _)| writer.is_some())
-            .0
-            .expect("there is a writer")
-    }
-
-    /// Waits until the standby has all that was written before this call. Returns the writer and the standby.
-    fn wait_for_copy(&self) -> (String, String) {
-        let start = Instant::now();
-        let parse = |list: &str| {
-            let line = list.lines().find(|line| line.starts_with(VOLUME))?;
-            let (before, after) = line.split_once(" (standby, ")?;
-            let age: u64 = after.split_once("s old)")?.0.parse().ok()?;
-            let (writer, standby) = before.rsplit(' ').next()?.split_once(',')?;
-            (age + 1 < start.elapsed().as_secs()).then(|| (writer.to_owned(), standby.to_owned()))
-        };
-        let read = || self.cluster.run_line("volume ls");
-        parse(&wait_until("the standby has a recent copy", TIMEOUT, read, |list| parse(list).is_some()))
-            .expect("it was parsed before")
-    }
-
-    /// Waits until the volume has a problem of this kind, and returns all problems with their texts.
-    fn wait_for_problem(&self, kind: &str) -> String {
-        let read =
-            || String::from_utf8_lossy(&self.cluster.run(&["status", "-o", "wide"]).stdout).into_owned();
-        wait_until(kind, TIMEOUT, read, |text| text.contains(&format!("{kind}:{VOLUME}")))
-    }
-
-    fn find_task(&self) -> TaskView {
-        self.cluster.wait_for_running(SERVICE, 1, TIMEOUT).remove(0)
-    }
-
-    fn locate(&self, node: &str, path: &str) -> PathBuf {
-        self.cluster.agent_dirs(find_index(node)).1.join("volumes").join(path)
-    }
-
-    /// Checks that no node has confirmed a write after the start of another, and that each start has found the data of one
-    /// moment. Returns for each start the seconds of confirmed writes that it lacks, if it lacks any.
-    fn check_witness(&self) -> Vec<Option<u64>> {
-        let (entries, mut losses) = (self.read_witness(), Vec::new());
-        let (mut writer, mut confirmed) = ("", Vec::<(u64, u64)>::new());
-        for (line, entry) in entries.iter().enumerate() {
-            let context = || &entries[line.saturating_sub(5)..=line];
-            match entry {
-                Entry::Confirmed { node, number, time } => {
-                    assert_eq!(node, writer, "two writers: {:#?}", context());
-                    confirmed.push((*number, *time));
-                }
-                Entry::Start { node, found, other } => {
-                    let (newest, end) = confirmed.last().copied().unwrap_or_default();
-                    // A write can be complete without its confirmation.
-                    assert!(
-                        *found <= newest + 1 && (*other..=other + 1).contains(found),
-                        "no prefix: {:#?}",
-                        context()
-                    );
-                    losses.push(
-                        confirmed.iter().find(|(number, _)| number > found).map(|(_, time)| end - time),
-                    );
-                    confirmed.retain(|(number, _)| number <= found);
-                    confirmed.push((*found, end));
-                    writer = node;
-                }
-            }
-        }
-        losses
-    }
-
-    /// Returns the seconds of writes that the last failover may have lost, and the name of its snapshot.
-    fn read_failover(&self) -> (u64, String) {
-        let events = self.cluster.events();
-        let failovers = events.iter().filter(|event| event.name == VOLUME && event.action == "failed over");
-        let message = &failovers.max_by_key(|event| event.at).expect("the volume has failed over").message;
-        let read_word = |part: usize, word: usize| {
-            message
-                .split("; ")
-                .nth(part)
-                .expect("the message has the word")
-                .split(' ')
-                .nth(word)
-                .expect("the message has the word")
-        };
-        (read_word(1, 0).parse().expect("the word is a number"), read_word(2, 1).to_owned())
-    }
-
-    /// Waits until a former writer has its data as a snapshot, and returns the directory.
-    fn wait_for_snapshot(&self, node: &str, snapshot: &str) -> PathBuf {
-        let list = || self.cluster.run(&["volume", "snapshots", VOLUME, "--node", node]);
-        wait_until("the snapshot is listed", TIMEOUT, list, |list| {
-            String::from_utf8_lossy(&list.stdout).contains(snapshot)
-        });
-        self.locate(node, &format!("{VOLUME}/snapshots/{snapshot}/_data"))
-    }
-
-    /// Checks that a task goes on writing for longer than its lease.
-    fn expect_no_stop(&self, task: &TaskView, situation: &str) {
-        let start = Instant::now();
-        while start.elapsed() < LEASE + LEASE / 5 {
-            let known = self.read_witness().len();
-            wait_for(situation, 30, || (self.read_witness().len() > known).then_some(()));
-            assert!(is_running(task.pid.expect("the task runs")), "the writer has stopped {situation}");
-        }
-    }
-}
 
 #[test]
 fn a_separated_writer_stops_before_its_standby_starts_and_keeps_its_data() {

@@ -1,86 +1,44 @@
-//! PostgreSQL under load, while its machines lose their power or their network. `WHARF_POWER_CUTS` is the number of faults.
+//! PostgreSQL and SQLite under load, while their machines lose their power or their network.
+//! `WHARF_POWER_CUTS` is the number of failovers. Ten failovers have each fault at each moment.
 
-use super::{LEASE, Trial, find_index};
-use std::time::{Duration, Instant};
+use std::{path::Path, process::Command, time::Duration};
+use wharf_tests::{
+    Options, share_root_mount,
+    standby::{Fault, LEASE, Moment, Trial},
+};
 
-/// Records `start NODE HIGHEST COUNT` and `ok NODE ID SECONDS`.
-const DATABASE: &str = r#"
-name: shop
-services:
-  db:
-    image: IMAGE
-    command:
-      - sh
-      - -ec
-      - |
-        if [ ! -e /data/db ]; then
-          rm -rf /data/new
-          initdb --username=shop --auth=trust --no-locale --encoding=UTF8 --no-sync /data/new
-          echo "CREATE TABLE orders (id bigint PRIMARY KEY)" | postgres --single -D /data/new postgres
-          mv /data/new /data/db
-        fi
-        rm -f /data/db/postmaster.pid
-        postgres -D /data/db -h '' -k /tmp &
-        sql() { psql -h /tmp -U shop -d postgres -qAt -F ' ' -c "$$1"; }
-        until found=$$(sql 'SELECT coalesce(max(id), 0), count(*) FROM orders'); do sleep 0.2; done
-        echo start $$NODE $$found >>/witness/log
-        n=$${found% *}
-        [ $$n = $${found#* } ]
-        while :; do
-          n=$$((n + 1))
-          sql "INSERT INTO orders VALUES ($$n)"
-          echo ok $$NODE $$n $$(date +%s) >>/witness/log
-          sleep 0.1
-        done
-    user: nobody
-    stop_grace_period: 1s
-    environment: {NODE: '{{.Node.Hostname}}'}
-    volumes: ['data:/data', 'WITNESS:/witness']
-volumes:
-  data: SETTINGS
-"#;
+const FAULTS: [Fault; 2] = [Fault::PowerCut, Fault::Partition];
+const MOMENTS: [Moment; 5] =
+    [Moment::RoundOfBoth, Moment::Takeover, Moment::Promotion, Moment::Round, Moment::Random];
+/// The reported loss ends at the writer's last sign of life, which precedes the fault. A kill takes time, too.
+const TOLERANCE: Duration = Duration::from_secs(2);
+
+fn count_orders(sqlite: &Path) -> u64 {
+    let script = "import sqlite3, sys
+print(*sqlite3.connect(sys.argv[1]).execute('SELECT count(*) FROM orders').fetchone())";
+    let output = Command::new("python3").args(["-c", script]).arg(sqlite).output().expect("run Python");
+    String::from_utf8_lossy(&output.stdout).trim().parse().unwrap_or_else(|_| panic!("{output:?}"))
+}
 
 #[test]
-fn a_database_returns_after_a_power_cut_with_a_prefix_of_its_orders() {
-    let cuts: u64 = std::env::var("WHARF_POWER_CUTS").ok().and_then(|count| count.parse().ok()).unwrap_or(1);
-    let mut trial = Trial::start(3, &[]);
-    let image = trial.cluster.import_server("database");
-    trial.apply(DATABASE, &image, "{x-wharf-standby: {max_loss: 1m}}");
-    for cut in 0..cuts {
-        trial.wait_for_writes(|_| true);
-        let (writer, standby) = trial.wait_for_copy();
-        // The fault comes at any moment of a round.
-        std::thread::sleep(Duration::from_millis(fastrand::u64(..2500)));
-        let (is_partition, start) = (cut % 3 == 1, Instant::now());
-        if is_partition {
-            trial.cluster.agent_host(find_index(&writer)).disconnect();
-        } else {
-            trial.cluster.cut_power(find_index(&writer));
-        }
-        // Each third time, the standby also loses its power while it takes over.
-        if cut % 3 == 2 {
-            let count =
-                |action: &str| trial.cluster.events().iter().filter(|event| event.action == action).count();
-            wharf_tests::wait_for("the takeover begins", super::TIMEOUT, || {
-                (count("failing over") > count("failed over")).then_some(())
-            });
-            trial.cluster.cut_power(find_index(&standby));
-            trial.cluster.restore_power(find_index(&standby));
-        }
-        trial.wait_for_writes(|node| node == standby);
-        let (outage, (reported, snapshot)) = (start.elapsed(), trial.read_failover());
-        let lost = trial.check_witness().pop().unwrap().unwrap_or(0);
-        eprintln!(
-            "fault {cut}: the standby writes after {outage:.1?}; {lost} s are lost, and {reported} s were reported"
-        );
-        // The times of the witness are whole seconds, and signs of life are up to a second apart.
-        assert!(lost <= reported + 2 + if is_partition { LEASE.as_secs() } else { 0 });
-        if is_partition {
-            trial.cluster.agent_host(find_index(&writer)).reconnect();
-        } else {
-            trial.cluster.restore_power(find_index(&writer));
-        }
-        assert!(trial.wait_for_snapshot(&writer, &snapshot).join("db/PG_VERSION").exists());
+fn databases_return_after_power_cuts_and_partitions_with_a_prefix_of_their_orders() {
+    let count = std::env::var("WHARF_POWER_CUTS").map_or(FAULTS.len(), |count| count.parse().unwrap());
+    // Mount namespaces of other tests would copy the mounts of the disks, and keep them in use.
+    share_root_mount();
+    let mut trial = Trial::start_with(Options { has_volatile_disks: true, ..Options::default() });
+    let image = trial.cluster.import_server("orders");
+    trial.apply_orders("shop", &image, "{x-wharf-standby: {}}", "log", Duration::from_millis(20));
+    for number in 0..count {
+        let (fault, moment) = (FAULTS[number % FAULTS.len()], MOMENTS[number % MOMENTS.len()]);
+        let outcome = trial.cause_failover(fault, moment);
+        eprintln!("failover {}: {fault:?}, {moment:?}: {outcome:.1?}", number + 1);
+        assert!(outcome.loss <= outcome.reported + TOLERANCE, "more is lost than was reported");
+        assert!(outcome.overrun <= LEASE + TOLERANCE, "the writer has outlived its lease");
+        trial.check_witness();
+        trial.end_fault(fault, &outcome.writer);
+        let kept = trial.wait_for_snapshot(&outcome.writer, &outcome.snapshot);
+        assert!(kept.join("db/PG_VERSION").exists());
+        assert!(count_orders(&kept.join("sqlite")) >= outcome.last_write, "the snapshot lacks orders");
     }
     trial.wait_for_copy();
     trial.check_witness();
