@@ -12,6 +12,7 @@ mod controllers;
 mod docker;
 mod docker_socket;
 mod etcd;
+mod failover;
 mod fsync;
 mod history;
 mod leader_kill;
@@ -87,6 +88,9 @@ enum Benchmark {
     /// Time until the tasks of a lost node run elsewhere. The node is disconnected or killed with its
     /// containers
     NodeLost(node_lost::NodeLostArgs),
+    /// Rate of PostgreSQL and SQLite on a volume with a standby, compared with a plain volume. Then the outage
+    /// and the lost writes when their node loses its power
+    Failover(failover::FailoverArgs),
     /// Pause of a program that writes 10 MB per second to random places of its volume, while the volume is moved to
     /// another node, and while a snapshot is made. Then the pause of Redis while it is moved with its memory
     Move(volume_move::MoveArgs),
@@ -134,6 +138,7 @@ fn main() -> anyhow::Result<()> {
         Benchmark::Watch(args) => runtime()?.block_on(watch::measure(&args, &dir, &mut report))?,
         Benchmark::LeaderKill(args) => runtime()?.block_on(leader_kill::measure(&args, &dir, &mut report))?,
         Benchmark::NodeLost(args) => node_lost::measure(&args, &mut report),
+        Benchmark::Failover(args) => failover::measure(&args, &mut report)?,
         Benchmark::Move(args) => volume_move::measure(&args, &mut report),
         Benchmark::Pull(args) => runtime()?.block_on(pull::measure(&args, &dir, &mut report))?,
         Benchmark::Spread(args) => spread::measure(&args, &mut report)?,
