@@ -62,6 +62,7 @@ mod notifications;
 mod one_port;
 mod package;
 mod partition;
+mod patroni;
 mod port_forward;
 mod priorities;
 mod problems;
