@@ -109,6 +109,9 @@ fn merge_settings(options: &RegistrySettings, state: &State) -> RegistrySettings
         if registry.plain_http {
             merged.plain_http.insert(registry.host.clone());
         }
+        if !registry.address.is_empty() {
+            merged.addresses.insert(registry.host.clone(), registry.address.clone());
+        }
         if !registry.mirrors.is_empty() {
             merged.mirrors.entry(registry.host.clone()).or_insert_with(|| registry.mirrors.clone());
         }
@@ -152,6 +155,7 @@ mod tests {
             host: host.to_owned(),
             mirrors: vec!["m.lan".to_owned()],
             plain_http: true,
+            address: String::new(),
         };
         registries.update(v1::Registries {
             default: "r.lan".to_owned(),

@@ -16,7 +16,7 @@ use crate::{
     keys::renew::{MAX_NAMES, update_own_certificate},
     tunnel::open_tunnel,
 };
-use wharf_cluster::{access::Action, ids::ControllerId};
+use wharf_cluster::{access::Action, ids::ControllerId, state::State};
 use wharf_identity::{Role, SubjectName, fetch_certificate};
 use wharf_proto::{
     REGISTRY_HEADER,
@@ -46,9 +46,11 @@ impl GatewayService {
 
     /// Connects to the registry with this name in image names, if it is the cluster's own.
     async fn connect_to_registry(&self, host: &str) -> Result<TcpStream, Status> {
-        // Only admins change these settings, so a caller cannot choose an address.
-        let is_listed = self.core.published.state().registry(host).is_some()
-            || self.core.read_latest().await?.state.registry(host).is_some();
+        // Only admins and registries change these settings, so a caller cannot choose an address.
+        let is_in = |state: &State| {
+            state.registries().any(|registry| *registry.host == *host || registry.moved_to() == Some(host))
+        };
+        let is_listed = is_in(&self.core.published.state()) || is_in(&self.core.read_latest().await?.state);
         if !is_listed {
             return Err(Status::failed_precondition(format!(
                 "the cluster has no registry {host:.300}; if that is its own, an admin runs: wharf registry set {host:.300} --cache"

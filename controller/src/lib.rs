@@ -10,6 +10,7 @@
 //! * [`projects`]: the files and directories of Compose projects
 //! * `image_updates`: looks for new images of services, and installs them
 //! * `registry_lookup`: asks registries what tags mean, itself or through trusted nodes
+//! * `registry_replicas`: gives the replicas of a registry their roles
 //! * `scaling`: makes the number of tasks follow the load
 //! * [`history`]: measurements and logs of the past, which the agents store
 //! * `sources`: stacks that follow Git repositories; `forges`: their webhooks, and the statuses of their commits
@@ -58,6 +59,7 @@ mod proxy;
 pub mod raft;
 mod registry_api;
 mod registry_lookup;
+mod registry_replicas;
 pub mod replica;
 mod scaling;
 mod server;

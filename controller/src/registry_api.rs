@@ -7,18 +7,20 @@ use tonic::{Request, Response, Status};
 
 use crate::{
     clock, core::Core, leader::decide::dispatcher::create_registry_settings, login::find_token_account,
+    registry_replicas::handle_report,
 };
 use wharf_cluster::{
     access::{Action, ImageWrite, Refusal, Rights, check_image_write},
     ids::Timestamp,
     model::HolderRole,
+    registry_roles::ReplicaReport,
     sources::list_expired_previews,
     state::State,
 };
 use wharf_proto::v1::{
     CheckUserRequest, ExpiredPreview, GetImagesInUseRequest, GetMembersRequest, GetRegistriesRequest,
-    ImagesInUse, MemberNode, Members, Registries, RegistryRights, check_user_request::User,
-    registry_api_server::RegistryApi,
+    ImagesInUse, MemberNode, Members, Registries, RegistryRights, ReportReplicaRequest,
+    ReportReplicaResponse, check_user_request::User, registry_api_server::RegistryApi,
 };
 
 /// Handles requests of registries.
@@ -66,6 +68,16 @@ impl RegistryApi for RegistryService {
             revoked_registries: list_revoked(HolderRole::Registry),
             controller_addresses: state.controllers().map(|controller| controller.address.clone()).collect(),
         }))
+    }
+
+    async fn report_replica(
+        &self,
+        request: Request<ReportReplicaRequest>,
+    ) -> Result<Response<ReportReplicaResponse>, Status> {
+        let host = request.get_ref().host.clone();
+        let report = ReplicaReport::try_from(request.into_inner())?;
+        let roles = handle_report(&self.core, host, &report).await?;
+        Ok(Response::new(ReportReplicaResponse { roles: roles.map(Into::into) }))
     }
 
     async fn check_user(

@@ -119,7 +119,9 @@ fn read_settings(core: &Core, state: &State) -> RegistrySettings {
     });
     let plain_http = cluster.reaches.iter().filter(|registry| registry.plain_http);
     let mirrored = cluster.reaches.iter().filter(|registry| !registry.mirrors.is_empty());
+    let moved = cluster.reaches.iter().filter(|registry| !registry.address.is_empty());
     RegistrySettings {
+        addresses: moved.map(|registry| (registry.host.clone(), registry.address.clone())).collect(),
         plain_http: plain_http.map(|registry| registry.host.clone()).collect(),
         mirrors: mirrored.map(|registry| (registry.host.clone(), registry.mirrors.clone())).collect(),
         cache: state.cache_registry().map(str::to_owned),

@@ -114,7 +114,9 @@ impl Registries {
     pub fn settings(&self) -> RegistrySettings {
         let without_tls = self.0.values().filter(|registry| registry.plain_http);
         let with_mirrors = self.0.values().filter(|registry| !registry.mirrors.is_empty());
+        let replicated = self.0.values().filter(|registry| !registry.primary.is_empty());
         RegistrySettings {
+            addresses: replicated.map(|registry| (registry.host.clone(), registry.primary.clone())).collect(),
             plain_http: without_tls.map(|registry| registry.host.clone()).collect(),
             mirrors: with_mirrors.map(|registry| (registry.host.clone(), registry.mirrors.clone())).collect(),
             cache: self.0.values().find(|registry| registry.cache).map(|registry| registry.host.clone()),

@@ -4,7 +4,7 @@
 //! port while it runs. That proxy leads only to one registry, and has a password because other users can connect to the port.
 
 use crate::{
-    client::explain_unknown_call,
+    client::{explain_unknown_call, into_registries, list_request},
     failure::{Failure, Result},
     tunnel::create_tunnel,
 };
@@ -18,25 +18,56 @@ use subtle::ConstantTimeEq;
 use tokio::{
     io::{DuplexStream, copy_bidirectional},
     net::TcpListener,
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 use tonic::metadata::AsciiMetadataValue;
 use wharf_client::{Client, Transport};
-use wharf_image::registry::Tunnels;
-use wharf_proto::{REGISTRY_HEADER, v1::gateway_api_client::GatewayApiClient};
+use wharf_image::registry::{Detour, Tunnels};
+use wharf_proto::{
+    REGISTRY_HEADER,
+    v1::{GetRequest, Kind, gateway_api_client::GatewayApiClient},
+};
 
 /// Longest wait for the first tunnel. Commands for images also work without controllers, and then wait for nothing.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
-/// Delay after a failure to accept a connection.
+/// Longest wait until a standby replaces a registry that the controllers do not reach either.
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(30);
+/// Delay after a failure to accept or to open a connection.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Returns the tunnels through the controllers of a client. None is opened before a registry fails to respond.
 pub fn create_tunnels(client: Client) -> Tunnels {
     Tunnels::new(move |registry| {
-        start_proxy(client.clone(), registry)
+        find_detour(client.clone(), registry)
             .map(|started| started.map_err(|failure| failure.message))
             .boxed()
     })
+}
+
+/// Returns the address of the registry's primary if that is another machine, and otherwise a tunnel.
+async fn find_detour(client: Client, host: String) -> Result<Detour> {
+    let deadline = Instant::now() + FAILOVER_TIMEOUT;
+    // A stale address is harmless, because only the primary serves.
+    let request = GetRequest { stale: true, ..list_request(Kind::Registry) };
+    loop {
+        let listed = timeout(OPEN_TIMEOUT, client.get(&request)).await;
+        let listed = listed.map_err(|_| Failure::unreachable("no controller responds"))?;
+        // After an error, the attempt to open a tunnel gives the better reason.
+        let registries = into_registries(listed.unwrap_or_default());
+        let registry = registries.into_iter().find(|registry| registry.host == host).unwrap_or_default();
+        if !registry.primary.is_empty() && registry.primary != host {
+            let is_reached = open_proxy(client.clone(), &registry.primary).await.is_ok();
+            if is_reached || registry.standbys.is_empty() || Instant::now() > deadline {
+                return Ok(Detour::Moved(registry.primary));
+            }
+        } else {
+            let proxy = open_proxy(client.clone(), &host).await;
+            if proxy.is_ok() || registry.standbys.is_empty() || Instant::now() > deadline {
+                return start_proxy(proxy?).await.map(Detour::Tunnel);
+            }
+        }
+        sleep(RETRY_DELAY).await;
+    }
 }
 
 /// Proxy for one registry.
@@ -45,18 +76,26 @@ struct Proxy {
     registry: AsciiMetadataValue,
     /// Expected value of the header `Proxy-Authorization`.
     authorization: String,
+    /// The same as `USER:PASSWORD`.
+    login: String,
 }
 
-/// Starts a proxy if a controller carries connections to the registry. Returns its URL.
-async fn start_proxy(client: Client, registry: String) -> Result<String> {
+/// Returns a proxy if a controller carries connections to the registry.
+async fn open_proxy(client: Client, registry: &str) -> Result<Proxy> {
     let registry = registry.parse().map_err(|_| Failure::usage(format!("{registry:?} is not a host")))?;
     let login = format!("wharf:{}", uuid::Uuid::new_v4().simple());
-    let proxy = Proxy { client, registry, authorization: format!("Basic {}", STANDARD.encode(&login)) };
+    let proxy =
+        Proxy { client, registry, authorization: format!("Basic {}", STANDARD.encode(&login)), login };
     // The HTTP client would not report why a proxy refuses a connection.
     let trial = timeout(OPEN_TIMEOUT, proxy.open_tunnel()).await;
     trial.map_err(|_| Failure::unreachable("no controller responds"))??;
+    Ok(proxy)
+}
+
+/// Serves a proxy, and returns its URL.
+async fn start_proxy(proxy: Proxy) -> Result<String> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
-    let url = format!("http://{login}@{}", listener.local_addr()?);
+    let url = format!("http://{}@{}", proxy.login, listener.local_addr()?);
     tokio::spawn(Arc::new(proxy).serve(listener));
     Ok(url)
 }

@@ -26,6 +26,7 @@ use wharf_proto::v1::RegistryRights;
 use wharf_proto::v1::check_user_request::User;
 
 use accounts::Account;
+pub(crate) use accounts::RECORD_KIND as ACCOUNT_RECORDS;
 pub use accounts::{AccountChange, AccountError, AccountName, Accounts, NewPassword};
 use members::Members;
 use password::PasswordChecker;

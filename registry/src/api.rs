@@ -7,6 +7,7 @@ mod discovery;
 mod manifests;
 mod operations;
 mod range;
+mod replicas;
 mod token;
 mod uploads;
 
@@ -36,6 +37,7 @@ use crate::cache::{self, Answer, ImageCache, RemoteContent};
 use crate::error::{ApiError, Code};
 use crate::metrics::{Measurement, Metrics};
 use crate::name::RepoName;
+use crate::replication::Replication;
 use crate::route::{self, Route};
 use crate::server::RunningRequest;
 use crate::storage::{Storage, StorageError};
@@ -67,6 +69,8 @@ pub struct Api {
     pub(crate) storage: Arc<Storage>,
     pub(crate) access: Access,
     pub(crate) cache: ImageCache,
+    /// `None` outside of a cluster, and for a bucket.
+    pub(crate) replication: Option<Arc<Replication>>,
     pub(crate) metrics: Arc<Metrics>,
     /// Limits checks of passwords, which take long or need a controller.
     pub(crate) logins: Throttle,
@@ -88,7 +92,7 @@ impl Api {
         let route = route::parse(parts.uri.path());
         let resource = route.as_ref().map_or("unknown", Route::kind);
         let result = match route {
-            Ok(route) => self.respond(client, route, &parts, &mut body).await,
+            Ok(route) => self.respond_as_replica(client, route, &parts, &mut body).await,
             Err(error) => Err(error.into()),
         };
         let mut response = match result {
@@ -267,6 +271,9 @@ impl Api {
             (Route::Ready, &Method::GET | &Method::HEAD) => operations::check_store(storage).await,
             (Route::Metrics, &Method::GET | &Method::HEAD) => operations::encode_metrics(&self.metrics),
             (Route::Health | Route::Ready | Route::Metrics, _) => Err(method_not_allowed("GET, HEAD")),
+
+            (Route::Replication, &Method::POST) => self.answer_standby(sender, body).await,
+            (Route::Replication, _) => Err(method_not_allowed("POST")),
 
             (Route::Token, _) => token::issue(self, client, parts, body).await,
             (Route::Password, &Method::POST) => token::issue_password(&self.access, client).await,

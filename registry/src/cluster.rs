@@ -4,15 +4,18 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tonic::{Code, Status};
-use wharf_identity::{Connected, CredentialsCell, DialError, Dialer, explain};
+use wharf_identity::{Connected, Credentials, CredentialsCell, DialError, Dialer, explain};
+use wharf_image::registry::ClientIdentity;
 use wharf_proto::v1::registry_api_client::RegistryApiClient;
 use wharf_proto::v1::{
     CheckUserRequest, GetImagesInUseRequest, GetMembersRequest, GetRegistriesRequest, ImagesInUse, Members,
-    Registries, RegistryRights,
+    Registries, RegistryRights, RegistryRoles, ReportReplicaRequest,
 };
 
 /// Timeout for the response to a request.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Timeout for a report of a replica. Another controller must get the next report before a failover.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum size of a response. A name of an image has about 150 bytes, and large clusters use many images.
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
 
@@ -41,6 +44,15 @@ pub enum ControllerError {
     /// The controller did not respond in time.
     #[error("the controller {address} did not respond within {} s", RESPONSE_TIMEOUT.as_secs())]
     TimedOut { address: String },
+}
+
+/// Returns the certificate of this registry for its requests to other registries.
+pub(crate) fn client_identity(credentials: &Credentials) -> ClientIdentity {
+    ClientIdentity {
+        authority: credentials.ca_pem().into(),
+        chain: credentials.cert_pem().into(),
+        key: credentials.key_pem().into(),
+    }
 }
 
 /// Returns the names of the images that the cluster's services and single containers (`wharf run` or `docker run`) use.
@@ -81,6 +93,29 @@ pub(crate) async fn check_user(
     let Connected { address, channel } = dialer.connect().await?;
     let mut client = RegistryApiClient::new(channel);
     Ok(receive(dialer, address, client.check_user(request)).await?.into_inner())
+}
+
+/// Reports the state of a replica, and returns the roles. Keeps `connection` for the next report if it works.
+pub(crate) async fn report_replica(
+    dialer: &Dialer,
+    connection: &mut Option<Connected>,
+    request: ReportReplicaRequest,
+) -> Result<Option<RegistryRoles>, ControllerError> {
+    let connected = match connection.take() {
+        Some(connected) => connected,
+        None => dialer.connect().await?,
+    };
+    let mut client = RegistryApiClient::new(connected.channel.clone());
+    let response = async {
+        let response = tokio::time::timeout(REPORT_TIMEOUT, client.report_replica(request)).await;
+        response.unwrap_or_else(|_| Err(Status::deadline_exceeded("no leader has responded in time")))
+    };
+    let roles = match receive(dialer, connected.address.clone(), response).await {
+        Err(ControllerError::Unsupported { .. }) => None,
+        response => response?.into_inner().roles,
+    };
+    *connection = Some(connected);
+    Ok(roles)
 }
 
 /// Waits for the response of the controller `address`. After an error, the next request goes to another controller.

@@ -20,6 +20,7 @@
 //! # Replicas
 //! All lasting state is in the store, including accounts and the key for tokens, so any registry on the same store can
 //! handle any request. `storage` describes the store, which is a directory or a bucket of an S3 server.
+//! In a cluster, standbys can keep copies of a directory (`replication`).
 //!
 //! # Limits
 //! Each upload of a blob uses about 2 MiB of memory, or 16 MiB with an S3 server. Limits are 4 MiB for a manifest, 255
@@ -38,6 +39,7 @@ mod metrics;
 mod name;
 mod pattern;
 mod program;
+mod replication;
 mod route;
 mod server;
 mod storage;

@@ -16,7 +16,8 @@ use rustls::ServerConfig;
 use tokio::signal::unix::{SignalKind, signal};
 use wharf_identity::Protocols;
 
-use crate::{AnonymousAccess, CacheSettings, Cluster, Limits, Server, Settings};
+use crate::replication::Replication;
+use crate::{AnonymousAccess, CacheSettings, Cluster, Limits, Location, Server, Settings};
 use args::{Args, Command, ServeArgs};
 
 /// Runs the program with the arguments of the process. `version` is the text for `--version`.
@@ -66,10 +67,11 @@ async fn serve(args: ServeArgs) -> Result<()> {
     let tls = build_tls_config(&args, cluster.as_ref())?;
     let scheme = if tls.is_some() { "https" } else { "http" };
     warn_of_access(&args, scheme);
-    let server = Server::start(build_settings(&args, tls, cluster.clone())).await?;
+    let mut server = Server::start(build_settings(&args, tls, cluster.clone())).await?;
     // Other processes can collect garbage in the same storage. They read from these records what they have to keep.
     collector::store_immutable_tags(&server.storage(), &args.immutable_tags).await?;
     collector::store_cluster(&server.storage(), &args.store.location(), cluster.as_ref()).await?;
+    start_replication(&mut server, &args, cluster.as_ref()).await?;
     if let Some(interval) = collector::choose_interval(&args, cluster.as_ref()) {
         let (retention, grace) = (args.retention.clone(), args.gc_grace.into());
         // It runs until the process exits.
@@ -79,6 +81,25 @@ async fn serve(args: ServeArgs) -> Result<()> {
     tracing::info!(listen = %server.local_addr(), scheme, %storage, "registry is ready");
     server.run(stop).await;
     tracing::info!("registry stopped");
+    Ok(())
+}
+
+/// Lets the cluster give the registry a role, if it can be a primary or a standby.
+async fn start_replication(server: &mut Server, args: &ServeArgs, cluster: Option<&Cluster>) -> Result<()> {
+    let is_possible = matches!(args.store.location(), Location::Directory(_)) && !args.plain_http;
+    let Some(cluster) = cluster.filter(|_| is_possible) else {
+        ensure!(
+            args.standby_for.is_none(),
+            "--standby-for needs a member of a cluster (--join), TLS, and a store in a directory"
+        );
+        return Ok(());
+    };
+    let address = membership::find_address(args)?;
+    let replication = Replication::open(server.storage(), cluster.clone(), address, args.standby_for.clone());
+    let replication = Arc::new(replication.await?);
+    server.set_replication(Arc::clone(&replication));
+    // It runs until the process exits.
+    tokio::spawn(replication.run());
     Ok(())
 }
 

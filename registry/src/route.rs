@@ -6,6 +6,7 @@ use wharf_image::formats::digest::{Digest, DigestError};
 
 use crate::access::{ALL_REPOSITORIES, Action, Permission};
 use crate::name::{NameError, RepoName};
+use crate::replication::REPLICATION_PATH;
 
 /// Path of the routes that manage accounts.
 const ACCOUNTS: &str = "/wharf/v1/accounts";
@@ -27,6 +28,8 @@ pub enum Route {
     Accounts,
     /// `/wharf/v1/accounts/NAME`. The name is not checked yet.
     Account(String),
+    /// `/wharf/v1/replication`: requests of standbys
+    Replication,
     /// `/v2/`
     Version,
     /// `/v2/_catalog`
@@ -58,7 +61,7 @@ impl Route {
         };
         Some(match self {
             Route::Health | Route::Ready | Route::Metrics | Route::Token | Route::Password => return None,
-            Route::Version => Permission::LogIn,
+            Route::Version | Route::Replication => Permission::LogIn,
             Route::Accounts | Route::Account(_) => Permission::ManageAccounts,
             Route::Catalog => Permission::Use(Action::Pull, ALL_REPOSITORIES),
             Route::Tags(repo) | Route::Referrers(repo, _) | Route::Untagged(repo) => {
@@ -79,6 +82,7 @@ impl Route {
             Route::Health | Route::Ready | Route::Metrics => "operation",
             Route::Token | Route::Password => "token",
             Route::Accounts | Route::Account(_) => "account",
+            Route::Replication => "replication",
             Route::Version => "version",
             Route::Catalog => "catalog",
             Route::Tags(_) | Route::Untagged(_) => "tags",
@@ -114,6 +118,7 @@ pub fn parse(path: &str) -> Result<Route, RouteError> {
         "/healthz" => return Ok(Route::Health),
         "/readyz" => return Ok(Route::Ready),
         "/metrics" => return Ok(Route::Metrics),
+        REPLICATION_PATH => return Ok(Route::Replication),
         ACCOUNTS => return Ok(Route::Accounts),
         "/v2" | "/v2/" => return Ok(Route::Version),
         "/v2/token" => return Ok(Route::Token),

@@ -29,6 +29,7 @@ use crate::access::{Access, AnonymousAccess};
 use crate::api::{Api, Client};
 use crate::cache::{CacheSettings, ImageCache};
 use crate::metrics::Metrics;
+use crate::replication::Replication;
 use crate::storage::{Limits, Location, Storage};
 pub(crate) use connections::RunningRequest;
 use connections::{Connection, Connections};
@@ -81,7 +82,7 @@ pub struct Server {
     tls: Option<Arc<ServerConfig>>,
     /// Credentials of a registry that is a member of a cluster.
     credentials: Option<CredentialsCell>,
-    api: Arc<Api>,
+    api: Api,
 }
 
 impl Server {
@@ -109,11 +110,17 @@ impl Server {
             ),
             metrics: Arc::new(Metrics::new()),
             external_url: settings.external_url,
+            replication: None,
             logins: Throttle::default(),
             storage,
         };
         let credentials = settings.cache.cluster.map(|cluster| cluster.credentials);
-        Ok(Server { listener, addr, tls: settings.tls, credentials, api: Arc::new(api) })
+        Ok(Server { listener, addr, tls: settings.tls, credentials, api })
+    }
+
+    /// Makes the server follow the role of a replica.
+    pub(crate) fn set_replication(&mut self, replication: Arc<Replication>) {
+        self.api.replication = Some(replication);
     }
 
     /// Returns the address that the server listens on.
@@ -129,9 +136,10 @@ impl Server {
     /// Handles requests until `stop` is ready. Running requests then have a few seconds to finish.
     pub async fn run(self, stop: impl Future<Output = ()>) {
         let purge = tokio::spawn(purge_uploads(self.storage()));
-        let api = Arc::clone(&self.api);
-        let watch = tokio::spawn(async move { api.access.members().watch().await });
-        let connections = Connections::new(MAX_CONNECTIONS, self.api.metrics.connections.clone());
+        let api = Arc::new(self.api);
+        let watched = Arc::clone(&api);
+        let watch = tokio::spawn(async move { watched.access.members().watch().await });
+        let connections = Connections::new(MAX_CONNECTIONS, api.metrics.connections.clone());
         let mut listener = match self.tls {
             Some(config) => Listener::Tls(tls_incoming_of_member(self.listener, config, self.credentials)),
             None => Listener::Plain(TcpPort::new(self.listener, TcpPort::MAX_ANONYMOUS)),
@@ -150,11 +158,11 @@ impl Server {
                 Ok((Stream::Plain(stream), client, connection)) => {
                     // Only TLS can negotiate HTTP/2.
                     let http2 = false;
-                    serve_connection(Arc::clone(&self.api), stream, client, http2, connection);
+                    serve_connection(Arc::clone(&api), stream, client, http2, connection);
                 }
                 Ok((Stream::Tls(stream), client, connection)) => {
                     let http2 = stream.is_http2();
-                    serve_connection(Arc::clone(&self.api), *stream, client, http2, connection);
+                    serve_connection(Arc::clone(&api), *stream, client, http2, connection);
                 }
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept a connection");

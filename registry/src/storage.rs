@@ -3,11 +3,13 @@
 
 mod blobs;
 mod chunks;
+mod copying;
 mod file_writer;
 mod files;
 mod garbage;
 mod growing;
 mod joining;
+mod journal;
 mod layout;
 mod links;
 mod listing;
@@ -39,6 +41,7 @@ use joining::Joins;
 use objects::Objects;
 
 pub use chunks::UploadId;
+pub(crate) use copying::{Original, Part};
 pub use garbage::{ExpiredTag, GarbageOptions, GarbageStats, ImageInUse};
 pub use listing::{Page, UntaggedManifest};
 pub use location::Location;

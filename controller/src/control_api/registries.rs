@@ -4,6 +4,7 @@ use tonic::Status;
 
 use super::Call;
 use super::write_request::write;
+use crate::registry_replicas::plan_takeover;
 use wharf_cluster::{command::Command, model::DOCKER_HUB};
 use wharf_proto::{
     convert::{check_login, check_registry_host},
@@ -16,6 +17,10 @@ const MAX_MIRRORS: usize = 16;
 /// Changes the settings of a registry. Settings that the request does not contain stay unchanged.
 pub(super) async fn set(call: &Call, request: SetRegistryRequest) -> Result<WriteResponse, Status> {
     check_registry_host("host", &request.host)?;
+    if let Some(address) = &request.primary {
+        check_registry_host("primary", address)?;
+        return write(call, &request.request_id, plan_takeover(call, &request.host, address)?).await;
+    }
     let mirrors = request.mirrors.map(|mirrors| mirrors.hosts);
     for mirror in mirrors.iter().flatten() {
         check_registry_host("mirrors", mirror)?;

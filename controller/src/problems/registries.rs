@@ -1,4 +1,5 @@
-//! Checks whether the cluster's own registries answer. That can take seconds, so it runs beside the rounds.
+//! Checks whether the cluster's own registries answer, and have a standby. That can take seconds, so it runs
+//! beside the rounds.
 
 use std::{sync::Arc, time::Duration};
 
@@ -7,13 +8,13 @@ use tokio::time::sleep;
 
 use crate::{core::Core, leader::dispatcher::Sessions, registry_lookup::check_registry};
 use wharf_cluster::{access::is_own_registry, state::State};
-use wharf_problems::{Work, describe_unreachable_registry};
+use wharf_problems::{Work, describe_unreachable_registry, examine_registry_standbys};
 use wharf_proto::v1::Problem;
 
 /// Time between two checks.
 const INTERVAL: Duration = Duration::from_secs(5);
 
-/// Latest results for the registries that do not answer.
+/// Latest problems of the registries.
 pub(super) type RegistryOutages = Arc<Mutex<Vec<Problem>>>;
 
 /// Keeps `outages` up to date. Never ends.
@@ -24,6 +25,8 @@ pub(super) async fn watch(core: Arc<Core>, sessions: Arc<Sessions>, outages: Reg
             if let Err(error) = check_registry(&core, &sessions, &host).await {
                 let planned = is_shutting_down(&core.published.state(), &host).then_some(Work::Shutdown);
                 problems.push(describe_unreachable_registry(&host, &error.to_string(), planned));
+            } else {
+                problems.extend(examine_registry_standbys(&core.published.state(), &host));
             }
         }
         *outages.lock() = problems;

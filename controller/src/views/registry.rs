@@ -24,6 +24,7 @@ impl View for v1::Registry {
 
 /// Converts the settings of a registry, without the password.
 pub(crate) fn convert_registry(registry: &model::Registry) -> v1::Registry {
+    let roles = registry.roles.clone().unwrap_or_default();
     v1::Registry {
         host: registry.host.to_string(),
         mirrors: registry.mirrors.clone(),
@@ -32,5 +33,12 @@ pub(crate) fn convert_registry(registry: &model::Registry) -> v1::Registry {
         user: registry.login.as_ref().map(|login| login.user.clone()).unwrap_or_default(),
         updated: registry.updated.0,
         cache: registry.cache,
+        primary: roles.primary.address,
+        standbys: roles.in_sync.iter().map(|standby| standby.address.clone()).collect(),
+        standbys_behind: roles
+            .standbys
+            .difference(&roles.in_sync)
+            .map(|standby| standby.address.clone())
+            .collect(),
     }
 }

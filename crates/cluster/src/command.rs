@@ -23,8 +23,8 @@ use crate::{
     model::{
         AccessKind, AccessValue, AuditEntry, AuditServer, Availability, BackupResult, Blob, CsiVolume,
         DesiredState, ExecutionState, FileKind, HolderRole, Issuer, JoinRole, NetworkSpec, NewAuthority,
-        NodeDescription, NodeState, ProxyRecord, RegistryLogin, RolloutState, ServiceName, ServiceSpec,
-        StackSpec, VolumeSpec, is_default,
+        NodeDescription, NodeState, ProxyRecord, RegistryLogin, RegistryRoles, RolloutState, ServiceName,
+        ServiceSpec, StackSpec, VolumeSpec, is_default,
     },
 };
 use serde::{Deserialize, Serialize};
@@ -379,6 +379,15 @@ pub enum Command {
         /// True if nodes pull images of other registries through this one.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         cache: Option<bool>,
+    },
+    /// Changes the primary or the standbys of a registry.
+    SetRegistryRoles {
+        /// `HOST` or `HOST:PORT` of the registry.
+        host: String,
+        /// Version of the roles on which the decision is based.
+        expected: Option<u64>,
+        /// New roles.
+        roles: RegistryRoles,
     },
     /// Deletes all settings of a registry.
     RemoveRegistry {

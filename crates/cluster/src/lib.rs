@@ -29,6 +29,7 @@
 //! * [`backup`]: decisions about snapshots and backups of volumes
 //! * [`image_updates`]: decides when services get new images; [`versions`]: ranges of versions in tags
 //! * [`registry_refill`]: the images that the replacement of a lost registry needs
+//! * [`registry_roles`]: the primary and the standbys of a replicated registry
 //! * [`scaling`]: decides how many tasks the load of a service needs; [`sleep`]: which sleeping services are needed
 //! * [`standby`]: copies of volumes on a second node, and the rules of a failover
 //! * [`csi`]: decisions about the volumes of CSI drivers
@@ -66,6 +67,7 @@ pub mod planted_bugs;
 pub mod preview;
 pub mod rebalance;
 pub mod registry_refill;
+pub mod registry_roles;
 pub mod routing;
 pub mod scaling;
 pub mod scheduler;

@@ -111,7 +111,7 @@ pub use network::{
     NetworkUse, parse_mtu,
 };
 pub use node::{
-    Availability, CgroupMode, Node, NodeDescription, NodeState, NodeStatus, Platform, RemovedNode,
+    Availability, CgroupMode, Node, NodeDescription, NodeState, NodeStatus, Platform, RemovedNode, SSH_LABEL,
     TroubleCause,
 };
 pub use notify::{
@@ -133,8 +133,8 @@ pub use proxy::{
 };
 pub use published_port::{PortBinding, PublishedPort};
 pub use registry::{
-    DOCKER_HUB, PROBED_REPOSITORY, Registry, RegistryLogin, explicit_registry, image_registry,
-    qualify_image_name,
+    DOCKER_HUB, PROBED_REPOSITORY, Registry, RegistryLogin, RegistryReplica, RegistryRoles,
+    explicit_registry, image_registry, qualify_image_name,
 };
 pub use rollout::{FailureAction, Order, RollbackCause, Rollout, RolloutState, UpdateConfig};
 pub use scaling::{Activity, ScalePolicy, ScalingChange, ScalingHistory, ScalingObstacle};

@@ -37,7 +37,7 @@ pub use crate::registry::node_rights::{LOGIN_PROOF_HEADER, NODE_USER_HEADER};
 pub use crate::registry::settings::RegistrySettings;
 pub use crate::registry::stream::BlobStream;
 pub use crate::registry::tls::ClientIdentity;
-pub use crate::registry::tunnels::Tunnels;
+pub use crate::registry::tunnels::{Detour, Tunnels};
 pub use crate::registry::upload::BlobSource;
 
 use crate::formats::digest::Digest;

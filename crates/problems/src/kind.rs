@@ -49,6 +49,7 @@ define_kinds! {
     NodeNeeded: "node-needed", Node;
     NodeRemoved: "node-removed", RemovedNode;
     RegistryUnreachable: "registry-unreachable", Registry;
+    RegistryUnreplicated: "registry-unreplicated", Registry;
     SourceFailing: "source-failing", Source;
     CommitFailed: "commit-failed", Source;
     CommitDelayed: "commit-delayed", Source;
@@ -139,7 +140,7 @@ impl Kind {
             Kind::RouteErrors => 25_000,
             Kind::BackupOverdue | Kind::SourceFailing | Kind::TargetFailing => 30_000,
             // A restart or an upgrade of the registry takes seconds.
-            Kind::RegistryUnreachable => 30_000,
+            Kind::RegistryUnreachable | Kind::RegistryUnreplicated => 30_000,
             // A new leader first makes the backup that was missed.
             Kind::StateBackupFailing => 30_000,
             // A slow start is listed before, and explains it.
@@ -158,6 +159,7 @@ impl Kind {
                 | Kind::NodeClockWrong
                 | Kind::NodeRemoved
                 | Kind::RegistryUnreachable
+                | Kind::RegistryUnreplicated
         )
     }
 }

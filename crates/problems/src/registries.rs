@@ -1,5 +1,6 @@
-//! The problem of a registry of the cluster that does not answer, and its consequences for tasks.
+//! Problems of the cluster's registry, and their consequences for tasks.
 
+use wharf_cluster::{model::SSH_LABEL, state::State};
 use wharf_proto::v1::Problem;
 
 use crate::{
@@ -8,6 +9,8 @@ use crate::{
     services::APPLY,
 };
 
+/// Smallest number of controllers that can decide a failover after the loss of a machine.
+const FAILOVER_CONTROLLERS: usize = 3;
 /// Kinds whose reason quotes the message of a task.
 const KINDS_OF_TASKS: [Kind; 5] =
     [Kind::ServiceFailing, Kind::SlowStart, Kind::UpdateStopped, Kind::JobFailed, Kind::ContainerFailing];
@@ -29,11 +32,43 @@ pub fn describe_unreachable_registry(host: &str, error: &str, planned: Option<Wo
     Problem { planned: planned.map(Work::name).unwrap_or_default().to_owned(), ..problem }
 }
 
+/// Returns the problem of a running registry that no standby could replace. Until its first standby, this
+/// concerns only clusters in which `wharf machine add` would start a standby.
+#[must_use]
+pub fn examine_registry_standbys(state: &State, host: &str) -> Option<Problem> {
+    let roles = state.registry(host)?.roles.as_ref()?;
+    let controllers = state.controllers().count();
+    let is_managed = || state.nodes().any(|node| node.labels.contains_key(SSH_LABEL));
+    let is_expected = if roles.is_replicated {
+        controllers > 1
+    } else {
+        controllers >= FAILOVER_CONTROLLERS && is_managed()
+    };
+    if !is_expected || !roles.in_sync.is_empty() {
+        return None;
+    }
+    let primary = &roles.primary.address;
+    let cause = match roles.standbys.first() {
+        Some(standby) => format!("The standby at {} has not copied all images", standby.address),
+        None => "No standby is running".to_owned(),
+    };
+    let title = format!("The registry {host} has no complete copy");
+    let reason = format!("{cause}. If {primary} is lost, images are lost, and builds and pushes fail");
+    let check = roles
+        .is_replicated
+        .then(|| advise("On the machines of its standbys, check:", "journalctl -u wharf-registry"));
+    let add =
+        advise("To start standbys, name the machines of the controllers:", "wharf machine add MACHINE...");
+    let remedies: Vec<_> = check.into_iter().chain([add]).collect();
+    Some(create_problem(Kind::RegistryUnreplicated, host, Severity::Warning, title, &reason, remedies))
+}
+
 /// Returns whether `outage` is the problem of a registry from which the task of `problem` cannot pull. Of all messages of tasks,
 /// only those about the image name its registry.
 pub(crate) fn is_failed_pull(problem: &Problem, outage: &Problem) -> bool {
     let Some(Subject::Registry(host)) = find_subject(outage) else { return false };
-    problem.kind().is_some_and(|kind| KINDS_OF_TASKS.contains(&kind))
+    outage.kind() == Some(Kind::RegistryUnreachable)
+        && problem.kind().is_some_and(|kind| KINDS_OF_TASKS.contains(&kind))
         && problem.reason.split(' ').any(|word| word.split_once('/').is_some_and(|(first, _)| first == host))
 }
 

@@ -46,6 +46,7 @@ async fn set(client: &Client, args: SetRegistry) -> Result<()> {
         plain_http: args.plain_http,
         default: args.default,
         cache: args.cache,
+        primary: None,
     };
     let is_empty = request.mirrors.is_none()
         && [request.plain_http, request.default, request.cache].iter().all(Option::is_none);

@@ -22,6 +22,8 @@ impl Described for Registry {
 
     fn row(&self) -> Row {
         let mark = |is_set: bool| if is_set { "yes" } else { "" };
+        let behind = self.standbys_behind.iter().map(|address| format!("{address} (behind)"));
+        let standbys: Vec<String> = self.standbys.iter().cloned().chain(behind).collect();
         Row::default()
             .with("NAME", &self.host)
             .with("DEFAULT", mark(self.default))
@@ -30,5 +32,7 @@ impl Described for Registry {
             .with("MIRRORS", self.mirrors.join(","))
             .with("PLAIN HTTP", mark(self.plain_http))
             .with("UPDATED", Value::Age(self.updated))
+            .with("PRIMARY", &self.primary)
+            .with("STANDBYS", standbys.join(","))
     }
 }

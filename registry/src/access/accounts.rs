@@ -14,7 +14,7 @@ use super::rules::Grants;
 use crate::storage::{Storage, StorageError};
 
 /// Kind of the records that contain accounts.
-const RECORD_KIND: &str = "accounts";
+pub(crate) const RECORD_KIND: &str = "accounts";
 /// Time for which an account is used without reading it again. Changes by another replica or on the command line take
 /// effect after this time.
 const CACHE_TIME: Duration = Duration::from_secs(2);

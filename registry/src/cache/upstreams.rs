@@ -10,14 +10,14 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use tokio::sync::{Mutex, MutexGuard};
-use wharf_identity::{Credentials, CredentialsCell};
-use wharf_image::registry::{ClientIdentity, RegistryClient};
+use wharf_identity::CredentialsCell;
+use wharf_image::registry::RegistryClient;
 use wharf_image::{RegistryOptions, RegistrySettings};
 use wharf_proto::v1::Registries;
 
 use super::CacheSettings;
 use super::name::{is_remote, local_prefix};
-use crate::cluster::{Cluster, fetch_registries};
+use crate::cluster::{Cluster, client_identity, fetch_registries};
 
 /// Time for which the cluster's settings are used before they are requested again.
 const SETTINGS_LIFETIME: Duration = Duration::from_secs(15);
@@ -134,14 +134,6 @@ impl Upstreams {
         if let Err(error) = self.client.replace_identity(&client_identity(&credentials.get())) {
             tracing::warn!(%error, "cannot use the certificate of the cluster for other registries");
         }
-    }
-}
-
-fn client_identity(credentials: &Credentials) -> ClientIdentity {
-    ClientIdentity {
-        authority: credentials.ca_pem().into(),
-        chain: credentials.cert_pem().into(),
-        key: credentials.key_pem().into(),
     }
 }
 

@@ -115,6 +115,10 @@ pub(crate) struct ServeArgs {
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     pub(crate) advertise: Vec<String>,
 
+    /// Keep a copy of this registry of the cluster, and take over if it is lost. Needs an empty store.
+    #[arg(long, value_name = "HOST:PORT")]
+    pub(crate) standby_for: Option<String>,
+
     /// Your own certificate chain (PEM). It is read again when the file changes.
     #[arg(long, value_name = "FILE", requires = "tls_key", conflicts_with = "plain_http")]
     pub(crate) tls_cert: Option<PathBuf>,

@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use super::args::{GcArgs, RetentionArgs, ServeArgs, StoreArgs};
 use super::membership;
+use crate::replication::is_standby;
 use crate::{
     Cluster, ClusterImages, GarbageOptions, GarbageStats, Limits, Location, Pattern, RepoName, Storage,
     StorageError, fetch_images_in_use, find_recently_used, forget_unused,
@@ -29,6 +30,9 @@ pub(crate) async fn run(args: GcArgs) -> Result<()> {
     let immutable_tags = load_immutable_tags(&storage).await?;
     let storage = storage.with_immutable_tags(immutable_tags);
     let cluster = membership::load(&args.store.data_dir)?;
+    if cluster.as_ref().is_some_and(|cluster| is_standby(&storage, cluster)) {
+        bail!("this store is a standby: collect garbage on the primary, which wharf registry ls shows");
+    }
     let grace = args.grace.into();
     let found = collect(&storage, cluster.as_ref(), &args.retention, grace, args.dry_run).await?;
     let verb = if args.dry_run { "would delete" } else { "deleted" };
@@ -116,6 +120,10 @@ pub(crate) async fn run_at_intervals(
     let dry_run = false;
     tokio::time::sleep(interval.min(MAX_FIRST_DELAY)).await;
     loop {
+        // A standby copies the deletions of its primary.
+        while cluster.as_ref().is_some_and(|cluster| is_standby(&storage, cluster)) {
+            tokio::time::sleep(interval.min(MAX_FIRST_DELAY)).await;
+        }
         match collect(&storage, cluster.as_ref(), &retention, grace, dry_run).await {
             Ok(stats) => tracing::info!(%stats, "collected garbage"),
             // Only one replica at a time can collect garbage in a shared store.

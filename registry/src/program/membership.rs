@@ -111,6 +111,11 @@ async fn join_cluster(
     Ok(joined)
 }
 
+/// Returns `HOST:PORT` at which other machines reach the registry.
+pub(crate) fn find_address(args: &ServeArgs) -> Result<String> {
+    Ok(choose_advertise_address(args, &choose_certificate_names(args)?))
+}
+
 /// Returns the names for the certificate.
 fn choose_certificate_names(args: &ServeArgs) -> Result<Vec<SubjectName>> {
     if args.advertise.is_empty() {

@@ -5,6 +5,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Seek, SeekFrom, Write};
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use nix::libc;
 use wharf_files::if_exists;
@@ -68,6 +69,11 @@ impl StagedFile {
             libc::sync_file_range(self.file.as_raw_fd(), start, length, libc::SYNC_FILE_RANGE_WRITE);
         }
         self.submitted = self.size;
+    }
+
+    /// Sets the time of the last change.
+    pub(super) fn set_modified(&self, time: SystemTime) -> io::Result<()> {
+        self.file.set_modified(time)
     }
 
     /// Waits until the content is on the disk.

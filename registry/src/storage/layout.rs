@@ -3,6 +3,7 @@
 //! ```text
 //! _layout                            version of this layout
 //! _upgraded                          empty: the store had version 1 until this time
+//! _replica                           id and last role of this copy of the store
 //! _records/KIND/NAME                 accounts and other small records
 //! _collectors/NUMBER                 empty: a garbage collection is running
 //! content/NA/NAME                    bytes of a blob; each name is used once
@@ -52,7 +53,8 @@ pub(super) const LOCK_FILE: &str = "lock";
 /// incomplete files in them are from a killed registry.
 pub(super) const DIRECTORIES_OF_UPLOADS: [&str; 2] = [UPLOADS, CONTENT];
 
-const VERSION_FILE: &str = "_layout";
+pub(super) const REPLICA_FILE: &str = "_replica";
+pub(super) const VERSION_FILE: &str = "_layout";
 const VERSION: &str = "wharf-registry 2\n";
 /// Previous version. Its objects are still read, see [`find_content`] and [`digest_content`].
 const VERSION_1: &str = "wharf-registry 1\n";
@@ -71,6 +73,40 @@ const UPLOADS: &str = "uploads";
 const BLOBS: &str = "blobs";
 /// Maximum length of the name of a record. File systems allow 255 characters, also for incomplete files.
 const MAX_RECORD_NAME_LENGTH: usize = 200;
+
+/// Kinds of the objects that standbys copy. An object refers only to later kinds, or to other manifests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum CopiedKind {
+    Record,
+    Tag,
+    Manifest,
+    Link,
+    Content,
+}
+
+/// Returns the kind of an object, or `None` if it concerns only the work of one replica.
+pub(super) fn find_copied_kind(path: &str) -> Option<CopiedKind> {
+    let mut parts = path.split('/');
+    match parts.next().filter(|_| !is_incomplete(path))? {
+        RECORDS | UPGRADE_MARK => Some(CopiedKind::Record),
+        CONTENT | BLOBS => Some(CopiedKind::Content),
+        KNOWN => Some(CopiedKind::Link),
+        REPOS => match parts.find(|part| part.starts_with('_'))? {
+            "_tags" => Some(CopiedKind::Tag),
+            "_manifests" => Some(CopiedKind::Manifest),
+            "_blobs" => Some(CopiedKind::Link),
+            "_sweep" => None,
+            _ => Some(CopiedKind::Record),
+        },
+        _ => None,
+    }
+}
+
+/// Returns the repository to which an object belongs.
+pub(super) fn find_repo(path: &Path) -> Option<RepoName> {
+    let path: &str = path.as_ref();
+    path.strip_prefix(REPOS)?.strip_prefix('/')?.split_once("/_")?.0.parse().ok()
+}
 
 /// Returns a new path for the content of a blob. The name is never used again, so that content can be deleted although
 /// the same blob is pushed at the same time. It begins with the ID of the upload that writes it.

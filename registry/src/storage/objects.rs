@@ -11,6 +11,7 @@
 use std::fs::File;
 use std::io;
 use std::path::{Path as FsPath, PathBuf};
+use std::slice::from_ref;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -27,6 +28,7 @@ use object_store::{
 use wharf_files::if_exists;
 
 use super::files::StagedFile;
+use super::journal::Journal;
 use super::names::DirectoryNames;
 use super::{StorageError, files, layout};
 
@@ -45,6 +47,7 @@ pub(super) struct Objects {
     root: Option<PathBuf>,
     /// Cached names of the objects in large directories.
     names: Arc<DirectoryNames>,
+    pub(super) journal: Arc<Journal>,
 }
 
 impl Objects {
@@ -53,12 +56,18 @@ impl Objects {
         let store = LocalFileSystem::new_with_prefix(&root)?;
         let unsynced = Arc::new(store.clone());
         let (store, names) = (Arc::new(store.with_fsync(true)), Arc::default());
-        Ok(Objects { store, unsynced, root: Some(root), names })
+        Ok(Objects { store, unsynced, root: Some(root), names, journal: Arc::default() })
     }
 
     /// Uses a bucket.
     pub(super) fn in_bucket(store: Arc<dyn ObjectStore>) -> Self {
-        Objects { unsynced: Arc::clone(&store), store, root: None, names: Arc::default() }
+        Objects {
+            unsynced: Arc::clone(&store),
+            store,
+            root: None,
+            names: Arc::default(),
+            journal: Arc::default(),
+        }
     }
 
     /// Returns the directory of the objects, or `None` for a bucket.
@@ -73,6 +82,7 @@ impl Objects {
 
     /// Creates or replaces an object.
     pub(super) async fn put(&self, path: &Path, content: impl Into<Bytes>) -> Result<(), StorageError> {
+        let _change = self.journal.begin(from_ref(path));
         self.store.put(path, content.into().into()).await?;
         Ok(())
     }
@@ -83,12 +93,14 @@ impl Objects {
         path: &Path,
         content: impl Into<Bytes>,
     ) -> Result<(), StorageError> {
+        let _change = self.journal.begin(from_ref(path));
         self.unsynced.put(path, content.into().into()).await?;
         Ok(())
     }
 
     /// Creates an object unless it exists. Returns whether it was created.
     pub(super) async fn create(&self, path: &Path, content: impl Into<Bytes>) -> Result<bool, StorageError> {
+        let _change = self.journal.begin(from_ref(path));
         create(self.store.as_ref(), path, content.into()).await
     }
 
@@ -104,6 +116,7 @@ impl Objects {
         let Some(file) = self.file(path).filter(|_| !unsynced.is_empty()) else {
             return self.create(path, content).await;
         };
+        let _change = self.journal.begin(from_ref(path));
         let stage = move || {
             let mut staged = StagedFile::create(file)?;
             staged.write(content.as_bytes())?;
@@ -123,6 +136,7 @@ impl Objects {
         path: &Path,
         content: impl Into<Bytes>,
     ) -> Result<bool, StorageError> {
+        let _change = self.journal.begin(from_ref(path));
         create(self.unsynced.as_ref(), path, content.into()).await
     }
 
@@ -176,13 +190,15 @@ impl Objects {
 
     /// Deletes an object if it exists.
     pub(super) async fn delete(&self, path: &Path) -> Result<(), StorageError> {
+        let _change = self.journal.begin(from_ref(path));
         none_if_missing(self.store.delete(path).await)?;
         Ok(())
     }
 
     /// Deletes the objects that exist.
     pub(super) async fn delete_all(&self, paths: Vec<Path>) -> Result<(), StorageError> {
-        let mut deleted = self.store.delete_stream(futures::stream::iter(paths).map(Ok).boxed());
+        let _change = self.journal.begin(&paths);
+        let mut deleted = self.store.delete_stream(futures::stream::iter(paths.clone()).map(Ok).boxed());
         while let Some(result) = deleted.next().await {
             none_if_missing(result)?;
         }
@@ -293,10 +309,10 @@ fn none_if_missing<T>(result: object_store::Result<T>) -> Result<Option<T>, Stor
 }
 
 /// Operations in error messages.
-const LIST: &str = "cannot list the store";
-const WRITE: &str = "cannot write to the store";
+pub(super) const LIST: &str = "cannot list the store";
+pub(super) const WRITE: &str = "cannot write to the store";
 
-async fn run_blocking<T: Send + 'static>(
+pub(super) async fn run_blocking<T: Send + 'static>(
     what: &str,
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, StorageError> {

@@ -13,7 +13,7 @@ use wharf_proto::v1::check_user_request::User;
 use wharf_proto::v1::registry_api_server::{RegistryApi, RegistryApiServer};
 use wharf_proto::v1::{
     CheckUserRequest, GetImagesInUseRequest, GetMembersRequest, GetRegistriesRequest, ImagesInUse, Members,
-    Registries, RegistryRights,
+    Registries, RegistryRights, ReportReplicaRequest, ReportReplicaResponse,
 };
 use wharf_registry::Cluster;
 
@@ -56,6 +56,13 @@ impl RegistryApi for Controller {
 
     async fn get_registries(&self, _: Request<GetRegistriesRequest>) -> Result<Response<Registries>, Status> {
         Ok(Response::new(self.settings.clone()))
+    }
+
+    async fn report_replica(
+        &self,
+        _: Request<ReportReplicaRequest>,
+    ) -> Result<Response<ReportReplicaResponse>, Status> {
+        Ok(Response::new(ReportReplicaResponse::default()))
     }
 
     async fn check_user(

@@ -8,7 +8,7 @@ impl Cluster {
     /// Starts the registry with a join token, and waits until it responds. It logs every request, because tests read
     /// them.
     pub(super) fn start_registry(&mut self, token: &str) {
-        let process = self.run_registry(&self.registry.host, "registry", token);
+        let process = self.run_registry(&self.registry.host, "registry", token, &[]);
         self.registry.process = Some(process);
         wait_for("the registry responds", 30, || self.run(&["image", "ls"]).status.success().then_some(()));
     }
@@ -17,12 +17,37 @@ impl Cluster {
     #[must_use]
     pub fn start_other_registry(&self, name: &str, last: u8) -> (Host, Process) {
         let host = self.add_host(name, last);
-        let process = self.run_registry(&host, name, &self.token("registry"));
+        let process = self.run_registry(&host, name, &self.token("registry"), &[]);
         (host, process)
     }
 
-    fn run_registry(&self, host: &Host, name: &str, token: &str) -> Process {
-        let args = [
+    /// Starts a standby of the cluster's registry. It continues with the data of its name, if there is any.
+    #[must_use]
+    pub fn start_standby_registry(&self, host: &Host, name: &str) -> Process {
+        self.run_registry(host, name, &self.token("registry"), &["--standby-for", &self.registry_address()])
+    }
+
+    /// Cuts the power of the registry's machine, which then answers no packet.
+    pub fn cut_registry_power(&mut self) {
+        self.registry.host.disconnect();
+        self.kill_registry();
+    }
+
+    /// Starts that machine again.
+    pub fn restore_registry_power(&mut self) {
+        self.registry.host.reconnect();
+        self.registry.process =
+            Some(self.run_registry(&self.registry.host, "registry", &self.token("registry"), &[]));
+    }
+
+    /// Returns the registry's machine.
+    #[must_use]
+    pub fn registry_host(&self) -> &Host {
+        &self.registry.host
+    }
+
+    fn run_registry(&self, host: &Host, name: &str, token: &str, options: &[&str]) -> Process {
+        let args: Vec<String> = [
             "--join",
             &format!("{}:7400", self.controllers[0].host.address),
             "--listen",
@@ -34,7 +59,10 @@ impl Cluster {
             "--log",
             "info,wharf_registry::api=debug",
         ]
-        .map(str::to_owned);
+        .iter()
+        .chain(options)
+        .map(|word| (*word).to_owned())
+        .collect();
         Process::start(
             host,
             &self.bin.join("wharf-registry"),
@@ -44,7 +72,7 @@ impl Cluster {
         )
     }
 
-    /// Kills the registry. It cannot be started again.
+    /// Kills the registry.
     pub fn kill_registry(&mut self) {
         if let Some(mut process) = self.registry.process.take() {
             process.kill();

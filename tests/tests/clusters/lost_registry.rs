@@ -1,7 +1,9 @@
-//! The cluster's registry is lost with its disk, and another one replaces it.
+//! The cluster's registry is lost with its disk, and a standby or a new registry replaces it.
 
-use serde_json::Value;
-use wharf_tests::{Cluster, Options, import_busybox, wait_until};
+use std::{fs, path::Path, time::Instant};
+
+use serde_json::{Value, json};
+use wharf_tests::{Cluster, Direction, GitServer, Options, import_busybox, wait_until};
 
 fn create_stack(name: &str, image: &str, node: &str) -> String {
     format!(
@@ -100,4 +102,117 @@ fn a_lost_registry_is_a_problem_until_another_one_is_filled_from_the_nodes() {
         plan.status.success() && !String::from_utf8_lossy(&plan.stderr).contains("would move"),
         "{plan:?}"
     );
+}
+
+#[track_caller]
+fn wait_for_roles(cluster: &Cluster, primary: &str, standbys: &[&str]) {
+    wait_until(
+        &format!("{primary} is the primary of {standbys:?}"),
+        120,
+        || cluster.read_json(&["get", "registries"])[0].take(),
+        |registry| registry["primary"] == primary && registry["standbys"] == json!(standbys),
+    );
+}
+
+/// Sends a request to one replica, as other clients than `wharf` do. Returns the headers and the body.
+fn request(cluster: &Cluster, address: &str, path: &str, options: &[&str]) -> String {
+    let mut curl = cluster.client_host().command("curl");
+    curl.args(["-si", "--noproxy", "*", "-m", "60", "--cacert", &cluster.path("second/identity/ca.pem")]);
+    let output = curl.args(options).arg(format!("https://{address}{path}")).output().expect("curl runs");
+    String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+#[test]
+fn standbys_serve_the_images_of_a_lost_registry_under_the_same_names() {
+    let mut cluster = Cluster::start_with(Options { agents: 1, ..Options::default() });
+    let name = cluster.registry_address();
+    cluster.run_line(&format!("registry set {name} --cache"));
+    let old = import_busybox(&cluster, "old");
+    for tag in ["base:1", "deleted:1", "deleted:2"] {
+        cluster.run_line(&format!("image tag {old} {name}/{tag}"));
+    }
+    let hosts = [cluster.add_host("second", 21), cluster.add_host("third", 22)];
+    let [second, third] = hosts.each_ref().map(|host| format!("{}:5000", host.address));
+    let mut second_process = cluster.start_standby_registry(&hosts[0], "second");
+    wait_for_roles(&cluster, &name, &[&second]);
+    let server = GitServer::start(&cluster);
+    let repository = server.create("shop");
+    let project =
+        "services:\n  web: {build: ., command: [sleep, 1h], stop_signal: SIGKILL, network_mode: none}\n";
+    repository
+        .commit(&[("compose.yaml", project), ("Dockerfile", &format!("FROM {name}/base:1\nCOPY page /\n"))]);
+
+    // Neither an account nor a node can read the store, which has the key for tokens.
+    let login = format!("ci:{}", cluster.run_line("registry user add ci --pull *").trim());
+    let identity = cluster.agent_dirs(0).1.join("identity").display().to_string();
+    for options in [format!("-u {login}"), format!("--cert {identity}/cert.pem --key {identity}/key.pem")] {
+        let options: Vec<&str> = options.split(' ').chain(["-d", "{}"]).collect();
+        let response = request(&cluster, &name, "/wharf/v1/replication", &options);
+        assert!(response.contains("only registries of the cluster"), "{response}");
+    }
+    let read_tag =
+        |cluster: &Cluster, address: &str| request(cluster, address, "/v2/base/manifests/1", &["-u", &login]);
+
+    // The power fails right after a push, and takes the leader with it.
+    let leader = cluster.leader();
+    cluster.run_line(&format!("image rm {name}/deleted:1"));
+    cluster.run_line(&format!("image tag {} {name}/base:1", import_busybox(&cluster, "last")));
+    cluster.cut_registry_power();
+    cluster.controller_host(leader).disconnect();
+    cluster.kill_controller(leader);
+    let cut = Instant::now();
+    repository.commit(&[("page", "pushed\n")]);
+    let (url, token) = (server.http_url("shop"), server.token_file());
+    cluster.run_line(&format!("source add shop {url} --interval 1s --token-file {token} --detach"));
+    wait_for_roles(&cluster, &second, &[]);
+    let new = import_busybox(&cluster, "new");
+    eprintln!("a push has succeeded {:?} after the power cut", cut.elapsed());
+    cluster.wait_for_running("shop/web", 1, 180);
+    assert_eq!(cluster.run_line("exec shop/web -- cat /etc/version /page"), "last\npushed\n");
+    let dockerfile = format!("FROM {old}\nRUN cp /etc/version /built\n");
+    let built = cluster.run_with_input(&["build", "-t", "built:1", "-"], dockerfile.as_bytes());
+    assert!(built.status.success(), "{built:?}");
+    assert_eq!(cluster.run_line(&format!("run --rm {name}/built:1 cat /built")), "old\n");
+    cluster.run_line(&format!("image rm {name}/deleted:2"));
+    cluster.run_line(&format!("image tag {new} {name}/base:1"));
+    let digest = find_digest(&cluster, &new);
+    assert!(read_tag(&cluster, &second).contains(&digest), "the account works on the new primary");
+    let read_status = || String::from_utf8_lossy(&cluster.run(&["status", "-o", "json"]).stdout).into_owned();
+    wait_until("the single copy is a problem", 120, read_status, |status| {
+        status.contains("registry-unreplicated")
+    });
+    cluster.controller_host(leader).reconnect();
+    cluster.start_controller(leader);
+
+    // The former primary returns, at first without anybody who could tell it about its successor.
+    let controllers: Vec<String> =
+        (0..3).map(|index| cluster.controller_host(index).address.clone()).collect();
+    let controllers: Vec<&str> = controllers.iter().map(String::as_str).collect();
+    cluster.registry_host().drop_packets(Direction::Inbound, &controllers, 100);
+    cluster.restore_registry_power();
+    let mut third_process = cluster.start_standby_registry(&hosts[1], "third");
+    let response =
+        wait_until("it responds", 90, || read_tag(&cluster, &name), |response| !response.is_empty());
+    assert!(response.contains("no controller confirms"), "{response}");
+    cluster.registry_host().accept_packets();
+    wait_for_roles(&cluster, &name, &[&second, &third]);
+    assert!(read_tag(&cluster, &name).contains(&digest));
+    assert!(read_tag(&cluster, &third).contains(&format!("use its primary at {name}")));
+    let images = cluster.run_line("image ls");
+    assert!(images.contains("built") && !images.contains("deleted"), "{images}");
+
+    // Only an admin can make an empty disk the primary, and even then it overwrites no copy.
+    second_process.kill();
+    third_process.kill();
+    cluster.cut_registry_power();
+    fs::remove_dir_all(cluster.path("registry/store")).unwrap();
+    cluster.restore_registry_power();
+    let response =
+        wait_until("it responds", 90, || read_tag(&cluster, &name), |response| !response.is_empty());
+    assert!(response.contains(" 503"), "{response}");
+    let output = cluster.run_line(&format!("registry replace {name} --with {name} --yes"));
+    assert!(output.contains(&format!("a1: pushed {name}/shop")), "{output}");
+    let returned = cluster.start_standby_registry(&hosts[0], "second");
+    wait_until("the copy is kept", 60, || returned.output(), |log| log.contains("is not overwritten"));
+    assert!(Path::new(&cluster.path("second/store/repos/built/_tags/1")).exists());
 }

@@ -276,6 +276,7 @@ fn each_kind_of_problem_is_listed_and_reported_and_ends() {
         Kind::StateBackupFailing,
         Kind::NodeRemoved,
         Kind::RegistryUnreachable,
+        Kind::RegistryUnreplicated,
     ];
     let is_untested = |kind: &&Kind| {
         !others.contains(kind) && !seen.iter().any(|id| id.starts_with(&format!("{}:", kind.name())))

@@ -32,7 +32,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
         "build client cluster codec compose console engine identity image metrics notify problems proto routes traces",
     ),
     ("agent", "build cluster engine identity image metrics proto routes runtime"),
-    ("registry", "identity image proto"),
+    ("registry", "cluster identity image proto"),
     ("ctl", "build client cluster codec compose identity image problems proto routes traces"),
     // `testkit` is only for tests: other crates may use it as a dev-dependency.
     ("testkit", "controller"),

@@ -44,6 +44,8 @@ pub struct Sessions {
     pub(crate) standbys: crate::standbys::NodeStandbys,
     /// Client with which the leader asks registries itself.
     pub(crate) registries: crate::registry_lookup::LeaderRegistries,
+    /// Reports of the replicas of registries.
+    pub(crate) registry_reports: crate::registry_replicas::RegistryReports,
     /// Notified when there are commands to propose.
     pub(super) commands_due: Notify,
     /// Notified when reports were applied, so that there may be room for more.
@@ -99,6 +101,7 @@ impl Sessions {
             images: NodeImages::default(),
             standbys,
             registries: crate::registry_lookup::LeaderRegistries::default(),
+            registry_reports: crate::registry_replicas::RegistryReports::default(),
             commands_due: Notify::new(),
             reports_applied: Notify::new(),
             turns: Semaphore::new(TURNS),

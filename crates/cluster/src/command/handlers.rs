@@ -156,6 +156,9 @@ impl Command {
             Command::SetRegistry { host, mirrors, plain_http, default, cache } => {
                 registries::set(host, mirrors.as_ref(), *plain_http, *default, *cache)
             }
+            Command::SetRegistryRoles { host, expected, roles } => {
+                registries::set_roles(host, *expected, roles)
+            }
             Command::RemoveRegistry { host } => registries::remove(host),
             Command::LogIn { host, login } => registries::log_in(host, login),
             Command::LogOut { host } => registries::log_out(host),

@@ -5,6 +5,10 @@ use crate::ids::{NodeId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
+/// Label of a node with the destination at which `ssh` has reached its machine. It is only a hint: the
+/// machine's certificates say which node it is.
+pub const SSH_LABEL: &str = "wharf.ssh";
+
 /// Machine that runs an agent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Node {

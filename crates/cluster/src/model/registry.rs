@@ -3,7 +3,7 @@
 use super::{Blob, is_default};
 use crate::ids::Timestamp;
 use serde::{Deserialize, Serialize};
-use std::{borrow::Cow, sync::Arc};
+use std::{borrow::Cow, collections::BTreeSet, sync::Arc};
 pub use wharf_units::explicit_registry;
 
 /// Registry of images whose names contain no registry, unless the cluster has another default.
@@ -33,8 +33,47 @@ pub struct Registry {
     /// Login that nodes use.
     #[serde(default, skip_serializing_if = "is_default")]
     pub login: Option<RegistryLogin>,
+    /// Replicas that serve this name. Only for a member of the cluster whose store is a directory.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub roles: Option<RegistryRoles>,
     /// Time of the last change.
     pub updated: Timestamp,
+}
+
+/// Registry process with its data. With another disk or address, it is another replica.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct RegistryReplica {
+    /// `HOST:PORT` at which it listens.
+    pub address: String,
+    /// Random id of its store.
+    pub store: String,
+}
+
+/// Primary and standbys of a registry.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RegistryRoles {
+    /// Identifies a history in which no acknowledged write was lost. A store of another lineage may have the
+    /// only copy of an image, so it is never overwritten.
+    pub lineage: String,
+    /// Number of changes of the primary.
+    pub epoch: u64,
+    /// Number of changes of this record.
+    pub version: u64,
+    /// True if there has ever been a standby.
+    pub is_replicated: bool,
+    /// Replica that serves clients.
+    pub primary: RegistryReplica,
+    /// Replicas that copy the primary.
+    pub standbys: BTreeSet<RegistryReplica>,
+    /// Standbys that have every acknowledged write.
+    pub in_sync: BTreeSet<RegistryReplica>,
+}
+
+impl RegistryRoles {
+    /// Returns the primary, and then the standbys.
+    pub fn replicas(&self) -> impl Iterator<Item = &RegistryReplica> {
+        [&self.primary].into_iter().chain(&self.standbys)
+    }
 }
 
 /// Credentials for a registry.
@@ -56,7 +95,27 @@ impl Registry {
     /// Returns whether the registry has any setting.
     #[must_use]
     pub fn has_settings(&self) -> bool {
-        !self.mirrors.is_empty() || self.plain_http || self.default || self.cache || self.login.is_some()
+        !self.mirrors.is_empty()
+            || self.plain_http
+            || self.default
+            || self.cache
+            || self.login.is_some()
+            || self.is_replicated()
+    }
+
+    /// Returns whether the registry has ever had a standby.
+    #[must_use]
+    pub fn is_replicated(&self) -> bool {
+        self.roles.as_ref().is_some_and(|roles| roles.is_replicated)
+    }
+
+    /// Returns the address of the primary if it differs from the registry's name.
+    #[must_use]
+    pub fn moved_to(&self) -> Option<&str> {
+        self.roles
+            .as_ref()
+            .map(|roles| roles.primary.address.as_str())
+            .filter(|address| **address != *self.host)
     }
 }
 

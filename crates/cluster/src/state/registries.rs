@@ -7,10 +7,11 @@ use super::{
     history::Content,
 };
 use crate::{
+    access::is_own_registry,
     command::Command,
     event::Event,
     level::Level,
-    model::{AuditEntry, DOCKER_HUB, Registry, RegistryLogin, StackSpec, qualify_image_name},
+    model::{AuditEntry, DOCKER_HUB, Registry, RegistryLogin, RegistryRoles, StackSpec, qualify_image_name},
 };
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -127,6 +128,30 @@ pub(crate) fn set<'a>(
     })
 }
 
+pub(crate) fn set_roles<'a>(host: &'a str, expected: Option<u64>, roles: &'a RegistryRoles) -> Handler<'a> {
+    let audit = move |_: &State| AuditEntry::new("registry.set", host);
+    Rules::for_admins(Level::SEVENTH, audit).with_effects(move |state| {
+        let registry = state.registry(host).ok_or_else(|| Rejection::missing("registry", host))?;
+        if registry.roles.as_ref().map(|roles| roles.version) != expected {
+            return Err(Rejection::Conflict(format!(
+                "the replicas of registry {host} have changed; try again"
+            )));
+        }
+        record(state, Registry { roles: Some(roles.clone()), ..Registry::clone(registry) })
+    })
+}
+
+/// A recovered state may be older than writes that a standby has missed. Primaries report them again.
+pub(super) fn forget_in_sync_standbys(state: &mut State) {
+    let registries: Vec<_> = state.registries().cloned().collect();
+    for mut registry in registries {
+        if let Some(roles) = &mut Arc::make_mut(&mut registry).roles {
+            roles.in_sync.clear();
+            state.registries.insert(registry.host.clone(), registry);
+        }
+    }
+}
+
 pub(crate) fn log_in<'a>(host: &'a str, login: &'a RegistryLogin) -> Handler<'a> {
     let audit = move |_: &State| AuditEntry::new("registry.login", host);
     let redact = |command: &mut Command| {
@@ -154,6 +179,12 @@ pub(crate) fn log_out(host: &str) -> Handler<'_> {
 pub(crate) fn remove(host: &str) -> Handler<'_> {
     let audit = move |_: &State| AuditEntry::new("registry.remove", host);
     Rules::for_admins(Level::THIRD, audit).with_effects(move |state| match state.registry(host) {
+        Some(known) if known.is_replicated() && is_own_registry(state, host) => {
+            Err(Rejection::Precondition(format!(
+                "nodes need these settings to find the replicas of registry {host}; to give it up, first run: \
+                 wharf registry set {host} --cache=false --default=false"
+            )))
+        }
         Some(known) => Ok(vec![Event::RegistryRemoved { host: known.host.clone() }]),
         None => Err(Rejection::not_found(format!("there are no settings for registry {host}"))),
     })
@@ -208,6 +239,11 @@ impl Domain for Registries {
         Some(match event {
             Event::RegistryRecorded { registry } => {
                 let known = state.registry(&registry.host);
+                let epoch = known.and_then(|known| known.roles.as_ref()).map_or(0, |roles| roles.epoch);
+                if let Some(roles) = registry.roles.as_ref().filter(|roles| roles.epoch != epoch) {
+                    let message = format!("its primary is {}", roles.primary.address);
+                    return Some(Content::new("registry", &registry.host, "moved", message.as_str()));
+                }
                 let before = known.and_then(|known| known.login.as_ref());
                 let (action, user) = match (before, &registry.login) {
                     (before, Some(now)) if before != Some(now) => ("logged in", &*now.user),

@@ -57,6 +57,7 @@ mod rebalance;
 mod recovery;
 mod redaction;
 mod registries;
+mod registry_roles;
 mod requests;
 mod restarts;
 mod returned_nodes;

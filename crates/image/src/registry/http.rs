@@ -115,14 +115,16 @@ impl Http {
     pub(super) async fn base_url(&self, registry: &str) -> String {
         // Docker Hub's registry has another host name than in image names.
         let host = if registry == "docker.io" { "registry-1.docker.io" } else { registry };
+        let moved_to = self.settings.read().addresses.get(registry).cloned();
+        let mut host = moved_to.unwrap_or_else(|| host.to_owned());
         let uses_plain_http = self.options.plain_http.contains(registry)
             || self.settings.read().plain_http.contains(registry)
-            || (is_loopback(registry) && !self.loopback_has_tls(registry).await);
+            || (is_loopback(registry) && !self.loopback_has_tls(&host).await);
         let may_need_tunnel = !uses_plain_http && !is_loopback(registry) && registry != "docker.io";
         if let Some(tunnels) = self.options.tunnels.as_ref().filter(|_| may_need_tunnel)
             && let Ok(client) = self.client().await
         {
-            tunnels.choose_route(client, registry).boxed().await;
+            host = tunnels.choose_route(client, registry).boxed().await;
         }
         format!("{}://{host}", if uses_plain_http { "http" } else { "https" })
     }

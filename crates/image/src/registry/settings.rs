@@ -13,6 +13,8 @@ use crate::registry::{Credentials, RegistryClient};
 pub struct RegistrySettings {
     /// Registries that are accessed over plain HTTP.
     pub plain_http: HashSet<String>,
+    /// Addresses of the registries that another machine serves after a failover.
+    pub addresses: HashMap<String, String>,
     /// Mirrors of each registry, which are tried before the registry itself.
     pub mirrors: HashMap<String, Vec<String>>,
     /// Registry through which images of registries without mirrors are pulled first.

@@ -9,14 +9,23 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use reqwest::{Client, Url};
+use reqwest::{Client, StatusCode, Url};
 use tokio::sync::OnceCell;
 
 /// Time after which a tunnel is tried beside the direct connection. A firewall that drops packets gives no error.
 const TUNNEL_DELAY: Duration = Duration::from_millis(500);
 
-/// Opens a tunnel to a registry. Returns the URL of its proxy, or the reason why there is none.
-type Opener = dyn Fn(String) -> BoxFuture<'static, Result<String, String>> + Send + Sync;
+/// Way to a registry that does not serve this machine at the address in its name.
+#[derive(Clone)]
+pub enum Detour {
+    /// URL of a proxy, with its password.
+    Tunnel(String),
+    /// Address of the replica that serves the name after a failover.
+    Moved(String),
+}
+
+/// Returns a detour to a registry, or the reason why there is none.
+type Opener = dyn Fn(String) -> BoxFuture<'static, Result<Detour, String>> + Send + Sync;
 
 /// Way to each registry, which its first request chooses. Clients that share this value share the choices.
 pub struct Tunnels {
@@ -28,8 +37,7 @@ pub struct Tunnels {
 #[derive(Clone)]
 enum Route {
     Direct,
-    /// URL of the proxy, with its password.
-    Tunnel(String),
+    Detour(Detour),
     /// The registry did not respond in time, and there is no tunnel for this reason. Requests are sent directly.
     NoTunnel(String),
 }
@@ -41,40 +49,55 @@ impl fmt::Debug for Tunnels {
 }
 
 impl Tunnels {
-    /// `open` gets a registry that does not respond, and returns the URL of a proxy for it, or the reason why there is none.
+    /// `open` gets a registry that does not respond, and returns a detour to it, or why there is none.
     pub fn new(
-        open: impl Fn(String) -> BoxFuture<'static, Result<String, String>> + Send + Sync + 'static,
+        open: impl Fn(String) -> BoxFuture<'static, Result<Detour, String>> + Send + Sync + 'static,
     ) -> Self {
         Tunnels { open: Box::new(open), routes: Mutex::default() }
     }
 
-    /// Chooses the way to a registry with TLS, unless it is chosen already.
-    pub(super) async fn choose_route(&self, client: &Client, registry: &str) {
-        let Some(url) = create_url(registry) else { return };
+    /// Chooses the way to a registry with TLS, unless it is chosen already. Returns the host for its URLs.
+    pub(super) async fn choose_route(&self, client: &Client, registry: &str) -> String {
+        let Some(Route::Detour(Detour::Moved(address))) = self.choose_once(client, registry).await else {
+            return registry.to_owned();
+        };
+        self.choose_once(client, &address).await;
+        address
+    }
+
+    async fn choose_once(&self, client: &Client, registry: &str) -> Option<Route> {
+        let url = create_url(registry)?;
         let route = self.routes.lock().entry(url.origin().ascii_serialization()).or_default().clone();
-        route.get_or_init(|| self.find_route(client, registry, url)).await;
+        Some(route.get_or_init(|| self.find_route(client, registry, url)).await.clone())
     }
 
     async fn find_route(&self, client: &Client, registry: &str, url: Url) -> Route {
         // A TCP connection would prove nothing: a private address can belong to another machine here, and some VPNs accept every
         // connection. Any response over TLS comes from the registry.
-        let mut direct = pin!(client.get(url).send());
+        let mut direct = pin!(async {
+            // A standby responds with this status.
+            client
+                .get(url)
+                .send()
+                .await
+                .is_ok_and(|response| response.status() != StatusCode::SERVICE_UNAVAILABLE)
+        });
         let opened = match tokio::time::timeout(TUNNEL_DELAY, &mut direct).await {
-            Ok(Ok(_)) => return Route::Direct,
-            Ok(Err(_)) => (self.open)(registry.to_owned()).await,
+            Ok(true) => return Route::Direct,
+            Ok(false) => (self.open)(registry.to_owned()).await,
             Err(_) => tokio::select! {
-                Ok(_) = direct => return Route::Direct,
+                true = direct => return Route::Direct,
                 opened = (self.open)(registry.to_owned()) => opened,
             },
         };
-        opened.map_or_else(Route::NoTunnel, Route::Tunnel)
+        opened.map_or_else(Route::NoTunnel, Route::Detour)
     }
 
     /// Returns the proxy for a request. Other servers, to which a registry redirects, have none.
     pub(super) fn find_proxy(&self, url: &Url) -> Option<String> {
         match self.get_route(url)? {
-            Route::Tunnel(proxy) => Some(proxy),
-            Route::Direct | Route::NoTunnel(_) => None,
+            Route::Detour(Detour::Tunnel(proxy)) => Some(proxy),
+            Route::Direct | Route::NoTunnel(_) | Route::Detour(Detour::Moved(_)) => None,
         }
     }
 
@@ -82,7 +105,7 @@ impl Tunnels {
     pub(super) fn find_obstacle(&self, registry: &str) -> Option<String> {
         match self.get_route(&create_url(registry)?)? {
             Route::NoTunnel(reason) => Some(reason),
-            Route::Direct | Route::Tunnel(_) => None,
+            Route::Direct | Route::Detour(_) => None,
         }
     }
 

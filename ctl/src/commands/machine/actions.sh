@@ -98,9 +98,9 @@ create_cluster() { wharf-setup --no-example ${1:+--address "$1"} </dev/null; }
 
 print_admin_context() { cat "$data/controller/admin.json"; }
 
-# join_cluster ROLE TOKEN CONTROLLERS ADDRESS
+# join_cluster ROLE TOKEN CONTROLLERS ADDRESS [REGISTRY_TO_COPY]
 join_cluster() {
-    local options=(${4:+--address "$4"})
+    local options=(${4:+--address "$4"} ${5:+--standby-for "$5"})
     [ "$1" = agent ] || options+=("--$1")
     WHARF_TOKEN=$2 wharf-setup join "$3" "${options[@]}" </dev/null
 }

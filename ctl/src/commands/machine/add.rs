@@ -4,6 +4,7 @@ pub(super) mod addresses;
 mod controllers;
 mod first;
 mod ports;
+mod registries;
 
 use super::{
     POLL_INTERVAL, START_TIMEOUT, advise,
@@ -71,7 +72,8 @@ pub(super) async fn add<'a>(
             print_line(&line)?;
         }
     }
-    ports.describe().into_iter().chain(controllers).try_for_each(|line| print_line(&line))?;
+    let standbys = registries::describe_plan(&additions, members.as_ref(), controllers.is_some());
+    ports.describe().into_iter().chain(controllers).chain(standbys).try_for_each(|line| print_line(&line))?;
     if args.dry_run {
         return Ok(());
     }
@@ -95,7 +97,8 @@ pub(super) async fn add<'a>(
             args,
             additions.into_iter().map(|addition| addition.machine).collect(),
         )
-        .await
+        .await?;
+        registries::add_standbys(client, &args.machines).await
     };
     steps.await.map_err(|failure| advise(failure, REPEAT_ADVICE))
 }

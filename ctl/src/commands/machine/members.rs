@@ -9,9 +9,7 @@ use crate::{
 };
 use wharf_proto::v1::{Controller, GetProxyRequest, GetRequest, Kind, Node, ProxyDescription};
 
-/// Label of a node with the destination at which `ssh` has reached its machine. It is only a hint: the machine's certificates say
-/// which node it is.
-pub(super) const SSH_LABEL: &str = "wharf.ssh";
+pub(super) use wharf_cluster::model::SSH_LABEL;
 
 #[derive(Debug)]
 pub(super) struct Members {

@@ -61,8 +61,8 @@ impl RegistryMachine {
         [start].into_iter().chain(self.find_gaps().describe_plan()).collect()
     }
 
-    /// Opens the registry's port, and starts it unless it runs.
-    pub(crate) async fn start_registry(&self, client: &Client) -> Result<()> {
+    /// Opens the registry's port, and starts it unless it runs. `primary` is the registry to copy.
+    pub(crate) async fn start_registry(&self, client: &Client, primary: Option<&str>) -> Result<()> {
         let Machine { shell, facts } = &self.machine;
         reject_problems(&self.find_gaps().close(&self.machine).await?)?;
         let token = if facts.find_id(REGISTRY).is_some() {
@@ -71,7 +71,10 @@ impl RegistryMachine {
             fetch_token(client, REGISTRY).await?
         };
         let (controllers, address) = (self.members.list_addresses().join(","), self.host.address.to_string());
-        shell.call(&["join_cluster", REGISTRY, &token, &controllers, &address]).await.map(drop)
+        shell
+            .call(&["join_cluster", REGISTRY, &token, &controllers, &address, primary.unwrap_or_default()])
+            .await
+            .map(drop)
     }
 
     fn find_gaps(&self) -> Gaps<'_> {

@@ -5,6 +5,7 @@
 use super::{
     POLL_INTERVAL, advise, checks,
     facts::{AGENT, CONTROLLER, Facts, Machine, REGISTRY},
+    firewall::needs::REGISTRY_PORT,
     members::Members,
     proof,
 };
@@ -17,6 +18,7 @@ use crate::{
     },
     failure::{Failure, Result},
     output::{print_line, sanitize},
+    registries::{Registries, check_registry},
 };
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -64,7 +66,14 @@ pub(super) async fn remove(client: &Client, args: &RemoveMachine, wait_timeout: 
             controller.name
         )))?;
     }
-    if facts.find_id(REGISTRY).is_some() {
+    let address = node
+        .and_then(|node| node.description.as_ref())
+        .map(|found| format!("{}:{}", found.address, REGISTRY_PORT.number));
+    let address = address.unwrap_or_default();
+    let is_replicated = facts.find_id(REGISTRY).is_some() && has_other_replica(client, &address).await?;
+    if is_replicated {
+        print_line(&sanitize(&format!("registry at {address}: stop; another machine has all its images")))?;
+    } else if facts.find_id(REGISTRY).is_some() {
         losses.push("the registry stops, and nodes can no longer pull its images; start another one first (docs/registry.md)".to_owned());
     }
     print_line(&format!(
@@ -108,12 +117,26 @@ pub(super) async fn remove(client: &Client, args: &RemoveMachine, wait_timeout: 
         if rest.find_controller(facts).is_some() {
             return Err(Failure::failed("the controller is still a member of the cluster"));
         }
+        if is_replicated && !args.force && !has_other_replica(client, &address).await? {
+            return Err(Failure::failed("no other machine has all images any more; see wharf registry ls"));
+        }
         shell.call(&["clean_up", &members.cluster]).await
     };
     let advice = format!("To continue, run this command again with the name {}", shell.name);
     let kept = steps.await.map_err(|failure| advise(failure, &advice))?;
     kept.lines().try_for_each(|line| print_line(&format!("{}: {}", shell.name, sanitize(line))))?;
     print_line(&format!("{} has left the cluster", shell.name))
+}
+
+/// Returns whether the registry at `address` is a replica, and another replica has all images.
+async fn has_other_replica(client: &Client, address: &String) -> Result<bool> {
+    for registry in Registries::fetch(client).await?.list() {
+        let is_primary = registry.primary == *address && !registry.standbys.is_empty();
+        if is_primary || registry.standbys.contains(address) || registry.standbys_behind.contains(address) {
+            return Ok(check_registry(client, &registry.host).await.is_ok());
+        }
+    }
+    Ok(false)
 }
 
 /// Returns why the machine must stay, whatever the options are. `word` is the user's name for it, and `name` that of `ssh`.

@@ -39,18 +39,33 @@ pub(super) async fn replace(client: &Client, args: &ReplaceRegistry) -> Result<(
     let registries = Registries::fetch(client).await?;
     // After an earlier run, the new registry answers for the lost one.
     let has_mirrors = registries.list().any(|registry| registry.host == lost && !registry.mirrors.is_empty());
-    if lost != new && !has_mirrors && check_registry(client, &lost).await.is_ok() {
+    let is_promoted = registries.list().any(|registry| registry.host == lost && registry.primary == new);
+    if lost != new && !has_mirrors && !is_promoted && check_registry(client, &lost).await.is_ok() {
         return Err(Failure::failed(format!(
             "registry {lost} still answers, and only the images of services would be copied; nothing was changed"
         )));
     }
+    // A replica continues under the name of the lost registry.
+    let is_replica = registries.list().any(|registry| {
+        let mut replicas = [&registry.host, &registry.primary]
+            .into_iter()
+            .chain(&registry.standbys)
+            .chain(&registry.standbys_behind);
+        registry.host == lost && !registry.primary.is_empty() && replicas.any(|address| *address == new)
+    });
     if let Some(machine) = &machine {
         machine.describe_plan().iter().try_for_each(|line| print_line(line))?;
     }
     confirm(&format!("Fill {new} from the nodes, and use it in place of {lost}?"), args.yes).await?;
     if let Some(machine) = &machine {
-        machine.start_registry(client).await?;
+        machine.start_registry(client, None).await?;
     }
+    let new = if is_replica {
+        promote(client, &lost, &new).await?;
+        lost.clone()
+    } else {
+        new
+    };
     wait_for_answer(client, &new).await?;
     let failures = fill(client, &lost, &new).await?;
     if lost != new {
@@ -71,6 +86,25 @@ pub(super) async fn replace(client: &Client, args: &ReplaceRegistry) -> Result<(
             "{new} lacks {failures} of the images that services use; build or push them again, or repeat this command when \
              more nodes are ready"
         ))),
+    }
+}
+
+/// Makes a replica the primary. The leader refuses that until it has missed the primary for some seconds.
+async fn promote(client: &Client, host: &str, address: &str) -> Result<()> {
+    let deadline = Instant::now() + START_TIMEOUT;
+    loop {
+        let request = SetRegistryRequest {
+            request_id: request_id(),
+            host: host.to_owned(),
+            primary: Some(address.to_owned()),
+            ..Default::default()
+        };
+        let written = client.write(request, async |mut api, request| api.set_registry(request).await).await;
+        if written.is_ok() || Instant::now() > deadline {
+            written?;
+            return print_line(&format!("{address} serves registry {host}"));
+        }
+        sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -49,7 +49,9 @@ pub fn create_registry_settings<'a>(
     hosts: impl IntoIterator<Item = &'a str>,
 ) -> Registries {
     // The entries of `reaches` say how to reach registries. Agents need them only for registries with special settings.
-    let reaches = state.registries().filter(|registry| registry.plain_http || !registry.mirrors.is_empty());
+    let reaches = state.registries().filter(|registry| {
+        registry.plain_http || !registry.mirrors.is_empty() || registry.moved_to().is_some()
+    });
     // An empty name stands for Docker Hub.
     let default = Some(state.default_registry()).filter(|host| *host != DOCKER_HUB);
     Registries {
@@ -59,6 +61,7 @@ pub fn create_registry_settings<'a>(
                 host: registry.host.to_string(),
                 mirrors: registry.mirrors.clone(),
                 plain_http: registry.plain_http,
+                address: registry.moved_to().unwrap_or_default().to_owned(),
             })
             .collect(),
         logins: find_logins(state, hosts),

@@ -1,0 +1,212 @@
+//! The leader's decisions about the roles of a registry's replicas.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use crate::model::{RegistryReplica, RegistryRoles};
+
+/// Time without a report after which a replica counts as lost.
+const SILENCE: Duration = Duration::from_secs(8);
+/// Longest gap between reports that count as continuous.
+const MAX_GAP: Duration = Duration::from_secs(5);
+/// Largest number of standbys. Each write waits for all of them.
+const MAX_STANDBYS: usize = 8;
+
+/// State of a replica, which it reports every second.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ReplicaReport {
+    /// Sender.
+    pub replica: RegistryReplica,
+    /// Last roles that have included the sender.
+    pub roles: Option<RegistryRoles>,
+    /// Number of writes in its store.
+    pub writes: u64,
+    /// True if its store has neither images nor accounts.
+    pub is_empty: bool,
+    /// True until the process has received a decision.
+    pub is_starting: bool,
+    /// True if a change of the primary would interrupt no client.
+    pub is_idle: bool,
+    /// Standbys that a primary proposes as being in sync.
+    pub in_sync: BTreeSet<RegistryReplica>,
+}
+
+/// Reaction to a report.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Decision {
+    /// Respond with the current roles.
+    Keep,
+    /// Commit these roles, and respond with them.
+    Change(RegistryRoles),
+    /// Give no role before the other replicas have reported.
+    Wait,
+}
+
+#[derive(Debug)]
+struct Received {
+    report: ReplicaReport,
+    at: Duration,
+    /// Start of the continuous reports.
+    since: Duration,
+}
+
+/// Latest reports of the replicas of one registry in a leader's term, by address.
+#[derive(Debug, Default)]
+pub struct ReplicaReports(BTreeMap<String, Received>);
+
+impl ReplicaReports {
+    /// Records a report, and decides about the roles of the registry `host`.
+    pub fn decide(
+        &mut self,
+        host: &str,
+        roles: Option<&RegistryRoles>,
+        report: &ReplicaReport,
+        now: Duration,
+    ) -> Decision {
+        self.0.retain(|_, received| now < received.at + SILENCE);
+        let continued = self.0.get(&report.replica.address).filter(|received| now < received.at + MAX_GAP);
+        let since = continued.map_or(now, |received| received.since);
+        self.0.insert(report.replica.address.clone(), Received { report: report.clone(), at: now, since });
+        // Silence counts only while the sender was heard, because the leader may be new, or was stalled.
+        let is_lost = |replica: &RegistryReplica| now >= since + SILENCE && self.find(replica).is_none();
+
+        let order = |roles: &RegistryRoles| (roles.is_replicated, roles.epoch, roles.version);
+        if let Some(newer) = report.roles.as_ref().filter(|known| Some(order(known)) > roles.map(order)) {
+            // The cluster was restored from a backup.
+            let version = newer.version.max(roles.map_or(0, |roles| roles.version));
+            return change(RegistryRoles { version, in_sync: BTreeSet::new(), ..newer.clone() });
+        }
+        // A single registry can get a new disk, because no standby could take over.
+        let single = roles.filter(|roles| !roles.is_replicated && roles.primary != report.replica);
+        if let Some(single) = single.filter(|_| report.replica.address == host) {
+            return change(start_lineage(&report.replica, 0, single.version));
+        }
+        match roles {
+            None if report.replica.address == host => change(start_lineage(&report.replica, 0, 0)),
+            None => Decision::Keep,
+            Some(roles) if roles.primary != report.replica => {
+                decide_for_standby(roles, report, is_lost(&roles.primary))
+            }
+            Some(roles) if report.is_starting => self.decide_at_start(roles, report, is_lost),
+            Some(roles) => self.decide_for_primary(host, roles, report, is_lost),
+        }
+    }
+
+    /// Returns the roles in which the replica at `address` is the primary, although it may lack images.
+    ///
+    /// # Errors
+    /// If this replica is not running, or the primary is.
+    pub fn force_takeover(
+        &self,
+        roles: &RegistryRoles,
+        address: &str,
+        now: Duration,
+    ) -> Result<RegistryRoles, String> {
+        let find = |address: &str| self.0.get(address).filter(|received| now < received.at + SILENCE);
+        let successor =
+            find(address).ok_or_else(|| format!("no replica at {address} reports to the leader"))?;
+        let replica = &successor.report.replica;
+        if *replica == roles.primary {
+            return Ok(roles.clone());
+        }
+        let is_running =
+            find(&roles.primary.address).is_some_and(|found| found.report.replica == roles.primary);
+        if is_running || now < successor.since + SILENCE {
+            return Err(format!("the primary at {} may still be running", roles.primary.address));
+        }
+        if let Some(complete) = roles.in_sync.iter().find(|standby| self.find(standby).is_some()) {
+            return Err(format!(
+                "the standby at {} has all images, and takes over by itself",
+                complete.address
+            ));
+        }
+        Ok(start_lineage(replica, roles.epoch.saturating_add(1), roles.version.saturating_add(1)))
+    }
+
+    fn find(&self, replica: &RegistryReplica) -> Option<&ReplicaReport> {
+        self.0
+            .get(&replica.address)
+            .map(|received| &received.report)
+            .filter(|report| report.replica == *replica)
+    }
+
+    /// A primary may have returned with an old copy of its disk.
+    fn decide_at_start(
+        &self,
+        roles: &RegistryRoles,
+        report: &ReplicaReport,
+        is_lost: impl Fn(&RegistryReplica) -> bool,
+    ) -> Decision {
+        let is_ahead =
+            |other: &&ReplicaReport| other.writes > report.writes || (report.is_empty && !other.is_empty);
+        if let Some(ahead) = roles.in_sync.iter().filter_map(|standby| self.find(standby)).find(is_ahead) {
+            return promote(roles, &ahead.replica);
+        }
+        if roles.standbys.iter().any(|standby| self.find(standby).is_none() && !is_lost(standby)) {
+            return Decision::Wait;
+        }
+        // The new version voids the proposals of the previous process, which may still be on their way.
+        change(roles.clone())
+    }
+
+    fn decide_for_primary(
+        &self,
+        host: &str,
+        roles: &RegistryRoles,
+        report: &ReplicaReport,
+        is_lost: impl Fn(&RegistryReplica) -> bool,
+    ) -> Decision {
+        if report.roles.as_ref() != Some(roles) {
+            return Decision::Keep;
+        }
+        let mut next = RegistryRoles { in_sync: &report.in_sync & &roles.standbys, ..roles.clone() };
+        next.standbys.retain(|standby| next.in_sync.contains(standby) || !is_lost(standby));
+        if next != *roles {
+            return change(next);
+        }
+        // Clients such as `docker` know only the address in the image names.
+        let named = roles.in_sync.iter().find(|standby| standby.address == host);
+        match named.and_then(|standby| self.find(standby)) {
+            Some(standby) if report.is_idle && standby.writes >= report.writes => {
+                promote(roles, &standby.replica)
+            }
+            _ => Decision::Keep,
+        }
+    }
+}
+
+fn decide_for_standby(roles: &RegistryRoles, report: &ReplicaReport, is_primary_lost: bool) -> Decision {
+    if is_primary_lost && roles.in_sync.contains(&report.replica) {
+        return promote(roles, &report.replica);
+    }
+    let is_copy = report.roles.as_ref().is_some_and(|known| known.lineage == roles.lineage);
+    let may_join = (report.is_empty || is_copy) && roles.standbys.len() < MAX_STANDBYS;
+    let mut next = RegistryRoles { is_replicated: true, ..roles.clone() };
+    if may_join && next.standbys.insert(report.replica.clone()) { change(next) } else { Decision::Keep }
+}
+
+fn start_lineage(primary: &RegistryReplica, epoch: u64, version: u64) -> RegistryRoles {
+    let lineage = format!("{}/{epoch}", primary.store);
+    RegistryRoles {
+        lineage,
+        epoch,
+        version,
+        is_replicated: epoch > 0,
+        primary: primary.clone(),
+        ..RegistryRoles::default()
+    }
+}
+
+fn promote(roles: &RegistryRoles, standby: &RegistryReplica) -> Decision {
+    let mut next =
+        RegistryRoles { primary: standby.clone(), epoch: roles.epoch.saturating_add(1), ..roles.clone() };
+    next.standbys.remove(standby);
+    next.in_sync.remove(standby);
+    change(next)
+}
+
+fn change(roles: RegistryRoles) -> Decision {
+    Decision::Change(RegistryRoles { version: roles.version.saturating_add(1), ..roles })
+}

@@ -1,0 +1,66 @@
+//! The id and the last role of a replica. They are in the store, so that they are lost and restored with it.
+
+use anyhow::{Context, Result};
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+use wharf_cluster::model::RegistryRoles;
+use wharf_files::{Durability, if_exists, write_atomically};
+
+use crate::{Cluster, Storage};
+
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Record {
+    pub(super) cluster: String,
+    /// Id of the store.
+    pub(super) store: String,
+    /// Name of the registry to which the roles belong.
+    pub(super) host: String,
+    /// Last roles that have included this store.
+    pub(super) roles: Option<RegistryRoles>,
+    /// Number of writes in the store. It shows that a disk was set back.
+    pub(super) writes: u64,
+}
+
+impl Record {
+    /// Returns the stored record, or a new record if the store has none from this cluster.
+    pub(super) fn load(storage: &Storage, cluster: &Cluster) -> Result<Self> {
+        let (path, cluster) =
+            (storage.find_replica_file()?, cluster.credentials.get().identity().cluster.clone());
+        let describe = || format!("cannot read {}", path.display());
+        let bytes = if_exists(std::fs::read(&path)).with_context(describe)?;
+        let stored =
+            bytes.map(|bytes| serde_json::from_slice::<Record>(&bytes)).transpose().with_context(describe)?;
+        let stored = stored.filter(|record| record.cluster == cluster);
+        Ok(stored.unwrap_or_else(|| Record {
+            cluster,
+            store: Uuid::new_v4().to_string(),
+            ..Record::default()
+        }))
+    }
+
+    pub(super) async fn save(&self, storage: &Storage) -> Result<()> {
+        let (path, bytes) = (storage.find_replica_file()?, serde_json::to_vec(self)?);
+        let write = move || {
+            write_atomically(&path, &bytes, 0o600, Durability::Full)
+                .with_context(|| format!("cannot write {}", path.display()))
+        };
+        tokio::task::spawn_blocking(write).await?
+    }
+
+    /// Stores the number of writes. A full disk must not prevent deletions, and a number that is too low
+    /// costs at most a failover.
+    pub(super) async fn set_writes(&mut self, writes: u64, storage: &Storage) {
+        if std::mem::replace(&mut self.writes, writes) != writes
+            && let Err(error) = self.save(storage).await
+        {
+            tracing::warn!("{error:#}");
+        }
+    }
+}
+
+/// Returns whether a store is the copy of another store, so that only its primary may change it.
+pub(crate) fn is_standby(storage: &Storage, cluster: &Cluster) -> bool {
+    // A bucket has no record.
+    Record::load(storage, cluster)
+        .is_ok_and(|record| record.roles.is_some_and(|roles| roles.primary.store != record.store))
+}

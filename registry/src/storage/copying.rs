@@ -1,0 +1,211 @@
+//! Makes a store in a directory equal to another store, which changes meanwhile.
+//!
+//! An object is written after everything that it refers to, so the copy is usable at any moment. Content is
+//! copied only for a link: until then it can grow, and only the link tells its digest. Objects keep their
+//! times, on which retention and garbage collection depend.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io::{self, Read, Seek, SeekFrom};
+use std::path::PathBuf;
+use std::time::SystemTime;
+
+use anyhow::{Context, Result, ensure};
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use futures::{FutureExt, TryStreamExt};
+use object_store::path::Path;
+use wharf_files::if_exists;
+use wharf_image::formats::digest::Digest;
+
+use super::Storage;
+use super::files::{StagedFile, sync_name};
+use super::layout::{self, CopiedKind};
+use super::manifests::parse_tag;
+use super::objects::{LIST, WRITE, run_blocking};
+use crate::manifest::Manifest;
+
+/// Largest part of an object. Only content has several parts.
+const PART_BYTES: usize = 8 << 20;
+/// Depth up to which references are followed. Deeper manifests are copied for their own changes.
+const MAX_DEPTH: usize = 16;
+
+/// Part of an object.
+#[derive(PartialEq, Eq)]
+pub(crate) struct Part {
+    pub(crate) modified: SystemTime,
+    pub(crate) bytes: Bytes,
+}
+
+/// Store that is copied.
+pub(crate) trait Original: Sync {
+    /// Returns its result of [`Storage::read_part`].
+    fn read_part<'a>(&'a self, path: &'a str, offset: u64) -> BoxFuture<'a, Result<Option<Part>>>;
+}
+
+impl Storage {
+    /// Returns the file with the id and the role of this copy. Fails if the store was deleted or unmounted,
+    /// because standbys must not take that for the deletion of all images.
+    pub(crate) fn find_replica_file(&self) -> Result<PathBuf> {
+        let root = self.objects.root().context("the store is not a directory")?;
+        ensure!(
+            root.join(layout::VERSION_FILE).exists(),
+            "the store {} has disappeared: restart wharf-registry",
+            root.display()
+        );
+        Ok(root.join(layout::REPLICA_FILE))
+    }
+
+    /// Returns whether any repository has an object.
+    pub(crate) async fn has_images(&self) -> Result<bool> {
+        Ok(!self.objects.is_empty(&layout::repos("")).await?)
+    }
+
+    /// Returns the objects that standbys copy, each with a text that changes with it.
+    pub(crate) async fn list_versions(&self) -> Result<BTreeMap<String, String>> {
+        let (mut objects, mut versions) = (self.objects.list(&Path::default()), BTreeMap::new());
+        while let Some(object) = objects.try_next().await? {
+            let target = match layout::find_copied_kind(object.location.as_ref()) {
+                // A tag can move twice within the resolution of the file system's clock.
+                Some(CopiedKind::Tag) => self.objects.get_text(&object.location).await?.unwrap_or_default(),
+                Some(_) => String::new(),
+                None => continue,
+            };
+            versions.insert(object.location.to_string(), format!("{} {target}", object.last_modified));
+        }
+        self.find_replica_file()?;
+        Ok(versions)
+    }
+
+    /// Reads the part of an object that begins at `offset`. Returns `None` if the object does not exist.
+    pub(crate) async fn read_part(&self, path: &str, offset: u64) -> Result<Option<Part>> {
+        let file = self.locate(&Path::parse(path)?)?.1;
+        let read = move || -> io::Result<Part> {
+            let (mut file, mut bytes) = (File::open(file)?, Vec::new());
+            let metadata = file.metadata()?;
+            file.seek(SeekFrom::Start(offset.min(metadata.len())))?;
+            file.take(PART_BYTES as u64).read_to_end(&mut bytes)?;
+            Ok(Part { modified: metadata.modified()?, bytes: bytes.into() })
+        };
+        let part = run_blocking(LIST, move || if_exists(read())).await?;
+        self.find_replica_file()?;
+        Ok(part)
+    }
+
+    /// Gives these objects the state that they have in `original`, durably.
+    pub(crate) async fn copy_objects(&self, original: &dyn Original, paths: BTreeSet<String>) -> Result<()> {
+        let mut paths = Vec::from_iter(paths);
+        // Deletions in this order leave no dangling reference.
+        paths.sort_by_key(|path| layout::find_copied_kind(path));
+        for path in paths {
+            let mut visited = BTreeSet::new();
+            let copied = self.copy_object(original, Path::parse(&path)?, &mut visited, 0).await;
+            copied.with_context(|| format!("cannot copy {path}"))?;
+        }
+        Ok(())
+    }
+
+    fn copy_object<'a>(
+        &'a self,
+        original: &'a dyn Original,
+        path: Path,
+        visited: &'a mut BTreeSet<Path>,
+        depth: usize,
+    ) -> BoxFuture<'a, Result<()>> {
+        async move {
+            if depth > MAX_DEPTH || !visited.insert(path.clone()) {
+                return Ok(());
+            }
+            let (kind, file) = self.locate(&path)?;
+            let offset = if kind == CopiedKind::Content { u64::MAX } else { 0 };
+            let Some(part) = original.read_part(path.as_ref(), offset).await? else {
+                let remove = move || if_exists(fs::remove_file(&file).and_then(|()| sync_name(&file)));
+                run_blocking(WRITE, remove).await?;
+                return Ok(());
+            };
+            if let Some((content, digest)) = find_content(kind, &path, &part.bytes) {
+                self.copy_content(original, &content, digest).await?;
+            }
+            for reference in list_references(kind, &path, &part.bytes).unwrap_or_default() {
+                self.copy_object(original, reference, visited, depth + 1).await?;
+            }
+            if kind != CopiedKind::Content && self.read_part(path.as_ref(), 0).await?.as_ref() != Some(&part)
+            {
+                let write = move || {
+                    let mut staged = StagedFile::create(file.clone())?;
+                    staged.write(&part.bytes)?;
+                    publish(staged, &file, part.modified)
+                };
+                run_blocking(WRITE, write).await?;
+            }
+            Ok(())
+        }
+        .boxed()
+    }
+
+    async fn copy_content(&self, original: &dyn Original, path: &Path, digest: Digest) -> Result<()> {
+        if self.objects.head(path).await?.is_some() {
+            return Ok(());
+        }
+        let file = self.locate(path)?.1;
+        let (target, mut hasher, mut offset) = (file.clone(), digest.hasher(), 0);
+        let mut staged = run_blocking(WRITE, move || StagedFile::create(target)).await?;
+        // Content that disappears was garbage.
+        while let Some(Part { modified, bytes }) = original.read_part(path.as_ref(), offset).await? {
+            let is_last = bytes.len() < PART_BYTES;
+            offset += bytes.len() as u64;
+            let append = move || {
+                hasher.update(&bytes);
+                staged.write(&bytes).map(|()| (staged, hasher))
+            };
+            (staged, hasher) = run_blocking(WRITE, append).await?;
+            if is_last {
+                ensure!(
+                    hasher.finish() == digest,
+                    "the primary's file {path} is corrupt: delete it there, and push its image again"
+                );
+                return Ok(run_blocking(WRITE, move || publish(staged, &file, modified)).await?);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the kind and the file of an object. A `Path` cannot lead out of the store.
+    fn locate(&self, path: &Path) -> Result<(CopiedKind, PathBuf)> {
+        let found = layout::find_copied_kind(path.as_ref()).zip(self.objects.file(path));
+        found.with_context(|| format!("{path} is not an object that standbys copy"))
+    }
+}
+
+fn publish(staged: StagedFile, file: &std::path::Path, modified: SystemTime) -> io::Result<()> {
+    staged.set_modified(modified)?;
+    staged.sync()?;
+    staged.rename()?;
+    sync_name(file)
+}
+
+/// Returns the content that an object refers to.
+fn find_content(kind: CopiedKind, path: &Path, bytes: &[u8]) -> Option<(Path, Digest)> {
+    let digest = layout::find_digest(path)?;
+    match kind {
+        CopiedKind::Link => Some((layout::find_content(&digest, &String::from_utf8_lossy(bytes)), digest)),
+        // Version 1 of the layout stored manifests like blobs.
+        CopiedKind::Manifest if !bytes.contains(&b'\n') => Some((layout::digest_content(&digest), digest)),
+        _ => None,
+    }
+}
+
+/// Returns the manifests and links that an object refers to.
+fn list_references(kind: CopiedKind, path: &Path, bytes: &[u8]) -> Option<Vec<Path>> {
+    let (repo, text) = (layout::find_repo(path)?, std::str::from_utf8(bytes).ok()?);
+    if kind == CopiedKind::Tag {
+        return Some(vec![layout::manifest(&repo, &parse_tag(path, text).ok()?)]);
+    }
+    let (media_type, content) = text.split_once('\n').filter(|_| kind == CopiedKind::Manifest)?;
+    let dependencies = Manifest::parse(content.as_bytes(), Some(media_type)).ok()?.dependencies;
+    let paths = dependencies.iter().map(|dependency| match dependency.is_manifest {
+        true => layout::manifest(&repo, &dependency.digest),
+        false => layout::blob_link(&repo, &dependency.digest),
+    });
+    Some(paths.collect())
+}
