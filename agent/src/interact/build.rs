@@ -123,7 +123,9 @@ fn create_graphs(
 
 fn invalid_dockerfile(error: &DockerfileError) -> Refusal {
     let cause = Cause { line: Some(error.line as u64), ..Cause::default() };
-    Refusal { cause: Some(cause), ..invalid_request(error) }
+    // A Git deployment gives up a commit whose build is invalid.
+    let refusal = if error.is_transient { precondition_failed(error) } else { invalid_request(error) };
+    Refusal { cause: Some(cause), ..refusal }
 }
 
 #[allow(clippy::needless_pass_by_value, reason = "map_err passes errors by value")]

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use anyhow::{Context as _, Result};
 use tokio::sync::Mutex;
 use wharf_image::formats::config::{History, next_chain_id};
-use wharf_image::{CreatedLayer, Digest, ImageName};
+use wharf_image::registry::RegistryError;
+use wharf_image::{CreatedLayer, Digest, ImageName, PullError};
 
 use super::cache::Record;
 use super::copy_step;
@@ -53,6 +54,18 @@ pub(super) struct StepResult {
     created: String,
 }
 
+/// Returns the error of the instruction in a line.
+fn describe_failure(line: usize, error: &anyhow::Error) -> DockerfileError {
+    let exit_code = error.downcast_ref::<run_step::CommandFailed>().map(|failed| failed.0);
+    let registry_error = match error.downcast_ref::<PullError>() {
+        Some(PullError::Registry(cause)) => Some(cause),
+        Some(PullError::Undelivered { registry, .. }) => Some(&**registry),
+        _ => error.downcast_ref::<RegistryError>(),
+    };
+    let is_transient = matches!(registry_error, Some(RegistryError::Unreachable { .. }));
+    DockerfileError { exit_code, is_transient, ..DockerfileError::new(line, error) }
+}
+
 /// Builds stage `index`. `earlier` are the stages before it.
 pub(super) async fn build_stage(
     state: Arc<BuildState>,
@@ -67,7 +80,7 @@ pub(super) async fn build_stage(
         Base::Image(name) => state
             .pull(name, &resolved.platform)
             .await
-            .map_err(|error| DockerfileError::new(resolved.line, error))?,
+            .map_err(|error| describe_failure(resolved.line, &error))?,
     };
     let mut evaluation =
         Evaluation::new(graph, index, stage_result.config.clone()).with_args(stage_result.args.clone());
@@ -114,8 +127,7 @@ impl StageBuild {
         step_result: Result<StepResult>,
     ) -> Result<(), BuildError> {
         let step_result = step_result.map_err(|error| {
-            let exit_code = error.downcast_ref::<run_step::CommandFailed>().map(|failed| failed.0);
-            let error = DockerfileError { exit_code, ..DockerfileError::new(located.line, error) };
+            let error = describe_failure(located.line, &error);
             self.state.fail_step(running, &error.message);
             error
         })?;
