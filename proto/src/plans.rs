@@ -2,7 +2,9 @@
 
 use crate::v1::{PlanStackResponse, PlannedFailure, PlannedNote, Service, ServiceSpec, StackSpec, mount};
 use std::path::Path;
-use wharf_cluster::{access::ROLE_LABEL, docker_socket::is_cluster_socket};
+use wharf_cluster::{
+    access::ROLE_LABEL, docker_socket::is_cluster_socket, keywords::Keyword, model::RestartCondition,
+};
 
 /// Returns whether applying the plan would change anything.
 pub fn has_changes(plan: &PlanStackResponse) -> bool {
@@ -55,7 +57,15 @@ pub fn add_notes(plan: &mut PlanStackResponse, spec: &StackSpec, completing_serv
                 "it mounts Docker's socket, and so has its creator's rights on the cluster (the label wharf.role: view reduces them)",
             );
         }
-        if completing_services.iter().any(|completing| completing == name) {
+        let policy = service.template.as_ref().and_then(|template| template.restart.as_ref());
+        if policy.is_some_and(|policy| policy.condition == RestartCondition::Any.keyword()) {
+            if change.differences.iter().any(|line| line.starts_with("deploy.restart_policy.condition:")) {
+                add_note(
+                    "it now also restarts after exit code 0, which is the default once any service has Swarm's keys in \
+                     deploy, such as replicas or placement; for a set-up container, set restart: on-failure",
+                );
+            }
+        } else if completing_services.iter().any(|completing| completing == name) {
             add_note(
                 "it is not started again if its program ends with code 0; for a server, set restart: always",
             );

@@ -124,6 +124,7 @@ impl Attempt<'_> {
             return self.take_step(step).await;
         }
         self.pin_images(&client, &mut stack.spec).await?;
+        client.keep_restart_policies(&mut stack.spec, &stack.completing_services).await?;
         let plan = client.plan_stack(&stack.spec, &stack.completing_services).await;
         let plan = plan.map_err(|error| self.classify_failed_plan(error))?;
         prepared.changes = limit_lines(describe_plan(&plan).iter().chain(&prepared.changes));

@@ -131,6 +131,7 @@ impl Client {
             return Err(ApplyError::MissingImages(missing));
         }
         unpinned.iter().for_each(|problem| report(Step::Unpinned(problem)));
+        self.keep_restart_policies(&mut stack.spec, &stack.completing_services).await?;
         let plan = self.plan_stack(&stack.spec, &stack.completing_services).await?;
         report(Step::Planned(&plan));
         let scope = Scope::for_stack(&stack.spec);

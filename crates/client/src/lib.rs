@@ -15,6 +15,7 @@ pub mod decryption;
 mod error;
 pub mod images;
 pub mod objects;
+mod older_restart_policies;
 pub mod problems;
 pub mod project;
 pub mod rollout;

@@ -14,7 +14,7 @@ pub(crate) use tables::SERVICE;
 const EXTENSION: &str = "x-";
 
 /// Prefix of Wharf's extension keys. Unknown keys with this prefix are errors, because they are probably misspelt.
-const WHARF_EXTENSION: &str = "x-wharf-";
+pub(crate) const WHARF_EXTENSION: &str = "x-wharf-";
 
 /// Keys of one kind of mapping.
 pub struct Shape {

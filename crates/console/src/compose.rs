@@ -103,6 +103,7 @@ async fn prepare(visitor: &Visitor, form: &Fields, registry: Option<&str>) -> Re
     if !draft.has_errors() {
         let findings = pin_images(visitor, &mut draft.spec, registry).await?;
         draft.findings.extend(findings);
+        client.keep_restart_policies(&mut draft.spec, &draft.completing_services).await?;
     }
     Ok(draft)
 }

@@ -141,6 +141,22 @@ fn assert_contains(printed: &str, expected: &str) {
     assert!(printed.contains(expected), "{expected} is missing in {printed}");
 }
 
+/// Checks "The default restart policy" in docs/compose.md.
+fn check_default_restart_policy(reader: &Reader) {
+    let apply = |deploy: &str| {
+        let service = "image: 'web:1', command: [sleep, '1000'], init: true";
+        let file = format!("services: {{seed: {{{service}}}, app: {{{service}, deploy: {{{deploy}}}}}}}");
+        fs::write(reader.directory.join("policy.yaml"), file).unwrap();
+        reader.run("wharf apply --yes --detach -p policy -f policy.yaml")
+    };
+    let priority = "placement: {x-wharf-priority: 1}";
+    assert_contains(&apply(priority), "it is not started again");
+    assert_contains(&apply(&format!("{priority}, replicas: 1")), "it now also restarts after exit code 0");
+    // The stack is now as an older client would have created it from the first file.
+    assert_contains(&apply(priority), "Nothing changes");
+    reader.run("wharf rm policy");
+}
+
 #[test]
 fn the_steps_from_a_first_service_to_updates_work() {
     let cluster = start_cluster(2);
@@ -177,6 +193,7 @@ fn the_steps_from_a_first_service_to_updates_work() {
     let tasks = cluster.wait_for_running("site/web", 3, 60);
     assert!(tasks.iter().all(|task| task.image.contains("nginx:1.27-alpine")), "{tasks:#?}");
 
+    check_default_restart_policy(&reader);
     reader.follow("When a task does not run");
     reader.follow("Remove stacks");
     for kind in ["stacks", "volumes"] {

@@ -3,16 +3,14 @@
 //! A service without a restart policy has another meaning in each of Docker's programs: `docker compose up` runs it once,
 //! and `docker stack deploy` restarts it always. Set-up jobs rely on the first, and servers in the second kind of file on
 //! the latter. The files differ in `deploy`, which only Swarm evaluates completely. Its section `resources` is common in
-//! both kinds, because it also selects GPUs for Compose.
+//! both kinds, because it also selects GPUs for Compose. Wharf's own keys say nothing about the kind.
 
 use indexmap::IndexMap;
 use wharf_cluster::model::RestartCondition;
 
-use super::field::{Field, Object};
+use super::field::Field;
 use crate::model::{RestartPolicy, Service};
-
-/// Keys of `deploy` that also occur in files for Docker Compose. Adding a job with a schedule must not change the other services.
-const COMMON_KEYS: [&str; 2] = ["resources", super::schedule::KEY];
+use crate::schema::WHARF_EXTENSION;
 
 /// Gives services without a restart policy one that restarts them only after failures, if the files were written for
 /// Docker Compose. Returns the names of these services. `definitions` contains all services of the files.
@@ -34,8 +32,15 @@ pub(super) fn add_restart_policies(
 
 fn is_for_swarm(definition: &Field<'_>) -> bool {
     let deploy = definition.as_object().and_then(|service| service.field("deploy"));
-    let section = deploy.and_then(|field| field.as_object());
-    section.is_some_and(|section: Object<'_>| {
-        section.entries().any(|(key, _, value)| !COMMON_KEYS.contains(&key) && !value.is_null())
+    deploy.is_some_and(|deploy| has_swarm_keys(&deploy))
+}
+
+fn has_swarm_keys(section: &Field<'_>) -> bool {
+    section.as_object().is_some_and(|section| {
+        section.entries().any(|(key, _, value)| match key {
+            "resources" => false,
+            "placement" => value.is_empty_mapping() || has_swarm_keys(&value),
+            _ => !key.starts_with(WHARF_EXTENSION) && !value.is_null(),
+        })
     })
 }

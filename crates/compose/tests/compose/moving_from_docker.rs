@@ -112,5 +112,12 @@ fn programs_end_in_files_for_docker_compose() {
         condition("{image: a, deploy: {resources: {limits: {cpus: 1}}}}"),
         (once, "seed db".to_owned())
     );
-    assert_eq!(condition("{image: a, deploy: {replicas: 2}}"), (None, String::new()));
+    for deploy in
+        ["x-wharf-scale: {max: 2, cpus: 1}", "x-wharf-canary: 10%", "placement: {x-wharf-priority: 1}"]
+    {
+        assert_eq!(condition(&format!("{{image: a, deploy: {{{deploy}}}}}")), (once, "seed db".to_owned()));
+    }
+    for deploy in ["replicas: 2", "placement: {x-wharf-priority: 1, max_replicas_per_node: 1}"] {
+        assert_eq!(condition(&format!("{{image: a, deploy: {{{deploy}}}}}")), (None, String::new()));
+    }
 }

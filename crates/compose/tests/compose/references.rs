@@ -35,7 +35,10 @@ const MEANINGS: &[(&str, &str)] = &[
     ("x-wharf-affinity[].far", "The node has no task of this service: `db`, or `STACK/db`."),
     ("x-wharf-affinity[].near", "The node has a task of this service."),
     ("x-wharf-affinity[].required", "With `false`, the rule is only a preference."),
-    ("x-wharf-priority", "From -1000 to 1000. Without room, it displaces lower ones. The default is `0`."),
+    (
+        "x-wharf-priority",
+        "From -1000 to 1000. A task without a node preempts lower priorities. The default is `0`.",
+    ),
     (
         "x-wharf-strategy",
         "`spread` selects the node with the fewest tasks, `binpack` the fullest one with room.",
@@ -62,7 +65,7 @@ const MEANINGS: &[(&str, &str)] = &[
     ("x-wharf-update.window", "Minutes in which an update may begin, as `* 2-4 * * sat,sun`."),
     (
         "x-wharf-from",
-        "With `project`, the files of a bind mount travel to the nodes. With `node`, it is a path there.",
+        "With `project`, the files of a bind mount are uploaded to the nodes. With `node`, it is a path there.",
     ),
     ("x-wharf-canary", "Tries each update with a share of the requests. A text is short for `share`."),
     ("x-wharf-canary.auto_promote", "With `false`, the update waits for `wharf rollout promote`."),
@@ -120,6 +123,16 @@ const MEANINGS: &[(&str, &str)] = &[
     ("secrets.secret_key", "Secret with the secret key for S3."),
     ("secrets.ssh_key", "Secret with the private key for SFTP."),
     ("secrets.known_hosts", "Secret with the host key of the SFTP server."),
+];
+
+/// Keys that the parser reads only to validate them or to warn, by the end of their path.
+const WITHOUT_EFFECT: &[(&str, &str)] = &[
+    ("ipam.config[].gateway", "each node is the gateway of its containers"),
+    ("ipam.config[].ip_range", "the cluster reserves the addresses that services request with ipv4_address"),
+    ("networks.NAME.ipv6_address", "IPv6 addresses follow from IPv4 addresses"),
+    ("services.NAME.attach", "use wharf logs -f to show the output of services"),
+    ("services.NAME.develop", "run wharf apply --build after each change"),
+    ("services.NAME.provider", "the service is ignored: create the resource yourself"),
 ];
 
 /// Kind of mapping, with the paths at which a file can have it.
@@ -198,8 +211,13 @@ fn format_table(header: &str, rows: &str) -> String {
 
 fn format_section(Mapping { shape, paths }: &Mapping) -> String {
     let (mut standard, mut own) = (Vec::new(), String::new());
+    let mut without_effect = String::new();
     for key in shape.keys {
         let path = join(&paths[0], key);
+        if let Some((_, note)) = WITHOUT_EFFECT.iter().find(|(end, _)| path.ends_with(end)) {
+            without_effect += &format!("| `{}` | {note} |\n", key.name);
+            continue;
+        }
         let Some(meaning) = find_meaning(&path) else {
             standard.push(key.name);
             continue;
@@ -216,7 +234,7 @@ fn format_section(Mapping { shape, paths }: &Mapping) -> String {
         format_list("Also for", &paths[1..]),
         format_list("Supported:", &standard),
         format_table("| key of Wharf | meaning |", &own),
-        format_table("| without effect | note |", &format_unsupported(true)),
+        format_table("| without effect | note |", &(without_effect + &format_unsupported(true))),
         format_table("| not supported | note |", &format_unsupported(false)),
     ]
     .concat()

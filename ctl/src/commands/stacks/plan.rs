@@ -62,6 +62,7 @@ pub(crate) async fn request_plan(
     spec: &mut StackSpec,
     completing_services: &[String],
 ) -> Result<PlanStackResponse> {
+    client.keep_restart_policies(spec, completing_services).await?;
     let mut planned = client.plan_stack(spec, completing_services).await?;
     if let Some(located) = client.locate_uploads(spec, &planned.uploads).await? {
         let in_place = client.plan_stack(&located, completing_services).await?;
